@@ -26,10 +26,10 @@ impl Observer for Printer {
             RestoreEvent::Plan { intent, steps, notes } => {
                 println!("{}", notes.join("\n"));
                 for step in steps {
-                    println!("planned: {}", step.words(intent));
+                    println!("planned: {}", step.describe(intent));
                 }
             }
-            RestoreEvent::Step { intent, step } => println!("running: {}", step.words(intent)),
+            RestoreEvent::Step { intent, step } => println!("running: {}", step.describe(intent)),
             RestoreEvent::Notice { message, .. } => println!("{message}"),
         }
         Ok(())

@@ -30,8 +30,8 @@ pub mod host {
 
 #[doc(hidden)]
 pub mod run {
-    pub use k3sup_rs_distribution::settings::{said, said_address, said_vip};
-    pub use k3sup_rs_k3s::{Named, k3s_named, k3s_newest};
+    pub use k3sup_rs_distribution::settings::{configured_address, configured_vip, eval_host_var};
+    pub use k3sup_rs_k3s::{PinnedK3s, k3s_named, k3s_newest};
     pub use k3sup_rs_runner::*;
 
     pub mod address {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use k3sup_rs::pki::{Authority, Leaf, Purpose};
+use k3sup_rs::pki::{Authority, CertificatePurpose, LeafSpec};
 use k3sup_rs::rpc::client::TlsFiles;
 
 /// Where etcdctl looks when it is told nothing else, and etcd listens.
@@ -286,7 +286,7 @@ impl Cluster {
 /// One certificate for everything: who is whom is not what is measured.
 fn etcd_tls(dir: &Path, count: usize) -> TlsFiles {
     let authority = Authority::create("bench").expect("a CA");
-    let leaf = Leaf {
+    let leaf = LeafSpec {
         common_name: "bench".to_owned(),
         organization: None,
         // Members also look at where their peers call from, which is 127.0.0.1 on loopback.
@@ -294,7 +294,7 @@ fn etcd_tls(dir: &Path, count: usize) -> TlsFiles {
             .map(|n| format!("127.76.1.1{n}"))
             .chain(["127.0.0.1".to_owned()])
             .collect(),
-        purpose: Purpose::Peer,
+        purpose: CertificatePurpose::Peer,
     };
     let pair = authority.issue(&leaf).expect("a leaf");
     let files =

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use k3sup_rs_core::error::Failure;
 
-use super::ask::Passwords;
 use super::observer::Terminal;
 use super::output;
+use super::prompt::Passwords;
 use crate::ops::adopt::{AdoptRequest, adopt};
 use crate::ops::{Context, RunOptions};
 use crate::report;

@@ -2,7 +2,7 @@
 
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_node::node::agent::{Agent, is_registered};
-use k3sup_rs_node::node::config::{AgentConfig, Command, Values};
+use k3sup_rs_node::node::config::{AgentConfig, ConfigValues, NodeCommand};
 use k3sup_rs_node::node::host;
 use sd_notify::NotifyState;
 
@@ -37,10 +37,10 @@ pub struct Args {
 impl Args {
     /// Builds the configuration from the command line, the configuration file and the environment.
     pub(crate) fn config(&self) -> Result<AgentConfig, Failure> {
-        let mut given = self.node.given();
+        let mut given = self.node.flag_values();
         given.push(one("lb-server-port", self.lb_server_port.as_deref()));
-        let line = Values::from_command_line(given);
-        let (values, _) = gather(Command::Agent, line, self.node.config.as_deref())?;
+        let line = ConfigValues::from_command_line(given);
+        let (values, _) = gather(NodeCommand::Agent, line, self.node.config.as_deref())?;
         let registered = is_registered(&AgentConfig::data_dir(&values));
         Ok(AgentConfig::from_values(&values, registered)?)
     }

@@ -6,7 +6,7 @@ mod check;
 use std::path::PathBuf;
 
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_node::node::supervisor::rotation::Stage;
+use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
 
 use super::output::{self, Format};
 use super::playbook::RunArgs;
@@ -41,7 +41,7 @@ pub struct Rotate {
     run: RunArgs,
     /// Local node options
     #[command(flatten)]
-    node: Here,
+    node: LocalNodeArgs,
 }
 
 /// Arguments of `certificate rotate-ca`.
@@ -68,22 +68,22 @@ pub struct RotateCa {
     run: RunArgs,
     /// Stop after this stage
     #[arg(long, value_enum)]
-    until: Option<Stage>,
+    until: Option<CaRolloverStage>,
     /// K3s only: directory on the first server with custom CAs, laid out as for
     /// `k3s certificate rotate-ca`
     #[arg(long, value_name = "DIR", conflicts_with = "until")]
     path: Option<String>,
     /// Apply this stage to the local node
     #[arg(long, value_enum, hide = true)]
-    stage: Option<Stage>,
+    stage: Option<CaRolloverStage>,
     /// Local node options
     #[command(flatten)]
-    node: Here,
+    node: LocalNodeArgs,
 }
 
 /// Options that select the local node instead of an inventory.
 #[derive(Debug, clap::Args)]
-pub struct Here {
+pub struct LocalNodeArgs {
     /// Act on the local node with this data directory
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -92,7 +92,7 @@ pub struct Here {
     server: Option<String>,
 }
 
-impl Here {
+impl LocalNodeArgs {
     /// Returns the node that the arguments describe.
     pub(super) fn local(&self) -> LocalNode {
         LocalNode { data_dir: self.data_dir.clone(), server: self.server.clone() }

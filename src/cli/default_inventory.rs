@@ -20,24 +20,24 @@ pub(super) fn with_inventory(mut arguments: Vec<OsString>) -> Result<Vec<OsStrin
     let Some(found) = discover(Path::new("."))? else { return Ok(arguments) };
     // Invalid arguments are reported when they are parsed again later.
     let Ok(matches) = Cli::command().try_get_matches_from(&arguments) else { return Ok(arguments) };
-    let (mut verbs, mut verb) = (0, &matches);
+    let (mut depth, mut subcommand) = (0, &matches);
     let mut plays = false;
-    while let Some((name, below)) = verb.subcommand() {
+    while let Some((name, below)) = subcommand.subcommand() {
         plays |= name == "play";
-        (verbs, verb) = (verbs + 1, below);
+        (depth, subcommand) = (depth + 1, below);
     }
-    let wanted = verb.ids().any(|id| id == "inventory")
-        && verb.value_source("inventory") == Some(ValueSource::DefaultValue);
+    let needs_inventory = subcommand.ids().any(|id| id == "inventory")
+        && subcommand.value_source("inventory") == Some(ValueSource::DefaultValue);
     match found {
-        _ if !wanted => {}
+        _ if !needs_inventory => {}
         Discovery::One(path) => {
-            if !matches!(verb.try_get_one::<bool>("quiet"), Ok(Some(true))) {
+            if !matches!(subcommand.try_get_one::<bool>("quiet"), Ok(Some(true))) {
                 output::error(&format!("note: using inventory {}", path.display()));
             }
             let mut named = OsString::from("--inventory=");
             named.push(path);
             // Insert after the program name and the subcommands.
-            arguments.insert(verbs + 1, named);
+            arguments.insert(depth + 1, named);
         }
         // A playbook may target only the control node.
         Discovery::Several(_) if plays => {}

@@ -48,7 +48,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
             if args.all {
                 output::line(&format!("{}\n", report::checks::lines(&findings)))?;
             }
-            let style = Style { colour: output::paints(&std::io::stdout()) };
+            let style = Style { colour: output::supports_colour(&std::io::stdout()) };
             output::line(&report::checks::diagnosis(&findings, style))?;
         }
     }

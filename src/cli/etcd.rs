@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_node::etcd::config::Config;
-use k3sup_rs_node::etcd::flags::{FLAGS, Use};
+use k3sup_rs_node::etcd::flags::{EtcdFlagSupport, FLAGS};
 use k3sup_rs_node::etcd::server::Server;
 use k3sup_rs_node::etcd::{log, source};
 use k3sup_rs_node::node::host;
@@ -103,9 +103,9 @@ Examples:
             let _ = writeln!(text, "\n{group}:");
         }
         let note = match flag.used {
-            Use::Served => "",
-            Use::Idle => "has no effect. ",
-            Use::Refused => "only the default is supported. ",
+            EtcdFlagSupport::Served => "",
+            EtcdFlagSupport::Idle => "has no effect. ",
+            EtcdFlagSupport::Refused => "only the default is supported. ",
         };
         let _ = writeln!(text, "  --{} '{}'\n      {note}{}", flag.name, flag.default, flag.help);
     }

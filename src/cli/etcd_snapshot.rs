@@ -9,9 +9,9 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::config::S3Config;
 use k3sup_rs_node::node::snapshots::api::{
-    Operation, SnapshotAnswer, SnapshotList, SnapshotRequest, rfc3339,
+    SnapshotApiResponse, SnapshotList, SnapshotOperation, SnapshotRequest, rfc3339,
 };
-use k3sup_rs_node::node::wire::Sent;
+use k3sup_rs_node::node::wire::WireSecret;
 
 use super::output;
 use crate::ops::snapshot_api::SnapshotApi;
@@ -35,12 +35,12 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// Take a snapshot now
-    Save(Common),
+    Save(EtcdSnapshotOptions),
     /// List the snapshots on this server and in S3
     #[command(visible_aliases = ["list", "l"])]
     Ls {
         #[command(flatten)]
-        common: Common,
+        common: EtcdSnapshotOptions,
         /// Output format
         #[arg(long, short, default_value = "table", value_parser = ["table", "json", "yaml"])]
         output: String,
@@ -51,12 +51,12 @@ enum Command {
         #[arg(required = true)]
         names: Vec<String>,
         #[command(flatten)]
-        common: Common,
+        common: EtcdSnapshotOptions,
     },
     /// Delete the oldest snapshots with a given name prefix
     Prune {
         #[command(flatten)]
-        common: Common,
+        common: EtcdSnapshotOptions,
         /// Number of snapshots to keep
         #[arg(long, visible_alias = "etcd-snapshot-retention", default_value_t = 5)]
         snapshot_retention: usize,
@@ -65,7 +65,7 @@ enum Command {
 
 /// Options shared by all `etcd-snapshot` subcommands.
 #[derive(Debug, clap::Args)]
-struct Common {
+struct EtcdSnapshotOptions {
     /// Data directory of the node [env: `K3S_DATA_DIR`] [default: /var/lib/k3sup]
     #[arg(long, short, value_name = "DIR", env = "K3S_DATA_DIR", hide_env = true)]
     data_dir: Option<PathBuf>,
@@ -165,7 +165,7 @@ impl S3Flags {
     fn config(&self) -> Option<S3Config> {
         let bucket = self.s3_bucket.clone()?;
         let default = S3Config::default();
-        let sent = |secret: &Option<Secret>| Sent(secret.clone().unwrap_or_default());
+        let sent = |secret: &Option<Secret>| WireSecret(secret.clone().unwrap_or_default());
         Some(S3Config {
             endpoint: self.s3_endpoint.clone().unwrap_or(default.endpoint),
             endpoint_ca: self.s3_endpoint_ca.clone().unwrap_or_default(),
@@ -188,8 +188,8 @@ impl S3Flags {
     }
 }
 
-impl Common {
-    fn request(&self, operation: Operation) -> SnapshotRequest {
+impl EtcdSnapshotOptions {
+    fn request(&self, operation: SnapshotOperation) -> SnapshotRequest {
         SnapshotRequest {
             operation,
             name: self.name.iter().cloned().collect(),
@@ -201,7 +201,7 @@ impl Common {
         }
     }
 
-    async fn ask(&self, request: &SnapshotRequest) -> Result<serde_json::Value, Failure> {
+    async fn send(&self, request: &SnapshotRequest) -> Result<serde_json::Value, Failure> {
         let api = SnapshotApi {
             url: self.etcd_server.clone(),
             data_dir: self.data_dir.clone(),
@@ -221,24 +221,24 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         | Command::Prune { common, .. } => common,
     };
     let request = match &args.command {
-        Command::Save(_) => common.request(Operation::Save),
-        Command::Ls { .. } => common.request(Operation::List),
+        Command::Save(_) => common.request(SnapshotOperation::Save),
+        Command::Ls { .. } => common.request(SnapshotOperation::List),
         Command::Delete { names, .. } => {
-            SnapshotRequest { name: names.clone(), ..common.request(Operation::Delete) }
+            SnapshotRequest { name: names.clone(), ..common.request(SnapshotOperation::Delete) }
         }
         Command::Prune { snapshot_retention, .. } => SnapshotRequest {
             retention: Some(*snapshot_retention),
-            ..common.request(Operation::Prune)
+            ..common.request(SnapshotOperation::Prune)
         },
     };
-    let answer = common.ask(&request).await?;
-    let unread = |error: serde_json::Error| {
+    let answer = common.send(&request).await?;
+    let parse_error = |error: serde_json::Error| {
         Failure::new(ExitCode::Error, format!("cannot parse the server's response: {error}"))
     };
     if let Command::Ls { output, .. } = &args.command {
-        return list(&serde_json::from_value(answer).map_err(unread)?, output);
+        return list(&serde_json::from_value(answer).map_err(parse_error)?, output);
     }
-    let answer: SnapshotAnswer = serde_json::from_value(answer).map_err(unread)?;
+    let answer: SnapshotApiResponse = serde_json::from_value(answer).map_err(parse_error)?;
     for name in &answer.created {
         output::line(&format!("Snapshot {name} saved."))?;
     }

@@ -35,14 +35,14 @@ fn command(line: &str) -> Option<Vec<String>> {
 }
 
 /// Returns the parse error for a command line, if any.
-fn refusal(words: &[String]) -> Option<String> {
+fn parse_error(words: &[String]) -> Option<String> {
     let error = Cli::try_parse_from(words).err()?;
     let shown = [ErrorKind::DisplayHelp, ErrorKind::DisplayVersion].contains(&error.kind());
     (!shown).then(|| error.to_string())
 }
 
 #[test]
-fn each_command_in_the_docs_is_one() {
+fn commands_in_the_docs_parse() {
     let mut count = 0;
     let mut wrong = Vec::new();
     for page in pages() {
@@ -57,7 +57,7 @@ fn each_command_in_the_docs_is_one() {
             }
             let Some(words) = command(line) else { continue };
             count += 1;
-            if let Some(why) = refusal(&words) {
+            if let Some(why) = parse_error(&words) {
                 wrong.push(format!("{}:{}: {line}\n{why}", page.display(), number + 1));
             }
         }
@@ -67,23 +67,24 @@ fn each_command_in_the_docs_is_one() {
 }
 
 #[test]
-fn each_example_of_the_help_is_one() {
-    fn look(command: &mut clap::Command, wrong: &mut Vec<String>) {
+fn examples_in_the_help_parse() {
+    fn check_examples(command: &mut clap::Command, wrong: &mut Vec<String>) {
         let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
         for line in help.lines() {
-            if let Some(why) = super::examples::command(line).and_then(|words| refusal(&words)) {
+            if let Some(why) = super::examples::command(line).and_then(|words| parse_error(&words))
+            {
                 wrong.push(format!("{}: {line}\n{why}", command.get_name()));
             }
         }
-        command.get_subcommands_mut().for_each(|command| look(command, wrong));
+        command.get_subcommands_mut().for_each(|command| check_examples(command, wrong));
     }
     let mut wrong = Vec::new();
-    look(&mut Cli::command(), &mut wrong);
+    check_examples(&mut Cli::command(), &mut wrong);
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[test]
-fn links_of_the_docs_lead_somewhere() {
+fn links_in_the_docs_resolve() {
     let link = regex::Regex::new(r"\]\(([^)#:]*)(?:#([^)]*))?\)").unwrap();
     for page in pages() {
         let text = fs::read_to_string(&page).unwrap();

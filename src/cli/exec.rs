@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use k3sup_rs_ansible::inventory::Need;
+use k3sup_rs_ansible::inventory::ValidationLevel;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::event::{Event, Status};
 use parking_lot::Mutex;
@@ -11,7 +11,7 @@ use serde_json::{Map, Value as Json, json};
 use super::output::{self, Format};
 use super::playbook::RunArgs;
 use crate::ops::playbook_run::PlaybookRun;
-use crate::report::answers::{self, Answer};
+use crate::report::exec_results::{self, ExecHostResult};
 use crate::report::style::Style;
 
 /// The name of the task whose message carries a host's full result.
@@ -53,11 +53,11 @@ impl Args {
     /// Builds the playbook task.
     fn task(&self) -> Result<Map<String, Json>, Failure> {
         // Braces in a command are literal, not templates.
-        let own = |text: &String| json!({ "__ansible_unsafe": text });
+        let literal = |text: &String| json!({ "__ansible_unsafe": text });
         let (module, args) = match (&self.module, self.command.as_slice()) {
-            (None, [line]) => ("shell", json!({ "cmd": own(line) })),
+            (None, [line]) => ("shell", json!({ "cmd": literal(line) })),
             (None, words) => {
-                ("command", json!({ "argv": words.iter().map(own).collect::<Vec<_>>() }))
+                ("command", json!({ "argv": words.iter().map(literal).collect::<Vec<_>>() }))
             }
             (Some(module), _) => (module.as_str(), self.module_args()?),
         };
@@ -113,19 +113,19 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     let text = args.playbook()?;
     let context = args.run.context();
     let events = Arc::new(Mutex::new(Vec::<Event>::new()));
-    let run = PlaybookRun::ad_hoc("exec", text).on(context.read_inventory(Need::Hosts)?);
+    let run = PlaybookRun::ad_hoc("exec", text).on(context.read_inventory(ValidationLevel::Hosts)?);
     let inventory = run.with_listener(events.clone()).run(&context).await?.inventory;
-    let mut heard: Vec<Answer> = events.lock().iter().filter_map(answer).collect();
-    heard.sort_by_key(|answer| inventory.hosts.iter().position(|host| host.name == answer.host));
+    let mut results: Vec<ExecHostResult> = events.lock().iter().filter_map(answer).collect();
+    results.sort_by_key(|answer| inventory.hosts.iter().position(|host| host.name == answer.host));
     match args.run.output {
-        Format::Json => output::json(&heard)?,
-        Format::Text if !heard.is_empty() => {
-            let style = Style { colour: output::paints(&std::io::stdout()) };
-            output::line(&answers::text(&heard, style))?;
+        Format::Json => output::json(&results)?,
+        Format::Text if !results.is_empty() => {
+            let style = Style { colour: output::supports_colour(&std::io::stdout()) };
+            output::line(&exec_results::text(&results, style))?;
         }
         Format::Text => {}
     }
-    let of = |code| heard.iter().filter(move |answer| answer.code() == code);
+    let of = |code| results.iter().filter(move |answer| answer.code() == code);
     for (code, what) in
         [(ExitCode::HostFailed, "failed on"), (ExitCode::Unreachable, "cannot reach")]
     {
@@ -138,17 +138,17 @@ pub async fn run(args: Args) -> Result<(), Failure> {
 }
 
 /// Extracts a host's result from an event.
-fn answer(event: &Event) -> Option<Answer> {
+fn answer(event: &Event) -> Option<ExecHostResult> {
     let Event::Result(result) = event else { return None };
     let message = result.message.as_deref().unwrap_or_default();
     if result.status == Status::Unreachable {
-        return Some(Answer::unreachable(&result.host, message));
+        return Some(ExecHostResult::unreachable(&result.host, message));
     }
     if result.task != ANSWER {
         return None;
     }
-    let said = serde_json::from_str(message).unwrap_or_else(|_| json!({ "msg": message }));
-    Some(Answer::new(&result.host, said))
+    let value = serde_json::from_str(message).unwrap_or_else(|_| json!({ "msg": message }));
+    Some(ExecHostResult::new(&result.host, value))
 }
 
 #[cfg(test)]
@@ -169,10 +169,10 @@ mod tests {
     }
 
     #[test]
-    fn one_word_is_for_the_shell_and_braces_stay() {
-        let own = |text: &str| json!({ "__ansible_unsafe": text });
-        assert_eq!(task(&["web", "--", "a | b"]), json!({ "shell": { "cmd": own("a | b") } }));
-        let argv = json!([own("docker"), own("{{.Names}}")]);
+    fn single_argument_uses_the_shell_and_braces_stay_literal() {
+        let literal = |text: &str| json!({ "__ansible_unsafe": text });
+        assert_eq!(task(&["web", "--", "a | b"]), json!({ "shell": { "cmd": literal("a | b") } }));
+        let argv = json!([literal("docker"), literal("{{.Names}}")]);
         assert_eq!(task(&["--", "docker", "{{.Names}}"]), json!({ "command": { "argv": argv } }));
         assert_eq!(task(&["-m", "file", "-a", "path=/x"]), json!({ "file": "path=/x" }));
         assert_eq!(

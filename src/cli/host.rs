@@ -59,16 +59,16 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     // With a terminal, a dropped connection raises SIGHUP. Ignore it so that work in progress
     // completes, as it does without a terminal.
-    let _kept = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup());
+    let _hangup = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup());
     let mut output = tokio::io::stdout();
-    let greeted = async {
+    let serving = async {
         if let Some(marker) = &args.marker {
             output.write_all(format!("{marker}\n").as_bytes()).await?;
             output.flush().await?;
         }
         k3sup_rs_node_admin::serve(&Host::detect(args.sha256), input(), output).await
     };
-    greeted.await.map_err(|error| {
+    serving.await.map_err(|error| {
         Failure::new(ExitCode::Error, format!("lost the connection to the control node: {error}"))
     })
 }

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use k3sup_rs_ansible::inventory::{Host, Inventory, Need};
+use k3sup_rs_ansible::inventory::{Host, Inventory, ValidationLevel};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::report;
 
@@ -32,12 +32,12 @@ pub struct InventoryArgs {
 impl InventoryArgs {
     /// Reads the inventory of a cluster and prints its warnings to standard error.
     pub fn load(&self) -> Result<Inventory, Failure> {
-        self.read(Need::Cluster)
+        self.read(ValidationLevel::Cluster)
     }
 
     /// Reads the inventory to the extent that `need` requires and prints its warnings to standard
     /// error.
-    pub fn read(&self, need: Need) -> Result<Inventory, Failure> {
+    pub fn read(&self, need: ValidationLevel) -> Result<Inventory, Failure> {
         let inventory = read(&self.inventory, &self.extra_vars, &self.vault, None, need)?;
         if inventory.built_in {
             let path = self.inventory.join(",");
@@ -56,7 +56,7 @@ pub fn read(
     extra_vars: &[String],
     vault: &VaultArgs,
     playbook_dir: Option<&Path>,
-    need: Need,
+    need: ValidationLevel,
 ) -> Result<Inventory, Failure> {
     inventory_source::read(sources, extra_vars, vault.vault()?, playbook_dir, need)
 }
@@ -110,18 +110,20 @@ enum Command {
 /// Runs the command.
 pub fn run(args: &Args) -> Result<(), Failure> {
     match &args.command {
-        Command::List { inventory, limit, output: format } => {
-            list(&inventory.read(Need::Names)?, limit.as_deref().unwrap_or("all"), *format)
-        }
+        Command::List { inventory, limit, output: format } => list(
+            &inventory.read(ValidationLevel::Names)?,
+            limit.as_deref().unwrap_or("all"),
+            *format,
+        ),
         Command::Graph { inventory, output: format } => {
-            let inventory = inventory.read(Need::Names)?;
+            let inventory = inventory.read(ValidationLevel::Names)?;
             match format {
                 Format::Text => output::line(&view::graph(&inventory)),
                 Format::Json => output::json(&view::groups(&inventory)),
             }
         }
         Command::Host { name, inventory, output: format } => {
-            host(&inventory.read(Need::Names)?, name, *format)
+            host(&inventory.read(ValidationLevel::Names)?, name, *format)
         }
     }
 }

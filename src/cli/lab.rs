@@ -67,28 +67,30 @@ pub async fn daemon(args: DaemonArgs) -> Result<(), Failure> {
 pub fn run(command: &Command) -> Result<(), Failure> {
     match command {
         Command::Ls { output } => list(*output),
-        Command::Stop(which) => each(which, "stopped", hosts::stop),
-        Command::Start(which) => each(which, "started", |host| lab::ensure(host).map(|_| ())),
-        Command::Kill(which) => each(which, "killed", hosts::kill),
-        Command::Rm { hosts: which, yes } => {
-            let chosen = choose(which)?;
+        Command::Stop(selection) => each(selection, "stopped", hosts::stop),
+        Command::Start(selection) => {
+            each(selection, "started", |host| lab::ensure(host).map(|_| ()))
+        }
+        Command::Kill(selection) => each(selection, "killed", hosts::kill),
+        Command::Rm { hosts: selection, yes } => {
+            let chosen = select_hosts(selection)?;
             let names: Vec<_> =
                 chosen.iter().map(|host| format!("{}/{}", host.lab, host.name)).collect();
             let question = format!("Remove {} with all data?", names.join(", "));
             if !chosen.is_empty() {
-                super::ask::confirm(&question, *yes)?;
+                super::prompt::confirm(&question, *yes)?;
             }
-            each(which, "removed", hosts::remove)
+            each(selection, "removed", hosts::remove)
         }
     }
 }
 
 fn each(
-    which: &Hosts,
+    selection: &Hosts,
     done: &str,
     action: impl Fn(&LabHost) -> Result<(), LabError>,
 ) -> Result<(), Failure> {
-    for host in choose(which)? {
+    for host in select_hosts(selection)? {
         action(&host).map_err(|error| failure(&error))?;
         output::line(&format!("{}/{} {done}", host.lab, host.name))?;
     }
@@ -97,11 +99,11 @@ fn each(
 
 /// Returns the selected hosts. Fails rather than guessing if there are several labs and none is
 /// named.
-fn choose(which: &Hosts) -> Result<Vec<LabHost>, Failure> {
+fn select_hosts(selection: &Hosts) -> Result<Vec<LabHost>, Failure> {
     let all: Vec<LabHost> = hosts::list().into_iter().map(|view| view.host).collect();
     let mut labs: Vec<&str> = all.iter().map(|host| host.lab.as_str()).collect();
     labs.dedup();
-    let lab = match (&which.lab, labs.as_slice()) {
+    let lab = match (&selection.lab, labs.as_slice()) {
         (Some(lab), _) if labs.contains(&lab.as_str()) => lab.clone(),
         (Some(lab), _) => return Err(unknown(&format!("there is no lab {lab}"), &labs)),
         (None, [only]) => (*only).to_owned(),
@@ -109,7 +111,7 @@ fn choose(which: &Hosts) -> Result<Vec<LabHost>, Failure> {
         (None, _) => return Err(unknown("there are several labs: name one with --lab", &labs)),
     };
     let of_lab: Vec<LabHost> = all.iter().filter(|host| host.lab == lab).cloned().collect();
-    if which.names.is_empty() {
+    if selection.names.is_empty() {
         return Ok(of_lab);
     }
     let find = |name: &String| {
@@ -117,7 +119,7 @@ fn choose(which: &Hosts) -> Result<Vec<LabHost>, Failure> {
         let names: Vec<&str> = of_lab.iter().map(|host| host.name.as_str()).collect();
         found.ok_or_else(|| unknown(&format!("lab {lab} has no host {name}"), &names))
     };
-    which.names.iter().map(find).collect()
+    selection.names.iter().map(find).collect()
 }
 
 fn unknown(message: &str, known: &[&str]) -> Failure {

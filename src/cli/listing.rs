@@ -59,7 +59,8 @@ impl Listing {
     /// Formats a play as Ansible does, because scripts parse this output.
     fn lines(self, number: u32, play: &ListedPlay) -> Vec<String> {
         let ListedPlay { name, pattern, hosts, tags, tasks } = play;
-        let mut lines = vec![format!("\n  play #{number} ({pattern}): {name}\t{}", shown(tags))];
+        let mut lines =
+            vec![format!("\n  play #{number} ({pattern}): {name}\t{}", format_tags(tags))];
         if self.list_hosts {
             lines.push(format!("    pattern: ['{pattern}']\n    hosts ({}):", hosts.len()));
             lines.extend(hosts.iter().map(|host| format!("      {host}")));
@@ -67,17 +68,19 @@ impl Listing {
         if self.list_tasks {
             lines.push("    tasks:".to_owned());
             lines.extend(
-                tasks.iter().map(|task| format!("      {}\t{}", task.name, shown(&task.tags))),
+                tasks
+                    .iter()
+                    .map(|task| format!("      {}\t{}", task.name, format_tags(&task.tags))),
             );
         }
         if self.list_tags {
             let all = tasks.iter().flat_map(|task| task.tags.iter().cloned()).collect();
-            lines.push(format!("      TASK {}", shown(&all)));
+            lines.push(format!("      TASK {}", format_tags(&all)));
         }
         lines
     }
 }
 
-fn shown(tags: &BTreeSet<String>) -> String {
+fn format_tags(tags: &BTreeSet<String>) -> String {
     format!("TAGS: [{}]", tags.iter().map(String::as_str).collect::<Vec<_>>().join(", "))
 }

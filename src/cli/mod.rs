@@ -3,7 +3,6 @@
 
 pub mod adopt;
 pub mod agent;
-pub mod ask;
 pub mod bundle;
 pub mod certificate;
 #[doc(hidden)]
@@ -33,6 +32,7 @@ pub mod output;
 pub mod play;
 pub mod playbook;
 pub mod preflight;
+pub mod prompt;
 pub mod reboot;
 pub mod remove;
 pub mod render;
@@ -194,10 +194,10 @@ pub enum Command {
 pub fn main() -> u8 {
     let arguments = match default_inventory::with_inventory(arguments()) {
         Ok(arguments) => arguments,
-        Err(failure) => return ended(Err(failure)),
+        Err(failure) => return report_result(Err(failure)),
     };
     match parse(arguments) {
-        Ok(cli) => ended(run(cli.command)),
+        Ok(cli) => report_result(run(cli.command)),
         Err(error) => usage(&error),
     }
 }
@@ -219,13 +219,13 @@ pub fn executor() -> u8 {
     // Prevents the marker from being optimized out of the binary.
     std::hint::black_box(&k3sup_rs_cluster::protocol::MARK);
     match Executor::try_parse() {
-        Ok(Executor::Host(args)) => ended(block_on(host::run(args))),
+        Ok(Executor::Host(args)) => report_result(block_on(host::run(args))),
         Err(error) => usage(&error),
     }
 }
 
 /// Prints the failure, if any, and returns the exit code.
-fn ended(result: Result<(), Failure>) -> u8 {
+fn report_result(result: Result<(), Failure>) -> u8 {
     match result {
         Ok(()) => ExitCode::Ok as u8,
         Err(failure) => {
@@ -315,7 +315,7 @@ where
 {
     tokio::runtime::Builder::new_multi_thread()
         .enable_all()
-        .on_thread_park(k3sup_rs_allocator::rest)
+        .on_thread_park(k3sup_rs_allocator::release_when_idle)
         .build()
         .map_err(|error| {
             Failure::new(ExitCode::Error, format!("cannot start the async runtime: {error}"))

@@ -9,17 +9,17 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::vault::Vault;
 use k3sup_rs_runner::event::EventSink;
-use k3sup_rs_runner::reach::Asked;
+use k3sup_rs_runner::reach::LoginOptions;
 
 use super::ansible_cfg::AnsibleConfig;
-use super::ask::{self, Passwords};
 use super::output::{self, Format};
+use super::prompt::{self, Passwords};
 use super::vault::VaultArgs;
 use crate::ops::Observer;
 use crate::ops::playbook_run::{PlaybookStart, Purpose};
 use crate::ops::restore::RestoreEvent;
 use crate::ops::snapshot::SnapshotEvent;
-use crate::report::sink::{JsonSink, Look, TextSink};
+use crate::report::sink::{JsonSink, TextSink, Verbosity};
 use crate::report::style::Style;
 use crate::report::text::Detail;
 
@@ -50,17 +50,17 @@ impl Observer for Terminal {
         if self.format == Format::Json && !start.is_ad_hoc && !start.is_validation {
             return Box::new(JsonSink::new(std::io::stdout()));
         }
-        let style = Style { colour: output::paints(&std::io::stdout()) };
+        let style = Style { colour: output::supports_colour(&std::io::stdout()) };
         let quiet = self.quiet || start.is_validation;
         let verbosity = start.options.verbosity;
         let detail = Detail { diff: start.options.diff, verbosity, style };
         let look = if start.is_ad_hoc {
-            Look::Warnings
+            Verbosity::Warnings
         } else if start.purpose == Purpose::Own || verbosity > 0 {
             // Authors of playbooks expect the output of `ansible-playbook`.
-            Look::Whole
+            Verbosity::Whole
         } else {
-            Look::Short { width: output::size().map(|(columns, _)| columns), quiet }
+            Verbosity::Short { width: output::size().map(|(columns, _)| columns), quiet }
         };
         let live = std::io::stderr().is_terminal() && !quiet;
         Box::new(TextSink::new(std::io::stdout(), &look, detail, live).with_heartbeat())
@@ -75,7 +75,7 @@ impl Observer for Terminal {
     }
 
     fn bundle_passphrase(&self, is_new: bool) -> Result<Secret, Failure> {
-        ask::new_secret("passphrase of the bundle", is_new)
+        prompt::new_secret("passphrase of the bundle", is_new)
     }
 
     fn watch_interrupts(&self, interrupted: Arc<AtomicBool>) -> BoxFuture<'static, ()> {
@@ -83,10 +83,10 @@ impl Observer for Terminal {
     }
 
     fn confirm(&self, question: &str) -> Result<(), Failure> {
-        ask::confirm(question, false)
+        prompt::confirm(question, false)
     }
 
-    fn login(&self) -> Result<Asked, Failure> {
+    fn login(&self) -> Result<LoginOptions, Failure> {
         Ok(self.ansible.login(self.passwords.ask()?))
     }
 

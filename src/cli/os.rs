@@ -35,5 +35,5 @@ pub struct Upgrade {
 pub async fn run(command: Command) -> Result<(), Failure> {
     let Command::Upgrade(args) = command;
     upgrade_os(&args.run.context(), OsUpgradeRequest { no_reboot: args.no_reboot }).await?;
-    playbook::next(&args.run, "The nodes are up. To check them:", "status")
+    playbook::print_next_step(&args.run, "The nodes are up. To check them:", "status")
 }

@@ -1,7 +1,9 @@
 //! The output format of commands, and their printing functions.
 
 use clap::ValueEnum;
-pub use k3sup_rs_terminal::output::{at_rest, error, json, line, moving, paints, size, write_all};
+pub use k3sup_rs_terminal::output::{
+    error, json, line, progress_display, size, supports_colour, with_progress_hidden, write_all,
+};
 pub use k3sup_rs_terminal::table::{boxed, render, table, table_of};
 
 pub use crate::ops::units::{age, bytes};

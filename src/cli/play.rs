@@ -53,7 +53,7 @@ pub struct Args {
 
 /// Runs the playbook.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
-    let (directory, name) = place(&args.playbook)?;
+    let (directory, name) = split_playbook_path(&args.playbook)?;
     args.run.playbook_dir.get_or_insert(directory);
     let mut ansible = AnsibleConfig::find()?;
     ansible.remote_user = args.user.or(ansible.remote_user);
@@ -80,7 +80,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
 }
 
 /// Splits a playbook's path into its directory and file name.
-fn place(path: &Path) -> Result<(PathBuf, String), Failure> {
+fn split_playbook_path(path: &Path) -> Result<(PathBuf, String), Failure> {
     let bad = |why: &str| Failure::new(ExitCode::BadInput, format!("{}: {why}", path.display()));
     if !path.is_file() {
         return Err(bad("no such file"));

@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_runner::reach::Asked;
+use k3sup_rs_runner::reach::LoginOptions;
 
 use super::ansible_cfg::AnsibleConfig;
-use super::ask::Passwords;
 use super::observer::Terminal;
 use super::output::{self, Format};
+use super::prompt::Passwords;
 use super::vault::VaultArgs;
 #[doc(hidden)]
 pub use crate::ops::Preflight;
@@ -127,7 +127,7 @@ pub async fn run(args: &RunArgs, playbook: &str, purpose: Purpose) -> Result<Fin
 pub async fn run_on(
     args: &RunArgs,
     inventory: Inventory,
-    asked: &mut Option<Asked>,
+    asked: &mut Option<LoginOptions>,
     playbook: &str,
     purpose: Purpose,
 ) -> Result<Finished, Failure> {
@@ -141,10 +141,13 @@ pub async fn run_on(
 }
 
 /// Prints the closing message `now` and suggests `verb` as the next command.
-pub(super) fn next(run: &RunArgs, now: &str, verb: &str) -> Result<(), Failure> {
+pub(super) fn print_next_step(run: &RunArgs, message: &str, command: &str) -> Result<(), Failure> {
     if run.check || run.output != Format::Text {
         return Ok(());
     }
     let inventory = run.inventory.to_string_lossy();
-    output::line(&format!("\n{now}\n  k3sup-rs {verb} -i {}", shell_words::quote(&inventory)))
+    output::line(&format!(
+        "\n{message}\n  k3sup-rs {command} -i {}",
+        shell_words::quote(&inventory)
+    ))
 }

@@ -58,7 +58,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     match args.output {
         Format::Json => json(&findings, args.force)?,
         Format::Text => {
-            let style = Style { colour: output::paints(&std::io::stdout()) };
+            let style = Style { colour: output::supports_colour(&std::io::stdout()) };
             let text = if std::io::stdout().is_terminal() {
                 report::checks::table(&findings, style)
             } else {

@@ -1,6 +1,6 @@
 //! `k3sup-rs remove NODE`: permanently removes a node and all references to it from the cluster.
 
-use k3sup_rs_ansible::inventory::Place;
+use k3sup_rs_ansible::inventory::HostMention;
 use k3sup_rs_core::error::Failure;
 
 use super::output::{self, Format};
@@ -47,7 +47,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
 pub(super) fn print_inventory_edit(
     run: &RunArgs,
     heading: &str,
-    lines: &[Place],
+    lines: &[HostMention],
     advice: &str,
 ) -> Result<(), Failure> {
     if run.output != Format::Text || run.check {

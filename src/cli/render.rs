@@ -25,7 +25,7 @@ The host is not contacted, so it is assumed to run Debian with systemd and to ha
 Override these facts with -e, for example `-e ansible_os_family=Alpine`.")]
 pub struct Args {
     /// File to render
-    what: What,
+    what: RenderTarget,
     #[command(flatten)]
     inventory: InventoryArgs,
     /// Host to render for; optional if only one host applies
@@ -44,7 +44,7 @@ pub struct Args {
 
 /// The files that can be rendered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum What {
+enum RenderTarget {
     /// HAProxy's configuration on a load balancer
     Haproxy,
     /// keepalived's configuration on a load balancer
@@ -67,7 +67,7 @@ enum What {
     K3os,
 }
 
-impl What {
+impl RenderTarget {
     fn file(self) -> HostFile {
         match self {
             Self::Haproxy => HostFile::Haproxy,
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn messages_name_files_as_the_command_line_does() {
-        for what in What::value_variants() {
+        for what in RenderTarget::value_variants() {
             assert_eq!(what.to_possible_value().unwrap().get_name(), what.file().name());
         }
     }

@@ -24,5 +24,5 @@ pub struct Args {
 pub async fn run(args: Args) -> Result<(), Failure> {
     reset(&args.run.context()).await?;
     let now = "The hosts have been reset. To create the cluster again:";
-    playbook::next(&args.run, now, "up")
+    playbook::print_next_step(&args.run, now, "up")
 }

@@ -1,6 +1,6 @@
 //! `k3sup-rs restore` and `k3sup-rs recover`.
 
-use k3sup_rs_cluster::fence::Operation;
+use k3sup_rs_cluster::fence::FenceOperation;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use serde_json::json;
 
@@ -114,7 +114,7 @@ pub(super) fn show_event(event: &RestoreEvent<'_>, format: Format) -> Result<(),
             }
             output::line("\nPlan:")?;
             for (number, step) in steps.iter().enumerate() {
-                output::line(&format!("{:>4}. {}", number + 1, step.words(intent)))?;
+                output::line(&format!("{:>4}. {}", number + 1, step.describe(intent)))?;
             }
             Ok(())
         }
@@ -122,7 +122,7 @@ pub(super) fn show_event(event: &RestoreEvent<'_>, format: Format) -> Result<(),
             output::line(&json!({ "event": "step", "step": step }).to_string())
         }
         (RestoreEvent::Step { intent, step }, Format::Text) => {
-            output::line(&format!("* {}", step.words(intent)))
+            output::line(&format!("* {}", step.describe(intent)))
         }
         (RestoreEvent::Notice { kind, message }, Format::Json) => {
             output::line(&json!({ "event": kind, "message": message }).to_string())
@@ -143,7 +143,7 @@ fn show_outcome(outcome: RestoreOutcome, format: Format) -> Result<(), Failure> 
             Err(Failure::new(ExitCode::WouldChange, "a run would change something"))
         }
         RestoreOutcome::Done { .. } if format == Format::Json => Ok(()),
-        RestoreOutcome::Done { operation: Operation::Rollback, .. } => {
+        RestoreOutcome::Done { operation: FenceOperation::Rollback, .. } => {
             output::line("rolled back to the previous data")
         }
         RestoreOutcome::Done { backup_directory: None, .. } => output::line("done"),

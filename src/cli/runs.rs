@@ -4,7 +4,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::history::{Outcome, Record, Story};
+use k3sup_rs_runner::history::{RunHistory, RunRecord, RunStatus};
 
 use super::output::{self, Format};
 use crate::ops::journal;
@@ -75,7 +75,7 @@ fn ls(args: &Ls) -> Result<(), Failure> {
     }
 }
 
-fn table(records: &[Record], now_unix_s: u64) -> String {
+fn table(records: &[RunRecord], now_unix_s: u64) -> String {
     let mut table =
         output::table(["RUN", "BEGAN", "AGE", "TOOK", "CLUSTER", "WHAT", "BY", "RESULT"]);
     for record in records {
@@ -98,16 +98,16 @@ fn dash(text: &str) -> String {
     if text.is_empty() { "-".to_owned() } else { text.to_owned() }
 }
 
-fn result(record: &Record) -> String {
+fn result(record: &RunRecord) -> String {
     match (record.outcome, record.exit, &record.message) {
-        (Outcome::Ok, ..) => "ok".to_owned(),
-        (Outcome::Failed, Some(exit), Some(message)) => {
+        (RunStatus::Ok, ..) => "ok".to_owned(),
+        (RunStatus::Failed, Some(exit), Some(message)) => {
             let line = message.lines().next().unwrap_or_default();
             format!("failed ({exit}): {line}")
         }
-        (Outcome::Failed, ..) => "failed".to_owned(),
-        (Outcome::Running, ..) => "running".to_owned(),
-        (Outcome::Died, ..) => "died".to_owned(),
+        (RunStatus::Failed, ..) => "failed".to_owned(),
+        (RunStatus::Running, ..) => "running".to_owned(),
+        (RunStatus::Died, ..) => "died".to_owned(),
     }
 }
 
@@ -122,9 +122,9 @@ fn show(args: &Show) -> Result<(), Failure> {
     }
 }
 
-fn text(story: &Story) -> String {
-    let Record { beginning, began_unix_ms, last_unix_ms, .. } = &story.record;
-    let mut shown = vec![
+fn text(story: &RunHistory) -> String {
+    let RunRecord { beginning, began_unix_ms, last_unix_ms, .. } = &story.record;
+    let mut output_lines = vec![
         format!("run        {}", beginning.id),
         format!("what       {}", dash(&beginning.what)),
         format!("cluster    {}", dash(&beginning.cluster)),
@@ -135,27 +135,28 @@ fn text(story: &Story) -> String {
         format!("last event {}", time(*last_unix_ms)),
         format!("result     {}", result(&story.record)),
     ];
-    let style = Style { colour: output::paints(&std::io::stdout()) };
+    let style = Style { colour: output::supports_colour(&std::io::stdout()) };
     let detail = Detail { diff: true, verbosity: 1, style };
     for (at, event) in &story.events {
-        let said = lines(event, detail);
+        let event_lines = lines(event, detail);
         let clock = clock(*at);
-        shown.extend(said.into_iter().map(|line| match line.as_str() {
+        output_lines.extend(event_lines.into_iter().map(|line| match line.as_str() {
             "" => line,
             _ => format!("{clock}  {line}"),
         }));
     }
     if story.record.damaged > 0 {
-        shown.push(format!("\n{} lines of the journal cannot be read", story.record.damaged));
+        output_lines
+            .push(format!("\n{} lines of the journal cannot be read", story.record.damaged));
     }
-    if story.record.outcome == Outcome::Died {
-        shown.push(format!(
+    if story.record.outcome == RunStatus::Died {
+        output_lines.push(format!(
             "\nThe run ended unexpectedly. Run it again to resume: k3sup-rs {} -i {}",
             dash(&beginning.what),
             dash(&beginning.inventory)
         ));
     }
-    shown.join("\n")
+    output_lines.join("\n")
 }
 
 /// Formats a timestamp like `2026-11-21T10:45:00Z`.

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_node::node::config::{Command, ServerConfig, Values};
+use k3sup_rs_node::node::config::{ConfigValues, NodeCommand, ServerConfig};
 use k3sup_rs_node::node::server::Server;
 use k3sup_rs_node::node::{config, host, reset};
 use sd_notify::NotifyState;
@@ -140,21 +140,21 @@ pub struct NodeArgs {
 }
 
 /// A flag's name and its command-line values.
-pub(crate) type Given<'a> = (&'static str, Vec<&'a str>);
+pub(crate) type CommandLineFlag<'a> = (&'static str, Vec<&'a str>);
 
 /// Returns the entry for a flag with at most one value.
-pub(crate) fn one<'a>(name: &'static str, value: Option<&'a str>) -> Given<'a> {
+pub(crate) fn one<'a>(name: &'static str, value: Option<&'a str>) -> CommandLineFlag<'a> {
     (name, value.into_iter().collect())
 }
 
 /// Returns the entry for a repeatable flag.
-pub(crate) fn many<'a>(name: &'static str, values: &'a [String]) -> Given<'a> {
+pub(crate) fn many<'a>(name: &'static str, values: &'a [String]) -> CommandLineFlag<'a> {
     (name, values.iter().map(String::as_str).collect())
 }
 
 impl NodeArgs {
     /// Returns the flag values in the form that the configuration loader takes.
-    pub(crate) fn given(&self) -> Vec<Given<'_>> {
+    pub(crate) fn flag_values(&self) -> Vec<CommandLineFlag<'_>> {
         vec![
             one("token", self.token.as_ref().map(Secret::expose)),
             one("token-file", self.token_file.as_deref()),
@@ -172,8 +172,8 @@ impl NodeArgs {
 }
 
 impl Args {
-    fn given(&self) -> Vec<Given<'_>> {
-        let mut given = self.node.given();
+    fn flag_values(&self) -> Vec<CommandLineFlag<'_>> {
+        let mut given = self.node.flag_values();
         given.extend([
             one("cluster-init", self.cluster_init.as_deref()),
             one("cluster-reset", self.cluster_reset.as_deref()),
@@ -187,24 +187,24 @@ impl Args {
             one("write-kubeconfig-mode", self.write_kubeconfig_mode.as_deref()),
             many("etcd-arg", &self.etcd_arg),
         ]);
-        given.extend(self.snapshots.given());
+        given.extend(self.snapshots.flag_values());
         given
     }
 
     /// Builds the configuration from the command line, the configuration file and the environment.
     pub(crate) fn config(&self) -> Result<ServerConfig, Failure> {
-        let line = Values::from_command_line(self.given());
-        let (values, file) = gather(Command::Server, line, self.node.config.as_deref())?;
+        let line = ConfigValues::from_command_line(self.flag_values());
+        let (values, file) = gather(NodeCommand::Server, line, self.node.config.as_deref())?;
         Ok(ServerConfig::from_values(&values, &file)?)
     }
 }
 
 /// Merges the command line, the configuration file and the process's environment.
 pub(crate) fn gather(
-    command: Command,
-    line: Values,
+    command: NodeCommand,
+    line: ConfigValues,
     file: Option<&Path>,
-) -> Result<(Values, PathBuf), Failure> {
+) -> Result<(ConfigValues, PathBuf), Failure> {
     Ok(config::gather(command, line, file, |name| std::env::var(name).ok())?)
 }
 

@@ -2,7 +2,7 @@
 
 use k3sup_rs_core::secret::Secret;
 
-use super::server::{Given, one};
+use super::server::{CommandLineFlag, one};
 
 /// The schedule and storage of snapshots.
 #[derive(Debug, clap::Args)]
@@ -78,7 +78,7 @@ pub struct SnapshotFlags {
 
 impl SnapshotFlags {
     /// Returns the flag values in the form that the configuration loader takes.
-    pub(crate) fn given(&self) -> Vec<Given<'_>> {
+    pub(crate) fn flag_values(&self) -> Vec<CommandLineFlag<'_>> {
         vec![
             one("etcd-disable-snapshots", self.etcd_disable_snapshots.as_deref()),
             one("etcd-snapshot-schedule-cron", self.etcd_snapshot_schedule_cron.as_deref()),

@@ -2,15 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_ansible::inventory::{Inventory, Need};
+use k3sup_rs_ansible::inventory::{Inventory, ValidationLevel};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml;
-use k3sup_rs_runner::reach::Asked;
+use k3sup_rs_runner::reach::LoginOptions;
 
-use super::ask::Passwords;
 use super::observer::Terminal;
 use super::output::Format;
+use super::prompt::Passwords;
 use super::vault::VaultArgs;
 #[doc(hidden)]
 pub use crate::ops::journal::now_unix_s;
@@ -50,14 +50,20 @@ impl Target {
     }
 
     /// Returns the login options, prompting for passwords if requested.
-    pub fn asked(&self) -> Result<Asked, Failure> {
+    pub fn asked(&self) -> Result<LoginOptions, Failure> {
         self.passwords.ask()
     }
 
     /// Reads the cluster's inventory, reporting all of its errors at once.
     pub fn read(&self) -> Result<Inventory, Failure> {
         let sources = [self.inventory.display().to_string()];
-        super::inventory::read(&sources, &self.extra_vars, &self.vault, None, Need::Cluster)
+        super::inventory::read(
+            &sources,
+            &self.extra_vars,
+            &self.vault,
+            None,
+            ValidationLevel::Cluster,
+        )
     }
 }
 

@@ -7,7 +7,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::token::generate_password;
 use k3sup_rs_core::secret::Secret;
 
-use super::certificate::Here;
+use super::certificate::LocalNodeArgs;
 use super::output::{self, Format};
 use super::playbook::RunArgs;
 use super::target::Target;
@@ -49,7 +49,7 @@ pub struct Rotate {
     new_token_file: Option<PathBuf>,
     /// Local node options
     #[command(flatten)]
-    node: Here,
+    node: LocalNodeArgs,
 }
 
 /// Arguments of `token show`.

@@ -62,19 +62,19 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
             )
         }
     };
-    output::line(&format!("\n{} {next}", is_up(&inventory)))
+    output::line(&format!("\n{} {next}", success_message(&inventory)))
 }
 
 /// Returns the success message with the number of hosts per role.
-fn is_up(inventory: &Inventory) -> String {
-    let of = |role: Role, noun: &str| {
+fn success_message(inventory: &Inventory) -> String {
+    let count_role = |role: Role, noun: &str| {
         let count = inventory.hosts.iter().filter(|host| host.role() == Some(role)).count();
         (count > 0).then(|| checks::count(count, noun))
     };
     let hosts = [
-        of(Role::Server, "server"),
-        of(Role::Agent, "agent"),
-        of(Role::LoadBalancer, "load balancer"),
+        count_role(Role::Server, "server"),
+        count_role(Role::Agent, "agent"),
+        count_role(Role::LoadBalancer, "load balancer"),
     ];
     let hosts = hosts.into_iter().flatten().collect::<Vec<_>>().join(", ");
     format!("The cluster is up: {hosts}.")

@@ -8,7 +8,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::vault::Vault;
 
-use super::ask;
+use super::prompt;
 
 /// The label of an unlabelled password.
 const DEFAULT: &str = "default";
@@ -47,7 +47,7 @@ impl VaultArgs {
             vault.add(
                 label,
                 match source {
-                    "prompt" | "prompt_ask_vault_pass" => asked(label)?,
+                    "prompt" | "prompt_ask_vault_pass" => prompt_password(label)?,
                     file => from_file(Path::new(file), label)?,
                 },
             );
@@ -56,14 +56,14 @@ impl VaultArgs {
             vault.add(DEFAULT, from_file(file, DEFAULT)?);
         }
         if self.ask_vault_pass {
-            vault.add(DEFAULT, asked(DEFAULT)?);
+            vault.add(DEFAULT, prompt_password(DEFAULT)?);
         }
         Ok(vault)
     }
 }
 
-fn asked(label: &str) -> Result<Secret, Failure> {
-    ask::new_secret(&format!("vault password ({label})"), false)
+fn prompt_password(label: &str) -> Result<Secret, Failure> {
+    prompt::new_secret(&format!("vault password ({label})"), false)
 }
 
 /// Reads a password from a file, or from its output if the file is executable, and trims
@@ -72,8 +72,8 @@ fn from_file(path: &Path, label: &str) -> Result<Secret, Failure> {
     let bad = |why: String| {
         Failure::new(ExitCode::BadInput, format!("vault password {}: {why}", path.display()))
     };
-    let facts = path.metadata().map_err(|error| bad(error.to_string()))?;
-    let bytes = if facts.permissions().mode() & 0o111 == 0 {
+    let metadata = path.metadata().map_err(|error| bad(error.to_string()))?;
+    let bytes = if metadata.permissions().mode() & 0o111 == 0 {
         std::fs::read(path).map_err(|error| bad(error.to_string()))?
     } else {
         let program = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());

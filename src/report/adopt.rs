@@ -1,6 +1,6 @@
 //! Renders the result of `adopt`.
 
-use k3sup_rs_k3s::adopted::Node;
+use k3sup_rs_k3s::adopted::AdoptedNode;
 
 use crate::ops::adopt::AdoptOutcome;
 
@@ -49,7 +49,7 @@ pub(crate) fn summary(file: &str, outcome: &AdoptOutcome) -> String {
     lines.join("\n")
 }
 
-fn versions(nodes: &[Node]) -> String {
+fn versions(nodes: &[AdoptedNode]) -> String {
     let mut versions: Vec<&str> = nodes.iter().map(|node| node.version.as_str()).collect();
     versions.sort_unstable();
     versions.dedup();

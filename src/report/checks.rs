@@ -34,23 +34,23 @@ pub fn table(findings: &[Finding], style: Style) -> String {
     let mut rows = table_of(&headers);
     for host in hosts(findings) {
         let cells = COLUMNS.iter().map(|(_, checks)| {
-            let own = findings.iter().filter(|found| {
-                found.host.as_deref() == Some(host) && checks.contains(&found.check)
+            let own = findings.iter().filter(|finding| {
+                finding.host.as_deref() == Some(host) && checks.contains(&finding.check)
             });
             // Ties go to the last finding: the system description is more useful than reachability.
-            own.max_by_key(|found| found.severity).map_or_else(|| "-".to_owned(), cell)
+            own.max_by_key(|finding| finding.severity).map_or_else(|| "-".to_owned(), cell)
         });
         let row: Vec<String> = [host.to_owned()].into_iter().chain(cells).collect();
         rows.add_row(row);
     }
     let mut text = render(&mut rows);
-    for found in findings.iter().filter(|found| found.host.is_none()) {
+    for finding in findings.iter().filter(|finding| finding.host.is_none()) {
         let _ = write!(
             text,
             "\n{} {}: {}",
-            mark(found.severity, style),
-            found.check.name(),
-            found.value
+            mark(finding.severity, style),
+            finding.check.name(),
+            finding.value
         );
     }
     text
@@ -58,18 +58,19 @@ pub fn table(findings: &[Finding], style: Style) -> String {
 
 /// Returns the hosts in the order of the findings.
 fn hosts(findings: &[Finding]) -> Vec<&str> {
-    let mut hosts: Vec<&str> = findings.iter().filter_map(|found| found.host.as_deref()).collect();
+    let mut hosts: Vec<&str> =
+        findings.iter().filter_map(|finding| finding.host.as_deref()).collect();
     hosts.dedup();
     hosts
 }
 
 /// Formats a value with a severity mark that is visible without colour.
-fn cell(found: &Finding) -> String {
-    match found.severity {
-        Severity::Good => found.value.clone(),
-        Severity::Unknown => format!("{} ?", found.value),
-        Severity::Warning => format!("{} !", found.value),
-        Severity::Bad => format!("{} ✗", found.value),
+fn cell(finding: &Finding) -> String {
+    match finding.severity {
+        Severity::Good => finding.value.clone(),
+        Severity::Unknown => format!("{} ?", finding.value),
+        Severity::Warning => format!("{} !", finding.value),
+        Severity::Bad => format!("{} ✗", finding.value),
     }
 }
 
@@ -86,11 +87,11 @@ fn mark(severity: Severity, style: Style) -> String {
 /// Renders one line per finding, for pipes: severity, host, check, value and message.
 pub fn lines(findings: &[Finding]) -> String {
     let width = hosts(findings).iter().map(|host| host.len()).max().unwrap_or(0).max(CLUSTER.len());
-    let line = |found: &Finding| {
-        let host = found.host.as_deref().unwrap_or(CLUSTER);
-        let (severity, check) = (found.severity.word(), found.check.name());
-        let line = format!("{severity:<8} {host:<width$}  {check:<13} {}", found.value);
-        if found.message.is_empty() { line } else { format!("{line}: {}", found.message) }
+    let line = |finding: &Finding| {
+        let host = finding.host.as_deref().unwrap_or(CLUSTER);
+        let (severity, check) = (finding.severity.word(), finding.check.name());
+        let line = format!("{severity:<8} {host:<width$}  {check:<13} {}", finding.value);
+        if finding.message.is_empty() { line } else { format!("{line}: {}", finding.message) }
     };
     findings.iter().map(line).collect::<Vec<_>>().join("\n")
 }
@@ -98,14 +99,14 @@ pub fn lines(findings: &[Finding]) -> String {
 /// Renders the problems, worst first, each with its host, description, impact and suggested action.
 pub fn wrong(findings: &[Finding], style: Style) -> String {
     let mut wrong: Vec<&Finding> =
-        findings.iter().filter(|found| found.severity >= Severity::Warning).collect();
-    wrong.sort_by_key(|found| std::cmp::Reverse(found.severity));
+        findings.iter().filter(|finding| finding.severity >= Severity::Warning).collect();
+    wrong.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     let mut groups: Vec<Vec<&Finding>> = Vec::new();
-    for found in wrong {
-        let is_alike = |group: &&mut Vec<&Finding>| group.iter().all(|other| alike(found, other));
+    for finding in wrong {
+        let is_alike = |group: &&mut Vec<&Finding>| group.iter().all(|other| alike(finding, other));
         match groups.iter_mut().find(is_alike) {
-            Some(group) => group.push(found),
-            None => groups.push(vec![found]),
+            Some(group) => group.push(finding),
+            None => groups.push(vec![finding]),
         }
     }
     groups.iter().map(|group| block(group, style)).collect::<Vec<_>>().join("\n")
@@ -113,28 +114,28 @@ pub fn wrong(findings: &[Finding], style: Style) -> String {
 
 /// Returns whether two hosts have the same finding, apart from the numbers that were measured.
 fn alike(one: &Finding, other: &Finding) -> bool {
-    let key = |found: &Finding| {
-        let text = found.message.replace(|each: char| each.is_ascii_digit(), "");
-        (found.severity, found.check, text, shared_action(found), found.host.is_some())
+    let key = |finding: &Finding| {
+        let text = finding.message.replace(|each: char| each.is_ascii_digit(), "");
+        (finding.severity, finding.check, text, shared_action(finding), finding.host.is_some())
     };
     one.host != other.host && key(one) == key(other)
 }
 
 /// Returns a finding's action without the name of its own host.
-fn shared_action(found: &Finding) -> Option<String> {
-    let host = found.host.as_deref().unwrap_or_default();
-    Some(found.action.as_ref()?.replace(&format!(" on {host};"), " on each;"))
+fn shared_action(finding: &Finding) -> Option<String> {
+    let host = finding.host.as_deref().unwrap_or_default();
+    Some(finding.action.as_ref()?.replace(&format!(" on {host};"), " on each;"))
 }
 
 /// Renders findings that are alike: a line for each distinct message, then what they share.
 fn block(group: &[&Finding], style: Style) -> String {
     let Some(first) = group.first() else { return String::new() };
     let mut text = String::new();
-    for (hosts, message) in hosts_by(group, |found| &found.message) {
+    for (hosts, message) in hosts_by(group, |finding| &finding.message) {
         let hosts = if hosts.is_empty() { hosts } else { format!("{hosts}: ") };
         let _ = writeln!(text, "{}: {hosts}{message}", mark(first.severity, style));
     }
-    let values = match hosts_by(group, |found| &found.value).as_slice() {
+    let values = match hosts_by(group, |finding| &finding.value).as_slice() {
         [(_, value)] => (*value).to_owned(),
         several => {
             let each = several.iter().map(|(hosts, value)| format!("{value} ({hosts})"));
@@ -152,11 +153,11 @@ fn block(group: &[&Finding], style: Style) -> String {
 /// Returns each distinct text of a group with the hosts that have it, in the group's order.
 fn hosts_by<'a>(group: &[&'a Finding], text: fn(&Finding) -> &String) -> Vec<(String, &'a str)> {
     let mut distinct: Vec<(String, &str)> = Vec::new();
-    for found in group {
-        let host = found.host.as_deref().unwrap_or_default();
-        match distinct.iter_mut().find(|(_, known)| known == text(found)) {
+    for finding in group {
+        let host = finding.host.as_deref().unwrap_or_default();
+        match distinct.iter_mut().find(|(_, known)| known == text(finding)) {
             Some((hosts, _)) => *hosts = format!("{hosts}, {host}"),
-            None => distinct.push((host.to_owned(), text(found))),
+            None => distinct.push((host.to_owned(), text(finding))),
         }
     }
     distinct
@@ -164,10 +165,11 @@ fn hosts_by<'a>(group: &[&'a Finding], text: fn(&Finding) -> &String) -> Vec<(St
 
 /// Renders the output of `doctor`: the problems and a summary line.
 pub fn diagnosis(findings: &[Finding], style: Style) -> String {
-    let of = |severity| findings.iter().filter(|found| found.severity == severity).count();
-    let (bad, warnings) = (of(Severity::Bad), of(Severity::Warning));
+    let count_severity =
+        |severity| findings.iter().filter(|finding| finding.severity == severity).count();
+    let (bad, warnings) = (count_severity(Severity::Bad), count_severity(Severity::Warning));
     let checked = count(findings.len(), "thing");
-    let unknown = match of(Severity::Unknown) {
+    let unknown = match count_severity(Severity::Unknown) {
         0 => String::new(),
         some => format!(", {some} could not be measured"),
     };

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use comfy_table::Table;
-use k3sup_rs_cluster::snapshots::SnapshotStanding;
+use k3sup_rs_cluster::snapshots::ServerSnapshotStatus;
 use k3sup_rs_cluster::view::{ClusterView, MemberView, NodeView};
 use k3sup_rs_core::quorum::{quorum, survives};
 use k3sup_rs_terminal::table::{render, table};
@@ -182,7 +182,7 @@ fn warnings(view: &ClusterView, now_unix_s: u64) -> Vec<String> {
     if voters > 0 && voters.is_multiple_of(2) {
         warnings.push(format!("{voters} voters survive no more failures than {}", voters - 1));
     }
-    warnings.extend(view.snapshots.iter().flat_map(SnapshotStanding::warnings));
+    warnings.extend(view.snapshots.iter().flat_map(ServerSnapshotStatus::warnings));
     for member in view.members.iter().filter(|member| !member.healthy) {
         let name = if member.name.is_empty() { &member.id } else { &member.name };
         warnings.push(format!("member {name} does not answer"));
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn who_watches_sees_what_changes_on_a_small_terminal() {
+    fn watch_output_fits_a_small_terminal() {
         let text = watched(&view(), "HOST   LOAD\na      0.5", 100);
         assert!(text.contains("MEMBER") && text.contains("a      0.5"), "{text}");
         assert!(text.contains("the first certificate expires in"), "{text}");
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_quorum_is_shouted() {
+    fn lost_quorum_is_prominent() {
         let mut view = view();
         view.leader_id = None;
         for member in &mut view.members {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use k3sup_rs_runner::event::Event;
 
-use super::short::named;
+use super::short::host_list;
 use super::text::clean;
 
 /// Time between two lines about the same step.
@@ -35,7 +35,7 @@ impl Heartbeat {
                 None
             }
             Event::Task { name, .. } => {
-                Some(format!("{}: still waiting for \"{}\"", named(&self.batch), clean(name)))
+                Some(format!("{}: still waiting for \"{}\"", host_list(&self.batch), clean(name)))
             }
             Event::Recap { .. } => None,
             _ => return,

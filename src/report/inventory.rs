@@ -12,7 +12,7 @@ pub(crate) fn list(inventory: &Inventory, hosts: &[&Host]) -> Map<String, Json> 
     // As in `ansible-inventory --list`, templates are not rendered.
     let vars: Map<String, Json> = hosts
         .iter()
-        .map(|host| (host.name.clone(), Json::Object(shown_vars(host, &|_, value| value.clone()))))
+        .map(|host| (host.name.clone(), Json::Object(masked_vars(host, &|_, value| value.clone()))))
         .collect();
     let mut all = groups(inventory);
     all.insert("_meta".to_owned(), json!({ "hostvars": vars }));
@@ -83,7 +83,7 @@ pub(crate) fn groups(inventory: &Inventory) -> Map<String, Json> {
         if let Some(hosts) = hosts {
             group.insert("hosts".to_owned(), json!(hosts));
         }
-        let children = below(inventory, name);
+        let children = child_groups(inventory, name);
         if !children.is_empty() {
             group.insert("children".to_owned(), json!(children));
         }
@@ -94,14 +94,14 @@ pub(crate) fn groups(inventory: &Inventory) -> Map<String, Json> {
     all
 }
 
-fn below<'a>(inventory: &'a Inventory, group: &str) -> &'a [String] {
+fn child_groups<'a>(inventory: &'a Inventory, group: &str) -> &'a [String] {
     inventory.children.get(group).map(Vec::as_slice).unwrap_or_default()
 }
 
 /// Renders the group tree like `ansible-inventory --graph`.
 pub(crate) fn graph(inventory: &Inventory) -> String {
     let mut lines = vec!["@all:".to_owned()];
-    for group in below(inventory, "all") {
+    for group in child_groups(inventory, "all") {
         branch(inventory, group, 1, &mut lines);
     }
     lines.join("\n")
@@ -110,7 +110,7 @@ pub(crate) fn graph(inventory: &Inventory) -> String {
 fn branch(inventory: &Inventory, group: &str, depth: usize, lines: &mut Vec<String>) {
     let indent = "  |".repeat(depth);
     lines.push(format!("{indent}--@{group}:"));
-    for child in below(inventory, group) {
+    for child in child_groups(inventory, group) {
         branch(inventory, child, depth + 1, lines);
     }
     for host in inventory.own_hosts.get(group).into_iter().flatten() {
@@ -121,7 +121,7 @@ fn branch(inventory: &Inventory, group: &str, depth: usize, lines: &mut Vec<Stri
 /// Returns the host's rendered variables. Those that fail to render are returned as written.
 pub(crate) fn rendered_vars(host: &Host) -> Map<String, Json> {
     let engine = Engine::new();
-    shown_vars(host, &|name, value| {
+    masked_vars(host, &|name, value| {
         let lookup = json!(format!("{{{{ {name} }}}}"));
         match engine.evaluate(&lookup, &host.vars) {
             Ok(evaluated) if evaluated.secret => Json::from(MASK),
@@ -133,7 +133,7 @@ pub(crate) fn rendered_vars(host: &Host) -> Map<String, Json> {
 
 /// Returns the host's variables with secrets masked. `template` supplies the value to show for a
 /// templated variable.
-fn shown_vars(host: &Host, template: &dyn Fn(&str, &Json) -> Json) -> Map<String, Json> {
+fn masked_vars(host: &Host, template: &dyn Fn(&str, &Json) -> Json) -> Map<String, Json> {
     let show = |name: &str, var: &Var| match var {
         Var::Secret(_) | Var::Sensitive { .. } => Json::from(MASK),
         Var::Unknown => Json::Null,

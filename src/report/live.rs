@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 use k3sup_rs_runner::event::Event;
-use k3sup_rs_terminal::output::moving;
+use k3sup_rs_terminal::output::progress_display;
 
-use super::short::named;
+use super::short::host_list;
 use super::text::clean;
 
 /// The redraw interval.
@@ -16,7 +16,7 @@ const TICK: Duration = Duration::from_millis(200);
 
 /// The state of the progress display.
 #[derive(Default)]
-pub(super) struct Live {
+pub(super) struct LiveProgress {
     uploads: BTreeMap<String, ProgressBar>,
     /// Drawn from the first connection to the recap.
     line: Option<ProgressBar>,
@@ -27,7 +27,7 @@ pub(super) struct Live {
     batch: Vec<String>,
 }
 
-impl Live {
+impl LiveProgress {
     /// Updates the display from `event`.
     pub(super) fn event(&mut self, event: &Event) {
         match event {
@@ -42,7 +42,7 @@ impl Live {
                 }
                 // During a play, the current step takes priority.
                 if self.batch.is_empty() {
-                    self.say(&match self.awaited.len() {
+                    self.set_message(&match self.awaited.len() {
                         0 => "inspecting the hosts".to_owned(),
                         _ => format!("connecting to {}", self.hosts_awaited()),
                     });
@@ -50,11 +50,11 @@ impl Live {
             }
             Event::Play { hosts, .. } => self.batch.clone_from(hosts),
             Event::Task { name, .. } => {
-                self.say(&format!("{}: {name}", named(&self.batch)));
+                self.set_message(&format!("{}: {name}", host_list(&self.batch)));
                 self.line.iter().for_each(ProgressBar::reset_elapsed);
             }
             Event::Retry { host, task, left } => {
-                self.say(&format!("{host}: {task}, {left} more tries"));
+                self.set_message(&format!("{host}: {task}, {left} more tries"));
             }
             Event::Recap { .. } => {
                 self.over = true;
@@ -65,27 +65,27 @@ impl Live {
     }
 
     fn hosts_awaited(&self) -> String {
-        named(&self.awaited.iter().cloned().collect::<Vec<_>>())
+        host_list(&self.awaited.iter().cloned().collect::<Vec<_>>())
     }
 
-    fn say(&mut self, text: &str) {
+    fn set_message(&mut self, text: &str) {
         if self.over {
             return;
         }
-        let begin = || {
-            let line = moving().add(ProgressBar::new_spinner());
+        let start_spinner = || {
+            let line = progress_display().add(ProgressBar::new_spinner());
             if let Ok(style) = ProgressStyle::with_template("{spinner} {elapsed} {wide_msg}") {
                 line.set_style(style);
             }
             line.enable_steady_tick(TICK);
             line
         };
-        self.line.get_or_insert_with(begin).set_message(clean(text));
+        self.line.get_or_insert_with(start_spinner).set_message(clean(text));
     }
 
     fn upload(&mut self, host: &str, done_bytes: u64, total_bytes: u64) {
         let bar = self.uploads.entry(host.to_owned()).or_insert_with(|| {
-            let bar = moving().add(ProgressBar::new(total_bytes));
+            let bar = progress_display().add(ProgressBar::new(total_bytes));
             let template = "{prefix:20} {bar:30} {bytes:>10}/{total_bytes} {bytes_per_sec}";
             if let Ok(style) = ProgressStyle::with_template(template) {
                 bar.set_style(style);

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_that_does_not_answer_says_why() {
+    fn unresponsive_host_shows_the_reason() {
         let known = HostLoad {
             host: "a".into(),
             load_milli: Some(1250),

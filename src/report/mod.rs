@@ -1,11 +1,11 @@
 //! Renders events as text, tables and JSON, independently of how they were produced.
 
 pub(crate) mod adopt;
-pub mod answers;
 pub(crate) mod certificates;
 pub mod checks;
 pub mod cluster;
 pub(crate) mod defrag;
+pub mod exec_results;
 mod heartbeat;
 pub(crate) mod inventory;
 mod live;

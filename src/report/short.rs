@@ -29,7 +29,7 @@ const RECAP_MAX: usize = 10;
 struct Step {
     name: String,
     handler: bool,
-    begun: Duration,
+    started_at: Duration,
     took: Duration,
     /// The hosts on which the step made changes.
     changed: Vec<String>,
@@ -37,7 +37,7 @@ struct Step {
 
 /// The state of the compact output during a run.
 #[derive(Clone, Debug)]
-pub struct Short {
+pub struct CompactOutput {
     detail: Detail,
     /// The terminal width. Without a terminal, lines are not wrapped.
     width: Option<usize>,
@@ -53,7 +53,7 @@ pub struct Short {
     steps: Vec<Step>,
 }
 
-impl Short {
+impl CompactOutput {
     /// Creates the state for a new run.
     pub fn new(detail: Detail, width: Option<usize>) -> Self {
         Self {
@@ -76,11 +76,11 @@ impl Short {
         match event {
             Event::Run { check, .. } => {
                 self.check = *check;
-                let said = style.paint(Paint::Notice, "This is a check: nothing is changed.");
-                if *check { vec![said] } else { Vec::new() }
+                let output = style.paint(Paint::Notice, "This is a check: nothing is changed.");
+                if *check { vec![output] } else { Vec::new() }
             }
             Event::Play { name, hosts } => {
-                let said = self.told(at);
+                let output = self.flush_steps(at);
                 // Plays with a custom batch order append the batch's hosts to their name.
                 let name = name.strip_suffix(&format!(": {}", hosts.join(", "))).unwrap_or(name);
                 if self.play != name {
@@ -88,24 +88,24 @@ impl Short {
                     self.title = Some(name.to_owned());
                 }
                 self.batch.clone_from(hosts);
-                said
+                output
             }
             Event::Task { name, handler } => {
                 self.end_step(at);
                 let (name, handler) = (name.clone(), *handler);
-                self.step = Some(Step { name, handler, begun: at, ..Step::default() });
+                self.step = Some(Step { name, handler, started_at: at, ..Step::default() });
                 Vec::new()
             }
             Event::Result(result) => self.result(result, at),
             Event::Warning { .. } | Event::Safety { .. } | Event::Undone { .. } => {
-                let mut said = self.told(at);
-                said.extend(text::lines(event, self.detail));
-                said
+                let mut output = self.flush_steps(at);
+                output.extend(text::lines(event, self.detail));
+                output
             }
             Event::Recap { hosts, elapsed_ms } => {
-                let mut said = self.told(at);
-                said.extend(self.recap(hosts, *elapsed_ms));
-                said
+                let mut output = self.flush_steps(at);
+                output.extend(self.recap(hosts, *elapsed_ms));
+                output
             }
             Event::Connect { .. } | Event::Upload { .. } | Event::Retry { .. } => Vec::new(),
         }
@@ -115,16 +115,16 @@ impl Short {
         let handler = self.step.as_ref().is_some_and(|step| step.handler);
         match result.status {
             Status::Failed | Status::Unreachable => {
-                let mut said = self.told(at);
-                said.extend(self.failure(result));
-                said
+                let mut output = self.flush_steps(at);
+                output.extend(self.failure(result));
+                output
             }
             Status::Changed if self.detail.diff && result.diff.is_some() => {
-                let mut said = self.told(at);
-                said.push(self.line(&result.host, &what(result)));
+                let mut output = self.flush_steps(at);
+                output.push(self.line(&result.host, &task_label(result)));
                 let diff = result.diff.iter().flat_map(|diff| diff.lines());
-                said.extend(diff.map(|line| text::diff_line(line, self.detail.style)));
-                said
+                output.extend(diff.map(|line| text::diff_line(line, self.detail.style)));
+                output
             }
             Status::Changed => {
                 if let Some(step) = &mut self.step
@@ -137,9 +137,9 @@ impl Short {
             // Messages from handlers are only of interest to playbook authors.
             Status::Ok if !handler => match &result.message {
                 Some(message) if message != HIDDEN => {
-                    let mut said = self.told(at);
-                    said.push(self.line(&result.host, message));
-                    said
+                    let mut output = self.flush_steps(at);
+                    output.push(self.line(&result.host, message));
+                    output
                 }
                 _ => Vec::new(),
             },
@@ -156,10 +156,12 @@ impl Short {
             _ => "FAILED",
         };
         let message = result.message.as_deref().map(clean).unwrap_or_default();
-        let told = format!("{word} {}: {}", result.host, what(result));
-        let told = if message.is_empty() { told } else { format!("{told}: {message}") };
+        let description = format!("{word} {}: {}", result.host, task_label(result));
+        let description =
+            if message.is_empty() { description } else { format!("{description}: {message}") };
         let paint = if result.ignored { Paint::Changed } else { Paint::Failed };
-        let mut lines: Vec<String> = told.lines().map(|line| style.paint(paint, line)).collect();
+        let mut lines: Vec<String> =
+            description.lines().map(|line| style.paint(paint, line)).collect();
         if let Some(diff) = result.diff.as_deref().filter(|_| self.detail.diff) {
             lines.extend(diff.lines().map(|line| text::diff_line(line, style)));
         }
@@ -172,7 +174,7 @@ impl Short {
     /// Finishes the current step.
     fn end_step(&mut self, at: Duration) {
         let Some(mut step) = self.step.take() else { return };
-        step.took = at.saturating_sub(step.begun);
+        step.took = at.saturating_sub(step.started_at);
         if step.changed.is_empty() && step.took >= WAIT {
             step.changed.clone_from(&self.batch);
         }
@@ -182,12 +184,16 @@ impl Short {
     }
 
     /// Flushes the finished steps, with one line per group of hosts that had the same changes.
-    fn told(&mut self, at: Duration) -> Vec<String> {
+    fn flush_steps(&mut self, at: Duration) -> Vec<String> {
         let under_way = self.step.as_ref().map(|step| (step.name.clone(), step.handler));
         self.end_step(at);
         // More results for the current step may follow.
-        self.step =
-            under_way.map(|(name, handler)| Step { name, handler, begun: at, ..Step::default() });
+        self.step = under_way.map(|(name, handler)| Step {
+            name,
+            handler,
+            started_at: at,
+            ..Step::default()
+        });
         let steps = std::mem::take(&mut self.steps);
         let mut groups: Vec<(&[String], Vec<String>)> = Vec::new();
         for step in &steps {
@@ -200,16 +206,19 @@ impl Short {
                 None => groups.push((&step.changed, vec![name])),
             }
         }
-        groups.iter().map(|(hosts, names)| self.line(&named(hosts), &names.join(", "))).collect()
+        groups
+            .iter()
+            .map(|(hosts, names)| self.line(&host_list(hosts), &names.join(", ")))
+            .collect()
     }
 
     /// Formats `host: text`, preceded by the play's name if that has not been shown yet.
-    fn line(&mut self, hosts: &str, said: &str) -> String {
+    fn line(&mut self, hosts: &str, output: &str) -> String {
         let style = self.detail.style;
         let title = self.title.take().map(|title| format!("{}\n", style.strong(&clean(&title))));
         let indent = hosts.chars().count() + 4;
-        let said = wrapped(&clean(said), indent, self.width);
-        format!("{}  {}: {said}", title.unwrap_or_default(), style.paint(Paint::Changed, hosts))
+        let output = wrapped(&clean(output), indent, self.width);
+        format!("{}  {}: {output}", title.unwrap_or_default(), style.paint(Paint::Changed, hosts))
     }
 
     fn recap(&self, hosts: &[HostRecap], elapsed_ms: u64) -> Vec<String> {
@@ -261,7 +270,7 @@ fn rows(hosts: &[HostRecap]) -> Vec<HostRecap> {
 }
 
 /// Returns the task name of a result, with its loop item.
-fn what(result: &TaskResult) -> String {
+fn task_label(result: &TaskResult) -> String {
     match &result.item {
         Some(item) => clean(&format!("{} ({item})", result.task)),
         None => clean(&result.task),
@@ -269,7 +278,7 @@ fn what(result: &TaskResult) -> String {
 }
 
 /// Joins host names, abbreviating a long list.
-pub(super) fn named(hosts: &[String]) -> String {
+pub(super) fn host_list(hosts: &[String]) -> String {
     if hosts.len() <= NAMED_MAX {
         return hosts.join(", ");
     }

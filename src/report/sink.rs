@@ -4,16 +4,16 @@ use std::io::{IsTerminal as _, Write};
 use std::time::Instant;
 
 use k3sup_rs_runner::event::{Event, EventSink, HostRecap};
-use k3sup_rs_terminal::output::{at_rest, moving};
+use k3sup_rs_terminal::output::{progress_display, with_progress_hidden};
 
 use super::heartbeat::{self, Heartbeat};
-use super::live::Live;
-use super::short::Short;
+use super::live::LiveProgress;
+use super::short::CompactOutput;
 use super::terminal::printable;
 use super::text::{Detail, lines};
 
 /// The level of detail at which a run is shown.
-pub enum Look {
+pub enum Verbosity {
     /// Every result, as ansible-playbook shows it.
     Whole,
     /// Only changes, long waits and failures, wrapped to the terminal width if there is a terminal.
@@ -28,15 +28,15 @@ pub enum Look {
 }
 
 /// Converts events to lines.
-enum Teller {
+enum LineFormatter {
     Whole {
         /// The headers of the play or task that has no result yet. Deferring them avoids an empty
         /// header for a task that was skipped on all hosts of the batch.
         pending: Vec<String>,
     },
-    Short(Box<Short>),
+    Short(Box<CompactOutput>),
     /// Compact output, buffered until the recap shows whether anything changed or failed.
-    Quiet(Box<Short>, Vec<String>),
+    Quiet(Box<CompactOutput>, Vec<String>),
     Warnings,
 }
 
@@ -44,30 +44,36 @@ enum Teller {
 pub struct TextSink<W: Write + Send> {
     out: W,
     detail: Detail,
-    teller: Teller,
-    live: Option<Live>,
+    formatter: LineFormatter,
+    live: Option<LiveProgress>,
     heartbeat: Option<Heartbeat>,
-    begun: Instant,
+    started_at: Instant,
 }
 
 impl<W: Write + Send> TextSink<W> {
     /// Creates a sink that writes to `out`. If `live` is set, progress is drawn on standard error.
-    pub fn new(out: W, look: &Look, detail: Detail, live: bool) -> Self {
-        let teller = match look {
-            Look::Whole => Teller::Whole { pending: Vec::new() },
-            Look::Short { width, quiet } => {
-                let short = Box::new(Short::new(detail, *width));
-                if *quiet { Teller::Quiet(short, Vec::new()) } else { Teller::Short(short) }
+    pub fn new(out: W, look: &Verbosity, detail: Detail, live: bool) -> Self {
+        let formatter = match look {
+            Verbosity::Whole => LineFormatter::Whole { pending: Vec::new() },
+            Verbosity::Short { width, quiet } => {
+                let short = Box::new(CompactOutput::new(detail, *width));
+                if *quiet {
+                    LineFormatter::Quiet(short, Vec::new())
+                } else {
+                    LineFormatter::Short(short)
+                }
             }
-            Look::Warnings => Teller::Warnings,
+            Verbosity::Warnings => LineFormatter::Warnings,
         };
-        let live = live.then(Live::default);
-        Self { out, detail, teller, live, heartbeat: None, begun: Instant::now() }
+        let live = live.then(LiveProgress::default);
+        Self { out, detail, formatter, live, heartbeat: None, started_at: Instant::now() }
     }
 
     /// Reports long steps on standard error, unless a live line shows them or the run is quiet.
     pub(crate) fn with_heartbeat(mut self) -> Self {
-        if self.live.is_none() && matches!(self.teller, Teller::Whole { .. } | Teller::Short(_)) {
+        if self.live.is_none()
+            && matches!(self.formatter, LineFormatter::Whole { .. } | LineFormatter::Short(_))
+        {
             self.heartbeat =
                 Some(Heartbeat::start(heartbeat::INTERVAL, k3sup_rs_terminal::output::error));
         }
@@ -79,7 +85,7 @@ impl<W: Write + Send> TextSink<W> {
             return;
         }
         let (out, colour) = (&mut self.out, self.detail.style.colour);
-        moving().suspend(|| {
+        progress_display().suspend(|| {
             for line in lines {
                 // A closed pipe (`| head`) must not abort the run.
                 let _ = writeln!(out, "{}", printable(line, colour));
@@ -90,12 +96,12 @@ impl<W: Write + Send> TextSink<W> {
 }
 
 /// Returns whether a host changed, failed or was unreachable.
-fn matters(host: &HostRecap) -> bool {
+fn has_changes_or_failures(host: &HostRecap) -> bool {
     host.changed + host.failed + host.unreachable > 0
 }
 
 /// Returns the Ansible-style lines for `event`, preceded by any deferred headers.
-fn whole(pending: &mut Vec<String>, event: &Event, detail: Detail) -> Vec<String> {
+fn full_lines(pending: &mut Vec<String>, event: &Event, detail: Detail) -> Vec<String> {
     match event {
         Event::Play { .. } => *pending = lines(event, detail),
         Event::Task { .. } => {
@@ -120,17 +126,19 @@ fn whole(pending: &mut Vec<String>, event: &Event, detail: Detail) -> Vec<String
 
 impl<W: Write + Send> EventSink for TextSink<W> {
     fn event(&mut self, event: &Event) {
-        let shown = match &mut self.teller {
-            Teller::Whole { pending } => whole(pending, event, self.detail),
-            Teller::Short(short) => short.event(event, self.begun.elapsed()),
-            Teller::Quiet(short, kept) => {
-                kept.extend(short.event(event, self.begun.elapsed()));
+        let shown = match &mut self.formatter {
+            LineFormatter::Whole { pending } => full_lines(pending, event, self.detail),
+            LineFormatter::Short(short) => short.event(event, self.started_at.elapsed()),
+            LineFormatter::Quiet(short, buffered) => {
+                buffered.extend(short.event(event, self.started_at.elapsed()));
                 match event {
-                    Event::Recap { hosts, .. } if hosts.iter().any(matters) => std::mem::take(kept),
+                    Event::Recap { hosts, .. } if hosts.iter().any(has_changes_or_failures) => {
+                        std::mem::take(buffered)
+                    }
                     _ => Vec::new(),
                 }
             }
-            Teller::Warnings => match event {
+            LineFormatter::Warnings => match event {
                 Event::Warning { .. } | Event::Safety { refuses: true, .. } => {
                     lines(event, self.detail)
                 }
@@ -147,7 +155,7 @@ impl<W: Write + Send> EventSink for TextSink<W> {
     }
 
     fn aborted(&mut self) {
-        if let Teller::Short(short) | Teller::Quiet(short, _) = &mut self.teller {
+        if let LineFormatter::Short(short) | LineFormatter::Quiet(short, _) = &mut self.formatter {
             short.is_aborted = true;
         }
     }
@@ -156,11 +164,11 @@ impl<W: Write + Send> EventSink for TextSink<W> {
         if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
             return None;
         }
-        if let Teller::Whole { pending } = &mut self.teller {
+        if let LineFormatter::Whole { pending } = &mut self.formatter {
             let pending = std::mem::take(pending);
             self.print(&pending);
         }
-        at_rest(|| {
+        with_progress_hidden(|| {
             if echo {
                 let typed = dialoguer::Input::new().with_prompt(question).allow_empty(true);
                 return typed.interact_text().ok();

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use k3sup_rs_runner::event::{Event, EventSink, HostRecap, Status, TaskResult};
 
-use super::short::Short;
-use super::sink::{JsonSink, Look, TextSink};
+use super::short::CompactOutput;
+use super::sink::{JsonSink, TextSink, Verbosity};
 use super::style::Style;
 use super::text::Detail;
 
@@ -64,10 +64,10 @@ fn run() -> Vec<Event> {
 }
 
 fn shown(detail: Detail) -> String {
-    shown_as(&Look::Whole, detail)
+    shown_as(&Verbosity::Whole, detail)
 }
 
-fn shown_as(look: &Look, detail: Detail) -> String {
+fn shown_as(look: &Verbosity, detail: Detail) -> String {
     let mut out = Vec::new();
     let mut sink = TextSink::new(&mut out, look, detail, false);
     for event in run() {
@@ -89,7 +89,7 @@ fn verbose_adds_reasons_diffs_and_round_trips() {
 
 #[test]
 fn a_run_in_few_lines() {
-    let look = Look::Short { width: Some(60), quiet: false };
+    let look = Verbosity::Short { width: Some(60), quiet: false };
     insta::assert_snapshot!(shown_as(&look, Detail::default()));
     let diffs = Detail { diff: true, ..Detail::default() };
     insta::assert_snapshot!(shown_as(&look, diffs));
@@ -97,9 +97,9 @@ fn a_run_in_few_lines() {
 
 #[test]
 fn a_quiet_run_says_nothing_unless_something_was_changed() {
-    let told = |changed| {
+    let output_for = |changed| {
         let mut out = Vec::new();
-        let look = Look::Short { width: None, quiet: true };
+        let look = Verbosity::Short { width: None, quiet: true };
         let mut sink = TextSink::new(&mut out, &look, Detail::default(), false);
         sink.event(&Event::Warning { message: "2 servers".into() });
         let host = HostRecap { host: "a".into(), changed, ..HostRecap::default() };
@@ -107,20 +107,20 @@ fn a_quiet_run_says_nothing_unless_something_was_changed() {
         drop(sink);
         String::from_utf8(out).unwrap()
     };
-    assert_eq!(told(0), "");
-    assert!(told(1).starts_with("[WARNING]: 2 servers\n"), "{}", told(1));
+    assert_eq!(output_for(0), "");
+    assert!(output_for(1).starts_with("[WARNING]: 2 servers\n"), "{}", output_for(1));
 }
 
 /// Batches of a play share its heading, hosts with the same steps share a line, and long waits are
 /// shown.
 #[test]
 fn what_was_done_is_a_line_for_each_batch() {
-    let mut short = Short::new(Detail::default(), None);
-    let mut said = Vec::new();
+    let mut short = CompactOutput::new(Detail::default(), None);
+    let mut output = Vec::new();
     let mut seconds = 0;
-    let mut tell = |event: &Event, after: u64| {
+    let mut feed = |event: &Event, after: u64| {
         seconds += after;
-        said.extend(short.event(event, Duration::from_secs(seconds)));
+        output.extend(short.event(event, Duration::from_secs(seconds)));
     };
     let play = |hosts: &[&str]| Event::Play {
         name: format!("One after another: {}", hosts.join(", ")),
@@ -132,7 +132,7 @@ fn what_was_done_is_a_line_for_each_batch() {
         Event::Result(Box::new(TaskResult { host, task, status, ..TaskResult::default() }))
     };
     for batch in [&["a"][..], &["b", "c"]] {
-        tell(&play(batch), 0);
+        feed(&play(batch), 0);
         for (name, status, took) in [
             ("Binary", Status::Changed, 0),
             ("Unit", Status::Ok, 0),
@@ -140,25 +140,25 @@ fn what_was_done_is_a_line_for_each_batch() {
             ("Ready", Status::Ok, 12),
             ("Enabled", Status::Ok, 7),
         ] {
-            tell(&task(name), 0);
+            feed(&task(name), 0);
             for host in batch {
-                tell(&done(host, status), 0);
+                feed(&done(host, status), 0);
             }
-            tell(&Event::Retry { host: "a".into(), task: String::new(), left: 1 }, took);
+            feed(&Event::Retry { host: "a".into(), task: String::new(), left: 1 }, took);
         }
     }
-    tell(&task("Only one"), 0);
-    tell(&done("c", Status::Changed), 0);
-    tell(&Event::Recap { hosts: Vec::new(), elapsed_ms: 20_000 }, 0);
+    feed(&task("Only one"), 0);
+    feed(&done("c", Status::Changed), 0);
+    feed(&Event::Recap { hosts: Vec::new(), elapsed_ms: 20_000 }, 0);
     assert_eq!(
-        said.join("\n"),
+        output.join("\n"),
         "One after another\n  a: Binary, Restart (3s), Ready (12s)\n  b, c: Binary, Restart (3s), Ready (12s)\n  c: Only one\n\n\
          nothing to change, 20.0 s"
     );
 }
 
 #[test]
-fn of_many_hosts_those_that_went_well_alike_share_a_line_of_the_recap() {
+fn large_recap_merges_successful_hosts_with_equal_counts() {
     let host = |number: u32| HostRecap {
         host: format!("agent{number}"),
         ok: 9,
@@ -168,7 +168,7 @@ fn of_many_hosts_those_that_went_well_alike_share_a_line_of_the_recap() {
     };
     let recap = Event::Recap { hosts: (1..=250).map(host).collect(), elapsed_ms: 0 };
     assert_eq!(
-        Short::new(Detail::default(), None).event(&recap, Duration::ZERO),
+        CompactOutput::new(Detail::default(), None).event(&recap, Duration::ZERO),
         [
             "",
             "agent1 and 246 more : ok=9    changed=0    unreachable=0",

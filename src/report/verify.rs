@@ -1,6 +1,6 @@
 //! Renders the verdict of a failure drill.
 
-use k3sup_rs_cluster::drill::Kind;
+use k3sup_rs_cluster::drill::DrillFailureKind;
 use k3sup_rs_terminal::table::{render, table};
 
 use crate::ops::verify::Verdict;
@@ -13,10 +13,10 @@ pub(crate) fn text(verdict: &Verdict) -> String {
     };
     for row in &verdict.failures {
         let failure = match row.failure {
-            Kind::Stopped => "server stopped",
-            Kind::Killed => "server killed",
-            Kind::LoadBalancer => "load balancer stopped",
-            Kind::QuorumLost => "quorum lost",
+            DrillFailureKind::Stopped => "server stopped",
+            DrillFailureKind::Killed => "server killed",
+            DrillFailureKind::LoadBalancer => "load balancer stopped",
+            DrillFailureKind::QuorumLost => "quorum lost",
         };
         let led = if row.led { "yes" } else { "-" };
         let (writes, retried) = (row.writes.to_string(), row.retried.to_string());
@@ -24,7 +24,7 @@ pub(crate) fn text(verdict: &Verdict) -> String {
         table.add_row([failure, &row.hosts.join(","), led, &rto, &back, &writes, &retried]);
     }
     let mut shown = vec![String::new(), render(&mut table), String::new()];
-    for row in verdict.failures.iter().filter(|row| row.failure == Kind::QuorumLost) {
+    for row in verdict.failures.iter().filter(|row| row.failure == DrillFailureKind::QuorumLost) {
         shown.push(format!("without a quorum: {} writes acknowledged", row.during));
     }
     shown.push(format!(

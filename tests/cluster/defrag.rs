@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use k3sup_rs::pki::{Authority, Leaf, Purpose};
+use k3sup_rs::pki::{Authority, CertificatePurpose, LeafSpec};
 use k3sup_rs::rpc::client::TlsFiles;
 use serde_json::{Value, json};
 
@@ -124,7 +124,8 @@ fn install_k3s_around(etcd: &Path, lab: &Lab) -> TlsFiles {
     let addresses: Vec<String> = (1..=3).map(|number| lab.server_address(number)).collect();
     let authority = Authority::create("etcd").unwrap();
     let (common_name, sans) = ("etcd".to_owned(), addresses.clone());
-    let leaf = Leaf { common_name, organization: None, sans, purpose: Purpose::Peer };
+    let leaf =
+        LeafSpec { common_name, organization: None, sans, purpose: CertificatePurpose::Peer };
     let pair = authority.issue(&leaf).unwrap();
     let servers = || SERVERS.into_iter().zip(&addresses);
     let peers: Vec<String> =

@@ -15,7 +15,7 @@ use crate::support::subnet;
 use k3sup_rs::cluster::snapshots::SnapshotView;
 use k3sup_rs::node::config::S3Config;
 use k3sup_rs::node::snapshots::s3::{Bucket, S3Error};
-use k3sup_rs::node::wire::Sent;
+use k3sup_rs::node::wire::WireSecret;
 use k3sup_rs::secret::Secret;
 
 fn config(endpoint: &str, timeout: Duration) -> S3Config {
@@ -24,7 +24,7 @@ fn config(endpoint: &str, timeout: Duration) -> S3Config {
         bucket: "backups".to_owned(),
         folder: "lab".to_owned(),
         access_key: "key".to_owned(),
-        secret_key: Sent(Secret::new("hunter2")),
+        secret_key: WireSecret(Secret::new("hunter2")),
         insecure: true,
         timeout,
         ..S3Config::default()
@@ -200,7 +200,7 @@ async fn a_minio_at_home_is_believed_by_its_own_certificate() {
         insecure: false,
         endpoint_ca: minio.certificate.to_string_lossy().into_owned(),
         access_key: MINIO_KEYS.0.to_owned(),
-        secret_key: Sent(Secret::new(MINIO_KEYS.1)),
+        secret_key: WireSecret(Secret::new(MINIO_KEYS.1)),
         ..config(&minio.endpoint, Duration::from_secs(60))
     };
     // Its objects are locked: they are hidden, and stay for a day.

@@ -9,7 +9,7 @@ use crate::support::store::{Store, retry_transient};
 use crate::support::subnet;
 use crate::support::three_members::ThreeMembers;
 use crate::support::{BINARY, shown, wait_for};
-use k3sup_rs::pki::{Authority, Leaf, Purpose};
+use k3sup_rs::pki::{Authority, CertificatePurpose, LeafSpec};
 use k3sup_rs::rpc::client::TlsFiles;
 use k3sup_rs::rpc::pb::etcdserverpb as pb;
 
@@ -322,11 +322,11 @@ fn clients_and_peers_show_certificates() {
     let (first, second) = (subnet::address(), subnet::address());
     for (name, host) in [("one", first.as_str()), ("two", &second), ("client", "somebody")] {
         let pair = ca
-            .issue(&Leaf {
+            .issue(&LeafSpec {
                 common_name: name.to_owned(),
                 organization: None,
                 sans: vec![host.to_owned()],
-                purpose: Purpose::Peer,
+                purpose: CertificatePurpose::Peer,
             })
             .unwrap();
         std::fs::write(path(&format!("{name}.crt")), pair.certificate).unwrap();

@@ -10,11 +10,11 @@ use crate::support::member::SingleMember;
 use crate::support::seed::Random;
 use crate::support::store::Store;
 use k3sup_rs::inventory::{ExtraVars, Inventory};
-use k3sup_rs::node::snapshots::inspect::{glance, inspect};
+use k3sup_rs::node::snapshots::inspect::{inspect, read_metadata};
 use k3sup_rs::pki::{Token, tls};
 use k3sup_rs::raft::snapfile;
 use k3sup_rs::remote::hostkey::{HostKeyMode, HostKeys};
-use k3sup_rs::run::reach::{Asked, Reach};
+use k3sup_rs::run::reach::{InventoryConnector, LoginOptions};
 use k3sup_rs::store::state::State;
 use k3sup_rs::store::types::{Command as Write, Put};
 use k3sup_rs::store::wal::{Wal, WalOptions};
@@ -124,7 +124,7 @@ fn read(name: &str, path: &Path) {
     let text = || String::from_utf8_lossy(&std::fs::read(path).unwrap()).into_owned();
     match name {
         "snapshot" | "database" | "archive.zip" => {
-            let _ = glance(path);
+            let _ = read_metadata(path);
             let _ = inspect(path);
         }
         "inventory.yaml" | "inventory.ini" => drop(Inventory::load(path, ExtraVars::default())),
@@ -134,7 +134,12 @@ fn read(name: &str, path: &Path) {
             std::fs::write(&hosts, format!("web1 ansible_ssh_args='-F {}'", path.display()))
                 .unwrap();
             let inventory = Inventory::load(&hosts, ExtraVars::default()).unwrap();
-            Reach::new(&inventory, &Asked::default(), false, std::sync::Arc::new(|_, _| {}));
+            InventoryConnector::new(
+                &inventory,
+                &LoginOptions::default(),
+                false,
+                std::sync::Arc::new(|_, _| {}),
+            );
         }
         SEGMENT => {
             let log = tempfile::tempdir().unwrap();

@@ -12,7 +12,7 @@ use crate::support::{Lab, wait_for};
 use k3sup_rs::node::config::S3Config;
 use k3sup_rs::node::snapshots::inspect::inspect;
 use k3sup_rs::node::snapshots::s3::Bucket;
-use k3sup_rs::node::wire::Sent;
+use k3sup_rs::node::wire::WireSecret;
 use k3sup_rs::secret::Secret;
 
 const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
@@ -170,7 +170,7 @@ fn upload(s3: &S3, file: &Path) {
         bucket: s3.bucket.to_owned(),
         folder: "k3s".to_owned(),
         access_key: "key".to_owned(),
-        secret_key: Sent(Secret::new("hunter2")),
+        secret_key: WireSecret(Secret::new("hunter2")),
         insecure: true,
         ..S3Config::default()
     };

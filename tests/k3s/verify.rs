@@ -6,7 +6,7 @@ use std::process::Stdio;
 use crate::support::drill::{verdict, whole};
 use crate::support::k3s::{self, Release, beside};
 use crate::support::{Lab, shown, wait_for};
-use k3sup_rs::pki::{Authority, KeyPairPem, Leaf, Purpose};
+use k3sup_rs::pki::{Authority, CertificatePurpose, KeyPairPem, LeafSpec};
 use rustix::process::{Pid, Signal};
 use serde_json::Value as Json;
 
@@ -19,7 +19,7 @@ pub(crate) fn lab(servers: usize, agents: usize) -> Lab {
     let issue = |name: &str, sans: Vec<String>, purpose| {
         let organization = Some("system:masters".to_owned());
         authority
-            .issue(&Leaf { common_name: name.to_owned(), organization, sans, purpose })
+            .issue(&LeafSpec { common_name: name.to_owned(), organization, sans, purpose })
             .unwrap()
     };
     let keep = |name: &str, pair: &KeyPairPem| {
@@ -28,8 +28,8 @@ pub(crate) fn lab(servers: usize, agents: usize) -> Lab {
     };
     std::fs::write(tls.join("ca.crt"), authority.certificate()).unwrap();
     let addresses = (1..=servers).map(|number| lab.server_address(number));
-    keep("server", &issue("k3s", addresses.collect(), Purpose::Server));
-    keep("client", &issue("system:admin", Vec::new(), Purpose::Client));
+    keep("server", &issue("k3s", addresses.collect(), CertificatePurpose::Server));
+    keep("client", &issue("system:admin", Vec::new(), CertificatePurpose::Client));
     let with_api = Release { tls: Some(&tls), ..Release::of(k3s::VERSION) };
     lab.replace_in_inventory(k3s::fake(), &with_api.write(&lab.dir.path().join("fake-k3s")));
     lab

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::LazyLock;
 use std::time::UNIX_EPOCH;
 
-use k3sup_rs::pki::{Authority, Leaf, Purpose};
+use k3sup_rs::pki::{Authority, CertificatePurpose, LeafSpec};
 use serde_json::Value;
 
 use super::{Lab, prerequisites, wait_for};
@@ -119,11 +119,11 @@ pub fn wait_for_kubelets(lab: &Lab) {
 /// start.
 pub fn issue_certificates(lab: &Lab) {
     let authority = Authority::create("fake-k3s").expect("a CA");
-    let leaf = Leaf {
+    let leaf = LeafSpec {
         common_name: "k3s".to_owned(),
         organization: None,
         sans: (1..=3).map(|number| lab.server_address(number)).collect(),
-        purpose: Purpose::Server,
+        purpose: CertificatePurpose::Server,
     };
     let pair = authority.issue(&leaf).expect("a certificate");
     std::fs::create_dir_all(beside(lab, "")).expect("a directory");

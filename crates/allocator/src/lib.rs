@@ -15,15 +15,15 @@ use libmimalloc_sys as mi;
 
 /// The alignment that mimalloc guarantees for allocations of at least this size (mimalloc v3,
 /// `include/mimalloc/types.h`, `MI_MAX_ALIGN_SIZE`).
-const ALIGNED_ANYWAY: usize = 16;
+const DEFAULT_ALIGNMENT: usize = 16;
 
 /// A global allocator backed by mimalloc.
 #[derive(Clone, Copy, Debug)]
 pub struct Allocator;
 
 /// Returns whether mimalloc's default alignment satisfies `layout`.
-fn is_plain(layout: Layout) -> bool {
-    layout.align() <= ALIGNED_ANYWAY && layout.align() <= layout.size()
+fn fits_default_alignment(layout: Layout) -> bool {
+    layout.align() <= DEFAULT_ALIGNMENT && layout.align() <= layout.size()
 }
 
 // SAFETY: mimalloc's functions follow the C allocator contract, which matches this trait's. Sizes
@@ -32,7 +32,7 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as above.
         let memory = unsafe {
-            if is_plain(layout) {
+            if fits_default_alignment(layout) {
                 mi::mi_malloc(layout.size())
             } else {
                 mi::mi_malloc_aligned(layout.size(), layout.align())
@@ -44,7 +44,7 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as above.
         let memory = unsafe {
-            if is_plain(layout) {
+            if fits_default_alignment(layout) {
                 mi::mi_zalloc(layout.size())
             } else {
                 mi::mi_zalloc_aligned(layout.size(), layout.align())
@@ -59,7 +59,7 @@ unsafe impl GlobalAlloc for Allocator {
     }
 
     unsafe fn realloc(&self, memory: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        let is_plain = is_plain(layout) && layout.align() <= size;
+        let is_plain = fits_default_alignment(layout) && layout.align() <= size;
         // SAFETY: as above.
         let memory = unsafe {
             if is_plain {
@@ -80,33 +80,33 @@ const PURGE_DELAY_MS: c_long = 10;
 
 /// Makes mimalloc return freed memory to the OS sooner. Has no effect when another allocator is in
 /// use.
-pub fn spare() {
+pub fn shorten_purge_delay() {
     // SAFETY: any thread may set an option at any time, and mimalloc validates the option number.
     unsafe { mi::mi_option_set(PURGE_DELAY, PURGE_DELAY_MS) }
 }
 
 /// Returns the unused memory of this thread and the arenas to the OS. Can take milliseconds, so
 /// call it after memory-intensive work.
-pub fn give_back() {
+pub fn release_unused() {
     // SAFETY: the function takes no pointer, and any thread may call it at any time.
     unsafe { mi::mi_collect(true) }
 }
 
 /// The minimum interval between two releases of memory by an idle thread.
-const REST_INTERVAL: Duration = Duration::from_secs(1);
+const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Calls [`give_back`] at most once a second per thread. Call it before a thread goes idle.
+/// Calls [`release_unused`] at most once a second per thread. Call it before a thread goes idle.
 /// Otherwise the thread retains its reusable pages and the memory that other threads have freed: 5
 /// MiB after a load of small requests.
-pub fn rest() {
+pub fn release_when_idle() {
     thread_local! {
         static LAST: Cell<Option<Instant>> = const { Cell::new(None) };
     }
     let now = Instant::now();
     LAST.with(|last| {
-        if last.get().is_none_or(|last| now.duration_since(last) >= REST_INTERVAL) {
+        if last.get().is_none_or(|last| now.duration_since(last) >= RELEASE_INTERVAL) {
             last.set(Some(now));
-            give_back();
+            release_unused();
         }
     });
 }
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_exactly_takes_no_more() {
+    fn exact_size_classes_are_not_rounded_up() {
         for size in [32, 48, 80, 112, 320, 1280] {
             let layout = Layout::from_size_align(size, 8).unwrap();
             // SAFETY: as above; the memory is inspected before it is freed.
@@ -154,11 +154,11 @@ mod tests {
     }
 
     #[test]
-    fn the_option_is_the_one_that_is_meant() {
-        super::spare();
+    fn purge_delay_option_is_set() {
+        super::shorten_purge_delay();
         // SAFETY: as above.
         let delay = unsafe { mi::mi_option_get(super::PURGE_DELAY) };
         assert_eq!(delay, super::PURGE_DELAY_MS);
-        super::give_back();
+        super::release_unused();
     }
 }

@@ -11,7 +11,7 @@ pub struct Pattern(Regex);
 
 /// Python's regex flags. Inline flags in the pattern (`(?i)`) also apply.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Flags {
+pub struct RegexFlags {
     /// `re.MULTILINE`: `^` and `$` match at every line.
     pub multi_line: bool,
     /// `re.DOTALL`: a dot also matches a newline.
@@ -22,7 +22,7 @@ pub struct Flags {
 
 impl Pattern {
     /// Compiles `pattern`.
-    pub fn new(pattern: &str, flags: Flags) -> Result<Self, String> {
+    pub fn new(pattern: &str, flags: RegexFlags) -> Result<Self, String> {
         let multi_line = flags.multi_line || has_flag(pattern, 'm');
         RegexBuilder::new(&translate(pattern, multi_line))
             .multi_line(flags.multi_line)
@@ -190,11 +190,11 @@ mod tests {
     use super::*;
 
     fn pattern(text: &str) -> Pattern {
-        Pattern::new(text, Flags::default()).unwrap()
+        Pattern::new(text, RegexFlags::default()).unwrap()
     }
 
     #[test]
-    fn patterns_mean_what_they_mean_in_python() {
+    fn patterns_match_as_in_python() {
         for (text, subject, found) in [
             ("^a$", "a\n", true),
             ("^a$", "a\nb", false),
@@ -212,7 +212,7 @@ mod tests {
         ] {
             assert_eq!(pattern(text).matches(subject), Ok(found), "{text} in {subject:?}");
         }
-        assert!(Pattern::new("(a", Flags::default()).unwrap_err().contains("(a"));
+        assert!(Pattern::new("(a", RegexFlags::default()).unwrap_err().contains("(a"));
     }
 
     #[test]

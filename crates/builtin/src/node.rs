@@ -2,12 +2,12 @@
 
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_cluster::protocol::{Measure, MetricsSource, Read};
+use k3sup_rs_cluster::protocol::{MeasureRequest, MetricsSource, Read};
 use k3sup_rs_core::limits::{
     AGENT_HEALTH_PORT, AGENT_LB_PORT, CLIENT_PORT, PEER_PORT, SUPERVISOR_PORT,
 };
 use k3sup_rs_distribution::NodeReads;
-use k3sup_rs_distribution::settings::{bracketed, said};
+use k3sup_rs_distribution::settings::{bracketed, eval_host_var};
 
 /// Builds the reads that observe a built-in node.
 pub struct BuiltInReads<'a> {
@@ -48,11 +48,11 @@ impl NodeReads for BuiltInReads<'_> {
         }
     }
 
-    fn service_log(&self) -> Measure {
-        Measure::NodeLog { service: self.layout.service.clone(), is_k3s: false }
+    fn service_log(&self) -> MeasureRequest {
+        MeasureRequest::NodeLog { service: self.layout.service.clone(), is_k3s: false }
     }
 
-    fn snapshots(&self) -> Option<Measure> {
+    fn snapshots(&self) -> Option<MeasureRequest> {
         None
     }
 
@@ -70,7 +70,8 @@ pub(crate) fn listens(
     is_lab: bool,
     node_ip: &str,
 ) -> Vec<(String, u16)> {
-    let set = |key: &str| said(engine, vars, &format!("(config | default({{}}))['{key}']"));
+    let set =
+        |key: &str| eval_host_var(engine, vars, &format!("(config | default({{}}))['{key}']"));
     let port =
         |key: &str, default: u16| set(key).and_then(|port| port.parse().ok()).unwrap_or(default);
     let bind = set("bind-address").or_else(|| is_lab.then(|| node_ip.to_owned()));

@@ -4,7 +4,7 @@ use std::future::ready;
 
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::template::{Engine, Vars};
-use k3sup_rs_cluster::layout::{Duties, K3sNode, Role};
+use k3sup_rs_cluster::layout::{K3sNode, Role, ServerComponents};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::{
     Files, FirewallNeeds, NodeInputs, Preparation, Provisioner, RunState, SettingLookup,
@@ -44,8 +44,8 @@ impl Provisioner for BuiltInProvisioner {
         None
     }
 
-    fn duties(&self, _: &Engine, _: &Vars) -> Duties {
-        Duties::default()
+    fn duties(&self, _: &Engine, _: &Vars) -> ServerComponents {
+        ServerComponents::default()
     }
 
     fn firewall_needs(&self, _: SettingLookup<'_>) -> Result<FirewallNeeds, String> {

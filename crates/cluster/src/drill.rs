@@ -6,7 +6,7 @@ use serde::Serialize;
 /// The kind of failure that was injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+pub enum DrillFailureKind {
     /// A server was stopped gracefully, as for maintenance.
     Stopped,
     /// A server was killed.
@@ -22,9 +22,9 @@ pub const UNENDED: u64 = u64::MAX;
 
 /// An injected failure and its timeline.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
+pub struct InjectedFailure {
     /// The kind of failure.
-    pub kind: Kind,
+    pub kind: DrillFailureKind,
     /// The affected hosts.
     pub hosts: Vec<String>,
     /// The time at which the injection started.
@@ -39,7 +39,7 @@ pub struct Failure {
 
 /// The observations of one client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Seen {
+pub struct DrillClientLog {
     /// Whether the client connects through the load balancers.
     pub balanced: bool,
     /// The times at which writes were acknowledged, in ascending order.
@@ -50,9 +50,9 @@ pub struct Seen {
 
 /// A row of the drill's result table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Row {
+pub struct DrillRow {
     /// The kind of failure.
-    pub failure: Kind,
+    pub failure: DrillFailureKind,
     /// The affected hosts.
     pub hosts: Vec<String>,
     /// Whether an affected host was the leader when the failure started.
@@ -72,13 +72,17 @@ pub struct Row {
 
 /// Evaluates one failure from the clients' observations. `leaders` lists each leader's name with
 /// the time at which it was first seen, in ascending order.
-pub fn row(failure: &Failure, clients: &[Seen], leaders: &[(u64, String)]) -> Row {
-    let balanced = failure.kind == Kind::LoadBalancer;
+pub fn row(
+    failure: &InjectedFailure,
+    clients: &[DrillClientLog],
+    leaders: &[(u64, String)],
+) -> DrillRow {
+    let balanced = failure.kind == DrillFailureKind::LoadBalancer;
     let counted = || clients.iter().filter(|client| client.balanced || !balanced);
     let within = |times: &[u64], from: u64, to: u64| {
         times.iter().filter(|at| (from..=to).contains(*at)).count()
     };
-    let of = |which: fn(&Seen) -> &[u64], from, to| {
+    let count_between = |which: fn(&DrillClientLog) -> &[u64], from, to| {
         counted().map(|client| within(which(client), from, to)).sum()
     };
     let last =
@@ -88,7 +92,7 @@ pub fn row(failure: &Failure, clients: &[Seen], leaders: &[(u64, String)]) -> Ro
     let ended = failure.to_ms != UNENDED;
     let to_ms = if ended { failure.to_ms } else { last.max(failure.from_ms) };
     let leader = leaders.iter().rev().find(|(at, _)| *at <= failure.from_ms);
-    Row {
+    DrillRow {
         failure: failure.kind,
         hosts: failure.hosts.clone(),
         led: leader.is_some_and(|(_, name)| failure.hosts.contains(name)),
@@ -96,9 +100,13 @@ pub fn row(failure: &Failure, clients: &[Seen], leaders: &[(u64, String)]) -> Ro
             .map(|client| longest_gap(&client.acknowledged_ms, failure.from_ms, to_ms))
             .max(),
         back_ms: ended.then(|| failure.to_ms.saturating_sub(failure.mending_ms)),
-        writes: of(|client| &client.acknowledged_ms, failure.from_ms, to_ms),
-        retried: of(|client| &client.failed_ms, failure.from_ms, to_ms),
-        during: of(|client| &client.acknowledged_ms, failure.complete_ms, failure.mending_ms),
+        writes: count_between(|client| &client.acknowledged_ms, failure.from_ms, to_ms),
+        retried: count_between(|client| &client.failed_ms, failure.from_ms, to_ms),
+        during: count_between(
+            |client| &client.acknowledged_ms,
+            failure.complete_ms,
+            failure.mending_ms,
+        ),
     }
 }
 
@@ -121,21 +129,21 @@ fn longest_gap(times: &[u64], from: u64, to: u64) -> u64 {
 mod tests {
     use super::*;
 
-    fn failure(kind: Kind) -> Failure {
+    fn failure(kind: DrillFailureKind) -> InjectedFailure {
         let hosts = vec!["server1".to_owned()];
-        Failure { kind, hosts, from_ms: 100, complete_ms: 120, mending_ms: 300, to_ms: 400 }
+        InjectedFailure { kind, hosts, from_ms: 100, complete_ms: 120, mending_ms: 300, to_ms: 400 }
     }
 
     #[test]
     fn the_worst_client_counts_and_gaps_may_begin_before_and_end_after() {
-        let seen = |acknowledged: &[u64]| Seen {
+        let seen = |acknowledged: &[u64]| DrillClientLog {
             acknowledged_ms: acknowledged.to_vec(),
             failed_ms: vec![130],
-            ..Seen::default()
+            ..DrillClientLog::default()
         };
         let clients = [seen(&[10, 90, 110, 200, 310, 390, 410]), seen(&[95, 350, 420])];
         let leaders = [(0, "server1".to_owned()), (150, "server2".to_owned())];
-        let row = row(&failure(Kind::Killed), &clients, &leaders);
+        let row = row(&failure(DrillFailureKind::Killed), &clients, &leaders);
         assert_eq!((row.outage_ms, row.writes, row.retried, row.during), (Some(255), 5, 2, 1));
         assert_eq!((row.led, row.back_ms), (true, Some(100)));
         assert_eq!(longest_gap(&[10], 100, 400), 390);
@@ -144,20 +152,23 @@ mod tests {
     }
 
     #[test]
-    fn a_load_balancer_is_judged_by_those_who_come_through_one() {
-        let direct = Seen { acknowledged_ms: vec![90, 410], ..Seen::default() };
-        let through =
-            Seen { acknowledged_ms: vec![95, 200, 390], balanced: true, ..direct.clone() };
-        let row = row(&failure(Kind::LoadBalancer), &[direct, through], &[]);
+    fn load_balancer_failure_counts_only_balanced_clients() {
+        let direct = DrillClientLog { acknowledged_ms: vec![90, 410], ..DrillClientLog::default() };
+        let through = DrillClientLog {
+            acknowledged_ms: vec![95, 200, 390],
+            balanced: true,
+            ..direct.clone()
+        };
+        let row = row(&failure(DrillFailureKind::LoadBalancer), &[direct, through], &[]);
         assert_eq!((row.outage_ms, row.writes, row.led), (Some(190), 2, false));
     }
 
     #[test]
-    fn what_nobody_saw_has_no_outage_and_what_did_not_end_is_judged_as_far_as_one_looked() {
-        let direct = Seen { acknowledged_ms: vec![90, 350], ..Seen::default() };
+    fn handles_unobserved_and_unfinished_failures() {
+        let direct = DrillClientLog { acknowledged_ms: vec![90, 350], ..DrillClientLog::default() };
         let clients = [direct];
-        assert_eq!(row(&failure(Kind::LoadBalancer), &clients, &[]).outage_ms, None);
-        let cut = Failure { to_ms: UNENDED, ..failure(Kind::Killed) };
+        assert_eq!(row(&failure(DrillFailureKind::LoadBalancer), &clients, &[]).outage_ms, None);
+        let cut = InjectedFailure { to_ms: UNENDED, ..failure(DrillFailureKind::Killed) };
         let cut = row(&cut, &clients, &[]);
         assert_eq!((cut.outage_ms, cut.back_ms, cut.writes), (Some(260), None, 1));
     }

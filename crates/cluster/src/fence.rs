@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// The operation that a fence belongs to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Operation {
+pub enum FenceOperation {
     /// The cluster is restored from a snapshot.
     #[default]
     Restore,
@@ -25,7 +25,7 @@ pub enum Operation {
 /// Whether the node may start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Stage {
+pub enum FenceStage {
     /// The node must not start.
     #[default]
     Closed,
@@ -42,9 +42,9 @@ pub struct Fence {
     pub restore_id: String,
     /// The operation that set the fence.
     #[serde(default)]
-    pub operation: Operation,
+    pub operation: FenceOperation,
     /// Whether the node may start.
-    pub stage: Stage,
+    pub stage: FenceStage,
     /// A human-readable reason.
     pub reason: String,
     /// The time at which the fence was set, in seconds since the Unix epoch.
@@ -99,13 +99,13 @@ impl Fence {
     /// Returns the commands to run on the control node to resolve the fence.
     pub fn advice(&self) -> String {
         match self.operation {
-            Operation::Superseded => {
+            FenceOperation::Superseded => {
                 "`k3sup-rs restore --resume` moves its old data aside as a backup and \
                      joins it to the restored cluster"
                     .to_owned()
             }
-            Operation::Rollback => "`k3sup-rs restore --rollback` continues it".to_owned(),
-            Operation::Restore | Operation::Recover => {
+            FenceOperation::Rollback => "`k3sup-rs restore --rollback` continues it".to_owned(),
+            FenceOperation::Restore | FenceOperation::Recover => {
                 "`k3sup-rs restore --resume` continues it, `k3sup-rs restore --rollback` \
                      returns to the previous state"
                     .to_owned()
@@ -115,12 +115,12 @@ impl Fence {
 
     /// Returns whether the node must not start.
     pub fn is_closed(&self) -> bool {
-        self.stage == Stage::Closed
+        self.stage == FenceStage::Closed
     }
 
     /// Returns whether the node may start.
     pub fn is_open(&self) -> bool {
-        self.stage == Stage::Open
+        self.stage == FenceStage::Open
     }
 }
 
@@ -143,6 +143,6 @@ pub struct K3sMark {
 pub const RESTORED: &str = "server/restored.json";
 
 /// Returns the name under `server/db` to which a store's old directory is moved.
-pub fn aside(stamp: &str) -> String {
+pub fn backup_dir_name(stamp: &str) -> String {
     format!("etcd-old-{stamp}")
 }

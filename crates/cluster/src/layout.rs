@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::k3s::installed::Installed;
+use super::k3s::installed::K3sInstallation;
 use crate::protocol::Facts;
 
 /// The distribution to provision.
@@ -91,17 +91,17 @@ impl Layout {
     pub fn on_host(distribution: Distribution, role: Role, facts: &Facts) -> Self {
         let layout = Self::new(distribution, role, facts.lab_root.as_deref());
         let layout = layout.managed_by(&facts.service_manager);
-        match kept(distribution, role, facts) {
-            Some(installed) => layout.kept(installed),
+        match external_installation(distribution, role, facts) {
+            Some(installed) => layout.with_existing_installation(installed),
             None => layout,
         }
     }
 
-    fn kept(mut self, installed: &Installed) -> Self {
-        let above = |path: &str| path.rsplit_once('/').map(|(above, _)| above.to_owned());
-        self.bin_dir = above(&installed.binary).unwrap_or(self.bin_dir);
-        self.config_dir = above(&installed.config_file).unwrap_or(self.config_dir);
-        self.unit_dir = above(&installed.unit_file).unwrap_or(self.unit_dir);
+    fn with_existing_installation(mut self, installed: &K3sInstallation) -> Self {
+        let parent = |path: &str| path.rsplit_once('/').map(|(parent, _)| parent.to_owned());
+        self.bin_dir = parent(&installed.binary).unwrap_or(self.bin_dir);
+        self.config_dir = parent(&installed.config_file).unwrap_or(self.config_dir);
+        self.unit_dir = parent(&installed.unit_file).unwrap_or(self.unit_dir);
         self.token_file = format!("{}/token", self.config_dir);
         self.binary.clone_from(&installed.binary);
         self.config_file.clone_from(&installed.config_file);
@@ -140,14 +140,18 @@ impl Layout {
             name: name.to_owned(),
             is_server,
             has_kubelet: true,
-            duties: Duties::default(),
+            duties: ServerComponents::default(),
         }
     }
 }
 
 /// Returns the host's K3s installation for this role if another tool installed it. Its files are
 /// left as they are.
-pub fn kept(distribution: Distribution, role: Role, facts: &Facts) -> Option<&Installed> {
+pub fn external_installation(
+    distribution: Distribution,
+    role: Role,
+    facts: &Facts,
+) -> Option<&K3sInstallation> {
     let mut of_role = facts.k3s.iter().filter(|installed| installed.role() == role);
     of_role.next().filter(|first| distribution == Distribution::K3s && !first.is_own)
 }
@@ -169,19 +173,19 @@ pub struct K3sNode {
     /// Whether the host is itself a Kubernetes node. A server with `disable-agent` is not.
     pub has_kubelet: bool,
     /// The components that the node runs, if it is a server.
-    pub duties: Duties,
+    pub duties: ServerComponents,
 }
 
 /// The components that a K3s server runs: both, unless the cluster has dedicated servers for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Duties {
+pub struct ServerComponents {
     /// Whether the server is a member of the store. Only members count toward the quorum.
     pub store: bool,
     /// Whether the server runs the API server and the other control-plane components.
     pub api: bool,
 }
 
-impl Default for Duties {
+impl Default for ServerComponents {
     fn default() -> Self {
         Self { store: true, api: true }
     }
@@ -201,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn openrc_has_its_own_places() {
+    fn openrc_uses_different_paths() {
         let layout = Layout::new(Distribution::Embedded, Role::Agent, None);
         assert_eq!(layout.clone().managed_by("systemd"), layout);
         let openrc = layout.managed_by("openrc");
@@ -210,15 +214,15 @@ mod tests {
     }
 
     #[test]
-    fn a_k3s_of_somebody_elses_stays_where_it_is() {
-        let installed = Installed {
+    fn external_installation_keeps_its_paths() {
+        let installed = K3sInstallation {
             is_server: true,
             service: "k3s-left".to_owned(),
             unit_file: "/etc/systemd/system/k3s-left.service".to_owned(),
             binary: "/opt/bin/k3s".to_owned(),
             config_file: "/etc/rancher/k3s/config.yaml".to_owned(),
             settings: [("data-dir".to_owned(), vec!["/data".to_owned()])].into(),
-            ..Installed::default()
+            ..K3sInstallation::default()
         };
         let mut facts = Facts { k3s: vec![installed], ..Facts::default() };
         let layout = Layout::on_host(Distribution::K3s, Role::Server, &facts);

@@ -3,7 +3,6 @@
 //!
 //! Pure: no I/O, no clock, no randomness.
 
-pub mod apart;
 pub mod bootstrap;
 pub mod checks;
 pub mod drill;
@@ -16,6 +15,7 @@ pub mod restore;
 pub mod rolling;
 pub mod safety;
 pub mod snapshots;
+pub mod split_brain;
 pub mod view;
 
 pub use k3sup_rs_core::member::MemberId;

@@ -15,14 +15,17 @@ mod pods;
 mod store;
 
 pub use answers::{
-    Cgroups, Done, Facts, HostError, HostErrorKind, Inode, Listener, Observed, Output,
-    PackageFacts, PathFacts, PathKind, SavedSnapshot, ServiceFacts, UserFacts,
+    Cgroups, ChangeResult, Facts, HostError, HostErrorKind, Inode, Output, PackageFacts, PathFacts,
+    PathKind, PortListener, ReadResult, SavedSnapshot, ServiceFacts, UserFacts,
 };
 use bytes::Bytes;
-pub use http::{HttpAnswer, HttpRequest, Save};
-pub use machine::{Machine, Mount, Nic, NicAddress};
+pub use http::{DownloadTarget, HostHttpResponse, HttpRequest};
+pub use machine::{MachineFacts, Mount, Nic, NicAddress};
 pub use mark::{MARK, is_marked};
-pub use measure::{DiskSpeed, Door, Measure, Measured, MetricsSource, Opened, Reached, Vitals};
+pub use measure::{
+    DiskSpeed, ListenOutcome, MeasureRequest, MeasureResult, MetricsSource, ProbeEndpoint,
+    ProbeOutcome, Vitals,
+};
 pub use parts::{FileContent, LockHolder, PackageAction, SecretText, ServiceAction};
 pub use pods::{POD_PROBES_AT_ONCE, PodProbe};
 use serde::{Deserialize, Serialize};
@@ -73,17 +76,17 @@ pub enum Response {
         version: String,
     },
     /// The response to [`Request::Read`].
-    Read(Vec<Result<Observed, HostError>>),
+    Read(Vec<Result<ReadResult, HostError>>),
     /// The response to [`Request::Change`].
-    Changed(Vec<Result<Done, HostError>>),
+    Changed(Vec<Result<ChangeResult, HostError>>),
 }
 
 /// A read request. It never changes the host.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Read {
-    /// Operating system, hardware, addresses, clock: [`Observed::Facts`].
+    /// Operating system, hardware, addresses, clock: [`ReadResult::Facts`].
     Facts,
-    /// The metadata of a path: [`Observed::Path`].
+    /// The metadata of a path: [`ReadResult::Path`].
     Path {
         /// Absolute path.
         path: String,
@@ -92,14 +95,14 @@ pub enum Read {
         /// Hash the content of a regular file.
         hash: bool,
     },
-    /// A file's content: [`Observed::File`].
+    /// A file's content: [`ReadResult::File`].
     File {
         /// Absolute path.
         path: String,
         /// The maximum size; a larger file is refused.
         bytes_max: u64,
     },
-    /// A part of a file: [`Observed::File`], empty past the end of the file.
+    /// A part of a file: [`ReadResult::File`], empty past the end of the file.
     FilePart {
         /// Absolute path.
         path: String,
@@ -108,29 +111,29 @@ pub enum Read {
         /// The maximum length, which is also limited by the message size.
         bytes_max: u32,
     },
-    /// Names in a directory, sorted: [`Observed::Names`].
+    /// Names in a directory, sorted: [`ReadResult::Names`].
     Directory {
         /// Absolute path.
         path: String,
     },
-    /// The output of a read-only command: [`Observed::Output`].
+    /// The output of a read-only command: [`ReadResult::Output`].
     Command(CommandSpec),
-    /// State of a service: [`Observed::Service`].
+    /// State of a service: [`ReadResult::Service`].
     Service {
         /// Unit name without `.service`.
         name: String,
     },
-    /// A user and its groups: [`Observed::User`].
+    /// A user and its groups: [`ReadResult::User`].
     User {
         /// Login name.
         name: String,
     },
-    /// The installed subset of these packages: [`Observed::Packages`].
+    /// The installed subset of these packages: [`ReadResult::Packages`].
     Packages {
         /// The package names, as the host's package manager knows them.
         names: Vec<String>,
     },
-    /// Whether something accepts TCP connections: [`Observed::Reachable`].
+    /// Whether something accepts TCP connections: [`ReadResult::Reachable`].
     TcpProbe {
         /// Host name or address.
         host: String,
@@ -139,7 +142,7 @@ pub enum Read {
         /// The timeout in milliseconds.
         timeout_ms: u64,
     },
-    /// The banner that a TCP server sends on connect: [`Observed::File`], or `None` if no server
+    /// The banner that a TCP server sends on connect: [`ReadResult::File`], or `None` if no server
     /// responds.
     TcpText {
         /// Host name or address.
@@ -149,32 +152,32 @@ pub enum Read {
         /// The timeout in milliseconds.
         timeout_ms: u64,
     },
-    /// The process that listens on a local port: [`Observed::Listener`].
+    /// The process that listens on a local port: [`ReadResult::PortListener`].
     Listener {
         /// The local address to check. An unspecified address overlaps all others.
         address: String,
         /// Port.
         port: u16,
     },
-    /// Free space of the file system that holds a path: [`Observed::Space`].
+    /// Free space of the file system that holds a path: [`ReadResult::Space`].
     Space {
         /// Absolute path. If it does not exist, its nearest existing parent is used.
         path: String,
     },
-    /// The state of a node's data directory: [`Observed::Disk`].
+    /// The state of a node's data directory: [`ReadResult::Disk`].
     Disk {
         /// The node's data directory.
         data_dir: String,
     },
     /// The cluster as this host's node sees it, queried through its local supervisor:
-    /// [`Observed::Cluster`], or `None` if no node responds.
+    /// [`ReadResult::Cluster`], or `None` if no node responds.
     Cluster {
         /// The node's data directory (its client certificate is there).
         data_dir: String,
         /// Address and port of the supervisor, for example `127.0.0.1:6443`.
         supervisor: String,
     },
-    /// Polls `Cluster` until the local node is ready or the timeout expires: [`Observed::Ready`].
+    /// Polls `Cluster` until the local node is ready or the timeout expires: [`ReadResult::Ready`].
     Ready {
         /// The node's data directory.
         data_dir: String,
@@ -184,43 +187,43 @@ pub enum Read {
         timeout_ms: u64,
     },
     /// Waits until no executor on this host is making changes, including one whose caller has
-    /// disconnected: [`Observed::Idle`].
+    /// disconnected: [`ReadResult::Idle`].
     Idle {
         /// The timeout in milliseconds.
         timeout_ms: u64,
     },
-    /// Last lines of a service's log: [`Observed::Text`].
+    /// Last lines of a service's log: [`ReadResult::Text`].
     ServiceLog {
         /// Unit name without `.service`.
         name: String,
         /// The number of lines.
         lines: u32,
     },
-    /// The state of a K3s server's data directory: [`Observed::Disk`].
+    /// The state of a K3s server's data directory: [`ReadResult::Disk`].
     K3sDisk {
         /// K3s's data directory.
         data_dir: String,
     },
-    /// The cluster as this host's K3s node sees it: [`Observed::Cluster`], or `None` if the node
+    /// The cluster as this host's K3s node sees it: [`ReadResult::Cluster`], or `None` if the node
     /// does not respond.
     K3sCluster {
         /// The node to query.
         node: K3sNode,
     },
     /// Polls `K3sCluster` until the local node is ready or the timeout expires:
-    /// [`Observed::Ready`].
+    /// [`ReadResult::Ready`].
     K3sReady {
         /// The node to query.
         node: K3sNode,
         /// The timeout in milliseconds.
         timeout_ms: u64,
     },
-    /// A snapshot file, fully read and verified: [`Observed::Snapshot`].
+    /// A snapshot file, fully read and verified: [`ReadResult::Snapshot`].
     Snapshot {
         /// Absolute path.
         path: String,
     },
-    /// The snapshot files in a directory, with their own metadata: [`Observed::Snapshots`].
+    /// The snapshot files in a directory, with their own metadata: [`ReadResult::Snapshots`].
     Snapshots {
         /// Absolute path of the directory.
         dir: String,
@@ -228,25 +231,25 @@ pub enum Read {
         metadata: String,
     },
     /// The end of a server's Raft log, read from a copy so that the node may be running:
-    /// [`Observed::LogEnd`].
+    /// [`ReadResult::LogEnd`].
     LogEnd {
         /// The node's data directory.
         data_dir: String,
     },
-    /// The end of the Raft log of K3s's embedded etcd, read in place: [`Observed::LogEnd`].
+    /// The end of the Raft log of K3s's embedded etcd, read in place: [`ReadResult::LogEnd`].
     K3sLogEnd {
         /// K3s's data directory.
         data_dir: String,
     },
     /// The hash of all keys of this host's member of K3s's embedded etcd at a revision:
-    /// [`Observed::StoreHash`].
+    /// [`ReadResult::StoreHash`].
     K3sStoreHash {
         /// K3s's data directory, which has the credentials.
         data_dir: String,
         /// The revision; 0 is the newest one.
         revision: i64,
     },
-    /// The hash of all keys of the server's own member at a revision: [`Observed::StoreHash`].
+    /// The hash of all keys of the server's own member at a revision: [`ReadResult::StoreHash`].
     StoreHash {
         /// The node's data directory, which has the credentials.
         data_dir: String,
@@ -255,19 +258,19 @@ pub enum Read {
         /// The revision; 0 is the newest one.
         revision: i64,
     },
-    /// A measurement, whose result differs each time: [`Observed::Measured`].
-    Measure(Measure),
-    /// The first twelve digits of the hash of a K3s server's token: [`Observed::Text`].
+    /// A measurement, whose result differs each time: [`ReadResult::MeasureResult`].
+    Measure(MeasureRequest),
+    /// The first twelve digits of the hash of a K3s server's token: [`ReadResult::Text`].
     K3sTokenHash {
         /// K3s's data directory.
         data_dir: String,
     },
-    /// The sorted paths that match a shell glob (`*`, `?`, `[…]`): [`Observed::Names`].
+    /// The sorted paths that match a shell glob (`*`, `?`, `[…]`): [`ReadResult::Names`].
     Glob {
         /// Absolute pattern.
         pattern: String,
     },
-    /// The metadata of a path and everything below it: [`Observed::Tree`].
+    /// The metadata of a path and everything below it: [`ReadResult::Tree`].
     Tree {
         /// Absolute path.
         path: String,
@@ -278,16 +281,16 @@ pub enum Read {
         /// Hash the content of regular files.
         hash: bool,
     },
-    /// The hex digest of a regular file: [`Observed::Text`], empty if there is no such file.
+    /// The hex digest of a regular file: [`ReadResult::Text`], empty if there is no such file.
     Digest {
         /// Absolute path; a link is followed.
         path: String,
         /// `md5`, `sha1`, `sha224`, `sha256`, `sha384` or `sha512`.
         algorithm: String,
     },
-    /// The response to an HTTP request without side effects: [`Observed::Http`].
+    /// The response to an HTTP request without side effects: [`ReadResult::Http`].
     Http(Box<HttpRequest>),
-    /// The nodes whose kubelet fails to create the sandbox of a pending pod: [`Observed::Names`].
+    /// The nodes whose kubelet fails to create the sandbox of a pending pod: [`ReadResult::Names`].
     K3sSandboxFailures {
         /// The server to query.
         node: K3sNode,
@@ -541,9 +544,9 @@ pub enum Change {
         /// The modification time, in the same form.
         modified: Option<u64>,
     },
-    /// Send an HTTP request from the host, optionally saving the response body: [`Done::Http`].
+    /// Send an HTTP request from the host, optionally saving the response body: [`ChangeResult::Http`].
     Http(Box<HttpRequest>),
-    /// Save a snapshot through this host's K3s, with the server's own settings: [`Done::Snapshot`].
+    /// Save a snapshot through this host's K3s, with the server's own settings: [`ChangeResult::Snapshot`].
     /// No other snapshot is pruned, and it is saved locally even if S3 is unreachable.
     SaveK3sSnapshot {
         /// The host's server.
@@ -558,7 +561,7 @@ pub enum Change {
         /// The snapshot's name.
         name: String,
     },
-    /// Create a pod on each of some nodes, wait for its sandbox and delete it: [`Done::PodProbes`].
+    /// Create a pod on each of some nodes, wait for its sandbox and delete it: [`ChangeResult::PodProbes`].
     ProbeK3sPods {
         /// The server to query.
         node: K3sNode,

@@ -9,7 +9,7 @@ use super::view::ClusterView;
 /// The safety rule that a finding refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Rule {
+pub enum SafetyRule {
     /// Hosts hold data of different clusters.
     TwoClusters,
     /// An unreachable host may hold the cluster's data.
@@ -36,7 +36,7 @@ pub enum Rule {
     VersionSkew,
 }
 
-impl Rule {
+impl SafetyRule {
     /// Returns whether a finding of this rule stops the run. The other rules only warn.
     pub const fn refuses(self) -> bool {
         !matches!(
@@ -68,7 +68,7 @@ impl Rule {
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct SafetyFinding {
     /// The rule.
-    pub rule: Rule,
+    pub rule: SafetyRule,
     /// A description of the risk, with the voter counts and the hosts.
     pub message: String,
     /// Advice on making the operation safe.
@@ -77,7 +77,7 @@ pub struct SafetyFinding {
 
 impl SafetyFinding {
     /// Creates a finding without a hint.
-    pub fn new(rule: Rule, message: impl Into<String>) -> Self {
+    pub fn new(rule: SafetyRule, message: impl Into<String>) -> Self {
         Self { rule, message: message.into(), hint: None }
     }
 
@@ -108,7 +108,7 @@ pub fn may_stop(view: &ClusterView, node: &str) -> Result<(), SafetyFinding> {
     match survives(voters.len(), healthy) {
         Some(1..) => Ok(()),
         _ => Err(SafetyFinding::new(
-            Rule::QuorumRisk,
+            SafetyRule::QuorumRisk,
             format!(
                 "stopping {node} would leave {} of {} voters, {} are needed",
                 healthy.saturating_sub(1),

@@ -8,7 +8,7 @@
 pub use k3sup_rs_core::pki::inspect::CertificateView;
 use serde::{Deserialize, Serialize};
 
-use super::snapshots::SnapshotStanding;
+use super::snapshots::ServerSnapshotStatus;
 
 /// The member information in a data directory, read without a running node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,7 +79,7 @@ pub struct ClusterView {
     pub alarms: Vec<String>,
     /// The snapshot status of each server that reported one.
     #[serde(default)]
-    pub snapshots: Vec<SnapshotStanding>,
+    pub snapshots: Vec<ServerSnapshotStatus>,
 }
 
 /// A member of the store.

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_sha_256_however_the_bytes_come() {
+    fn matches_the_sha_256_test_vector() {
         // FIPS 180-2, appendix B.3.
         let expected = "cdc76e5c9914fb9281a1c7e284d73e67f1809a48a497200e046d39ccc7112cd0";
         let million = vec![b'a'; 1_000_000];

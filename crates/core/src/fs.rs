@@ -65,15 +65,15 @@ pub fn write_atomic(path: &Path, content: &[u8]) -> io::Result<()> {
 
 /// Removes a file if it exists.
 pub fn remove_file(path: &Path) -> io::Result<()> {
-    unless_gone(std::fs::remove_file(path))
+    ignore_not_found(std::fs::remove_file(path))
 }
 
 /// Removes a directory and its contents if it exists.
 pub fn remove_dir_all(path: &Path) -> io::Result<()> {
-    unless_gone(std::fs::remove_dir_all(path))
+    ignore_not_found(std::fs::remove_dir_all(path))
 }
 
-fn unless_gone(done: io::Result<()>) -> io::Result<()> {
+fn ignore_not_found(done: io::Result<()>) -> io::Result<()> {
     match done {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_created_is_private() {
+    fn created_files_and_directories_are_private() {
         let home = tempfile::tempdir().unwrap();
         let dir = home.path().join("a/b");
         create_private_dir(&dir).unwrap();
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_killed_process_left_is_used_up() {
+    fn stale_temporary_file_is_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("note");
         std::fs::write(dir.path().join(".note.new"), "half of someth").unwrap();
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_take_its_place_does_not_stay() {
+    fn failed_rename_removes_the_temporary_file() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("note")).unwrap();
         write_atomic(&dir.path().join("note"), b"all").unwrap_err();

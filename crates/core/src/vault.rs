@@ -44,7 +44,7 @@ pub enum VaultError {
 
 /// A password with the label that `--vault-id LABEL@…` gave it.
 #[derive(Clone)]
-struct Key {
+struct LabeledPassword {
     label: String,
     password: Secret,
 }
@@ -52,7 +52,7 @@ struct Key {
 /// The passwords of a run, in the order in which they are tried.
 #[derive(Clone, Default)]
 pub struct Vault {
-    keys: Vec<Key>,
+    keys: Vec<LabeledPassword>,
 }
 
 /// Shows only the labels.
@@ -70,7 +70,7 @@ pub fn is_encrypted(bytes: &[u8]) -> bool {
 impl Vault {
     /// Adds a password. An unlabeled password uses the label `default`.
     pub fn add(&mut self, label: &str, password: Secret) {
-        self.keys.push(Key { label: label.to_owned(), password });
+        self.keys.push(LabeledPassword { label: label.to_owned(), password });
     }
 
     /// Returns whether there are no passwords.
@@ -80,11 +80,11 @@ impl Vault {
 
     /// Decrypts `encrypted`. Passwords with the label in its header are tried first.
     pub fn open(&self, encrypted: &str) -> Result<Secret, VaultError> {
-        let sealed = Sealed::parse(encrypted)?;
+        let sealed = VaultCiphertext::parse(encrypted)?;
         if self.keys.is_empty() {
             return Err(VaultError::NoPassword);
         }
-        let fits = |key: &&Key| sealed.label.as_deref() == Some(key.label.as_str());
+        let fits = |key: &&LabeledPassword| sealed.label.as_deref() == Some(key.label.as_str());
         let keys = self.keys.iter().filter(fits).chain(self.keys.iter().filter(|key| !fits(key)));
         for key in keys {
             if let Some(plain) = sealed.open(&key.password) {
@@ -99,7 +99,7 @@ impl Vault {
 
 /// Encrypts `plain` in the `ansible-vault` format. `salt` must be 32 random bytes.
 pub fn seal(plain: &Secret, password: &Secret, salt: &[u8], label: Option<&str>) -> String {
-    let keys = Keys::new(password, salt);
+    let keys = DerivedKeys::new(password, salt);
     let mut bytes = Zeroizing::new(plain.expose().as_bytes().to_vec());
     let missing = BLOCK - bytes.len() % BLOCK;
     bytes.extend(std::iter::repeat_n(u8::try_from(missing).unwrap_or_default(), missing));
@@ -118,14 +118,14 @@ pub fn seal(plain: &Secret, password: &Secret, salt: &[u8], label: Option<&str>)
 }
 
 /// Parsed vault-encrypted data.
-struct Sealed {
+struct VaultCiphertext {
     label: Option<String>,
     salt: Vec<u8>,
     mac: Vec<u8>,
     bytes: Zeroizing<Vec<u8>>,
 }
 
-impl Sealed {
+impl VaultCiphertext {
     fn parse(text: &str) -> Result<Self, VaultError> {
         let mut lines = text.trim().lines().map(str::trim);
         let header = lines.next().and_then(|line| line.strip_prefix(HEADER));
@@ -152,26 +152,26 @@ impl Sealed {
 
     /// Decrypts the data. Returns `None` if the password is wrong.
     fn open(&self, password: &Secret) -> Option<Zeroizing<Vec<u8>>> {
-        let keys = Keys::new(password, &self.salt);
+        let keys = DerivedKeys::new(password, &self.salt);
         keys.mac(&self.bytes).verify_slice(&self.mac).ok()?;
         let mut bytes = self.bytes.clone();
         keys.cipher().apply_keystream(&mut bytes);
-        let filled = usize::from(*bytes.last()?);
-        let length = bytes.len().checked_sub(filled).filter(|_| (1..=BLOCK).contains(&filled))?;
+        let padding = usize::from(*bytes.last()?);
+        let length = bytes.len().checked_sub(padding).filter(|_| (1..=BLOCK).contains(&padding))?;
         bytes.truncate(length);
         Some(bytes)
     }
 }
 
 /// The keys derived from a password and a salt.
-struct Keys {
+struct DerivedKeys {
     cipher: Zeroizing<[u8; 32]>,
     /// The HMAC key, zero-padded to the hash's block size as HMAC requires.
     mac: Zeroizing<[u8; 64]>,
     counter: [u8; BLOCK],
 }
 
-impl Keys {
+impl DerivedKeys {
     fn new(password: &Secret, salt: &[u8]) -> Self {
         let mut bytes = Zeroizing::new([0; 80]);
         pbkdf2::pbkdf2_hmac::<Sha256>(password.expose().as_bytes(), salt, ROUNDS, bytes.as_mut());
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sealed_opens_again() {
+    fn encryption_round_trips() {
         let (plain, password) = (Secret::new("sixteen letters!"), Secret::new("p"));
         let sealed = seal(&plain, &password, &[7; 32], Some("prod"));
         assert!(sealed.starts_with("$ANSIBLE_VAULT;1.2;AES256;prod\n"));

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_k3s_says_its_version_without_being_run() {
+    fn k3s_version_is_read_from_the_binary() {
         let bytes = b"ELF v1.36.3-k3s1 k8s.io v1.36.3\0v1.36.3+k3s2\0v1.36.4+k3s1";
         assert_eq!(of_k3s(bytes).as_deref(), Some("v1.36.3+k3s2"));
         assert_eq!(of_k3s(b"v1.37.0-rc1+k3s1 ").as_deref(), Some("v1.37.0-rc1+k3s1"));
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn a_build_is_known_by_its_mark() {
+    fn build_is_identified_by_its_marker() {
         assert_eq!(own(), env!("CARGO_PKG_VERSION"));
         // Assembled at run time, because this binary must contain only its own marker.
         let minor = std::hint::black_box(9);

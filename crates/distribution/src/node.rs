@@ -2,7 +2,7 @@
 
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_cluster::protocol::{Facts, Measure, MetricsSource, Read};
+use k3sup_rs_cluster::protocol::{Facts, MeasureRequest, MetricsSource, Read};
 
 /// The inventory variables and facts that determine where a node listens and what it is called.
 #[derive(Clone, Copy)]
@@ -41,10 +41,10 @@ pub trait NodeReads {
     fn metrics(&self, node_ip: &str, is_lab: bool) -> MetricsSource;
 
     /// Reads the lines of the service's log that may explain a failure.
-    fn service_log(&self) -> Measure;
+    fn service_log(&self) -> MeasureRequest;
 
     /// Reads the age of the newest snapshots, unless [`Self::cluster`] reports it.
-    fn snapshots(&self) -> Option<Measure>;
+    fn snapshots(&self) -> Option<MeasureRequest>;
 
     /// Returns whether the node can run a kubelet, whose requirements depend on its version.
     fn includes_kubernetes(&self) -> bool;

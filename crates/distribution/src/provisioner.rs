@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::template::{Engine, Var, Vars};
-use k3sup_rs_cluster::checks::Need;
-use k3sup_rs_cluster::layout::{Duties, K3sNode};
+use k3sup_rs_cluster::checks::RequiredPort;
+use k3sup_rs_cluster::layout::{K3sNode, ServerComponents};
 use k3sup_rs_core::error::Failure;
 
 use crate::{Files, NodeInputs, RunState};
@@ -17,7 +17,7 @@ pub type SettingLookup<'a> = &'a dyn Fn(&str) -> Result<Vec<String>, String>;
 #[derive(Debug, Default)]
 pub struct FirewallNeeds {
     /// Ports that all other nodes must reach.
-    pub ports: Vec<Need>,
+    pub ports: Vec<RequiredPort>,
     /// Networks from which all traffic is admitted.
     pub networks: Vec<String>,
 }
@@ -63,7 +63,7 @@ pub trait Provisioner: Sync {
     fn k3s_node(&self, node: NodeInputs<'_>) -> Option<K3sNode>;
 
     /// Returns which components a server with these variables runs.
-    fn duties(&self, engine: &Engine, vars: &Vars) -> Duties;
+    fn duties(&self, engine: &Engine, vars: &Vars) -> ServerComponents;
 
     /// Returns the traffic that a node's settings require its firewall to admit.
     fn firewall_needs(&self, setting: SettingLookup<'_>) -> Result<FirewallNeeds, String>;

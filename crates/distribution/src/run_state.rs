@@ -3,7 +3,7 @@
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_cluster::layout::{K3sNode, Layout, Role};
-use k3sup_rs_cluster::protocol::{Facts, Observed, Read};
+use k3sup_rs_cluster::protocol::{Facts, Read, ReadResult};
 use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::Failure;
@@ -51,7 +51,7 @@ pub trait RunState {
     fn read_hosts(&mut self, reads: Vec<Vec<Read>>) -> LocalBoxFuture<'_, ()>;
 
     /// Returns the cached result of `read` on `host`.
-    fn observed(&self, host: &str, read: &Read) -> Option<&Observed>;
+    fn observed(&self, host: &str, read: &Read) -> Option<&ReadResult>;
 
     /// Returns the most authoritative view of the cluster that any node has reported.
     fn cluster_view(&self) -> Option<&ClusterView>;

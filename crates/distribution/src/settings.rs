@@ -6,7 +6,7 @@ use serde_json::{Value as Json, json};
 
 /// Evaluates `expression` against a host's variables. Returns the result if it is a non-empty
 /// string or a number.
-pub fn said(engine: &Engine, vars: &Vars, expression: &str) -> Option<String> {
+pub fn eval_host_var(engine: &Engine, vars: &Vars, expression: &str) -> Option<String> {
     // Fast path: most hosts do not define the variable, and there may be many hosts.
     let is_name = expression.chars().all(|each| each.is_ascii_alphanumeric() || each == '_');
     if is_name && vars.get(expression).is_none() {
@@ -21,8 +21,8 @@ pub fn said(engine: &Engine, vars: &Vars, expression: &str) -> Option<String> {
 }
 
 /// Returns the load balancers' virtual IP address, without its prefix length.
-pub fn said_vip(engine: &Engine, vars: &Vars) -> Option<String> {
-    let vip = said(engine, vars, "loadbalancer_vip")?;
+pub fn configured_vip(engine: &Engine, vars: &Vars) -> Option<String> {
+    let vip = eval_host_var(engine, vars, "loadbalancer_vip")?;
     Some(vip.split('/').next().unwrap_or_default().to_owned())
 }
 
@@ -33,7 +33,7 @@ pub fn bracketed(address: &str) -> String {
 
 /// Returns the port of a server's supervisor.
 pub fn server_port(engine: &Engine, vars: &Vars) -> u16 {
-    let port = said(engine, vars, "(config | default({}))['https-listen-port']");
+    let port = eval_host_var(engine, vars, "(config | default({}))['https-listen-port']");
     port.and_then(|port| port.parse().ok()).unwrap_or(SUPERVISOR_PORT)
 }
 
@@ -43,7 +43,8 @@ pub fn server_url(address: &str, port: u16) -> String {
 }
 
 /// Returns the address at which other hosts reach this host, according to the inventory.
-pub fn said_address(engine: &Engine, name: &str, vars: &Vars) -> String {
-    let address = said(engine, vars, "node_ip").or_else(|| said(engine, vars, "ansible_host"));
+pub fn configured_address(engine: &Engine, name: &str, vars: &Vars) -> String {
+    let address = eval_host_var(engine, vars, "node_ip")
+        .or_else(|| eval_host_var(engine, vars, "ansible_host"));
     address.unwrap_or_else(|| name.to_owned())
 }

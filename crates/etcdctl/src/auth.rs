@@ -10,7 +10,7 @@ use k3sup_rs_store::rpc::pb::etcdserverpb::{
 };
 
 use super::connection::Connection;
-use super::show::Show;
+use super::printer::ResponsePrinter;
 use crate::output;
 
 /// The name of the superuser and of its role.
@@ -28,7 +28,7 @@ pub(super) enum Command {
 
 pub(super) async fn run(
     connection: &Connection,
-    show: Show,
+    show: ResponsePrinter,
     command: Command,
 ) -> Result<(), Failure> {
     let mut client = connection.client()?;
@@ -38,14 +38,14 @@ pub(super) async fn run(
             output::line("Authentication Enabled")
         }
         Command::Disable => {
-            connection.answer(client.auth.auth_disable(AuthDisableRequest {})).await?;
+            connection.request(client.auth.auth_disable(AuthDisableRequest {})).await?;
             output::line("Authentication Disabled")
         }
         Command::Status => {
-            let answer = connection.answer(client.auth.auth_status(AuthStatusRequest {})).await?;
+            let answer = connection.request(client.auth.auth_status(AuthStatusRequest {})).await?;
             let (enabled, revision) = (answer.enabled, answer.auth_revision);
             let words = format!("Authentication Status: {enabled}\nAuthRevision: {revision}");
-            show.words(&answer, &words)
+            show.print_or_message(&answer, &words)
         }
     }
 }
@@ -53,13 +53,13 @@ pub(super) async fn run(
 /// Enables authentication, first granting the `root` role to the user `root` if needed.
 async fn enable(connection: &Connection, client: &mut Client) -> Result<(), Failure> {
     let auth = &mut client.auth;
-    match connection.answer(auth.auth_enable(AuthEnableRequest {})).await {
+    match connection.request(auth.auth_enable(AuthEnableRequest {})).await {
         Err(failure) if failure.message == ApiError::ROOT_ROLE_NOT_GRANTED.text() => {}
         done => return done.map(drop),
     }
     let role = AuthRoleAddRequest { name: ROOT.to_owned() };
-    connection.answer(auth.role_add(role)).await?;
+    connection.request(auth.role_add(role)).await?;
     let grant = AuthUserGrantRoleRequest { user: ROOT.to_owned(), role: ROOT.to_owned() };
-    connection.answer(auth.user_grant_role(grant)).await?;
-    connection.answer(auth.auth_enable(AuthEnableRequest {})).await.map(drop)
+    connection.request(auth.user_grant_role(grant)).await?;
+    connection.request(auth.auth_enable(AuthEnableRequest {})).await.map(drop)
 }

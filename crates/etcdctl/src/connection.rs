@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_core::pki::tls::{Roots, Shown};
+use k3sup_rs_core::pki::tls::{ReloadableCert, TrustRoots};
 use k3sup_rs_core::pki::{KeyPairPem, PkiError, tls};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_store::rpc::client;
@@ -72,14 +72,14 @@ pub(super) struct Connection {
 impl Connection {
     /// Fills in missing settings: uses the local server's endpoint and certificates if no endpoint
     /// was given, and prompts for the user's password.
-    pub(super) fn completed(mut self) -> Result<Self, Failure> {
+    pub(super) fn with_defaults(mut self) -> Result<Self, Failure> {
         self.complete_password()?;
         if !self.endpoints.is_empty() {
             return Ok(self);
         }
         if let Ok(text) = std::fs::read_to_string(ENVIRONMENT) {
             for line in text.lines() {
-                self.take(line);
+                self.apply_export(line);
             }
         }
         if self.endpoints.is_empty() {
@@ -93,7 +93,7 @@ impl Connection {
         let named = |user: &Secret| !user.is_empty() && !user.expose().contains(':');
         let is_given = self.password.as_ref().is_some_and(|password| !password.is_empty());
         if self.user.as_ref().is_some_and(named) && !is_given {
-            self.password = Some(passwords::known()?);
+            self.password = Some(passwords::prompt_existing()?);
         }
         Ok(())
     }
@@ -109,7 +109,7 @@ impl Connection {
     }
 
     /// Applies one `export NAME=value` line.
-    fn take(&mut self, line: &str) {
+    fn apply_export(&mut self, line: &str) {
         let assignment = line.strip_prefix("export ").and_then(|line| line.split_once('='));
         let Some((name, value)) = assignment else { return };
         let words = shell_words::split(value).unwrap_or_default();
@@ -129,12 +129,12 @@ impl Connection {
     }
 
     /// Returns a copy that uses `endpoints` instead.
-    pub(super) fn at(&self, endpoints: Vec<String>) -> Self {
+    pub(super) fn with_endpoints(&self, endpoints: Vec<String>) -> Self {
         Self { endpoints, ..self.clone() }
     }
 
     /// Returns the request timeout.
-    pub(super) fn patience(&self) -> Duration {
+    pub(super) fn timeout(&self) -> Duration {
         self.command_timeout.into()
     }
 
@@ -156,10 +156,10 @@ impl Connection {
             return Ok(None);
         }
         let unusable = |error: PkiError| Failure::new(ExitCode::BadInput, error.to_string());
-        let shown = match (&self.cert, &self.key) {
+        let identity = match (&self.cert, &self.key) {
             (Some(cert), Some(key)) => {
                 let pair = KeyPairPem { certificate: read(cert)?, key: Secret::new(read(key)?) };
-                Some(Shown::new(&pair).map_err(unusable)?)
+                Some(ReloadableCert::new(&pair).map_err(unusable)?)
             }
             (None, None) => None,
             _ => {
@@ -171,23 +171,23 @@ impl Connection {
         };
         let alpn: &[&[u8]] = &[b"h2"];
         let config = if self.insecure_skip_tls_verify {
-            tls::client_believing_anybody(shown, alpn)
+            tls::client_without_verification(identity, alpn)
         } else {
             let roots = match &self.cacert {
-                Some(path) => Roots::new(&read(path)?),
-                None => Roots::of_this_host(),
+                Some(path) => TrustRoots::new(&read(path)?),
+                None => TrustRoots::from_system_store(),
             };
-            roots.and_then(|roots| tls::client_believing(roots, shown, alpn))
+            roots.and_then(|roots| tls::client_with_roots(roots, identity, alpn))
         };
         config.map(Some).map_err(unusable)
     }
 
     /// Awaits a response, subject to the request timeout.
-    pub(super) async fn answer<T>(
+    pub(super) async fn request<T>(
         &self,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     ) -> Result<T, Failure> {
-        match tokio::time::timeout(self.patience(), call).await {
+        match tokio::time::timeout(self.timeout(), call).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(super::refused(status)),
             Err(_) => Err(Failure::new(ExitCode::Error, "context deadline exceeded")),

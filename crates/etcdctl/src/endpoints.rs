@@ -10,9 +10,9 @@ use k3sup_rs_store::rpc::pb::etcdserverpb::{
 };
 use serde_json::{Value as Json, json};
 
-use super::answers::{header, sparse};
 use super::connection::Connection;
-use super::show::{Answer, Fields, Show, Table};
+use super::printer::{Fields, PrintableResponse, ResponsePrinter, Table};
+use super::responses::{header, omit_empty};
 use crate::output;
 
 #[derive(Debug, Subcommand)]
@@ -42,28 +42,32 @@ pub(super) enum Command {
 
 pub(super) async fn run(
     connection: &Connection,
-    show: Show,
+    show: ResponsePrinter,
     command: Command,
 ) -> Result<(), Failure> {
     match command {
-        Command::Health { cluster } => health(&spread(connection, cluster).await?, show).await,
-        Command::Status { cluster } => status(&spread(connection, cluster).await?, show).await,
+        Command::Health { cluster } => {
+            health(&per_endpoint(connection, cluster).await?, show).await
+        }
+        Command::Status { cluster } => {
+            status(&per_endpoint(connection, cluster).await?, show).await
+        }
         Command::Hashkv { cluster, rev } => {
-            hash(&spread(connection, cluster).await?, show, rev).await
+            hash(&per_endpoint(connection, cluster).await?, show, rev).await
         }
     }
 }
 
 /// Returns one connection per endpoint, or per cluster member if `cluster` is set.
-async fn spread(connection: &Connection, cluster: bool) -> Result<Vec<Connection>, Failure> {
+async fn per_endpoint(connection: &Connection, cluster: bool) -> Result<Vec<Connection>, Failure> {
     let mut endpoints = connection.endpoints().to_vec();
     if cluster {
         let mut client = connection.client()?;
         let request = MemberListRequest { linearizable: false };
-        let answer = connection.answer(client.cluster.member_list(request)).await?;
+        let answer = connection.request(client.cluster.member_list(request)).await?;
         endpoints = answer.members.into_iter().flat_map(|member| member.client_ur_ls).collect();
     }
-    Ok(endpoints.into_iter().map(|endpoint| connection.at(vec![endpoint])).collect())
+    Ok(endpoints.into_iter().map(|endpoint| connection.with_endpoints(vec![endpoint])).collect())
 }
 
 fn name(connection: &Connection) -> &str {
@@ -77,7 +81,7 @@ struct Health<'a> {
     error: Option<String>,
 }
 
-impl Answer for Vec<Health<'_>> {
+impl PrintableResponse for Vec<Health<'_>> {
     fn json(&self) -> Json {
         let row = |health: &Health<'_>| {
             let took = format!("{:?}", health.took);
@@ -114,22 +118,22 @@ impl Answer for Vec<Health<'_>> {
     }
 }
 
-async fn health(connections: &[Connection], show: Show) -> Result<(), Failure> {
-    let looked = connections.iter().map(async |connection| {
-        let begun = Instant::now();
+async fn health(connections: &[Connection], show: ResponsePrinter) -> Result<(), Failure> {
+    let checks = connections.iter().map(async |connection| {
+        let started_at = Instant::now();
         let request = RangeRequest { key: "health".into(), ..RangeRequest::default() };
         let result = match connection.client() {
-            Ok(mut client) => connection.answer(client.kv.range(request)).await.map(drop),
+            Ok(mut client) => connection.request(client.kv.range(request)).await.map(drop),
             Err(failure) => Err(failure),
         };
         let error = result.err().map(|failure| failure.message);
         // "Permission denied" also requires consensus, so the endpoint is healthy.
         let error = error.filter(|error| error != ApiError::PERMISSION_DENIED.text());
-        Health { endpoint: name(connection), took: begun.elapsed(), error }
+        Health { endpoint: name(connection), took: started_at.elapsed(), error }
     });
-    let looked = futures::future::join_all(looked).await;
-    if !show.formal(&looked)? {
-        for Health { endpoint, took, error } in &looked {
+    let checks = futures::future::join_all(checks).await;
+    if !show.print_structured(&checks)? {
+        for Health { endpoint, took, error } in &checks {
             output::line(&match error {
                 None => format!(
                     "{endpoint} is healthy: successfully committed proposal: took = {took:?}"
@@ -140,35 +144,39 @@ async fn health(connections: &[Connection], show: Show) -> Result<(), Failure> {
             })?;
         }
     }
-    if looked.iter().all(|health| health.error.is_none()) {
+    if checks.iter().all(|health| health.error.is_none()) {
         return Ok(());
     }
     Err(Failure::new(ExitCode::Error, "unhealthy cluster"))
 }
 
-async fn status(connections: &[Connection], show: Show) -> Result<(), Failure> {
-    let asked = connections.iter().map(async |connection| {
+async fn status(connections: &[Connection], show: ResponsePrinter) -> Result<(), Failure> {
+    let requests = connections.iter().map(async |connection| {
         let mut client = connection.client()?;
-        let answer = connection.answer(client.maintenance.status(StatusRequest {})).await;
+        let answer = connection.request(client.maintenance.status(StatusRequest {})).await;
         answer.map(|status| (name(connection), status))
     });
-    let mut found = Vec::new();
+    let mut statuses = Vec::new();
     let mut failed = Vec::new();
-    for (connection, answer) in connections.iter().zip(futures::future::join_all(asked).await) {
+    for (connection, answer) in connections.iter().zip(futures::future::join_all(requests).await) {
         match answer {
-            Ok(status) => found.push(status),
+            Ok(status) => statuses.push(status),
             Err(failure) => failed.push(format!("{}: {}", name(connection), failure.message)),
         }
     }
-    show.rows(&Statuses(&found))?;
+    show.rows(&Statuses(&statuses))?;
     if failed.is_empty() { Ok(()) } else { Err(Failure::new(ExitCode::Error, failed.join("\n"))) }
 }
 
-async fn hash(connections: &[Connection], show: Show, revision: i64) -> Result<(), Failure> {
+async fn hash(
+    connections: &[Connection],
+    show: ResponsePrinter,
+    revision: i64,
+) -> Result<(), Failure> {
     for connection in connections {
         let mut client = connection.client()?;
         let request = HashKvRequest { revision };
-        let answer = connection.answer(client.maintenance.hash_kv(request)).await?;
+        let answer = connection.request(client.maintenance.hash_kv(request)).await?;
         show.rows(&Hash { endpoint: name(connection), answer })?;
     }
     Ok(())
@@ -210,10 +218,10 @@ pub(super) fn size(bytes: i64) -> String {
     format!("{value:.1} TB")
 }
 
-impl Answer for Statuses<'_> {
+impl PrintableResponse for Statuses<'_> {
     fn json(&self) -> Json {
         let row = |(endpoint, status): &(&str, StatusResponse)| {
-            json!({ "Endpoint": endpoint, "Status": sparse(json!({
+            json!({ "Endpoint": endpoint, "Status": omit_empty(json!({
                 "header": header(status.header.as_ref()),
                 "version": status.version,
                 "dbSize": status.db_size,
@@ -268,9 +276,9 @@ struct Hash<'a> {
     answer: HashKvResponse,
 }
 
-impl Answer for Hash<'_> {
+impl PrintableResponse for Hash<'_> {
     fn json(&self) -> Json {
-        json!([{ "Endpoint": self.endpoint, "HashKV": sparse(json!({
+        json!([{ "Endpoint": self.endpoint, "HashKV": omit_empty(json!({
             "header": header(self.answer.header.as_ref()),
             "hash": self.answer.hash,
             "compact_revision": self.answer.compact_revision,

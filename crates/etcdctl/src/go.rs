@@ -35,21 +35,21 @@ fn double_quoted(text: &str) -> Option<(&str, &str)> {
 /// at the start of an argument. Returns `None` if a double-quoted argument is not a valid Go
 /// string. Single-quoted arguments are kept in full, whereas etcdctl 3.5 truncates them based on
 /// the argument count.
-pub(super) fn words(mut line: &str) -> Option<Vec<Vec<u8>>> {
-    let mut words = Vec::new();
+pub(super) fn split_arguments(mut line: &str) -> Option<Vec<Vec<u8>>> {
+    let mut split_arguments = Vec::new();
     while let Some(first) = line.chars().next() {
         let after = line.strip_prefix(first).unwrap_or_default();
         line = match first {
             '"' => match double_quoted(line) {
                 Some((inner, rest)) => {
-                    words.push(unescaped(inner)?);
+                    split_arguments.push(unescaped(inner)?);
                     rest
                 }
                 None => after,
             },
             '\'' => match after.split_once('\'') {
                 Some((inner, rest)) => {
-                    words.push(inner.as_bytes().to_vec());
+                    split_arguments.push(inner.as_bytes().to_vec());
                     rest
                 }
                 None => after,
@@ -58,12 +58,12 @@ pub(super) fn words(mut line: &str) -> Option<Vec<Vec<u8>>> {
             _ => {
                 let end = line.find(|next: char| next.is_ascii_whitespace());
                 let (word, rest) = line.split_at_checked(end.unwrap_or(line.len()))?;
-                words.push(word.as_bytes().to_vec());
+                split_arguments.push(word.as_bytes().to_vec());
                 rest
             }
         };
     }
-    Some(words)
+    Some(split_arguments)
 }
 
 /// Unescapes the contents of a double-quoted string, like Go's `strconv.Unquote`.
@@ -180,8 +180,8 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_taken_apart_as_etcdctl_does_it() {
-        for (line, wanted) in [
+    fn lines_are_split_like_etcdctl() {
+        for (line, expected) in [
             ("put a b", &["put", "a", "b"][..]),
             (r#"put "a b" 'c "d"'"#, &["put", "a b", r#"c "d""#]),
             (r#"put a"b c" ''"#, &["put", "a\"b", "c\"", ""]),
@@ -189,18 +189,18 @@ mod tests {
             ("put \"a 'b", &["put", "a", "b"]),
             ("  ", &[]),
         ] {
-            let words = words(line).unwrap();
+            let words = split_arguments(line).unwrap();
             let words: Vec<_> =
                 words.into_iter().map(|word| String::from_utf8(word).unwrap()).collect();
-            assert_eq!(words, wanted, "{line}");
+            assert_eq!(words, expected, "{line}");
         }
-        assert_eq!(words(r#"put "\q" a"#), None);
+        assert_eq!(split_arguments(r#"put "\q" a"#), None);
     }
 
     #[test]
     fn bytes_are_quoted_as_go_does_it() {
         // The expected values are the output of `fmt.Printf("%q")`.
-        for (bytes, wanted) in [
+        for (bytes, expected) in [
             (&b"plain ~"[..], r#""plain ~""#),
             (b"a\"b\\c'", r#""a\"b\\c'""#),
             (b"\x07\x08\x0c\n\r\t\x0b", r#""\a\b\f\n\r\t\v""#),
@@ -211,7 +211,7 @@ mod tests {
             ("\u{e0001}".as_bytes(), r#""\U000e0001""#),
             (b"\xff\xc3(\xe2\x82", r#""\xff\xc3(\xe2\x82""#),
         ] {
-            assert_eq!(quote(bytes), wanted);
+            assert_eq!(quote(bytes), expected);
         }
     }
 }

@@ -14,9 +14,9 @@ use k3sup_rs_store::rpc::pb::etcdserverpb::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::answers::kind;
 use super::connection::Connection;
-use super::show::Show;
+use super::printer::ResponsePrinter;
+use super::responses::kind;
 use super::{hex_number, refused};
 use crate::output;
 
@@ -53,7 +53,7 @@ impl Keys {
             self.key.into_bytes()
         };
         let end = if self.prefix {
-            behind(&key)
+            prefix_range_end(&key)
         } else if self.from_key {
             zero()
         } else {
@@ -64,7 +64,7 @@ impl Keys {
 }
 
 /// Returns the smallest key that sorts after every key starting with `prefix`.
-pub(super) fn behind(prefix: &[u8]) -> Bytes {
+pub(super) fn prefix_range_end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
         if last < 0xff {
@@ -160,12 +160,16 @@ impl Get {
     }
 }
 
-pub(super) async fn get(connection: &Connection, show: Show, args: Get) -> Result<(), Failure> {
+pub(super) async fn get(
+    connection: &Connection,
+    show: ResponsePrinter,
+    args: Get,
+) -> Result<(), Failure> {
     let (count_only, print_value_only) = (args.count_only, args.print_value_only);
     let request = args.request();
     let mut client = connection.client()?;
-    let answer = connection.answer(client.kv.range(request)).await?;
-    if show.formal(&answer)? {
+    let answer = connection.request(client.kv.range(request)).await?;
+    if show.print_structured(&answer)? {
         return Ok(());
     }
     if count_only {
@@ -178,7 +182,7 @@ pub(super) async fn get(connection: &Connection, show: Show, args: Get) -> Resul
 }
 
 /// Prints a range response in the simple format.
-pub(super) fn show_range(show: Show, answer: &RangeResponse) -> Result<(), Failure> {
+pub(super) fn show_range(show: ResponsePrinter, answer: &RangeResponse) -> Result<(), Failure> {
     answer.kvs.iter().try_for_each(|found| show.pair(found))
 }
 
@@ -232,7 +236,7 @@ impl Put {
 }
 
 /// Reads all of standard input.
-fn piped() -> Result<Bytes, Failure> {
+fn read_stdin() -> Result<Bytes, Failure> {
     let mut bytes = Vec::new();
     std::io::stdin().lock().read_to_end(&mut bytes).map_err(|error| {
         Failure::new(ExitCode::BadInput, format!("cannot read standard input: {error}"))
@@ -240,18 +244,22 @@ fn piped() -> Result<Bytes, Failure> {
     Ok(bytes.into())
 }
 
-pub(super) async fn put(connection: &Connection, show: Show, args: Put) -> Result<(), Failure> {
-    let request = args.request(piped)?;
+pub(super) async fn put(
+    connection: &Connection,
+    show: ResponsePrinter,
+    args: Put,
+) -> Result<(), Failure> {
+    let request = args.request(read_stdin)?;
     let mut client = connection.client()?;
-    let answer = connection.answer(client.kv.put(request)).await?;
-    if show.formal(&answer)? {
+    let answer = connection.request(client.kv.put(request)).await?;
+    if show.print_structured(&answer)? {
         return Ok(());
     }
     show_put(show, &answer)
 }
 
 /// Prints a put response in the simple format.
-pub(super) fn show_put(show: Show, answer: &PutResponse) -> Result<(), Failure> {
+pub(super) fn show_put(show: ResponsePrinter, answer: &PutResponse) -> Result<(), Failure> {
     output::line("OK")?;
     answer.prev_kv.iter().try_for_each(|before| show.pair(before))
 }
@@ -275,17 +283,24 @@ impl Del {
     }
 }
 
-pub(super) async fn del(connection: &Connection, show: Show, args: Del) -> Result<(), Failure> {
+pub(super) async fn del(
+    connection: &Connection,
+    show: ResponsePrinter,
+    args: Del,
+) -> Result<(), Failure> {
     let mut client = connection.client()?;
-    let answer = connection.answer(client.kv.delete_range(args.request())).await?;
-    if show.formal(&answer)? {
+    let answer = connection.request(client.kv.delete_range(args.request())).await?;
+    if show.print_structured(&answer)? {
         return Ok(());
     }
     show_deleted(show, &answer)
 }
 
 /// Prints a delete response in the simple format.
-pub(super) fn show_deleted(show: Show, answer: &DeleteRangeResponse) -> Result<(), Failure> {
+pub(super) fn show_deleted(
+    show: ResponsePrinter,
+    answer: &DeleteRangeResponse,
+) -> Result<(), Failure> {
     output::line(&answer.deleted.to_string())?;
     answer.prev_kvs.iter().try_for_each(|before| show.pair(before))
 }
@@ -305,7 +320,11 @@ pub(super) struct Watch {
     prev_kv: bool,
 }
 
-pub(super) async fn watch(connection: &Connection, show: Show, args: Watch) -> Result<(), Failure> {
+pub(super) async fn watch(
+    connection: &Connection,
+    show: ResponsePrinter,
+    args: Watch,
+) -> Result<(), Failure> {
     let (key, range_end) = args.keys.range();
     let create = WatchCreateRequest {
         key,
@@ -319,7 +338,7 @@ pub(super) async fn watch(connection: &Connection, show: Show, args: Watch) -> R
     let closed = |_| Failure::new(ExitCode::Error, "the watch stream was closed");
     requests.send(request).await.map_err(closed)?;
     let mut client = connection.client()?;
-    let mut answers = connection.answer(client.watch.watch(ReceiverStream::new(stream))).await?;
+    let mut answers = connection.request(client.watch.watch(ReceiverStream::new(stream))).await?;
     while let Some(answer) = answers.message().await.map_err(refused)? {
         if answer.canceled {
             let why = if answer.compact_revision > 0 {
@@ -332,7 +351,7 @@ pub(super) async fn watch(connection: &Connection, show: Show, args: Watch) -> R
         if answer.events.is_empty() {
             continue;
         }
-        if show.formal(&answer)? {
+        if show.print_structured(&answer)? {
             continue;
         }
         for event in &answer.events {

@@ -10,7 +10,7 @@ use k3sup_rs_store::rpc::pb::etcdserverpb::{
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::connection::Connection;
-use super::show::Show;
+use super::printer::ResponsePrinter;
 use super::{hex_number, refused};
 use crate::output;
 
@@ -51,7 +51,7 @@ pub(super) enum Command {
 
 pub(super) async fn run(
     connection: &Connection,
-    show: Show,
+    show: ResponsePrinter,
     command: Command,
 ) -> Result<(), Failure> {
     match command {
@@ -59,8 +59,8 @@ pub(super) async fn run(
         Command::Revoke { lease } => {
             let mut client = connection.client()?;
             let request = LeaseRevokeRequest { id: lease.cast_signed() };
-            let answer = connection.answer(client.lease.lease_revoke(request)).await?;
-            show.words(&answer, &format!("lease {lease:016x} revoked"))
+            let answer = connection.request(client.lease.lease_revoke(request)).await?;
+            show.print_or_message(&answer, &format!("lease {lease:016x} revoked"))
         }
         Command::Timetolive { lease, keys } => time_to_live(connection, show, lease, keys).await,
         Command::List => list(connection, show).await,
@@ -68,24 +68,27 @@ pub(super) async fn run(
     }
 }
 
-async fn grant(connection: &Connection, show: Show, ttl: i64) -> Result<(), Failure> {
+async fn grant(connection: &Connection, show: ResponsePrinter, ttl: i64) -> Result<(), Failure> {
     let mut client = connection.client()?;
     let request = LeaseGrantRequest { ttl, id: 0 };
-    let answer = connection.answer(client.lease.lease_grant(request)).await?;
-    show.words(&answer, &format!("lease {:016x} granted with TTL({}s)", answer.id, answer.ttl))
+    let answer = connection.request(client.lease.lease_grant(request)).await?;
+    show.print_or_message(
+        &answer,
+        &format!("lease {:016x} granted with TTL({}s)", answer.id, answer.ttl),
+    )
 }
 
 async fn time_to_live(
     connection: &Connection,
-    show: Show,
+    show: ResponsePrinter,
     lease: u64,
     keys: bool,
 ) -> Result<(), Failure> {
     let mut client = connection.client()?;
     let request = LeaseTimeToLiveRequest { id: lease.cast_signed(), keys };
-    let answer = connection.answer(client.lease.lease_time_to_live(request)).await?;
+    let answer = connection.request(client.lease.lease_time_to_live(request)).await?;
     if answer.granted_ttl == 0 && answer.ttl == -1 {
-        return show.words(&answer, &format!("lease {lease:016x} already expired"));
+        return show.print_or_message(&answer, &format!("lease {lease:016x} already expired"));
     }
     let mut text = format!(
         "lease {lease:016x} granted with TTL({}s), remaining({}s)",
@@ -95,13 +98,13 @@ async fn time_to_live(
         let keys: Vec<_> = answer.keys.iter().map(|key| String::from_utf8_lossy(key)).collect();
         text.extend([", attached keys([", &keys.join(" "), "])"]);
     }
-    show.words(&answer, &text)
+    show.print_or_message(&answer, &text)
 }
 
-async fn list(connection: &Connection, show: Show) -> Result<(), Failure> {
+async fn list(connection: &Connection, show: ResponsePrinter) -> Result<(), Failure> {
     let mut client = connection.client()?;
-    let answer = connection.answer(client.lease.lease_leases(LeaseLeasesRequest {})).await?;
-    if show.formal(&answer)? {
+    let answer = connection.request(client.lease.lease_leases(LeaseLeasesRequest {})).await?;
+    if show.print_structured(&answer)? {
         return Ok(());
     }
     output::line(&format!("found {} leases", answer.leases.len()))?;
@@ -110,7 +113,7 @@ async fn list(connection: &Connection, show: Show) -> Result<(), Failure> {
 
 async fn keep_alive(
     connection: &Connection,
-    show: Show,
+    show: ResponsePrinter,
     lease: u64,
     once: bool,
 ) -> Result<(), Failure> {
@@ -120,7 +123,7 @@ async fn keep_alive(
     requests.send(request).await.map_err(closed)?;
     let mut client = connection.client()?;
     let answers = client.lease.lease_keep_alive(ReceiverStream::new(stream));
-    let mut answers = connection.answer(answers).await?;
+    let mut answers = connection.request(answers).await?;
     while let Some(answer) = answers.message().await.map_err(refused)? {
         if answer.ttl <= 0 {
             if once {
@@ -128,7 +131,7 @@ async fn keep_alive(
             }
             return output::line(&format!("lease {lease:016x} expired or revoked."));
         }
-        if !show.formal(&answer)? {
+        if !show.print_structured(&answer)? {
             output::line(&format!("lease {lease:016x} keepalived with TTL({})", answer.ttl))?;
         }
         if once {

@@ -2,21 +2,21 @@
 //! provides the everyday commands of etcd's client on hosts where that is not installed. Commands,
 //! flags, environment variables and output match etcdctl v3.5.
 
-mod answers;
 mod auth;
+mod auth_responses;
 mod connection;
 mod endpoints;
 mod go;
 mod keys;
 mod leases;
+mod maintenance;
 mod members;
 mod passwords;
-mod rights;
+mod printer;
+mod responses;
 mod roles;
-mod show;
 mod snapshots;
 mod txn;
-mod upkeep;
 mod users;
 
 use clap::Subcommand;
@@ -24,7 +24,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_terminal::{output, table};
 
 use self::connection::Connection;
-use self::show::{Shape, Show};
+use self::printer::{EtcdctlFormat, ResponsePrinter};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -45,8 +45,8 @@ pub struct Args {
     connection: Connection,
 
     /// Output format
-    #[arg(long, short, global = true, value_enum, default_value_t = Shape::Simple, value_name = "FORMAT")]
-    write_out: Shape,
+    #[arg(long, short, global = true, value_enum, default_value_t = EtcdctlFormat::Simple, value_name = "FORMAT")]
+    write_out: EtcdctlFormat,
 
     /// Print keys and values as hex
     #[arg(long, global = true)]
@@ -69,7 +69,7 @@ enum Command {
     /// Read a transaction from standard input and apply it atomically
     Txn(txn::Txn),
     /// Discard the history before a revision
-    Compaction(upkeep::Compaction),
+    Compaction(maintenance::Compaction),
     /// Manage leases
     #[command(subcommand)]
     Lease(leases::Command),
@@ -90,7 +90,7 @@ enum Command {
     Role(roles::Command),
     /// Manage alarms
     #[command(subcommand)]
-    Alarm(upkeep::AlarmCommand),
+    Alarm(maintenance::AlarmCommand),
     /// Defragment the storage of each endpoint
     Defrag,
     /// Transfer leadership to another member
@@ -104,21 +104,21 @@ enum Command {
 
 impl Command {
     /// Returns whether the command contacts a server, as opposed to working only on files.
-    fn asks(&self) -> bool {
+    fn needs_server(&self) -> bool {
         use snapshots::Command::{Restore, Status};
         !matches!(self, Self::Snapshot(Status { .. } | Restore(_)))
     }
 
     /// Returns whether the command supports `shape`. Always true for commands with a fixed output
     /// format.
-    fn has(&self, shape: Shape) -> bool {
+    fn supports_format(&self, shape: EtcdctlFormat) -> bool {
         match shape {
-            Shape::Simple | Shape::Fields | Shape::Json => true,
-            Shape::Protobuf => {
+            EtcdctlFormat::Simple | EtcdctlFormat::Fields | EtcdctlFormat::Json => true,
+            EtcdctlFormat::Protobuf => {
                 let status = matches!(self, Self::Snapshot(snapshots::Command::Status { .. }));
                 !status && !matches!(self, Self::Endpoint(_))
             }
-            Shape::Table => match self {
+            EtcdctlFormat::Table => match self {
                 Self::Member(command) => matches!(command, members::Command::List),
                 Self::Get(_)
                 | Self::Put(_)
@@ -147,26 +147,26 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     if matches!(command, Command::Version) {
         return output::line("etcdctl version: 3.5.30\nAPI version: 3.5");
     }
-    if !command.has(shape) {
-        return Err(show::unsupported(shape));
+    if !command.supports_format(shape) {
+        return Err(printer::unsupported(shape));
     }
-    let connection = if command.asks() { connection.completed()? } else { connection };
-    let show = Show { shape, hex };
+    let connection = if command.needs_server() { connection.with_defaults()? } else { connection };
+    let show = ResponsePrinter { shape, hex };
     match command {
         Command::Get(args) => keys::get(&connection, show, args).await,
         Command::Put(args) => keys::put(&connection, show, args).await,
         Command::Del(args) => keys::del(&connection, show, args).await,
         Command::Watch(args) => keys::watch(&connection, show, args).await,
         Command::Txn(args) => txn::run(&connection, show, args).await,
-        Command::Compaction(args) => upkeep::compaction(&connection, args).await,
+        Command::Compaction(args) => maintenance::compaction(&connection, args).await,
         Command::Lease(command) => leases::run(&connection, show, command).await,
         Command::Member(command) => members::run(&connection, show, command).await,
         Command::Endpoint(command) => endpoints::run(&connection, show, command).await,
         Command::Auth(command) => auth::run(&connection, show, command).await,
         Command::User(command) => users::run(&connection, show, command).await,
         Command::Role(command) => roles::run(&connection, show, command).await,
-        Command::Alarm(command) => upkeep::alarm(&connection, show, command).await,
-        Command::Defrag => upkeep::defrag(&connection).await,
+        Command::Alarm(command) => maintenance::alarm(&connection, show, command).await,
+        Command::Defrag => maintenance::defrag(&connection).await,
         Command::MoveLeader(args) => members::move_leader(&connection, args).await,
         Command::Snapshot(command) => snapshots::run(&connection, show, command).await,
         Command::Version => Ok(()),
@@ -196,14 +196,18 @@ mod tests {
         args: Args,
     }
 
-    fn refused(line: &str) -> Vec<Shape> {
+    fn refused(line: &str) -> Vec<EtcdctlFormat> {
         let words = ["etcdctl"].into_iter().chain(line.split(' '));
         let command = Program::parse_from(words).args.command;
-        Shape::value_variants().iter().copied().filter(|shape| !command.has(*shape)).collect()
+        EtcdctlFormat::value_variants()
+            .iter()
+            .copied()
+            .filter(|shape| !command.supports_format(*shape))
+            .collect()
     }
 
     #[test]
-    fn a_form_that_is_not_there_is_known_beforehand() {
+    fn commands_declare_unsupported_formats() {
         for line in [
             "get a",
             "put a b",
@@ -216,11 +220,11 @@ mod tests {
             "role add r",
             "auth status",
         ] {
-            assert_eq!(refused(line), [Shape::Table], "{line}");
+            assert_eq!(refused(line), [EtcdctlFormat::Table], "{line}");
         }
-        assert_eq!(refused("member remove a1"), [Shape::Table]);
+        assert_eq!(refused("member remove a1"), [EtcdctlFormat::Table]);
         for line in ["endpoint health", "endpoint status", "endpoint hashkv", "snapshot status f"] {
-            assert_eq!(refused(line), [Shape::Protobuf], "{line}");
+            assert_eq!(refused(line), [EtcdctlFormat::Protobuf], "{line}");
         }
         for line in [
             "member list",
@@ -235,7 +239,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_is_refused_before_anything_is_asked() {
+    async fn unsupported_format_fails_before_connecting() {
         // Nothing listens on this endpoint.
         let line = ["etcdctl", "--endpoints=127.0.0.1:1", "put", "a", "b", "-w", "table"];
         let failure = run(Program::parse_from(line).args).await.unwrap_err();

@@ -9,7 +9,7 @@ use k3sup_rs_store::rpc::pb::etcdserverpb::{
 
 use super::connection::Connection;
 use super::hex_number;
-use super::show::{Answer, Show};
+use super::printer::{PrintableResponse, ResponsePrinter};
 use crate::output;
 
 #[derive(Debug, Subcommand)]
@@ -52,7 +52,7 @@ pub(super) enum Command {
 
 pub(super) async fn run(
     connection: &Connection,
-    show: Show,
+    show: ResponsePrinter,
     command: Command,
 ) -> Result<(), Failure> {
     let mut client = connection.client()?;
@@ -60,55 +60,55 @@ pub(super) async fn run(
     match command {
         Command::List => {
             let request = MemberListRequest { linearizable: true };
-            let answer = connection.answer(cluster.member_list(request)).await?;
+            let answer = connection.request(cluster.member_list(request)).await?;
             show.rows(&answer)
         }
         Command::Add { name, peer_urls, learner } => {
             let request = MemberAddRequest { peer_ur_ls: peer_urls, is_learner: learner };
-            let answer = connection.answer(cluster.member_add(request)).await?;
-            if show.formal(&answer)? {
+            let answer = connection.request(cluster.member_add(request)).await?;
+            if show.print_structured(&answer)? {
                 return Ok(());
             }
             let added = answer.member.unwrap_or_default();
             let cluster_id = answer.header.map_or(0, |header| header.cluster_id);
             output::line(&format!("Member {:16x} added to cluster {cluster_id:16x}", added.id))?;
-            output::line(&how_to_start(&name, &added, &answer.members))
+            output::line(&startup_environment(&name, &added, &answer.members))
         }
         Command::Remove { id } => {
             let answer =
-                connection.answer(cluster.member_remove(MemberRemoveRequest { id })).await?;
-            changed(show, &answer, answer.header.as_ref(), id, "removed from")
+                connection.request(cluster.member_remove(MemberRemoveRequest { id })).await?;
+            print_change(show, &answer, answer.header.as_ref(), id, "removed from")
         }
         Command::Update { id, peer_urls } => {
             let request = MemberUpdateRequest { id, peer_ur_ls: peer_urls };
-            let answer = connection.answer(cluster.member_update(request)).await?;
-            changed(show, &answer, answer.header.as_ref(), id, "updated in")
+            let answer = connection.request(cluster.member_update(request)).await?;
+            print_change(show, &answer, answer.header.as_ref(), id, "updated in")
         }
         Command::Promote { id } => {
             let request = MemberPromoteRequest { id };
-            let answer = connection.answer(cluster.member_promote(request)).await?;
-            changed(show, &answer, answer.header.as_ref(), id, "promoted in")
+            let answer = connection.request(cluster.member_promote(request)).await?;
+            print_change(show, &answer, answer.header.as_ref(), id, "promoted in")
         }
     }
 }
 
 /// Prints the result of a change to member `id`.
-fn changed(
-    show: Show,
-    answer: &impl Answer,
+fn print_change(
+    show: ResponsePrinter,
+    answer: &impl PrintableResponse,
     header: Option<&ResponseHeader>,
     id: u64,
-    did: &str,
+    action: &str,
 ) -> Result<(), Failure> {
-    if show.formal(answer)? {
+    if show.print_structured(answer)? {
         return Ok(());
     }
     let cluster_id = header.map_or(0, |header| header.cluster_id);
-    output::line(&format!("Member {id:16x} {did} cluster {cluster_id:16x}"))
+    output::line(&format!("Member {id:16x} {action} cluster {cluster_id:16x}"))
 }
 
 /// Returns the environment variables for starting the new member.
-fn how_to_start(name: &str, added: &Member, members: &[Member]) -> String {
+fn startup_environment(name: &str, added: &Member, members: &[Member]) -> String {
     let named = members.iter().flat_map(|member| {
         let name = if member.id == added.id { name } else { member.name.as_str() };
         member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
@@ -133,9 +133,9 @@ pub(super) struct MoveLeader {
 /// Sends the request to the leader's endpoint, because only the leader can transfer leadership.
 pub(super) async fn move_leader(connection: &Connection, args: MoveLeader) -> Result<(), Failure> {
     for endpoint in connection.endpoints() {
-        let own = connection.at(vec![endpoint.clone()]);
-        let mut client = own.client()?;
-        let Ok(status) = own.answer(client.maintenance.status(StatusRequest {})).await else {
+        let single = connection.with_endpoints(vec![endpoint.clone()]);
+        let mut client = single.client()?;
+        let Ok(status) = single.request(client.maintenance.status(StatusRequest {})).await else {
             continue;
         };
         let id = status.header.map_or(0, |header| header.member_id);
@@ -143,7 +143,7 @@ pub(super) async fn move_leader(connection: &Connection, args: MoveLeader) -> Re
             continue;
         }
         let request = MoveLeaderRequest { target_id: args.id };
-        own.answer(client.maintenance.move_leader(request)).await?;
+        single.request(client.maintenance.move_leader(request)).await?;
         let text = format!("Leadership transferred from {id:x} to {:x}", args.id);
         return output::line(&text);
     }

@@ -6,21 +6,21 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 
 /// Prompts for the password of the authenticating user.
-pub(super) fn known() -> Result<Secret, Failure> {
-    on_terminal("--password, --user NAME:PASSWORD, or ETCDCTL_PASSWORD")?;
+pub(super) fn prompt_existing() -> Result<Secret, Failure> {
+    require_terminal("--password, --user NAME:PASSWORD, or ETCDCTL_PASSWORD")?;
     let typed = dialoguer::Password::new().with_prompt("Password").allow_empty_password(true);
-    typed.interact().map(Secret::new).map_err(|error| not_asked(&error))
+    typed.interact().map(Secret::new).map_err(|error| prompt_failed(&error))
 }
 
 /// Prompts for a new password, with confirmation.
 pub(super) fn new(user: &str) -> Result<Secret, Failure> {
-    on_terminal("--interactive=false and a line on standard input")?;
+    require_terminal("--interactive=false and a line on standard input")?;
     let typed =
         dialoguer::Password::new().with_prompt(format!("Password of {user}")).with_confirmation(
             format!("Type password of {user} again for confirmation"),
             "given passwords are different",
         );
-    typed.interact().map(Secret::new).map_err(|error| not_asked(&error))
+    typed.interact().map(Secret::new).map_err(|error| prompt_failed(&error))
 }
 
 /// Reads a new password: the first word on the first line of standard input.
@@ -41,7 +41,7 @@ pub(super) fn piped() -> Result<Secret, Failure> {
 }
 
 /// Fails unless standard input is a terminal. `instead` names the alternatives to a prompt.
-fn on_terminal(instead: &str) -> Result<(), Failure> {
+fn require_terminal(instead: &str) -> Result<(), Failure> {
     if std::io::stdin().is_terminal() {
         return Ok(());
     }
@@ -49,6 +49,6 @@ fn on_terminal(instead: &str) -> Result<(), Failure> {
     Err(Failure::new(ExitCode::BadInput, why).hint(format!("pass the password with {instead}")))
 }
 
-fn not_asked(error: &dialoguer::Error) -> Failure {
+fn prompt_failed(error: &dialoguer::Error) -> Failure {
     Failure::new(ExitCode::BadInput, format!("failed to ask password: {error}"))
 }

@@ -12,8 +12,8 @@ use k3sup_rs_store::rpc::pb::etcdserverpb::{
 };
 
 use super::connection::Connection;
-use super::keys::{Keys, behind};
-use super::show::Show;
+use super::keys::{Keys, prefix_range_end};
+use super::printer::ResponsePrinter;
 use crate::output;
 
 #[derive(Debug, Subcommand)]
@@ -41,7 +41,7 @@ pub(super) enum Command {
         role: String,
         /// Type of access
         #[arg(value_enum, ignore_case = true)]
-        permission: Kind,
+        permission: PermissionKind,
         #[command(flatten)]
         keys: Keys,
     },
@@ -56,7 +56,7 @@ pub(super) enum Command {
 
 /// The type of access that a permission grants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Kind {
+pub(super) enum PermissionKind {
     /// Read access
     Read,
     /// Write access
@@ -65,52 +65,58 @@ pub(super) enum Kind {
     Readwrite,
 }
 
-impl From<Kind> for Type {
-    fn from(kind: Kind) -> Self {
+impl From<PermissionKind> for Type {
+    fn from(kind: PermissionKind) -> Self {
         match kind {
-            Kind::Read => Self::Read,
-            Kind::Write => Self::Write,
-            Kind::Readwrite => Self::Readwrite,
+            PermissionKind::Read => Self::Read,
+            PermissionKind::Write => Self::Write,
+            PermissionKind::Readwrite => Self::Readwrite,
         }
     }
 }
 
 pub(super) async fn run(
     connection: &Connection,
-    show: Show,
+    show: ResponsePrinter,
     command: Command,
 ) -> Result<(), Failure> {
     let mut client = connection.client()?;
     let auth = &mut client.auth;
     match command {
         Command::Add { role } => {
-            let words = format!("Role {role} created");
+            let message = format!("Role {role} created");
             let request = AuthRoleAddRequest { name: role };
-            show.words(&connection.answer(auth.role_add(request)).await?, &words)
+            show.print_or_message(&connection.request(auth.role_add(request)).await?, &message)
         }
         Command::Delete { role } => {
-            let words = format!("Role {role} deleted");
+            let message = format!("Role {role} deleted");
             let request = AuthRoleDeleteRequest { role };
-            show.words(&connection.answer(auth.role_delete(request)).await?, &words)
+            show.print_or_message(&connection.request(auth.role_delete(request)).await?, &message)
         }
         Command::Get { role } => get(connection, &mut client, show, role).await,
         Command::List => {
-            let answer = connection.answer(auth.role_list(AuthRoleListRequest {})).await?;
+            let answer = connection.request(auth.role_list(AuthRoleListRequest {})).await?;
             show.names(&answer, &answer.roles)
         }
         Command::GrantPermission { role, permission, keys } => {
-            let words = format!("Role {role} updated");
-            let (key, range_end) = granted(keys);
+            let message = format!("Role {role} updated");
+            let (key, range_end) = permission_range(keys);
             let perm = Permission { perm_type: Type::from(permission).into(), key, range_end };
             let request = AuthRoleGrantPermissionRequest { name: role, perm: Some(perm) };
-            show.words(&connection.answer(auth.role_grant_permission(request)).await?, &words)
+            show.print_or_message(
+                &connection.request(auth.role_grant_permission(request)).await?,
+                &message,
+            )
         }
         Command::RevokePermission { role, keys } => {
             let given = keys.key().to_owned();
-            let (key, range_end) = granted(keys);
-            let words = revoked(&role, &given, &range_end);
+            let (key, range_end) = permission_range(keys);
+            let message = revoked_message(&role, &given, &range_end);
             let request = AuthRoleRevokePermissionRequest { role, key, range_end };
-            show.words(&connection.answer(auth.role_revoke_permission(request)).await?, &words)
+            show.print_or_message(
+                &connection.request(auth.role_revoke_permission(request)).await?,
+                &message,
+            )
         }
     }
 }
@@ -119,12 +125,12 @@ pub(super) async fn run(
 pub(super) async fn get(
     connection: &Connection,
     client: &mut Client,
-    show: Show,
+    show: ResponsePrinter,
     role: String,
 ) -> Result<(), Failure> {
     let head = format!("Role {role}");
-    let answer = connection.answer(client.auth.role_get(AuthRoleGetRequest { role })).await?;
-    if show.formal(&answer)? {
+    let answer = connection.request(client.auth.role_get(AuthRoleGetRequest { role })).await?;
+    if show.print_structured(&answer)? {
         return Ok(());
     }
     output::line(&head)?;
@@ -140,7 +146,7 @@ pub(super) async fn get(
 }
 
 /// Returns the key range for a permission, whose start key is never empty.
-fn granted(keys: Keys) -> (Bytes, Bytes) {
+fn permission_range(keys: Keys) -> (Bytes, Bytes) {
     let (key, end) = keys.range();
     if key.is_empty() { (Bytes::from_static(b"\0"), Bytes::new()) } else { (key, end) }
 }
@@ -154,7 +160,7 @@ fn range(permission: &Permission) -> Vec<u8> {
         [0] => line.extend([b"[", key, b", <open ended>"]),
         _ => line.extend([b"[", key, b", ", end, b")"]),
     }
-    if !end.is_empty() && behind(key) == end {
+    if !end.is_empty() && prefix_range_end(key) == end {
         line.extend([b" (prefix ", key, b")"]);
     }
     line.push(b"\n");
@@ -162,7 +168,7 @@ fn range(permission: &Permission) -> Vec<u8> {
 }
 
 /// Returns the confirmation message for a revoked permission.
-fn revoked(role: &str, key: &str, end: &[u8]) -> String {
+fn revoked_message(role: &str, key: &str, end: &[u8]) -> String {
     match end {
         [] => format!("Permission of key {key} is revoked from role {role}"),
         [0] => format!("Permission of range [{key}, <open ended> is revoked from role {role}"),

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_node::etcd::config::Config;
-use k3sup_rs_node::etcd::restore::Restore;
+use k3sup_rs_node::etcd::restore::EtcdRestoreOptions;
 use k3sup_rs_node::etcd::source;
 use k3sup_rs_node::node::database;
-use k3sup_rs_node::node::database::{HashCheck, Status};
+use k3sup_rs_node::node::database::{DatabaseStatus, HashCheck};
 use k3sup_rs_node::node::snapshots::inspect::content;
 use k3sup_rs_store::rpc::pb::etcdserverpb::SnapshotRequest;
 use k3sup_rs_store::store::types::Revision;
@@ -17,8 +17,8 @@ use serde_json::{Value as Json, json};
 
 use super::connection::Connection;
 use super::endpoints::size;
+use super::printer::{Fields, PrintableResponse, ResponsePrinter, Table};
 use super::refused;
-use super::show::{Answer, Fields, Show, Table};
 use crate::output;
 
 #[derive(Debug, Subcommand)]
@@ -84,7 +84,7 @@ pub(super) struct RestoreArgs {
 
 pub(super) async fn run(
     connection: &Connection,
-    show: Show,
+    show: ResponsePrinter,
     command: Command,
 ) -> Result<(), Failure> {
     match command {
@@ -100,7 +100,7 @@ async fn save(connection: &Connection, file: &Path) -> Result<(), Failure> {
         return Err(Failure::new(ExitCode::BadInput, why));
     }
     let mut client = connection.client()?;
-    let mut parts = connection.answer(client.maintenance.snapshot(SnapshotRequest {})).await?;
+    let mut parts = connection.request(client.maintenance.snapshot(SnapshotRequest {})).await?;
     let failed = |error: std::io::Error| {
         Failure::new(ExitCode::Error, format!("{}: {error}", file.display()))
     };
@@ -118,22 +118,22 @@ async fn save(connection: &Connection, file: &Path) -> Result<(), Failure> {
     output::line(&format!("Snapshot saved at {}", file.display()))
 }
 
-fn status(show: Show, path: &Path) -> Result<(), Failure> {
+fn status(show: ResponsePrinter, path: &Path) -> Result<(), Failure> {
     let bad = |why: String| Failure::new(ExitCode::Error, format!("{}: {why}", path.display()));
     let file = content(path).map_err(|why| Failure::new(ExitCode::BadInput, why))?;
-    if !database::looks_like_one(&file) {
+    if !database::is_bolt_file(&file) {
         return Err(bad("not an etcd database".to_owned())
             .hint("list snapshots from `etcd-snapshot save` with `k3sup-rs etcd-snapshot ls`"));
     }
     let read = || database::status(&file, database::body(&file, HashCheck::IfThere)?);
     let status = read().map_err(|error| bad(chain(&error)))?;
-    show.rows(&Looked(status))
+    show.rows(&SnapshotStatusOutput(status))
 }
 
 /// The status of a snapshot file.
-struct Looked(Status);
+struct SnapshotStatusOutput(DatabaseStatus);
 
-impl Answer for Looked {
+impl PrintableResponse for SnapshotStatusOutput {
     fn json(&self) -> Json {
         let Self(status) = self;
         json!({
@@ -174,7 +174,7 @@ fn restore(args: RestoreArgs) -> Result<(), Failure> {
     flags.extend(args.initial_cluster.map(|members| format!("--initial-cluster={members}")));
     let config = Config::new(&source::gather(&flags, std::iter::empty())?)?;
     let check = if args.skip_hash_check { HashCheck::Skipped } else { HashCheck::Needed };
-    let restore = Restore {
+    let restore = EtcdRestoreOptions {
         snapshot: args.file,
         check,
         bump: args.bump_revision,

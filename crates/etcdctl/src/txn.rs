@@ -14,9 +14,9 @@ use k3sup_rs_store::rpc::pb::etcdserverpb::{
 };
 use serde_json::{Value as Json, json};
 
-use super::answers::{encoded, header, sparse};
 use super::connection::Connection;
-use super::show::{Answer, Fields, Show};
+use super::printer::{Fields, PrintableResponse, ResponsePrinter};
+use super::responses::{encoded, header, omit_empty};
 use super::{go, keys};
 use crate::output;
 
@@ -38,11 +38,15 @@ pub(super) struct Txn {
     interactive: bool,
 }
 
-pub(super) async fn run(connection: &Connection, show: Show, args: Txn) -> Result<(), Failure> {
+pub(super) async fn run(
+    connection: &Connection,
+    show: ResponsePrinter,
+    args: Txn,
+) -> Result<(), Failure> {
     let request = args.read(&mut std::io::stdin().lock())?;
     let mut client = connection.client()?;
-    let answer = connection.answer(client.kv.txn(request)).await?;
-    if show.formal(&answer)? {
+    let answer = connection.request(client.kv.txn(request)).await?;
+    if show.print_structured(&answer)? {
         return Ok(());
     }
     output::line(if answer.succeeded { "SUCCESS" } else { "FAILURE" })?;
@@ -159,7 +163,7 @@ enum Operation {
 /// Parses `get …`, `put …` or `del …`.
 fn operation(line: &str) -> Result<RequestOp, Failure> {
     let invalid = || bad(format!("invalid txn request: {line}"));
-    let words = go::words(line).ok_or_else(invalid)?;
+    let words = go::split_arguments(line).ok_or_else(invalid)?;
     let words = words.into_iter().map(OsString::from_vec);
     let request = match Operation::try_parse_from(words).map_err(|_| invalid())? {
         Operation::Get(get) => Request::RequestRange(get.request()),
@@ -172,7 +176,7 @@ fn operation(line: &str) -> Result<RequestOp, Failure> {
     Ok(RequestOp { request: Some(request) })
 }
 
-impl Answer for TxnResponse {
+impl PrintableResponse for TxnResponse {
     fn json(&self) -> Json {
         let one = |answer: &ResponseOp| {
             let answer = match &answer.response {
@@ -188,7 +192,7 @@ impl Answer for TxnResponse {
         };
         let responses: Vec<_> = self.responses.iter().map(one).collect();
         let header = header(self.header.as_ref());
-        sparse(json!({ "header": header, "succeeded": self.succeeded, "responses": responses }))
+        omit_empty(json!({ "header": header, "succeeded": self.succeeded, "responses": responses }))
     }
 
     fn fields(&self, fields: &mut Fields) {
@@ -235,8 +239,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_transaction_is_told() {
-        for (text, wanted) in [
+    fn invalid_transactions_are_reported() {
+        for (text, expected) in [
             ("", "standard input ended within the transaction"),
             ("value(\"a\") = \"1\"\n\nput a b", "standard input ended within the transaction"),
             ("nonsense\n", "malformed comparison: nonsense"),
@@ -250,7 +254,7 @@ mod tests {
             ("\nget --help\n", "invalid txn request: get --help"),
             ("\nwatch a\n", "invalid txn request: watch a"),
         ] {
-            assert_eq!(read(text).unwrap_err(), wanted);
+            assert_eq!(read(text).unwrap_err(), expected);
         }
     }
 }

@@ -10,7 +10,7 @@ use k3sup_rs_store::rpc::pb::etcdserverpb::{
 };
 
 use super::connection::Connection;
-use super::show::Show;
+use super::printer::ResponsePrinter;
 use super::{passwords, roles};
 use crate::output;
 
@@ -38,7 +38,7 @@ pub(super) enum Command {
         /// User name
         name: String,
         #[command(flatten)]
-        asked: Asked,
+        asked: NewPasswordArgs,
     },
     /// Grant a role to a user
     GrantRole {
@@ -58,7 +58,7 @@ pub(super) enum Command {
 
 /// The source of a new password.
 #[derive(Debug, clap::Args)]
-pub(super) struct Asked {
+pub(super) struct NewPasswordArgs {
     /// Prompt for the password; with =false, read it from a line of standard input
     #[arg(
         long,
@@ -72,7 +72,7 @@ pub(super) struct Asked {
     interactive: bool,
 }
 
-impl Asked {
+impl NewPasswordArgs {
     /// Reads the new password.
     fn password(&self, user: &str) -> Result<Secret, Failure> {
         if self.interactive { passwords::new(user) } else { passwords::piped() }
@@ -87,7 +87,7 @@ pub(super) struct Add {
     name: Secret,
 
     #[command(flatten)]
-    asked: Asked,
+    asked: NewPasswordArgs,
 
     /// Password of the new user; visible to other users of this host
     #[arg(long, value_name = "PASSWORD")]
@@ -102,11 +102,11 @@ impl Add {
     /// Builds the request, prompting for the password if none was given.
     fn request(self) -> Result<AuthUserAddRequest, Failure> {
         let given = self.name.expose();
-        let whole = |password: Secret| (given.to_owned(), password);
+        let with_name = |password: Secret| (given.to_owned(), password);
         let (name, password) = if self.no_password {
-            whole(Secret::default())
+            with_name(Secret::default())
         } else if let Some(password) = self.new_user_password.filter(|given| !given.is_empty()) {
-            whole(password)
+            with_name(password)
         } else if let Some((name, password)) = given.split_once(':') {
             if name.is_empty() {
                 let why = "empty user name is not allowed";
@@ -114,7 +114,7 @@ impl Add {
             }
             (name.to_owned(), password.into())
         } else {
-            whole(self.asked.password(given)?)
+            with_name(self.asked.password(given)?)
         };
         Ok(AuthUserAddRequest {
             name,
@@ -127,7 +127,7 @@ impl Add {
 
 pub(super) async fn run(
     connection: &Connection,
-    show: Show,
+    show: ResponsePrinter,
     command: Command,
 ) -> Result<(), Failure> {
     let mut client = connection.client()?;
@@ -135,51 +135,57 @@ pub(super) async fn run(
     match command {
         Command::Add(add) => {
             let request = add.request()?;
-            let words = format!("User {} created", request.name);
-            show.words(&connection.answer(auth.user_add(request)).await?, &words)
+            let message = format!("User {} created", request.name);
+            show.print_or_message(&connection.request(auth.user_add(request)).await?, &message)
         }
         Command::Delete { name } => {
-            let words = format!("User {name} deleted");
+            let message = format!("User {name} deleted");
             let request = AuthUserDeleteRequest { name };
-            show.words(&connection.answer(auth.user_delete(request)).await?, &words)
+            show.print_or_message(&connection.request(auth.user_delete(request)).await?, &message)
         }
         Command::Get { name, detail } => get(connection, show, name, detail).await,
         Command::List => {
-            let answer = connection.answer(auth.user_list(AuthUserListRequest {})).await?;
+            let answer = connection.request(auth.user_list(AuthUserListRequest {})).await?;
             show.names(&answer, &answer.users)
         }
         Command::Passwd { name, asked } => {
             let password = asked.password(&name)?.expose().to_owned();
             let hashed_password = String::new();
             let request = AuthUserChangePasswordRequest { name, password, hashed_password };
-            let answer = connection.answer(auth.user_change_password(request)).await?;
-            show.words(&answer, "Password updated")
+            let answer = connection.request(auth.user_change_password(request)).await?;
+            show.print_or_message(&answer, "Password updated")
         }
         Command::GrantRole { name, role } => {
-            let words = format!("Role {role} is granted to user {name}");
+            let message = format!("Role {role} is granted to user {name}");
             let request = AuthUserGrantRoleRequest { user: name, role };
-            show.words(&connection.answer(auth.user_grant_role(request)).await?, &words)
+            show.print_or_message(
+                &connection.request(auth.user_grant_role(request)).await?,
+                &message,
+            )
         }
         Command::RevokeRole { name, role } => {
-            let words = format!("Role {role} is revoked from user {name}");
+            let message = format!("Role {role} is revoked from user {name}");
             let request = AuthUserRevokeRoleRequest { name, role };
-            show.words(&connection.answer(auth.user_revoke_role(request)).await?, &words)
+            show.print_or_message(
+                &connection.request(auth.user_revoke_role(request)).await?,
+                &message,
+            )
         }
     }
 }
 
 async fn get(
     connection: &Connection,
-    show: Show,
+    show: ResponsePrinter,
     name: String,
     detail: bool,
 ) -> Result<(), Failure> {
     let mut client = connection.client()?;
     let head = format!("User: {name}");
-    let answer = connection.answer(client.auth.user_get(AuthUserGetRequest { name })).await?;
+    let answer = connection.request(client.auth.user_get(AuthUserGetRequest { name })).await?;
     if !detail {
         let roles: String = answer.roles.iter().flat_map(|role| [" ", role]).collect();
-        return show.words(&answer, &format!("{head}\nRoles:{roles}"));
+        return show.print_or_message(&answer, &format!("{head}\nRoles:{roles}"));
     }
     output::line(&head)?;
     for role in answer.roles {

@@ -14,23 +14,23 @@ const INTERVAL: Duration = Duration::from_millis(50);
 
 /// Marks the host as being changed until the returned file is dropped. Returns `None` if the lock
 /// cannot be taken.
-pub(crate) fn begin() -> Option<File> {
-    let file = own()?;
+pub(crate) fn mark_busy() -> Option<File> {
+    let file = open_own_binary()?;
     rustix::fs::flock(&file, FlockOperation::LockShared).ok()?;
     Some(file)
 }
 
 /// Waits until no executor is making changes. Returns `false` if `limit` expires first.
 pub(crate) fn wait(limit: Duration) -> bool {
-    let Some(file) = own() else { return true };
-    let begun = Instant::now();
+    let Some(file) = open_own_binary() else { return true };
+    let started_at = Instant::now();
     loop {
         // The lock is released on return, when the file is closed.
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Err(rustix::io::Errno::WOULDBLOCK | rustix::io::Errno::INTR) => {}
             Ok(()) | Err(_) => return true,
         }
-        if begun.elapsed() >= limit {
+        if started_at.elapsed() >= limit {
             return false;
         }
         std::thread::sleep(INTERVAL);
@@ -38,7 +38,7 @@ pub(crate) fn wait(limit: Duration) -> bool {
 }
 
 /// Opens the running binary, which is the same file for all executors pushed to the same path.
-fn own() -> Option<File> {
+fn open_own_binary() -> Option<File> {
     File::open("/proc/self/exe").ok()
 }
 
@@ -47,9 +47,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_makes_changes_is_waited_for() {
-        let busy = begin().unwrap();
-        let second = begin();
+    fn wait_blocks_until_all_locks_are_released() {
+        let busy = mark_busy().unwrap();
+        let second = mark_busy();
         assert!(second.is_some(), "two executors can hold the lock at once");
         assert!(!wait(Duration::ZERO));
         drop(second);

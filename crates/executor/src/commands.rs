@@ -40,8 +40,8 @@ const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sb
 
 /// Runs `spec` and returns its output and status. A non-zero status is not an error.
 pub async fn run(spec: &CommandSpec) -> HostResult<Output> {
-    let began = SystemTime::now();
-    let ready = ready(spec)?;
+    let started_at = SystemTime::now();
+    let ready = substitute_host_values(spec)?;
     let spec = ready.as_ref().map_or(spec, |(spec, _)| spec);
     let mut child = spawn(spec).await?;
     let limit = match spec.timeout_ms {
@@ -57,7 +57,7 @@ pub async fn run(spec: &CommandSpec) -> HostResult<Output> {
             let _ = stdin.write_all(&input).await;
         }
     });
-    let (out, err) = (Shared::default(), Shared::default());
+    let (out, err) = (SharedPipeOutput::default(), SharedPipeOutput::default());
     let mut out_task = tokio::spawn(collect(child.stdout.take(), Arc::clone(&out)));
     let mut err_task = tokio::spawn(collect(child.stderr.take(), Arc::clone(&err)));
     let ended = timeout(limit, child.wait()).await;
@@ -79,8 +79,8 @@ pub async fn run(spec: &CommandSpec) -> HostResult<Output> {
         stderr,
         truncated: cut_out || cut_err,
         timed_out,
-        began_unix_us: micros(began.duration_since(UNIX_EPOCH).unwrap_or_default()),
-        took_us: micros(began.elapsed().unwrap_or_default()),
+        began_unix_us: micros(started_at.duration_since(UNIX_EPOCH).unwrap_or_default()),
+        took_us: micros(started_at.elapsed().unwrap_or_default()),
     })
 }
 
@@ -90,28 +90,30 @@ fn micros(time: Duration) -> u64 {
 
 /// Returns `spec` with environment variables and the script's path substituted, along with the
 /// temporary script, which is deleted on drop. Returns `None` if there is nothing to substitute.
-fn ready(spec: &CommandSpec) -> HostResult<Option<(CommandSpec, Option<TempPath>)>> {
+fn substitute_host_values(
+    spec: &CommandSpec,
+) -> HostResult<Option<(CommandSpec, Option<TempPath>)>> {
     if !spec.expand && spec.script.is_none() {
         return Ok(None);
     }
-    let mut ready = spec.clone();
+    let mut substitute_host_values = spec.clone();
     if spec.expand {
         let known = |name: &str| {
             let own = spec.env.iter().find(|(known, _)| known == name);
             own.map(|(_, value)| value.clone()).or_else(|| std::env::var(name).ok())
         };
-        for word in &mut ready.argv {
+        for word in &mut substitute_host_values.argv {
             *word = with_home(expand_variables(word, known), known);
         }
     }
-    let file = spec.script.as_ref().map(|script| written(script)).transpose()?;
+    let file = spec.script.as_ref().map(|script| write_script(script)).transpose()?;
     if let Some(file) = &file {
         let path = file.to_string_lossy();
-        for word in ready.argv.iter_mut().filter(|word| *word == "%s") {
+        for word in substitute_host_values.argv.iter_mut().filter(|word| *word == "%s") {
             *word = path.clone().into_owned();
         }
     }
-    Ok(Some((ready, file)))
+    Ok(Some((substitute_host_values, file)))
 }
 
 /// Expands a leading `~` in `word` to a home directory.
@@ -126,7 +128,7 @@ fn with_home(word: String, known: impl Fn(&str) -> Option<String>) -> String {
 }
 
 /// Writes a script to a temporary file that only its owner can read.
-fn written(script: &[u8]) -> HostResult<TempPath> {
+fn write_script(script: &[u8]) -> HostResult<TempPath> {
     let write = || -> io::Result<TempPath> {
         let mut file = tempfile::Builder::new()
             .prefix("k3sup-")
@@ -148,11 +150,11 @@ pub(crate) async fn change(spec: &CommandSpec) -> HostResult<Output> {
         return Ok(output);
     }
     // Pass on the tool's error output unchanged.
-    let said =
+    let tool_output =
         [&output.stderr, &output.stdout].map(|text| String::from_utf8_lossy(text).into_owned());
-    let said = said.iter().map(|text| text.trim()).find(|text| !text.is_empty());
-    let message = match said {
-        Some(said) if !output.timed_out => said.to_owned(),
+    let tool_output = tool_output.iter().map(|text| text.trim()).find(|text| !text.is_empty());
+    let message = match tool_output {
+        Some(tool_output) if !output.timed_out => tool_output.to_owned(),
         _ if output.timed_out => format!("{} timed out", program(spec)),
         _ => format!("{} exited with status {}", program(spec), output.status),
     };
@@ -161,7 +163,7 @@ pub(crate) async fn change(spec: &CommandSpec) -> HostResult<Output> {
 
 /// Runs `spec` and requires exit status 0. Any other outcome is an error that starts with
 /// `cannot <what>`.
-pub(crate) async fn succeed(spec: &CommandSpec, what: &str) -> HostResult<Output> {
+pub(crate) async fn run_checked(spec: &CommandSpec, what: &str) -> HostResult<Output> {
     let output = run(spec).await?;
     if output.timed_out {
         let message =
@@ -169,12 +171,12 @@ pub(crate) async fn succeed(spec: &CommandSpec, what: &str) -> HostResult<Output
         return Err(HostError::new(HostErrorKind::Timeout, message));
     }
     if output.status != 0 {
-        let said = String::from_utf8_lossy(&output.stderr);
-        let said = said.trim();
-        let reason = if said.is_empty() {
+        let tool_output = String::from_utf8_lossy(&output.stderr);
+        let tool_output = tool_output.trim();
+        let reason = if tool_output.is_empty() {
             format!("{} exited with status {}", program(spec), output.status)
         } else {
-            said.to_owned()
+            tool_output.to_owned()
         };
         return Err(HostError::other(format!("cannot {what}: {reason}")));
     }
@@ -194,7 +196,7 @@ fn search_path() -> String {
 }
 
 /// Returns whether the program `name` is on the search path.
-pub(crate) fn finds(name: &str) -> bool {
+pub(crate) fn is_on_path(name: &str) -> bool {
     std::env::split_paths(&search_path()).any(|dir| dir.join(name).is_file())
 }
 
@@ -216,7 +218,7 @@ async fn spawn(spec: &CommandSpec) -> HostResult<Child> {
     if let Some(directory) = &spec.cwd {
         command.current_dir(directory);
     }
-    when_written(&mut command).await.map_err(|error| {
+    spawn_with_retry(&mut command).await.map_err(|error| {
         let failed = HostError::io("run", program, &error);
         match (&spec.cwd, failed.kind) {
             (Some(directory), HostErrorKind::NotFound)
@@ -234,7 +236,7 @@ async fn spawn(spec: &CommandSpec) -> HostResult<Child> {
 
 /// Spawns the command, retrying on `ETXTBSY`. A program that was just written may briefly remain
 /// open for writing in a child of this process that has forked but not yet called `exec`.
-async fn when_written(command: &mut Command) -> io::Result<Child> {
+async fn spawn_with_retry(command: &mut Command) -> io::Result<Child> {
     for _ in 0..BUSY_TRIES {
         match command.spawn() {
             Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => {
@@ -249,29 +251,29 @@ async fn when_written(command: &mut Command) -> io::Result<Child> {
 /// The output read from a pipe so far. It is shared so that it can be taken while the pipe is still
 /// open.
 #[derive(Default)]
-struct Collected {
+struct PipeOutput {
     bytes: Vec<u8>,
     truncated: bool,
 }
 
-type Shared = Arc<Mutex<Collected>>;
+type SharedPipeOutput = Arc<Mutex<PipeOutput>>;
 
 /// Keeps the first [`OUTPUT_BYTES_MAX`] bytes of a pipe. The rest is read and discarded, so that
 /// the command does not block on a full pipe.
-async fn collect(pipe: Option<impl AsyncRead + Unpin>, into: Shared) {
+async fn collect(pipe: Option<impl AsyncRead + Unpin>, into: SharedPipeOutput) {
     let Some(mut pipe) = pipe else { return };
     let mut chunk = vec![0; 16 * 1024];
     while let Ok(length @ 1..) = pipe.read(&mut chunk).await {
         let mut collected = into.lock();
-        let room = OUTPUT_BYTES_MAX - collected.bytes.len();
-        collected.bytes.extend_from_slice(chunk.get(..length.min(room)).unwrap_or_default());
-        collected.truncated |= length > room;
+        let remaining = OUTPUT_BYTES_MAX - collected.bytes.len();
+        collected.bytes.extend_from_slice(chunk.get(..length.min(remaining)).unwrap_or_default());
+        collected.truncated |= length > remaining;
     }
 }
 
 /// Waits briefly for the pipe to close, then returns the collected output. A background child may
 /// hold the pipe open indefinitely, and its later output does not belong to the command.
-async fn drain(task: &mut JoinHandle<()>, from: &Shared) -> (Bytes, bool) {
+async fn drain(task: &mut JoinHandle<()>, from: &SharedPipeOutput) -> (Bytes, bool) {
     if timeout(DRAIN_TIME, &mut *task).await.is_err() {
         task.abort();
     }
@@ -294,7 +296,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_shell_touches_the_arguments() {
+    async fn arguments_are_not_interpreted_by_a_shell() {
         let hostile = "$(id) `id` '; \"\n *";
         let output = run(&spec(&["printf", "%s", hostile])).await.unwrap();
         assert_eq!((output.status, &output.stdout[..]), (0, hostile.as_bytes()));
@@ -318,7 +320,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn input_environment_directory_and_status_are_as_asked() {
+    async fn stdin_env_cwd_and_status_are_passed_through() {
         let mut spec = spec(&["sh", "-c", "cat; pwd; printf %s \"$WHO\" >&2; exit 3"]);
         spec.stdin = Some(Bytes::from_static(b"in\n"));
         spec.env = vec![("WHO".to_owned(), "me".to_owned())];
@@ -330,7 +332,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_only_the_host_knows_is_put_into_the_arguments() {
+    async fn variables_and_tilde_are_expanded_on_request() {
         let mut spec = spec(&["printf", "%s|", "$WHO", "${WHO}s", "$no_such_name", "~root"]);
         spec.env = vec![("WHO".to_owned(), "me".to_owned())];
         assert_eq!(&run(&spec).await.unwrap().stdout[..], b"$WHO|${WHO}s|$no_such_name|~root|");
@@ -339,18 +341,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_script_runs_and_is_gone() {
+    async fn script_is_removed_after_running() {
         let mut spec = spec(&["sh", "-c", "\"$0\" a b", "%s"]);
         spec.script = Some(Bytes::from_static(b"#!/bin/sh\necho \"$0 $2\"\n"));
         let output = run(&spec).await.unwrap();
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
-        let (path, argument) = said.trim().split_once(' ').unwrap();
+        let tool_output = String::from_utf8_lossy(&output.stdout).into_owned();
+        let (path, argument) = tool_output.trim().split_once(' ').unwrap();
         assert_eq!(argument, "b");
         assert!(!std::path::Path::new(path).exists(), "{path}");
     }
 
     #[tokio::test]
-    async fn work_that_fails_says_why() {
+    async fn strict_command_fails_with_its_stderr() {
         let mut spec = spec(&["sh", "-c", "echo no room >&2; exit 3"]);
         assert_eq!(change(&spec).await.unwrap().status, 3);
         spec.strict = true;
@@ -358,7 +360,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn when_the_time_is_over_the_whole_group_ends() {
+    async fn timeout_kills_the_process_group() {
         let mut spec = spec(&["sh", "-c", "sleep 1000 & echo $!; wait"]);
         spec.timeout_ms = 5000;
         let output = run(&spec).await.unwrap();
@@ -375,14 +377,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn output_is_cut_and_said_so() {
+    async fn long_output_is_truncated_and_flagged() {
         let length = (OUTPUT_BYTES_MAX + 1).to_string();
         let output = run(&spec(&["head", "-c", &length, "/dev/zero"])).await.unwrap();
         assert_eq!((output.stdout.len(), output.truncated), (OUTPUT_BYTES_MAX, true));
     }
 
     #[tokio::test]
-    async fn a_background_child_does_not_hold_the_answer_back() {
+    async fn background_child_does_not_delay_the_result() {
         let output = run(&spec(&["sh", "-c", "sleep 600 & echo $!"])).await.unwrap();
         assert_eq!(output.status, 0);
         let pid: i32 = String::from_utf8_lossy(&output.stdout).trim().parse().unwrap();

@@ -31,7 +31,7 @@ fn gather(
         Some(known) => known,
         None => files::hash_file(Path::new("/proc/self/exe"))?,
     };
-    let lab = lab_root.map(Lab::of);
+    let lab = lab_root.map(LabIdentity::from_root);
     let (addresses, default_address) = match &lab {
         Some(lab) => (lab.address.clone().into_iter().collect(), lab.address.clone()),
         None => (addresses(), default_address()),
@@ -48,7 +48,7 @@ fn gather(
         hostname,
         machine_id: match &lab {
             Some(lab) => lab.machine_id.clone(),
-            None => text("/etc/machine-id"),
+            None => read_trimmed("/etc/machine-id"),
         },
         os_id: field("ID"),
         os_like: field("ID_LIKE"),
@@ -60,7 +60,7 @@ fn gather(
         memory_bytes: memory_bytes(),
         service_manager,
         selinux: selinux(fs::read_to_string("/sys/fs/selinux/enforce").ok().as_deref()).to_owned(),
-        model: text("/proc/device-tree/model").trim_end_matches('\0').to_owned(),
+        model: read_trimmed("/proc/device-tree/model").trim_end_matches('\0').to_owned(),
         cgroups: cgroups(
             under_root("sys/fs/cgroup/cgroup.controllers").as_deref(),
             under_root("proc/cgroups").as_deref(),
@@ -83,7 +83,7 @@ fn gather(
 
 /// The identity of a lab host. Lab hosts share a kernel, so the kernel's names cannot distinguish
 /// them.
-struct Lab {
+struct LabIdentity {
     name: String,
     address: Option<String>,
     machine_id: String,
@@ -96,10 +96,10 @@ struct LabDefinition {
     address: std::net::IpAddr,
 }
 
-impl Lab {
-    fn of(root: &Path) -> Self {
-        let text = fs::read(root.join("lab.json")).unwrap_or_default();
-        let host: Option<LabDefinition> = serde_json::from_slice(&text).ok();
+impl LabIdentity {
+    fn from_root(root: &Path) -> Self {
+        let read_trimmed = fs::read(root.join("lab.json")).unwrap_or_default();
+        let host: Option<LabDefinition> = serde_json::from_slice(&read_trimmed).ok();
         let directory = root.file_name().unwrap_or_default().to_string_lossy().into_owned();
         Self {
             name: host.as_ref().map_or(directory, |host| host.name.clone()),
@@ -121,18 +121,19 @@ fn machine_id(root: &Path) -> String {
 }
 
 /// Reads a one-line file. Returns an empty string if the file is unreadable.
-fn text(path: &str) -> String {
+fn read_trimmed(path: &str) -> String {
     fs::read_to_string(path).unwrap_or_default().trim().to_owned()
 }
 
 /// Parses the assignments in `/etc/os-release` (os-release(5)), with shell-like quoting and no
 /// expansion.
 fn os_release() -> HashMap<String, String> {
-    let text = ["/etc/os-release", "/usr/lib/os-release"]
+    let read_trimmed = ["/etc/os-release", "/usr/lib/os-release"]
         .iter()
         .find_map(|path| fs::read_to_string(path).ok())
         .unwrap_or_default();
-    text.lines()
+    read_trimmed
+        .lines()
         .filter_map(|line| line.split_once('='))
         .map(|(name, value)| {
             let words = shell_words::split(value).unwrap_or_default();
@@ -178,8 +179,8 @@ fn cpus() -> u32 {
 
 /// Returns `MemTotal` from `/proc/meminfo`, converted from KiB to bytes.
 fn memory_bytes() -> u64 {
-    let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
+    let read_trimmed = fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let total = read_trimmed.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kib = total.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
     kib.unwrap_or(0).saturating_mul(1024)
 }
@@ -223,13 +224,13 @@ fn local_v6(table: &str) -> BTreeSet<Ipv6Addr> {
 /// Returns the source address for outbound packets. Connecting a UDP socket sends nothing, and both
 /// targets are documentation addresses (RFC 5737, RFC 3849).
 fn default_address() -> Option<String> {
-    let ask = |local: &str, target: &str| {
+    let source_address = |local: &str, target: &str| {
         let socket = UdpSocket::bind((local, 0)).ok()?;
         socket.connect((target, 9)).ok()?;
         let address: IpAddr = socket.local_addr().ok()?.ip();
         (!address.is_loopback() && !address.is_unspecified()).then(|| address.to_string())
     };
-    ask("0.0.0.0", "192.0.2.1").or_else(|| ask("::", "2001:db8::1"))
+    source_address("0.0.0.0", "192.0.2.1").or_else(|| source_address("::", "2001:db8::1"))
 }
 
 /// Returns the interface of the default route with the lowest metric. The columns of
@@ -249,11 +250,11 @@ fn default_interface(table: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::services::Manager;
+    use crate::services::ServiceManager;
 
     #[tokio::test]
-    async fn this_machine_is_described() {
-        let host = Host { lab_root: None, manager: Manager::None, ..Host::detect(None) };
+    async fn facts_describe_the_local_machine() {
+        let host = Host { lab_root: None, manager: ServiceManager::None, ..Host::detect(None) };
         let facts = read(&host).await.unwrap();
         assert_eq!(facts.architecture, std::env::consts::ARCH);
         assert!(facts.cpus > 0 && facts.memory_bytes > 0 && facts.clock_unix_ms > 0);
@@ -263,10 +264,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn lab_hosts_on_one_machine_are_told_apart() {
+    async fn lab_hosts_have_distinct_identities() {
         let host = |root: &str| Host {
             lab_root: Some(root.into()),
-            manager: Manager::None,
+            manager: ServiceManager::None,
             ..Host::detect(None)
         };
         let one = read(&host("/lab/one")).await.unwrap();
@@ -289,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn control_groups_and_selinux_are_told_as_the_kernel_has_them() {
+    fn cgroups_and_selinux_are_parsed_from_kernel_files() {
         let table =
             "#subsys_name\thierarchy\tnum_cgroups\tenabled\ncpu\t2\t9\t1\nmemory\t0\t95\t0\n";
         let on = table.replace("95\t0", "95\t1");
@@ -303,8 +304,8 @@ mod tests {
             let expected = expected.map(|(version, memory)| Cgroups { version, memory });
             assert_eq!(cgroups(controllers, table), expected, "{controllers:?}");
         }
-        let said = [Some("1"), Some("0"), None].map(selinux);
-        assert_eq!(said, ["enforcing", "permissive", ""]);
+        let modes = [Some("1"), Some("0"), None].map(selinux);
+        assert_eq!(modes, ["enforcing", "permissive", ""]);
     }
 
     #[test]

@@ -35,15 +35,15 @@ pub fn encode<T: Serialize>(message: &T) -> Result<Zeroizing<Vec<u8>>, FrameErro
         return Err(FrameError::TooLong(length));
     }
     let buffer = Zeroizing::new(Vec::with_capacity(length));
-    let mut sink = Sink(buffer);
+    let mut sink = PreallocatedBuffer(buffer);
     postcard::serialize_with_flavor(message, &mut sink)?;
     Ok(sink.0)
 }
 
 /// A postcard output that writes into a preallocated buffer.
-struct Sink(Zeroizing<Vec<u8>>);
+struct PreallocatedBuffer(Zeroizing<Vec<u8>>);
 
-impl postcard::ser_flavors::Flavor for &mut Sink {
+impl postcard::ser_flavors::Flavor for &mut PreallocatedBuffer {
     type Output = ();
 
     fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_frame_comes_back_as_it_was() {
+    async fn frame_round_trips() {
         let (mut near, mut far) = tokio::io::duplex(64);
         let body = encode(&Request::Hello { protocol: 7 }).unwrap();
         write(&mut near, &body).await.unwrap();
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cut_frame_is_an_error_and_not_the_end() {
+    async fn truncated_frame_is_an_error() {
         let mut stream: &[u8] = &[0, 0, 0, 9, 1];
         assert!(matches!(read::<_, Request>(&mut stream).await, Err(FrameError::Io(_))));
     }

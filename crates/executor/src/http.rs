@@ -7,9 +7,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{Change, FileContent, HostError, HttpAnswer, HttpRequest, Save};
+use k3sup_rs_cluster::protocol::{
+    Change, DownloadTarget, FileContent, HostError, HostHttpResponse, HttpRequest,
+};
 use k3sup_rs_core::limits::OUTPUT_BYTES_MAX;
-use k3sup_rs_core::pki::tls::{Shown, certificates, client_believing_anybody};
+use k3sup_rs_core::pki::tls::{ReloadableCert, certificates, client_without_verification};
 use k3sup_rs_core::pki::{KeyPairPem, PkiError};
 use k3sup_rs_core::secret::Secret;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
@@ -34,40 +36,40 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 const GREETING_BYTES_MAX: usize = 64 * 1024;
 
 /// Sends `request`. If no response arrives, the result has status -1 instead of being an error.
-pub(crate) async fn send(request: &HttpRequest) -> HostResult<HttpAnswer> {
-    let began = Instant::now();
-    let took = || u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-    let response = match ask(request).await {
+pub(crate) async fn send(request: &HttpRequest) -> HostResult<HostHttpResponse> {
+    let started_at = Instant::now();
+    let took = || u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+    let response = match send_following_redirects(request).await {
         Ok(response) => response,
-        Err(reason) => {
+        Err(root_cause) => {
             let url = request.url.clone();
-            return Ok(HttpAnswer {
+            return Ok(HostHttpResponse {
                 status: -1,
-                reason,
+                reason: root_cause,
                 url,
                 took_ms: took(),
-                ..HttpAnswer::default()
+                ..HostHttpResponse::default()
             });
         }
     };
     let status = response.status();
-    let said = response.extensions().get::<hyper::ext::ReasonPhrase>();
-    let said = said.map(|said| String::from_utf8_lossy(said.as_bytes()).into_owned());
+    let phrase = response.extensions().get::<hyper::ext::ReasonPhrase>();
+    let phrase = phrase.map(|phrase| String::from_utf8_lossy(phrase.as_bytes()).into_owned());
     let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
-    let mut answer = HttpAnswer {
+    let mut answer = HostHttpResponse {
         status: status.as_u16().into(),
-        reason: said.or(status.canonical_reason().map(str::to_owned)).unwrap_or_default(),
+        reason: phrase.or(status.canonical_reason().map(str::to_owned)).unwrap_or_default(),
         url: response.url().to_string(),
         headers: response
             .headers()
             .iter()
             .map(|(name, value)| (name.as_str().to_owned(), text(value)))
             .collect(),
-        ..HttpAnswer::default()
+        ..HostHttpResponse::default()
     };
     match &request.save {
         Some(save) if save.statuses.contains(&status.as_u16()) => {
-            keep(response, save, &mut answer).await?;
+            save_response(response, save, &mut answer).await?;
         }
         _ => answer.body = body(response).await?,
     }
@@ -76,7 +78,7 @@ pub(crate) async fn send(request: &HttpRequest) -> HostResult<HttpAnswer> {
 }
 
 /// Sends `request`, follows redirects and returns the final response.
-async fn ask(request: &HttpRequest) -> Result<Response, String> {
+async fn send_following_redirects(request: &HttpRequest) -> Result<Response, String> {
     let mut url = Url::parse(&request.url).map_err(|error| format!("{}: {error}", request.url))?;
     let mut method = Method::from_str(&request.method).map_err(|error| error.to_string())?;
     let mut headers = HeaderMap::new();
@@ -93,7 +95,7 @@ async fn ask(request: &HttpRequest) -> Result<Response, String> {
         if let Some(body) = &body {
             one = one.body(body.clone());
         }
-        let response = knock(one).await.map_err(|error| reason(&error))?;
+        let response = send_with_retry(one).await.map_err(|error| root_cause(&error))?;
         let location = response.headers().get("location").and_then(|value| value.to_str().ok());
         let next = location.and_then(|location| url.join(location).ok());
         let plain = matches!(method, Method::GET | Method::HEAD);
@@ -129,7 +131,7 @@ async fn ask(request: &HttpRequest) -> Result<Response, String> {
 /// Sends `request`, retrying briefly while the connection is refused. Playbooks often query a
 /// service right after starting it, which works in Ansible only because of its longer delay between
 /// tasks.
-async fn knock(request: reqwest::RequestBuilder) -> reqwest::Result<Response> {
+async fn send_with_retry(request: reqwest::RequestBuilder) -> reqwest::Result<Response> {
     const TRIES: usize = 20;
     for copy in std::iter::from_fn(|| request.try_clone()).take(TRIES) {
         match copy.send().await {
@@ -142,7 +144,7 @@ async fn knock(request: reqwest::RequestBuilder) -> reqwest::Result<Response> {
 }
 
 /// Returns the root cause of `error`. The top-level message says only that the request failed.
-fn reason(error: &reqwest::Error) -> String {
+fn root_cause(error: &reqwest::Error) -> String {
     if error.is_timeout() { "timed out".to_owned() } else { k3sup_rs_http::root_cause(error) }
 }
 
@@ -159,7 +161,7 @@ fn client(request: &HttpRequest, url: &Url) -> Result<Client, String> {
     } else if let Some(proxy) = proxy(request, url) {
         builder = builder.proxy(proxy?);
     }
-    builder.build().map_err(|error| reason(&error))
+    builder.build().map_err(|error| root_cause(&error))
 }
 
 /// Returns the proxy that the environment configures for `url`.
@@ -174,7 +176,7 @@ fn proxy(request: &HttpRequest, url: &Url) -> Option<Result<reqwest::Proxy, Stri
     let proxy = if proxy.contains("://") { proxy } else { format!("http://{proxy}") };
     let except = either("no_proxy").and_then(|names| reqwest::NoProxy::from_string(&names));
     let made = reqwest::Proxy::all(&proxy).map(|proxy| proxy.no_proxy(except));
-    Some(made.map_err(|error| format!("invalid proxy {proxy}: {}", reason(&error))))
+    Some(made.map_err(|error| format!("invalid proxy {proxy}: {}", root_cause(&error))))
 }
 
 /// Builds a TLS configuration that trusts the host's root certificates and the CAs that the task
@@ -188,21 +190,21 @@ fn tls(request: &HttpRequest, needed: bool) -> Result<ClientConfig, String> {
     if let Some(path) = &request.ca_path {
         roots.add_parsable_certificates(certificates(&read(path)?).map_err(show)?);
     }
-    let shown = match &request.client_cert {
+    let client_cert = match &request.client_cert {
         Some((certificate, key)) => {
             let key = Secret::new(read(key.as_ref().unwrap_or(certificate))?);
             let pair = KeyPairPem { certificate: read(certificate)?, key };
-            Some(Shown::new(&pair).map_err(show)?)
+            Some(ReloadableCert::new(&pair).map_err(show)?)
         }
         None => None,
     };
     if request.insecure {
-        let config = client_believing_anybody(shown, &[]).map_err(show)?;
+        let config = client_without_verification(client_cert, &[]).map_err(show)?;
         return Ok(Arc::unwrap_or_clone(config));
     }
     let builder = k3sup_rs_http::tls_builder(roots).map_err(|error| error.to_string())?;
-    Ok(match shown {
-        Some(shown) => builder.with_client_cert_resolver(shown),
+    Ok(match client_cert {
+        Some(client_cert) => builder.with_client_cert_resolver(client_cert),
         None => builder.with_no_client_auth(),
     })
 }
@@ -210,7 +212,9 @@ fn tls(request: &HttpRequest, needed: bool) -> Result<ClientConfig, String> {
 async fn body(mut response: Response) -> HostResult<Bytes> {
     let mut body = Vec::new();
     let url = response.url().to_string();
-    while let Some(piece) = response.chunk().await.map_err(|error| broken(&url, &error))? {
+    while let Some(piece) =
+        response.chunk().await.map_err(|error| truncated_response_error(&url, &error))?
+    {
         if body.len() + piece.len() > OUTPUT_BYTES_MAX {
             let message = format!("the response is larger than {OUTPUT_BYTES_MAX} bytes");
             return Err(HostError::other(message).hint("set `dest` to save the response to a file"));
@@ -220,19 +224,23 @@ async fn body(mut response: Response) -> HostResult<Bytes> {
     Ok(Bytes::from(body))
 }
 
-fn broken(url: &str, error: &reqwest::Error) -> HostError {
-    HostError::other(format!("{url}: the response ended prematurely: {}", reason(error)))
+fn truncated_response_error(url: &str, error: &reqwest::Error) -> HostError {
+    HostError::other(format!("{url}: the response ended prematurely: {}", root_cause(error)))
 }
 
 /// Saves the response body to the file that `save` specifies.
-async fn keep(response: Response, save: &Save, answer: &mut HttpAnswer) -> HostResult<()> {
+async fn save_response(
+    response: Response,
+    save: &DownloadTarget,
+    answer: &mut HostHttpResponse,
+) -> HostResult<()> {
     let path = match save.path.strip_suffix('/') {
         Some(directory) => format!("{directory}/{}", file_name(answer)),
         None => save.path.clone(),
     };
-    let place = files::absolute(&path)?.to_owned();
-    let temporary = files::temporary_beside(&place)?;
-    let result = download(response, save, answer, &place, &temporary).await;
+    let destination = files::absolute(&path)?.to_owned();
+    let temporary = files::temporary_beside(&destination)?;
+    let result = download(response, save, answer, &destination, &temporary).await;
     // The temporary file has either been copied or is not needed.
     let _ = tokio::fs::remove_file(&temporary).await;
     answer.path = Some(path);
@@ -241,8 +249,8 @@ async fn keep(response: Response, save: &Save, answer: &mut HttpAnswer) -> HostR
 
 async fn download(
     mut response: Response,
-    save: &Save,
-    answer: &mut HttpAnswer,
+    save: &DownloadTarget,
+    answer: &mut HostHttpResponse,
     path: &Path,
     temporary: &Path,
 ) -> HostResult<()> {
@@ -252,10 +260,12 @@ async fn download(
         options.write(true).create_new(true).mode(0o600).open(temporary).await.map_err(failed)?;
     let (mut sha1, mut sha256) = (sha1::Sha1::default(), sha2::Sha256::default());
     let mut wanted = match &save.digest {
-        Some((algorithm, hash)) => Some((Digester::of(algorithm)?, hash)),
+        Some((algorithm, hash)) => Some((Digester::for_algorithm(algorithm)?, hash)),
         None => None,
     };
-    while let Some(piece) = response.chunk().await.map_err(|error| broken(&answer.url, &error))? {
+    while let Some(piece) =
+        response.chunk().await.map_err(|error| truncated_response_error(&answer.url, &error))?
+    {
         sha1.update(&piece);
         sha256.update(&piece);
         if let Some((digester, _)) = &mut wanted {
@@ -297,11 +307,11 @@ async fn download(
         backup: save.backup && before.is_some(),
         validate: Vec::new(),
     };
-    files::put(put, &mut None, &files::Hashes::default()).await.map(drop)
+    files::put(put, &mut None, &files::HashCache::default()).await.map(drop)
 }
 
 /// Returns the file name from `Content-Disposition`, or else the last segment of the URL.
-fn file_name(answer: &HttpAnswer) -> String {
+fn file_name(answer: &HostHttpResponse) -> String {
     let header = answer.headers.iter().find(|(name, _)| name == "content-disposition");
     let named = header.and_then(|(_, value)| value.split_once("filename=")).map(|(_, name)| {
         name.split(';').next().unwrap_or_default().trim().trim_matches('"').to_owned()
@@ -319,19 +329,19 @@ fn file_name(answer: &HttpAnswer) -> String {
 /// connection fails.
 pub(crate) async fn greeting(host: &str, port: u16, limit: Duration) -> Option<Bytes> {
     let mut stream = timeout(limit, TcpStream::connect((host, port))).await.ok()?.ok()?;
-    let mut said = Vec::new();
+    let mut received = Vec::new();
     let mut piece = vec![0; 4096];
     let listen = async {
         while let Ok(length @ 1..) = stream.read(&mut piece).await {
-            said.extend_from_slice(piece.get(..length).unwrap_or_default());
-            if said.len() >= GREETING_BYTES_MAX {
+            received.extend_from_slice(piece.get(..length).unwrap_or_default());
+            if received.len() >= GREETING_BYTES_MAX {
                 break;
             }
         }
     };
     // On timeout, use the data received so far.
     let _ = timeout(limit, listen).await;
-    Some(Bytes::from(said))
+    Some(Bytes::from(received))
 }
 
 #[cfg(test)]
@@ -346,15 +356,15 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
         let serving = tokio::spawn(async move {
-            let mut asked = Vec::new();
+            let mut requests = Vec::new();
             for answer in answers {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let mut bytes = vec![0; 16 * 1024];
                 let length = stream.read(&mut bytes).await.unwrap();
-                asked.push(String::from_utf8_lossy(&bytes[..length]).into_owned());
+                requests.push(String::from_utf8_lossy(&bytes[..length]).into_owned());
                 stream.write_all(answer.as_bytes()).await.unwrap();
             }
-            asked
+            requests
         });
         (address, serving)
     }
@@ -372,7 +382,7 @@ mod tests {
     const HELLO: &str = "HTTP/1.1 200 OK\r\ncontent-length: 6\r\nconnection: close\r\n\r\nhello\n";
 
     #[tokio::test]
-    async fn an_answer_that_points_elsewhere_is_followed() {
+    async fn redirect_is_followed() {
         let (address, serving) = server(&[
             "HTTP/1.1 302 Found\r\nlocation: /new\r\ncontent-length: 0\r\nconnection: close\r\n\r\n",
             HELLO,
@@ -385,7 +395,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_service_that_only_begins_to_listen_is_waited_for() {
+    async fn refused_connection_is_retried() {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let request = get(format!("http://{}", socket.local_addr().unwrap()));
@@ -408,7 +418,12 @@ mod tests {
             let mut request = get(address);
             let digest = Some(("sha1".to_owned(), hash.to_owned()));
             let path = path.to_str().unwrap().to_owned();
-            request.save = Some(Save { path, digest, statuses: vec![200], ..Save::default() });
+            request.save = Some(DownloadTarget {
+                path,
+                digest,
+                statuses: vec![200],
+                ..DownloadTarget::default()
+            });
             let answer = send(&request).await;
             assert_eq!(answer.is_ok(), kept, "{answer:?}");
             serving.await.unwrap();
@@ -422,7 +437,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_answer_is_told_as_one() {
+    async fn connection_failure_has_status_minus_one() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         drop(listener);

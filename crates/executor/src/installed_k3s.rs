@@ -3,20 +3,20 @@
 use std::io::Read as _;
 use std::path::Path;
 
-use k3sup_rs_cluster::k3s::installed::{Files, Installed, find};
+use k3sup_rs_cluster::k3s::installed::{Files, K3sInstallation, find};
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
 
 /// Returns all K3s installations on the host. Blocks the thread.
-pub(crate) fn installed(lab_root: Option<&Path>, hostname: &str) -> Vec<Installed> {
+pub(crate) fn installed(lab_root: Option<&Path>, hostname: &str) -> Vec<K3sInstallation> {
     let root = lab_root.map(|root| root.to_string_lossy().into_owned()).unwrap_or_default();
-    find(&Disk, root.trim_end_matches('/'), hostname)
+    find(&HostFiles, root.trim_end_matches('/'), hostname)
 }
 
 /// The host's file system. An unreadable file is treated as missing, because a user who cannot read
 /// K3s's files cannot manage the host either.
-pub struct Disk;
+pub struct HostFiles;
 
-impl Files for Disk {
+impl Files for HostFiles {
     fn text(&self, path: &str) -> Option<String> {
         let file = std::fs::File::open(path).ok()?;
         // Reading a pipe or a device might never finish.

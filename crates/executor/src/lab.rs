@@ -77,13 +77,13 @@ pub fn call(root: &Path, request: &Request, timeout: Duration) -> io::Result<Res
     let mut line = serde_json::to_string(request)?;
     line.push('\n');
     stream.write_all(line.as_bytes())?;
-    let mut answer = String::new();
-    match BufReader::new(stream).read_line(&mut answer) {
+    let mut response = String::new();
+    match BufReader::new(stream).read_line(&mut response) {
         Ok(0) => Err(io::Error::new(
             io::ErrorKind::UnexpectedEof,
             "the supervisor closed the connection",
         )),
-        Ok(_) => Ok(serde_json::from_str(&answer)?),
+        Ok(_) => Ok(serde_json::from_str(&response)?),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             Err(io::Error::new(io::ErrorKind::TimedOut, "the supervisor did not respond in time"))
         }

@@ -18,11 +18,11 @@ const RENEW_AFTER_DIVISOR: u64 = 4;
 /// The lock state of one session. Initially no lock is held.
 #[derive(Debug, Default)]
 pub(crate) struct LockGuard {
-    held: Option<Held>,
+    held: Option<HeldLock>,
 }
 
 #[derive(Debug)]
-struct Held {
+struct HeldLock {
     path: PathBuf,
     holder: LockHolder,
     ttl_ms: u64,
@@ -48,7 +48,7 @@ impl LockGuard {
         for _ in 0..3 {
             match files::create_new(&path, &encode(&holder)) {
                 Ok(()) => {
-                    self.held = Some(Held { path, holder, ttl_ms });
+                    self.held = Some(HeldLock { path, holder, ttl_ms });
                     return Ok(());
                 }
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
@@ -58,13 +58,13 @@ impl LockGuard {
                 Some(other) if other.id == holder.id => {
                     holder.since_unix_ms = other.since_unix_ms;
                     files::replace_private(&path, &encode(&holder))?;
-                    self.held = Some(Held { path, holder, ttl_ms });
+                    self.held = Some(HeldLock { path, holder, ttl_ms });
                     return Ok(());
                 }
                 Some(other) if !steal && now < other.expires_unix_ms => {
                     return Err(locked(&path, &other));
                 }
-                Some(other) => set_aside(&path, &other)?,
+                Some(other) => remove_if_held_by(&path, &other)?,
                 None => {}
             }
         }
@@ -97,13 +97,13 @@ impl LockGuard {
     }
 
     /// Releases the lock if `id` holds it.
-    pub(crate) fn give_back(&mut self, path: &str, id: &str) -> HostResult<()> {
+    pub(crate) fn release(&mut self, path: &str, id: &str) -> HostResult<()> {
         let path = files::absolute(path)?;
         if self.held.as_ref().is_some_and(|held| held.path == path && held.holder.id == id) {
             self.held = None;
         }
         match read(path)? {
-            Some(holder) if holder.id == id => set_aside(path, &holder),
+            Some(holder) if holder.id == id => remove_if_held_by(path, &holder),
             _ => Ok(()),
         }
     }
@@ -129,7 +129,7 @@ fn read(path: &Path) -> HostResult<Option<LockHolder>> {
 
 /// Removes the lock file only if it belongs to `expected`. The file is renamed and then reread, so
 /// that when two runs clear a stale lock, neither removes the other's new lock.
-fn set_aside(path: &Path, expected: &LockHolder) -> HostResult<()> {
+fn remove_if_held_by(path: &Path, expected: &LockHolder) -> HostResult<()> {
     let aside = files::temporary_beside(path)?;
     match fs::rename(path, &aside) {
         Ok(()) => {}
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn the_second_is_refused_and_told_who_the_first_is() {
+    fn second_run_is_rejected_with_the_holder() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("run/lock");
         let path = path.to_str().unwrap();
@@ -195,13 +195,13 @@ mod tests {
         assert!(error.message.contains("ada@laptop pid 1 for `up` since 2"), "{error}");
         ada.check().unwrap();
         ada.take(path, holder("ada"), 60_000, false).unwrap();
-        bob.give_back(path, "bob").unwrap();
-        ada.give_back(path, "ada").unwrap();
+        bob.release(path, "bob").unwrap();
+        ada.release(path, "ada").unwrap();
         bob.take(path, holder("bob"), 60_000, false).unwrap();
     }
 
     #[test]
-    fn who_lost_the_lock_changes_nothing_more() {
+    fn check_fails_after_losing_the_lock() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("lock");
         let text = path.to_str().unwrap();
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn of_many_at_once_one_has_it() {
+    fn only_one_concurrent_run_acquires_the_lock() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("lock").to_str().unwrap().to_owned();
         let winners: usize = std::thread::scope(|scope| {

@@ -7,12 +7,12 @@ use std::path::Path;
 use std::process::Command;
 
 use if_addrs::IfAddr;
-use k3sup_rs_cluster::protocol::{Machine, Mount, Nic, NicAddress};
+use k3sup_rs_cluster::protocol::{MachineFacts, Mount, Nic, NicAddress};
 
 use crate::{commands, users};
 
-/// Gathers all [`Machine`] facts. `release` holds the assignments in `/etc/os-release`.
-pub(super) fn machine(release: &HashMap<String, String>) -> Machine {
+/// Gathers all [`MachineFacts`] facts. `release` holds the assignments in `/etc/os-release`.
+pub(super) fn machine(release: &HashMap<String, String>) -> MachineFacts {
     let uid = rustix::process::geteuid().as_raw();
     let account = account(uid);
     let field = |at: usize| account.get(at).cloned().unwrap_or_default();
@@ -20,7 +20,7 @@ pub(super) fn machine(release: &HashMap<String, String>) -> Machine {
     let of = |name: &str| memory.get(name).copied().unwrap_or_default();
     let (processors, sockets_cores) = processors(&read("/proc/cpuinfo"));
     let text = |path: &str| read(path).trim().to_owned();
-    Machine {
+    MachineFacts {
         env: std::env::vars_os()
             .map(|(name, value)| (name.to_string_lossy().into(), value.to_string_lossy().into()))
             .collect(),
@@ -60,11 +60,11 @@ pub(super) fn machine(release: &HashMap<String, String>) -> Machine {
         python: python(),
         cmdline: read("/proc/cmdline").split_whitespace().map(str::to_owned).collect(),
         dns: dns(&read("/etc/resolv.conf")),
-        local: local(Path::new("/etc/ansible/facts.d")),
+        local: local_facts(Path::new("/etc/ansible/facts.d")),
     }
 }
 
-/// Returns the readable files for [`Machine::files`].
+/// Returns the readable files for [`MachineFacts::files`].
 fn files() -> std::collections::BTreeMap<String, String> {
     const PATTERNS: [&str; 15] = [
         "/etc/lsb-release",
@@ -124,7 +124,7 @@ fn memory() -> BTreeMap<String, u64> {
 /// socket.
 fn processors(text: &str) -> (Vec<(String, String)>, (u32, u32)) {
     let mut found: Vec<(String, String)> = Vec::new();
-    let mut chips = BTreeSet::new();
+    let mut sockets = BTreeSet::new();
     let mut cores = 0;
     for line in text.lines() {
         let Some((name, value)) = line.split_once(':') else { continue };
@@ -133,13 +133,13 @@ fn processors(text: &str) -> (Vec<(String, String)>, (u32, u32)) {
             "processor" => found.push(Default::default()),
             "vendor_id" => found.last_mut().into_iter().for_each(|it| value.clone_into(&mut it.0)),
             "model name" => found.last_mut().into_iter().for_each(|it| value.clone_into(&mut it.1)),
-            "physical id" => drop(chips.insert(value.to_owned())),
+            "physical id" => drop(sockets.insert(value.to_owned())),
             "cpu cores" => cores = value.parse().unwrap_or_default(),
             _ => {}
         }
     }
-    let chips = u32::try_from(chips.len()).unwrap_or_default();
-    (found, (chips, cores))
+    let sockets = u32::try_from(sockets.len()).unwrap_or_default();
+    (found, (sockets, cores))
 }
 
 /// Returns Ansible's name for the host's package manager.
@@ -153,7 +153,10 @@ fn package_manager() -> &'static str {
         ("pacman", "pacman"),
         ("apk", "apk"),
     ];
-    known.iter().find(|(program, _)| commands::finds(program)).map_or("unknown", |(_, name)| name)
+    known
+        .iter()
+        .find(|(program, _)| commands::is_on_path(program))
+        .map_or("unknown", |(_, name)| name)
 }
 
 /// Returns the fully qualified form of `name` according to `/etc/hosts`.
@@ -300,12 +303,12 @@ fn virtualization() -> String {
 
 /// Returns the path of the host's Python and the version in its resolved file name.
 fn python() -> Option<(String, String)> {
-    let places = ["/usr/bin/python3", "/usr/local/bin/python3", "/usr/libexec/platform-python"];
-    places.iter().find_map(|place| {
-        let real = fs::canonicalize(place).ok()?;
+    let candidates = ["/usr/bin/python3", "/usr/local/bin/python3", "/usr/libexec/platform-python"];
+    candidates.iter().find_map(|candidate| {
+        let real = fs::canonicalize(candidate).ok()?;
         let name = real.file_name()?.to_string_lossy().into_owned();
         Some((
-            (*place).to_owned(),
+            (*candidate).to_owned(),
             name.trim_start_matches(|c: char| !c.is_ascii_digit()).to_owned(),
         ))
     })
@@ -326,7 +329,7 @@ fn dns(text: &str) -> (Vec<String>, Vec<String>) {
 
 /// Returns the local facts that the administrator defines. Plain files are read, and executable
 /// files are run.
-fn local(directory: &Path) -> Vec<(String, String)> {
+fn local_facts(directory: &Path) -> Vec<(String, String)> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let path = entry.path();
@@ -334,8 +337,9 @@ fn local(directory: &Path) -> Vec<(String, String)> {
             continue;
         }
         let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        let runs = entry.metadata().is_ok_and(|found| found.permissions().mode() & 0o100 != 0);
-        let text = if runs {
+        let is_executable =
+            entry.metadata().is_ok_and(|found| found.permissions().mode() & 0o100 != 0);
+        let text = if is_executable {
             let output =
                 Command::new(&path).output().map(|output| output.stdout).unwrap_or_default();
             String::from_utf8_lossy(&output).into_owned()

@@ -2,7 +2,9 @@
 
 use futures::future::BoxFuture;
 use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{Change, Done, Measure, Measured, Observed, Read, ServiceAction};
+use k3sup_rs_cluster::protocol::{
+    Change, ChangeResult, MeasureRequest, MeasureResult, Read, ReadResult, ServiceAction,
+};
 
 use crate::Host;
 
@@ -12,13 +14,18 @@ use crate::Host;
 /// outside of this crate.
 pub trait NodeAdmin: Sync {
     /// Answers a read of the node, its store or its snapshots.
-    fn read(&self, read: Read) -> BoxFuture<'_, HostResult<Observed>>;
+    fn read(&self, read: Read) -> BoxFuture<'_, HostResult<ReadResult>>;
 
     /// Takes a measurement of the node.
-    fn measure<'a>(&self, host: &'a Host, what: Measure) -> BoxFuture<'a, HostResult<Measured>>;
+    fn measure<'a>(
+        &self,
+        host: &'a Host,
+        what: MeasureRequest,
+    ) -> BoxFuture<'a, HostResult<MeasureResult>>;
 
     /// Applies a change to the node, its store or its snapshots.
-    fn change<'a>(&self, host: &'a Host, change: Change) -> BoxFuture<'a, HostResult<Done>>;
+    fn change<'a>(&self, host: &'a Host, change: Change)
+    -> BoxFuture<'a, HostResult<ChangeResult>>;
 
     /// Is called before the service `name` is started, stopped or otherwise controlled.
     fn before_service_action(&self, name: &str, action: ServiceAction);

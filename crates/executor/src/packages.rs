@@ -15,7 +15,7 @@ use crate::commands;
 use crate::serve::Host;
 
 /// The timeout for a package manager query, in milliseconds.
-const ASK_TIMEOUT_MS: u64 = 60_000;
+const QUERY_TIMEOUT_MS: u64 = 60_000;
 
 /// The time to wait for another package manager process, in seconds. A new machine may spend
 /// minutes updating itself.
@@ -26,18 +26,18 @@ const LOCK_PAUSE: Duration = Duration::from_millis(500);
 
 /// A supported package manager.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Manager {
+enum PackageManager {
     Apt,
     /// `dnf`, or `yum` where there is no `dnf`.
     Dnf(&'static str),
     Apk,
 }
 
-impl Manager {
+impl PackageManager {
     fn detect() -> Option<Self> {
         let has = |name: &str| {
-            let there = |dir: &str| Path::new(dir).join(name).exists();
-            ["/usr/bin", "/bin", "/sbin", "/usr/sbin"].into_iter().any(there)
+            let exists_in = |dir: &str| Path::new(dir).join(name).exists();
+            ["/usr/bin", "/bin", "/sbin", "/usr/sbin"].into_iter().any(exists_in)
         };
         // A developer may install `dnf` on Debian, or apt elsewhere, so use the `dpkg` database to
         // decide.
@@ -66,7 +66,7 @@ impl Manager {
             Self::Dnf(_) => &["rpm", "--query", "--queryformat", "installed %{NAME}\\n", "--"],
             Self::Apk => &["apk", "info", "--installed", "--"],
         };
-        with(head, names)
+        build_argv(head, names)
     }
 
     /// Returns those of `names` that the query output lists as installed.
@@ -86,7 +86,7 @@ impl Manager {
             Self::Dnf(program) => &[program, "--assumeyes", "makecache"],
             Self::Apk => &["apk", "--wait", "300", "update"],
         };
-        with(argv, &[])
+        build_argv(argv, &[])
     }
 
     fn change(self, names: &[String], action: PackageAction) -> Vec<String> {
@@ -122,11 +122,11 @@ impl Manager {
             (Self::Apk, PackageAction::Install) => &["apk", "--wait", "300", "add", "--"],
             (Self::Apk, PackageAction::Remove) => &["apk", "--wait", "300", "del", "--"],
         };
-        with(head, names)
+        build_argv(head, names)
     }
 }
 
-fn with(head: &[&str], names: &[String]) -> Vec<String> {
+fn build_argv(head: &[&str], names: &[String]) -> Vec<String> {
     head.iter().map(ToString::to_string).chain(names.iter().cloned()).collect()
 }
 
@@ -134,11 +134,11 @@ fn with(head: &[&str], names: &[String]) -> Vec<String> {
 pub(crate) async fn read(host: &Host, names: &[String]) -> HostResult<PackageFacts> {
     names.iter().try_for_each(|name| check_name(name))?;
     if host.lab_root.is_some() {
-        let installed = names.iter().filter(|name| commands::finds(name)).cloned().collect();
+        let installed = names.iter().filter(|name| commands::is_on_path(name)).cloned().collect();
         return Ok(PackageFacts { manager: Some("lab".to_owned()), installed });
     }
-    let Some(manager) = Manager::detect() else { return Ok(PackageFacts::default()) };
-    let spec = spec(manager.query(names), ASK_TIMEOUT_MS);
+    let Some(manager) = PackageManager::detect() else { return Ok(PackageFacts::default()) };
+    let spec = spec(manager.query(names), QUERY_TIMEOUT_MS);
     let output = commands::run(&spec).await?;
     let installed = manager.installed(names, &String::from_utf8_lossy(&output.stdout));
     Ok(PackageFacts { manager: Some(manager.name().to_owned()), installed })
@@ -158,7 +158,7 @@ pub(crate) async fn change(
         return Err(HostError::other(message)
             .hint("install it on this machine with its own package manager, then run again"));
     }
-    let Some(manager) = Manager::detect() else {
+    let Some(manager) = PackageManager::detect() else {
         return Err(HostError::other(format!(
             "no supported package manager was found for {shown}"
         ))
@@ -168,28 +168,32 @@ pub(crate) async fn change(
         PackageAction::Install => format!("install {shown}"),
         PackageAction::Remove => format!("remove {shown}"),
     };
-    let patience = Duration::from_secs(LOCK_SECONDS);
+    let lock_timeout = Duration::from_secs(LOCK_SECONDS);
     let update = spec(manager.update(), PACKAGES_TIMEOUT_MS);
     if update_cache {
-        unlocked(&update, &what, patience).await?;
+        run_when_unlocked(&update, &what, lock_timeout).await?;
     }
     let change = spec(manager.change(names, action), PACKAGES_TIMEOUT_MS);
-    let Err(error) = unlocked(&change, &what, patience).await else { return Ok(()) };
+    let Err(error) = run_when_unlocked(&change, &what, lock_timeout).await else { return Ok(()) };
     if update_cache || action == PackageAction::Remove {
         return Err(error);
     }
     // A new host has no package lists yet, and stale lists name packages that the mirror no longer
     // has.
-    unlocked(&update, &what, patience).await?;
-    unlocked(&change, &what, patience).await
+    run_when_unlocked(&update, &what, lock_timeout).await?;
+    run_when_unlocked(&change, &what, lock_timeout).await
 }
 
 /// Runs `spec`, retrying for up to `patience` while another package manager process holds a lock.
 /// apt waits for the dpkg lock by itself, but not for the locks on its lists and cache.
-async fn unlocked(spec: &CommandSpec, what: &str, patience: Duration) -> HostResult<()> {
-    let end = Instant::now() + patience;
+async fn run_when_unlocked(
+    spec: &CommandSpec,
+    what: &str,
+    lock_timeout: Duration,
+) -> HostResult<()> {
+    let end = Instant::now() + lock_timeout;
     loop {
-        match commands::succeed(spec, what).await {
+        match commands::run_checked(spec, what).await {
             Err(error) if is_locked(&error.message) && Instant::now() + LOCK_PAUSE < end => {
                 tokio::time::sleep(LOCK_PAUSE).await;
             }
@@ -200,8 +204,8 @@ async fn unlocked(spec: &CommandSpec, what: &str, patience: Duration) -> HostRes
 
 /// Returns whether apt reports that another process holds one of its locks (`GetLock` in apt's
 /// `fileutl.cc`).
-fn is_locked(said: &str) -> bool {
-    said.contains("Could not get lock") || said.contains("Unable to lock directory")
+fn is_locked(message: &str) -> bool {
+    message.contains("Could not get lock") || message.contains("Unable to lock directory")
 }
 
 fn spec(argv: Vec<String>, timeout_ms: u64) -> CommandSpec {
@@ -214,10 +218,10 @@ fn spec(argv: Vec<String>, timeout_ms: u64) -> CommandSpec {
 /// letters and `_` that other distributions allow. A valid name cannot be an option, a path or a
 /// URL.
 fn check_name(name: &str) -> HostResult<()> {
-    let fine = name.starts_with(|first: char| first.is_ascii_alphanumeric())
+    let is_valid = name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.len() <= 128
         && name.chars().all(|each| each.is_ascii_alphanumeric() || "+-._".contains(each));
-    if fine {
+    if is_valid {
         return Ok(());
     }
     Err(HostError::other(format!("{name:?} is not a valid package name")))
@@ -238,9 +242,12 @@ mod tests {
     fn what_is_installed_is_read_from_each_managers_answer() {
         let wanted = names(&["haproxy", "keepalived"]);
         let table = [
-            (Manager::Apt, "installed haproxy\nconfig-files keepalived\n"),
-            (Manager::Dnf("dnf"), "installed haproxy\npackage keepalived is not installed\n"),
-            (Manager::Apk, "haproxy\n"),
+            (PackageManager::Apt, "installed haproxy\nconfig-files keepalived\n"),
+            (
+                PackageManager::Dnf("dnf"),
+                "installed haproxy\npackage keepalived is not installed\n",
+            ),
+            (PackageManager::Apk, "haproxy\n"),
         ];
         for (manager, printed) in table {
             assert_eq!(manager.installed(&wanted, printed), ["haproxy"], "{manager:?}");
@@ -250,13 +257,13 @@ mod tests {
     #[test]
     fn apk_waits_for_its_lock() {
         for action in [PackageAction::Install, PackageAction::Remove] {
-            assert_eq!(Manager::Apk.change(&names(&["nginx"]), action)[1], "--wait");
+            assert_eq!(PackageManager::Apk.change(&names(&["nginx"]), action)[1], "--wait");
         }
     }
 
     #[test]
     fn dnf_gets_only_what_all_its_versions_take() {
-        for manager in [Manager::Dnf("dnf"), Manager::Dnf("yum")] {
+        for manager in [PackageManager::Dnf("dnf"), PackageManager::Dnf("yum")] {
             for action in [PackageAction::Install, PackageAction::Remove] {
                 let argv = manager.change(&names(&["haproxy"]), action);
                 assert!(
@@ -266,7 +273,7 @@ mod tests {
                 assert_eq!(argv.last().map(String::as_str), Some("haproxy"));
             }
         }
-        let remove = Manager::Dnf("dnf").change(&names(&["haproxy"]), PackageAction::Remove);
+        let remove = PackageManager::Dnf("dnf").change(&names(&["haproxy"]), PackageAction::Remove);
         assert!(remove.contains(&"--setopt=clean_requirements_on_remove=False".to_owned()));
     }
 
@@ -276,17 +283,17 @@ mod tests {
                       echo 'E: Could not get lock /var/lib/apt/lists/lock. It is held by process 7 (apt-get)' >&2; \
                       exit 100";
         let argv = names(&["sh", "-c", script, directory.to_str().unwrap()]);
-        spec(argv, ASK_TIMEOUT_MS)
+        spec(argv, QUERY_TIMEOUT_MS)
     }
 
     #[tokio::test]
     async fn apts_locks_are_waited_for() {
         let directory = tempfile::tempdir().unwrap();
         let update = busy_once(directory.path());
-        unlocked(&update, "install x", Duration::from_secs(60)).await.unwrap();
+        run_when_unlocked(&update, "install x", Duration::from_secs(60)).await.unwrap();
         let directory = tempfile::tempdir().unwrap();
         let update = busy_once(directory.path());
-        let error = unlocked(&update, "install x", Duration::ZERO).await.unwrap_err();
+        let error = run_when_unlocked(&update, "install x", Duration::ZERO).await.unwrap_err();
         assert!(error.message.contains("held by process 7"), "{}", error.message);
     }
 
@@ -299,9 +306,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lab_host_has_what_its_machine_has() {
+    async fn lab_host_reports_programs_on_the_path() {
         let root = Some(PathBuf::from("/lab/lb1"));
-        let host = Host { lab_root: root, manager: services::Manager::None, ..Host::detect(None) };
+        let host =
+            Host { lab_root: root, manager: services::ServiceManager::None, ..Host::detect(None) };
         let facts = read(&host, &names(&["sh", "no-such-program-here"])).await.unwrap();
         assert_eq!(facts.installed, ["sh"]);
         let wanted = names(&["no-such-program-here"]);

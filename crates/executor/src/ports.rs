@@ -7,15 +7,15 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{COMMAND, HostError, Listener};
+use k3sup_rs_cluster::protocol::{COMMAND, HostError, PortListener};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 /// The time that an orphaned executor may take to exit.
-const LEAVING_TIME: Duration = Duration::from_secs(3);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The interval at which its exit is polled.
-const LEAVING_POLL: Duration = Duration::from_millis(50);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns whether `host`:`port` accepts a connection within the timeout.
 pub async fn reaches(host: &str, port: u16, timeout_ms: u64) -> bool {
@@ -25,7 +25,7 @@ pub async fn reaches(host: &str, port: u16, timeout_ms: u64) -> bool {
 
 /// Returns the listener that would conflict with binding `address`:`port`, or `None` if the port is
 /// free.
-pub fn listener(address: &str, port: u16) -> HostResult<Option<Listener>> {
+pub fn listener(address: &str, port: u16) -> HostResult<Option<PortListener>> {
     let address: IpAddr = address
         .parse()
         .map_err(|_| HostError::other(format!("{address:?} is not an IP address")))?;
@@ -52,20 +52,20 @@ fn can_bind(address: SocketAddr) -> bool {
 /// Like `listener`, but waits for processes that are exiting. The executor of a killed run keeps
 /// its probe listeners open until it notices that its caller is gone, and an exiting process can
 /// still hold its ports after its open files are no longer visible.
-pub fn lasting_listener(address: &str, port: u16) -> HostResult<Option<Listener>> {
-    let end = Instant::now() + LEAVING_TIME;
+pub fn lasting_listener(address: &str, port: u16) -> HostResult<Option<PortListener>> {
+    let end = Instant::now() + EXIT_TIMEOUT;
     loop {
         let found = listener(address, port)?;
-        let leaving = match found.as_ref().map(|found| found.pid) {
+        let is_exiting = match found.as_ref().map(|found| found.pid) {
             Some(Some(pid)) => pid != std::process::id() && is_executor(pid),
             // Root can see the files of every live process, so this one is exiting.
             Some(None) => rustix::process::geteuid().is_root(),
             None => false,
         };
-        if !leaving || Instant::now() > end {
+        if !is_exiting || Instant::now() > end {
             return Ok(found);
         }
-        std::thread::sleep(LEAVING_POLL);
+        std::thread::sleep(EXIT_POLL_INTERVAL);
     }
 }
 
@@ -81,7 +81,7 @@ fn is_executor(pid: u32) -> bool {
 /// or else an empty string.
 pub fn holder(address: SocketAddr) -> String {
     match listener(&address.ip().to_string(), address.port()) {
-        Ok(Some(Listener { pid: Some(pid), process, .. })) => {
+        Ok(Some(PortListener { pid: Some(pid), process, .. })) => {
             format!(": {} (pid {pid}) has it", process.as_deref().unwrap_or("a process"))
         }
         _ => String::new(),
@@ -128,7 +128,7 @@ fn overlap(a: IpAddr, b: IpAddr) -> bool {
 }
 
 /// Returns the process that has one of these sockets open, if it is visible.
-fn owner_of(inodes: &HashSet<u64>) -> Listener {
+fn owner_of(inodes: &HashSet<u64>) -> PortListener {
     let wanted: HashSet<String> = inodes.iter().map(|inode| format!("socket:[{inode}]")).collect();
     let holds = |pid: &u32| {
         fs::read_dir(format!("/proc/{pid}/fd")).is_ok_and(|files| {
@@ -143,7 +143,7 @@ fn owner_of(inodes: &HashSet<u64>) -> Listener {
         pids.into_iter().find(holds)
     });
     let command = pid.and_then(|pid| fs::read_to_string(format!("/proc/{pid}/comm")).ok());
-    Listener { pid, process: command.map(|name| name.trim().to_owned()) }
+    PortListener { pid, process: command.map(|name| name.trim().to_owned()) }
 }
 
 #[cfg(test)]
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn an_executor_is_told_from_a_node_of_the_same_file() {
+    fn executor_is_distinguished_from_a_node_of_the_same_binary() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("host"), "echo started; read until").unwrap();
         let is_seen = |arguments: &[&str]| {
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn unspecified_addresses_are_in_everybodys_way() {
+    fn unspecified_addresses_overlap_all_others() {
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
         assert!(overlap(ip("::"), ip("10.0.0.1")));
         assert!(overlap(ip("::ffff:10.0.0.1"), ip("10.0.0.1")));

@@ -6,14 +6,15 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{
-    Change, Done, HostError, HostErrorKind, Observed, PROTOCOL_VERSION, Read, Request, Response,
+    Change, ChangeResult, HostError, HostErrorKind, PROTOCOL_VERSION, Read, ReadResult, Request,
+    Response,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::frame::FrameError;
 use crate::lock::LockGuard;
-use crate::measure::{Doors, measure};
-use crate::services::Manager;
+use crate::measure::{ProbeListeners, measure};
+use crate::services::ServiceManager;
 use crate::{NodeAdmin, busy, commands, facts, files, frame, http, packages, ports, users};
 
 /// The maximum number of reads in one request that run concurrently.
@@ -23,11 +24,11 @@ const READS_AT_ONCE: usize = 16;
 #[derive(Clone, Debug)]
 pub struct Host {
     pub(crate) lab_root: Option<PathBuf>,
-    pub(crate) manager: Manager,
+    pub(crate) manager: ServiceManager,
     pub(crate) sha256: Option<String>,
-    pub(crate) hashes: files::Hashes,
+    pub(crate) hashes: files::HashCache,
     /// The temporary listeners for connectivity probes.
-    pub(crate) doors: Doors,
+    pub(crate) listeners: ProbeListeners,
 }
 
 impl Host {
@@ -36,9 +37,9 @@ impl Host {
     /// it. Otherwise the hash is computed on demand.
     pub fn detect(sha256: Option<String>) -> Self {
         let lab_root = std::env::var_os(crate::lab::ROOT_VARIABLE).map(PathBuf::from);
-        let manager = Manager::detect(lab_root.as_deref());
-        let hashes = sha256.as_deref().map(files::Hashes::of_executor).unwrap_or_default();
-        Self { manager, lab_root, sha256, hashes, doors: Doors::default() }
+        let manager = ServiceManager::detect(lab_root.as_deref());
+        let hashes = sha256.as_deref().map(files::HashCache::for_executor).unwrap_or_default();
+        Self { manager, lab_root, sha256, hashes, listeners: ProbeListeners::default() }
     }
 
     /// Returns the directory of the lab host, if this is one.
@@ -46,42 +47,45 @@ impl Host {
         self.lab_root.as_deref()
     }
 
-    async fn read(&self, node: &dyn NodeAdmin, read: Read) -> HostResult<Observed> {
+    async fn read(&self, node: &dyn NodeAdmin, read: Read) -> HostResult<ReadResult> {
         match read {
-            Read::Facts => facts::read(self).await.map(|facts| Observed::Facts(Box::new(facts))),
+            Read::Facts => facts::read(self).await.map(|facts| ReadResult::Facts(Box::new(facts))),
             Read::Path { path, follow, hash } => {
                 let hashes = hash.then(|| self.hashes.clone());
-                let facts = blocking(move || files::stat_by(&path, follow, hashes.as_ref()));
-                facts.await.map(Observed::Path)
+                let facts =
+                    blocking(move || files::stat_with_cache(&path, follow, hashes.as_ref()));
+                facts.await.map(ReadResult::Path)
             }
             Read::File { path, bytes_max } => {
-                blocking(move || files::content(&path, bytes_max)).await.map(Observed::File)
+                blocking(move || files::content(&path, bytes_max)).await.map(ReadResult::File)
             }
             Read::FilePart { path, offset, bytes_max } => {
-                blocking(move || files::part(&path, offset, bytes_max)).await.map(Observed::File)
+                blocking(move || files::part(&path, offset, bytes_max)).await.map(ReadResult::File)
             }
             Read::Directory { path } => {
-                blocking(move || files::names(&path)).await.map(Observed::Names)
+                blocking(move || files::names(&path)).await.map(ReadResult::Names)
             }
             Read::Space { path } => blocking(move || files::space(&path)).await,
-            Read::Command(spec) => commands::run(&spec).await.map(Observed::Output),
-            Read::Service { name } => self.manager.facts(&name).await.map(Observed::Service),
+            Read::Command(spec) => commands::run(&spec).await.map(ReadResult::Output),
+            Read::Service { name } => self.manager.facts(&name).await.map(ReadResult::Service),
             Read::ServiceLog { name, lines } => {
-                self.manager.log(&name, lines).await.map(Observed::Text)
+                self.manager.log(&name, lines).await.map(ReadResult::Text)
             }
-            Read::Packages { names } => packages::read(self, &names).await.map(Observed::Packages),
-            Read::User { name } => users::user(&name).await.map(Observed::User),
+            Read::Packages { names } => {
+                packages::read(self, &names).await.map(ReadResult::Packages)
+            }
+            Read::User { name } => users::user(&name).await.map(ReadResult::User),
             Read::TcpProbe { host, port, timeout_ms } => {
-                Ok(Observed::Reachable(ports::reaches(&host, port, timeout_ms).await))
+                Ok(ReadResult::Reachable(ports::reaches(&host, port, timeout_ms).await))
             }
             Read::Idle { timeout_ms } => {
                 let limit = Duration::from_millis(timeout_ms);
-                blocking(move || Ok(busy::wait(limit))).await.map(Observed::Idle)
+                blocking(move || Ok(busy::wait(limit))).await.map(ReadResult::Idle)
             }
             Read::Listener { address, port } => {
                 blocking(move || ports::lasting_listener(&address, port))
                     .await
-                    .map(Observed::Listener)
+                    .map(ReadResult::Listener)
             }
             Read::Disk { .. }
             | Read::Cluster { .. }
@@ -97,20 +101,22 @@ impl Host {
             | Read::StoreHash { .. }
             | Read::K3sTokenHash { .. }
             | Read::K3sSandboxFailures { .. } => node.read(read).await,
-            Read::Measure(what) => measure(what, self, node).await.map(Observed::Measured),
+            Read::Measure(what) => measure(what, self, node).await.map(ReadResult::Measured),
             Read::Glob { pattern } => blocking(move || files::glob(&pattern))
                 .await
-                .map(|paths| Observed::Names(Some(paths))),
+                .map(|paths| ReadResult::Names(Some(paths))),
             Read::Tree { path, depth, follow, hash } => {
-                blocking(move || files::tree(&path, depth, follow, hash)).await.map(Observed::Tree)
+                blocking(move || files::tree(&path, depth, follow, hash))
+                    .await
+                    .map(ReadResult::Tree)
             }
             Read::Digest { path, algorithm } => {
-                blocking(move || files::digest(&path, &algorithm)).await.map(Observed::Text)
+                blocking(move || files::digest(&path, &algorithm)).await.map(ReadResult::Text)
             }
-            Read::Http(request) => http::send(&request).await.map(Observed::Http),
+            Read::Http(request) => http::send(&request).await.map(ReadResult::Http),
             Read::TcpText { host, port, timeout_ms } => {
                 let limit = Duration::from_millis(timeout_ms);
-                Ok(Observed::File(http::greeting(&host, port, limit).await))
+                Ok(ReadResult::File(http::greeting(&host, port, limit).await))
             }
         }
     }
@@ -119,25 +125,27 @@ impl Host {
         &self,
         node: &dyn NodeAdmin,
         change: Change,
-        kept: &mut Kept,
-    ) -> HostResult<Done> {
-        let lock = &mut kept.lock;
+        state: &mut ExecutorState,
+    ) -> HostResult<ChangeResult> {
+        let lock = &mut state.lock;
         match change {
             Change::Lock { path, holder, ttl_ms, steal } => {
-                return lock.take(&path, holder, ttl_ms, steal).map(|()| Done::Ok);
+                return lock.take(&path, holder, ttl_ms, steal).map(|()| ChangeResult::Ok);
             }
-            Change::Unlock { path, id } => return lock.give_back(&path, &id).map(|()| Done::Ok),
+            Change::Unlock { path, id } => {
+                return lock.release(&path, &id).map(|()| ChangeResult::Ok);
+            }
             _ => lock.check()?,
         }
-        self.make(node, change, &mut kept.grown).await
+        self.apply(node, change, &mut state.upload).await
     }
 
-    async fn make(
+    async fn apply(
         &self,
         node: &dyn NodeAdmin,
         change: Change,
-        grown: &mut Option<files::Grown>,
-    ) -> HostResult<Done> {
+        grown: &mut Option<files::PartialFile>,
+    ) -> HostResult<ChangeResult> {
         match change {
             Change::PutFile { .. } => return files::put(change, grown, &self.hashes).await,
             Change::MakeDirectory { path, mode, owner, group } => {
@@ -153,8 +161,8 @@ impl Host {
             }
             Change::Remove { path } => blocking(move || files::remove(&path)).await?,
             Change::Move { from, to } => blocking(move || files::rename(&from, &to)).await?,
-            Change::Run(spec) => return commands::change(&spec).await.map(Done::Output),
-            Change::Http(request) => return http::send(&request).await.map(Done::Http),
+            Change::Run(spec) => return commands::change(&spec).await.map(ChangeResult::Output),
+            Change::Http(request) => return http::send(&request).await.map(ChangeResult::Http),
             Change::HardLink { path, target } => {
                 blocking(move || files::hard_link(&path, &target)).await?;
             }
@@ -188,15 +196,15 @@ impl Host {
                 ));
             }
         }
-        Ok(Done::Ok)
+        Ok(ChangeResult::Ok)
     }
 
-    async fn answer<R>(
+    async fn handle_request<R>(
         &self,
         node: &dyn NodeAdmin,
         request: Request,
         input: &mut R,
-        kept: &mut Kept,
+        state: &mut ExecutorState,
     ) -> Response
     where
         R: AsyncRead + Unpin,
@@ -211,10 +219,10 @@ impl Host {
                 Response::Read(answers.buffered(READS_AT_ONCE).collect().await)
             }
             Request::Change(changes) => {
-                let _busy = blocking(|| Ok(busy::begin())).await;
+                let _busy = blocking(|| Ok(busy::mark_busy())).await;
                 let mut results = Vec::with_capacity(changes.len());
                 for change in changes {
-                    let result = self.change(node, change, kept).await;
+                    let result = self.change(node, change, state).await;
                     let failed = result.is_err();
                     results.push(result);
                     if failed {
@@ -224,15 +232,15 @@ impl Host {
                 Response::Changed(results)
             }
             Request::Part { path, offset, length } => {
-                let _busy = blocking(|| Ok(busy::begin())).await;
-                let begun = match kept.lock.check() {
-                    Ok(()) => files::Grown::at(kept.grown.take(), path, offset).await,
+                let _busy = blocking(|| Ok(busy::mark_busy())).await;
+                let opened = match state.lock.check() {
+                    Ok(()) => files::PartialFile::open_at(state.upload.take(), path, offset).await,
                     Err(error) => Err(error),
                 };
-                let received = files::receive(begun, input, length).await;
+                let received = files::receive(opened, input, length).await;
                 Response::Changed(vec![received.map(|grown| {
-                    kept.grown = Some(grown);
-                    Done::Ok
+                    state.upload = Some(grown);
+                    ChangeResult::Ok
                 })])
             }
         }
@@ -241,10 +249,10 @@ impl Host {
 
 /// The state that an executor keeps between requests.
 #[derive(Default)]
-struct Kept {
+struct ExecutorState {
     lock: LockGuard,
     /// The large file that is being uploaded.
-    grown: Option<files::Grown>,
+    upload: Option<files::PartialFile>,
 }
 
 /// Handles requests in order until `input` ends.
@@ -262,39 +270,39 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let mut kept = Kept::default();
+    let mut state = ExecutorState::default();
     let mut greeted = false;
-    while let Some(request) = frame::read(&mut input).await.map_err(broken)? {
-        let speaks_ours = match &request {
+    while let Some(request) = frame::read(&mut input).await.map_err(into_io_error)? {
+        let is_compatible = match &request {
             Request::Hello { protocol } => *protocol == PROTOCOL_VERSION,
             Request::Read(_) | Request::Change(_) | Request::Part { .. } => greeted,
         };
-        if !speaks_ours && greeted {
+        if !is_compatible && greeted {
             return Err(std::io::Error::other("the protocol version changed during the session"));
         }
-        greeted = speaks_ours;
-        let response = if speaks_ours {
-            host.answer(node, request, &mut input, &mut kept).await
+        greeted = is_compatible;
+        let response = if is_compatible {
+            host.handle_request(node, request, &mut input, &mut state).await
         } else {
             let hello = Request::Hello { protocol: PROTOCOL_VERSION };
-            host.answer(node, hello, &mut input, &mut kept).await
+            host.handle_request(node, hello, &mut input, &mut state).await
         };
         let body = match frame::encode(&response) {
             Ok(body) => body,
             Err(FrameError::TooLong(length)) => {
-                frame::encode(&too_long(&response, length)).map_err(broken)?
+                frame::encode(&too_long(&response, length)).map_err(into_io_error)?
             }
-            Err(error) => return Err(broken(error)),
+            Err(error) => return Err(into_io_error(error)),
         };
-        frame::write(&mut output, &body).await.map_err(broken)?;
-        if !speaks_ours {
+        frame::write(&mut output, &body).await.map_err(into_io_error)?;
+        if !is_compatible {
             return Ok(());
         }
     }
     Ok(())
 }
 
-fn broken(error: FrameError) -> std::io::Error {
+fn into_io_error(error: FrameError) -> std::io::Error {
     match error {
         FrameError::Io(error) => error,
         other => std::io::Error::other(other),
@@ -311,11 +319,11 @@ fn too_long(response: &Response, length: usize) -> Response {
     match response {
         Response::Read(results) => Response::Read(results.iter().map(|_| Err(error())).collect()),
         Response::Changed(results) => {
-            let kept = |result: &Result<Done, HostError>| match result {
-                Ok(Done::Output(output)) => {
+            let strip_output = |result: &Result<ChangeResult, HostError>| match result {
+                Ok(ChangeResult::Output(output)) => {
                     let (stdout, stderr) = Default::default();
                     let output = output.clone();
-                    Ok(Done::Output(k3sup_rs_cluster::protocol::Output {
+                    Ok(ChangeResult::Output(k3sup_rs_cluster::protocol::Output {
                         stdout,
                         stderr,
                         truncated: true,
@@ -324,7 +332,7 @@ fn too_long(response: &Response, length: usize) -> Response {
                 }
                 other => other.clone(),
             };
-            Response::Changed(results.iter().map(kept).collect())
+            Response::Changed(results.iter().map(strip_output).collect())
         }
         Response::Welcome { .. } => response.clone(),
     }

@@ -124,10 +124,10 @@ fn name_of(path: &str, number: u32) -> String {
 /// Accepts only the names that `useradd` accepts (shadow's default grammar), so that a name cannot
 /// be mistaken for an option or a second field.
 fn check_name(name: &str) -> HostResult<()> {
-    let grammatical = name.len() <= 32
+    let is_valid = name.len() <= 32
         && name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.$".contains(c));
-    if grammatical {
+    if is_valid {
         return Ok(());
     }
     Err(HostError::other(format!("{name:?} is not a valid user or group name")))
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_is_none_and_bad_names_are_refused() {
+    async fn unknown_user_is_none_and_invalid_names_are_rejected() {
         assert_eq!(user("no-such-user-here").await.unwrap(), None);
         for name in ["", "-x", "a b", "a:b", "a/../b", "a\n", "9x"] {
             assert!(user(name).await.is_err(), "{name:?}");

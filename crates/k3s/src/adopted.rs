@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k3sup_rs_cluster::k3s::flags;
-use k3sup_rs_cluster::k3s::installed::{Installed, as_config};
+use k3sup_rs_cluster::k3s::installed::{K3sInstallation, as_config};
 use k3sup_rs_cluster::layout::Role;
 use serde_json::{Map, Value as Json, json};
 
 /// Settings that belong to an individual node rather than to its role.
-const OF_A_NODE: [&str; 10] = [
+const PER_NODE_SETTINGS: [&str; 10] = [
     "disable-apiserver",
     "disable-controller-manager",
     "disable-etcd",
@@ -43,7 +43,7 @@ const EXPRESSED_ELSEWHERE: [&str; 13] = [
 
 /// A node of the cluster.
 #[derive(Clone, Debug, Default)]
-pub struct Node {
+pub struct AdoptedNode {
     /// The node name.
     pub name: String,
     /// Whether the node is a server.
@@ -55,14 +55,14 @@ pub struct Node {
     /// The inventory variables for connecting to the node's host.
     pub connection: Map<String, Json>,
     /// The K3s installation on the host; `None` if the host could not be inspected.
-    pub installed: Option<Installed>,
+    pub installed: Option<K3sInstallation>,
     /// The host's default address.
     pub default_address: Option<String>,
 }
 
 /// The result of adopting a cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Adopted {
+pub struct AdoptedInventory {
     /// The inventory.
     pub inventory: Json,
     /// The secret settings that were left out of the inventory. New nodes do not get them
@@ -72,34 +72,38 @@ pub struct Adopted {
 
 /// Builds the inventory of the cluster called `name`. `is_secret` identifies secret settings by
 /// name.
-pub fn inventory(name: &str, nodes: &[Node], is_secret: impl Fn(&str) -> bool) -> Adopted {
+pub fn inventory(
+    name: &str,
+    nodes: &[AdoptedNode],
+    is_secret: impl Fn(&str) -> bool,
+) -> AdoptedInventory {
     let mut vars = Map::new();
     vars.insert("cluster_name".to_owned(), name.into());
     vars.insert("distribution".to_owned(), "k3s".into());
-    let of = |role: Role| {
+    let nodes_with = |role: Role| {
         let is_server = role == Role::Server;
-        nodes.iter().filter(move |node| node.is_server == is_server).collect::<Vec<&Node>>()
+        nodes.iter().filter(move |node| node.is_server == is_server).collect::<Vec<&AdoptedNode>>()
     };
     let mut versions = nodes.iter().map(|node| node.version.as_str());
     let version = versions.next().filter(|first| versions.all(|other| other == *first));
     if let Some(version) = version {
         vars.insert("k3s_version".to_owned(), version.into());
     }
-    vars.extend(entry(nodes));
+    vars.extend(api_endpoint_vars(nodes));
     let connection: Vec<&Map<String, Json>> = nodes.iter().map(|node| &node.connection).collect();
     let shared = common(&connection);
     vars.extend(shared.clone());
 
-    let mut adopted = Adopted::default();
+    let mut adopted = AdoptedInventory::default();
     let mut children = Map::new();
     for (role, group) in [(Role::Server, "servers"), (Role::Agent, "agents")] {
-        let nodes = of(role);
+        let nodes = nodes_with(role);
         if nodes.is_empty() {
             continue;
         }
         let mut hosts = Map::new();
         for node in &nodes {
-            let mut own = own_vars(node, &shared);
+            let mut own = host_vars(node, &shared);
             if version.is_none() {
                 own.insert("k3s_version".to_owned(), node.version.as_str().into());
             }
@@ -116,12 +120,15 @@ pub fn inventory(name: &str, nodes: &[Node], is_secret: impl Fn(&str) -> bool) -
     adopted
 }
 
-impl Adopted {
+impl AdoptedInventory {
     /// Returns the settings of `nodes` that are not in the inventory, each with the nodes that have it.
     ///
-    /// They stay in force on those hosts, but a new node does not get them. [`Adopted::secrets`] are not
+    /// They stay in force on those hosts, but a new node does not get them. [`AdoptedInventory::secrets`] are not
     /// repeated here.
-    pub fn omitted_settings<'a>(&self, nodes: &'a [Node]) -> BTreeMap<&'a str, Vec<&'a str>> {
+    pub fn omitted_settings<'a>(
+        &self,
+        nodes: &'a [AdoptedNode],
+    ) -> BTreeMap<&'a str, Vec<&'a str>> {
         let mut omitted: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for node in nodes {
             let group = if node.is_server { "servers" } else { "agents" };
@@ -150,7 +157,7 @@ fn common(all: &[&Map<String, Json>]) -> Map<String, Json> {
 
 /// Returns the API endpoint variables if nodes connect through an address that belongs to none of
 /// them, such as a load balancer's.
-fn entry(nodes: &[Node]) -> Map<String, Json> {
+fn api_endpoint_vars(nodes: &[AdoptedNode]) -> Map<String, Json> {
     let urls = nodes.iter().filter_map(|node| node.installed.as_ref()?.setting("server"));
     let parts = urls.filter_map(|url| {
         let rest = url.strip_prefix("https://")?.trim_end_matches('/');
@@ -159,7 +166,7 @@ fn entry(nodes: &[Node]) -> Map<String, Json> {
             _ => Some((rest, 443_u16)),
         }
     });
-    let is_a_nodes = |host: &str| {
+    let is_node_address = |host: &str| {
         let host = host.trim_matches(['[', ']']);
         nodes.iter().any(|node| {
             let reached = node.connection.get("ansible_host").and_then(Json::as_str);
@@ -167,7 +174,7 @@ fn entry(nodes: &[Node]) -> Map<String, Json> {
         })
     };
     let mut vars = Map::new();
-    if let Some((host, port)) = parts.into_iter().find(|(host, _)| !is_a_nodes(host)) {
+    if let Some((host, port)) = parts.into_iter().find(|(host, _)| !is_node_address(host)) {
         vars.insert("api_endpoint".to_owned(), host.trim_matches(['[', ']']).into());
         if port != 6443 {
             vars.insert("api_port".to_owned(), port.into());
@@ -176,17 +183,17 @@ fn entry(nodes: &[Node]) -> Map<String, Json> {
     vars
 }
 
-fn own_vars(node: &Node, shared: &Map<String, Json>) -> Map<String, Json> {
+fn host_vars(node: &AdoptedNode, shared: &Map<String, Json>) -> Map<String, Json> {
     let connection = node.connection.iter().filter(|(key, _)| !shared.contains_key(*key));
     let mut vars: Map<String, Json> =
         connection.map(|(key, value)| (key.clone(), value.clone())).collect();
     // Set `node_ip` if it differs from the default address, or from `ansible_host` when the host
     // could not be inspected.
-    let by_itself = match &node.installed {
+    let default_address = match &node.installed {
         Some(_) => node.default_address.as_deref(),
         None => vars.get("ansible_host").and_then(Json::as_str),
     };
-    if by_itself != Some(node.internal_ip.as_str()) && !node.internal_ip.is_empty() {
+    if default_address != Some(node.internal_ip.as_str()) && !node.internal_ip.is_empty() {
         vars.insert("node_ip".to_owned(), node.internal_ip.as_str().into());
     }
     let is_on = |name| node.installed.as_ref().is_some_and(|installed| installed.is_on(name));
@@ -207,7 +214,7 @@ fn own_vars(node: &Node, shared: &Map<String, Json>) -> Map<String, Json> {
 /// Returns the settings shared by all nodes of a role, so that new nodes get them too.
 fn config(
     role: Role,
-    nodes: &[&Node],
+    nodes: &[&AdoptedNode],
     is_secret: &impl Fn(&str) -> bool,
     secrets: &mut BTreeSet<String>,
 ) -> Map<String, Json> {
@@ -217,14 +224,14 @@ fn config(
     let mut shared = common(&configs.iter().collect::<Vec<_>>());
     shared.retain(|name, value| {
         let alone = Map::from_iter([(name.clone(), value.clone())]);
-        let may_be_said = flags::check(role, &alone).is_empty();
-        if may_be_said && is_secret(name) {
+        let is_allowed = flags::check(role, &alone).is_empty();
+        if is_allowed && is_secret(name) {
             secrets.insert(name.clone());
             return false;
         }
         let is_own_address =
             ADDRESSES.contains(&name.as_str()) && !matches!(value.as_str(), Some("0.0.0.0" | "::"));
-        may_be_said && !OF_A_NODE.contains(&name.as_str()) && !is_own_address
+        is_allowed && !PER_NODE_SETTINGS.contains(&name.as_str()) && !is_own_address
     });
     shared
 }
@@ -233,12 +240,12 @@ fn config(
 mod tests {
     use super::*;
 
-    fn node(name: &str, is_server: bool, settings: &[(&str, &str)]) -> Node {
+    fn node(name: &str, is_server: bool, settings: &[(&str, &str)]) -> AdoptedNode {
         let last = name.chars().last().unwrap();
         let ip = format!("10.0.0.{last}");
         let settings =
             settings.iter().map(|(key, value)| ((*key).to_owned(), vec![(*value).to_owned()]));
-        Node {
+        AdoptedNode {
             name: name.to_owned(),
             is_server,
             version: "v1.30.1+k3s1".to_owned(),
@@ -248,23 +255,23 @@ mod tests {
             ]),
             default_address: Some(ip.clone()),
             internal_ip: ip,
-            installed: Some(Installed {
+            installed: Some(K3sInstallation {
                 is_server,
                 settings: settings.collect(),
-                ..Installed::default()
+                ..K3sInstallation::default()
             }),
         }
     }
 
     #[test]
-    fn what_all_have_is_said_once_and_what_one_has_beside_it() {
+    fn shared_settings_go_to_groups_and_others_to_hosts() {
         let common = [("disable", "traefik"), ("token", "x"), ("etcd-s3-secret-key", "y")];
         let first = [&common[..], &[("cluster-init", "true"), ("node-label", "a=b")]].concat();
         let second = [&common[..], &[("server", "https://lb.lan:7443")]].concat();
-        let mut away = node("a3", false, &[]);
-        away.installed = None;
-        away.internal_ip = "192.168.0.3".to_owned();
-        let nodes = [node("s1", true, &first), node("s2", true, &second), away];
+        let mut offline = node("a3", false, &[]);
+        offline.installed = None;
+        offline.internal_ip = "192.168.0.3".to_owned();
+        let nodes = [node("s1", true, &first), node("s2", true, &second), offline];
         let adopted = inventory("prod", &nodes, |name| name.ends_with("secret-key"));
         let expected = json!({ "all": {
             "vars": { "cluster_name": "prod", "distribution": "k3s", "k3s_version": "v1.30.1+k3s1",
@@ -300,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_several_versions_each_have_theirs() {
+    fn mixed_versions_are_set_per_host() {
         let mut nodes =
             [node("s1", true, &[("server", "https://10.0.0.2:6443")]), node("s2", true, &[])];
         nodes[1].version = "v1.31.0+k3s1".to_owned();

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_servers_own_file_is_made_fit_for_elsewhere() {
+    fn server_kubeconfig_is_adapted_for_remote_use() {
         let adapted = adapted(&own(), "prod", "https://lb:6443").unwrap();
         assert_eq!(adapted["clusters"][0]["cluster"]["server"], "https://lb:6443");
         assert_eq!(adapted["clusters"][0]["cluster"]["certificate-authority-data"], "Q0E=");
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn merging_replaces_what_has_the_name_and_keeps_the_rest() {
+    fn merge_replaces_entries_by_name() {
         let new = adapted(&own(), "prod", "https://lb:6443").unwrap();
         let mine = json!({
             "kind": "Config",
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_there_or_something_else_there() {
+    fn merge_handles_empty_and_invalid_files() {
         let new = adapted(&own(), "prod", "https://lb:6443").unwrap();
         assert_eq!(merged(&Json::Null, &new, false).unwrap()["current-context"], "prod");
         assert!(merged(&json!([1]), &new, false).is_err());

@@ -13,5 +13,5 @@ mod provisioner;
 pub mod reset;
 
 pub use node::{K3sReads, duties};
-pub use prepare::{Named, k3s_named, k3s_newest, k3s_supervisor, planned_versions};
+pub use prepare::{PinnedK3s, k3s_named, k3s_newest, k3s_supervisor, planned_versions};
 pub use provisioner::K3sProvisioner;

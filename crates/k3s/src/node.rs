@@ -2,12 +2,14 @@
 
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::k3s::flags;
-use k3sup_rs_cluster::layout::{Distribution, Duties, K3sNode, Layout, Role, kept};
-use k3sup_rs_cluster::protocol::{Facts, Measure, MetricsSource, Read};
+use k3sup_rs_cluster::layout::{
+    Distribution, K3sNode, Layout, Role, ServerComponents, external_installation,
+};
+use k3sup_rs_cluster::protocol::{Facts, MeasureRequest, MetricsSource, Read};
 use k3sup_rs_core::limits::{
     AGENT_LB_PORT, CLIENT_PORT, K3S_METRICS_PORT, KUBELET_PORT, PEER_PORT,
 };
-use k3sup_rs_distribution::settings::{said, server_port};
+use k3sup_rs_distribution::settings::{eval_host_var, server_port};
 use k3sup_rs_distribution::{NodeInputs, NodeReads};
 use serde_json::{Value as Json, json};
 
@@ -42,12 +44,12 @@ impl NodeReads for K3sReads<'_> {
         MetricsSource::Plain { authority: format!("{loopback}:{K3S_METRICS_PORT}") }
     }
 
-    fn service_log(&self) -> Measure {
-        Measure::NodeLog { service: self.layout.service.clone(), is_k3s: true }
+    fn service_log(&self) -> MeasureRequest {
+        MeasureRequest::NodeLog { service: self.layout.service.clone(), is_k3s: true }
     }
 
-    fn snapshots(&self) -> Option<Measure> {
-        self.node.is_server.then(|| Measure::K3sSnapshots(self.node.clone()))
+    fn snapshots(&self) -> Option<MeasureRequest> {
+        self.node.is_server.then(|| MeasureRequest::K3sSnapshots(self.node.clone()))
     }
 
     fn includes_kubernetes(&self) -> bool {
@@ -58,19 +60,19 @@ impl NodeReads for K3sReads<'_> {
 /// Describes the K3s node on a host. An adopted node keeps the name that it has.
 pub(crate) fn describe_node(inputs: NodeInputs<'_>) -> K3sNode {
     let NodeInputs { engine, vars, facts, name, role, layout, .. } = inputs;
-    let node = match kept(Distribution::K3s, role, facts) {
+    let node = match external_installation(Distribution::K3s, role, facts) {
         Some(adopted) => K3sNode {
             has_kubelet: !adopted.is_on("disable-agent"),
             ..layout.k3s_node(role, &adopted.node_name)
         },
-        None => layout.k3s_node(role, &name_of_new(name, facts)),
+        None => layout.k3s_node(role, &new_node_name(name, facts)),
     };
     K3sNode { duties: duties(engine, vars), ..node }
 }
 
 /// Returns the name for a new node: its inventory name or, if that is only an IP address, the
 /// host's own name.
-fn name_of_new(name: &str, facts: &Facts) -> String {
+fn new_node_name(name: &str, facts: &Facts) -> String {
     let own = facts.k3s.iter().find(|installed| installed.is_own);
     match own {
         Some(own) if own.node_name == name => name.to_owned(),
@@ -82,18 +84,21 @@ fn name_of_new(name: &str, facts: &Facts) -> String {
 }
 
 /// Returns the components that a K3s server runs, according to `server_role` and its settings.
-pub fn duties(engine: &Engine, vars: &Vars) -> Duties {
-    let said = engine.evaluate(&json!("{{ config | default({}) }}"), vars);
-    let config = said.ok().and_then(|said| said.value.as_object().cloned()).unwrap_or_default();
-    let role = said_role(engine, vars);
+pub fn duties(engine: &Engine, vars: &Vars) -> ServerComponents {
+    let evaluated = engine.evaluate(&json!("{{ config | default({}) }}"), vars);
+    let config = evaluated
+        .ok()
+        .and_then(|evaluated| evaluated.value.as_object().cloned())
+        .unwrap_or_default();
+    let role = configured_role(engine, vars);
     let own = flags::of_server_role(&role).unwrap_or_default().iter();
     let own = own.map(|key| ((*key).to_owned(), Json::Bool(true)));
     flags::duties(&config.into_iter().chain(own).collect())
 }
 
 /// Returns the variable `server_role`, which defaults to `all`.
-pub(crate) fn said_role(engine: &Engine, vars: &Vars) -> String {
-    said(engine, vars, "server_role").unwrap_or_else(|| "all".to_owned())
+pub(crate) fn configured_role(engine: &Engine, vars: &Vars) -> String {
+    eval_host_var(engine, vars, "server_role").unwrap_or_else(|| "all".to_owned())
 }
 
 /// Returns the addresses and ports that a K3s node listens on, including the kubelet's. A lab agent
@@ -112,7 +117,7 @@ pub(crate) fn k3s_listens(
         Role::Agent => vec![at("127.0.0.1", AGENT_LB_PORT)],
         Role::Server => vec![at(any, server_port(engine, vars))],
     };
-    if role == Role::Server && said(engine, vars, "datastore_endpoint").is_none() {
+    if role == Role::Server && eval_host_var(engine, vars, "datastore_endpoint").is_none() {
         listens.extend([at(node_ip, CLIENT_PORT), at(node_ip, PEER_PORT)]);
     }
     if role != Role::LoadBalancer {

@@ -2,9 +2,9 @@
 
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::template::{Engine, Vars};
-use k3sup_rs_cluster::checks::Need;
-use k3sup_rs_cluster::k3s::diagnose::{diagnose, telling_lines};
-use k3sup_rs_cluster::layout::{Duties, K3sNode};
+use k3sup_rs_cluster::checks::RequiredPort;
+use k3sup_rs_cluster::k3s::diagnose::{diagnose, log_excerpt};
+use k3sup_rs_cluster::layout::{K3sNode, ServerComponents};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::{
     Files, FirewallNeeds, NodeInputs, Preparation, Provisioner, RunState, SettingLookup,
@@ -49,17 +49,17 @@ impl Provisioner for K3sProvisioner {
         Some(node::describe_node(node))
     }
 
-    fn duties(&self, engine: &Engine, vars: &Vars) -> Duties {
+    fn duties(&self, engine: &Engine, vars: &Vars) -> ServerComponents {
         node::duties(engine, vars)
     }
 
     fn firewall_needs(&self, setting: SettingLookup<'_>) -> Result<FirewallNeeds, String> {
         let mut needs = FirewallNeeds::default();
         if setting("flannel-backend")?.iter().any(|backend| backend == "wireguard-native") {
-            needs.ports.extend([51820, 51821].map(|port| Need { port, udp: true }));
+            needs.ports.extend([51820, 51821].map(|port| RequiredPort { port, udp: true }));
         }
         if setting("embedded-registry")?.iter().any(|on| on == "true") {
-            needs.ports.push(Need { port: 5001, udp: false });
+            needs.ports.push(RequiredPort { port: 5001, udp: false });
         }
         for (key, default) in DEFAULT_NETWORKS {
             let networks = setting(key)?;
@@ -77,7 +77,7 @@ impl Provisioner for K3sProvisioner {
     }
 
     fn explain_log(&self, service: &str, log: &str) -> Option<String> {
-        let lines = telling_lines(log.trim_end(), SHOWN_LOG_LINES);
+        let lines = log_excerpt(log.trim_end(), SHOWN_LOG_LINES);
         Some(match diagnose(log) {
             Some(diagnosis) => {
                 format!("{}: {}\nthe log of {service}:\n{lines}", diagnosis.cause, diagnosis.remedy)

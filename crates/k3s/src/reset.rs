@@ -3,7 +3,7 @@
 //! The reset must run with the settings of the service: with another `--data-dir` it resets the wrong directory, and
 //! with another `--node-ip` the member gets an address that the service then rejects.
 
-use k3sup_rs_cluster::k3s::installed::Installed;
+use k3sup_rs_cluster::k3s::installed::K3sInstallation;
 use k3sup_rs_core::secret::Secret;
 
 /// The token that a reset uses instead of the service's.
@@ -27,7 +27,7 @@ pub struct ResetCommand {
 impl ResetCommand {
     /// Builds the reset of `installed`. Without `snapshot`, the server keeps its own data.
     pub fn new(
-        installed: &Installed,
+        installed: &K3sInstallation,
         snapshot: Option<&str>,
         token: Option<ResetToken<'_>>,
     ) -> Self {
@@ -67,13 +67,13 @@ impl ResetCommand {
 mod tests {
     use super::*;
 
-    fn installed(arguments: &str) -> Installed {
+    fn installed(arguments: &str) -> K3sInstallation {
         let variables = [("K3S_URL", "https://a:6443"), ("K3S_TOKEN", "new"), ("NO_PROXY", "a")];
-        Installed {
+        K3sInstallation {
             binary: "/opt/k3s".to_owned(),
             arguments: arguments.split(' ').map(str::to_owned).collect(),
             variables: variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
-            ..Installed::default()
+            ..K3sInstallation::default()
         }
     }
 

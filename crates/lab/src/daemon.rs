@@ -11,7 +11,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::hosts::{self, LabHost};
 use super::paths::HostPaths;
-use super::process::Process;
+use super::process::ProcessHandle;
 use super::supervisor::Supervisor;
 use super::{LabError, SSH_PORT, keys, ssh};
 
@@ -34,8 +34,8 @@ pub async fn run(root: &Path) -> Result<(), LabError> {
     let listener = TcpListener::bind(address)
         .await
         .map_err(|error| LabError::host(&host.name, format!("{address}: {error}")))?;
-    hosts::end_leftovers(&paths);
-    let me = Process::of(std::process::id())
+    hosts::kill_leftover_services(&paths);
+    let me = ProcessHandle::from_pid(std::process::id())
         .ok_or_else(|| LabError::host(&host.name, "/proc is not mounted"))?;
     me.write(&paths.pid_file())?;
 
@@ -47,7 +47,7 @@ pub async fn run(root: &Path) -> Result<(), LabError> {
     let mut term = signal(SignalKind::terminate()).map_err(LabError::io(root))?;
     tokio::select! {
         _ = term.recv() => {}
-        () = disowned(&paths, me) => {
+        () = wait_until_disowned(&paths, me) => {
             // The directory was removed while the host was running. Treat that as a power cut with
             // a wiped disk.
             supervisor.stop_all().await;
@@ -62,10 +62,10 @@ pub async fn run(root: &Path) -> Result<(), LabError> {
 }
 
 /// Completes when the pid file no longer names this process.
-async fn disowned(paths: &HostPaths, me: Process) {
+async fn wait_until_disowned(paths: &HostPaths, me: ProcessHandle) {
     loop {
         tokio::time::sleep(WATCH_INTERVAL).await;
-        if Process::from_file(&paths.pid_file()) != Some(me) {
+        if ProcessHandle::from_file(&paths.pid_file()) != Some(me) {
             hosts::signal_services(paths, Signal::KILL);
             return;
         }

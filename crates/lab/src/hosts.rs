@@ -13,7 +13,7 @@ use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
 use super::paths::{HostPaths, labs_dir, private_dir, subdirectories};
-use super::process::Process;
+use super::process::ProcessHandle;
 use super::{LabError, SSH_PORT, keys};
 
 /// The time that a lab host gets to start listening. A host that exits is detected without waiting
@@ -21,7 +21,7 @@ use super::{LabError, SSH_PORT, keys};
 const START_LIMIT: Duration = Duration::from_secs(120);
 
 /// The time that a host whose directory was removed gets to release its address.
-const LEAVE_LIMIT: Duration = Duration::from_secs(20);
+const ADDRESS_RELEASE_LIMIT: Duration = Duration::from_secs(20);
 
 /// The time that a lab host gets to stop its services.
 const STOP_LIMIT: Duration = Duration::from_secs(60);
@@ -81,8 +81,8 @@ impl LabHost {
     }
 
     /// Returns the host's process, if it is running.
-    fn process(&self) -> Option<Process> {
-        Process::from_file(&self.paths().pid_file())
+    fn process(&self) -> Option<ProcessHandle> {
+        ProcessHandle::from_file(&self.paths().pid_file())
     }
 }
 
@@ -111,7 +111,7 @@ pub fn ensure(host: &LabHost) -> Result<LabAccess, LabError> {
     let paths = host.paths();
     private_dir(&paths.lab)?;
     let _lock = lock(&paths.lock())?;
-    if host.process().is_some() && answers(host) {
+    if host.process().is_some() && is_listening(host) {
         return Ok(access(host));
     }
     paths.make()?;
@@ -120,7 +120,7 @@ pub fn ensure(host: &LabHost) -> Result<LabAccess, LabError> {
     write_atomic(&file, &definition).map_err(LabError::io(&file))?;
     let key = keys::read_or_make(&paths.host_key())?;
     keys::read_or_make(&paths.client_key())?;
-    keys::know(&paths, host.address, &key)?;
+    keys::add_known_host(&paths, host.address, &key)?;
     wait_for_address(host)?;
     spawn(host, &paths)?;
     Ok(access(host))
@@ -129,8 +129,8 @@ pub fn ensure(host: &LabHost) -> Result<LabAccess, LabError> {
 /// Waits until the host's address is free. A host whose directory was removed takes a moment to
 /// notice and exit.
 fn wait_for_address(host: &LabHost) -> Result<(), LabError> {
-    let until = Instant::now() + LEAVE_LIMIT;
-    while answers(host) {
+    let until = Instant::now() + ADDRESS_RELEASE_LIMIT;
+    while is_listening(host) {
         if Instant::now() >= until {
             let address = access(host).address;
             let reason =
@@ -166,7 +166,7 @@ fn spawn(host: &LabHost, paths: &HostPaths) -> Result<(), LabError> {
         .map_err(LabError::io(&binary))?;
     let until = Instant::now() + START_LIMIT;
     loop {
-        if host.process().is_some_and(|process| process.pid == child.id()) && answers(host) {
+        if host.process().is_some_and(|process| process.pid == child.id()) && is_listening(host) {
             // The process runs independently and is never waited for, whichever side exits first.
             return Ok(());
         }
@@ -183,7 +183,7 @@ fn spawn(host: &LabHost, paths: &HostPaths) -> Result<(), LabError> {
     }
 }
 
-fn answers(host: &LabHost) -> bool {
+fn is_listening(host: &LabHost) -> bool {
     TcpStream::connect_timeout(&access(host).address, Duration::from_secs(1)).is_ok()
 }
 
@@ -223,14 +223,14 @@ pub fn list() -> Vec<LabHostView> {
 }
 
 /// Returns a host's running services with their processes.
-fn services(paths: &HostPaths) -> Vec<(String, Process)> {
+fn services(paths: &HostPaths) -> Vec<(String, ProcessHandle)> {
     let Ok(entries) = std::fs::read_dir(paths.root.join("run")) else { return Vec::new() };
     let mut services: Vec<_> = entries
         .flatten()
         .filter_map(|entry| {
             let file = entry.file_name();
             let name = file.to_str()?.strip_suffix(".pid")?;
-            let process = Process::from_file(&entry.path()).filter(|_| name != "lab-host")?;
+            let process = ProcessHandle::from_file(&entry.path()).filter(|_| name != "lab-host")?;
             Some((name.to_owned(), process))
         })
         .collect();
@@ -246,7 +246,7 @@ pub(super) fn signal_services(paths: &HostPaths, signal: Signal) {
 }
 
 /// Kills the services that a killed host left behind.
-pub(super) fn end_leftovers(paths: &HostPaths) {
+pub(super) fn kill_leftover_services(paths: &HostPaths) {
     for (_, process) in services(paths) {
         process.signal_group(Signal::KILL);
         process.wait_gone(STOP_LIMIT);

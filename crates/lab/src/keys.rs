@@ -31,7 +31,11 @@ pub(super) fn read_or_make(path: &Path) -> Result<PrivateKey, LabError> {
 }
 
 /// Records `key` in the lab's `known_hosts` as the only key for the host's address.
-pub(super) fn know(paths: &HostPaths, address: IpAddr, key: &PrivateKey) -> Result<(), LabError> {
+pub(super) fn add_known_host(
+    paths: &HostPaths,
+    address: IpAddr,
+    key: &PrivateKey,
+) -> Result<(), LabError> {
     let file = paths.known_hosts();
     let name = format!("[{address}]:{SSH_PORT} ");
     let public = key
@@ -59,11 +63,11 @@ mod tests {
         let paths = HostPaths::of_root(&dir.path().join("lab/server1"));
         let address: IpAddr = "127.77.0.11".parse().unwrap();
         let first = read_or_make(&paths.host_key()).unwrap();
-        know(&paths, address, &first).unwrap();
-        know(&paths, "127.77.0.12".parse().unwrap(), &first).unwrap();
+        add_known_host(&paths, address, &first).unwrap();
+        add_known_host(&paths, "127.77.0.12".parse().unwrap(), &first).unwrap();
         fs::remove_file(paths.host_key()).unwrap();
         let second = read_or_make(&paths.host_key()).unwrap();
-        know(&paths, address, &second).unwrap();
+        add_known_host(&paths, address, &second).unwrap();
         let text = fs::read_to_string(paths.known_hosts()).unwrap();
         assert_eq!(text.lines().count(), 2);
         assert!(text.contains(&second.public_key().to_openssh().unwrap()));

@@ -12,14 +12,14 @@ use super::LabError;
 
 /// A process that a pid file names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Process {
+pub(super) struct ProcessHandle {
     pub(super) pid: u32,
     started: u64,
 }
 
-impl Process {
+impl ProcessHandle {
     /// Returns the running process with this PID.
-    pub(super) fn of(pid: u32) -> Option<Self> {
+    pub(super) fn from_pid(pid: u32) -> Option<Self> {
         Some(Self { pid, started: start_time(pid)? })
     }
 
@@ -72,7 +72,7 @@ impl Process {
 }
 
 /// Kills the remaining members of a process group whose leader has just exited.
-pub(super) fn end_group(leader: u32) {
+pub(super) fn kill_group(leader: u32) {
     if let Some(pid) = raw_pid(leader) {
         // Usually the group is already empty.
         let _ = kill_process_group(pid, Signal::KILL);
@@ -104,23 +104,23 @@ mod tests {
     fn a_pid_file_names_this_very_process() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("pid");
-        let me = Process::of(std::process::id()).unwrap();
+        let me = ProcessHandle::from_pid(std::process::id()).unwrap();
         me.write(&path).unwrap();
-        assert_eq!(Process::from_file(&path), Some(me));
+        assert_eq!(ProcessHandle::from_file(&path), Some(me));
     }
 
     #[test]
-    fn a_number_used_again_is_not_the_process() {
+    fn reused_pid_does_not_match() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("pid");
         fs::write(&path, format!("{} 1\n", std::process::id())).unwrap();
-        assert_eq!(Process::from_file(&path), None);
+        assert_eq!(ProcessHandle::from_file(&path), None);
     }
 
     #[test]
     fn an_ended_process_is_gone() {
         let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
-        let process = Process::of(child.id()).unwrap();
+        let process = ProcessHandle::from_pid(child.id()).unwrap();
         assert!(process.alive());
         process.signal(Signal::KILL);
         assert!(process.wait_gone(Duration::from_secs(30)));

@@ -40,7 +40,7 @@ pub(super) async fn serve(
         // is harmless.
         let _ = stream.set_nodelay(true);
         let connection =
-            Connection { client_key: client_key.clone(), root: root.clone(), channel: None };
+            LabConnection { client_key: client_key.clone(), root: root.clone(), channel: None };
         let config = Arc::clone(&config);
         tokio::spawn(async move {
             match russh::server::run_stream(config, stream, connection).await {
@@ -56,13 +56,13 @@ pub(super) async fn serve(
 }
 
 /// One client's connection.
-struct Connection {
+struct LabConnection {
     client_key: PublicKey,
     root: PathBuf,
     channel: Option<Channel<Msg>>,
 }
 
-impl Handler for Connection {
+impl Handler for LabConnection {
     type Error = russh::Error;
 
     async fn auth_publickey(
@@ -96,7 +96,7 @@ impl Handler for Connection {
         match (channel, child) {
             (Some(channel), Some(Ok(child))) => {
                 session.channel_success(id)?;
-                tokio::spawn(carry(channel, child));
+                tokio::spawn(relay(channel, child));
             }
             _ => session.channel_failure(id)?,
         }
@@ -125,7 +125,7 @@ fn shell(root: &Path, command: &str) -> std::io::Result<Child> {
 }
 
 /// Relays bytes between the channel and the command until both are done.
-async fn carry(channel: Channel<Msg>, mut child: Child) {
+async fn relay(channel: Channel<Msg>, mut child: Child) {
     let (mut from_client, to_client) = channel.split();
     let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     let (Some(stdin), Some(stdout), Some(stderr)) = (stdin, stdout, stderr) else { return };

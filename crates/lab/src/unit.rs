@@ -1,7 +1,7 @@
 //! Parses the subset of systemd unit files (systemd.service(5)) that a lab host supports.
 //!
 //! The supported keys are `Type` (simple, exec, notify), `ExecStart`, `ExecReload` (with
-//! `$MAINPID`), `Environment`, `EnvironmentFile`, `WorkingDirectory`, `Restart`, `RestartSec` and
+//! `$MAINPID`), `Environment`, `EnvironmentFile`, `WorkingDirectory`, `RestartPolicy`, `RestartSec` and
 //! `TimeoutStopSec`, plus `AssertPathExists` in `[Unit]`, which is also read from drop-ins.
 //! Everything else, such as hardening and ordering, has no effect in a lab.
 
@@ -13,7 +13,7 @@ use super::LabError;
 
 /// The restart policy of a service.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Restart {
+pub(super) enum RestartPolicy {
     #[default]
     No,
     OnFailure,
@@ -30,7 +30,7 @@ pub(super) struct Unit {
     pub(super) working_directory: Option<String>,
     /// Whether the service reports its own readiness (`Type=notify`).
     pub(super) notify: bool,
-    pub(super) restart: Restart,
+    pub(super) restart: RestartPolicy,
     pub(super) restart_delay: Duration,
     pub(super) stop_timeout: Duration,
 }
@@ -84,22 +84,22 @@ fn parse(path: &Path, text: &str) -> Result<Unit, LabError> {
         environment: Vec::new(),
         working_directory: None,
         notify: false,
-        restart: Restart::No,
+        restart: RestartPolicy::No,
         restart_delay: Duration::from_millis(100),
         stop_timeout: Duration::from_secs(30),
     };
     let mut section = String::new();
     for (line, content) in logical_lines(text) {
-        let wrong = |reason: String| LabError::Unit { path: path.to_owned(), line, reason };
+        let invalid = |reason: String| LabError::Unit { path: path.to_owned(), line, reason };
         if let Some(name) = content.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
             name.clone_into(&mut section);
             continue;
         }
         let Some((key, value)) = content.split_once('=') else {
-            return Err(wrong(format!("expected `Key=value`, found {content:?}")));
+            return Err(invalid(format!("expected `Key=value`, found {content:?}")));
         };
         if section == "Service" {
-            set(&mut unit, key.trim(), value.trim()).map_err(wrong)?;
+            set(&mut unit, key.trim(), value.trim()).map_err(invalid)?;
         }
     }
     if unit.argv.is_empty() {
@@ -129,9 +129,9 @@ fn set(unit: &mut Unit, key: &str, value: &str) -> Result<(), String> {
         "WorkingDirectory" => unit.working_directory = Some(value.to_owned()),
         "Restart" => {
             unit.restart = match value {
-                "no" => Restart::No,
-                "on-failure" => Restart::OnFailure,
-                "always" => Restart::Always,
+                "no" => RestartPolicy::No,
+                "on-failure" => RestartPolicy::OnFailure,
+                "always" => RestartPolicy::Always,
                 _ => return Err(format!("a lab host does not support Restart={value}")),
             }
         }
@@ -234,7 +234,10 @@ WantedBy=multi-user.target
         let environment = [("A", "1"), ("B", "two words")].map(owned);
         assert_eq!(unit.environment, environment);
         assert!(unit.notify);
-        assert_eq!((unit.restart, unit.restart_delay), (Restart::Always, Duration::from_secs(5)));
+        assert_eq!(
+            (unit.restart, unit.restart_delay),
+            (RestartPolicy::Always, Duration::from_secs(5))
+        );
     }
 
     #[test]

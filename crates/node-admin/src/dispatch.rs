@@ -5,7 +5,7 @@ use futures::future::BoxFuture;
 use k3sup_rs_builtin::host as builtin;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{
-    Change, Done, HostError, Measure, Measured, Observed, Read, ServiceAction,
+    Change, ChangeResult, HostError, MeasureRequest, MeasureResult, Read, ReadResult, ServiceAction,
 };
 use k3sup_rs_executor::{Host, NodeAdmin, blocking};
 use k3sup_rs_k3s::host as k3s;
@@ -17,85 +17,95 @@ use crate::{maintenance, snapshots};
 pub(crate) struct Dispatcher;
 
 impl NodeAdmin for Dispatcher {
-    fn read(&self, instruction: Read) -> BoxFuture<'_, HostResult<Observed>> {
+    fn read(&self, instruction: Read) -> BoxFuture<'_, HostResult<ReadResult>> {
         read(instruction).boxed()
     }
 
-    fn measure<'a>(&self, host: &'a Host, what: Measure) -> BoxFuture<'a, HostResult<Measured>> {
+    fn measure<'a>(
+        &self,
+        host: &'a Host,
+        what: MeasureRequest,
+    ) -> BoxFuture<'a, HostResult<MeasureResult>> {
         measure(host, what).boxed()
     }
 
-    fn change<'a>(&self, host: &'a Host, change: Change) -> BoxFuture<'a, HostResult<Done>> {
+    fn change<'a>(
+        &self,
+        host: &'a Host,
+        change: Change,
+    ) -> BoxFuture<'a, HostResult<ChangeResult>> {
         apply(host, change).boxed()
     }
 
     fn before_service_action(&self, name: &str, action: ServiceAction) {
-        k3s::note(name, action);
+        k3s::record_service_action(name, action);
     }
 }
 
-async fn read(read: Read) -> HostResult<Observed> {
+async fn read(read: Read) -> HostResult<ReadResult> {
     match read {
         Read::Disk { data_dir } => {
-            blocking(move || builtin::disk(&data_dir)).await.map(Observed::Disk)
+            blocking(move || builtin::disk(&data_dir)).await.map(ReadResult::Disk)
         }
         Read::Cluster { data_dir, supervisor } => {
-            builtin::view(&data_dir, &supervisor).await.map(Observed::Cluster)
+            builtin::view(&data_dir, &supervisor).await.map(ReadResult::Cluster)
         }
         Read::Ready { data_dir, supervisor, timeout_ms } => {
-            Ok(Observed::Ready(builtin::ready(&data_dir, &supervisor, timeout_ms).await))
+            Ok(ReadResult::Ready(builtin::ready(&data_dir, &supervisor, timeout_ms).await))
         }
         Read::K3sDisk { data_dir } => {
-            blocking(move || k3s::disk(&data_dir)).await.map(Observed::Disk)
+            blocking(move || k3s::disk(&data_dir)).await.map(ReadResult::Disk)
         }
-        Read::K3sCluster { node } => k3s::view(&node).await.map(Observed::Cluster),
+        Read::K3sCluster { node } => k3s::view(&node).await.map(ReadResult::Cluster),
         Read::K3sReady { node, timeout_ms } => {
-            Ok(Observed::Ready(k3s::ready(&node, timeout_ms).await))
+            Ok(ReadResult::Ready(k3s::ready(&node, timeout_ms).await))
         }
         Read::Snapshot { path } => blocking(move || snapshots::read(&path))
             .await
-            .map(|view| Observed::Snapshot(view.map(Box::new))),
+            .map(|view| ReadResult::Snapshot(view.map(Box::new))),
         Read::Snapshots { dir, metadata } => {
-            blocking(move || snapshots::list(&dir, &metadata)).await.map(Observed::Snapshots)
+            blocking(move || snapshots::list(&dir, &metadata)).await.map(ReadResult::Snapshots)
         }
         Read::LogEnd { data_dir } => {
-            blocking(move || builtin::log_end(&data_dir)).await.map(Observed::LogEnd)
+            blocking(move || builtin::log_end(&data_dir)).await.map(ReadResult::LogEnd)
         }
         Read::K3sLogEnd { data_dir } => {
-            blocking(move || k3s::log_end(&data_dir)).await.map(Observed::LogEnd)
+            blocking(move || k3s::log_end(&data_dir)).await.map(ReadResult::LogEnd)
         }
         Read::K3sStoreHash { data_dir, revision } => {
             let hash = k3s::store_hash(&data_dir, revision).await;
-            hash.map(|(revision, hash)| Observed::StoreHash(revision, hash))
+            hash.map(|(revision, hash)| ReadResult::StoreHash(revision, hash))
         }
         Read::StoreHash { data_dir, endpoint, revision } => {
             let hash = builtin::store_hash(&data_dir, &endpoint, revision).await;
-            hash.map(|(revision, hash)| Observed::StoreHash(revision, hash))
+            hash.map(|(revision, hash)| ReadResult::StoreHash(revision, hash))
         }
-        Read::K3sTokenHash { data_dir } => k3s::token::hash(&data_dir).await.map(Observed::Text),
+        Read::K3sTokenHash { data_dir } => k3s::token::hash(&data_dir).await.map(ReadResult::Text),
         Read::K3sSandboxFailures { node } => {
-            Ok(Observed::Names(k3s::pods::sandbox_failures(&node).await))
+            Ok(ReadResult::Names(k3s::pods::sandbox_failures(&node).await))
         }
         _ => Err(misrouted()),
     }
 }
 
-async fn measure(host: &Host, what: Measure) -> HostResult<Measured> {
+async fn measure(host: &Host, what: MeasureRequest) -> HostResult<MeasureResult> {
     Ok(match what {
-        Measure::Certificates { data_dir } => {
-            Measured::Certificates(blocking(move || Ok(certificates(&data_dir))).await?)
+        MeasureRequest::Certificates { data_dir } => {
+            MeasureResult::Certificates(blocking(move || Ok(certificates(&data_dir))).await?)
         }
-        Measure::Metrics(source) => Measured::Metrics(metrics(&source).await?),
-        Measure::Store(endpoint) => Measured::Store(maintenance::status(&endpoint).await?),
-        Measure::K3sSnapshots(node) => {
-            let standing = k3s::snapshots::standing(host.lab_root(), &node).await?;
-            Measured::Snapshots(standing.map(Box::new))
+        MeasureRequest::Metrics(source) => MeasureResult::Metrics(metrics(&source).await?),
+        MeasureRequest::Store(endpoint) => {
+            MeasureResult::Store(maintenance::status(&endpoint).await?)
+        }
+        MeasureRequest::K3sSnapshots(node) => {
+            let standing = k3s::snapshots::snapshot_status(host.lab_root(), &node).await?;
+            MeasureResult::Snapshots(standing.map(Box::new))
         }
         _ => return Err(misrouted()),
     })
 }
 
-async fn apply(host: &Host, change: Change) -> HostResult<Done> {
+async fn apply(host: &Host, change: Change) -> HostResult<ChangeResult> {
     match change {
         Change::UnpackSnapshot { path, to } => {
             blocking(move || snapshots::unpack(&path, &to)).await?;
@@ -118,7 +128,7 @@ async fn apply(host: &Host, change: Change) -> HostResult<Done> {
             k3s::token::rotate(&data_dir, &supervisor, &token.0).await?;
         }
         Change::ProbeK3sPods { node, targets, timeout_ms } => {
-            return Ok(Done::PodProbes(k3s::pods::probe(&node, targets, timeout_ms).await));
+            return Ok(ChangeResult::PodProbes(k3s::pods::probe(&node, targets, timeout_ms).await));
         }
         Change::MakeK3sAuthorities { data_dir, path } => {
             blocking(move || k3s::authorities::make(&data_dir, &path)).await?;
@@ -128,14 +138,14 @@ async fn apply(host: &Host, change: Change) -> HostResult<Done> {
         }
         Change::SaveK3sSnapshot { node, base } => {
             let saved = k3s::snapshots::save(host.lab_root(), &node, &base).await;
-            return saved.map(Done::Snapshot);
+            return saved.map(ChangeResult::Snapshot);
         }
         Change::DeleteK3sSnapshot { node, name } => {
             k3s::snapshots::delete(host.lab_root(), &node, &name).await?;
         }
         _ => return Err(misrouted()),
     }
-    Ok(Done::Ok)
+    Ok(ChangeResult::Ok)
 }
 
 fn misrouted() -> HostError {

@@ -32,29 +32,29 @@ const PROBE_LEASE_S: i64 = 5;
 
 /// Handles [`k3sup_rs_cluster::protocol::Measure::Store`].
 pub(crate) async fn status(endpoint: &StoreEndpoint) -> HostResult<StoreStatus> {
-    let ask = |mut client: Client| async move {
-        let answer = client.maintenance.status(pb::StatusRequest {}).await?.into_inner();
+    let query = |mut client: Client| async move {
+        let response = client.maintenance.status(pb::StatusRequest {}).await?.into_inner();
         let mut voters = Vec::new();
-        if !answer.is_learner {
+        if !response.is_learner {
             let request = pb::MemberListRequest { linearizable: false };
             let members = client.cluster.member_list(request).await?.into_inner().members;
             let voting = members.into_iter().filter(|member| !member.is_learner);
             voters.extend(voting.map(|member| (member.id, member.name)));
         }
-        Ok((answer, voters))
+        Ok((response, voters))
     };
-    let (answer, voters) = retry(endpoint, "read etcd's status", REQUEST_TIMEOUT, ask).await?;
+    let (response, voters) = retry(endpoint, "read etcd's status", REQUEST_TIMEOUT, query).await?;
     let bytes = |number: i64| u64::try_from(number).unwrap_or(0);
-    let has_alarm = |name: &str| answer.errors.iter().any(|error| error.contains(name));
-    let header = answer.header.unwrap_or_default();
+    let has_alarm = |name: &str| response.errors.iter().any(|error| error.contains(name));
+    let header = response.header.unwrap_or_default();
     Ok(StoreStatus {
         id: header.member_id,
-        is_leader: answer.leader == header.member_id,
-        is_learner: answer.is_learner,
+        is_leader: response.leader == header.member_id,
+        is_learner: response.is_learner,
         revision: header.revision,
-        size_bytes: bytes(answer.db_size),
-        in_use_bytes: bytes(answer.db_size_in_use),
-        quota_bytes: match bytes(answer.db_size_quota) {
+        size_bytes: bytes(response.db_size),
+        in_use_bytes: bytes(response.db_size_in_use),
+        quota_bytes: match bytes(response.db_size_quota) {
             0 => quota_from_metrics(endpoint).await,
             quota => Some(quota),
         },
@@ -155,8 +155,8 @@ where
     let started_at = Instant::now();
     loop {
         let client = connect(&urls, Some(&files)).map_err(|error| failed(&error.to_string()))?;
-        let answer = tokio::time::timeout(limit, attempt(client)).await;
-        let status = match answer {
+        let response = tokio::time::timeout(limit, attempt(client)).await;
+        let status = match response {
             Ok(Ok(value)) => return Ok(value),
             Ok(Err(status)) => status,
             Err(_) => Status::deadline_exceeded("the request to etcd timed out"),

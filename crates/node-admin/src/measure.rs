@@ -8,7 +8,7 @@ use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{HostError, MetricsSource};
 use k3sup_rs_cluster::view::CertificateView;
 use k3sup_rs_core::error::chain;
-use k3sup_rs_core::pki::inspect::Facts;
+use k3sup_rs_core::pki::inspect::CertificateInfo;
 use k3sup_rs_node::node::client;
 use k3sup_rs_node::node::http::{Connector, HttpError};
 
@@ -59,7 +59,7 @@ fn view(root: &Path, file: &Path) -> Option<CertificateView> {
     if fs::metadata(file).ok()?.len() > FILE_BYTES_MAX {
         return None;
     }
-    let facts = Facts::from_pem(&fs::read_to_string(file).ok()?).ok()?;
+    let facts = CertificateInfo::from_pem(&fs::read_to_string(file).ok()?).ok()?;
     Some(CertificateView {
         file: file.strip_prefix(root).ok()?.to_string_lossy().into_owned(),
         subject: facts.common_name,
@@ -72,16 +72,16 @@ fn view(root: &Path, file: &Path) -> Option<CertificateView> {
 pub(crate) async fn metrics(source: &MetricsSource) -> HostResult<Option<String>> {
     match source {
         MetricsSource::Embedded { data_dir, authority } => {
-            let asked = client::metrics(Path::new(data_dir), authority).await;
-            asked.map_err(|error| HostError::other(chain(&error)))
+            let result = client::metrics(Path::new(data_dir), authority).await;
+            result.map_err(|error| HostError::other(chain(&error)))
         }
         MetricsSource::Plain { authority } => {
             let connector = Connector::plain(METRICS_TIMEOUT);
             match connector.ask(authority, "GET", "/metrics", None, &[]).await {
-                Ok(answer) if answer.status < 300 => Ok(Some(answer.text())),
-                Ok(answer) => Err(HostError::other(format!(
+                Ok(response) if response.status < 300 => Ok(Some(response.text())),
+                Ok(response) => Err(HostError::other(format!(
                     "{authority} responded with status {}",
-                    answer.status
+                    response.status
                 ))),
                 Err(HttpError::Connect(_)) => Ok(None),
                 Err(error) => Err(HostError::other(chain(&error))),
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_node_has_no_counters() {
+    async fn metrics_are_none_without_a_node() {
         let dir = tempfile::tempdir().unwrap();
         let data_dir = dir.path().to_str().unwrap().to_owned();
         let authority = "127.0.0.1:1".to_owned();

@@ -10,7 +10,7 @@ use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView};
 use k3sup_rs_core::error::chain;
 use k3sup_rs_executor::files::absolute;
 use k3sup_rs_node::node::database::bump_revision;
-use k3sup_rs_node::node::snapshots::inspect::{content, glance, inspect};
+use k3sup_rs_node::node::snapshots::inspect::{content, inspect, read_metadata};
 
 /// The maximum number of snapshots listed per directory. The newest are listed.
 const LISTED_MAX: usize = 1000;
@@ -51,12 +51,12 @@ fn write_copy(
     let (path, to) = (absolute(path)?, absolute(to)?);
     let failed = |error: io::Error| HostError::io("write", to.display(), &error);
     let from = content(path).map_err(HostError::other)?;
-    let beside = to.parent().unwrap_or(Path::new("/"));
-    let file = tempfile::NamedTempFile::new_in(beside).map_err(failed)?;
+    let directory = to.parent().unwrap_or(Path::new("/"));
+    let file = tempfile::NamedTempFile::new_in(directory).map_err(failed)?;
     write(&from, file.as_file()).map_err(failed)?;
     file.as_file().sync_all().map_err(failed)?;
     file.persist(to).map_err(|error| failed(error.error))?;
-    File::open(beside).and_then(|dir| dir.sync_all()).map_err(failed)
+    File::open(directory).and_then(|dir| dir.sync_all()).map_err(failed)
 }
 
 /// Handles [`k3sup_rs_cluster::protocol::Read::Snapshots`]. Blocks the thread.
@@ -86,7 +86,7 @@ pub(crate) fn list(dir: &str, metadata: &str) -> HostResult<Vec<SnapshotView>> {
 /// Describes a snapshot file, including its recorded metadata. Returns `None` if the file has since
 /// been removed.
 fn view(path: &Path, noted: &Path) -> Option<SnapshotView> {
-    let mut view = match glance(path) {
+    let mut view = match read_metadata(path) {
         Ok(view) => view,
         Err(error) if is_absent(&error) => return None,
         Err(error) => SnapshotView {
@@ -96,8 +96,8 @@ fn view(path: &Path, noted: &Path) -> Option<SnapshotView> {
             ..SnapshotView::default()
         },
     };
-    if let Some(noted) =
-        k3sup_rs_node::node::snapshots::noted(noted).filter(|noted| view.is_still(noted))
+    if let Some(noted) = k3sup_rs_node::node::snapshots::read_recorded_metadata(noted)
+        .filter(|noted| view.matches_record(noted))
     {
         view.complete(noted);
     }

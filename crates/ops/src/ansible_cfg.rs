@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use k3sup_rs_ansible::ini::Dialect;
 use k3sup_rs_ansible::inventory::HostKeys;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::reach::Asked;
-use k3sup_rs_runner::{PlayDefaults, Shared};
+use k3sup_rs_runner::reach::LoginOptions;
+use k3sup_rs_runner::{PlayDefaults, SharedSearchPaths};
 
 /// Ansible's default search path for roles.
 const ROLES: &str = "~/.ansible/roles:/usr/share/ansible/roles:/etc/ansible/roles";
@@ -42,10 +42,13 @@ impl AnsibleConfig {
     pub fn find() -> Result<Self, Failure> {
         let named = std::env::var_os("ANSIBLE_CONFIG").map(PathBuf::from);
         let here = PathBuf::from("ansible.cfg");
-        let places =
-            [Some(here), Some(home("~/.ansible.cfg")), Some("/etc/ansible/ansible.cfg".into())];
+        let candidates = [
+            Some(here),
+            Some(expand_home("~/.ansible.cfg")),
+            Some("/etc/ansible/ansible.cfg".into()),
+        ];
         let path =
-            named.into_iter().chain(places.into_iter().flatten()).find(|path| path.is_file());
+            named.into_iter().chain(candidates.into_iter().flatten()).find(|path| path.is_file());
         let text = match &path {
             None => String::new(),
             Some(path) => std::fs::read_to_string(path).map_err(|error| {
@@ -64,30 +67,35 @@ impl AnsibleConfig {
     /// precedence.
     fn read(text: &str, directory: &Path, environment: impl Fn(&str) -> Option<String>) -> Self {
         let settings = settings(text);
-        let said = |names: &[&str], variable: &str| {
-            let written = names.iter().find_map(|name| settings.get(*name).cloned());
-            environment(variable).map(|value| (value, false)).or(written.map(|it| (it, true)))
+        let lookup = |names: &[&str], variable: &str| {
+            let is_from_file = names.iter().find_map(|name| settings.get(*name).cloned());
+            environment(variable).map(|value| (value, false)).or(is_from_file.map(|it| (it, true)))
         };
-        let place = |path: &str, written: bool| {
-            let path = home(path.trim());
-            if written { directory.join(path) } else { path }
+        let resolve_path = |path: &str, is_from_file: bool| {
+            let path = expand_home(path.trim());
+            if is_from_file { directory.join(path) } else { path }
         };
-        let paths = |names: &[&str], variable: &str, usual: &str| {
-            let (text, written) = said(names, variable).unwrap_or((usual.to_owned(), false));
+        let paths = |names: &[&str], variable: &str, default_paths: &str| {
+            let (text, is_from_file) =
+                lookup(names, variable).unwrap_or((default_paths.to_owned(), false));
             let paths = text.split(':').filter(|path| !path.trim().is_empty());
-            paths.map(|path| place(path, written).to_string_lossy().into_owned()).collect()
+            paths
+                .map(|path| resolve_path(path, is_from_file).to_string_lossy().into_owned())
+                .collect()
         };
-        let text = |name: &str, variable: &str| said(&[name], variable).map(|(text, _)| text);
-        let inventory = said(&["defaults.inventory", "defaults.hostfile"], "ANSIBLE_INVENTORY");
+        let text = |name: &str, variable: &str| lookup(&[name], variable).map(|(text, _)| text);
+        let inventory = lookup(&["defaults.inventory", "defaults.hostfile"], "ANSIBLE_INVENTORY");
         // Only the first inventory is used; several must be passed with separate -i options.
-        let inventory = inventory.and_then(|(text, written)| {
-            text.split(',').find(|path| !path.trim().is_empty()).map(|path| place(path, written))
+        let inventory = inventory.and_then(|(text, is_from_file)| {
+            text.split(',')
+                .find(|path| !path.trim().is_empty())
+                .map(|path| resolve_path(path, is_from_file))
         });
         let keys = text("defaults.host_key_checking", "ANSIBLE_HOST_KEY_CHECKING");
         let is =
             |name: &str, variable: &str| text(name, variable).is_some_and(|text| is_yes(&text));
-        let vault = said(&["defaults.vault_password_file"], "ANSIBLE_VAULT_PASSWORD_FILE");
-        let key = said(&["defaults.private_key_file"], "ANSIBLE_PRIVATE_KEY_FILE");
+        let vault = lookup(&["defaults.vault_password_file"], "ANSIBLE_VAULT_PASSWORD_FILE");
+        let key = lookup(&["defaults.private_key_file"], "ANSIBLE_PRIVATE_KEY_FILE");
         Self {
             roles: paths(&["defaults.roles_path"], "ANSIBLE_ROLES_PATH", ROLES),
             collections: paths(
@@ -96,7 +104,8 @@ impl AnsibleConfig {
                 COLLECTIONS,
             ),
             inventory,
-            vault_password_file: vault.map(|(path, written)| place(&path, written)),
+            vault_password_file: vault
+                .map(|(path, is_from_file)| resolve_path(&path, is_from_file)),
             plays: PlayDefaults {
                 becomes: is("privilege_escalation.become", "ANSIBLE_BECOME"),
                 become_user: text("privilege_escalation.become_user", "ANSIBLE_BECOME_USER"),
@@ -105,27 +114,28 @@ impl AnsibleConfig {
                 ..PlayDefaults::default()
             },
             remote_user: text("defaults.remote_user", "ANSIBLE_REMOTE_USER"),
-            private_key_file: key
-                .map(|(path, written)| place(&path, written).to_string_lossy().into_owned()),
+            private_key_file: key.map(|(path, is_from_file)| {
+                resolve_path(&path, is_from_file).to_string_lossy().into_owned()
+            }),
             // Host key checking is disabled only by an explicit false value.
             host_key_checking: keys.map(|text| text.trim().is_empty() || is_yes(&text)),
         }
     }
 
     /// Returns the search paths for roles and collections, in addition to the playbook's own.
-    pub fn shared(&self) -> Shared {
-        Shared { roles: self.roles.clone(), collections: self.collections.clone() }
+    pub fn shared(&self) -> SharedSearchPaths {
+        SharedSearchPaths { roles: self.roles.clone(), collections: self.collections.clone() }
     }
 
     /// Returns `asked` with the configured login settings applied.
-    pub fn login(&self, asked: Asked) -> Asked {
-        Asked {
+    pub fn login(&self, options: LoginOptions) -> LoginOptions {
+        LoginOptions {
             user: self.remote_user.clone(),
             private_key_file: self.private_key_file.clone(),
             // Unknown host keys are accepted and recorded unless the user enforces or disables
             // checking.
             host_keys: self.host_key_checking.filter(|checks| !checks).map(|_| HostKeys::Off),
-            ..asked
+            ..options
         }
     }
 }
@@ -148,9 +158,12 @@ fn settings(text: &str) -> BTreeMap<String, String> {
 }
 
 /// Expands a leading `~/` in `path` to the home directory.
-fn home(path: &str) -> PathBuf {
+fn expand_home(path: &str) -> PathBuf {
     let rest = path.strip_prefix("~/").zip(std::env::var_os("HOME"));
-    rest.map_or_else(|| PathBuf::from(path), |(rest, home)| Path::new(&home).join(rest))
+    rest.map_or_else(
+        || PathBuf::from(path),
+        |(rest, expand_home)| Path::new(&expand_home).join(rest),
+    )
 }
 
 #[cfg(test)]
@@ -179,7 +192,10 @@ remote_user = other
         assert_eq!(config.shared().collections, ["/c", "here"]);
         assert_eq!(config.vault_password_file.as_deref(), Some(Path::new("/site/.pass")));
         assert!(config.plays.becomes && !config.plays.force_handlers);
-        let asked = config.login(Asked::default());
-        assert_eq!((asked.user.as_deref(), asked.host_keys), (Some("ops"), Some(HostKeys::Off)));
+        let options = config.login(LoginOptions::default());
+        assert_eq!(
+            (options.user.as_deref(), options.host_keys),
+            (Some("ops"), Some(HostKeys::Off))
+        );
     }
 }

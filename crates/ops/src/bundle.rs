@@ -5,10 +5,10 @@ use std::path::Path;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::layout::Layout;
-use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::files;
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_ssh::Session;
 
 use crate::{cluster_state, server};
@@ -26,7 +26,7 @@ const FILES: [(&str, &str); 4] = [
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// Fetches the bundle from a responding server, with the endpoints of all members.
-pub async fn refresh(inventory: &Inventory, reach: &Reach) -> Result<(), Failure> {
+pub async fn refresh(inventory: &Inventory, reach: &InventoryConnector) -> Result<(), Failure> {
     let mut server = server::find_active(inventory, reach).await?;
     let mut endpoints: Vec<String> =
         server.view.members.iter().flat_map(|member| member.client_urls.clone()).collect();
@@ -49,17 +49,17 @@ pub async fn fetch(
         bytes_max: FILE_BYTES_MAX,
     };
     let reads = session.read(FILES.iter().map(read).collect()).await;
-    let answers = reads.map_err(|error| failed(&error.to_string()))?;
+    let responses = reads.map_err(|error| failed(&error.to_string()))?;
     let dir = cluster_state::private_directory(cluster)?;
-    let mut kept: Vec<&str> = Vec::new();
-    for (index, ((name, _), answer)) in FILES.iter().zip(answers).enumerate() {
-        if kept.contains(name) {
+    let mut written: Vec<&str> = Vec::new();
+    for (index, ((name, _), answer)) in FILES.iter().zip(responses).enumerate() {
+        if written.contains(name) {
             continue;
         }
         match answer {
-            Ok(Observed::File(Some(content))) => {
+            Ok(ReadResult::File(Some(content))) => {
                 write(&dir.join(name), &content)?;
-                kept.push(name);
+                written.push(name);
             }
             Ok(_) if FILES.iter().skip(index + 1).any(|(other, _)| other == name) => {}
             Ok(_) => return Err(failed(&format!("the server has no {name}"))),
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_endpoint_is_no_shell_code() {
+    fn endpoints_are_shell_quoted() {
         let endpoint = "https://a:2379$(echo ran)";
         let script =
             environment(Path::new("/bundle"), &[endpoint.to_owned()]) + "echo $ETCDCTL_ENDPOINTS";

@@ -3,12 +3,12 @@
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_cluster::protocol::{Measure, Measured, Observed, Read};
+use k3sup_rs_cluster::protocol::{MeasureRequest, MeasureResult, Read, ReadResult};
 use k3sup_rs_cluster::view::CertificateView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
-use k3sup_rs_node::node::supervisor::rotation::Stage;
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
+use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::playbook_run::{PlaybookRun, Purpose, ensure_success};
 use crate::{Context, distribution, server};
@@ -26,7 +26,7 @@ pub struct CertificateListing {
 #[derive(Clone, Debug, Default)]
 pub struct RotateCaRequest {
     /// Stops after this stage. Only the built-in node has stages.
-    pub until: Option<Stage>,
+    pub until: Option<CaRolloverStage>,
     /// A directory with custom CAs on the first server. Only K3s accepts them.
     pub ca_dir: Option<String>,
 }
@@ -57,7 +57,7 @@ pub async fn list(context: &Context) -> Result<CertificateListing, Failure> {
 /// Lists the certificates of `hosts` in parallel.
 pub async fn list_on(
     inventory: &Inventory,
-    reach: &Reach,
+    reach: &InventoryConnector,
     hosts: impl Iterator<Item = &Host>,
 ) -> CertificateListing {
     let mut listing = CertificateListing::default();
@@ -75,7 +75,7 @@ pub async fn list_on(
 
 async fn read(
     inventory: &Inventory,
-    reach: &Reach,
+    reach: &InventoryConnector,
     host: &Host,
 ) -> Result<Vec<CertificateView>, String> {
     let session = server::session(reach, host).await;
@@ -83,10 +83,10 @@ async fn read(
     let facts = server::facts(session.as_mut()).await?;
     let role = host.role().unwrap_or(Role::Server);
     let data_dir = Layout::on_host(inventory.distribution, role, &facts).data_dir;
-    let read = Read::Measure(Measure::Certificates { data_dir });
+    let read = Read::Measure(MeasureRequest::Certificates { data_dir });
     let answers = session.read(vec![read]).await.map_err(|error| error.to_string())?;
     match answers.into_iter().next() {
-        Some(Ok(Observed::Measured(Measured::Certificates(views)))) => Ok(views),
+        Some(Ok(ReadResult::Measured(MeasureResult::Certificates(views)))) => Ok(views),
         Some(Err(error)) => Err(error.to_string()),
         _ => Err("unexpected reply to the certificate listing".to_owned()),
     }

@@ -31,15 +31,15 @@ fn next_token_file(name: &str) -> Result<PathBuf, Failure> {
 /// stored before any host is changed, so that it survives an interrupted run.
 pub(crate) fn next_token(name: &str, given: Option<Secret>) -> Result<Secret, Failure> {
     let path = next_token_file(name)?;
-    let kept = files::read_private(&path).map_err(|error| io_failure(&path, &error))?;
-    let kept = kept.filter(|text| !text.trim().is_empty()).map(|text| Secret::new(text.trim()));
-    match (kept, given) {
-        (Some(kept), Some(given)) if kept != given => {
+    let stored = files::read_private(&path).map_err(|error| io_failure(&path, &error))?;
+    let stored = stored.filter(|text| !text.trim().is_empty()).map(|text| Secret::new(text.trim()));
+    match (stored, given) {
+        (Some(stored), Some(given)) if stored != given => {
             let message = format!("a rotation to another token is unfinished ({})", path.display());
             Err(Failure::new(ExitCode::Refused, message)
                 .hint("finish that rotation first: run the same command without --new-token-file"))
         }
-        (Some(kept), _) => Ok(kept),
+        (Some(stored), _) => Ok(stored),
         (None, given) => {
             let new = match given {
                 Some(given) => given,
@@ -55,7 +55,7 @@ pub(crate) fn next_token(name: &str, given: Option<Secret>) -> Result<Secret, Fa
 }
 
 /// Replaces the stored token with the new one, and returns the path of the old token's backup.
-pub(crate) fn take_next_token(name: &str) -> Result<PathBuf, Failure> {
+pub(crate) fn commit_next_token(name: &str) -> Result<PathBuf, Failure> {
     let (path, next) = (token_file(name)?, next_token_file(name)?);
     let old = path.with_file_name(format!("token.old-{}", crate::journal::now_unix_s()));
     match std::fs::rename(&path, &old) {
@@ -99,10 +99,10 @@ pub fn token(inventory: &Inventory) -> Result<Secret, Failure> {
 }
 
 /// Removes the CA hash from the stored token, before the cluster gets a new CA.
-pub(crate) fn forget_ca(name: &str) -> Result<(), Failure> {
+pub(crate) fn strip_ca_hash(name: &str) -> Result<(), Failure> {
     let path = token_file(name)?;
-    let kept = files::read_private(&path).map_err(|error| io_failure(&path, &error))?;
-    let Some(token) = kept.and_then(|text| k3sup_rs_core::pki::Token::parse(&text).ok()) else {
+    let stored = files::read_private(&path).map_err(|error| io_failure(&path, &error))?;
+    let Some(token) = stored.and_then(|text| k3sup_rs_core::pki::Token::parse(&text).ok()) else {
         return Ok(());
     };
     files::write_private(&path, token.password.expose().as_bytes())

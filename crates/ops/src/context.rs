@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use k3sup_rs_ansible::inventory::{Inventory, Need};
+use k3sup_rs_ansible::inventory::{Inventory, ValidationLevel};
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_runner::reach::{Asked, Reach};
-use k3sup_rs_runner::{Library, PlayDefaults, Shared};
+use k3sup_rs_runner::reach::{InventoryConnector, LoginOptions};
+use k3sup_rs_runner::{Library, PlayDefaults, SharedSearchPaths};
 use parking_lot::Mutex;
 
 use crate::inventory_source::{self, DEFAULT_INVENTORY};
@@ -51,7 +51,7 @@ pub struct RunOptions {
     /// Defaults for plays, as in `ansible.cfg`.
     pub play_defaults: PlayDefaults,
     /// Search paths for the roles and collections of a user's playbook.
-    pub search_paths: Shared,
+    pub search_paths: SharedSearchPaths,
 }
 
 impl RunOptions {
@@ -74,7 +74,7 @@ impl RunOptions {
             preflight: Preflight::default(),
             past_fence: false,
             play_defaults: PlayDefaults::default(),
-            search_paths: Shared::default(),
+            search_paths: SharedSearchPaths::default(),
         }
     }
 }
@@ -96,7 +96,7 @@ pub struct Context {
     /// The options.
     pub options: RunOptions,
     observer: Arc<dyn Observer>,
-    login: Arc<Mutex<Option<Asked>>>,
+    login: Arc<Mutex<Option<LoginOptions>>>,
 }
 
 impl Context {
@@ -106,7 +106,7 @@ impl Context {
     }
 
     /// Logs in with `login` instead of asking the observer.
-    pub fn with_login(self, login: Asked) -> Self {
+    pub fn with_login(self, login: LoginOptions) -> Self {
         Self { login: Arc::new(Mutex::new(Some(login))), ..self }
     }
 
@@ -153,7 +153,7 @@ impl Context {
     }
 
     /// Returns the login, asking the observer the first time.
-    pub fn login(&self) -> Result<Asked, Failure> {
+    pub fn login(&self) -> Result<LoginOptions, Failure> {
         let mut cached = self.login.lock();
         match &*cached {
             Some(login) => Ok(login.clone()),
@@ -162,24 +162,24 @@ impl Context {
     }
 
     /// Returns the login if it has been given or asked for.
-    pub fn cached_login(&self) -> Option<Asked> {
+    pub fn cached_login(&self) -> Option<LoginOptions> {
         self.login.lock().clone()
     }
 
     /// Returns a connector to the hosts of `inventory` that reports no progress and leaves stopped
     /// lab hosts stopped.
-    pub fn connector(&self, inventory: &Inventory) -> Result<Reach, Failure> {
-        let reach = Reach::new(inventory, &self.login()?, false, Arc::new(|_, _| {}));
+    pub fn connector(&self, inventory: &Inventory) -> Result<InventoryConnector, Failure> {
+        let reach = InventoryConnector::new(inventory, &self.login()?, false, Arc::new(|_, _| {}));
         Ok(reach.with_binaries(self.options.bin_dir.as_deref()))
     }
 
     /// Reads and validates the inventory of the cluster.
     pub fn inventory(&self) -> Result<Inventory, Failure> {
-        self.read_inventory(Need::Cluster)
+        self.read_inventory(ValidationLevel::Cluster)
     }
 
     /// Reads the inventory and validates as much of it as `need` requires.
-    pub fn read_inventory(&self, need: Need) -> Result<Inventory, Failure> {
+    pub fn read_inventory(&self, need: ValidationLevel) -> Result<Inventory, Failure> {
         self.read_sources(&[self.options.inventory.display().to_string()], need)
     }
 
@@ -189,16 +189,21 @@ impl Context {
         match purpose {
             // A playbook for the control node alone needs no inventory.
             Purpose::Own if !path.exists() && path == Path::new(DEFAULT_INVENTORY) => {
-                self.read_sources(&[], Need::Hosts)
+                self.read_sources(&[], ValidationLevel::Hosts)
             }
-            Purpose::Own => self.read_inventory(Need::Hosts),
+            Purpose::Own => self.read_inventory(ValidationLevel::Hosts),
             _ => self.inventory(),
         }
     }
 
-    fn read_sources(&self, sources: &[String], need: Need) -> Result<Inventory, Failure> {
+    fn read_sources(
+        &self,
+        sources: &[String],
+        need: ValidationLevel,
+    ) -> Result<Inventory, Failure> {
         // Only a user's playbook has `group_vars` and `host_vars` next to it.
-        let playbook_dir = self.options.playbook_dir.as_deref().filter(|_| need == Need::Hosts);
+        let playbook_dir =
+            self.options.playbook_dir.as_deref().filter(|_| need == ValidationLevel::Hosts);
         let vault = self.observer.vault()?;
         inventory_source::read(sources, &self.options.extra_vars, vault, playbook_dir, need)
     }
@@ -208,7 +213,7 @@ impl Context {
         let current_dir = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("."));
         let library = Library::new(self.options.playbook_dir.as_deref(), &current_dir);
         match purpose {
-            Purpose::Own => library.of_ones_own().with_shared(self.options.search_paths.clone()),
+            Purpose::Own => library.user_defined().with_shared(self.options.search_paths.clone()),
             _ => library,
         }
     }

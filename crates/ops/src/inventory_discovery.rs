@@ -10,11 +10,11 @@ use crate::ansible_cfg::AnsibleConfig;
 const NAMES: [&str; 3] = ["inventory", "inventories", "hosts"];
 
 /// The extensions of files that are not inventories.
-const NOT_INVENTORIES: [&str; 9] =
+const IGNORED_EXTENSIONS: [&str; 9] =
     ["md", "txt", "cfg", "bak", "orig", "retry", "toml", "example", "sample"];
 
 /// The variable directories that sit next to inventories.
-const BESIDE: [&str; 2] = ["group_vars", "host_vars"];
+const VARS_DIRECTORIES: [&str; 2] = ["group_vars", "host_vars"];
 
 /// The result of searching a directory for an inventory.
 #[derive(Debug, PartialEq, Eq)]
@@ -37,19 +37,19 @@ pub fn discover(directory: &Path) -> Result<Option<Discovery>, Failure> {
             return Ok(Some(Discovery::One(path)));
         }
     }
-    let there = inventories(directory);
-    let called = |name: &str| {
+    let candidates = inventories(directory);
+    let with_stem = |name: &str| {
         let is = |path: &&PathBuf| path.file_stem().is_some_and(|stem| stem == name);
-        there.iter().filter(is).cloned().collect::<Vec<_>>()
+        candidates.iter().filter(is).cloned().collect::<Vec<_>>()
     };
-    let first = NAMES.into_iter().map(called).find(|paths| !paths.is_empty());
+    let first = NAMES.into_iter().map(with_stem).find(|paths| !paths.is_empty());
     Ok(first.map(|paths| match paths.as_slice() {
-        [only] if only.is_dir() => among(inventories(only), only),
-        _ => among(paths, directory),
+        [only] if only.is_dir() => from_candidates(inventories(only), only),
+        _ => from_candidates(paths, directory),
     }))
 }
 
-fn among(mut paths: Vec<PathBuf>, directory: &Path) -> Discovery {
+fn from_candidates(mut paths: Vec<PathBuf>, directory: &Path) -> Discovery {
     match paths.len() {
         0 => Discovery::One(directory.to_owned()),
         1 => Discovery::One(paths.remove(0)),
@@ -61,11 +61,11 @@ fn among(mut paths: Vec<PathBuf>, directory: &Path) -> Discovery {
 fn inventories(directory: &Path) -> Vec<PathBuf> {
     let may_be = |path: &PathBuf| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let ending = path.extension().unwrap_or_default().to_string_lossy();
+        let extension = path.extension().unwrap_or_default().to_string_lossy();
         !name.starts_with('.')
             && !name.ends_with('~')
-            && !BESIDE.contains(&&*name)
-            && !NOT_INVENTORIES.contains(&&*ending)
+            && !VARS_DIRECTORIES.contains(&&*name)
+            && !IGNORED_EXTENSIONS.contains(&&*extension)
     };
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(may_be).collect();
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_lies_there_is_found_and_never_guessed() {
+    fn finds_one_inventory_or_reports_ambiguity() {
         let dir = tempfile::tempdir().unwrap();
         let put = |name: &str| {
             let path = dir.path().join(name);

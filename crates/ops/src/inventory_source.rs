@@ -6,12 +6,12 @@ use std::io::Read as _;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
-use k3sup_rs_ansible::inventory::{Inventory, Need, Request, is_secret_name};
-use k3sup_rs_ansible::template::Outside;
+use k3sup_rs_ansible::inventory::{Inventory, InventoryRequest, ValidationLevel, is_secret_name};
+use k3sup_rs_ansible::template::LookupContext;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
 use k3sup_rs_core::vault::Vault;
-use k3sup_rs_core::yaml::{Finding, report};
+use k3sup_rs_core::yaml::{SourceDiagnostic, report};
 use k3sup_rs_runner::control::ControlMachine;
 use serde_json::{Map, Value as Json, json};
 
@@ -37,20 +37,21 @@ pub fn read(
     extra_vars: &[String],
     vault: Vault,
     playbook_dir: Option<&Path>,
-    need: Need,
+    need: ValidationLevel,
 ) -> Result<Inventory, Failure> {
     let machine = ControlMachine::new(vault, playbook_dir.unwrap_or(Path::new(".")));
-    let outside: Option<Arc<dyn Outside>> = Some(Arc::new(machine));
+    let outside: Option<Arc<dyn LookupContext>> = Some(Arc::new(machine));
     let extra =
         Inventory::extra_vars_with(extra_vars, outside.clone()).map_err(|all| failure(&all))?;
     let playbook_dir = playbook_dir.map(Path::to_owned);
-    let texts = texts(sources, need)?;
-    let request = Request { sources: sources.to_vec(), texts, extra, playbook_dir, need, outside };
+    let texts = generated_inventories(sources, need)?;
+    let request =
+        InventoryRequest { sources: sources.to_vec(), texts, extra, playbook_dir, need, outside };
     Inventory::read(request).map_err(|all| failure(&all))
 }
 
 /// Combines all findings into one failure, with one line for each.
-pub fn failure(findings: &[Finding]) -> Failure {
+pub fn failure(findings: &[SourceDiagnostic]) -> Failure {
     let text = report(findings);
     let message = match findings {
         [_] => text,
@@ -60,54 +61,59 @@ pub fn failure(findings: &[Finding]) -> Failure {
 }
 
 /// Parses `HOST[:PORT]`. An IPv6 address with a port must be in brackets.
-pub fn address_and_port(place: &str) -> Option<(&str, Option<u16>)> {
-    if place.parse::<std::net::Ipv6Addr>().is_ok() {
-        return Some((place, None));
+pub fn address_and_port(endpoint: &str) -> Option<(&str, Option<u16>)> {
+    if endpoint.parse::<std::net::Ipv6Addr>().is_ok() {
+        return Some((endpoint, None));
     }
-    if let Some((address, rest)) = place.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+    if let Some((address, rest)) = endpoint.strip_prefix('[').and_then(|rest| rest.split_once(']'))
+    {
         return match rest.strip_prefix(':') {
             Some(port) => Some((address, Some(port.parse().ok()?))),
             None => rest.is_empty().then_some((address, None)),
         };
     }
-    match place.split_once(':') {
+    match endpoint.split_once(':') {
         Some((address, port)) => Some((address, Some(port.parse().ok()?))),
-        None => (!place.is_empty()).then_some((place, None)),
+        None => (!endpoint.is_empty()).then_some((endpoint, None)),
     }
 }
 
 /// Returns the inventory text of each source that is not a plain inventory file, keyed by source.
-fn texts(sources: &[String], need: Need) -> Result<BTreeMap<String, String>, Failure> {
-    let mut texts = BTreeMap::new();
+fn generated_inventories(
+    sources: &[String],
+    need: ValidationLevel,
+) -> Result<BTreeMap<String, String>, Failure> {
+    let mut generated_inventories = BTreeMap::new();
     for source in sources {
         let text = if source == STDIN {
             Some(from_program(stdin()?)?)
-        } else if is_hosts(source) && (need == Need::Cluster || source.contains('@')) {
+        } else if is_host_list(source) && (need == ValidationLevel::Cluster || source.contains('@'))
+        {
             Some(hosts(source, need)?)
         } else {
             outputs_in(Path::new(source))?
         };
-        texts.extend(text.map(|text| (source.clone(), text)));
+        generated_inventories.extend(text.map(|text| (source.clone(), text)));
     }
-    Ok(texts)
+    Ok(generated_inventories)
 }
 
 /// Returns whether `source` is a host list, such as `web1,web2` or `ops@web1`.
-fn is_hosts(source: &str) -> bool {
+fn is_host_list(source: &str) -> bool {
     source.contains([',', '@']) && !source.contains('/') && !Path::new(source).exists()
 }
 
 /// Converts a host list to an inventory. If a cluster is required, the hosts are its servers.
-fn hosts(source: &str, need: Need) -> Result<String, Failure> {
+fn hosts(source: &str, need: ValidationLevel) -> Result<String, Failure> {
     let mut hosts = Map::new();
-    for place in source.split(',').map(str::trim).filter(|place| !place.is_empty()) {
-        let (user, place) = match place.rsplit_once('@') {
-            Some((user, place)) => (Some(user), place),
-            None => (None, place),
+    for endpoint in source.split(',').map(str::trim).filter(|endpoint| !endpoint.is_empty()) {
+        let (user, endpoint) = match endpoint.rsplit_once('@') {
+            Some((user, endpoint)) => (Some(user), endpoint),
+            None => (None, endpoint),
         };
         // Ranges and patterns are left to the inventory parser.
-        let (name, vars) = match address_and_port(place) {
-            Some((address, port)) if !place.contains('[') || address.contains(':') => {
+        let (name, vars) = match address_and_port(endpoint) {
+            Some((address, port)) if !endpoint.contains('[') || address.contains(':') => {
                 // An IPv6 address is not a valid inventory host name.
                 let host = address.contains(':').then_some(address);
                 let vars = [
@@ -119,16 +125,16 @@ fn hosts(source: &str, need: Need) -> Result<String, Failure> {
             }
             _ => {
                 let user = ("ansible_user", user.map(Json::from));
-                (place.to_owned(), [user, ("ansible_host", None), ("ansible_port", None)])
+                (endpoint.to_owned(), [user, ("ansible_host", None), ("ansible_port", None)])
             }
         };
         let vars = vars.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
         hosts.insert(name, Json::Object(vars.collect()));
     }
     if hosts.is_empty() {
-        return Err(bad(format!("-i {source}: the host list is empty")));
+        return Err(bad_input(format!("-i {source}: the host list is empty")));
     }
-    let group = if need == Need::Cluster { "servers" } else { "ungrouped" };
+    let group = if need == ValidationLevel::Cluster { "servers" } else { "ungrouped" };
     Ok(json!({ (group): { "hosts": hosts } }).to_string())
 }
 
@@ -143,9 +149,9 @@ fn stdin() -> Result<&'static str, Failure> {
         read.map(|_| text).map_err(|error| error.to_string())
     };
     match TEXT.get_or_init(read) {
-        Ok(text) if text.trim().is_empty() => Err(bad("-i -: standard input is empty")),
+        Ok(text) if text.trim().is_empty() => Err(bad_input("-i -: standard input is empty")),
         Ok(text) => Ok(text),
-        Err(why) => Err(bad(format!("-i -: {why}"))),
+        Err(why) => Err(bad_input(format!("-i -: {why}"))),
     }
 }
 
@@ -153,20 +159,20 @@ fn stdin() -> Result<&'static str, Failure> {
 /// Terraform outputs, or an inventory.
 fn from_program(text: &str) -> Result<String, Failure> {
     match object(text) {
-        Some(outputs) if are_outputs(&outputs) => of_outputs(&outputs),
-        Some(list) if list.contains_key("_meta") => Ok(of_list(list)),
+        Some(outputs) if are_outputs(&outputs) => convert_terraform_outputs(&outputs),
+        Some(list) if list.contains_key("_meta") => Ok(convert_script_list(list)),
         _ => Ok(text.to_owned()),
     }
 }
 
 /// Returns the inventory in a file of Terraform outputs, or `None` for any other file.
 fn outputs_in(path: &Path) -> Result<Option<String>, Failure> {
-    if path.extension().is_none_or(|ending| ending != "json") || !path.is_file() {
+    if path.extension().is_none_or(|extension| extension != "json") || !path.is_file() {
         return Ok(None);
     }
     // The inventory parser reports any problem with the file.
     let Ok(text) = std::fs::read_to_string(path) else { return Ok(None) };
-    object(&text).filter(are_outputs).map(|outputs| of_outputs(&outputs)).transpose()
+    object(&text).filter(are_outputs).map(|outputs| convert_terraform_outputs(&outputs)).transpose()
 }
 
 fn object(text: &str) -> Option<Map<String, Json>> {
@@ -185,7 +191,7 @@ fn are_outputs(map: &Map<String, Json>) -> bool {
 
 /// Converts the output of `PROGRAM --list` to the file format, with the hosts and their variables
 /// under each group.
-fn of_list(mut list: Map<String, Json>) -> String {
+fn convert_script_list(mut list: Map<String, Json>) -> String {
     let meta = list.remove("_meta").unwrap_or_default();
     let vars = |host: &str| {
         meta.get("hostvars").and_then(|vars| vars.get(host)).cloned().unwrap_or_default()
@@ -214,11 +220,11 @@ fn of_list(mut list: Map<String, Json>) -> String {
 
 /// Converts Terraform outputs to an inventory. Lists and maps of hosts become groups, and
 /// everything else becomes a variable of all hosts.
-fn of_outputs(outputs: &Map<String, Json>) -> Result<String, Failure> {
+fn convert_terraform_outputs(outputs: &Map<String, Json>) -> Result<String, Failure> {
     let value = |output: &Json| output.get("value").cloned().unwrap_or_default();
-    let whole = INVENTORIES.iter().find_map(|name| outputs.get(*name));
-    if let Some(whole) = whole {
-        return match value(whole) {
+    let inventory_output = INVENTORIES.iter().find_map(|name| outputs.get(*name));
+    if let Some(inventory_output) = inventory_output {
+        return match value(inventory_output) {
             Json::String(text) => Ok(text),
             other => from_program(&other.to_string()),
         };
@@ -239,8 +245,11 @@ fn of_outputs(outputs: &Map<String, Json>) -> Result<String, Failure> {
     }
     if groups.is_empty() {
         let names: Vec<&str> = outputs.keys().map(String::as_str).collect();
-        return Err(bad(format!("no output is a list or a map of hosts: {}", names.join(", ")))
-            .hint("name outputs after their groups: `servers`, `agents`, `loadbalancers`"));
+        return Err(bad_input(format!(
+            "no output is a list or a map of hosts: {}",
+            names.join(", ")
+        ))
+        .hint("name outputs after their groups: `servers`, `agents`, `loadbalancers`"));
     }
     groups.insert("all".to_owned(), json!({ "vars": vars }));
     Ok(Json::Object(groups).to_string())
@@ -273,10 +282,13 @@ fn hosts_of(output: &str, value: &Json) -> Option<Map<String, Json>> {
 fn host_vars(item: &Json) -> Option<Json> {
     match item {
         Json::String(address) if is_address(address) => Some(json!({ "ansible_host": address })),
-        Json::Object(said) => {
-            let address = ADDRESSES.iter().find_map(|key| said.get(*key)?.as_str())?;
-            let mut vars: Map<String, Json> =
-                said.iter().filter(|(key, _)| key.starts_with("ansible_")).map(owned).collect();
+        Json::Object(attributes) => {
+            let address = ADDRESSES.iter().find_map(|key| attributes.get(*key)?.as_str())?;
+            let mut vars: Map<String, Json> = attributes
+                .iter()
+                .filter(|(key, _)| key.starts_with("ansible_"))
+                .map(owned)
+                .collect();
             vars.insert("ansible_host".to_owned(), address.into());
             Some(Json::Object(vars))
         }
@@ -297,7 +309,7 @@ fn is_address(text: &str) -> bool {
     text.parse::<std::net::IpAddr>().is_ok() || is_name(text)
 }
 
-fn bad(why: impl Into<String>) -> Failure {
+fn bad_input(why: impl Into<String>) -> Failure {
     Failure::new(ExitCode::BadInput, why)
 }
 
@@ -308,13 +320,18 @@ mod tests {
     use super::*;
 
     fn read(source: &str, text: String) -> Inventory {
-        let texts = BTreeMap::from([(source.to_owned(), text)]);
+        let generated_inventories = BTreeMap::from([(source.to_owned(), text)]);
         let sources = vec![source.to_owned()];
-        Inventory::read(Request { sources, texts, extra: ExtraVars::new(), ..Request::default() })
-            .unwrap()
+        Inventory::read(InventoryRequest {
+            sources,
+            texts: generated_inventories,
+            extra: ExtraVars::new(),
+            ..InventoryRequest::default()
+        })
+        .unwrap()
     }
 
-    fn reached(inventory: &Inventory, host: &str) -> (Option<String>, String, Option<u16>) {
+    fn ssh_target(inventory: &Inventory, host: &str) -> (Option<String>, String, Option<u16>) {
         match inventory.host(host).unwrap().connection() {
             Connection::Ssh(ssh) => (ssh.user.clone(), ssh.address.clone(), ssh.port),
             other => panic!("{other:?}"),
@@ -324,13 +341,13 @@ mod tests {
     #[test]
     fn hosts_of_the_command_line_are_servers_of_a_cluster() {
         let source = "ops@10.0.0.1,web2:2222,root@fd00::1";
-        let inventory = read(source, hosts(source, Need::Cluster).unwrap());
+        let inventory = read(source, hosts(source, ValidationLevel::Cluster).unwrap());
         assert_eq!(inventory.servers().count(), 3);
         let ops = (Some("ops".to_owned()), "10.0.0.1".to_owned(), None);
-        assert_eq!(reached(&inventory, "10.0.0.1"), ops);
-        assert_eq!(reached(&inventory, "web2"), (None, "web2".to_owned(), Some(2222)));
+        assert_eq!(ssh_target(&inventory, "10.0.0.1"), ops);
+        assert_eq!(ssh_target(&inventory, "web2"), (None, "web2".to_owned(), Some(2222)));
         let root = (Some("root".to_owned()), "fd00::1".to_owned(), None);
-        assert_eq!(reached(&inventory, "fd00--1"), root);
+        assert_eq!(ssh_target(&inventory, "fd00--1"), root);
     }
 
     #[test]
@@ -344,7 +361,7 @@ mod tests {
         let inventory = read("-", from_program(&outputs.to_string()).unwrap());
         let names: Vec<&str> = inventory.servers().map(|host| host.name.as_str()).collect();
         assert_eq!((names, inventory.cluster_name.as_str()), (vec!["server1", "server2"], "prod"));
-        assert_eq!(reached(&inventory, "worker-a").1, "203.0.113.7");
+        assert_eq!(ssh_target(&inventory, "worker-a").1, "203.0.113.7");
         assert!(inventory.host("server1").unwrap().vars.get("db_url").is_none());
         let nothing = json!({ "vpc": { "sensitive": false, "value": "vpc-1" } }).to_string();
         assert!(from_program(&nothing).unwrap_err().message.contains("vpc"));
@@ -359,7 +376,7 @@ mod tests {
         });
         let inventory = read("-", from_program(&list.to_string()).unwrap());
         assert_eq!(
-            (reached(&inventory, "a").1.as_str(), inventory.cluster_name.as_str()),
+            (ssh_target(&inventory, "a").1.as_str(), inventory.cluster_name.as_str()),
             ("10.0.0.9", "x")
         );
     }

@@ -7,9 +7,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use etcetera::BaseStrategy;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::history::{Record, Story};
+use k3sup_rs_runner::history::{RunHistory, RunRecord};
 use k3sup_rs_runner::operator::owner;
-use k3sup_rs_runner::{Beginning, Journal, history};
+use k3sup_rs_runner::{Journal, JournalHeader, history};
 
 use crate::cluster_state::io_failure;
 
@@ -41,7 +41,7 @@ pub(crate) fn start(
     let path = Some(inventory_file).filter(|path| path.exists());
     let path = path.and_then(|path| std::path::absolute(path).ok());
     let path = path.unwrap_or_else(|| inventory_file.to_owned());
-    let beginning = Beginning {
+    let beginning = JournalHeader {
         id: id.to_owned(),
         what,
         inventory: path.display().to_string(),
@@ -54,15 +54,15 @@ pub(crate) fn start(
 }
 
 /// Returns the last `limit` runs, newest first, optionally only those on `cluster`.
-pub fn list(cluster: Option<&str>, limit: usize) -> Result<Vec<Record>, Failure> {
+pub fn list(cluster: Option<&str>, limit: usize) -> Result<Vec<RunRecord>, Failure> {
     let directory = directory()?;
     let records = history::list(&directory).map_err(|error| io_failure(&directory, &error))?;
-    let wanted = |run: &Record| cluster.is_none_or(|cluster| run.beginning.cluster == cluster);
+    let wanted = |run: &RunRecord| cluster.is_none_or(|cluster| run.beginning.cluster == cluster);
     Ok(records.into_iter().filter(wanted).take(limit).collect())
 }
 
 /// Reads the journal of `run`: an ID, a unique prefix of one, or `last`.
-pub fn read(run: &str) -> Result<Option<Story>, Failure> {
+pub fn read(run: &str) -> Result<Option<RunHistory>, Failure> {
     let directory = directory()?;
     history::story(&directory, run).map_err(|error| io_failure(&directory, &error))
 }

@@ -13,7 +13,7 @@ use serde_json::Value as Json;
 
 /// The timeout of one attempt, after which the next server is tried. K3s gives its etcd the same
 /// time to elect a leader.
-pub(crate) const TRY: Duration = Duration::from_secs(5);
+pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client of one API server or load balancer.
 pub(crate) struct Api {
@@ -47,11 +47,11 @@ impl Api {
 
     /// Sends a GET request for `path`, and returns the response's status and body.
     pub(crate) async fn get(&self, path: &str) -> Result<(u16, Json), String> {
-        self.ask(Method::GET, path, None, TRY).await
+        self.request(Method::GET, path, None, ATTEMPT_TIMEOUT).await
     }
 
     /// Sends a request, and returns the response's status and JSON body.
-    pub(crate) async fn ask(
+    pub(crate) async fn request(
         &self,
         method: Method,
         path: &str,
@@ -63,9 +63,9 @@ impl Api {
             let text = object.to_string();
             request = request.header(header::CONTENT_TYPE, "application/json").body(text);
         }
-        let answer = request.send().await.map_err(|error| chain(&error))?;
-        let status = answer.status().as_u16();
-        let body = answer.bytes().await.map_err(|error| chain(&error))?;
+        let response = request.send().await.map_err(|error| chain(&error))?;
+        let status = response.status().as_u16();
+        let body = response.bytes().await.map_err(|error| chain(&error))?;
         // A body that is not JSON is ignored; only the status counts.
         Ok((status, serde_json::from_slice(&body).unwrap_or_default()))
     }

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use k3sup_rs_ansible::inventory::{Connection, Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
-use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use k3sup_rs_core::pki::files;
 use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::settings;
 use k3sup_rs_k3s::kubeconfig::{adapted, merged};
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::reach::InventoryConnector;
 use serde_json::Value as Json;
 
 use crate::{Context, cluster_state, distribution, journal, server};
@@ -69,7 +69,7 @@ pub async fn get(context: &Context, request: &KubeconfigRequest) -> Result<Kubec
 /// node.
 pub async fn fetch(
     inventory: &Inventory,
-    reach: &Reach,
+    reach: &InventoryConnector,
     name: &str,
     server: Option<&str>,
 ) -> Result<Json, Failure> {
@@ -78,10 +78,10 @@ pub async fn fetch(
     let has_api = |host: &&Host| k3sup_rs_k3s::duties(&engine, &host.vars).api;
     for host in inventory.servers().filter(has_api) {
         match read(reach, host).await {
-            Ok(own) => {
+            Ok(server_config) => {
                 let url = server.map_or_else(|| entry(inventory, host), str::to_owned);
                 let failed = |why| Failure::new(ExitCode::Error, format!("{}: {why}", host.name));
-                return adapted(&own, name, &url).map_err(failed);
+                return adapted(&server_config, name, &url).map_err(failed);
             }
             Err(reason) => reasons.push(format!("{}: {reason}", host.name)),
         }
@@ -90,21 +90,23 @@ pub async fn fetch(
     Err(Failure::new(ExitCode::Unreachable, message).hint("bring the cluster up: `k3sup-rs up`"))
 }
 
-async fn read(reach: &Reach, host: &Host) -> Result<Json, String> {
+async fn read(reach: &InventoryConnector, host: &Host) -> Result<Json, String> {
     let mut session = server::session(reach, host).await.map_err(|failure| failure.message)?;
     let facts = server::facts(session.as_mut()).await?;
     let layout = Layout::on_host(Distribution::K3s, Role::Server, &facts);
     let path = layout.k3s_node(Role::Server, &host.name).kubeconfig;
     let read = Read::File { path: path.clone(), bytes_max: FILE_BYTES_MAX };
     match session.read(vec![read]).await.map_err(|error| error.to_string())?.pop() {
-        Some(Ok(Observed::File(Some(bytes)))) => parsed(&path, &String::from_utf8_lossy(&bytes)),
-        Some(Ok(Observed::File(None))) => Err(format!("{path} does not exist")),
+        Some(Ok(ReadResult::File(Some(bytes)))) => {
+            parse_kubeconfig(&path, &String::from_utf8_lossy(&bytes))
+        }
+        Some(Ok(ReadResult::File(None))) => Err(format!("{path} does not exist")),
         Some(Err(error)) => Err(error.to_string()),
         _ => Err("unexpected reply when reading the kubeconfig".to_owned()),
     }
 }
 
-fn parsed(name: &str, text: &str) -> Result<Json, String> {
+fn parse_kubeconfig(name: &str, text: &str) -> Result<Json, String> {
     match yaml::parse(name, text) {
         Ok(document) => Ok(document.root().to_json()),
         Err(findings) => Err(yaml::report(&findings)),
@@ -115,26 +117,26 @@ fn parsed(name: &str, text: &str) -> Result<Json, String> {
 /// server.
 fn entry(inventory: &Inventory, host: &Host) -> String {
     let engine = Engine::new();
-    let said = |expression: &str| settings::said(&engine, &host.vars, expression);
+    let eval = |expression: &str| settings::eval_host_var(&engine, &host.vars, expression);
     let balancers: Vec<&Host> = inventory.load_balancers().collect();
-    let balanced = said("loadbalancer_address")
-        .or_else(|| settings::said_vip(&engine, &host.vars))
+    let balanced = eval("loadbalancer_address")
+        .or_else(|| settings::configured_vip(&engine, &host.vars))
         .or_else(|| match balancers.as_slice() {
-            [only] => Some(reached_at(only)),
+            [only] => Some(connection_address(only)),
             _ => None,
         });
     let own_port = || settings::server_port(&engine, &host.vars);
-    let api_port = || said("api_port").and_then(|port| port.parse().ok());
-    let (name, port) = match (said("api_endpoint"), balanced) {
+    let api_port = || eval("api_port").and_then(|port| port.parse().ok());
+    let (name, port) = match (eval("api_endpoint"), balanced) {
         (Some(endpoint), _) => (endpoint, api_port().unwrap_or_else(own_port)),
         (None, Some(balanced)) => (balanced, SUPERVISOR_PORT),
-        (None, None) => (said("node_ip").unwrap_or_else(|| reached_at(host)), own_port()),
+        (None, None) => (eval("node_ip").unwrap_or_else(|| connection_address(host)), own_port()),
     };
     settings::server_url(&name, port)
 }
 
 /// Returns the address used to connect to `host`.
-fn reached_at(host: &Host) -> String {
+fn connection_address(host: &Host) -> String {
     match host.connection() {
         Connection::Ssh(ssh) => ssh.address.clone(),
         Connection::Lab { address } => address.to_string(),
@@ -146,7 +148,7 @@ fn reached_at(host: &Host) -> String {
 /// Returns the file in the inventory variable `kubeconfig`, as in k3s-ansible.
 fn named_file(inventory: &Inventory) -> Option<PathBuf> {
     let server = inventory.servers().next()?;
-    let file = settings::said(&Engine::new(), &server.vars, "kubeconfig")?;
+    let file = settings::eval_host_var(&Engine::new(), &server.vars, "kubeconfig")?;
     Some(match (file.strip_prefix("~/"), etcetera::home_dir()) {
         (Some(rest), Ok(home)) => home.join(rest),
         _ => PathBuf::from(file),
@@ -166,16 +168,19 @@ fn default_file() -> Result<PathBuf, Failure> {
 
 /// Merges `config` into the file at `path`, and saves a backup of the previous contents next to it.
 pub fn merge_into(path: &Path, config: &Json, switch: bool) -> Result<(), Failure> {
-    let shown = path.display();
-    let failed = |error: std::io::Error| Failure::new(ExitCode::Error, format!("{shown}: {error}"));
-    let bad = |why: String| Failure::new(ExitCode::BadInput, format!("{shown}: {why}"));
+    let display_path = path.display();
+    let failed =
+        |error: std::io::Error| Failure::new(ExitCode::Error, format!("{display_path}: {error}"));
+    let bad = |why: String| Failure::new(ExitCode::BadInput, format!("{display_path}: {why}"));
     let old = match std::fs::read_to_string(path) {
         Ok(text) => Some(text),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
         Err(error) => return Err(failed(error)),
     };
     let existing = match &old {
-        Some(text) if !text.trim().is_empty() => parsed(&shown.to_string(), text).map_err(bad)?,
+        Some(text) if !text.trim().is_empty() => {
+            parse_kubeconfig(&display_path.to_string(), text).map_err(bad)?
+        }
         _ => Json::Null,
     };
     let new = merged(&existing, config, switch).map_err(bad)?;
@@ -186,7 +191,7 @@ pub fn merge_into(path: &Path, config: &Json, switch: bool) -> Result<(), Failur
         files::private_directory(parent).map_err(failed)?;
     }
     if let Some(old) = old {
-        let backup = format!("{shown}.{}~", journal::now_unix_s());
+        let backup = format!("{display_path}.{}~", journal::now_unix_s());
         files::write_private(Path::new(&backup), old.as_bytes()).map_err(failed)?;
     }
     files::write_private(path, text_of(&new)?.as_bytes()).map_err(failed)
@@ -198,7 +203,7 @@ pub fn text_of(config: &Json) -> Result<String, Failure> {
 }
 
 /// Stores the kubeconfig in the cluster's state directory, and returns its path.
-pub async fn keep(inventory: &Inventory, reach: &Reach) -> Result<PathBuf, Failure> {
+pub async fn keep(inventory: &Inventory, reach: &InventoryConnector) -> Result<PathBuf, Failure> {
     let path = cluster_state::private_directory(&inventory.cluster_name)?.join("kubeconfig");
     let config = fetch(inventory, reach, &inventory.cluster_name, None).await?;
     files::write_private(&path, text_of(&config)?.as_bytes())
@@ -219,7 +224,7 @@ mod tests {
     use crate::testing::inventory_of;
 
     #[test]
-    fn clients_go_where_the_inventory_says() {
+    fn api_url_follows_the_inventory() {
         for (vars, more, expected) in [
             ("{}", "", "https://10.0.0.1:6443"),
             ("{api_endpoint: api.example.com}", "", "https://api.example.com:6443"),
@@ -241,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_that_was_there_is_kept_and_all_is_private() {
+    fn merge_keeps_a_backup_and_makes_files_private() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kube/config");
         let config = |name: &str| {

@@ -9,7 +9,7 @@ use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::agent::is_registered;
 use k3sup_rs_node::node::client;
 use k3sup_rs_node::node::client::ClientError;
-use k3sup_rs_node::node::supervisor::rotation::Stage;
+use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
 
 /// The default data directory of a node.
 const DATA_DIR: &str = "/var/lib/k3sup";
@@ -54,7 +54,7 @@ impl LocalNode {
     }
 
     /// Takes one stage of a CA rotation. Returns the CA that the node signs with afterwards.
-    pub async fn rotate_ca(&self, stage: Stage) -> Result<String, Failure> {
+    pub async fn rotate_ca(&self, stage: CaRolloverStage) -> Result<String, Failure> {
         let result = client::roll_ca(self.data_dir(), &self.supervisor(), stage).await;
         result.map(|state| state.signing).map_err(|error| refused(&error))
     }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
-use k3sup_rs_cluster::protocol::{Facts, Observed, Read};
+use k3sup_rs_cluster::protocol::{Facts, Read, ReadResult};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_ssh::Session;
@@ -28,7 +28,7 @@ pub async fn read(
     let failed = |why: String| Failure::new(ExitCode::HostFailed, why);
     let answers = session.read(reads.to_vec()).await.map_err(|error| failed(error.to_string()))?;
     for answer in answers {
-        if let Observed::File(Some(token)) = answer.map_err(|error| failed(error.to_string()))? {
+        if let ReadResult::File(Some(token)) = answer.map_err(|error| failed(error.to_string()))? {
             return Ok(Secret::new(String::from_utf8_lossy(&token).trim()));
         }
     }

@@ -8,7 +8,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::vault::Vault;
 use k3sup_rs_runner::event::{Event, EventSink};
-use k3sup_rs_runner::reach::Asked;
+use k3sup_rs_runner::reach::LoginOptions;
 
 use crate::playbook_run::PlaybookStart;
 use crate::restore::RestoreEvent;
@@ -60,8 +60,8 @@ pub trait Observer: Send + Sync {
     }
 
     /// Returns passwords and defaults for logging in to hosts. Called at most once per context.
-    fn login(&self) -> Result<Asked, Failure> {
-        Ok(Asked::default())
+    fn login(&self) -> Result<LoginOptions, Failure> {
+        Ok(LoginOptions::default())
     }
 
     /// Returns the passwords for values encrypted with `ansible-vault`.

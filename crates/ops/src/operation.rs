@@ -1,10 +1,10 @@
 //! The journal and the cluster lock of an operation that changes hosts without a playbook.
 
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::protocol::{HostError, HostErrorKind, Observed};
+use k3sup_rs_cluster::protocol::{HostError, HostErrorKind, ReadResult};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::event::{Event, EventSink, Status, TaskResult};
-use k3sup_rs_runner::{Ending, Journal, VerbLock};
+use k3sup_rs_runner::{Journal, JournalFooter, OperationLock};
 use k3sup_rs_ssh::{RemoteError, Session};
 
 use crate::context::Context;
@@ -33,8 +33,13 @@ impl ActiveOperation {
     }
 
     /// Records the result of the step `what` on `host` in the journal.
-    pub(crate) fn note(&mut self, host: &str, what: &str, done: Result<Option<String>, String>) {
-        let (status, message) = match done {
+    pub(crate) fn record_step(
+        &mut self,
+        host: &str,
+        what: &str,
+        outcome: Result<Option<String>, String>,
+    ) {
+        let (status, message) = match outcome {
             Ok(message) => (Status::Changed, message),
             Err(message) => (Status::Failed, Some(message)),
         };
@@ -45,15 +50,15 @@ impl ActiveOperation {
     }
 
     /// Records the outcome in the journal, and returns it unchanged.
-    pub(crate) fn end<T>(&mut self, done: Result<T, Failure>) -> Result<T, Failure> {
-        let ending = match &done {
-            Ok(_) => Ending::default(),
+    pub(crate) fn end<T>(&mut self, outcome: Result<T, Failure>) -> Result<T, Failure> {
+        let ending = match &outcome {
+            Ok(_) => JournalFooter::default(),
             Err(failure) => {
-                Ending { exit: failure.code as u8, message: Some(failure.message.clone()) }
+                JournalFooter { exit: failure.code as u8, message: Some(failure.message.clone()) }
             }
         };
         self.journal.end(&ending);
-        done
+        outcome
     }
 
     /// Takes the operation lock on the host of `session`, whose file system is under `root`.
@@ -66,14 +71,15 @@ impl ActiveOperation {
         session: &mut dyn Session,
         root: &str,
     ) -> Result<(), Failure> {
-        let lost =
+        let unreachable_error =
             |error: RemoteError| Failure::new(ExitCode::Unreachable, format!("{name}: {error}"));
-        let held = session.read(vec![VerbLock::read(root)]).await.map_err(lost)?.pop();
+        let held =
+            session.read(vec![OperationLock::read(root)]).await.map_err(unreachable_error)?.pop();
         let held = match &held {
-            Some(Ok(Observed::File(Some(bytes)))) => Some(bytes.as_ref()),
+            Some(Ok(ReadResult::File(Some(bytes)))) => Some(bytes.as_ref()),
             _ => None,
         };
-        let take = VerbLock::take(root, &self.id, &self.purpose, held, self.break_lock);
+        let take = OperationLock::take(root, &self.id, &self.purpose, held, self.break_lock);
         let refused = |error: HostError| match error.kind {
             HostErrorKind::Locked => {
                 Failure::new(ExitCode::Locked, format!("{name}: {}", error.message)).hint(
@@ -83,12 +89,12 @@ impl ActiveOperation {
             }
             _ => Failure::new(ExitCode::HostFailed, format!("{name}: {error}")),
         };
-        let answers = session.change(vec![take]).await.map_err(lost)?;
+        let answers = session.change(vec![take]).await.map_err(unreachable_error)?;
         answers.into_iter().try_for_each(|answer| answer.map(drop).map_err(refused))
     }
 
     /// Releases the lock. On an unreachable host, the lock expires instead.
     pub(crate) async fn unlock(&self, session: &mut dyn Session, root: &str) {
-        let _ = session.change(vec![VerbLock::give_back(root, &self.id)]).await;
+        let _ = session.change(vec![OperationLock::give_back(root, &self.id)]).await;
     }
 }

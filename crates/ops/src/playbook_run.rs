@@ -7,7 +7,7 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_runner::event::{Event, EventSink};
-use k3sup_rs_runner::reach::{Reach, Told, fleet};
+use k3sup_rs_runner::reach::{InventoryConnector, ProgressCallback, fleet};
 use k3sup_rs_runner::{Job, Options, RunSummary, execute, inspect};
 use k3sup_rs_ssh::Progress;
 use parking_lot::Mutex;
@@ -57,7 +57,7 @@ pub struct PlaybookOutcome {
     /// The inventory that the playbook ran on.
     pub inventory: Inventory,
     /// The connector to its hosts.
-    pub reach: Reach,
+    pub reach: InventoryConnector,
 }
 
 /// A request to run one playbook.
@@ -140,12 +140,18 @@ impl<'a> PlaybookRun<'a> {
         for warning in &inventory.warnings {
             sink.event(&Event::Warning { message: warning.to_string() });
         }
-        let reach =
-            Reach::new(&inventory, &context.login()?, true, connection_events(sink.clone()))
-                .with_binaries(options.bin_dir.as_deref());
+        let reach = InventoryConnector::new(
+            &inventory,
+            &context.login()?,
+            true,
+            connection_events(sink.clone()),
+        )
+        .with_binaries(options.bin_dir.as_deref());
         let (id, stamp) = journal::new_run_id();
         let journal = (!options.check)
-            .then(|| journal::start(&id, library.verb(name), &options.inventory, &inventory))
+            .then(|| {
+                journal::start(&id, library.command_name(name), &options.inventory, &inventory)
+            })
             .transpose()?;
         let interrupted = Arc::new(AtomicBool::new(false));
         let watcher = tokio::spawn(context.observer().watch_interrupts(Arc::clone(&interrupted)));
@@ -241,7 +247,7 @@ impl EventSink for SharedSink {
 }
 
 /// Returns a callback that turns the progress of connections into events.
-fn connection_events(sink: SharedSink) -> Told {
+fn connection_events(sink: SharedSink) -> ProgressCallback {
     Arc::new(move |host, progress| {
         let host = host.to_owned();
         let stage = |stage: &str| Event::Connect { host: host.clone(), stage: stage.to_owned() };

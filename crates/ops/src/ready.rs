@@ -43,7 +43,7 @@ pub async fn wait(observer: &dyn Observer, request: &ReadyRequest) -> Result<(),
     let config = yaml::parse(&path.display().to_string(), &text)
         .map_err(|findings| bad(yaml::report(&findings)))?;
     let (url, config) =
-        of_context(&config.root().to_json(), &request.context, &path).map_err(bad)?;
+        extract_context(&config.root().to_json(), &request.context, &path).map_err(bad)?;
     let api = Api::at(&client(&config).map_err(bad)?, &url);
     for attempt in 1..=request.attempts.max(1) {
         let Some(missing) = missing(&api).await else { break };
@@ -94,7 +94,7 @@ fn is_ready(node: &Json) -> bool {
 
 /// Returns the API URL of a context, and a kubeconfig with only that context and with referenced
 /// files inlined.
-fn of_context(config: &Json, name: &str, path: &Path) -> Result<(String, Json), String> {
+fn extract_context(config: &Json, name: &str, path: &Path) -> Result<(String, Json), String> {
     let entry = |list: &str, name: &str, part: &str| -> Result<Map<String, Json>, String> {
         let entries = config.get(list).and_then(Json::as_array);
         let found =
@@ -108,13 +108,13 @@ fn of_context(config: &Json, name: &str, path: &Path) -> Result<(String, Json), 
     let context = entry("contexts", name, "context")?;
     let mut cluster = entry("clusters", &text(&context, "cluster"), "cluster")?;
     let mut user = entry("users", &text(&context, "user"), "user")?;
-    let beside = path.parent().unwrap_or(Path::new("."));
+    let base_dir = path.parent().unwrap_or(Path::new("."));
     let read = |map: &mut Map<String, Json>, key: &str| -> Result<(), String> {
         let file = text(map, key);
         let data = format!("{key}-data");
         if !file.is_empty() && !map.contains_key(&data) {
             let bytes =
-                std::fs::read(beside.join(&file)).map_err(|error| format!("{file}: {error}"))?;
+                std::fs::read(base_dir.join(&file)).map_err(|error| format!("{file}: {error}"))?;
             map.insert(data, STANDARD.encode(bytes).into());
         }
         Ok(())
@@ -143,15 +143,15 @@ mod tests {
             "users": [{ "name": "me", "user": { "client-key-data": "S0VZ" } }],
         });
         let path = dir.path().join("config");
-        let (url, alone) = of_context(&config, "home", &path).unwrap();
+        let (url, alone) = extract_context(&config, "home", &path).unwrap();
         assert_eq!(url, "https://b:6443");
         assert_eq!(alone["clusters"][0]["cluster"]["certificate-authority-data"], "Q0E=");
         assert_eq!(alone["users"][0]["user"]["client-key-data"], "S0VZ");
-        assert!(of_context(&config, "work", &path).unwrap_err().contains("work"));
+        assert!(extract_context(&config, "work", &path).unwrap_err().contains("work"));
     }
 
     #[test]
-    fn a_node_is_ready_when_it_says_so() {
+    fn node_readiness_follows_the_ready_condition() {
         let node = |status| {
             json!({ "status": { "conditions": [
             { "type": "MemoryPressure", "status": "False" }, { "type": "Ready", "status": status } ] } })

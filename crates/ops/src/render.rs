@@ -9,7 +9,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_runner::reach::fleet;
-use k3sup_rs_runner::{Found, Wish, preview};
+use k3sup_rs_runner::{LibraryFile, PreviewRequest, preview};
 use serde_json::json;
 
 use crate::playbook_run::Purpose;
@@ -80,7 +80,7 @@ impl HostFile {
     }
 
     /// Returns whether this file is identical on all hosts.
-    fn is_alike(self) -> bool {
+    fn is_same_on_all_hosts(self) -> bool {
         matches!(self, Self::Haproxy | Self::Nginx | Self::KubeVip | Self::SnapshotMonitor)
     }
 
@@ -114,9 +114,9 @@ pub fn render(
     request: &RenderRequest,
 ) -> Result<String, Failure> {
     let distribution = distribution::select(inventory.distribution);
-    let host = choose(inventory, request)?;
+    let host = select_host(inventory, request)?;
     if request.file == HostFile::SnapshotMonitor {
-        monitor_fits(inventory)?;
+        check_monitor_applies(inventory)?;
     }
     let fleet = fleet(inventory, known_token(inventory, request)?);
     let mut vars = BTreeMap::from([
@@ -126,10 +126,11 @@ pub fn render(
     ]);
     vars.extend(distribution.template_vars(host)?);
     let template = distribution.template(request.file, host.role());
-    let wish = Wish { host: &host.name, template: &template, vars, secrets: request.with_token };
-    let shown = preview(&fleet, &context.library(Purpose::Up), wish)?;
-    if shown.origin != Found::BUILT_IN {
-        context.warning(&format!("note: the template is {}", shown.origin));
+    let preview_request =
+        PreviewRequest { host: &host.name, template: &template, vars, secrets: request.with_token };
+    let rendered = preview(&fleet, &context.library(Purpose::Up), preview_request)?;
+    if rendered.origin != LibraryFile::BUILT_IN {
+        context.warning(&format!("note: the template is {}", rendered.origin));
     }
     if request.file.joins() {
         warn(context, request, &host.name);
@@ -137,11 +138,11 @@ pub fn render(
     if let Some(note) = distribution.render_note(request.file, host) {
         context.warning(note);
     }
-    Ok(shown.text)
+    Ok(rendered.text)
 }
 
 /// Checks that the snapshot monitor applies to this cluster.
-fn monitor_fits(inventory: &Inventory) -> Result<(), Failure> {
+fn check_monitor_applies(inventory: &Inventory) -> Result<(), Failure> {
     if !distribution::describe(inventory.distribution).has_kubernetes {
         let message = "snapshot-monitor is for `distribution: k3s`";
         return Err(Failure::new(ExitCode::BadInput, message).hint(
@@ -152,13 +153,13 @@ fn monitor_fits(inventory: &Inventory) -> Result<(), Failure> {
 }
 
 /// Returns the requested host, or the only host that the file applies to.
-fn choose<'a>(inventory: &'a Inventory, request: &RenderRequest) -> Result<&'a Host, Failure> {
+fn select_host<'a>(inventory: &'a Inventory, request: &RenderRequest) -> Result<&'a Host, Failure> {
     let bad = |why: String| Failure::new(ExitCode::BadInput, why);
     let what = request.file.name();
-    let fitting: Vec<&Host> =
+    let candidates: Vec<&Host> =
         inventory.hosts.iter().filter(|host| request.file.is_for(host.role())).collect();
-    let names = fitting.iter().map(|host| host.name.as_str()).collect::<Vec<_>>().join(", ");
-    let host = match (&request.host, fitting.as_slice()) {
+    let names = candidates.iter().map(|host| host.name.as_str()).collect::<Vec<_>>().join(", ");
+    let host = match (&request.host, candidates.as_slice()) {
         (Some(name), _) => match inventory.host(name) {
             None => return Err(bad(format!("{name} is not in the inventory"))),
             Some(host) if request.file.is_for(host.role()) => host,
@@ -168,7 +169,7 @@ fn choose<'a>(inventory: &'a Inventory, request: &RenderRequest) -> Result<&'a H
             }
         },
         (None, [host]) => host,
-        (None, [host, ..]) if request.file.is_alike() => host,
+        (None, [host, ..]) if request.file.is_same_on_all_hosts() => host,
         (None, []) => {
             let group = match request.file {
                 HostFile::Haproxy | HostFile::Keepalived | HostFile::Nginx => "loadbalancers",

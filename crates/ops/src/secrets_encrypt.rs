@@ -2,7 +2,7 @@
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
+use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_k3s::{duties, k3s_supervisor};
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use crate::server::{self, ActiveServer};
 use crate::{Context, distribution, preflight};
 
 /// The timeout for a server to report its encryption status, in milliseconds.
-const ASK_TIMEOUT_MS: u64 = 60_000;
+const STATUS_TIMEOUT_MS: u64 = 60_000;
 
 /// The state that K3s reports (`EncryptionState` in its `pkg/server/handlers/secrets-encrypt.go`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -48,7 +48,7 @@ pub async fn rotate_keys(context: &Context) -> Result<(), Failure> {
 
 /// Returns the encryption state, as the first API server that answers reports it.
 pub async fn status(context: &Context) -> Result<EncryptionState, Failure> {
-    let (inventory, reach) = preflight::open(context, k3sup_rs_runner::Purpose::Doctor)?;
+    let (inventory, reach) = preflight::open(context, k3sup_rs_runner::SurveyPurpose::Doctor)?;
     require_kubernetes(&inventory)?;
     let api_servers = without_etcd_only_servers(&inventory);
     state(server::find_active(&api_servers, &reach).await?).await
@@ -98,19 +98,19 @@ async fn state(server: ActiveServer<'_>) -> Result<EncryptionState, Failure> {
     };
     let facts = server::facts(session.as_mut()).await.map_err(failed)?;
     let supervisor = k3s_supervisor(&Engine::new(), &host.vars, &facts).unwrap_or(supervisor);
-    let (data_dir, asked) =
+    let (data_dir, server_flag) =
         (format!("--data-dir={}", layout.data_dir), format!("--server=https://{supervisor}"));
     let binary = layout.binary.as_str();
-    let argv = [binary, "secrets-encrypt", "status", "--output=json", &data_dir, &asked];
+    let argv = [binary, "secrets-encrypt", "status", "--output=json", &data_dir, &server_flag];
     let argv = argv.map(str::to_owned).to_vec();
-    let ask = CommandSpec { argv, timeout_ms: ASK_TIMEOUT_MS, ..CommandSpec::default() };
-    let answers = session.read(vec![Read::Command(ask)]).await;
+    let command = CommandSpec { argv, timeout_ms: STATUS_TIMEOUT_MS, ..CommandSpec::default() };
+    let answers = session.read(vec![Read::Command(command)]).await;
     let answer = answers.map_err(|error| failed(error.to_string()))?.pop();
     match answer {
-        Some(Ok(Observed::Output(output))) if output.status == 0 => {
+        Some(Ok(ReadResult::Output(output))) if output.status == 0 => {
             serde_json::from_slice(&output.stdout).map_err(|error| failed(error.to_string()))
         }
-        Some(Ok(Observed::Output(output))) => {
+        Some(Ok(ReadResult::Output(output))) => {
             Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
         }
         Some(Err(error)) => Err(failed(error.to_string())),

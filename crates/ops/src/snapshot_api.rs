@@ -14,7 +14,7 @@ use k3sup_rs_node::node::{client, trust};
 
 /// The timeout for saving a snapshot, excluding S3. It exceeds K3s's 2 minutes to allow for larger
 /// stores.
-const PATIENCE: Duration = Duration::from_secs(600);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A server and the credentials for it.
 #[derive(Clone, Debug)]
@@ -35,7 +35,8 @@ impl SnapshotApi {
         let url =
             ServerUrl::parse(&self.url).map_err(|error| Failure::new(ExitCode::BadInput, error))?;
         let authority = url.authority();
-        let timeout = PATIENCE + request.s3.as_ref().map_or(Duration::ZERO, |s3| s3.timeout);
+        let timeout =
+            SNAPSHOT_TIMEOUT + request.s3.as_ref().map_or(Duration::ZERO, |s3| s3.timeout);
         let data_dir = self.data_dir.clone().unwrap_or_else(|| {
             Layout::new(Distribution::Embedded, Role::Server, None).data_dir.into()
         });
@@ -49,8 +50,8 @@ impl SnapshotApi {
             None => self.token.clone(),
         };
         let Some(token) = token else {
-            let asked = client::snapshot(&data_dir, &authority, request, timeout).await;
-            return asked.map_err(|error| refused(&error));
+            let response = client::snapshot(&data_dir, &authority, request, timeout).await;
+            return response.map_err(|error| refused(&error));
         };
         let token = Token::parse(token.expose())
             .map_err(|error| Failure::new(ExitCode::BadInput, error.to_string()))?;
@@ -62,7 +63,7 @@ impl SnapshotApi {
         let trusted = trusted.map_err(|error| failed(chain(&error)))?;
         let body = serde_json::to_vec(request).map_err(|error| failed(error.to_string()))?;
         let header = k3sup_rs_node::node::http::basic("server", &token.password);
-        let answer = trusted.asking_for(timeout);
+        let answer = trusted.connector_with_timeout(timeout);
         let answer = answer.ask(&authority, "POST", "/db/snapshot", Some(&header), &body).await;
         let answer = answer.map_err(|error| failed(chain(&error)))?;
         if answer.status >= 300 {

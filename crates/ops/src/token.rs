@@ -49,7 +49,8 @@ pub async fn rotate(
         None => cluster_state::next_token(cluster, new_token)?,
     };
     playbook.with_token(new).run_to_success(context).await?;
-    let old_token_file = inventory.token.is_none().then(|| cluster_state::take_next_token(cluster));
+    let old_token_file =
+        inventory.token.is_none().then(|| cluster_state::commit_next_token(cluster));
     Ok(TokenRotation { old_token_file: old_token_file.transpose()? })
 }
 

@@ -52,7 +52,7 @@ pub async fn upgrade(
         .view;
     if let Some(version) = &target.version {
         let nodes = versions(&inventory, &view, options.limit.as_deref(), version)?;
-        skew::judge(distribution.datastore(&inventory), &nodes)
+        skew::check_version_skew(distribution.datastore(&inventory), &nodes)
             .map_err(|finding| refused(&finding))?;
     }
     if !options.check {
@@ -75,13 +75,13 @@ fn versions(
     let bad = |why| Failure::new(ExitCode::BadInput, format!("--limit: {why}"));
     let select = |pattern| fleet(inventory, Secret::default()).select(pattern).map_err(bad);
     let limit = limit.map(select).transpose()?;
-    let goes = |name: &String| limit.as_ref().is_none_or(|names| names.contains(name));
+    let is_selected = |name: &String| limit.as_ref().is_none_or(|names| names.contains(name));
     let ready = view.nodes.iter().filter(|node| node.ready);
     let versions = ready.map(|node| NodeVersion {
         node: node.name.clone(),
         is_server: node.roles.iter().any(|role| role == "control-plane" || role == "etcd"),
         now: Some(node.version.clone()),
-        to: goes(&node.name).then(|| target.to_owned()),
+        to: is_selected(&node.name).then(|| target.to_owned()),
     });
     Ok(versions.collect())
 }

@@ -8,13 +8,15 @@ use k3sup_rs_cluster::layout::{Distribution, K3sNode, Layout, Role};
 use k3sup_rs_cluster::protocol::{Facts, Read};
 use k3sup_rs_core::limits::AGENT_HEALTH_PORT;
 use k3sup_rs_distribution::NodeInputs;
-use k3sup_rs_distribution::settings::{bracketed, said, said_address, server_port, server_url};
+use k3sup_rs_distribution::settings::{
+    bracketed, configured_address, eval_host_var, server_port, server_url,
+};
 
 use crate::distribution::{node_reads, provisioner};
 
 /// The location of a host's node and the means of querying it.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct NodeLocation {
     /// Paths and names of the node.
     pub layout: Layout,
     /// The host's address in the cluster.
@@ -29,7 +31,7 @@ pub struct Place {
     pub k3s: Option<K3sNode>,
 }
 
-impl Place {
+impl NodeLocation {
     /// Locates the node on the host `name`, using inventory variables and facts.
     pub fn of(
         engine: &Engine,
@@ -40,9 +42,9 @@ impl Place {
         distribution: Distribution,
     ) -> Self {
         let address = facts.default_address.clone().or_else(|| facts.addresses.first().cloned());
-        let node_ip = said(engine, vars, "node_ip")
+        let node_ip = eval_host_var(engine, vars, "node_ip")
             .or(address)
-            .unwrap_or_else(|| said_address(engine, name, vars));
+            .unwrap_or_else(|| configured_address(engine, name, vars));
         let port = server_port(engine, vars);
         let url = server_url(&node_ip, port);
         let supervisor = match role {

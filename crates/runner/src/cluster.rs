@@ -6,23 +6,25 @@ use std::collections::BTreeMap;
 use k3sup_rs_ansible::template::{Engine, Var};
 use k3sup_rs_cluster::bootstrap;
 use k3sup_rs_cluster::bootstrap::{Action, BootstrapPlan, Observation};
-use k3sup_rs_cluster::layout::{Duties, Role};
-use k3sup_rs_cluster::protocol::Observed;
+use k3sup_rs_cluster::layout::{Role, ServerComponents};
+use k3sup_rs_cluster::protocol::ReadResult;
 use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_cluster::view::{ClusterView, DiskView};
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use k3sup_rs_core::pki::token::{Token, TokenError};
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_distribution::settings::{said, said_address, said_vip, server_port, server_url};
+use k3sup_rs_distribution::settings::{
+    configured_address, configured_vip, eval_host_var, server_port, server_url,
+};
 use serde_json::{Value as Json, json};
 
-use super::address::Place;
+use super::address::NodeLocation;
 use super::fleet::{Fleet, FleetHost};
 use super::host::HostRun;
 use crate::distribution::provisioner;
 
 /// The variables that are unknown until the hosts have been observed.
-pub(super) const LATER: &[&str] =
+pub(super) const VARS_AFTER_OBSERVATION: &[&str] =
     &["bootstrap", "cluster", "cluster_token", "doors", "node", "peers"];
 
 /// The template for the agents' join token: the agent token in the format of the cluster token, or
@@ -31,10 +33,10 @@ const AGENT_TOKEN: &str = "{{ cluster_token if agent_token is not defined else \
     cluster_token | regex_replace('server:.*$', 'node:') ~ agent_token if '::' in cluster_token else agent_token }}";
 
 /// The variables that are unknown until a host's facts have been gathered.
-pub(super) const AFTER_FACTS: &[&str] = &["ansible_facts", "layout", "lab_root"];
+pub(super) const VARS_AFTER_FACTS: &[&str] = &["ansible_facts", "layout", "lab_root"];
 
 /// Returns whether `name` is valid in a certificate: an IP address or a DNS name (RFC 1123).
-fn may_be_certified(name: &str) -> bool {
+fn is_valid_san(name: &str) -> bool {
     let label = |label: &str| {
         !label.is_empty()
             && !label.starts_with('-')
@@ -47,15 +49,15 @@ fn may_be_certified(name: &str) -> bool {
 /// The observed state of the cluster.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClusterState {
-    pub(super) places: BTreeMap<String, Place>,
+    pub(super) locations: BTreeMap<String, NodeLocation>,
     /// The bootstrap plan, decided once from the state at the start of the run.
     pub(super) plan: Option<BootstrapPlan>,
     /// Whether each host's node was ready at the start of the run.
     ready: BTreeMap<String, bool>,
     /// Each server's address and supervisor port according to the inventory.
-    said: BTreeMap<String, (String, u16)>,
+    inventory_addresses: BTreeMap<String, (String, u16)>,
     /// The components of those K3s servers that do not run all of them.
-    duties: BTreeMap<String, Duties>,
+    duties: BTreeMap<String, ServerComponents>,
     /// The load balancers' names and addresses, in inventory order. Their facts are ignored, so
     /// that a run that excludes them configures the servers identically.
     balancers: Vec<(String, String)>,
@@ -98,17 +100,17 @@ impl ClusterState {
     }
 
     /// Records the locations of the nodes of `fleet`, from the inventory and the facts of `hosts`.
-    pub(super) fn place(&mut self, engine: &Engine, fleet: &Fleet, hosts: &[HostRun]) {
-        self.say(engine, &fleet.hosts);
+    pub(super) fn locate_nodes(&mut self, engine: &Engine, fleet: &Fleet, hosts: &[HostRun]) {
+        self.read_inventory_addresses(engine, &fleet.hosts);
         let provisioner = provisioner(fleet.distribution);
         let servers = fleet.hosts.iter().filter(|host| host.role == Some(Role::Server));
         let all = servers.map(|host| (host.name.clone(), provisioner.duties(engine, &host.vars)));
-        self.duties = all.filter(|(_, duties)| *duties != Duties::default()).collect();
+        self.duties = all.filter(|(_, duties)| *duties != ServerComponents::default()).collect();
         for host in hosts {
             if let (Some(role), Some(facts)) = (host.fleet.role, host.facts()) {
                 let (name, vars) = (host.name(), &host.fleet.vars);
-                let place = Place::of(engine, name, role, vars, facts, fleet.distribution);
-                self.places.insert(name.to_owned(), place);
+                let place = NodeLocation::of(engine, name, role, vars, facts, fleet.distribution);
+                self.locations.insert(name.to_owned(), place);
             }
         }
     }
@@ -128,7 +130,7 @@ impl ClusterState {
     /// Returns the node name of `host`. For a K3s node installed by another tool, it may differ
     /// from the inventory name.
     pub(super) fn node_name<'a>(&'a self, host: &'a str) -> &'a str {
-        let node = self.places.get(host).and_then(|place| place.k3s.as_ref());
+        let node = self.locations.get(host).and_then(|place| place.k3s.as_ref());
         node.map_or(host, |node| node.name.as_str())
     }
 
@@ -165,8 +167,8 @@ impl ClusterState {
     }
 
     fn observe(&self, host: &HostRun) -> Option<Observation> {
-        let place = self.places.get(host.name())?;
-        if host.out {
+        let place = self.locations.get(host.name())?;
+        if host.is_out {
             return None;
         }
         Some(Observation {
@@ -174,7 +176,7 @@ impl ClusterState {
             node: place.k3s.as_ref().map(|node| node.name.clone()),
             reachable: true,
             disk: match host.world.peek(&place.disk_read()) {
-                Some(Observed::Disk(disk)) => disk.clone(),
+                Some(ReadResult::Disk(disk)) => disk.clone(),
                 _ => None::<DiskView>,
             },
             view: self.view(host).cloned(),
@@ -183,14 +185,14 @@ impl ClusterState {
     }
 
     /// Returns the components that the server `name` runs.
-    fn duties(&self, name: &str) -> Duties {
+    fn duties(&self, name: &str) -> ServerComponents {
         self.duties.get(name).copied().unwrap_or_default()
     }
 
     /// Returns the most recently observed cluster view of the node on `host`.
     pub(super) fn view<'a>(&self, host: &'a HostRun) -> Option<&'a ClusterView> {
-        match host.world.peek(&self.places.get(host.name())?.cluster_read()) {
-            Some(Observed::Cluster(view)) => view.as_deref(),
+        match host.world.peek(&self.locations.get(host.name())?.cluster_read()) {
+            Some(ReadResult::Cluster(view)) => view.as_deref(),
             _ => None,
         }
     }
@@ -200,7 +202,7 @@ impl ClusterState {
     pub(super) fn vars(&self, host: &str, servers: &[String]) -> BTreeMap<String, Var> {
         let mut vars = BTreeMap::new();
         let mut set = |name: &str, value: Json| vars.insert(name.to_owned(), Var::Plain(value));
-        let place = self.places.get(host);
+        let place = self.locations.get(host);
         if let Some(place) = place {
             set("layout", serde_json::to_value(&place.layout).unwrap_or_default());
             set("node_ip", place.node_ip.as_str().into());
@@ -215,7 +217,7 @@ impl ClusterState {
         set("peers", peers.into());
         let server = |name: &String| {
             let (address, port) = self.address(name)?;
-            let Duties { api, store, .. } = self.duties(name);
+            let ServerComponents { api, store, .. } = self.duties(name);
             Some(
                 json!({ "name": name, "address": address, "port": port, "api": api, "store": store }),
             )
@@ -238,7 +240,7 @@ impl ClusterState {
                 json!({ "ready": ready, "supervisor": supervisor, "has_kubelet": has_kubelet });
             set("node", node);
             set("bootstrap", self.bootstrap(host));
-            set("doors", self.doors(servers).into());
+            set("doors", self.ready_servers(servers).into());
             vars.insert("cluster_token".to_owned(), Var::Secret(self.token()));
             let cluster = json!({
                 "name": self.name,
@@ -247,14 +249,16 @@ impl ClusterState {
             });
             vars.insert("cluster".to_owned(), Var::Template(cluster));
         } else {
-            vars.extend(LATER.iter().map(|name| ((*name).to_owned(), Var::Unknown)));
+            vars.extend(
+                VARS_AFTER_OBSERVATION.iter().map(|name| ((*name).to_owned(), Var::Unknown)),
+            );
         }
         vars
     }
 
     /// Returns the servers that were ready at the start of the run. Those that run an API server
     /// come first, because `kubectl` uses them.
-    fn doors(&self, servers: &[String]) -> Vec<String> {
+    fn ready_servers(&self, servers: &[String]) -> Vec<String> {
         let ready = servers.iter().filter(|name| self.is_ready(name));
         let (api, others): (Vec<_>, Vec<_>) = ready.partition(|name| self.duties(name).api);
         api.into_iter().chain(others).cloned().collect()
@@ -268,26 +272,28 @@ impl ClusterState {
 
     /// Returns a server's address and supervisor port, from its facts or else the inventory.
     fn address(&self, server: &str) -> Option<(&str, u16)> {
-        let place = self.places.get(server).map(|place| (place.node_ip.as_str(), place.port));
-        place.or_else(|| self.said.get(server).map(|(address, port)| (address.as_str(), *port)))
+        let place = self.locations.get(server).map(|place| (place.node_ip.as_str(), place.port));
+        place.or_else(|| {
+            self.inventory_addresses.get(server).map(|(address, port)| (address.as_str(), *port))
+        })
     }
 
     /// Records the addresses of servers and load balancers from the inventory.
-    fn say(&mut self, engine: &Engine, hosts: &[FleetHost]) {
+    fn read_inventory_addresses(&mut self, engine: &Engine, hosts: &[FleetHost]) {
         for host in hosts {
-            let address = || said_address(engine, &host.name, &host.vars);
+            let address = || configured_address(engine, &host.name, &host.vars);
             match host.role {
                 Some(Role::Server) => {
                     let port = server_port(engine, &host.vars);
-                    self.said.insert(host.name.clone(), (address(), port));
+                    self.inventory_addresses.insert(host.name.clone(), (address(), port));
                 }
                 Some(Role::LoadBalancer) => self.balancers.push((host.name.clone(), address())),
                 _ => {}
             }
         }
         for host in hosts {
-            let entry = said(engine, &host.vars, "loadbalancer_address")
-                .or_else(|| said_vip(engine, &host.vars))
+            let entry = eval_host_var(engine, &host.vars, "loadbalancer_address")
+                .or_else(|| configured_vip(engine, &host.vars))
                 .or_else(|| match self.balancers.as_slice() {
                     [(_, address)] => Some(address.clone()),
                     _ => None,
@@ -302,7 +308,7 @@ impl ClusterState {
         let balancers = self.balancers.iter().flat_map(|(name, address)| [name, address]);
         for name in self.entries.get(host).into_iter().chain(balancers) {
             // A load balancer's inventory name is not necessarily a valid DNS name.
-            if !names.contains(name) && may_be_certified(name) {
+            if !names.contains(name) && is_valid_san(name) {
                 names.push(name.clone());
             }
         }
@@ -319,13 +325,13 @@ impl ClusterState {
         let steps = self.plan.as_ref().map(|plan| plan.steps.as_slice()).unwrap_or_default();
         let url = |server: &str| self.url(server);
         // With an external datastore, all servers are equivalent.
-        let lives = |step: &&bootstrap::Step| match step.action {
+        let is_live = |step: &&bootstrap::Step| match step.action {
             Action::None | Action::Start | Action::Init | Action::Migrate => true,
             Action::Join => self.external,
             Action::Rejoin | Action::Absent => false,
         };
         let has_api = |step: &&bootstrap::Step| self.duties(&step.server).api;
-        let asked = steps.iter().filter(has_api).find(lives);
+        let api_server = steps.iter().filter(has_api).find(is_live);
         if let Some(step) = steps.iter().find(|step| step.server == name) {
             return json!({
                 "action": step.action,
@@ -333,20 +339,20 @@ impl ClusterState {
                 "server_url": step.via.as_deref().and_then(url),
                 "remove": step.remove,
                 // The server that creates the cluster has no other server to query.
-                "api": step.via.as_ref().and(asked).map(|step| step.server.as_str()),
+                "api": step.via.as_ref().and(api_server).map(|step| step.server.as_str()),
             });
         }
         // An agent registers through a server that is up by the agent's turn, which by then is all
         // of them.
-        let is_there = |step: &&bootstrap::Step| step.action != Action::Absent;
-        let asked = asked.or_else(|| steps.iter().filter(has_api).find(is_there));
-        let via = asked.or_else(|| steps.iter().find(lives));
+        let is_present = |step: &&bootstrap::Step| step.action != Action::Absent;
+        let api_server = api_server.or_else(|| steps.iter().filter(has_api).find(is_present));
+        let via = api_server.or_else(|| steps.iter().find(is_live));
         json!({
             "action": "none",
             "via": via.map(|step| step.server.as_str()),
             "server_url": via.and_then(|step| url(&step.server)),
             "remove": [],
-            "api": asked.map(|step| step.server.as_str()),
+            "api": api_server.map(|step| step.server.as_str()),
         })
     }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
-use k3sup_rs_ansible::playbook::{Playbook, Setting, Text};
+use k3sup_rs_ansible::playbook::{Playbook, Setting, SpannedText};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_ssh::{RemoteError, Session};
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::RunSummary;
 use super::event::{Event, EventSink, TaskResult};
 use super::fleet::FleetHost;
-use super::journal::{Ending, Journal};
+use super::journal::{Journal, JournalFooter};
 use super::library::Library;
 use super::mask::Masker;
 
@@ -83,14 +83,14 @@ pub struct PlayDefaults {
 
 impl PlayDefaults {
     /// Applies these defaults to the plays of `playbook`.
-    pub(super) fn complete(&self, playbook: &mut Playbook) {
+    pub(super) fn apply_to(&self, playbook: &mut Playbook) {
         for play in &mut playbook.plays {
             play.force_handlers |= self.force_handlers;
             let inherited = &mut play.inherited;
             if self.becomes {
                 inherited.become_.get_or_insert(Setting::Is(true));
             }
-            let text = |text: &String| Text { text: text.clone(), mark: play.mark.clone() };
+            let text = |text: &String| SpannedText { text: text.clone(), mark: play.mark.clone() };
             for (own, default) in [
                 (&mut inherited.become_user, &self.become_user),
                 (&mut inherited.connection, &self.connection),
@@ -102,7 +102,7 @@ impl PlayDefaults {
 }
 
 /// The state shared by all hosts of a run.
-pub(super) struct Context<'a> {
+pub(super) struct RunContext<'a> {
     pub(super) options: Options,
     pub(super) engine: Engine,
     pub(super) library: Library,
@@ -115,16 +115,16 @@ pub(super) struct Context<'a> {
     pub(super) jobs: AtomicU32,
     /// The purpose of the run, which is recorded in the lock.
     pub(super) purpose: String,
-    pub(super) sinks: Mutex<Sinks<'a>>,
+    pub(super) sinks: Mutex<EventSinks<'a>>,
 }
 
 /// The destinations of events.
-pub(super) struct Sinks<'a> {
+pub(super) struct EventSinks<'a> {
     pub(super) report: &'a mut dyn EventSink,
     pub(super) journal: Option<Journal>,
 }
 
-impl Context<'_> {
+impl RunContext<'_> {
     pub(super) fn emit(&self, event: &Event) {
         let mut sinks = self.sinks.lock();
         // Write the journal first, so that anything the user has seen is on disk.
@@ -135,17 +135,17 @@ impl Context<'_> {
     }
 
     /// Prompts the user.
-    pub(super) fn ask(&self, question: &str, echo: bool) -> Option<String> {
+    pub(super) fn prompt(&self, question: &str, echo: bool) -> Option<String> {
         self.sinks.lock().report.ask(&self.masker.text(question), echo)
     }
 
     /// Appends the run's outcome to its journal.
     pub(super) fn end(&self, result: &Result<RunSummary, Failure>) {
         let ending = match result {
-            Ok(summary) => Ending::of(summary),
+            Ok(summary) => JournalFooter::of(summary),
             Err(failure) => {
                 let message = self.masker.text(&failure.message);
-                Ending { exit: failure.code as u8, message: Some(message) }
+                JournalFooter { exit: failure.code as u8, message: Some(message) }
             }
         };
         if let Some(journal) = &mut self.sinks.lock().journal {
@@ -184,12 +184,15 @@ impl Context<'_> {
     }
 
     /// Runs `work`, which has one future per host, with as much concurrency as the options allow.
-    pub(super) async fn all<F: Future>(&self, work: impl Iterator<Item = F>) -> Vec<F::Output> {
-        futures::stream::iter(work).buffer_unordered(self.at_once(1).min(4096)).collect().await
+    pub(super) async fn for_all_hosts<F: Future>(
+        &self,
+        work: impl Iterator<Item = F>,
+    ) -> Vec<F::Output> {
+        futures::stream::iter(work).buffer_unordered(self.concurrency(1).min(4096)).collect().await
     }
 
     /// Returns the number of hosts to process concurrently, which is at least `least`.
-    pub(super) fn at_once(&self, least: usize) -> usize {
+    pub(super) fn concurrency(&self, least: usize) -> usize {
         match self.options.forks {
             0 => usize::MAX,
             forks => forks.max(least).max(1),

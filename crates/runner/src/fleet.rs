@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k3sup_rs_ansible::inventory::{PatternError, select_among};
-use k3sup_rs_ansible::template::{Outside, Var, Vars};
+use k3sup_rs_ansible::template::{LookupContext, Var, Vars};
 use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::secret::Secret;
 
@@ -27,7 +27,7 @@ pub struct Fleet {
     pub token: Secret,
     /// The control node access for templates, which also serves hosts that are not in the
     /// inventory.
-    pub outside: Option<Arc<dyn Outside>>,
+    pub outside: Option<Arc<dyn LookupContext>>,
 }
 
 /// One host.
@@ -53,7 +53,7 @@ pub struct FleetHost {
 
 impl FleetHost {
     /// Returns the variables that currently determine how the host is reached.
-    pub(super) fn way(&self) -> Vars {
+    pub(super) fn connection_vars(&self) -> Vars {
         self.vars.clone().with(self.login.clone())
     }
 
@@ -84,11 +84,11 @@ impl Fleet {
     pub(super) fn select_among(
         &self,
         pattern: &str,
-        all_may_miss: bool,
+        allow_unknown: bool,
     ) -> Result<Vec<&str>, PatternError> {
         let hosts: Vec<&str> = self.hosts.iter().map(|host| host.name.as_str()).collect();
         let is_role = |part: &str| ["servers", "agents", "loadbalancers"].contains(&part);
-        select_among(pattern, &hosts, &self.groups, &|part| all_may_miss || is_role(part))
+        select_among(pattern, &hosts, &self.groups, &|part| allow_unknown || is_role(part))
     }
 }
 

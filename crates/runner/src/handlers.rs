@@ -2,26 +2,26 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_ansible::playbook::program::{Flow, Step, TaskStep};
+use k3sup_rs_ansible::playbook::program::{HostFlow, ProgramStep, TaskStep};
 use k3sup_rs_core::error::Failure;
 
-use super::play::Playing;
+use super::play::PlayState;
 use super::{Run, pending};
 
 impl Run<'_> {
     /// Runs the notified handlers in order.
     pub(super) async fn flush(
         &mut self,
-        playing: &mut Playing<'_>,
+        playing: &mut PlayState<'_>,
         wave: &[usize],
     ) -> Result<(), Failure> {
         let mut number = 0;
-        while let Some(Step::Task(step)) = playing.handlers.steps.get(number).cloned() {
-            self.expand(playing, wave);
+        while let Some(ProgramStep::Task(step)) = playing.handlers.steps.get(number).cloned() {
+            self.resolve_notifications(playing, wave);
             let force = playing.play.force_handlers;
-            let is_due = |place: &usize| {
-                self.hosts.get(*place).is_some_and(|host| {
-                    !host.out && host.due.contains(&number) && (force || !host.flow.is_dead())
+            let is_due = |host_index: &usize| {
+                self.hosts.get(*host_index).is_some_and(|host| {
+                    !host.is_out && host.due.contains(&number) && (force || !host.flow.is_dead())
                 })
             };
             let due: Vec<usize> = wave.iter().copied().filter(is_due).collect();
@@ -31,52 +31,54 @@ impl Run<'_> {
             }
             // A handler runs outside all blocks.
             let mut flows = Vec::new();
-            for host in due.iter().filter_map(|place| self.hosts.get(*place)) {
+            for host in due.iter().filter_map(|host_index| self.hosts.get(*host_index)) {
                 flows.push(host.flow.clone());
             }
-            for place in &due {
-                if let Some(host) = self.hosts.get_mut(*place) {
+            for host_index in &due {
+                if let Some(host) = self.hosts.get_mut(*host_index) {
                     host.due.remove(&(number - 1));
-                    host.flow = Flow::default();
+                    host.flow = HostFlow::default();
                 }
             }
             let mut program = playing.handlers.only(&step);
             self.steps(playing, &mut program, &due, true).await?;
-            for (place, mut flow) in due.iter().zip(flows) {
-                let Some(host) = self.hosts.get_mut(*place) else { continue };
+            for (host_index, mut flow) in due.iter().zip(flows) {
+                let Some(host) = self.hosts.get_mut(*host_index) else { continue };
                 if host.flow.is_dead() {
                     flow.leave();
                 }
                 host.flow = flow;
             }
         }
-        self.expand(playing, wave);
-        for &place in wave {
-            let Some(host) = self.hosts.get_mut(place).filter(|host| !host.out) else { continue };
+        self.resolve_notifications(playing, wave);
+        for &host_index in wave {
+            let Some(host) = self.hosts.get_mut(host_index).filter(|host| !host.is_out) else {
+                continue;
+            };
             let force = playing.play.force_handlers;
             if !host.due.is_empty() || (host.flow.is_dead() && !force) {
                 continue;
             }
-            if let Err(error) = pending::settle(&self.context, host).await {
-                super::gather::lost(&self.context, host, "handlers", &error);
+            if let Err(error) = pending::clear_markers(&self.context, host).await {
+                super::initial_reads::mark_host_lost(&self.context, host, "handlers", &error);
             }
         }
         Ok(())
     }
 
     /// Resolves the pending notifications to handlers.
-    fn expand(&mut self, playing: &Playing<'_>, wave: &[usize]) {
-        for &place in wave {
-            let names = match self.hosts.get_mut(place) {
+    fn resolve_notifications(&mut self, playing: &PlayState<'_>, wave: &[usize]) {
+        for &host_index in wave {
+            let names = match self.hosts.get_mut(host_index) {
                 Some(host) => std::mem::take(&mut host.notified),
                 None => continue,
             };
             for name in names.iter().flat_map(|name| playing.handlers.names_in(name)) {
-                let found = self.answering(playing, place, name);
+                let found = self.matching_handlers(playing, host_index, name);
                 if found.is_empty() {
                     self.context.warn(format!("no handler is named `{name}`"));
                 }
-                if let Some(host) = self.hosts.get_mut(place) {
+                if let Some(host) = self.hosts.get_mut(host_index) {
                     host.due.extend(found);
                 }
             }
@@ -85,14 +87,19 @@ impl Run<'_> {
 
     /// Returns the indices of the handlers that `name` notifies: the first with that name, and all
     /// that listen to it.
-    fn answering(&self, playing: &Playing<'_>, place: usize, name: &str) -> BTreeSet<usize> {
+    fn matching_handlers(
+        &self,
+        playing: &PlayState<'_>,
+        host_index: usize,
+        name: &str,
+    ) -> BTreeSet<usize> {
         let steps = playing.handlers.by_precedence();
-        let called = |step: &TaskStep| {
+        let is_named = |step: &TaskStep| {
             step.is_called(name)
                 || (step.task.name.contains("{{")
-                    && self.name_of(step, &playing.vars, &[place]) == step.full_name(name))
+                    && self.name_of(step, &playing.vars, &[host_index]) == step.full_name(name))
         };
-        let named = steps.iter().find(|(_, step)| called(step)).map(|(at, _)| *at);
+        let named = steps.iter().find(|(_, step)| is_named(step)).map(|(at, _)| *at);
         let mut found: BTreeSet<usize> = named.into_iter().collect();
         let mut names: Vec<&str> = Vec::new();
         for (at, step) in &steps {

@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde_json::Value as Json;
 
 use super::event::Event;
-use super::journal::{Beginning, Ending};
+use super::journal::{JournalFooter, JournalHeader};
 
 /// The maximum line length to read, in bytes. It fits the diff of the largest file that a template
 /// can produce.
@@ -26,7 +26,7 @@ const SUFFIX: &str = ".jsonl";
 /// The status of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Outcome {
+pub enum RunStatus {
     /// The run succeeded.
     Ok,
     /// The run exited with a non-zero code.
@@ -40,16 +40,16 @@ pub enum Outcome {
 
 /// The summary of a run.
 #[derive(Clone, Debug, Serialize)]
-pub struct Record {
+pub struct RunRecord {
     /// The details that identify the run.
     #[serde(flatten)]
-    pub beginning: Beginning,
+    pub beginning: JournalHeader,
     /// The start time, in milliseconds since the Unix epoch.
     pub began_unix_ms: u64,
     /// The time at which the last line was written.
     pub last_unix_ms: u64,
     /// The run's status.
-    pub outcome: Outcome,
+    pub outcome: RunStatus,
     /// The exit code, if the run has ended.
     pub exit: Option<u8>,
     /// A description of the failure and its cause.
@@ -62,10 +62,10 @@ pub struct Record {
 
 /// A run with all of its events.
 #[derive(Clone, Debug, Serialize)]
-pub struct Story {
+pub struct RunHistory {
     /// The run's summary.
     #[serde(flatten)]
-    pub record: Record,
+    pub record: RunRecord,
     /// The events in order, each with its time in milliseconds since the Unix epoch.
     pub events: Vec<(u64, Event)>,
 }
@@ -74,11 +74,11 @@ pub struct Story {
 ///
 /// # Errors
 /// Returns an error if the directory cannot be listed. Unreadable files are skipped.
-pub fn list(directory: &Path) -> io::Result<Vec<Record>> {
-    let mut records: Vec<Record> =
+pub fn list(directory: &Path) -> io::Result<Vec<RunRecord>> {
+    let mut records: Vec<RunRecord> =
         journals(directory)?.into_iter().filter_map(|path| read(&path, |_, _| {}).ok()).collect();
     records.sort_by(|one, other| {
-        let key = |record: &Record| (record.began_unix_ms, record.beginning.id.clone());
+        let key = |record: &RunRecord| (record.began_unix_ms, record.beginning.id.clone());
         key(other).cmp(&key(one))
     });
     Ok(records)
@@ -89,7 +89,7 @@ pub fn list(directory: &Path) -> io::Result<Vec<Record>> {
 ///
 /// # Errors
 /// Returns an error if the journal cannot be read.
-pub fn story(directory: &Path, id: &str) -> io::Result<Option<Story>> {
+pub fn story(directory: &Path, id: &str) -> io::Result<Option<RunHistory>> {
     let mut found = journals(directory)?;
     if id == "last" {
         let Some(newest) = list(directory)?.into_iter().next() else { return Ok(None) };
@@ -102,7 +102,7 @@ pub fn story(directory: &Path, id: &str) -> io::Result<Option<Story>> {
     let [path] = found.as_slice() else { return Ok(None) };
     let mut events = Vec::new();
     let record = read(path, |at, event| events.push((at, event)))?;
-    Ok(Some(Story { record, events }))
+    Ok(Some(RunHistory { record, events }))
 }
 
 fn journals(directory: &Path) -> io::Result<Vec<PathBuf>> {
@@ -119,7 +119,7 @@ fn name_of(path: &Path) -> Option<&str> {
 }
 
 /// Reads a journal line by line, passing each event to `tell`.
-fn read(path: &Path, mut tell: impl FnMut(u64, Event)) -> io::Result<Record> {
+fn read(path: &Path, mut on_event: impl FnMut(u64, Event)) -> io::Result<RunRecord> {
     let file = File::open(path)?;
     // Check the lock before reading, so that a run that ends in between has already written its
     // last line.
@@ -127,7 +127,7 @@ fn read(path: &Path, mut tell: impl FnMut(u64, Event)) -> io::Result<Record> {
         Err(error) => error == rustix::io::Errno::WOULDBLOCK,
         Ok(()) => rustix::fs::flock(&file, FlockOperation::Unlock).is_err(),
     };
-    let mut record = unknown(path);
+    let mut record = record_from_file_name(path);
     let mut ending = None;
     let mut input = BufReader::new(file);
     loop {
@@ -135,41 +135,41 @@ fn read(path: &Path, mut tell: impl FnMut(u64, Event)) -> io::Result<Record> {
         if input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? == 0 {
             break;
         }
-        let Ok(Json::Object(said)) = serde_json::from_slice(&line) else {
+        let Ok(Json::Object(entry)) = serde_json::from_slice(&line) else {
             record.damaged += 1;
             continue;
         };
-        let at = said.get("at_unix_ms").and_then(Json::as_u64).unwrap_or(record.last_unix_ms);
+        let at = entry.get("at_unix_ms").and_then(Json::as_u64).unwrap_or(record.last_unix_ms);
         record.last_unix_ms = at;
-        let kind = said.get("event").and_then(Json::as_str).unwrap_or_default().to_owned();
-        let said = Json::Object(said);
+        let kind = entry.get("event").and_then(Json::as_str).unwrap_or_default().to_owned();
+        let entry = Json::Object(entry);
         match kind.as_str() {
             "begin" => {
                 record.began_unix_ms = at;
-                record.beginning = serde_json::from_value(said).unwrap_or(record.beginning);
+                record.beginning = serde_json::from_value(entry).unwrap_or(record.beginning);
             }
-            "end" => ending = serde_json::from_value::<Ending>(said).ok(),
-            _ => match serde_json::from_value(said) {
+            "end" => ending = serde_json::from_value::<JournalFooter>(entry).ok(),
+            _ => match serde_json::from_value(entry) {
                 Ok(event) => {
-                    note(&mut record, &event);
-                    tell(at, event);
+                    apply_event(&mut record, &event);
+                    on_event(at, event);
                 }
                 Err(_) => record.damaged += 1,
             },
         }
     }
     record.outcome = match (&ending, held) {
-        (Some(ending), _) if ending.exit == 0 => Outcome::Ok,
-        (Some(_), _) => Outcome::Failed,
-        (None, true) => Outcome::Running,
-        (None, false) => Outcome::Died,
+        (Some(ending), _) if ending.exit == 0 => RunStatus::Ok,
+        (Some(_), _) => RunStatus::Failed,
+        (None, true) => RunStatus::Running,
+        (None, false) => RunStatus::Died,
     };
     record.exit = ending.as_ref().map(|ending| ending.exit);
     record.message = ending.and_then(|ending| ending.message);
     Ok(record)
 }
 
-fn note(record: &mut Record, event: &Event) {
+fn apply_event(record: &mut RunRecord, event: &Event) {
     if let Event::Run { playbook, check, .. } = event {
         record.check = *check;
         if record.beginning.what.is_empty() {
@@ -179,14 +179,14 @@ fn note(record: &mut Record, event: &Event) {
 }
 
 /// Builds a record from the file name alone.
-fn unknown(path: &Path) -> Record {
+fn record_from_file_name(path: &Path) -> RunRecord {
     let id = name_of(path).unwrap_or_default().to_owned();
     let seconds = id.split('-').next().and_then(|stamp| stamp.parse::<u64>().ok()).unwrap_or(0);
-    Record {
-        beginning: Beginning { id, ..Beginning::default() },
+    RunRecord {
+        beginning: JournalHeader { id, ..JournalHeader::default() },
         began_unix_ms: seconds.saturating_mul(1000),
         last_unix_ms: seconds.saturating_mul(1000),
-        outcome: Outcome::Died,
+        outcome: RunStatus::Died,
         exit: None,
         message: None,
         check: false,
@@ -204,7 +204,7 @@ mod tests {
 
     fn begin(directory: &Path, id: &str) -> Journal {
         let text = |text: &str| text.to_owned();
-        let beginning = Beginning {
+        let beginning = JournalHeader {
             id: text(id),
             what: text("up"),
             inventory: text("/home/ada/inventory.yaml"),
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_goes_on_ends_or_died() {
+    fn outcome_is_running_ok_failed_or_died() {
         let dir = tempfile::tempdir().unwrap();
         let runs = dir.path().join("runs");
         assert!(list(&runs).unwrap().is_empty());
@@ -227,19 +227,19 @@ mod tests {
         };
         let mut good = begin(&runs, "100-1");
         good.event(&Event::Warning { message: "mind the step".to_owned() });
-        assert_eq!(outcomes(), [("100-1".to_owned(), Outcome::Running)]);
-        good.end(&Ending::default());
+        assert_eq!(outcomes(), [("100-1".to_owned(), RunStatus::Running)]);
+        good.end(&JournalFooter::default());
         drop(good);
         let mut bad = begin(&runs, "100-2");
-        bad.end(&Ending { exit: 2, message: Some("failed on server1".to_owned()) });
+        bad.end(&JournalFooter { exit: 2, message: Some("failed on server1".to_owned()) });
         drop((bad, begin(&runs, "200-3")));
         let expected =
-            [("100-1", Outcome::Ok), ("100-2", Outcome::Failed), ("200-3", Outcome::Died)];
+            [("100-1", RunStatus::Ok), ("100-2", RunStatus::Failed), ("200-3", RunStatus::Died)];
         assert_eq!(outcomes(), expected.map(|(id, outcome)| (id.to_owned(), outcome)));
 
-        let told = story(&runs, "100-1").unwrap().unwrap();
-        assert_eq!(told.events.len(), 1);
-        assert_eq!(told.record.beginning.cluster, "lab");
+        let history = story(&runs, "100-1").unwrap().unwrap();
+        assert_eq!(history.events.len(), 1);
+        assert_eq!(history.record.beginning.cluster, "lab");
         assert_eq!(story(&runs, "last").unwrap().unwrap().record.beginning.id, "200-3");
         assert!(story(&runs, "100").unwrap().is_none(), "two runs have this prefix");
         assert_eq!(story(&runs, "2").unwrap().unwrap().record.beginning.id, "200-3");
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_line_costs_only_itself_and_old_journals_are_read() {
+    fn torn_lines_are_skipped_and_old_journals_are_read() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("1700000000-7.jsonl");
         let mut file = File::create(&path).unwrap();
@@ -255,10 +255,10 @@ mod tests {
             r#"{"event":"run","id":"1700000000-7","playbook":"site.yml (built in)","check":true}"#;
         let warning = r#"{"event":"warning","message":"x"}"#;
         write!(file, "{run}\n{{\"event\":\"wa\n{warning}\n{{\"eve").unwrap();
-        let told = story(dir.path(), "1700000000-7").unwrap().unwrap();
-        assert_eq!((told.events.len(), told.record.damaged), (2, 2));
-        assert_eq!(told.record.beginning.what, "site.yml (built in)");
-        assert_eq!(told.record.began_unix_ms, 1_700_000_000_000);
-        assert_eq!((told.record.outcome, told.record.check), (Outcome::Died, true));
+        let history = story(dir.path(), "1700000000-7").unwrap().unwrap();
+        assert_eq!((history.events.len(), history.record.damaged), (2, 2));
+        assert_eq!(history.record.beginning.what, "site.yml (built in)");
+        assert_eq!(history.record.began_unix_ms, 1_700_000_000_000);
+        assert_eq!((history.record.outcome, history.record.check), (RunStatus::Died, true));
     }
 }

@@ -3,27 +3,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use k3sup_rs_ansible::modules::World;
-use k3sup_rs_ansible::plan::{affects, is_cheap, is_of_files, moves_by_itself};
-use k3sup_rs_ansible::playbook::Layer;
-use k3sup_rs_ansible::playbook::program::Flow;
+use k3sup_rs_ansible::modules::HostState;
+use k3sup_rs_ansible::plan::{affects, is_cheap, is_volatile, reads_files};
+use k3sup_rs_ansible::playbook::VarLayer;
+use k3sup_rs_ansible::playbook::program::HostFlow;
 use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::layout::Distribution;
-use k3sup_rs_cluster::protocol::{Change, Done, Facts, HostError, Observed, Read};
+use k3sup_rs_cluster::protocol::{Change, ChangeResult, Facts, HostError, Read, ReadResult};
 use k3sup_rs_ssh::{RemoteError, Session};
 use serde_json::{Map, Value as Json};
 
-use super::begin::LOCALHOST;
-use super::context::Context;
+use super::context::RunContext;
 use super::event::HostRecap;
 use super::fleet::FleetHost;
-use super::learned::Gathered;
-use super::notes::Notes;
-use super::reconnect::{Locking, Made};
+use super::host_facts::GatheredFacts;
+use super::play_setup::LOCALHOST;
+use super::reconnect::{ChangeOutcome, LockEffect};
+use super::run_files::HostRunFiles;
 
 /// The pseudo-user that identifies the session of an earlier login, which holds the run's lock and
 /// markers.
-const KEEPER: &str = "";
+const LOCK_SESSION: &str = "";
 
 /// The state of a host during a run.
 pub(super) struct HostRun {
@@ -34,18 +34,18 @@ pub(super) struct HostRun {
     /// The request with which each session acquired the operation lock.
     locks: BTreeMap<Option<String>, Change>,
     /// The number of times that a connection was lost.
-    cuts: u32,
+    disconnects: u32,
     /// The observed state of the host.
-    pub(super) world: World,
+    pub(super) world: HostState,
     /// The reads whose results are stale. The next request repeats them.
-    stale: BTreeSet<Stale>,
+    stale: BTreeSet<StaleRead>,
     /// The variables from `register` and `set_fact`.
-    pub(super) known: Arc<Layer>,
-    pub(super) flow: Flow,
+    pub(super) registered_vars: Arc<VarLayer>,
+    pub(super) flow: HostFlow,
     /// Whether the host has failed or was lost, and no longer takes part.
-    pub(super) out: bool,
+    pub(super) is_out: bool,
     /// The reason that the host was lost.
-    pub(super) lost_why: Option<String>,
+    pub(super) lost_reason: Option<String>,
     /// A suggested fix for the loss.
     pub(super) lost_hint: Option<String>,
     /// Whether the current step failed on this host.
@@ -55,7 +55,7 @@ pub(super) struct HostRun {
     /// Whether `meta: end_host` or `end_play` ended this play for the host.
     pub(super) ended_play: bool,
     /// Whether the host is only observed, because it is a server outside `--limit`.
-    pub(super) witness: bool,
+    pub(super) observe_only: bool,
     /// Whether one of the host's plays has `become: true`, in which case it is also observed as
     /// root.
     pub(super) becomes: bool,
@@ -63,18 +63,18 @@ pub(super) struct HostRun {
     pub(super) has_root: bool,
     /// Whether the playbook is user-defined and the host is not a server. A server's state must be
     /// fully known in advance.
-    pub(super) is_played: bool,
+    pub(super) connects_lazily: bool,
     /// The error from trying to reach the host at the start of the run. It is reported once a task
     /// needs the host.
-    pub(super) away: Option<RemoteError>,
+    pub(super) connect_error: Option<RemoteError>,
     /// The user as whom `world` was read. Another user may see different things.
     seen_by: Option<String>,
     /// The login and user of the session that holds the run's lock and markers, once tasks use a
     /// different login.
-    keeper: Option<(FleetHost, Option<String>)>,
-    pub(super) notes: Notes,
+    lock_login: Option<(FleetHost, Option<String>)>,
+    pub(super) notes: HostRunFiles,
     /// The most recently gathered facts.
-    pub(super) gathered: Gathered,
+    pub(super) gathered: GatheredFacts,
     /// The handler names that tasks have notified in this play.
     pub(super) notified: Vec<String>,
     /// The indices of the handlers that are due to run.
@@ -84,14 +84,14 @@ pub(super) struct HostRun {
     /// Whether the host is the implicit control node, which is not in the inventory.
     pub(super) implicit: bool,
     /// All facts as variables, once the host has been observed.
-    pub(super) found: Option<Arc<Layer>>,
+    pub(super) fact_vars: Option<Arc<VarLayer>>,
     /// The facts returned by modules, in addition to the gathered ones.
     pub(super) found_by_modules: Map<String, Json>,
     /// The module facts as variables. As in Ansible, they override the inventory's variables but
     /// not the play's.
-    pub(super) module_facts: Arc<Layer>,
+    pub(super) module_facts: Arc<VarLayer>,
     /// The names of pending handlers, whose markers are on the host.
-    pub(super) owed: BTreeSet<String>,
+    pub(super) pending_handlers: BTreeSet<String>,
     /// The changes made since other hosts on the same machine were last notified.
     pub(super) changes: Vec<Change>,
     /// The changes that would have been made, in check mode.
@@ -101,15 +101,15 @@ pub(super) struct HostRun {
 
 /// A stale read with a sort key, which makes requests deterministic.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Stale(String, Read);
+struct StaleRead(String, Read);
 
-impl PartialOrd for Stale {
+impl PartialOrd for StaleRead {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Stale {
+impl Ord for StaleRead {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         self.0.cmp(&other.0)
     }
@@ -123,34 +123,34 @@ impl HostRun {
             distribution,
             sessions: BTreeMap::new(),
             locks: BTreeMap::new(),
-            cuts: 0,
-            world: World::default(),
+            disconnects: 0,
+            world: HostState::default(),
             stale: BTreeSet::new(),
-            known: Arc::default(),
-            flow: Flow::default(),
-            out: false,
-            lost_why: None,
+            registered_vars: Arc::default(),
+            flow: HostFlow::default(),
+            is_out: false,
+            lost_reason: None,
             lost_hint: None,
             failed_now: false,
             stopped: false,
             ended_play: false,
-            witness,
+            observe_only: witness,
             notified: Vec::new(),
             due: BTreeSet::new(),
             play: None,
             implicit: false,
-            found: None,
+            fact_vars: None,
             found_by_modules: Map::new(),
             module_facts: Arc::default(),
             becomes: false,
-            owed: BTreeSet::new(),
+            pending_handlers: BTreeSet::new(),
             has_root: false,
-            is_played: false,
-            away: None,
+            connects_lazily: false,
+            connect_error: None,
             seen_by: None,
-            keeper: None,
-            notes: Notes::default(),
-            gathered: Gathered::default(),
+            lock_login: None,
+            notes: HostRunFiles::default(),
+            gathered: GatheredFacts::default(),
             changes: Vec::new(),
             predicted: Vec::new(),
             recap,
@@ -161,7 +161,7 @@ impl HostRun {
     pub(super) fn implicit(distribution: Distribution) -> Self {
         let mut fleet = FleetHost::new(LOCALHOST);
         fleet.vars.set("ansible_connection", Var::Plain("local".into()));
-        Self { implicit: true, is_played: true, ..Self::new(fleet, distribution, false) }
+        Self { implicit: true, connects_lazily: true, ..Self::new(fleet, distribution, false) }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -176,7 +176,7 @@ impl HostRun {
     /// Returns the host's facts, if they have been read.
     pub(super) fn facts(&self) -> Option<&Facts> {
         match self.world.peek(&Read::Facts) {
-            Some(Observed::Facts(facts)) => Some(facts),
+            Some(ReadResult::Facts(facts)) => Some(facts),
             _ => None,
         }
     }
@@ -195,21 +195,21 @@ impl HostRun {
     }
 
     /// Returns the user as whom the host is observed outside its tasks.
-    pub(super) fn looks_as(&self) -> Option<String> {
+    pub(super) fn observing_user(&self) -> Option<String> {
         self.user(Some(self.becomes), None)
     }
 
     /// Returns the user who writes the run's own files, namely the lock and handler markers. This
     /// is root if any task becomes root.
-    pub(super) fn writes_as(&self) -> Option<String> {
-        match self.keeper {
-            Some(_) => Some(KEEPER.to_owned()),
+    pub(super) fn writing_user(&self) -> Option<String> {
+        match self.lock_login {
+            Some(_) => Some(LOCK_SESSION.to_owned()),
             None => self.user(Some(self.becomes || self.has_root), None),
         }
     }
 
     /// Uses these connection variables from now on.
-    pub(super) fn log_in(&mut self, login: Layer) {
+    pub(super) fn log_in(&mut self, login: VarLayer) {
         if login != self.fleet.login {
             self.log_out();
             self.fleet.login = login;
@@ -219,17 +219,17 @@ impl HostRun {
     /// Closes the sessions so that the next task logs in again. The session that holds the lock
     /// stays open, because the next login may not be allowed to release it.
     pub(super) fn log_out(&mut self) {
-        let (writer, keeper) = (self.writes_as(), Some(KEEPER.to_owned()));
+        let (writer, keeper) = (self.writing_user(), Some(LOCK_SESSION.to_owned()));
         let (session, lock) = (self.sessions.remove(&writer), self.locks.remove(&writer));
-        let login = self.keeper.take().unwrap_or_else(|| (self.fleet.clone(), writer));
-        self.leave_sessions();
+        let login = self.lock_login.take().unwrap_or_else(|| (self.fleet.clone(), writer));
+        self.close_sessions();
         if let Some(session) = session {
             self.sessions.insert(keeper.clone(), session);
             self.locks.extend(lock.map(|lock| (keeper.clone(), lock)));
-            self.keeper = Some(login);
+            self.lock_login = Some(login);
         }
         self.forget_where(|read| *read != Read::Facts);
-        (self.away, self.seen_by, self.gathered.is_fresh) = (None, keeper, false);
+        (self.connect_error, self.seen_by, self.gathered.is_fresh) = (None, keeper, false);
     }
 
     /// Returns whether the observed state was read as `user`.
@@ -239,16 +239,16 @@ impl HostRun {
 
     pub(super) async fn session(
         &mut self,
-        context: &Context<'_>,
+        context: &RunContext<'_>,
         user: Option<&str>,
     ) -> Result<&mut Box<dyn Session>, RemoteError> {
         let key = user.map(str::to_owned);
         if !self.sessions.contains_key(&key) {
-            if let Some(error) = self.away.take() {
+            if let Some(error) = self.connect_error.take() {
                 return Err(error);
             }
-            let (login, user) = match &self.keeper {
-                Some((login, writer)) if user == Some(KEEPER) => (login, writer.as_deref()),
+            let (login, user) = match &self.lock_login {
+                Some((login, writer)) if user == Some(LOCK_SESSION) => (login, writer.as_deref()),
                 _ => (&self.fleet, user),
             };
             let session = context.connector.connect(login, user).await?;
@@ -263,7 +263,7 @@ impl HostRun {
     /// Performs `reads` and all stale reads in one round trip.
     pub(super) async fn read(
         &mut self,
-        context: &Context<'_>,
+        context: &RunContext<'_>,
         user: Option<&str>,
         reads: Vec<Read>,
     ) -> Result<(), RemoteError> {
@@ -296,32 +296,32 @@ impl HostRun {
             });
         }
         for (read, answer) in wanted.into_iter().zip(answers) {
-            self.see(read, answer);
+            self.record_observation(read, answer);
         }
         Ok(())
     }
 
     /// Closes the session of `user`.
-    pub(super) fn leave_session(&mut self, user: Option<&str>) {
+    pub(super) fn close_session(&mut self, user: Option<&str>) {
         if let Some(session) = self.sessions.remove(&user.map(str::to_owned)) {
             self.recap.round_trips += session.round_trips();
         }
     }
 
     /// Closes all sessions, for example because the machine is rebooting.
-    pub(super) fn leave_sessions(&mut self) {
-        self.keeper = None;
-        self.locks.remove(&Some(KEEPER.to_owned()));
+    pub(super) fn close_sessions(&mut self) {
+        self.lock_login = None;
+        self.locks.remove(&Some(LOCK_SESSION.to_owned()));
         let users: Vec<Option<String>> = self.sessions.keys().cloned().collect();
         for user in &users {
-            self.leave_session(user.as_deref());
+            self.close_session(user.as_deref());
         }
     }
 
     /// Records a lost connection and returns the total so far.
-    pub(super) fn count_cut(&mut self) -> u32 {
-        self.cuts += 1;
-        self.cuts
+    pub(super) fn count_disconnect(&mut self) -> u32 {
+        self.disconnects += 1;
+        self.disconnects
     }
 
     /// Returns the change that reacquires the lock that the session of `user` held.
@@ -330,13 +330,13 @@ impl HostRun {
     }
 
     /// Performs one read without caching the result.
-    pub(super) async fn look(
+    pub(super) async fn read_uncached(
         &mut self,
-        context: &Context<'_>,
+        context: &RunContext<'_>,
         user: Option<&str>,
         read: Read,
-    ) -> Result<Result<Observed, HostError>, RemoteError> {
-        let mut answers = self.looks(context, user, vec![read]).await?;
+    ) -> Result<Result<ReadResult, HostError>, RemoteError> {
+        let mut answers = self.read_all_uncached(context, user, vec![read]).await?;
         answers.pop().ok_or_else(|| RemoteError::Unreachable {
             message: "the host returned no result".to_owned(),
             hint: None,
@@ -345,12 +345,12 @@ impl HostRun {
 
     /// Performs reads in one round trip without caching them. Returns one result for each, in
     /// order.
-    pub(super) async fn looks(
+    pub(super) async fn read_all_uncached(
         &mut self,
-        context: &Context<'_>,
+        context: &RunContext<'_>,
         user: Option<&str>,
         reads: Vec<Read>,
-    ) -> Result<Vec<Result<Observed, HostError>>, RemoteError> {
+    ) -> Result<Vec<Result<ReadResult, HostError>>, RemoteError> {
         match self.session(context, user).await?.read(reads.clone()).await {
             Err(error @ RemoteError::Unreachable { .. }) => {
                 self.reconnect(context, user, &error).await?;
@@ -363,44 +363,46 @@ impl HostRun {
     /// Applies `changes` in one round trip and invalidates the observations that they affect.
     pub(super) async fn change(
         &mut self,
-        context: &Context<'_>,
+        context: &RunContext<'_>,
         user: Option<&str>,
         changes: Vec<Change>,
-    ) -> Result<Made, RemoteError> {
+    ) -> Result<ChangeOutcome, RemoteError> {
         // Invalidate before sending, because a lost connection leaves it unknown what was changed.
         self.forget(&changes);
         self.gathered.is_fresh = false;
         self.changes.extend(changes.iter().cloned());
-        let lock = changes.iter().rev().find_map(Locking::of);
+        let lock = changes.iter().rev().find_map(LockEffect::of);
         match self.session(context, user).await?.change(changes).await {
             Err(error @ RemoteError::Unreachable { .. }) => {
                 self.reconnect(context, user, &error).await?;
-                Ok(Made::Cut)
+                Ok(ChangeOutcome::Reconnected)
             }
             Err(error) => Err(error),
             Ok(answers) => {
                 match lock {
-                    Some(Locking::Takes(lock)) if answers.iter().all(Result::is_ok) => {
+                    Some(LockEffect::Acquires(lock)) if answers.iter().all(Result::is_ok) => {
                         self.locks.insert(user.map(str::to_owned), lock);
                     }
                     Some(_) => drop(self.locks.remove(&user.map(str::to_owned))),
                     None => {}
                 }
-                Ok(Made::Answers(answers))
+                Ok(ChangeOutcome::Results(answers))
             }
         }
     }
 
     /// Applies idempotent `changes`, retrying if the connection is lost.
-    pub(super) async fn insist(
+    pub(super) async fn apply_idempotent(
         &mut self,
-        context: &Context<'_>,
+        context: &RunContext<'_>,
         user: Option<&str>,
         changes: Vec<Change>,
-    ) -> Result<Vec<Result<Done, HostError>>, RemoteError> {
+    ) -> Result<Vec<Result<ChangeResult, HostError>>, RemoteError> {
         loop {
             // The loop terminates, because a host is abandoned after too many lost connections.
-            if let Made::Answers(answers) = self.change(context, user, changes.clone()).await? {
+            if let ChangeOutcome::Results(answers) =
+                self.change(context, user, changes.clone()).await?
+            {
                 return Ok(answers);
             }
         }
@@ -412,19 +414,19 @@ impl HostRun {
     }
 
     /// Invalidates the observations that change on their own while a node starts.
-    pub(super) fn forget_moving(&mut self) {
-        self.forget_where(moves_by_itself);
+    pub(super) fn forget_volatile(&mut self) {
+        self.forget_where(is_volatile);
     }
 
     /// Invalidates the observations that something outside this run may have changed.
     pub(super) fn forget_files(&mut self) {
-        self.forget_where(|read| is_of_files(read) || matches!(read, Read::Command(_)));
+        self.forget_where(|read| reads_files(read) || matches!(read, Read::Command(_)));
     }
 
     /// Recovers from a possible reboot, after which observations are stale and the lock is gone.
-    pub(super) async fn came_back(
+    pub(super) async fn recover_after_reboot(
         &mut self,
-        context: &Context<'_>,
+        context: &RunContext<'_>,
         user: Option<&str>,
     ) -> Result<(), RemoteError> {
         let mut users: Vec<Option<String>> = self.locks.keys().cloned().collect();
@@ -432,7 +434,7 @@ impl HostRun {
             users.push(user.map(str::to_owned));
         }
         for user in users {
-            self.look_anew(context, user.as_deref()).await?;
+            self.resynchronize(context, user.as_deref()).await?;
         }
         Ok(())
     }
@@ -442,7 +444,7 @@ impl HostRun {
         self.world.forget(|read| {
             let is_stale = is_stale(read);
             if is_stale && is_cheap(read) {
-                stale.insert(Stale(format!("{read:?}"), read.clone()));
+                stale.insert(StaleRead(format!("{read:?}"), read.clone()));
             }
             is_stale
         });
@@ -457,7 +459,7 @@ impl HostRun {
     pub(super) fn lose(&mut self) {
         self.flow.leave();
         self.failed_now = true;
-        self.out = true;
+        self.is_out = true;
         self.recap.unreachable = 1;
         let trips = self.round_trips();
         self.recap.round_trips += trips;

@@ -1,17 +1,17 @@
 //! Validates a run before any host is contacted or anything is stored: the playbook, its templates,
 //! its host patterns and `--limit`.
 
-use k3sup_rs_ansible::playbook::program::{Program, TaskStep};
-use k3sup_rs_ansible::playbook::{Play, Playbook, Text, read_vars};
+use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
+use k3sup_rs_ansible::playbook::{Play, Playbook, SpannedText, read_vars};
 use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_core::yaml::{Finding, Mark, report};
+use k3sup_rs_core::yaml::{SourceDiagnostic, SourcePosition, report};
 use serde_json::Value as Json;
 
-use super::begin::{LOCAL, select};
 use super::fleet::Fleet;
-use super::library::{Found, Library};
+use super::library::{Library, LibraryFile};
+use super::play_setup::{LOCAL, select};
 
 /// Checks everything that a run of `playbook` on `fleet` would read on the control node.
 ///
@@ -23,19 +23,22 @@ pub fn inspect(
     fleet: &Fleet,
     limit: Option<&str>,
 ) -> Result<(), Failure> {
-    let ones_own = library.is_ones_own();
-    limited(fleet, limit, ones_own)?;
+    let is_user_defined = library.is_user_playbook();
+    limited_hosts(fleet, limit, is_user_defined)?;
     let (_, playbook) = read(library, fleet.distribution, playbook)?;
     let mut findings = Vec::new();
     // Once a task can write to the control node, a missing file may still be created later.
-    let mut works_here = ones_own && fleet.hosts.iter().any(|host| is_here(&host.vars));
+    let mut writes_locally =
+        is_user_defined && fleet.hosts.iter().any(|host| is_local_host(&host.vars));
     for play in &playbook.plays {
-        works_here |= ones_own && LOCAL.iter().any(|name| play.hosts.text.contains(name));
-        files(library, play, works_here, &mut findings);
-        works_here |= ones_own && Program::ahead(play).tasks().any(|step| brings_files(step));
+        writes_locally |=
+            is_user_defined && LOCAL.iter().any(|name| play.hosts.text.contains(name));
+        files(library, play, writes_locally, &mut findings);
+        writes_locally |= is_user_defined
+            && PlayProgram::ahead(play).tasks().any(|step| may_create_local_files(step));
         // A templated pattern is only known at run time.
         if !play.hosts.text.contains("{{")
-            && let Err(error) = select(fleet, &play.hosts.text, ones_own)
+            && let Err(error) = select(fleet, &play.hosts.text, is_user_defined)
         {
             findings.push(play.hosts.mark.finding(error.to_string()));
         }
@@ -48,7 +51,7 @@ pub(super) fn read(
     library: &Library,
     distribution: Distribution,
     name: &str,
-) -> Result<(Found, Playbook), Failure> {
+) -> Result<(LibraryFile, Playbook), Failure> {
     let found = crate::distribution::playbook(library, distribution, name)?;
     let playbook = k3sup_rs_ansible::playbook::parse(&found.file, library)
         .map_err(|findings| bad(report(&findings)))?;
@@ -57,10 +60,10 @@ pub(super) fn read(
 
 /// Returns the hosts that `--limit` selects, which must be at least one. A user-defined playbook
 /// (`ones_own`) may target only the control node.
-pub(super) fn limited(
+pub(super) fn limited_hosts(
     fleet: &Fleet,
     limit: Option<&str>,
-    ones_own: bool,
+    is_user_defined: bool,
 ) -> Result<Vec<String>, Failure> {
     let hosts = match limit {
         None => fleet.hosts.iter().map(|host| host.name.clone()).collect(),
@@ -70,18 +73,21 @@ pub(super) fn limited(
         ([], Some(pattern)) => {
             Err(bad(format!("no host is left to work on: --limit {pattern:?} selects none")))
         }
-        ([], None) if !ones_own => Err(bad("the inventory has no hosts".to_owned())),
+        ([], None) if !is_user_defined => Err(bad("the inventory has no hosts".to_owned())),
         _ => Ok(hosts),
     }
 }
 
 /// Checks that the `--start-at-task` task is one that the run reaches.
-pub(super) fn has_start(playbook: &Playbook, options: &super::Options) -> Result<(), Failure> {
+pub(super) fn check_start_task(
+    playbook: &Playbook,
+    options: &super::Options,
+) -> Result<(), Failure> {
     let Some(start) = &options.plays.start_at else { return Ok(()) };
     let is_it = |step: &TaskStep| {
-        options.is_wanted(&step.inherited.tags) && super::choose::is_named(step, start)
+        options.is_wanted(&step.inherited.tags) && super::selection::is_named(step, start)
     };
-    if playbook.plays.iter().any(|play| Program::of(play).tasks().any(|step| is_it(step))) {
+    if playbook.plays.iter().any(|play| PlayProgram::of(play).tasks().any(|step| is_it(step))) {
         return Ok(());
     }
     Err(bad(format!("--start-at-task: no task is called {start:?}"))
@@ -93,27 +99,33 @@ fn bad(why: String) -> Failure {
 }
 
 /// Returns whether a host is the control node.
-pub(super) fn is_here(vars: &Vars) -> bool {
+pub(super) fn is_local_host(vars: &Vars) -> bool {
     let connection = vars.get("ansible_connection");
     matches!(connection, Some(Var::Template(Json::String(text)) | Var::Plain(Json::String(text))) if text == "local")
 }
 
 /// Returns whether `step` may create files on the control node.
-fn brings_files(step: &TaskStep) -> bool {
-    let said = |text: &Text| text.text.contains("{{") || LOCAL.contains(&text.text.as_str());
+fn may_create_local_files(step: &TaskStep) -> bool {
+    let may_be_local =
+        |text: &SpannedText| text.text.contains("{{") || LOCAL.contains(&text.text.as_str());
     matches!(step.task.module.name, "fetch" | "synchronize")
-        || step.inherited.delegate_to.as_ref().is_some_and(said)
+        || step.inherited.delegate_to.as_ref().is_some_and(may_be_local)
         || step.inherited.connection.as_ref().is_some_and(|text| text.text.contains("local"))
 }
 
 /// Checks that the files that a play names exist and that its templates are valid. If `works_here`
 /// is set, missing files may still be created by tasks.
-fn files(library: &Library, play: &Play, works_here: bool, findings: &mut Vec<Finding>) {
-    let mut works_here = works_here;
+fn files(
+    library: &Library,
+    play: &Play,
+    writes_locally: bool,
+    findings: &mut Vec<SourceDiagnostic>,
+) {
+    let mut writes_locally = writes_locally;
     for files in &play.vars_files {
         // The first existing file of several is used. A templated name is only known later.
-        let asks = |text: &Text| text.text.contains("{{");
-        if files.iter().any(asks) {
+        let is_templated = |text: &SpannedText| text.text.contains("{{");
+        if files.iter().any(is_templated) {
             continue;
         }
         let found = files.iter().find_map(|file| library.vars_at(&file.text, &play.place).ok());
@@ -126,23 +138,24 @@ fn files(library: &Library, play: &Play, works_here: bool, findings: &mut Vec<Fi
             (None, None) => {}
         }
     }
-    let program = Program::of(play);
-    let handlers = Program::handlers(play, &play.handlers);
+    let program = PlayProgram::of(play);
+    let handlers = PlayProgram::handlers(play, &play.handlers);
     let engine = Engine::new();
     for step in program.tasks().chain(handlers.tasks()) {
         let task = &step.task;
         // A task that may never run does not need its file to exist.
-        works_here |= library.is_ones_own() && brings_files(step);
-        let certain = !library.is_ones_own() || (step.inherited.when.is_empty() && !works_here);
+        writes_locally |= library.is_user_playbook() && may_create_local_files(step);
+        let certain =
+            !library.is_user_playbook() || (step.inherited.when.is_empty() && !writes_locally);
         let Some(src) = task.args.get("src").and_then(Json::as_str) else { continue };
         if src.contains("{{") {
             continue;
         }
         if task.module.name == "copy" && !task.args.contains_key("remote_src") {
-            let is_there = library.path_at("files", src, &task.place).is_some();
+            let exists = library.path_at("files", src, &task.place).is_some();
             if let Err(why) = library.file(src)
                 && certain
-                && !is_there
+                && !exists
             {
                 findings.push(task.mark.finding(why));
             }
@@ -157,7 +170,8 @@ fn files(library: &Library, play: &Play, works_here: bool, findings: &mut Vec<Fi
             Ok(_) if task.args.keys().any(|key| key.ends_with("_string")) => {}
             Ok(found) => {
                 if let Err(error) = engine.check_text(&found.file.text) {
-                    let mark = Mark::new(found.file.name.as_str(), error.line.unwrap_or(1), 1);
+                    let mark =
+                        SourcePosition::new(found.file.name.as_str(), error.line.unwrap_or(1), 1);
                     findings.push(mark.finding(format!("bad template: {error}")));
                 }
             }

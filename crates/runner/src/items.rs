@@ -1,36 +1,36 @@
 //! Expands a loop into items, each with its variables and its label in the report.
 
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::playbook::{Layer, Loop};
-use k3sup_rs_ansible::template::{Evaluated, TemplateError, Trust, Var, Vars};
+use k3sup_rs_ansible::playbook::{Loop, VarLayer};
+use k3sup_rs_ansible::template::{EvaluatedValue, TemplateError, Trust, Var, Vars};
 use k3sup_rs_core::secret::MASK;
 use serde_json::{Map, Value as Json, json};
 
-use super::context::Context;
-use super::job::Outcome;
+use super::context::RunContext;
+use super::job::ItemOutcome;
 
 /// One iteration of a loop. A task without a loop has a single iteration that sets no variables.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Turn {
+pub(super) struct LoopIteration {
     /// The variables of this iteration.
-    pub(super) vars: Layer,
+    pub(super) vars: VarLayer,
     /// The fields that this iteration adds to its result.
-    pub(super) said: Map<String, Json>,
+    pub(super) result_fields: Map<String, Json>,
     /// The item as it is displayed if there is no label.
     pub(super) shown: String,
 }
 
 /// Returns the iterations of `step`.
-pub(super) fn turns(
-    context: &Context<'_>,
+pub(super) fn loop_iterations(
+    context: &RunContext<'_>,
     step: &TaskStep,
     vars: &Vars,
-) -> Result<Vec<Turn>, Box<Outcome>> {
-    let Some(control) = &step.task.loop_ else { return Ok(vec![Turn::default()]) };
-    let failed = |error| Box::new(Outcome::of_template(&error, &step.task.mark));
-    let (Evaluated { value, secret }, trust) = list(context, control, vars).map_err(failed)?;
+) -> Result<Vec<LoopIteration>, Box<ItemOutcome>> {
+    let Some(control) = &step.task.loop_ else { return Ok(vec![LoopIteration::default()]) };
+    let failed = |error| Box::new(ItemOutcome::from_template_error(&error, &step.task.mark));
+    let (EvaluatedValue { value, secret }, trust) = list(context, control, vars).map_err(failed)?;
     let Json::Array(items) = value else {
-        return Err(Box::new(Outcome::failed("the loop is not a list")));
+        return Err(Box::new(ItemOutcome::failed("the loop is not a list")));
     };
     let count = items.len();
     let turn = |(index, item): (usize, &Json)| {
@@ -39,31 +39,31 @@ pub(super) fn turns(
             Json::String(text) => text.clone(),
             other => other.to_string(),
         };
-        let mut said = Map::from_iter([
+        let mut result_fields = Map::from_iter([
             (control.variable.clone(), item.clone()),
             ("ansible_loop_var".to_owned(), control.variable.as_str().into()),
         ]);
         if let Some(name) = &control.index_variable {
-            said.insert(name.clone(), index.into());
-            said.insert("ansible_index_var".to_owned(), name.as_str().into());
+            result_fields.insert(name.clone(), index.into());
+            result_fields.insert("ansible_index_var".to_owned(), name.as_str().into());
         }
         if control.extended {
-            said.insert("ansible_loop".to_owned(), place_of(&items, index, count));
+            result_fields.insert("ansible_loop".to_owned(), loop_position(&items, index, count));
         }
         let var = |(name, value): (&String, &Json)| {
             (name.clone(), Var::derived(value.clone(), secret && *name == control.variable, trust))
         };
-        Turn { vars: said.iter().map(var).collect(), said, shown }
+        LoopIteration { vars: result_fields.iter().map(var).collect(), result_fields, shown }
     };
     Ok(items.iter().enumerate().map(turn).collect())
 }
 
 /// Evaluates the loop's list: a `with_…` lookup applied to its terms, or `loop` as it is.
 fn list(
-    context: &Context<'_>,
+    context: &RunContext<'_>,
     control: &Loop,
     vars: &Vars,
-) -> Result<(Evaluated, Trust), TemplateError> {
+) -> Result<(EvaluatedValue, Trust), TemplateError> {
     let engine = &context.engine;
     match control.with.as_deref() {
         None => engine.evaluate_with_trust(&control.items, vars),
@@ -72,8 +72,8 @@ fn list(
 }
 
 /// Builds `ansible_loop`, which describes an item's position in the list.
-fn place_of(items: &[Json], index: usize, count: usize) -> Json {
-    let mut place = json!({
+fn loop_position(items: &[Json], index: usize, count: usize) -> Json {
+    let mut position = json!({
         "index": index + 1,
         "index0": index,
         "first": index == 0,
@@ -83,12 +83,12 @@ fn place_of(items: &[Json], index: usize, count: usize) -> Json {
         "revindex0": count - index - 1,
         "allitems": items,
     });
-    if let Some(map) = place.as_object_mut() {
+    if let Some(map) = position.as_object_mut() {
         let mut neighbour = |name: &str, item: Option<&Json>| {
             map.extend(item.map(|item| (name.to_owned(), item.clone())));
         };
         neighbour("nextitem", items.get(index + 1));
         neighbour("previtem", index.checked_sub(1).and_then(|before| items.get(before)));
     }
-    place
+    position
 }

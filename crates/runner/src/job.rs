@@ -3,25 +3,25 @@
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_ansible::modules::Input;
+use k3sup_rs_ansible::modules::ModuleInput;
 use k3sup_rs_ansible::plan;
 use k3sup_rs_ansible::plan::{PlannedTask, keywords};
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::playbook::{Layer, Text};
+use k3sup_rs_ansible::playbook::{SpannedText, VarLayer};
 use k3sup_rs_ansible::template::{ErrorKind, TemplateError, Var, Vars};
 use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_core::secret::MASK;
-use k3sup_rs_core::yaml::Mark;
+use k3sup_rs_core::yaml::SourcePosition;
 use k3sup_rs_ssh::RemoteError;
 use serde_json::{Map, Value as Json, json};
 
 use super::cluster::ClusterState;
-use super::context::Context;
+use super::context::RunContext;
 use super::event::Status;
 use super::host::HostRun;
-use super::items::{Turn, turns};
-use super::vars::Scope;
-use super::{inside, supply};
+use super::items::{LoopIteration, loop_iterations};
+use super::vars::VarScope;
+use super::{local_actions, module_content};
 
 /// A task for one host, or the subset of its items that run on the same host as the same user.
 pub(super) struct Job {
@@ -31,7 +31,7 @@ pub(super) struct Job {
     pub(super) target: usize,
     /// The user that the job runs as.
     pub(super) user: Option<String>,
-    pub(super) items: Vec<Item>,
+    pub(super) items: Vec<JobItem>,
     /// The error, if the target was lost while the job ran.
     pub(super) lost: Option<RemoteError>,
 }
@@ -40,28 +40,28 @@ impl Job {
     /// Returns the changes planned so far.
     pub(super) fn changes(&self) -> impl Iterator<Item = &Change> {
         self.items.iter().flat_map(|item| match &item.stage {
-            Stage::Planned(_, planned) => planned.plan.changes.as_slice(),
+            ItemStage::Planned(_, planned) => planned.plan.changes.as_slice(),
             _ => &[],
         })
     }
 }
 
 /// One item of a task. A task without a loop has exactly one.
-pub(super) struct Item {
+pub(super) struct JobItem {
     /// The item's position in the loop.
     pub(super) number: usize,
     /// The index of the host that the item runs on.
     pub(super) target: usize,
     pub(super) label: Option<String>,
     pub(super) vars: Vars,
-    pub(super) turn: Turn,
-    pub(super) said: Keywords,
-    pub(super) stage: Stage,
+    pub(super) turn: LoopIteration,
+    pub(super) task_keywords: EvaluatedKeywords,
+    pub(super) stage: ItemStage,
 }
 
 /// The evaluated task keywords for an item.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Keywords {
+pub(super) struct EvaluatedKeywords {
     pub(super) ignore_errors: bool,
     pub(super) ignore_unreachable: bool,
     pub(super) no_log: bool,
@@ -78,18 +78,18 @@ pub(super) struct Keywords {
 }
 
 /// The processing stage of an item.
-pub(super) enum Stage {
+pub(super) enum ItemStage {
     /// The arguments have been rendered.
-    Ready(Box<Input>),
+    Ready(Box<ModuleInput>),
     /// The item has been planned.
-    Planned(Box<Input>, Box<PlannedTask>),
+    Planned(Box<ModuleInput>, Box<PlannedTask>),
     /// The item has finished.
-    Ended(Box<Outcome>),
+    Ended(Box<ItemOutcome>),
 }
 
 /// The outcome of an item.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Outcome {
+pub(super) struct ItemOutcome {
     pub(super) status: Status,
     pub(super) result: Map<String, Json>,
     pub(super) message: Option<String>,
@@ -102,7 +102,7 @@ pub(super) struct Outcome {
     pub(super) unknown: bool,
 }
 
-impl Outcome {
+impl ItemOutcome {
     pub(super) fn new(status: Status, message: impl Into<String>) -> Self {
         Self { status, message: Some(message.into()), ..Self::default() }
     }
@@ -112,7 +112,7 @@ impl Outcome {
     }
 
     /// Returns the outcome for the task at `mark` whose template cannot be rendered.
-    pub(super) fn of_template(error: &TemplateError, mark: &Mark) -> Self {
+    pub(super) fn from_template_error(error: &TemplateError, mark: &SourcePosition) -> Self {
         match error.kind {
             ErrorKind::NotYetKnown => Self {
                 unknown: true,
@@ -127,7 +127,7 @@ impl Outcome {
         self.status == Status::Changed || self.result.get("changed") == Some(&Json::Bool(true))
     }
 
-    pub(super) fn skipped(condition: &Text) -> Self {
+    pub(super) fn skipped(condition: &SpannedText) -> Self {
         let mut outcome = Self::new(Status::Skipped, format!("`{}` is false", condition.text));
         outcome.result = Map::from_iter([
             ("skipped".to_owned(), json!(true)),
@@ -144,46 +144,47 @@ fn expression(text: &str) -> Json {
 }
 
 /// The inputs needed to prepare a task.
-pub(super) struct Desk<'a, 'c> {
-    pub(super) context: &'a Context<'c>,
+pub(super) struct TaskContext<'a, 'c> {
+    pub(super) context: &'a RunContext<'c>,
     pub(super) cluster: &'a ClusterState,
-    pub(super) scope: &'a Scope<'a>,
+    pub(super) scope: &'a VarScope<'a>,
     pub(super) hosts: &'a [HostRun],
 }
 
-impl Desk<'_, '_> {
+impl TaskContext<'_, '_> {
     /// Evaluates `step` for the host at index `owner`, as far as possible without contacting a
     /// host. Items that run on a different host or as a different user become separate jobs.
     pub(super) fn prepare(&self, owner: usize, step: &TaskStep) -> Vec<Job> {
         let Some(host) = self.hosts.get(owner) else { return Vec::new() };
-        let mut made = Layer::new();
-        let vars = self.scope.step(host, step, &made, Layer::new());
+        let mut new_facts = VarLayer::new();
+        let vars = self.scope.step(host, step, &new_facts, VarLayer::new());
         let mut jobs: Vec<Job> = Vec::new();
-        let turns = match turns(self.context, step, &vars) {
+        let turns = match loop_iterations(self.context, step, &vars) {
             Ok(turns) => turns,
             Err(outcome) => {
                 // An undefined list does not matter if the task is skipped anyway.
                 let conditions = &step.inherited.when;
                 let skipped = plan::conditions(&self.context.engine, conditions, &vars);
                 let outcome = match skipped {
-                    Ok(Some(condition)) => Box::new(Outcome::skipped(condition)),
+                    Ok(Some(condition)) => Box::new(ItemOutcome::skipped(condition)),
                     _ => outcome,
                 };
                 let (target, user) = (owner, None);
-                let said = self.keywords(step, &vars).unwrap_or_default();
-                let turn = Turn::default();
-                let stage = Stage::Ended(outcome);
+                let task_keywords = self.keywords(step, &vars).unwrap_or_default();
+                let turn = LoopIteration::default();
+                let stage = ItemStage::Ended(outcome);
                 let number = 0;
-                let items = vec![Item { number, target, label: None, vars, turn, said, stage }];
+                let items =
+                    vec![JobItem { number, target, label: None, vars, turn, task_keywords, stage }];
                 return vec![Job { owner, target, user, items, lost: None }];
             }
         };
         for (number, turn) in turns.into_iter().enumerate() {
-            let vars = self.scope.step(host, step, &made, turn.vars.clone());
+            let vars = self.scope.step(host, step, &new_facts, turn.vars.clone());
             let (target, user, item) = self.item(owner, step, number, vars, turn);
             // Facts that one item sets are visible to later items.
-            if let Stage::Ended(outcome) = &item.stage {
-                made.extend(outcome.facts.clone());
+            if let ItemStage::Ended(outcome) = &item.stage {
+                new_facts.extend(outcome.facts.clone());
             }
             match jobs.last_mut().filter(|job| job.target == target && job.user == user) {
                 Some(job) => job.items.push(item),
@@ -203,8 +204,8 @@ impl Desk<'_, '_> {
         step: &TaskStep,
         number: usize,
         vars: Vars,
-        turn: Turn,
-    ) -> (usize, Option<String>, Item) {
+        turn: LoopIteration,
+    ) -> (usize, Option<String>, JobItem) {
         let label = step.task.loop_.as_ref().map(|control| match &control.label {
             Some(label) => match self.context.engine.render(&label.text, &vars) {
                 Ok(rendered) if rendered.secret => MASK.to_owned(),
@@ -215,54 +216,63 @@ impl Desk<'_, '_> {
         });
         let mark = &step.task.mark;
         let engine = &self.context.engine;
-        let refused = |error: &TemplateError| Box::new(Outcome::of_template(error, mark));
+        let refused =
+            |error: &TemplateError| Box::new(ItemOutcome::from_template_error(error, mark));
         let (mut target, mut user) = (owner, None);
-        let mut said = Keywords::default();
-        let mut work = || -> Result<Stage, Box<Outcome>> {
+        let mut task_keywords = EvaluatedKeywords::default();
+        let mut work = || -> Result<ItemStage, Box<ItemOutcome>> {
             let condition = plan::conditions(engine, &step.inherited.when, &vars);
             if condition.is_err() {
-                said = self.keywords(step, &vars).unwrap_or_default();
+                task_keywords = self.keywords(step, &vars).unwrap_or_default();
             }
             if let Some(condition) = condition.map_err(|error| refused(&error))? {
-                return Err(Box::new(Outcome::skipped(condition)));
+                return Err(Box::new(ItemOutcome::skipped(condition)));
             }
-            said = self.keywords(step, &vars).map_err(|error| refused(&error))?;
-            target =
-                self.target(owner, step, &vars).map_err(|why| Box::new(Outcome::failed(why)))?;
+            task_keywords = self.keywords(step, &vars).map_err(|error| refused(&error))?;
+            target = self
+                .target(owner, step, &vars)
+                .map_err(|why| Box::new(ItemOutcome::failed(why)))?;
             let runs_on = self.hosts.get(target).or(self.hosts.get(owner));
-            let Some(runs_on) = runs_on else { return Err(Box::new(Outcome::failed("no host"))) };
+            let Some(runs_on) = runs_on else {
+                return Err(Box::new(ItemOutcome::failed("no host")));
+            };
             user = super::login::user(engine, &runs_on.fleet, &step.inherited, &vars)
                 .map_err(|error| refused(&error))?;
             let input = self.input(runs_on, step, &vars, user.clone())?;
-            inside::stage(self.context, step, &vars, input)
+            local_actions::stage(self.context, step, &vars, input)
         };
-        let stage = work().unwrap_or_else(Stage::Ended);
-        (target, user, Item { number, target, label, vars, turn, said, stage })
+        let stage = work().unwrap_or_else(ItemStage::Ended);
+        (target, user, JobItem { number, target, label, vars, turn, task_keywords, stage })
     }
 
-    fn keywords(&self, step: &TaskStep, vars: &Vars) -> Result<Keywords, TemplateError> {
+    fn keywords(&self, step: &TaskStep, vars: &Vars) -> Result<EvaluatedKeywords, TemplateError> {
         let engine = &self.context.engine;
         let inherited = &step.inherited;
         let notify = |name: &String| engine.render(name, vars).map(|rendered| rendered.text);
-        let count = |said| keywords::said(engine, said, 0_u32, vars);
+        let count = |task_keywords| keywords::eval_keyword(engine, task_keywords, 0_u32, vars);
         let (seconds, poll) =
             step.task.background.as_ref().map(|(seconds, poll)| (seconds, poll)).unzip();
         let (seconds, waits) = (count(seconds)?, count(poll)? > 0);
         let limits = [seconds, count(inherited.timeout.as_ref())?];
-        Ok(Keywords {
+        Ok(EvaluatedKeywords {
             background: (seconds > 0 && !waits).then_some(seconds),
             timeout: limits.into_iter().filter(|seconds| *seconds > 0).min(),
             pause: count(step.task.loop_.as_ref().and_then(|it| it.pause.as_ref()))?,
-            ignore_errors: keywords::said(engine, inherited.ignore_errors.as_ref(), false, vars)?,
-            ignore_unreachable: keywords::said(
+            ignore_errors: keywords::eval_keyword(
+                engine,
+                inherited.ignore_errors.as_ref(),
+                false,
+                vars,
+            )?,
+            ignore_unreachable: keywords::eval_keyword(
                 engine,
                 inherited.ignore_unreachable.as_ref(),
                 false,
                 vars,
             )?,
-            no_log: keywords::said(engine, inherited.no_log.as_ref(), false, vars)?,
-            retries: keywords::said(engine, step.task.retries.as_ref(), 0, vars)?,
-            delay_seconds: keywords::said(engine, Some(&step.task.delay), 0, vars)?,
+            no_log: keywords::eval_keyword(engine, inherited.no_log.as_ref(), false, vars)?,
+            retries: keywords::eval_keyword(engine, step.task.retries.as_ref(), 0, vars)?,
+            delay_seconds: keywords::eval_keyword(engine, Some(&step.task.delay), 0, vars)?,
             notify: step.task.notify.iter().map(notify).collect::<Result<_, _>>()?,
         })
     }
@@ -278,10 +288,13 @@ impl Desk<'_, '_> {
             return self.find(&name).map_err(|why| format!("{mark}{why}"));
         }
         let connection = keywords::text(engine, step.inherited.connection.as_ref(), vars);
-        let says = |host: &HostRun| host.fleet.way().get("ansible_connection").is_some();
+        let sets_connection =
+            |host: &HostRun| host.fleet.connection_vars().get("ansible_connection").is_some();
         match connection.map_err(|error| error.to_string())?.as_deref() {
             // The host's own `ansible_connection` takes precedence, and most hosts have one.
-            Some("local" | "ansible.builtin.local") if !self.hosts.get(owner).is_some_and(says) => {
+            Some("local" | "ansible.builtin.local")
+                if !self.hosts.get(owner).is_some_and(sets_connection) =>
+            {
                 self.find(super::LOCALHOST)
             }
             _ => Ok(owner),
@@ -294,7 +307,7 @@ impl Desk<'_, '_> {
         let local = matches!(name, "127.0.0.1" | "::1").then_some(super::LOCALHOST);
         let place = at(name).or_else(|| local.and_then(at));
         match place {
-            Some(place) if self.hosts.get(place).is_some_and(|host| host.lost_why.is_some()) => {
+            Some(place) if self.hosts.get(place).is_some_and(|host| host.lost_reason.is_some()) => {
                 Err(format!("{name} was lost earlier in the run"))
             }
             Some(place) => Ok(place),
@@ -309,22 +322,24 @@ impl Desk<'_, '_> {
         step: &TaskStep,
         vars: &Vars,
         user: Option<String>,
-    ) -> Result<Input, Box<Outcome>> {
+    ) -> Result<ModuleInput, Box<ItemOutcome>> {
         let engine = &self.context.engine;
-        let failed = |error: TemplateError| Box::new(Outcome::of_template(&error, &step.task.mark));
+        let failed = |error: TemplateError| {
+            Box::new(ItemOutcome::from_template_error(&error, &step.task.mark))
+        };
         let environment = &step.inherited.environment;
         let mut input =
             plan::prepare_task(engine, &step.task, environment, vars).map_err(failed)?;
         fill_node(self.cluster, runs_on, step, &mut input);
         let diff = step.inherited.diff.as_ref();
-        input.diff =
-            keywords::said(engine, diff, self.context.options.diff, vars).map_err(failed)?;
+        input.diff = keywords::eval_keyword(engine, diff, self.context.options.diff, vars)
+            .map_err(failed)?;
         input.verbosity = self.context.options.verbosity;
         let check = step.inherited.check_mode.as_ref();
-        input.check =
-            keywords::said(engine, check, self.context.options.check, vars).map_err(failed)?;
+        input.check = keywords::eval_keyword(engine, check, self.context.options.check, vars)
+            .map_err(failed)?;
         input.user = user;
-        supply::content(self.context, runs_on, step, vars, &mut input)?;
+        module_content::content(self.context, runs_on, step, vars, &mut input)?;
         Ok(input)
     }
 }
@@ -334,9 +349,9 @@ pub(super) fn fill_node(
     cluster: &ClusterState,
     host: &HostRun,
     step: &TaskStep,
-    input: &mut Input,
+    input: &mut ModuleInput,
 ) {
-    let Some(place) = cluster.places.get(host.name()) else { return };
+    let Some(place) = cluster.locations.get(host.name()) else { return };
     if matches!(step.task.module.name, "ready" | "member" | "token" | "pod_probe") {
         let mut default = |key: &str, value: &str| {
             input.args.entry(key).or_insert_with(|| value.into());

@@ -19,7 +19,7 @@ use super::event::{Event, EventSink};
 
 /// The first line of a journal, which identifies the run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Beginning {
+pub struct JournalHeader {
     /// The run's unique ID.
     pub id: String,
     /// The operation, for example `up`.
@@ -36,14 +36,14 @@ pub struct Beginning {
 
 /// The last line of a journal, which records the outcome.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ending {
+pub struct JournalFooter {
     /// The exit code.
     pub exit: u8,
     /// A description of the failure and its cause, or `None` on success.
     pub message: Option<String>,
 }
 
-impl Ending {
+impl JournalFooter {
     /// Returns the outcome of a run that ran to completion.
     pub(super) fn of(summary: &RunSummary) -> Self {
         let (code, what, hosts) = if !summary.failed.is_empty() {
@@ -60,14 +60,14 @@ impl Ending {
 /// The first or last entry of a journal.
 #[derive(Clone, Debug, Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
-enum Mark<'a> {
-    Begin(&'a Beginning),
-    End(&'a Ending),
+enum BoundaryEntry<'a> {
+    Begin(&'a JournalHeader),
+    End(&'a JournalFooter),
 }
 
 /// A journal entry with its timestamp.
 #[derive(Serialize)]
-struct Line<T: Serialize> {
+struct JournalLine<T: Serialize> {
     at_unix_ms: u64,
     #[serde(flatten)]
     said: T,
@@ -87,13 +87,13 @@ impl Journal {
     ///
     /// # Errors
     /// Returns an error if the directory or the file cannot be created or written.
-    pub fn begin(directory: &Path, beginning: &Beginning) -> io::Result<Self> {
+    pub fn begin(directory: &Path, beginning: &JournalHeader) -> io::Result<Self> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         let path = directory.join(format!("{}.jsonl", beginning.id));
         let file = OpenOptions::new().append(true).create_new(true).mode(0o600).open(&path)?;
         rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
         let mut journal = Self { file, path, failed: false };
-        journal.append(&Mark::Begin(beginning))?;
+        journal.append(&BoundaryEntry::Begin(beginning))?;
         File::open(directory)?.sync_all()?;
         Ok(journal)
     }
@@ -105,16 +105,16 @@ impl Journal {
 
     /// Records the run's outcome. A journal without one belongs to a run that died or is still in
     /// progress.
-    pub fn end(&mut self, ending: &Ending) {
-        self.note(&Mark::End(ending));
+    pub fn end(&mut self, ending: &JournalFooter) {
+        self.note(&BoundaryEntry::End(ending));
     }
 
     // A full disk on the control node must not abort work on hosts halfway.
-    fn note(&mut self, said: &impl Serialize) {
+    fn note(&mut self, entry: &impl Serialize) {
         if self.failed {
             return;
         }
-        if let Err(error) = self.append(said) {
+        if let Err(error) = self.append(entry) {
             tracing::warn!(
                 "cannot write the journal {}, so later events are not recorded: {error}",
                 self.path.display()
@@ -126,7 +126,7 @@ impl Journal {
     fn append(&mut self, said: &impl Serialize) -> io::Result<()> {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let at_unix_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
-        let mut line = serde_json::to_vec(&Line { at_unix_ms, said })?;
+        let mut line = serde_json::to_vec(&JournalLine { at_unix_ms, said })?;
         line.push(b'\n');
         self.file.write_all(&line)?;
         self.file.sync_data()

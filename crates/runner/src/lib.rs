@@ -8,64 +8,64 @@
 //!
 //! [`execute`] is the entry point. It reaches hosts only through a [`Connector`].
 
-mod about;
 pub mod address;
-mod begin;
-mod choose;
 mod cluster;
-mod conclude;
 mod context;
 pub mod control;
 mod distribution;
+mod dynamic_inventory;
 pub mod event;
 #[cfg(test)]
 mod fake;
-mod fetched;
+mod fetch_file;
+mod firewall_rules;
 mod fleet;
 mod free;
-mod gather;
-mod grow;
 mod handlers;
 pub mod history;
 mod host;
+mod host_facts;
+mod hostvars_cache;
 mod include;
-mod inside;
+mod initial_reads;
 mod inspect;
+mod invalidation;
 mod items;
 mod job;
 mod journal;
-mod judge;
-mod kept;
-mod learned;
 mod library;
 mod listing;
-mod local;
+mod local_actions;
+mod local_files;
 mod lock;
 mod login;
 mod mask;
 mod meta;
-mod notes;
-mod openings;
+mod module_content;
 pub mod operator;
 mod pending;
 mod perform;
 mod play;
+mod play_setup;
 mod preflight;
 mod preview;
 mod prompts;
 mod python;
 pub mod reach;
 mod reconnect;
+mod result_conditions;
 mod rolling;
-mod supply;
+mod run_files;
+mod selection;
+mod serial_restart;
+mod source_files;
 mod survey;
 mod task;
+mod task_result;
+mod template_vars;
 #[cfg(test)]
 mod tests;
-mod texts;
 mod tree;
-mod turns;
-mod twins;
 mod vars;
 mod wait;
 
@@ -76,32 +76,32 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Instant;
 
-pub use address::Place;
-use begin::LOCALHOST;
+pub use address::NodeLocation;
 use cluster::ClusterState;
 pub use context::{Connector, Options, PlayDefaults};
-use context::{Context, Sinks};
+use context::{EventSinks, RunContext};
 pub use distribution::k3s_versions;
 use event::{Event, EventSink};
 pub use fleet::{Fleet, FleetHost};
 use futures::future::LocalBoxFuture;
 use host::HostRun;
+use hostvars_cache::{CowArc, HostVarsCache};
 pub use inspect::inspect;
-pub use journal::{Beginning, Ending, Journal};
-use k3sup_rs_ansible::playbook::program::{Program, TaskStep};
-use k3sup_rs_ansible::playbook::{Inherited, Layer, Playbook, Setting};
+pub use journal::{Journal, JournalFooter, JournalHeader};
+use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
+use k3sup_rs_ansible::playbook::{Inherited, Playbook, Setting, VarLayer};
 use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::safety::Rule;
+use k3sup_rs_cluster::safety::SafetyRule;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use kept::{Held, Kept};
-pub use library::{Found, Library, Shared};
+pub use library::{Library, LibraryFile, SharedSearchPaths};
 pub use listing::{ListedPlay, ListedTask, list};
-use lock::Lock;
-pub use lock::VerbLock;
+pub use lock::OperationLock;
+use lock::RunLock;
 use parking_lot::Mutex;
-pub use preflight::{Purpose, examine};
-pub use preview::{Preview, Wish, preview};
+use play_setup::LOCALHOST;
+pub use preflight::{SurveyPurpose, examine};
+pub use preview::{Preview, PreviewRequest, preview};
 use serde_json::{Value as Json, json};
 
 /// The Ansible version whose playbook semantics are implemented.
@@ -144,18 +144,18 @@ pub struct Job<'a> {
 
 /// The state of a run in progress.
 struct Run<'a> {
-    context: Rc<Context<'a>>,
-    fleet: Held<Fleet>,
+    context: Rc<RunContext<'a>>,
+    fleet: CowArc<Fleet>,
     hosts: Vec<HostRun>,
-    cluster: Held<ClusterState>,
+    cluster: CowArc<ClusterState>,
     /// The cache of host variables.
-    kept: RefCell<Kept>,
-    lock: Lock,
+    hostvars_cache: RefCell<HostVarsCache>,
+    lock: RunLock,
     /// Names of the hosts inside `--limit`.
     limit: BTreeSet<String>,
     own_vars: Arc<BTreeMap<String, Var>>,
     /// The user's answers to prompts, keyed by the location of the play that asks.
-    answers: BTreeMap<String, Arc<Layer>>,
+    answers: BTreeMap<String, Arc<VarLayer>>,
     /// The number of servers.
     servers: usize,
     plays_left: Vec<String>,
@@ -163,7 +163,7 @@ struct Run<'a> {
     start_at: Option<String>,
     changed: bool,
     /// Whether any task installs K3s on a host.
-    installs: bool,
+    installs_k3s: bool,
 }
 
 /// Returns the Ansible variables that describe how the playbook was invoked.
@@ -217,10 +217,10 @@ pub fn execute<'a>(
 }
 
 async fn run(job: Job<'_>, sink: &mut dyn EventSink) -> Result<RunSummary, Failure> {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let (found, mut playbook) = inspect::read(&job.library, job.fleet.distribution, job.playbook)?;
-    job.options.plays.complete(&mut playbook);
-    inspect::has_start(&playbook, &job.options)?;
+    job.options.plays.apply_to(&mut playbook);
+    inspect::check_start_task(&playbook, &job.options)?;
     let name = job.playbook.to_owned();
     let mut run = Run::new(job, sink)?;
     run.context.emit(&Event::Run {
@@ -231,9 +231,9 @@ async fn run(job: Job<'_>, sink: &mut dyn EventSink) -> Result<RunSummary, Failu
     if found.replaces {
         run.context.warn(format!("{name} is {}, not the built-in one", found.origin));
     }
-    let result = run.walk(&playbook).await;
-    run.lock.give_back(&run.context, &mut run.hosts).await;
-    let elapsed_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
+    let result = run.run_playbook(&playbook).await;
+    run.lock.release(&run.context, &mut run.hosts).await;
+    let elapsed_ms = u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
     if result.is_err() {
         run.context.sinks.lock().report.aborted();
     }
@@ -247,8 +247,8 @@ impl<'a> Run<'a> {
     fn new(job: Job<'a>, sink: &'a mut dyn EventSink) -> Result<Self, Failure> {
         let bad = |why: String| Failure::new(ExitCode::BadInput, why);
         let fleet = job.fleet;
-        let ones_own = job.library.is_ones_own();
-        let limit = inspect::limited(&fleet, job.options.limit.as_deref(), ones_own)?;
+        let is_user_defined = job.library.is_user_playbook();
+        let limit = inspect::limited_hosts(&fleet, job.options.limit.as_deref(), is_user_defined)?;
         let limit: BTreeSet<String> = limit.into_iter().collect();
         let mut hosts: Vec<HostRun> = fleet
             .hosts
@@ -256,26 +256,26 @@ impl<'a> Run<'a> {
             .filter(|host| limit.contains(&host.name) || host.role == Some(Role::Server))
             .map(|host| HostRun::new(host.clone(), fleet.distribution, !limit.contains(&host.name)))
             .collect();
-        if ones_own && !fleet.hosts.iter().any(|host| host.name == LOCALHOST) {
+        if is_user_defined && !fleet.hosts.iter().any(|host| host.name == LOCALHOST) {
             hosts.push(HostRun::implicit(fleet.distribution));
         }
         let cluster = ClusterState::new(&fleet.cluster_name, &fleet.token)
             .map_err(|error| bad(format!("invalid token: {error}")))?;
         let mut masker = mask::Masker::default();
-        masker.learn(cluster.secret());
+        masker.add_secret(cluster.secret());
         let vars = fleet.hosts.iter().flat_map(|host| host.vars.iter().map(|(_, var)| var));
         for var in vars.chain(fleet.extra.values()) {
             if let Var::Secret(secret) = var {
-                masker.learn(secret);
+                masker.add_secret(secret);
             }
         }
         let library = job.library;
         for host in &mut hosts {
-            host.is_played = ones_own && host.fleet.role != Some(Role::Server);
+            host.connects_lazily = is_user_defined && host.fleet.role != Some(Role::Server);
             // Built-in commands manage root's files, so `become` is the default for them.
-            host.fleet.become_ = host.fleet.become_.or((!ones_own).then_some(true));
+            host.fleet.become_ = host.fleet.become_.or((!is_user_defined).then_some(true));
         }
-        let purpose = library.verb(job.playbook);
+        let purpose = library.command_name(job.playbook);
         let engine = engine(&library);
         let about_run = json!({
             "id": job.id,
@@ -288,7 +288,7 @@ impl<'a> Run<'a> {
         let servers = hosts.iter().filter(|host| host.fleet.role == Some(Role::Server)).count();
         Ok(Self {
             start_at: job.options.plays.start_at.clone(),
-            context: Rc::new(Context {
+            context: Rc::new(RunContext {
                 options: job.options,
                 engine,
                 library,
@@ -298,24 +298,24 @@ impl<'a> Run<'a> {
                 id: job.id,
                 jobs: AtomicU32::new(0),
                 purpose,
-                sinks: Mutex::new(Sinks { report: sink, journal: job.journal }),
+                sinks: Mutex::new(EventSinks { report: sink, journal: job.journal }),
             }),
-            fleet: Held::new(fleet),
+            fleet: CowArc::new(fleet),
             hosts,
-            cluster: Held::new(cluster),
-            kept: RefCell::default(),
-            lock: Lock::default(),
+            cluster: CowArc::new(cluster),
+            hostvars_cache: RefCell::default(),
+            lock: RunLock::default(),
             limit,
             own_vars: Arc::new(own_vars),
             answers: BTreeMap::new(),
             servers,
             plays_left: Vec::new(),
             changed: false,
-            installs: false,
+            installs_k3s: false,
         })
     }
 
-    async fn walk(&mut self, playbook: &Playbook) -> Result<(), Failure> {
+    async fn run_playbook(&mut self, playbook: &Playbook) -> Result<(), Failure> {
         self.ask_for_vars(playbook)?;
         // Detect errors in the plays' hosts and files before contacting any host.
         for play in &playbook.plays {
@@ -323,23 +323,25 @@ impl<'a> Run<'a> {
             self.play_vars(play, &[])?;
         }
         self.read_ahead(playbook);
-        self.note_becoming(playbook)?;
-        self.installs =
-            self.provisioner().release_variable().is_some_and(|name| self.speaks(playbook, name));
+        self.record_root_usage(playbook)?;
+        self.installs_k3s = self
+            .provisioner()
+            .release_variable()
+            .is_some_and(|name| self.uses_variable(playbook, name));
         self.gather(playbook).await?;
         self.refuse_differing_settings()?;
         if !self.context.options.past_fence {
-            gather::check_fences(self)?;
+            initial_reads::check_fences(self)?;
         }
-        if self.installs && !self.context.options.past_fence {
-            let applies_settings = self.brings_up(playbook);
+        if self.installs_k3s && !self.context.options.past_fence {
+            let applies_settings = self.uses_bootstrap_plan(playbook);
             self.provisioner().check_release(self, applies_settings).await?;
         }
         self.decide(playbook)?;
-        if self.brings_up(playbook) {
+        if self.uses_bootstrap_plan(playbook) {
             self.warn_of_snapshots();
         }
-        if self.brings_up(playbook) && !self.context.options.skip_preflight {
+        if self.uses_bootstrap_plan(playbook) && !self.context.options.skip_preflight {
             self.preflight().await?;
         }
         self.plays_left = playbook.plays.iter().map(|play| play.name.clone()).collect();
@@ -347,7 +349,7 @@ impl<'a> Run<'a> {
             self.plays_left.remove(0);
             let end = self.play(play).await?;
             for host in &mut self.hosts {
-                host.out |= host.flow.is_dead();
+                host.is_out |= host.flow.is_dead();
             }
             if matches!(end, play::PlayEnd::Stop) {
                 break;
@@ -357,22 +359,22 @@ impl<'a> Run<'a> {
     }
 
     /// Records the hosts on which `playbook` works as root.
-    fn note_becoming(&mut self, playbook: &Playbook) -> Result<(), Failure> {
-        let is_root = |said: &Inherited| {
-            said.become_.as_ref().and_then(Setting::known) == Some(true)
-                && said.become_user.as_ref().is_none_or(|user| user.text == "root")
+    fn record_root_usage(&mut self, playbook: &Playbook) -> Result<(), Failure> {
+        let is_root = |inherited: &Inherited| {
+            inherited.become_.as_ref().and_then(Setting::known) == Some(true)
+                && inherited.become_user.as_ref().is_none_or(|user| user.text == "root")
         };
         for play in &playbook.plays {
-            let has_root = Program::ahead(play)
+            let has_root = PlayProgram::ahead(play)
                 .tasks()
                 .any(|step| is_root(&step.inherited) && step.inherited.delegate_to.is_none());
             let names: BTreeSet<String> = self.hosts_of(play)?.into_iter().collect();
             for host in &mut self.hosts {
                 // A server holds the lock and is observed in the same way, even if it is not in the
                 // play.
-                let is_in = host.witness || names.contains(host.name());
+                let is_in = host.observe_only || names.contains(host.name());
                 host.becomes |= is_in && is_root(&play.inherited);
-                host.has_root |= has_root && (is_in || !host.is_played);
+                host.has_root |= has_root && (is_in || !host.connects_lazily);
             }
         }
         Ok(())
@@ -387,8 +389,8 @@ impl<'a> Run<'a> {
             let src = src.filter(|src| from_here && !src.contains("{{"))?;
             Some((src.to_owned(), Arc::clone(&step.task.place)))
         };
-        let files = |play| Program::ahead(play).tasks().filter_map(copied).collect::<Vec<_>>();
-        let names: Vec<(String, Arc<k3sup_rs_ansible::playbook::Place>)> =
+        let files = |play| PlayProgram::ahead(play).tasks().filter_map(copied).collect::<Vec<_>>();
+        let names: Vec<(String, Arc<k3sup_rs_ansible::playbook::TaskLocation>)> =
             playbook.plays.iter().flat_map(files).collect();
         if !names.is_empty() {
             self.context.library.read_ahead(names);
@@ -400,11 +402,11 @@ impl<'a> Run<'a> {
         let findings = match self.cluster.decide(&self.hosts) {
             Ok(()) => {
                 let plan = self.cluster.plan.as_ref();
-                self.tell(plan.map_or(&[], |plan| &plan.warnings), false);
+                self.report_findings(plan.map_or(&[], |plan| &plan.warnings), false);
                 return Ok(());
             }
             // The decision does not matter if no task uses it.
-            Err(_) if !self.brings_up(playbook) => return Ok(()),
+            Err(_) if !self.uses_bootstrap_plan(playbook) => return Ok(()),
             Err(findings) => findings,
         };
         let mut failure = Failure::new(ExitCode::Refused, "it is not safe to continue");
@@ -412,11 +414,11 @@ impl<'a> Run<'a> {
         let mut servers = self.hosts.iter().filter(|h| h.fleet.role == Some(Role::Server));
         let refusing = self.hosts.iter().any(|host| host.recap.failed > 0);
         if servers.all(|host| host.recap.unreachable > 0 || host.recap.failed > 0)
-            && findings.iter().all(|finding| finding.rule == Rule::MayHaveData)
+            && findings.iter().all(|finding| finding.rule == SafetyRule::MayHaveData)
         {
             failure.code = if refusing { ExitCode::HostFailed } else { ExitCode::Unreachable };
         }
-        self.tell(&findings, true);
+        self.report_findings(&findings, true);
         for finding in findings {
             failure.message = format!("{}\n{finding}", failure.message);
             failure.hints.extend(finding.hint);
@@ -425,15 +427,15 @@ impl<'a> Run<'a> {
     }
 
     /// Returns whether any task depends on the bootstrap decision.
-    fn brings_up(&self, playbook: &Playbook) -> bool {
-        self.speaks(playbook, "bootstrap")
+    fn uses_bootstrap_plan(&self, playbook: &Playbook) -> bool {
+        self.uses_variable(playbook, "bootstrap")
     }
 
     /// Returns whether any task mentions the variable `word`.
-    fn speaks(&self, playbook: &Playbook, word: &str) -> bool {
+    fn uses_variable(&self, playbook: &Playbook, variable: &str) -> bool {
         playbook.plays.iter().any(|play| {
-            serde_json::Value::Object(play.vars.clone()).to_string().contains(word)
-                || Program::ahead(play).tasks().any(|step| self.mentions(step, word))
+            serde_json::Value::Object(play.vars.clone()).to_string().contains(variable)
+                || PlayProgram::ahead(play).tasks().any(|step| self.mentions(step, variable))
         })
     }
 
@@ -445,13 +447,13 @@ impl<'a> Run<'a> {
             host.recap.round_trips += trips;
             let idle =
                 [host.recap.ok, host.recap.failed, host.recap.skipped, host.recap.unreachable];
-            if host.witness || (host.implicit && idle == [0; 4]) {
+            if host.observe_only || (host.implicit && idle == [0; 4]) {
                 continue;
             }
             summary.round_trips_max = summary.round_trips_max.max(host.recap.round_trips);
             if host.recap.unreachable > 0 {
                 summary.unreachable.push(host.name().to_owned());
-            } else if (host.flow.is_dead() || host.out) && !host.stopped {
+            } else if (host.flow.is_dead() || host.is_out) && !host.stopped {
                 summary.failed.push(host.name().to_owned());
             }
             recaps.push(host.recap.clone());

@@ -4,25 +4,27 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use k3sup_rs_ansible::playbook::{Layer, Place, Source as _, SourceFile, layer, read_vars};
+use k3sup_rs_ansible::playbook::{
+    PlaybookSource as _, SourceFile, TaskLocation, VarLayer, layer, read_vars,
+};
 use k3sup_rs_ansible::template::is_safe_name;
 
-use super::local::{LocalContent, LocalFiles};
+use super::local_files::{LocalContent, LocalFiles};
 use super::python::Python;
-use super::texts::{home, read, shown, source_file};
+use super::source_files::{display_path, expand_home, read, source_file};
 use crate::distribution::{embedded_files, playbook_names};
 
 /// A source of playbooks and templates.
 #[derive(Clone, Debug)]
 pub struct Library {
     /// The directories whose files override built-in ones, in order of precedence.
-    directories: Vec<Directory>,
+    directories: Vec<OverrideDirectory>,
     /// Whether the playbook being run is user-defined.
-    ones_own: bool,
+    is_user_defined: bool,
     /// The name and text of an in-memory playbook.
-    given: Option<(String, String)>,
+    inline_playbook: Option<(String, String)>,
     /// Additional locations of roles and collections, besides the playbook's own.
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<SharedSearchPaths>,
     /// The local files to copy to hosts.
     files: LocalFiles,
     /// The external (Python) modules.
@@ -31,7 +33,7 @@ pub struct Library {
 
 /// Directories that several playbooks share.
 #[derive(Clone, Debug, Default)]
-pub struct Shared {
+pub struct SharedSearchPaths {
     /// The directories that contain roles.
     pub roles: Vec<String>,
     /// The directories that contain `ansible_collections`.
@@ -40,14 +42,14 @@ pub struct Shared {
 
 /// A directory whose files override built-in ones.
 #[derive(Clone, Debug)]
-struct Directory {
+struct OverrideDirectory {
     path: PathBuf,
     /// Whether the user specified the directory, in which case its top-level files count too. In
     /// the implicit working directory, only `playbooks`, `templates` and `files` are searched.
     named: bool,
 }
 
-impl Directory {
+impl OverrideDirectory {
     /// Returns the candidate paths for the file `name` of this `kind`.
     fn candidates(&self, kind: &str, name: &str) -> Vec<PathBuf> {
         let (own, below) = (self.path.join(name), self.path.join(kind).join(name));
@@ -61,7 +63,7 @@ impl Directory {
 
 /// A file and its origin.
 #[derive(Clone, Debug)]
-pub struct Found {
+pub struct LibraryFile {
     /// The file.
     pub file: SourceFile,
     /// [`Self::BUILT_IN`], or the file's path.
@@ -70,7 +72,7 @@ pub struct Found {
     pub replaces: bool,
 }
 
-impl Found {
+impl LibraryFile {
     /// The origin of a file that is compiled into the binary.
     pub const BUILT_IN: &'static str = "built in";
 }
@@ -80,7 +82,7 @@ impl Library {
     /// else those in the working directory `here`.
     pub fn new(playbook_dir: Option<&Path>, here: &Path) -> Self {
         let path = playbook_dir.unwrap_or(here).to_owned();
-        let directories = vec![Directory { path, named: playbook_dir.is_some() }];
+        let directories = vec![OverrideDirectory { path, named: playbook_dir.is_some() }];
         Self { directories, ..Self::built_in() }
     }
 
@@ -88,8 +90,8 @@ impl Library {
     pub fn built_in() -> Self {
         Self {
             directories: Vec::new(),
-            ones_own: false,
-            given: None,
+            is_user_defined: false,
+            inline_playbook: None,
             shared: Arc::default(),
             files: LocalFiles::default(),
             python: Python::default(),
@@ -98,43 +100,45 @@ impl Library {
 
     /// Marks the playbook as user-defined, so that a file that shares a built-in file's name does
     /// not count as an override.
-    pub fn of_ones_own(self) -> Self {
-        Self { ones_own: true, ..self }
+    pub fn user_defined(self) -> Self {
+        Self { is_user_defined: true, ..self }
     }
 
     /// Adds an in-memory playbook. Its files are looked up as if it were in the library's
     /// directory.
     #[must_use]
     pub fn with_playbook(self, name: &str, text: String) -> Self {
-        Self { given: Some((name.to_owned(), text)), ..self }
+        Self { inline_playbook: Some((name.to_owned(), text)), ..self }
     }
 
     /// Adds further locations of roles and collections.
     #[must_use]
-    pub fn with_shared(self, shared: Shared) -> Self {
+    pub fn with_shared(self, shared: SharedSearchPaths) -> Self {
         Self { shared: Arc::new(shared), ..self }
     }
 
-    /// Returns whether the playbook is user-defined (see [`Self::of_ones_own`]).
-    pub(crate) fn is_ones_own(&self) -> bool {
-        self.ones_own
+    /// Returns whether the playbook is user-defined (see [`Self::user_defined`]).
+    pub(crate) fn is_user_playbook(&self) -> bool {
+        self.is_user_defined
     }
 
     /// Returns the command that runs the playbook `name`: `up` for `site.yml`, `token rotate` for
     /// `token-rotate.yml`, and `play mine.yml` for a user-defined playbook.
-    pub fn verb(&self, name: &str) -> String {
+    pub fn command_name(&self, name: &str) -> String {
         match name.strip_suffix(".yml") {
-            _ if self.given.as_ref().is_some_and(|(given, _)| given == name) => name.to_owned(),
+            _ if self.inline_playbook.as_ref().is_some_and(|(given, _)| given == name) => {
+                name.to_owned()
+            }
             _ if !Self::is_built_in(name) => format!("play {name}"),
             Some("site") => "up".to_owned(),
             Some("verify-quorum") => "verify --quorum-loss".to_owned(),
             Some("verify-restore") => "verify".to_owned(),
-            Some(verb) if verb.starts_with("certificate-rotate-ca-") => {
+            Some(command) if command.starts_with("certificate-rotate-ca-") => {
                 "certificate rotate-ca".to_owned()
             }
-            Some(verb) => match verb.strip_prefix("secrets-encrypt-") {
+            Some(command) => match command.strip_prefix("secrets-encrypt-") {
                 Some(what) => format!("secrets-encrypt {what}"),
-                None => verb.replacen('-', " ", 1),
+                None => command.replacen('-', " ", 1),
             },
             None => name.to_owned(),
         }
@@ -147,33 +151,33 @@ impl Library {
     }
 
     /// Returns the playbook `name`, for example `site.yml`.
-    pub fn playbook(&self, name: &str) -> Result<Found, String> {
-        if let Some((_, text)) = self.given.as_ref().filter(|(given, _)| given == name) {
-            let directory = self.directories.first().map(|directory| shown(&directory.path));
+    pub fn playbook(&self, name: &str) -> Result<LibraryFile, String> {
+        if let Some((_, text)) = self.inline_playbook.as_ref().filter(|(given, _)| given == name) {
+            let directory = self.directories.first().map(|directory| display_path(&directory.path));
             let directory = directory.unwrap_or_default();
             let file = SourceFile { name: name.to_owned(), text: text.clone(), directory };
-            return Ok(Found { file, origin: "typed".to_owned(), replaces: false });
+            return Ok(LibraryFile { file, origin: "typed".to_owned(), replaces: false });
         }
         self.find("playbooks", name)
     }
 
     /// Returns the template `name`, for example `server.yaml.j2`.
-    pub fn template(&self, name: &str) -> Result<Found, String> {
+    pub fn template(&self, name: &str) -> Result<LibraryFile, String> {
         self.find("templates", name)
     }
 
     /// Returns the template `name` for a task defined at `place`.
-    pub fn template_at(&self, name: &str, place: &Place) -> Result<Found, String> {
+    pub fn template_at(&self, name: &str, place: &TaskLocation) -> Result<LibraryFile, String> {
         self.found_at("templates", name, place).unwrap_or_else(|| self.template(name))
     }
 
     /// Returns the variables file `name` for a play or task defined at `place`.
-    pub fn vars_at(&self, name: &str, place: &Place) -> Result<Found, String> {
+    pub fn vars_at(&self, name: &str, place: &TaskLocation) -> Result<LibraryFile, String> {
         self.found_at("vars", name, place).unwrap_or_else(|| self.playbook(name))
     }
 
     /// Returns the file `name` for a `copy` task defined at `place`.
-    pub fn file_at(&self, name: &str, place: &Place) -> Result<LocalContent, String> {
+    pub fn file_at(&self, name: &str, place: &TaskLocation) -> Result<LocalContent, String> {
         let Some(path) = self.path_at("files", name, place).filter(|path| path.is_file()) else {
             return self.file(name);
         };
@@ -183,11 +187,11 @@ impl Library {
 
     /// Returns the path of `name` for a task defined at `place`, searching the `kind`
     /// subdirectories and their parents.
-    pub fn path_at(&self, kind: &str, name: &str, place: &Place) -> Option<PathBuf> {
-        if !self.ones_own {
+    pub fn path_at(&self, kind: &str, name: &str, place: &TaskLocation) -> Option<PathBuf> {
+        if !self.is_user_defined {
             return None;
         }
-        let name = home(name);
+        let name = expand_home(name);
         let below = |directory: &String| {
             let directory = Path::new(directory);
             [directory.join(kind).join(&name), directory.join(&name)]
@@ -197,18 +201,18 @@ impl Library {
 
     /// Returns the variables of a group that a playbook created, from `group_vars` next to the
     /// playbook and in the inventory's directory.
-    pub(super) fn group_vars(&self, inventory: &str, group: &str) -> Layer {
+    pub(super) fn group_vars(&self, inventory: &str, group: &str) -> VarLayer {
         let own = self.directories.iter().map(|directory| directory.path.clone());
         let mut places = vec![PathBuf::from(inventory)];
         places.extend(own);
-        let mut vars = Layer::new();
+        let mut vars = VarLayer::new();
         for place in places {
             let place = place.join("group_vars");
             let ending = |ending: &str| place.join(format!("{group}{ending}"));
             let mut files: Vec<PathBuf> = ["", ".yml", ".yaml", ".json"].map(ending).to_vec();
             let below = self.list(&place.join(group).to_string_lossy()).unwrap_or_default();
             files.extend(below.iter().map(|name| place.join(group).join(name)));
-            let files = files.iter().filter(|path| self.ones_own && path.is_file());
+            let files = files.iter().filter(|path| self.is_user_defined && path.is_file());
             for file in files.filter_map(|path| source_file(path).ok()) {
                 vars.extend(read_vars(&file).map(|map| layer(&map)).unwrap_or_default());
             }
@@ -223,16 +227,22 @@ impl Library {
 
     /// Returns the directories around `place` that may have modules in `library`, and the
     /// directories that contain collections.
-    pub(super) fn around(&self, place: &Place) -> (Vec<String>, Vec<String>) {
+    pub(super) fn module_search_paths(&self, place: &TaskLocation) -> (Vec<String>, Vec<String>) {
         let places = place.searched();
         let beside = places.iter().map(|place| format!("{place}/collections"));
         let collections = beside.chain(self.shared.collections.iter().cloned()).collect();
         (places, collections)
     }
 
-    fn found_at(&self, kind: &str, name: &str, place: &Place) -> Option<Result<Found, String>> {
+    fn found_at(
+        &self,
+        kind: &str,
+        name: &str,
+        place: &TaskLocation,
+    ) -> Option<Result<LibraryFile, String>> {
         let path = self.path_at(kind, name, place).filter(|path| path.is_file())?;
-        let found = |file: SourceFile| Found { origin: file.name.clone(), file, replaces: false };
+        let found =
+            |file: SourceFile| LibraryFile { origin: file.name.clone(), file, replaces: false };
         Some(source_file(&path).map(found))
     }
 
@@ -257,7 +267,7 @@ impl Library {
 
     /// Starts hashing the large ones among `files` in the background, while connections to hosts
     /// are being opened.
-    pub(super) fn read_ahead(&self, files: Vec<(String, Arc<Place>)>) {
+    pub(super) fn read_ahead(&self, files: Vec<(String, Arc<TaskLocation>)>) {
         let library = self.clone();
         // Errors are reported when a task requests the file.
         std::thread::spawn(move || {
@@ -267,9 +277,9 @@ impl Library {
         });
     }
 
-    fn find(&self, kind: &str, name: &str) -> Result<Found, String> {
+    fn find(&self, kind: &str, name: &str) -> Result<LibraryFile, String> {
         if !is_safe_name(name) {
-            let why = if self.ones_own {
+            let why = if self.is_user_defined {
                 "there is no such file"
             } else {
                 "the name leaves its directory"
@@ -277,28 +287,29 @@ impl Library {
             return Err(why.to_owned());
         }
         let path = format!("{kind}/{name}");
-        let built_in = embedded_files().find(|(known, _)| *known == path).map(|(_, text)| Found {
-            file: SourceFile {
-                name: path.clone(),
-                text: (*text).to_owned(),
-                directory: String::new(),
-            },
-            origin: Found::BUILT_IN.to_owned(),
-            replaces: false,
-        });
+        let built_in =
+            embedded_files().find(|(known, _)| *known == path).map(|(_, text)| LibraryFile {
+                file: SourceFile {
+                    name: path.clone(),
+                    text: (*text).to_owned(),
+                    directory: String::new(),
+                },
+                origin: LibraryFile::BUILT_IN.to_owned(),
+                replaces: false,
+            });
         for directory in &self.directories {
             for candidate in directory.candidates(kind, name) {
-                let root = Some(&*directory.path).filter(|_| !self.ones_own);
+                let root = Some(&*directory.path).filter(|_| !self.is_user_defined);
                 if let Some(text) = read(&candidate, root)? {
                     if let Some(built_in) = built_in.as_ref().filter(|it| it.file.text == text) {
                         return Ok(built_in.clone());
                     }
                     let origin = candidate.display().to_string();
-                    let parent = candidate.parent().filter(|_| self.ones_own);
-                    let directory = parent.map_or_else(String::new, shown);
+                    let parent = candidate.parent().filter(|_| self.is_user_defined);
+                    let directory = parent.map_or_else(String::new, display_path);
                     let file = SourceFile { name: origin.clone(), text, directory };
-                    let replaces = built_in.is_some() && !self.ones_own;
-                    return Ok(Found { file, origin, replaces });
+                    let replaces = built_in.is_some() && !self.is_user_defined;
+                    return Ok(LibraryFile { file, origin, replaces });
                 }
             }
         }
@@ -317,10 +328,10 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let library = Library::new(None, directory.path());
         assert_eq!(library.playbook("site.yml").unwrap().origin, "built in");
-        assert_eq!(library.verb("site.yml"), "up");
-        assert_eq!(library.verb("mine.yml"), "play mine.yml");
-        let verb = library.verb("secrets-encrypt-rotate-keys.yml");
-        assert_eq!(verb, "secrets-encrypt rotate-keys");
+        assert_eq!(library.command_name("site.yml"), "up");
+        assert_eq!(library.command_name("mine.yml"), "play mine.yml");
+        let command = library.command_name("secrets-encrypt-rotate-keys.yml");
+        assert_eq!(command, "secrets-encrypt rotate-keys");
         fs::create_dir(directory.path().join("playbooks")).unwrap();
         let path = directory.path().join("playbooks/site.yml");
         fs::write(&path, "[]").unwrap();

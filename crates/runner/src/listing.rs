@@ -3,14 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use k3sup_rs_ansible::playbook::program::Program;
+use k3sup_rs_ansible::playbook::program::PlayProgram;
 use k3sup_rs_ansible::playbook::{Play, layer};
 use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_core::error::Failure;
 use serde::Serialize;
 
-use super::begin::select;
-use super::inspect::{inspect, limited, read};
+use super::inspect::{inspect, limited_hosts, read};
+use super::play_setup::select;
 use super::{Fleet, Library, Options};
 
 /// A play as a run would execute it.
@@ -49,7 +49,7 @@ pub fn list(
 ) -> Result<Vec<ListedPlay>, Failure> {
     let limit = options.limit.as_deref();
     inspect(library, playbook, fleet, limit)?;
-    let left: BTreeSet<String> = limited(fleet, limit, true)?.into_iter().collect();
+    let left: BTreeSet<String> = limited_hosts(fleet, limit, true)?.into_iter().collect();
     let engine = Engine::new();
     let listed = |play: &Play| {
         let vars = Vars::default().with(layer(&play.vars)).with(fleet.extra.clone());
@@ -59,7 +59,7 @@ pub fn list(
         let hosts = select(fleet, &pattern, true).unwrap_or_default().into_iter();
         let hosts = hosts.filter(|host| limit.is_none() || left.contains(*host));
         let hosts = hosts.map(str::to_owned).collect();
-        let program = Program::of(play);
+        let program = PlayProgram::of(play);
         let tasks = program.tasks().filter(|step| options.is_wanted(&step.inherited.tags));
         let tasks = tasks.map(|step| ListedTask {
             name: step.full_name(&step.task.name),

@@ -9,19 +9,19 @@ use k3sup_rs_cluster::protocol::{Change, HostErrorKind, LockHolder, Read};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use sha2::{Digest, Sha256};
 
-use super::context::Context;
+use super::context::RunContext;
 use super::host::HostRun;
-use super::notes::{HOLDER_BYTES_MAX, LOCK};
 use super::operator::owner;
+use super::run_files::{HOLDER_BYTES_MAX, LOCK};
 
 /// The lifetime of a lock that is no longer renewed, in milliseconds. It exceeds the longest step,
 /// which is a start that waits for a quorum.
 const TTL_MS: u64 = 10 * 60 * 1000;
 
 /// The lock, on one host, of a command that consists of several runs.
-pub struct VerbLock;
+pub struct OperationLock;
 
-impl VerbLock {
+impl OperationLock {
     /// Returns the read that reports the lock's holder.
     pub fn read(root: &str) -> Read {
         Read::File { path: format!("{root}{LOCK}"), bytes_max: HOLDER_BYTES_MAX }
@@ -34,19 +34,19 @@ impl VerbLock {
         Change::Lock {
             path: format!("{root}{LOCK}"),
             holder: LockHolder {
-                id: named(id),
+                id: qualified_holder_id(id),
                 owner: owner(),
                 purpose: purpose.to_owned(),
                 ..LockHolder::default()
             },
             ttl_ms: TTL_MS,
-            steal: steal || other.is_some_and(|other| is_left_behind(&other)),
+            steal: steal || other.is_some_and(|other| is_stale_local_lock(&other)),
         }
     }
 
     /// Returns the change that releases the lock.
     pub fn give_back(root: &str, id: &str) -> Change {
-        Change::Unlock { path: format!("{root}{LOCK}"), id: named(id) }
+        Change::Unlock { path: format!("{root}{LOCK}"), id: qualified_holder_id(id) }
     }
 
     /// Returns the user, machine and process that are recorded as the lock's owner.
@@ -57,47 +57,48 @@ impl VerbLock {
 
 /// The locks that a run holds.
 #[derive(Debug, Default)]
-pub(super) struct Lock {
+pub(super) struct RunLock {
     /// The indices of the locked hosts.
     held: BTreeSet<usize>,
     taken: bool,
 }
 
-impl Lock {
+impl RunLock {
     /// Acquires the lock, unless it is already held, on all servers, or on all hosts if there are
     /// no servers. The first host in inventory order is locked first, so that exactly one of two
     /// competing operators wins. The others are then locked concurrently.
     pub(super) async fn take(
         &mut self,
-        context: &Context<'_>,
+        context: &RunContext<'_>,
         hosts: &mut [HostRun],
     ) -> Result<(), Failure> {
         if self.taken {
             return Ok(());
         }
         let is_server = |host: &HostRun| host.fleet.role == Some(Role::Server);
-        let usable = |host: &HostRun| host.notes.is_placed() && !host.out;
+        let usable = |host: &HostRun| host.notes.has_paths() && !host.is_out;
         let servers = hosts.iter().any(|host| is_server(host) && usable(host));
         let wanted = |host: &HostRun| usable(host) && (!servers || is_server(host));
         let mut wanted = hosts.iter_mut().enumerate().filter(|(_, host)| wanted(host));
         let mut failure = None;
-        if let Some((place, first)) = wanted.next() {
+        if let Some((host_index, first)) = wanted.next() {
             match lock(context, first).await {
-                Ok(()) => self.held.extend([place]),
+                Ok(()) => self.held.extend([host_index]),
                 Err(error) => failure = Some(error),
             }
         }
         if failure.is_none() {
-            let others = wanted.map(async |(place, host)| (place, lock(context, host).await));
-            for (place, locked) in join_all(others).await {
+            let others =
+                wanted.map(async |(host_index, host)| (host_index, lock(context, host).await));
+            for (host_index, locked) in join_all(others).await {
                 match locked {
-                    Ok(()) => self.held.extend([place]),
+                    Ok(()) => self.held.extend([host_index]),
                     Err(error) => failure = failure.or(Some(error)),
                 }
             }
         }
         if let Some(failure) = failure {
-            self.give_back(context, hosts).await;
+            self.release(context, hosts).await;
             return Err(failure);
         }
         self.taken = true;
@@ -105,16 +106,19 @@ impl Lock {
     }
 
     /// Releases the lock wherever it is held. On a host that was lost, the lock expires by itself.
-    pub(super) async fn give_back(&mut self, context: &Context<'_>, hosts: &mut [HostRun]) {
+    pub(super) async fn release(&mut self, context: &RunContext<'_>, hosts: &mut [HostRun]) {
         self.taken = false;
         let held = std::mem::take(&mut self.held);
-        let holds = |place: usize, host: &HostRun| held.contains(&place) && host.is_connected();
-        let hosts = hosts.iter_mut().enumerate().filter(|(place, host)| holds(*place, host));
+        let holds =
+            |host_index: usize, host: &HostRun| held.contains(&host_index) && host.is_connected();
+        let hosts =
+            hosts.iter_mut().enumerate().filter(|(host_index, host)| holds(*host_index, host));
         join_all(hosts.map(async |(_, host)| {
             let path = host.notes.lock.clone();
             let unlock = Change::Unlock { path, id: holder_id(context) };
-            let user = host.writes_as();
-            if let Err(error) = host.insist(context, user.as_deref(), vec![unlock]).await {
+            let user = host.writing_user();
+            if let Err(error) = host.apply_idempotent(context, user.as_deref(), vec![unlock]).await
+            {
                 context.warn(format!("{}: cannot release the lock: {error}", host.name()));
             }
         }))
@@ -123,7 +127,7 @@ impl Lock {
 }
 
 /// Acquires the lock on one host.
-async fn lock(context: &Context<'_>, host: &mut HostRun) -> Result<(), Failure> {
+async fn lock(context: &RunContext<'_>, host: &mut HostRun) -> Result<(), Failure> {
     let change = Change::Lock {
         path: host.notes.lock.clone(),
         holder: LockHolder {
@@ -133,7 +137,8 @@ async fn lock(context: &Context<'_>, host: &mut HostRun) -> Result<(), Failure> 
             ..LockHolder::default()
         },
         ttl_ms: TTL_MS,
-        steal: context.options.break_lock || host.notes.holder.as_ref().is_some_and(is_left_behind),
+        steal: context.options.break_lock
+            || host.notes.holder.as_ref().is_some_and(is_stale_local_lock),
     };
     if let Change::Lock { steal: true, .. } = &change
         && let Some(other) = &host.notes.holder
@@ -145,8 +150,8 @@ async fn lock(context: &Context<'_>, host: &mut HostRun) -> Result<(), Failure> 
             other.purpose
         ));
     }
-    let user = host.writes_as();
-    let answer = host.insist(context, user.as_deref(), vec![change]).await;
+    let user = host.writing_user();
+    let answer = host.apply_idempotent(context, user.as_deref(), vec![change]).await;
     let name = host.name();
     let message = match answer.map(|mut answers| answers.pop()) {
         Ok(Some(Ok(_))) => return Ok(()),
@@ -166,15 +171,15 @@ async fn lock(context: &Context<'_>, host: &mut HostRun) -> Result<(), Failure> 
 
 /// Returns whether the lock belongs to a dead process on the control node, in which case there is
 /// no need to wait for it to expire.
-fn is_left_behind(other: &LockHolder) -> bool {
-    let (Some((_, place)), Some((_, pid))) =
+fn is_stale_local_lock(other: &LockHolder) -> bool {
+    let (Some((_, space)), Some((_, pid))) =
         (other.id.rsplit_once('@'), other.owner.rsplit_once(" pid "))
     else {
         return false;
     };
     let pid = pid.parse().ok().and_then(rustix::process::Pid::from_raw);
     let gone = |pid| rustix::process::test_kill_process(pid) == Err(rustix::io::Errno::SRCH);
-    process_space().is_some_and(|own| own == place) && pid.is_some_and(gone)
+    process_space().is_some_and(|own| own == space) && pid.is_some_and(gone)
 }
 
 /// Returns an identifier for the scope in which PIDs are comparable: this kernel boot and PID
@@ -187,11 +192,11 @@ fn process_space() -> Option<String> {
 }
 
 /// Returns this run's lock holder ID.
-fn holder_id(context: &Context<'_>) -> String {
-    named(&context.id)
+fn holder_id(context: &RunContext<'_>) -> String {
+    qualified_holder_id(&context.id)
 }
 
-fn named(id: &str) -> String {
+fn qualified_holder_id(id: &str) -> String {
     match process_space() {
         Some(space) => format!("{id}@{space}"),
         None => id.to_owned(),

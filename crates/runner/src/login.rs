@@ -4,7 +4,7 @@
 use k3sup_rs_ansible::inventory::CONNECTION_VARIABLES;
 use k3sup_rs_ansible::plan::keywords;
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::playbook::{Inherited, Layer, Play};
+use k3sup_rs_ansible::playbook::{Inherited, Play, VarLayer};
 use k3sup_rs_ansible::template::{Engine, TemplateError, Var, Vars};
 use serde_json::Value as Json;
 
@@ -14,48 +14,58 @@ use super::vars::PlayVars;
 
 impl Run<'_> {
     /// Switches the hosts at the indices `places` to the connection settings of `play`.
-    pub(super) fn log_in_for_play(&mut self, play: &Play, vars: &PlayVars, places: &[usize]) {
+    pub(super) fn log_in_for_play(&mut self, play: &Play, vars: &PlayVars, host_indices: &[usize]) {
         let scope = self.scope(vars);
-        for &place in places {
-            let Some(host) = self.hosts.get_mut(place) else { continue };
-            let vars = scope.task(host, &serde_json::Map::new(), Layer::new());
+        for &host_index in host_indices {
+            let Some(host) = self.hosts.get_mut(host_index) else { continue };
+            let vars = scope.task(host, &serde_json::Map::new(), VarLayer::new());
             host.log_in(login(&self.context.engine, &host.fleet, &play.inherited, &vars));
         }
     }
 
     /// Switches the hosts at the indices `places` to the connection settings of `step`, unless it
     /// runs elsewhere.
-    pub(super) fn log_in_for_task(&mut self, step: &TaskStep, vars: &PlayVars, places: &[usize]) {
-        let said = &step.inherited;
-        let is_local = said.connection.as_ref().is_some_and(|it| it.text.ends_with("local"));
-        if !self.context.library.is_ones_own() || said.delegate_to.is_some() || is_local {
+    pub(super) fn log_in_for_task(
+        &mut self,
+        step: &TaskStep,
+        vars: &PlayVars,
+        host_indices: &[usize],
+    ) {
+        let inherited = &step.inherited;
+        let is_local = inherited.connection.as_ref().is_some_and(|it| it.text.ends_with("local"));
+        if !self.context.library.is_user_playbook() || inherited.delegate_to.is_some() || is_local {
             return;
         }
         let scope = self.scope(vars);
-        for &place in places {
-            let Some(host) = self.hosts.get_mut(place) else { continue };
-            let vars = scope.step(host, step, &Layer::new(), Layer::new());
-            host.log_in(login(&self.context.engine, &host.fleet, said, &vars));
+        for &host_index in host_indices {
+            let Some(host) = self.hosts.get_mut(host_index) else { continue };
+            let vars = scope.step(host, step, &VarLayer::new(), VarLayer::new());
+            host.log_in(login(&self.context.engine, &host.fleet, inherited, &vars));
         }
     }
 }
 
 /// Returns the connection variables that differ from the inventory's. As in Ansible, a variable
 /// overrides a keyword.
-fn login(engine: &Engine, host: &FleetHost, said: &Inherited, vars: &Vars) -> Layer {
-    let text = |said| keywords::text(engine, said, vars).ok().flatten();
-    let port = keywords::said(engine, said.port.as_ref(), 0, vars).ok().filter(|port| *port > 0);
+fn login(engine: &Engine, host: &FleetHost, inherited: &Inherited, vars: &Vars) -> VarLayer {
+    let text = |inherited| keywords::text(engine, inherited, vars).ok().flatten();
+    let port = keywords::eval_keyword(engine, inherited.port.as_ref(), 0, vars)
+        .ok()
+        .filter(|port| *port > 0);
     let keywords = [
-        ("user", text(said.remote_user.as_ref())),
+        ("user", text(inherited.remote_user.as_ref())),
         ("port", port.map(|port| port.to_string())),
-        ("connection", text(said.connection.as_ref())),
-        ("become_method", text(said.become_method.as_ref()).filter(|it| !it.ends_with("sudo"))),
+        ("connection", text(inherited.connection.as_ref())),
+        (
+            "become_method",
+            text(inherited.become_method.as_ref()).filter(|it| !it.ends_with("sudo")),
+        ),
     ];
-    let mut login = Layer::new();
-    for (word, value) in keywords {
+    let mut login = VarLayer::new();
+    for (suffix, value) in keywords {
         let Some(value) = value else { continue };
-        let name = format!("ansible_{word}");
-        if host.vars.get(&name).or(vars.get(&format!("ansible_ssh_{word}"))).is_none() {
+        let name = format!("ansible_{suffix}");
+        if host.vars.get(&name).or(vars.get(&format!("ansible_ssh_{suffix}"))).is_none() {
             login.insert(name, Var::Plain(value.trim_start_matches("ansible.builtin.").into()));
         }
     }
@@ -85,28 +95,28 @@ fn login(engine: &Engine, host: &FleetHost, said: &Inherited, vars: &Vars) -> La
 pub(super) fn user(
     engine: &Engine,
     host: &FleetHost,
-    said: &Inherited,
+    inherited: &Inherited,
     vars: &Vars,
 ) -> Result<Option<String>, TemplateError> {
     let value = |name: &str| {
-        let is_said = vars.host() == Some(&host.name) && vars.get(name).is_some();
+        let is_set = vars.host() == Some(&host.name) && vars.get(name).is_some();
         let value = || engine.evaluate(&Json::String(format!("{{{{ {name} }}}}")), vars);
-        is_said
+        is_set
             .then(value)
             .transpose()
             .map(|found| found.map(|it| it.value).filter(|it| !it.is_null()))
     };
-    let becomes = value("ansible_become")?.as_ref().and_then(keywords::Value::of);
+    let becomes = value("ansible_become")?.as_ref().and_then(keywords::KeywordValue::of);
     let becomes = match becomes.or(host.become_) {
         Some(becomes) => becomes,
-        None => keywords::said(engine, said.become_.as_ref(), false, vars)?,
+        None => keywords::eval_keyword(engine, inherited.become_.as_ref(), false, vars)?,
     };
     if !becomes {
         return Ok(None);
     }
     let user = match value("ansible_become_user")? {
         Some(Json::String(user)) => Some(user),
-        _ => keywords::text(engine, said.become_user.as_ref(), vars)?,
+        _ => keywords::text(engine, inherited.become_user.as_ref(), vars)?,
     };
     Ok(Some(user.unwrap_or_else(|| host.become_user.clone())))
 }

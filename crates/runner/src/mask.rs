@@ -17,7 +17,7 @@ pub(super) struct Masker {
 
 impl Masker {
     /// Registers a secret to mask.
-    pub(super) fn learn(&mut self, secret: &Secret) {
+    pub(super) fn add_secret(&mut self, secret: &Secret) {
         if secret.expose().len() >= LENGTH_MIN && !self.secrets.contains(secret) {
             self.secrets.push(secret.clone());
             self.secrets.sort_by_key(|secret| std::cmp::Reverse(secret.expose().len()));
@@ -58,8 +58,8 @@ mod tests {
     #[test]
     fn secrets_and_escapes_are_gone_wherever_they_are() {
         let mut masker = Masker::default();
-        masker.learn(&Secret::new("hunter22"));
-        masker.learn(&Secret::new("K10ab::server:hunter22"));
+        masker.add_secret(&Secret::new("hunter22"));
+        masker.add_secret(&Secret::new("K10ab::server:hunter22"));
         let text = "x hunter22 y K10ab::server:hunter22 \u{1b}[31mred\r\u{202e}";
         assert_eq!(masker.text(text), "x ******** y ******** [31mred");
     }

@@ -1,28 +1,28 @@
 //! Implements `meta` tasks, which control the run itself.
 
-use k3sup_rs_ansible::playbook::Layer;
-use k3sup_rs_ansible::playbook::program::{Flow, Program, TaskStep};
+use k3sup_rs_ansible::playbook::VarLayer;
+use k3sup_rs_ansible::playbook::program::{HostFlow, PlayProgram, TaskStep};
 use k3sup_rs_core::error::Failure;
 use serde_json::Value as Json;
 
 use super::Run;
-use super::play::Playing;
+use super::play::PlayState;
 
 impl Run<'_> {
     /// Performs the action of `step` on the hosts whose conditions hold.
     pub(super) async fn meta(
         &mut self,
-        playing: &mut Playing<'_>,
-        program: &Program,
+        playing: &mut PlayState<'_>,
+        program: &PlayProgram,
         step: &TaskStep,
         wave: &[usize],
     ) -> Result<(), Failure> {
         let action = step.task.args.get("action").and_then(Json::as_str).unwrap_or_default();
-        let places = self.coming(wave, step);
+        let host_indices = self.hosts_reaching(wave, step);
         let scope = self.scope(&playing.vars);
-        let holds = |place: &usize| {
-            let Some(host) = self.hosts.get(*place) else { return false };
-            let vars = scope.step(host, step, &Layer::new(), Layer::new());
+        let holds = |host_index: &usize| {
+            let Some(host) = self.hosts.get(*host_index) else { return false };
+            let vars = scope.step(host, step, &VarLayer::new(), VarLayer::new());
             let held = k3sup_rs_ansible::plan::conditions(
                 &self.context.engine,
                 &step.inherited.when,
@@ -30,14 +30,14 @@ impl Run<'_> {
             );
             matches!(held, Ok(None))
         };
-        let chosen: Vec<usize> = places.into_iter().filter(holds).collect();
+        let chosen: Vec<usize> = host_indices.into_iter().filter(holds).collect();
         drop(scope);
         if chosen.is_empty() {
             return Ok(());
         }
-        let mut each = |places: &[usize], change: &dyn Fn(&mut super::host::HostRun)| {
-            for place in places {
-                self.hosts.get_mut(*place).into_iter().for_each(change);
+        let mut each = |host_indices: &[usize], change: &dyn Fn(&mut super::host::HostRun)| {
+            for host_index in host_indices {
+                self.hosts.get_mut(*host_index).into_iter().for_each(change);
             }
         };
         match action {
@@ -49,7 +49,7 @@ impl Run<'_> {
             "end_host" => each(&chosen, &|host| host.ended_play = true),
             "end_role" => each(&chosen, &|host| host.flow.end_role(step)),
             "clear_facts" => each(&chosen, &|host| host.clear_facts()),
-            "clear_host_errors" => each(&chosen, &|host| host.flow = Flow::default()),
+            "clear_host_errors" => each(&chosen, &|host| host.flow = HostFlow::default()),
             "reset_connection" => each(&chosen, &|host| host.log_out()),
             // The inventory is read on every run.
             "noop" | "refresh_inventory" => {}

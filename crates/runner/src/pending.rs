@@ -1,12 +1,12 @@
 //! Makes pending handlers survive a run that dies. Each one is a marker file on the host, created
 //! in the same request as the change that notified it and removed once the handler has run.
 
-use k3sup_rs_ansible::playbook::program::Program;
+use k3sup_rs_ansible::playbook::program::PlayProgram;
 use k3sup_rs_cluster::protocol::{Change, FileContent};
 use k3sup_rs_ssh::RemoteError;
 use sha2::{Digest, Sha256};
 
-use super::context::Context;
+use super::context::RunContext;
 use super::host::HostRun;
 
 fn path(host: &HostRun, name: &str) -> String {
@@ -20,8 +20,12 @@ fn file_name(host: &HostRun, name: &str) -> String {
         name.chars().map(|each| if each.is_ascii_alphanumeric() { each } else { '_' }).collect();
     match host.play.as_deref() {
         Some(play) => {
-            let whose = hex::encode(Sha256::digest(format!("{play}\0{name}")));
-            format!("{}-{}", plain.get(..64).unwrap_or(&plain), whose.get(..16).unwrap_or_default())
+            let play_hash = hex::encode(Sha256::digest(format!("{play}\0{name}")));
+            format!(
+                "{}-{}",
+                plain.get(..64).unwrap_or(&plain),
+                play_hash.get(..16).unwrap_or_default()
+            )
         }
         None => plain,
     }
@@ -30,19 +34,20 @@ fn file_name(host: &HostRun, name: &str) -> String {
 /// Returns the changes that create missing markers for the handlers `names`, or all of them if
 /// `again` is set because their state is unknown. The changes are meant for the request of `user`.
 /// Markers that belong to another user are created immediately instead.
-pub(super) async fn owe(
-    context: &Context<'_>,
+pub(super) async fn mark_pending(
+    context: &RunContext<'_>,
     host: &mut HostRun,
     user: Option<&str>,
     names: &[String],
     again: bool,
 ) -> Result<Vec<Change>, RemoteError> {
-    let changes = if host.notes.is_placed() { marks(host, names, again) } else { Vec::new() };
-    let writer = host.writes_as();
+    let changes =
+        if host.notes.has_paths() { marker_changes(host, names, again) } else { Vec::new() };
+    let writer = host.writing_user();
     if changes.is_empty() || writer.as_deref() == user {
         return Ok(changes);
     }
-    let answers = host.insist(context, writer.as_deref(), changes).await?;
+    let answers = host.apply_idempotent(context, writer.as_deref(), changes).await?;
     if let Some(error) = answers.into_iter().find_map(Result::err) {
         context.warn(format!(
             "{}: cannot create the marker for a pending handler: {error}",
@@ -52,14 +57,14 @@ pub(super) async fn owe(
     Ok(Vec::new())
 }
 
-fn marks(host: &mut HostRun, names: &[String], again: bool) -> Vec<Change> {
+fn marker_changes(host: &mut HostRun, names: &[String], again: bool) -> Vec<Change> {
     let mut changes = Vec::new();
     for name in names {
-        if host.owed.contains(name) && !again {
+        if host.pending_handlers.contains(name) && !again {
             continue;
         }
         let directory = host.notes.directory.clone();
-        if changes.is_empty() && (host.owed.is_empty() || again) {
+        if changes.is_empty() && (host.pending_handlers.is_empty() || again) {
             changes.push(Change::MakeDirectory {
                 path: directory,
                 mode: 0o700,
@@ -76,13 +81,13 @@ fn marks(host: &mut HostRun, names: &[String], again: bool) -> Vec<Change> {
             backup: false,
             validate: Vec::new(),
         });
-        host.owed.insert(name.clone());
+        host.pending_handlers.insert(name.clone());
     }
     changes
 }
 
 /// Notifies the handlers that an earlier run left pending. Called at the start of a play.
-pub(super) fn recall(host: &mut HostRun, handlers: &Program) {
+pub(super) fn restore_pending(host: &mut HostRun, handlers: &PlayProgram) {
     let known = handlers.tasks().flat_map(|step| {
         let name = &step.task.name;
         let full = step.role().map(|_| step.full_name(name));
@@ -91,14 +96,17 @@ pub(super) fn recall(host: &mut HostRun, handlers: &Program) {
     for name in known {
         if host.notes.marks.contains(&file_name(host, &name)) {
             host.notified.push(name.clone());
-            host.owed.insert(name);
+            host.pending_handlers.insert(name);
         }
     }
 }
 
 /// Removes the markers after the handlers have run.
-pub(super) async fn settle(context: &Context<'_>, host: &mut HostRun) -> Result<(), RemoteError> {
-    let names = std::mem::take(&mut host.owed);
+pub(super) async fn clear_markers(
+    context: &RunContext<'_>,
+    host: &mut HostRun,
+) -> Result<(), RemoteError> {
+    let names = std::mem::take(&mut host.pending_handlers);
     let gone: Vec<String> = names.iter().map(|name| file_name(host, name)).collect();
     host.notes.marks.retain(|mark| !gone.contains(mark));
     let changes: Vec<Change> =
@@ -106,8 +114,8 @@ pub(super) async fn settle(context: &Context<'_>, host: &mut HostRun) -> Result<
     if changes.is_empty() || context.options.check {
         return Ok(());
     }
-    let user = host.writes_as();
-    let answers = host.insist(context, user.as_deref(), changes).await?;
+    let user = host.writing_user();
+    let answers = host.apply_idempotent(context, user.as_deref(), changes).await?;
     if let Some(error) = answers.into_iter().find_map(Result::err) {
         context.warn(format!(
             "{}: cannot remove the marker for a pending handler: {error}",

@@ -5,45 +5,47 @@ use std::sync::Arc;
 
 use futures::future::{FutureExt, LocalBoxFuture};
 use k3sup_rs_ansible::plan::keywords;
-use k3sup_rs_ansible::playbook::program::{Flow, Program, Step};
-use k3sup_rs_ansible::playbook::{Opened, Order, Play};
+use k3sup_rs_ansible::playbook::program::{HostFlow, PlayProgram, ProgramStep};
+use k3sup_rs_ansible::playbook::{HostOrder, IncludedTasks, Play};
 use k3sup_rs_ansible::template::Vars;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
 use super::event::{Event, Status, TaskResult};
-use super::vars::{PlayVars, Scope};
+use super::vars::{PlayVars, VarScope};
 use super::{Run, pending};
 
 /// The overall outcome of a play.
 pub(super) enum PlayEnd {
     /// The next play can start.
-    GoOn,
+    Continue,
     /// So many hosts failed that the run ends.
     Stop,
 }
 
 /// The state of a play in progress.
-pub(super) struct Playing<'a> {
+pub(super) struct PlayState<'a> {
     pub(super) play: &'a Play,
     pub(super) vars: PlayVars,
     /// The play's handlers, followed by those added by includes.
-    pub(super) handlers: Program,
+    pub(super) handlers: PlayProgram,
     /// The role dependencies that have already run, with their parameters.
     pub(super) done: Vec<String>,
     /// Whether `meta: end_play` has ended the play for the remaining hosts.
     pub(super) is_over: bool,
 }
 
-impl Playing<'_> {
+impl PlayState<'_> {
     /// Adds the handlers and role variables of an include to the rest of the play.
-    pub(super) fn gain(&mut self, opened: &Opened) {
-        let more = Program::handlers(self.play, &opened.handlers);
+    pub(super) fn add_included(&mut self, opened: &IncludedTasks) {
+        let more = PlayProgram::handlers(self.play, &opened.handlers);
         // An include in a loop brings the same handlers each time.
-        let known = |step: &Step| match step {
-            Step::Task(new) => self.handlers.tasks().any(|old| old.task.mark == new.task.mark),
-            Step::Flush => true,
+        let known = |step: &ProgramStep| match step {
+            ProgramStep::Task(new) => {
+                self.handlers.tasks().any(|old| old.task.mark == new.task.mark)
+            }
+            ProgramStep::Flush => true,
         };
-        let new: Vec<Step> = more.steps.into_iter().filter(|step| !known(step)).collect();
+        let new: Vec<ProgramStep> = more.steps.into_iter().filter(|step| !known(step)).collect();
         self.handlers.steps.extend(new);
         for role in &opened.roles {
             self.vars.defaults.push(Arc::clone(&role.defaults));
@@ -55,23 +57,23 @@ impl Playing<'_> {
 impl Run<'_> {
     /// Runs `play` on those of its hosts that are still in the run.
     pub(super) async fn play(&mut self, play: &Play) -> Result<PlayEnd, Failure> {
-        let mut hosts: Vec<usize> = self.left(&self.hosts_of(play)?);
+        let mut hosts: Vec<usize> = self.active_hosts(&self.hosts_of(play)?);
         if hosts.is_empty() {
-            if self.context.library.is_ones_own() {
+            if self.context.library.is_user_playbook() {
                 self.context.warn(format!("play {}: no host is left for it", play.name));
             }
-            return Ok(PlayEnd::GoOn);
+            return Ok(PlayEnd::Continue);
         }
-        if self.context.library.is_ones_own() {
-            self.look_at(play, &hosts).await?;
+        if self.context.library.is_user_playbook() {
+            self.observe_play_hosts(play, &hosts).await?;
         }
-        hosts.retain(|place| !self.is_out(*place));
+        hosts.retain(|host_index| !self.is_out(*host_index));
         self.sort(play, &mut hosts);
         let vars = self.play_vars(play, &hosts)?;
-        let handlers = Program::handlers(play, &play.handlers);
-        for &place in &hosts {
-            let Some(host) = self.hosts.get_mut(place) else { continue };
-            host.flow = Flow::default();
+        let handlers = PlayProgram::handlers(play, &play.handlers);
+        for &host_index in &hosts {
+            let Some(host) = self.hosts.get_mut(host_index) else { continue };
+            host.flow = HostFlow::default();
             host.ended_play = false;
             host.stopped = false;
             host.notified.clear();
@@ -79,15 +81,15 @@ impl Run<'_> {
             host.play = self
                 .context
                 .library
-                .is_ones_own()
+                .is_user_playbook()
                 .then(|| format!("{}\0{}", play.place.directory, play.name));
-            pending::recall(host, &handlers);
+            pending::restore_pending(host, &handlers);
         }
-        let mut playing = Playing { play, vars, handlers, done: Vec::new(), is_over: false };
+        let mut playing = PlayState { play, vars, handlers, done: Vec::new(), is_over: false };
         playing.vars.begin(self.names(&hosts));
         let mut rest = hosts.clone();
         for size in self.wave_sizes(&playing, hosts.len()) {
-            if play.order == Order::Rolling {
+            if play.order == HostOrder::Rolling {
                 let first = rest.len() == hosts.len();
                 self.sort_rolling(&mut rest, first).await?;
             }
@@ -95,40 +97,42 @@ impl Run<'_> {
             let names = self.names(&wave);
             playing.vars.begin_wave(names.clone());
             let name = match play.order {
-                Order::Rolling => format!("{}: {}", play.name, names.join(", ")),
+                HostOrder::Rolling => format!("{}: {}", play.name, names.join(", ")),
                 _ => play.name.clone(),
             };
             self.context.emit(&Event::Play { name, hosts: names });
-            self.tell_facts(&playing, &wave);
-            let mut program = Program::of(play);
+            self.report_fact_gathering(&playing, &wave);
+            let mut program = PlayProgram::of(play);
             // Changes to servers are checked for all of them together, so servers must run in
             // lockstep.
             let is_free = play.free && self.start_at.is_none();
             if is_free && self.servers == 0 && !self.context.options.check {
-                self.free(&mut playing, &program, &wave).await?;
+                self.run_free_strategy(&mut playing, &program, &wave).await?;
             } else {
                 self.steps(&mut playing, &mut program, &wave, false).await?;
             }
-            if wave.iter().all(|place| self.is_out(*place)) || self.too_many(&playing, &wave) {
+            if wave.iter().all(|host_index| self.is_out(*host_index))
+                || self.too_many_failed(&playing, &wave)
+            {
                 return Ok(PlayEnd::Stop);
             }
             if playing.is_over {
                 break;
             }
         }
-        Ok(PlayEnd::GoOn)
+        Ok(PlayEnd::Continue)
     }
 
     /// Reports fact gathering as a task, as Ansible does.
-    fn tell_facts(&mut self, playing: &Playing<'_>, wave: &[usize]) {
+    fn report_fact_gathering(&mut self, playing: &PlayState<'_>, wave: &[usize]) {
         if !self.gathers(playing.play, &playing.vars) {
             return;
         }
         let task = "Gathering Facts".to_owned();
         self.context.emit(&Event::Task { name: task.clone(), handler: false });
-        for &place in wave {
-            self.count(place, Status::Ok, false, false);
-            let Some(host) = self.hosts.get(place) else { continue };
+        for &host_index in wave {
+            self.count(host_index, Status::Ok, false, false);
+            let Some(host) = self.hosts.get(host_index) else { continue };
             let host = host.name().to_owned();
             self.context.result(TaskResult { host, task: task.clone(), ..TaskResult::default() });
         }
@@ -137,8 +141,8 @@ impl Run<'_> {
     /// Executes `program`, which grows as its tasks include others.
     pub(super) fn steps<'s>(
         &'s mut self,
-        playing: &'s mut Playing<'_>,
-        program: &'s mut Program,
+        playing: &'s mut PlayState<'_>,
+        program: &'s mut PlayProgram,
         wave: &'s [usize],
         handler: bool,
     ) -> LocalBoxFuture<'s, Result<(), Failure>> {
@@ -149,22 +153,27 @@ impl Run<'_> {
                     return Err(self.interrupted(program, next));
                 }
                 next += 1;
-                for place in wave {
-                    self.hosts.get_mut(*place).into_iter().for_each(|host| host.failed_now = false);
+                for host_index in wave {
+                    self.hosts
+                        .get_mut(*host_index)
+                        .into_iter()
+                        .for_each(|host| host.failed_now = false);
                 }
                 self.step(playing, program, next, &step, wave, handler).await?;
-                if let Step::Task(step) = &step {
+                if let ProgramStep::Task(step) = &step {
                     self.stop_others(playing, program, step, wave);
                 }
-                let out = |place: &&usize| self.is_out(**place);
+                let out = |host_index: &&usize| self.is_out(**host_index);
                 let failed = wave.iter().filter(out).count();
-                if failed == wave.len() && !self.owes(playing, program, next, wave) {
+                if failed == wave.len()
+                    && !self.has_work_for_failed_hosts(playing, program, next, wave)
+                {
                     break;
                 }
                 if failed > 0 {
                     let dead = self.hosts.iter().filter(|host| host.flow.is_dead());
                     let dead: HashSet<&str> = dead.map(super::host::HostRun::name).collect();
-                    playing.vars.keep(|name| !dead.contains(name));
+                    playing.vars.retain_hosts(|name| !dead.contains(name));
                 }
             }
             Ok(())
@@ -175,18 +184,18 @@ impl Run<'_> {
     /// Executes `step`, which precedes index `next` in `program`.
     pub(super) async fn step(
         &mut self,
-        playing: &mut Playing<'_>,
-        program: &mut Program,
+        playing: &mut PlayState<'_>,
+        program: &mut PlayProgram,
         next: usize,
-        step: &Step,
+        step: &ProgramStep,
         wave: &[usize],
         handler: bool,
     ) -> Result<(), Failure> {
         match step {
-            Step::Flush => self.flush(playing, wave).await?,
-            Step::Task(step)
+            ProgramStep::Flush => self.flush(playing, wave).await?,
+            ProgramStep::Task(step)
                 if !handler && (!self.is_tagged(step) || self.is_before_start(step)) => {}
-            Step::Task(step) => match &step.task.later {
+            ProgramStep::Task(step) => match &step.task.later {
                 Some(later) => {
                     self.include(playing, program, next, step, later, wave);
                 }
@@ -200,32 +209,43 @@ impl Run<'_> {
     }
 
     /// Returns whether failed hosts still have work to do: an `always` section or forced handlers.
-    fn owes(&self, playing: &Playing<'_>, program: &Program, next: usize, wave: &[usize]) -> bool {
-        let hosts: Vec<_> =
-            wave.iter().filter_map(|place| self.hosts.get(*place)).filter(|it| !it.out).collect();
+    fn has_work_for_failed_hosts(
+        &self,
+        playing: &PlayState<'_>,
+        program: &PlayProgram,
+        next: usize,
+        wave: &[usize],
+    ) -> bool {
+        let hosts: Vec<_> = wave
+            .iter()
+            .filter_map(|host_index| self.hosts.get(*host_index))
+            .filter(|it| !it.is_out)
+            .collect();
         let force = playing.play.force_handlers;
         program.steps.iter().skip(next).any(|step| match step {
-            Step::Task(step) => hosts.iter().any(|host| host.flow.runs(step)),
-            Step::Flush => force && hosts.iter().any(|host| !host.notified.is_empty()),
+            ProgramStep::Task(step) => hosts.iter().any(|host| host.flow.runs(step)),
+            ProgramStep::Flush => force && hosts.iter().any(|host| !host.notified.is_empty()),
         })
     }
 
     /// Returns whether so many hosts of `wave` failed that the whole run ends.
-    pub(super) fn too_many(&self, playing: &Playing<'_>, wave: &[usize]) -> bool {
+    pub(super) fn too_many_failed(&self, playing: &PlayState<'_>, wave: &[usize]) -> bool {
         let Some(most) = &playing.play.max_fail_percentage else { return false };
-        let failed = wave.iter().filter(|place| self.is_out(**place)).count();
+        let failed = wave.iter().filter(|host_index| self.is_out(**host_index)).count();
         #[expect(clippy::cast_precision_loss, reason = "numbers of hosts are small")]
         let percent = failed as f64 * 100.0 / wave.len().max(1) as f64;
         let vars = self.vars_of_play(&playing.vars);
-        percent > keywords::said(&self.context.engine, Some(most), 100.0, &vars).unwrap_or(100.0)
+        percent
+            > keywords::eval_keyword(&self.context.engine, Some(most), 100.0, &vars)
+                .unwrap_or(100.0)
     }
 
     /// Reports the steps left undone by an interruption before step `next`, and returns the
     /// failure.
-    pub(super) fn interrupted(&self, program: &Program, next: usize) -> Failure {
+    pub(super) fn interrupted(&self, program: &PlayProgram, next: usize) -> Failure {
         let steps = program.steps.iter().skip(next).filter_map(|step| match step {
-            Step::Task(step) => Some(step.task.name.clone()),
-            Step::Flush => None,
+            ProgramStep::Task(step) => Some(step.task.name.clone()),
+            ProgramStep::Flush => None,
         });
         let later = self.plays_left.iter().map(|name| format!("play {name}"));
         self.context.emit(&Event::Undone { steps: steps.chain(later).collect() });
@@ -235,49 +255,52 @@ impl Run<'_> {
 
     /// Returns the indices of the hosts in `names` that are still in the run. For a user-defined
     /// playbook they are in pattern order, as in Ansible.
-    pub(super) fn left(&self, names: &[String]) -> Vec<usize> {
-        let left = self.hosts.iter().enumerate().filter(|(_, host)| !host.out);
-        let left: HashMap<&str, usize> = left.map(|(place, host)| (host.name(), place)).collect();
-        let mut places: Vec<usize> =
+    pub(super) fn active_hosts(&self, names: &[String]) -> Vec<usize> {
+        let left = self.hosts.iter().enumerate().filter(|(_, host)| !host.is_out);
+        let left: HashMap<&str, usize> =
+            left.map(|(host_index, host)| (host.name(), host_index)).collect();
+        let mut host_indices: Vec<usize> =
             names.iter().filter_map(|name| left.get(name.as_str()).copied()).collect();
-        if !self.context.library.is_ones_own() {
-            places.sort_unstable();
+        if !self.context.library.is_user_playbook() {
+            host_indices.sort_unstable();
         }
-        places
+        host_indices
     }
 
     /// Sorts the hosts of `play` according to its `order`.
     fn sort(&self, play: &Play, hosts: &mut [usize]) {
-        let name = |place: &usize| self.hosts.get(*place).map(|host| host.name().to_owned());
+        let name =
+            |host_index: &usize| self.hosts.get(*host_index).map(|host| host.name().to_owned());
         match play.order {
-            Order::Inventory | Order::Rolling => {}
-            Order::ReverseInventory => hosts.reverse(),
-            Order::Sorted => hosts.sort_by_cached_key(name),
-            Order::ReverseSorted => {
+            HostOrder::Inventory | HostOrder::Rolling => {}
+            HostOrder::ReverseInventory => hosts.reverse(),
+            HostOrder::Sorted => hosts.sort_by_cached_key(name),
+            HostOrder::ReverseSorted => {
                 hosts.sort_by_cached_key(name);
                 hosts.reverse();
             }
-            Order::Shuffle => {
+            HostOrder::Shuffle => {
                 use rand::seq::SliceRandom as _;
                 hosts.shuffle(&mut rand::rng());
             }
         }
     }
 
-    pub(super) fn names(&self, places: &[usize]) -> Vec<String> {
-        let hosts = places.iter().filter_map(|place| self.hosts.get(*place));
+    pub(super) fn names(&self, host_indices: &[usize]) -> Vec<String> {
+        let hosts = host_indices.iter().filter_map(|host_index| self.hosts.get(*host_index));
         hosts.map(|host| host.name().to_owned()).collect()
     }
 
-    pub(super) fn is_out(&self, place: usize) -> bool {
-        self.hosts.get(place).is_none_or(|host| host.out || host.flow.is_dead())
+    pub(super) fn is_out(&self, host_index: usize) -> bool {
+        self.hosts.get(host_index).is_none_or(|host| host.is_out || host.flow.is_dead())
     }
 
-    pub(super) fn scope<'v>(&self, vars: &'v PlayVars) -> Scope<'v> {
-        let ones_own = self.context.library.is_ones_own();
-        let mut kept = self.kept.borrow_mut();
-        let (hosts, others) = kept.now(&self.fleet, &self.hosts, &self.cluster, ones_own);
-        Scope {
+    pub(super) fn scope<'v>(&self, vars: &'v PlayVars) -> VarScope<'v> {
+        let is_user_defined = self.context.library.is_user_playbook();
+        let mut cache = self.hostvars_cache.borrow_mut();
+        let (hosts, others) =
+            cache.current(&self.fleet, &self.hosts, &self.cluster, is_user_defined);
+        VarScope {
             hosts,
             others,
             play: vars,

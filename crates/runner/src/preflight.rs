@@ -7,21 +7,21 @@
 
 use k3sup_rs_ansible::playbook::Playbook;
 use k3sup_rs_cluster::checks;
-use k3sup_rs_cluster::checks::{Check, Finding, Scene, Severity};
+use k3sup_rs_cluster::checks::{Check, ClusterFacts, Finding, Severity};
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::Observed;
-use k3sup_rs_cluster::snapshots::SnapshotStanding;
+use k3sup_rs_cluster::protocol::ReadResult;
+use k3sup_rs_cluster::snapshots::ServerSnapshotStatus;
 use k3sup_rs_core::error::Failure;
 
-use super::address::Place;
+use super::address::NodeLocation;
 use super::event::{Event, EventSink};
 use super::host::HostRun;
-use super::survey::Depth;
+use super::survey::SurveyDepth;
 use super::{Job, Run};
 
 /// The purpose of a survey.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub enum SurveyPurpose {
     /// To check whether a cluster can be brought up.
     Preflight,
     /// To diagnose an existing cluster.
@@ -37,33 +37,33 @@ pub enum Purpose {
 /// findings.
 pub async fn examine(
     job: Job<'_>,
-    purpose: Purpose,
+    purpose: SurveyPurpose,
     inventory: &str,
     sink: &mut dyn EventSink,
-) -> Result<(Scene, Vec<Finding>), Failure> {
+) -> Result<(ClusterFacts, Vec<Finding>), Failure> {
     let mut run = Run::new(job, sink)?;
     let nothing = Playbook { file: String::new(), plays: Vec::new() };
     run.gather(&nothing).await?;
     let safety = run.safety();
     let external = run.cluster.external;
     let depth = |host: &HostRun| {
-        if host.witness {
-            return Depth::default();
+        if host.observe_only {
+            return SurveyDepth::default();
         }
-        Depth {
+        SurveyDepth {
             basics: true,
             network: true,
             disk: host.fleet.role == Some(Role::Server) && !external,
-            node: purpose == Purpose::Doctor,
+            node: purpose == SurveyPurpose::Doctor,
         }
     };
-    let depths: Vec<Depth> = run.hosts.iter().map(depth).collect();
+    let depths: Vec<SurveyDepth> = run.hosts.iter().map(depth).collect();
     let mut scene = run.survey(&depths).await;
     scene.safety = safety;
     inventory.clone_into(&mut scene.inventory);
     let mut findings = match purpose {
-        Purpose::Preflight => checks::preflight(&scene),
-        Purpose::Doctor => checks::doctor(&scene),
+        SurveyPurpose::Preflight => checks::preflight(&scene),
+        SurveyPurpose::Doctor => checks::doctor(&scene),
     };
     let inside = |name: &String| run.limit.contains(name);
     findings.retain(|finding| finding.host.as_ref().is_none_or(inside));
@@ -76,68 +76,73 @@ impl Run<'_> {
     /// # Errors
     /// Returns all problems found, each with its host.
     pub(super) async fn preflight(&mut self) -> Result<(), Failure> {
-        let depths: Vec<Depth> = self.hosts.iter().map(|host| self.depth(host)).collect();
+        let depths: Vec<SurveyDepth> = self.hosts.iter().map(|host| self.depth(host)).collect();
         let differences = self.differences();
         if depths.iter().all(|depth| !depth.basics) && differences.is_empty() {
             return Ok(());
         }
         let scene = self.survey(&depths).await;
-        let looked_at: Vec<&str> = self
+        let surveyed: Vec<&str> = self
             .hosts
             .iter()
             .zip(&depths)
-            .filter(|(host, depth)| depth.basics || (depth.network && !host.out))
+            .filter(|(host, depth)| depth.basics || (depth.network && !host.is_out))
             .map(|(host, _)| host.name())
             .collect();
         // All lab hosts share one machine. Its capacity is reported by `preflight`, not by every
         // run.
-        let is_lab = scene.hosts.iter().any(checks::HostSeen::is_lab);
+        let is_lab = scene.hosts.iter().any(checks::HostObservation::is_lab);
         let of_machine = [Check::Processors, Check::Memory, Check::Disk];
-        let counts = |found: &Finding| match &found.host {
-            _ if is_lab && found.severity < Severity::Bad && of_machine.contains(&found.check) => {
+        let counts = |finding: &Finding| match &finding.host {
+            _ if is_lab
+                && finding.severity < Severity::Bad
+                && of_machine.contains(&finding.check) =>
+            {
                 false
             }
             // Problems on other hosts are no reason not to bring up these.
-            Some(host) => looked_at.contains(&host.as_str()) && found.check != Check::Reach,
-            None => found.check == Check::Settings,
+            Some(host) => surveyed.contains(&host.as_str()) && finding.check != Check::Reach,
+            None => finding.check == Check::Settings,
         };
         let findings: Vec<Finding> = checks::preflight(&scene).into_iter().filter(counts).collect();
-        self.judge(&findings)
+        self.enforce_findings(&findings)
     }
 
     /// Warns about snapshots that were not taken or are missing from their destination.
     pub(super) fn warn_of_snapshots(&self) {
-        let told = self.best_view().into_iter().flat_map(|view| &view.snapshots);
-        for warning in told.flat_map(SnapshotStanding::warnings) {
+        let snapshots = self.best_view().into_iter().flat_map(|view| &view.snapshots);
+        for warning in snapshots.flat_map(ServerSnapshotStatus::warnings) {
             self.context.emit(&Event::Warning { message: self.context.masker.text(&warning) });
         }
     }
 
     /// Warns about tolerable findings and fails on the rest.
-    fn judge(&self, findings: &[Finding]) -> Result<(), Failure> {
+    fn enforce_findings(&self, findings: &[Finding]) -> Result<(), Failure> {
         let force = self.context.options.force;
         let (stopping, rest): (Vec<&Finding>, Vec<&Finding>) =
-            findings.iter().partition(|found| found.stops(force));
-        for found in rest.iter().filter(|found| found.severity >= Severity::Warning) {
-            self.context.emit(&Event::Warning { message: self.context.masker.text(&found.line()) });
+            findings.iter().partition(|finding| finding.stops(force));
+        for finding in rest.iter().filter(|finding| finding.severity >= Severity::Warning) {
+            self.context
+                .emit(&Event::Warning { message: self.context.masker.text(&finding.line()) });
         }
         if stopping.is_empty() { Ok(()) } else { Err(checks::refusal(&stopping)) }
     }
 
     /// Returns how thoroughly `host` is surveyed.
-    fn depth(&self, host: &HostRun) -> Depth {
+    fn depth(&self, host: &HostRun) -> SurveyDepth {
         if !self.starts(host) {
-            return Depth::default();
+            return SurveyDepth::default();
         }
-        let place = self.cluster.places.get(host.name());
+        let place = self.cluster.locations.get(host.name());
         let is_fresh =
             place.is_some_and(|place| !has_data(place, host)) && !self.context.options.check;
         let is_lab = host.facts().is_some_and(|facts| facts.lab_root.is_some());
         let has_store = host.fleet.role == Some(Role::Server) && !self.cluster.external;
         // The firewall is opened just before the node starts, so the network cannot be tested yet.
-        let is_closed = super::openings::opens(&self.context.engine, &host.fleet.vars);
+        let is_closed =
+            super::firewall_rules::manages_firewall(&self.context.engine, &host.fleet.vars);
         // Lab hosts share one disk, which the user cannot change.
-        Depth {
+        SurveyDepth {
             basics: true,
             network: is_fresh && !is_closed,
             disk: is_fresh && has_store && !is_lab,
@@ -148,11 +153,11 @@ impl Run<'_> {
     /// Returns whether a node will be started on `host`, as far as is known.
     fn starts(&self, host: &HostRun) -> bool {
         let has_node = matches!(host.fleet.role, Some(Role::Server | Role::Agent));
-        has_node && !host.out && !host.witness && !self.cluster.is_ready(host.name())
+        has_node && !host.is_out && !host.observe_only && !self.cluster.is_ready(host.name())
     }
 }
 
 /// Returns whether `host` has node data at `place`.
-fn has_data(place: &Place, host: &HostRun) -> bool {
-    matches!(host.world.peek(&place.disk_read()), Some(Observed::Disk(Some(_))))
+fn has_data(place: &NodeLocation, host: &HostRun) -> bool {
+    matches!(host.world.peek(&place.disk_read()), Some(ReadResult::Disk(Some(_))))
 }

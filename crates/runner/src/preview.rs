@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use k3sup_rs_ansible::template::{Engine, Var};
 use k3sup_rs_cluster::layout::Distribution;
-use k3sup_rs_cluster::protocol::{Facts, Observed, Read};
+use k3sup_rs_cluster::protocol::{Facts, Read, ReadResult};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use serde_json::{Map, json};
@@ -16,14 +16,14 @@ use serde_json::{Map, json};
 use super::cluster::ClusterState;
 use super::fleet::{Fleet, FleetHost};
 use super::host::HostRun;
-use super::kept::{Held, Kept};
+use super::hostvars_cache::{CowArc, HostVarsCache};
 use super::library::Library;
 use super::mask::Masker;
-use super::vars::{PlayVars, Scope};
+use super::vars::{PlayVars, VarScope};
 
 /// A request to preview a template.
 #[derive(Clone, Debug)]
-pub struct Wish<'a> {
+pub struct PreviewRequest<'a> {
     /// The host for which the template is rendered.
     pub host: &'a str,
     /// The template's name in the library, for example `haproxy.cfg.j2`.
@@ -47,38 +47,42 @@ pub struct Preview {
 ///
 /// # Errors
 /// Returns an error if the template does not exist or a variable that it needs is missing.
-pub fn preview(fleet: &Fleet, library: &Library, wish: Wish<'_>) -> Result<Preview, Failure> {
+pub fn preview(
+    fleet: &Fleet,
+    library: &Library,
+    request: PreviewRequest<'_>,
+) -> Result<Preview, Failure> {
     let bad = |why: String| Failure::new(ExitCode::BadInput, why);
-    let found = library.template(wish.template).map_err(bad)?;
+    let found = library.template(request.template).map_err(bad)?;
     let engine = super::engine(library);
-    let manager = if wish.template.ends_with(".openrc.j2") { "openrc" } else { "systemd" };
-    let assumed = |host| assumed(&engine, host, manager);
+    let manager = if request.template.ends_with(".openrc.j2") { "openrc" } else { "systemd" };
+    let assumed = |host| assumed_host(&engine, host, manager);
     let hosts: Vec<HostRun> = fleet.hosts.iter().map(assumed).collect();
     let mut cluster = ClusterState::new(&fleet.cluster_name, &fleet.token)
         .map_err(|error| bad(format!("invalid token: {error}")))?;
-    cluster.place(&engine, fleet, &hosts);
+    cluster.locate_nodes(&engine, fleet, &hosts);
     cluster.decide(&hosts).map_err(|findings| {
         let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
         bad(lines.join("\n"))
     })?;
-    let host = hosts.iter().find(|host| host.name() == wish.host);
-    let host = host.ok_or_else(|| bad(format!("{} is not in the inventory", wish.host)))?;
+    let host = hosts.iter().find(|host| host.name() == request.host);
+    let host = host.ok_or_else(|| bad(format!("{} is not in the inventory", request.host)))?;
     let run = BTreeMap::from([("run".to_owned(), Var::Plain(json!({ "stamp": "0" })))]);
-    let (fleet, cluster) = (Held::new(fleet.clone()), Held::new(cluster));
-    let (all, others) = Kept::default().now(&fleet, &hosts, &cluster, false);
-    let scope = Scope {
+    let (fleet, cluster) = (CowArc::new(fleet.clone()), CowArc::new(cluster));
+    let (all, others) = HostVarsCache::default().current(&fleet, &hosts, &cluster, false);
+    let scope = VarScope {
         hosts: all,
         others,
         play: &PlayVars::default(),
         run: Arc::new(run),
         extra: Arc::clone(&fleet.extra),
     };
-    let vars = scope.task(host, &Map::new(), wish.vars);
+    let vars = scope.task(host, &Map::new(), request.vars);
     let rendered = engine.render(&found.file.text, &vars).map_err(|error| {
         let line = error.line.map(|line| format!(":{line}")).unwrap_or_default();
         bad(format!("{}{line}: {error}", found.file.name))
     })?;
-    let text = if rendered.secret && !wish.secrets {
+    let text = if rendered.secret && !request.secrets {
         masker(&fleet, cluster.secret()).text(&rendered.text)
     } else {
         rendered.text
@@ -88,19 +92,20 @@ pub fn preview(fleet: &Fleet, library: &Library, wish: Wish<'_>) -> Result<Previ
 
 fn masker(fleet: &Fleet, token: &Secret) -> Masker {
     let mut masker = Masker::default();
-    masker.learn(token);
+    masker.add_secret(token);
     let vars = fleet.hosts.iter().flat_map(|host| host.vars.iter().map(|(_, var)| var));
     for var in vars.chain(fleet.extra.values()) {
         if let Var::Secret(secret) = var {
-            masker.learn(secret);
+            masker.add_secret(secret);
         }
     }
     masker
 }
 
 /// Creates a host with assumed facts, whose service manager is `manager`.
-fn assumed(engine: &Engine, host: &FleetHost, manager: &str) -> HostRun {
-    let address = k3sup_rs_distribution::settings::said_address(engine, &host.name, &host.vars);
+fn assumed_host(engine: &Engine, host: &FleetHost, manager: &str) -> HostRun {
+    let address =
+        k3sup_rs_distribution::settings::configured_address(engine, &host.name, &host.vars);
     let address = Some(address).filter(|text| text.parse::<std::net::IpAddr>().is_ok());
     let facts = Facts {
         hostname: host.name.clone(),
@@ -113,7 +118,7 @@ fn assumed(engine: &Engine, host: &FleetHost, manager: &str) -> HostRun {
         ..Facts::default()
     };
     let mut run = HostRun::new(host.clone(), Distribution::default(), false);
-    run.see(Read::Facts, Ok(Observed::Facts(Box::new(facts))));
+    run.record_observation(Read::Facts, Ok(ReadResult::Facts(Box::new(facts))));
     run
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use k3sup_rs_ansible::playbook::{Layer, Play, Playbook, Prompt, layer};
+use k3sup_rs_ansible::playbook::{Play, Playbook, VarLayer, VarsPrompt, layer};
 use k3sup_rs_ansible::template::{Var, Vars, plain_text};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
@@ -19,7 +19,7 @@ impl Run<'_> {
     pub(super) fn ask_for_vars(&mut self, playbook: &Playbook) -> Result<(), Failure> {
         for play in playbook.plays.iter().filter(|play| !play.prompts.is_empty()) {
             let known = Vars::new().with(layer(&play.vars)).with(Arc::clone(&self.fleet.extra));
-            let mut answers = Layer::new();
+            let mut answers = VarLayer::new();
             for prompt in &play.prompts {
                 if !self.fleet.extra.contains_key(&prompt.name) {
                     answers.insert(prompt.name.clone(), self.answer(prompt, &known)?);
@@ -31,11 +31,11 @@ impl Run<'_> {
     }
 
     /// Returns the answers to the prompts of `play`.
-    pub(super) fn prompted(&self, play: &Play) -> Option<Arc<Layer>> {
+    pub(super) fn prompted(&self, play: &Play) -> Option<Arc<VarLayer>> {
         self.answers.get(&play.mark.to_string()).map(Arc::clone)
     }
 
-    fn answer(&self, prompt: &Prompt, known: &Vars) -> Result<Var, Failure> {
+    fn answer(&self, prompt: &VarsPrompt, known: &Vars) -> Result<Var, Failure> {
         let bad = |why: String| Failure::new(ExitCode::BadInput, format!("{}: {why}", prompt.mark));
         let engine = &self.context.engine;
         let text = |value: &Json| {
@@ -48,7 +48,7 @@ impl Run<'_> {
         if let Some(default) = &default {
             question = format!("{question} [{default}]");
         }
-        let typed = self.typed(prompt, &question);
+        let typed = self.read_answer(prompt, &question);
         let is_typed = typed.as_ref().is_some_and(|typed| !typed.is_empty());
         if typed.is_none() && default.is_none() {
             if prompt.encrypt.is_some() {
@@ -71,7 +71,7 @@ impl Run<'_> {
                     ("method".to_owned(), json!(method)),
                     ("salt".to_owned(), json!(salt)),
                 ])))
-                .with(Layer::from([("answer".to_owned(), Var::Secret(Secret::new(answer)))]));
+                .with(VarLayer::from([("answer".to_owned(), Var::Secret(Secret::new(answer)))]));
             let salt = if salt.is_some() { ", salt" } else { "" };
             let hash = &format!("{{{{ answer | password_hash(method{salt}) }}}}");
             let hashed = engine.render(hash, &vars).map_err(|error| bad(error.to_string()))?;
@@ -86,14 +86,14 @@ impl Run<'_> {
 
     /// Reads the user's answer, twice if confirmation is required. Returns `None` if there is no
     /// user to prompt.
-    fn typed(&self, prompt: &Prompt, question: &str) -> Option<String> {
+    fn read_answer(&self, prompt: &VarsPrompt, question: &str) -> Option<String> {
         loop {
-            let typed = self.context.ask(question, !prompt.private)?;
+            let typed = self.context.prompt(question, !prompt.private)?;
             if !prompt.confirm {
                 return Some(typed);
             }
             // The user can end this loop by interrupting the run.
-            if self.context.ask(&format!("confirm {question}"), !prompt.private)? == typed {
+            if self.context.prompt(&format!("confirm {question}"), !prompt.private)? == typed {
                 return Some(typed);
             }
             self.context.warn("the two entries do not match");

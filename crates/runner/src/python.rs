@@ -10,14 +10,14 @@ use std::process::Command;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use k3sup_rs_ansible::modules::{Archive, PythonModule};
+use k3sup_rs_ansible::modules::{PythonArchive, PythonModule};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use zip::ZipWriter;
 use zip::write::SimpleFileOptions;
 
 /// A script that prints the location of the `ansible` package without importing it.
-const WHERE: &str = "import importlib.util as i; s = i.find_spec('ansible'); \
+const LOCATE_ANSIBLE: &str = "import importlib.util as i; s = i.find_spec('ansible'); \
                      print(s.submodule_search_locations[0] if s else '')";
 
 /// The per-user and system-wide module directories (ansible-core's defaults).
@@ -25,24 +25,24 @@ const SHARED: &[&str] = &[".ansible/plugins/modules", "/usr/share/ansible/plugin
 
 /// The Ansible installation on the control node. It is cheap to clone and is located lazily.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Python(Arc<Known>);
+pub(super) struct Python(Arc<PythonCache>);
 
 #[derive(Debug, Default)]
-struct Known {
-    core: OnceLock<Option<Core>>,
-    archives: Mutex<BTreeMap<String, Archive>>,
+struct PythonCache {
+    core: OnceLock<Option<AnsibleCore>>,
+    archives: Mutex<BTreeMap<String, PythonArchive>>,
 }
 
 /// An installed ansible-core.
 #[derive(Clone, Debug)]
-struct Core {
+struct AnsibleCore {
     /// The directory of the `ansible` package.
     path: PathBuf,
     version: String,
 }
 
 /// The location of a module.
-struct Found {
+struct ModuleLocation {
     path: PathBuf,
     /// The module's collection, such as `community.docker`.
     collection: Option<String>,
@@ -97,11 +97,16 @@ impl Python {
         Ok(PythonModule { name, package, source: Bytes::from(source), archives, version })
     }
 
-    fn core(&self) -> Option<&Core> {
-        self.0.core.get_or_init(Core::find).as_ref()
+    fn core(&self) -> Option<&AnsibleCore> {
+        self.0.core.get_or_init(AnsibleCore::find).as_ref()
     }
 
-    fn find(&self, name: &str, places: &[String], collections: &[String]) -> Result<Found, String> {
+    fn find(
+        &self,
+        name: &str,
+        places: &[String],
+        collections: &[String],
+    ) -> Result<ModuleLocation, String> {
         let short = name.strip_prefix("ansible.legacy.").unwrap_or(name);
         if !short.contains('.') {
             let own = places.iter().map(|place| Path::new(place).join("library"));
@@ -111,7 +116,7 @@ impl Python {
             let named: Vec<PathBuf> = std::env::split_paths(&named).collect();
             for directory in own.chain(named).chain(shared) {
                 if let Some(path) = in_directory(&directory, short) {
-                    return Ok(Found { path, collection: None, shared: false });
+                    return Ok(ModuleLocation { path, collection: None, shared: false });
                 }
             }
         }
@@ -119,7 +124,7 @@ impl Python {
         let short = short.strip_prefix("ansible.builtin.").unwrap_or(short);
         if !short.contains('.') {
             if let Some(path) = in_directory(&core.path.join("modules"), short) {
-                return Ok(Found { path, collection: None, shared: true });
+                return Ok(ModuleLocation { path, collection: None, shared: true });
             }
             let moved = redirect(&core.path.join("config/ansible_builtin_runtime.yml"), short);
             let moved = moved.ok_or_else(|| format!("there is no module `{name}`"))?;
@@ -131,14 +136,14 @@ impl Python {
     /// Returns the archives that a module with this `source` imports from.
     fn archives(
         &self,
-        core: &Core,
+        core: &AnsibleCore,
         source: &str,
         collections: &[String],
-    ) -> Result<Vec<Archive>, String> {
+    ) -> Result<Vec<PythonArchive>, String> {
         let mut known = self.0.archives.lock();
         let mut archives = Vec::new();
         let mut wanted = vec![String::new()];
-        wanted.extend(mentioned(source));
+        wanted.extend(imported_collections(source));
         let mut next = 0;
         while let Some(name) = wanted.get(next).cloned() {
             next += 1;
@@ -157,7 +162,7 @@ impl Python {
             };
             let files = python_files(&root.join("module_utils"));
             for (_, text) in files.iter().filter(|_| !name.is_empty()) {
-                for other in mentioned(&String::from_utf8_lossy(text)) {
+                for other in imported_collections(&String::from_utf8_lossy(text)) {
                     if !wanted.contains(&other) {
                         wanted.push(other);
                     }
@@ -177,7 +182,11 @@ impl Python {
 }
 
 /// Finds a module in a collection, following redirects.
-fn in_collections(core: &Core, name: &str, collections: &[String]) -> Result<Found, String> {
+fn in_collections(
+    core: &AnsibleCore,
+    name: &str,
+    collections: &[String],
+) -> Result<ModuleLocation, String> {
     let parts: Vec<&str> = name.splitn(3, '.').collect();
     let [namespace, collection, module] = parts.as_slice() else {
         return Err(format!("there is no module `{name}`"));
@@ -191,7 +200,7 @@ fn in_collections(core: &Core, name: &str, collections: &[String]) -> Result<Fou
     })?;
     let file = module.replace('.', "/");
     if let Some(path) = in_directory(&root.join("plugins/modules"), &file) {
-        return Ok(Found { path, collection: Some(full), shared: true });
+        return Ok(ModuleLocation { path, collection: Some(full), shared: true });
     }
     match redirect(&root.join("meta/runtime.yml"), module) {
         Some(moved) if moved != name => in_collections(core, &moved, collections),
@@ -206,7 +215,7 @@ fn missing(name: &str) -> String {
     )
 }
 
-impl Core {
+impl AnsibleCore {
     /// Finds the ansible-core that `ansible-playbook` belongs to, falling back to that of the
     /// Python interpreter.
     fn find() -> Option<Self> {
@@ -218,14 +227,15 @@ impl Core {
         let first = first.map(|line| line.trim().to_owned());
         let named = std::env::var("ANSIBLE_PYTHON_INTERPRETER").ok();
         let known = first.into_iter().chain(named).chain(["python3".to_owned()]);
-        known.into_iter().find_map(|python| Self::of(&python))
+        known.into_iter().find_map(|python| Self::from_interpreter(&python))
     }
 
-    fn of(python: &str) -> Option<Self> {
+    fn from_interpreter(python: &str) -> Option<Self> {
         let mut words = python.split_whitespace();
-        let output = Command::new(words.next()?).args(words).args(["-c", WHERE]).output().ok()?;
-        let said = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-        let path = PathBuf::from(said);
+        let output =
+            Command::new(words.next()?).args(words).args(["-c", LOCATE_ANSIBLE]).output().ok()?;
+        let stdout = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+        let path = PathBuf::from(stdout);
         let release = fs::read_to_string(path.join("release.py")).ok()?;
         let line = release.lines().find_map(|line| line.strip_prefix("__version__ = "));
         let version = line.unwrap_or_default().trim_matches(['\'', '"']).to_owned();
@@ -281,7 +291,7 @@ fn redirect(file: &Path, module: &str) -> Option<String> {
 }
 
 /// Returns the collections whose code `source` imports.
-fn mentioned(source: &str) -> Vec<String> {
+fn imported_collections(source: &str) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     for (at, prefix) in source.match_indices("ansible_collections.") {
         let rest = source.get(at + prefix.len()..).unwrap_or_default();
@@ -320,7 +330,10 @@ fn python_files(root: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 
 /// Builds an importable archive with `files` under `inside`. The same files always produce the same
 /// archive.
-fn pack(inside: &str, files: Vec<(PathBuf, Vec<u8>)>) -> Result<Archive, zip::result::ZipError> {
+fn pack(
+    inside: &str,
+    files: Vec<(PathBuf, Vec<u8>)>,
+) -> Result<PythonArchive, zip::result::ZipError> {
     let mut names: BTreeMap<PathBuf, Vec<u8>> = BTreeMap::new();
     // A directory is a package only if it contains `__init__.py`.
     let mut package = |path: &Path| {
@@ -344,7 +357,7 @@ fn pack(inside: &str, files: Vec<(PathBuf, Vec<u8>)>) -> Result<Archive, zip::re
         zip.write_all(&text)?;
     }
     let bytes = Bytes::from(zip.finish()?.into_inner());
-    Ok(Archive { sha256: hex::encode(Sha256::digest(&bytes)), bytes })
+    Ok(PythonArchive { sha256: hex::encode(Sha256::digest(&bytes)), bytes })
 }
 
 #[cfg(test)]
@@ -352,15 +365,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_module_imports_of_collections_is_found() {
+    fn imported_collections_are_detected() {
         let source = "from ansible.module_utils.basic import AnsibleModule\n\
                       from ansible_collections.community.docker.plugins.module_utils.common import x\n\
                       from ansible_collections.a.b.plugins.modules.c import y\n";
-        assert_eq!(mentioned(source), ["community.docker"]);
+        assert_eq!(imported_collections(source), ["community.docker"]);
     }
 
     #[test]
-    fn a_module_that_moved_is_found_where_it_is() {
+    fn module_redirect_is_followed() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("runtime.yml");
         let text = "plugin_routing:\n  lookup:\n    ufw:\n      redirect: a.b.no\n  modules:\n    \

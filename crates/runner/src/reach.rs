@@ -7,11 +7,11 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use k3sup_rs_ansible::inventory::{
     Become as SaidBecome, BecomeMethod, Connection as Said, Host, HostKeys as SaidKeys, Inventory,
-    Ssh, reached,
+    Ssh, resolve_connection,
 };
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_lab::LabHost;
-use k3sup_rs_ssh::config::{Me, Options, SshConfig};
+use k3sup_rs_ssh::config::{LocalUser, Options, SshConfig};
 use k3sup_rs_ssh::hostkey::HostKeyMode;
 use k3sup_rs_ssh::ssh::keys::AskPassphrase;
 use k3sup_rs_ssh::{
@@ -23,7 +23,7 @@ use super::context::Connector;
 use super::fleet::{Fleet, FleetHost};
 
 /// A callback that receives a host's name and its connection progress.
-pub type Told = Arc<dyn Fn(&str, Progress) + Send + Sync>;
+pub type ProgressCallback = Arc<dyn Fn(&str, Progress) + Send + Sync>;
 
 /// Converts an inventory into the hosts of a run. `token` is the cluster's token.
 pub fn fleet(inventory: &Inventory, token: Secret) -> Fleet {
@@ -60,7 +60,7 @@ fn directory(inventory: &Inventory) -> String {
 /// The login defaults and passwords that the user supplied for this run. Inventory settings take
 /// precedence.
 #[derive(Clone, Default)]
-pub struct Asked {
+pub struct LoginOptions {
     /// The default login user.
     pub user: Option<String>,
     /// The default private key file.
@@ -76,28 +76,33 @@ pub struct Asked {
 }
 
 /// Opens sessions on the hosts of an inventory.
-pub struct Reach {
+pub struct InventoryConnector {
     hosts: BTreeMap<String, Result<Target, RemoteError>>,
     lab: String,
-    asked: Asked,
+    login_options: LoginOptions,
     options: ConnectOptions,
     start_labs: bool,
-    told: Told,
+    on_progress: ProgressCallback,
 }
 
-impl Reach {
+impl InventoryConnector {
     /// Creates a connector for all hosts of `inventory`. `start_labs` controls whether stopped lab
     /// hosts are started, which read-only commands must not do.
-    pub fn new(inventory: &Inventory, asked: &Asked, start_labs: bool, told: Told) -> Self {
-        let options = ConnectOptions::new().with_passphrases(asked.passphrases.clone());
-        let mut configs = Configs { me: Me::now(), read: BTreeMap::new() };
+    pub fn new(
+        inventory: &Inventory,
+        login_options: &LoginOptions,
+        start_labs: bool,
+        on_progress: ProgressCallback,
+    ) -> Self {
+        let options = ConnectOptions::new().with_passphrases(login_options.passphrases.clone());
+        let mut configs = SshConfigCache { me: LocalUser::current(), read: BTreeMap::new() };
         let lab = inventory.cluster_name.clone();
         let entry = |host: &Host| {
-            let ways = (host.connection(), &host.r#become);
-            (host.name.clone(), target(&lab, &host.name, ways, asked, &mut configs))
+            let settings = (host.connection(), &host.r#become);
+            (host.name.clone(), target(&lab, &host.name, settings, login_options, &mut configs))
         };
         let hosts = inventory.hosts.iter().map(entry).collect();
-        Self { hosts, lab, asked: asked.clone(), options, start_labs, told }
+        Self { hosts, lab, login_options: login_options.clone(), options, start_labs, on_progress }
     }
 
     /// Takes the executor from `directory` (`--bin-dir`) for hosts on which this program cannot
@@ -146,22 +151,22 @@ impl Reach {
             let hint = format!("start it: k3sup-rs lab start {name}");
             return Err(unreachable(format!("lab host {name} is down"), Some(hint)));
         }
-        let told = |progress| (self.told)(name, progress);
-        k3sup_rs_ssh::connect(&target, options, &told).await
+        let on_progress = |progress| (self.on_progress)(name, progress);
+        k3sup_rs_ssh::connect(&target, options, &on_progress).await
     }
 }
 
-impl Reach {
+impl InventoryConnector {
     /// Builds the target for a host that is not in the inventory, or whose login a play overrides.
     fn unlisted(&self, host: &FleetHost) -> Result<Target, RemoteError> {
-        let (connection, escalation) =
-            reached(&host.name, &host.way()).map_err(|why| unreachable(why, None))?;
-        let mut configs = Configs { me: Me::now(), read: BTreeMap::new() };
-        target(&self.lab, &host.name, (&connection, &escalation), &self.asked, &mut configs)
+        let (connection, escalation) = resolve_connection(&host.name, &host.connection_vars())
+            .map_err(|why| unreachable(why, None))?;
+        let mut configs = SshConfigCache { me: LocalUser::current(), read: BTreeMap::new() };
+        target(&self.lab, &host.name, (&connection, &escalation), &self.login_options, &mut configs)
     }
 }
 
-impl Connector for Reach {
+impl Connector for InventoryConnector {
     fn connect<'a>(
         &'a self,
         host: &'a FleetHost,
@@ -186,33 +191,37 @@ fn unreachable(message: String, hint: Option<String>) -> RemoteError {
 }
 
 /// A cache of SSH configuration files, so that each is read once.
-struct Configs {
-    me: Me,
+struct SshConfigCache {
+    me: LocalUser,
     read: BTreeMap<Option<String>, Result<SshConfig, String>>,
 }
 
-impl Configs {
-    fn destination(&mut self, ssh: &Ssh, asked: &Asked) -> Result<SshTarget, String> {
+impl SshConfigCache {
+    fn destination(
+        &mut self,
+        ssh: &Ssh,
+        login_options: &LoginOptions,
+    ) -> Result<SshTarget, String> {
         let me = &self.me;
         let file = ssh.config_file.clone();
         let config = self
             .read
             .entry(file)
             .or_insert_with_key(|file| SshConfig::read(me.clone(), file.as_deref()));
-        config.as_ref().map_err(Clone::clone)?.destination(&ssh.address, given(ssh, asked)?)
+        config.as_ref().map_err(Clone::clone)?.destination(&ssh.address, given(ssh, login_options)?)
     }
 }
 
 /// Converts the inventory's settings to SSH options, which take precedence over the configuration
 /// files.
-fn given(ssh: &Ssh, asked: &Asked) -> Result<Options, String> {
-    let key = ssh.private_key_file.as_ref().or(asked.private_key_file.as_ref());
+fn given(ssh: &Ssh, login_options: &LoginOptions) -> Result<Options, String> {
+    let key = ssh.private_key_file.as_ref().or(login_options.private_key_file.as_ref());
     let mut given = Options {
-        user: ssh.user.as_ref().or(asked.user.as_ref()).cloned(),
+        user: ssh.user.as_ref().or(login_options.user.as_ref()).cloned(),
         port: ssh.port,
         identity_files: key.into_iter().cloned().collect(),
         connect_timeout: ssh.timeout,
-        strict: ssh.host_keys.or(asked.host_keys).map(|said| match said {
+        strict: ssh.host_keys.or(login_options.host_keys).map(|mode| match mode {
             SaidKeys::AcceptNew => HostKeyMode::AcceptNew,
             SaidKeys::Strict => HostKeyMode::Yes,
             SaidKeys::Off => HostKeyMode::Off,
@@ -220,9 +229,9 @@ fn given(ssh: &Ssh, asked: &Asked) -> Result<Options, String> {
         ..Options::default()
     };
     for (keyword, value) in &ssh.options {
-        let place = "ansible_ssh_common_args";
+        let source = "ansible_ssh_common_args";
         let values = given_values(keyword, value);
-        given.set(place, keyword, &values).map_err(|why| format!("{place}: {why}"))?;
+        given.set(source, keyword, &values).map_err(|why| format!("{source}: {why}"))?;
     }
     Ok(given)
 }
@@ -240,13 +249,13 @@ fn given_values(keyword: &str, value: &str) -> Vec<String> {
 fn target(
     lab: &str,
     name: &str,
-    (connection, said): (&Said, &SaidBecome),
-    asked: &Asked,
-    configs: &mut Configs,
+    (connection, become_settings): (&Said, &SaidBecome),
+    login_options: &LoginOptions,
+    configs: &mut SshConfigCache,
 ) -> Result<Target, RemoteError> {
     let connection = match connection {
         Said::Container(container) => {
-            let user = container.user.as_ref().or(asked.user.as_ref());
+            let user = container.user.as_ref().or(login_options.user.as_ref());
             let user = user.map(|user| format!("--user={user}"));
             let enter = [container.program, "exec", "--interactive"].map(str::to_owned);
             let words = enter.into_iter().chain(user).chain([container.name.clone()]);
@@ -260,16 +269,20 @@ fn target(
         }),
         Said::Ssh(ssh) => {
             let mut target = configs
-                .destination(ssh, asked)
+                .destination(ssh, login_options)
                 .map_err(|why| unreachable(why, Some("see docs/ssh.md".to_owned())))?;
-            target.password = ssh.password.as_ref().or(asked.password.as_ref()).cloned();
+            target.password = ssh.password.as_ref().or(login_options.password.as_ref()).cloned();
             Connection::Ssh(target)
         }
     };
     let escalation = Become {
-        user: said.user.clone(),
-        password: said.password.as_ref().or(asked.become_password.as_ref()).cloned(),
-        method: match said.method {
+        user: become_settings.user.clone(),
+        password: become_settings
+            .password
+            .as_ref()
+            .or(login_options.become_password.as_ref())
+            .cloned(),
+        method: match become_settings.method {
             BecomeMethod::Sudo => Method::Sudo,
             BecomeMethod::Doas => Method::Doas,
         },

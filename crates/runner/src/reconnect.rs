@@ -4,43 +4,45 @@
 
 use k3sup_rs_ansible::plan::PlannedTask;
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_cluster::protocol::{Change, Done, HostError, Observed, Read, ServiceAction};
+use k3sup_rs_cluster::protocol::{
+    Change, ChangeResult, HostError, Read, ReadResult, ServiceAction,
+};
 use k3sup_rs_ssh::RemoteError;
 
-use super::context::Context;
+use super::context::RunContext;
 use super::event::Status;
 use super::host::HostRun;
-use super::job::Outcome;
+use super::job::ItemOutcome;
 
 /// The number of lost connections after which a host is abandoned.
-const CUTS_MAX: u32 = 3;
+const DISCONNECTS_MAX: u32 = 3;
 
 /// The time to wait for the orphaned executor to finish, in milliseconds. It exceeds the time that
 /// a service may take to start.
 const SETTLE_MS: u64 = 180_000;
 
 /// The result of sending changes to a host.
-pub(super) enum Made {
+pub(super) enum ChangeOutcome {
     /// One result for each attempted change.
-    Answers(Vec<Result<Done, HostError>>),
+    Results(Vec<Result<ChangeResult, HostError>>),
     /// The connection was lost and restored. The host's observed state shows what was applied.
-    Cut,
+    Reconnected,
 }
 
 impl HostRun {
     /// Reconnects after `error` on the session of `user`.
     pub(super) async fn reconnect(
         &mut self,
-        context: &Context<'_>,
+        context: &RunContext<'_>,
         user: Option<&str>,
         error: &RemoteError,
     ) -> Result<(), RemoteError> {
-        self.leave_session(user);
-        if self.count_cut() > CUTS_MAX || context.is_interrupted() {
+        self.close_session(user);
+        if self.count_disconnect() > DISCONNECTS_MAX || context.is_interrupted() {
             return Err(error.clone());
         }
         context.warn(format!("{}: {error}; connecting again", self.name()));
-        self.look_anew(context, user).await.map_err(|again| match error.clone() {
+        self.resynchronize(context, user).await.map_err(|again| match error.clone() {
             RemoteError::Unreachable { message, hint } => RemoteError::Unreachable {
                 message: format!("{message}; connecting again: {again}"),
                 hint,
@@ -50,53 +52,57 @@ impl HostRun {
     }
 
     /// Reacquires the lock and repeats all earlier observations.
-    pub(super) async fn look_anew(
+    pub(super) async fn resynchronize(
         &mut self,
-        context: &Context<'_>,
+        context: &RunContext<'_>,
         user: Option<&str>,
     ) -> Result<(), RemoteError> {
         let lock = self.lock_of(user);
         let seen = self.world.reads();
         let session = self.session(context, user).await?;
         match session.read(vec![Read::Idle { timeout_ms: SETTLE_MS }]).await?.pop() {
-            Some(Ok(Observed::Idle(true))) => {}
-            _ => return Err(unsettled("the interrupted operation is still running on the host")),
+            Some(Ok(ReadResult::Idle(true))) => {}
+            _ => {
+                return Err(recovery_error(
+                    "the interrupted operation is still running on the host",
+                ));
+            }
         }
         if let Some(lock) = lock
             && let Some(Err(error)) = session.change(vec![lock]).await?.pop()
         {
-            return Err(unsettled(&error.message));
+            return Err(recovery_error(&error.message));
         }
         let answers = session.read(seen.clone()).await?;
         if answers.len() != seen.len() {
-            return Err(unsettled("the host returned the wrong number of results"));
+            return Err(recovery_error("the host returned the wrong number of results"));
         }
         for (read, answer) in seen.into_iter().zip(answers) {
-            self.see(read, answer);
+            self.record_observation(read, answer);
         }
         Ok(())
     }
 }
 
 /// The effect of a change on the lock.
-pub(super) enum Locking {
+pub(super) enum LockEffect {
     /// Acquires the lock. Holds the change that reacquires it.
-    Takes(Change),
+    Acquires(Change),
     /// Releases the lock.
-    Gives,
+    Releases,
 }
 
-impl Locking {
+impl LockEffect {
     pub(super) fn of(change: &Change) -> Option<Self> {
         match change {
-            Change::Lock { path, holder, ttl_ms, .. } => Some(Self::Takes(Change::Lock {
+            Change::Lock { path, holder, ttl_ms, .. } => Some(Self::Acquires(Change::Lock {
                 path: path.clone(),
                 holder: holder.clone(),
                 ttl_ms: *ttl_ms,
                 // Do not steal on reacquisition, because any new holder is legitimate.
                 steal: false,
             })),
-            Change::Unlock { .. } => Some(Self::Gives),
+            Change::Unlock { .. } => Some(Self::Releases),
             _ => None,
         }
     }
@@ -105,7 +111,7 @@ impl Locking {
 /// Returns the failure that prevents executing `now`, which was replanned after the connection was
 /// lost during `before`, or `None` if it may run. Only actions that were planned and found safe
 /// earlier may run.
-pub(super) fn not_again(before: &PlannedTask, now: &PlannedTask) -> Option<Outcome> {
+pub(super) fn refuse_retry(before: &PlannedTask, now: &PlannedTask) -> Option<ItemOutcome> {
     let runs = |planned: &PlannedTask| {
         planned.plan.changes.iter().any(|change| matches!(change, Change::Run(_)))
     };
@@ -123,12 +129,12 @@ pub(super) fn not_again(before: &PlannedTask, now: &PlannedTask) -> Option<Outco
     } else {
         return None;
     };
-    Some(Outcome { hint: Some(hint.to_owned()), ..Outcome::failed(why) })
+    Some(ItemOutcome { hint: Some(hint.to_owned()), ..ItemOutcome::failed(why) })
 }
 
 /// Returns `now` without the work that was already done. If `before` started a service that is now
 /// running, a restart of that service is unnecessary.
-pub(super) fn left_of(before: &PlannedTask, mut now: Box<PlannedTask>) -> Box<PlannedTask> {
+pub(super) fn remaining_plan(before: &PlannedTask, mut now: Box<PlannedTask>) -> Box<PlannedTask> {
     let acted = |change: &Change, wanted: ServiceAction| match change {
         Change::Service { name, action, .. } if *action == wanted => Some(name.clone()),
         _ => None,
@@ -150,7 +156,7 @@ pub(super) fn left_of(before: &PlannedTask, mut now: Box<PlannedTask>) -> Box<Pl
 }
 
 /// Adjusts the outcome of a change that had already been applied when the connection was lost.
-pub(super) fn done_before(mut outcome: Outcome, step: &TaskStep) -> Outcome {
+pub(super) fn already_applied(mut outcome: ItemOutcome, step: &TaskStep) -> ItemOutcome {
     if outcome.status == Status::Ok && step.task.changed_when.is_none() {
         outcome.status = Status::Changed;
         outcome.result.insert("changed".to_owned(), true.into());
@@ -159,6 +165,6 @@ pub(super) fn done_before(mut outcome: Outcome, step: &TaskStep) -> Outcome {
     outcome
 }
 
-fn unsettled(why: &str) -> RemoteError {
+fn recovery_error(why: &str) -> RemoteError {
     RemoteError::Unreachable { message: why.to_owned(), hint: None }
 }

@@ -18,20 +18,20 @@ impl Run<'_> {
     /// Returns an error, before anything is stopped, if the rollout is not feasible.
     pub(super) async fn sort_rolling(
         &mut self,
-        places: &mut [usize],
+        host_indices: &mut [usize],
         first: bool,
     ) -> Result<(), Failure> {
         if !first && !self.context.options.check {
-            self.look_again().await;
+            self.reobserve_cluster().await;
         }
         let node = |host: &super::host::HostRun| self.cluster.node_name(host.name()).to_owned();
         let name = |place: &usize| self.hosts.get(*place).map(node);
-        let mut names: Vec<String> = places.iter().filter_map(name).collect();
+        let mut names: Vec<String> = host_indices.iter().filter_map(name).collect();
         if first && let Err(finding) = rolling::feasible(self.best_view(), &names) {
             return self.refuse(&[finding]);
         }
         rolling::order(self.best_view(), &mut names);
-        places.sort_by_cached_key(|place| {
+        host_indices.sort_by_cached_key(|place| {
             let host = self.hosts.get(*place);
             host.and_then(|host| names.iter().position(|name| *name == node(host)))
         });
@@ -39,9 +39,9 @@ impl Run<'_> {
     }
 
     /// Rereads the servers' disk and node state.
-    pub(super) async fn look_again(&mut self) {
+    pub(super) async fn reobserve_cluster(&mut self) {
         for host in &mut self.hosts {
-            if let Some(place) = self.cluster.places.get(host.name())
+            if let Some(place) = self.cluster.locations.get(host.name())
                 && host.fleet.role == Some(Role::Server)
             {
                 host.forget_reads(&place.reads());
@@ -52,7 +52,7 @@ impl Run<'_> {
 
     /// Returns the cluster view of a server that sees a leader, or else that of any server.
     pub(super) fn best_view(&self) -> Option<&ClusterView> {
-        k3sup_rs_cluster::apart::best_view(
+        k3sup_rs_cluster::split_brain::best_view(
             self.hosts.iter().filter_map(|host| self.cluster.view(host)),
         )
     }
@@ -62,7 +62,7 @@ impl Run<'_> {
     /// # Errors
     /// Returns an error if there are any findings.
     pub(super) fn refuse(&self, findings: &[SafetyFinding]) -> Result<(), Failure> {
-        self.tell(findings, true);
+        self.report_findings(findings, true);
         let Some(first) = findings.first() else { return Ok(()) };
         let mut failure = Failure::new(ExitCode::Refused, format!("not safe: {first}"));
         failure.hints.extend(first.hint.clone());
@@ -70,7 +70,7 @@ impl Run<'_> {
     }
 
     /// Reports `findings`. `refuses` says whether they end the run.
-    pub(super) fn tell(&self, findings: &[SafetyFinding], refuses: bool) {
+    pub(super) fn report_findings(&self, findings: &[SafetyFinding], refuses: bool) {
         for finding in findings {
             let message = self.context.masker.text(&finding.message);
             let rule = finding.rule.name().to_owned();

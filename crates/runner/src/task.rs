@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::StreamExt;
 use k3sup_rs_ansible::plan;
-use k3sup_rs_ansible::plan::{Danger, keywords};
-use k3sup_rs_ansible::playbook::program::{Program, TaskStep};
-use k3sup_rs_ansible::playbook::{Layer, Setting};
+use k3sup_rs_ansible::plan::{QuorumHazard, keywords};
+use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
+use k3sup_rs_ansible::playbook::{Setting, VarLayer};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::safety::SafetyFinding;
@@ -15,10 +15,10 @@ use k3sup_rs_core::error::Failure;
 
 use super::Run;
 use super::event::Event;
-use super::job::{Desk, Job};
-use super::perform::{carry_out, foretell, plan_job};
-use super::play::Playing;
-use super::vars::{PlayVars, Scope};
+use super::job::{Job, TaskContext};
+use super::perform::{execute_job, plan_job, predict_outcome};
+use super::play::PlayState;
+use super::vars::{PlayVars, VarScope};
 
 /// The modules that run once for all hosts, regardless of the task's keywords.
 pub(super) const FOR_ALL: [&str; 2] = ["add_host", "pause"];
@@ -27,49 +27,55 @@ impl Run<'_> {
     /// Runs `step` on those hosts of `wave` that reach it.
     pub(super) async fn task(
         &mut self,
-        playing: &Playing<'_>,
-        program: &Program,
+        playing: &PlayState<'_>,
+        program: &PlayProgram,
         step: &TaskStep,
         wave: &[usize],
         handler: bool,
     ) -> Result<(), Failure> {
         let vars = &playing.vars;
-        let mut places = self.coming(wave, step);
-        if places.is_empty() {
+        let mut host_indices = self.hosts_reaching(wave, step);
+        if host_indices.is_empty() {
             return Ok(());
         }
-        let once = self.once(step, vars, &places);
-        let everybody = places.clone();
+        let once = self.once(step, vars, &host_indices);
+        let everybody = host_indices.clone();
         if once {
-            places.truncate(1);
+            host_indices.truncate(1);
         }
-        let name = self.name_of(step, vars, &places);
+        let name = self.name_of(step, vars, &host_indices);
         self.context.emit(&Event::Task { name: name.clone(), handler });
         self.context.sinks.lock().report.task_tags(&step.inherited.tags);
         if !self.cluster.has_ca() && self.mentions(step, "cluster") {
             self.refresh_cluster().await;
         }
-        self.log_in_for_task(step, vars, &places);
-        self.meet(step, vars, &places);
-        let checks = self.checks(step, vars, &places);
-        let mut jobs = self.planned(step, vars, &places).await;
+        self.log_in_for_task(step, vars, &host_indices);
+        self.add_delegate_hosts(step, vars, &host_indices);
+        let checks = self.is_check_mode(step, vars, &host_indices);
+        let mut jobs = self.planned(step, vars, &host_indices).await;
         if checks {
-            self.foretell(&mut jobs, step);
+            self.predict_outcomes(&mut jobs, step);
         } else {
             let mut dangers = self.dangers(&jobs).await?;
-            if dangers.is_some() && self.decides_anew(step) {
-                jobs = self.planned(step, vars, &places).await;
+            if dangers.is_some() && self.bootstrap_plan_changed(step) {
+                jobs = self.planned(step, vars, &host_indices).await;
                 dangers = self.dangers(&jobs).await?;
             }
             let dangers = dangers.unwrap_or_default();
-            if !dangers.is_empty() && self.may_take_turns(&jobs) {
-                self.act_in_turns(&mut jobs, step).await?;
+            if !dangers.is_empty() && self.can_run_serially(&jobs) {
+                self.execute_serially(&mut jobs, step).await?;
             } else {
                 self.refuse(&dangers)?;
-                let most = self.said(step.inherited.throttle.as_ref(), 0, step, vars, &places);
+                let most = self.shared_keyword(
+                    step.inherited.throttle.as_ref(),
+                    0,
+                    step,
+                    vars,
+                    &host_indices,
+                );
                 self.act(&mut jobs, step, most).await;
             }
-            self.tell_others(step);
+            self.invalidate_other_hosts(step);
         }
         // Record each host's results together, with its items in order.
         let mut by_owner: BTreeMap<usize, Vec<Job>> = BTreeMap::new();
@@ -78,60 +84,68 @@ impl Run<'_> {
         }
         for (owner, jobs) in by_owner {
             let beneficiaries = if once { everybody.clone() } else { vec![owner] };
-            self.conclude(program, step, &name, owner, jobs, &beneficiaries);
+            self.record_task_result(program, step, &name, owner, jobs, &beneficiaries);
         }
         Ok(())
     }
 
     /// Returns the hosts of `wave` that reach `step`.
-    pub(super) fn coming(&self, wave: &[usize], step: &TaskStep) -> Vec<usize> {
-        let comes = |place: &usize| {
+    pub(super) fn hosts_reaching(&self, wave: &[usize], step: &TaskStep) -> Vec<usize> {
+        let comes = |host_index: &usize| {
             self.hosts
-                .get(*place)
-                .is_some_and(|host| !host.out && !host.ended_play && host.flow.runs(step))
+                .get(*host_index)
+                .is_some_and(|host| !host.is_out && !host.ended_play && host.flow.runs(step))
         };
         wave.iter().copied().filter(comes).collect()
     }
 
     /// Returns whether one host runs `step` on behalf of all.
-    pub(super) fn once(&self, step: &TaskStep, vars: &PlayVars, places: &[usize]) -> bool {
-        let said = self.said(step.inherited.run_once.as_ref(), false, step, vars, places);
-        said || FOR_ALL.contains(&step.task.module.name)
+    pub(super) fn once(&self, step: &TaskStep, vars: &PlayVars, host_indices: &[usize]) -> bool {
+        let run_once =
+            self.shared_keyword(step.inherited.run_once.as_ref(), false, step, vars, host_indices);
+        run_once || FOR_ALL.contains(&step.task.module.name)
     }
 
     /// Returns whether `step` runs in check mode.
-    fn checks(&self, step: &TaskStep, vars: &PlayVars, places: &[usize]) -> bool {
+    fn is_check_mode(&self, step: &TaskStep, vars: &PlayVars, host_indices: &[usize]) -> bool {
         let check = self.context.options.check;
-        self.said(step.inherited.check_mode.as_ref(), check, step, vars, places)
+        self.shared_keyword(step.inherited.check_mode.as_ref(), check, step, vars, host_indices)
     }
 
     /// Evaluates a keyword that applies to all hosts, using the first host's variables.
-    pub(super) fn said<T: keywords::Value>(
+    pub(super) fn shared_keyword<T: keywords::KeywordValue>(
         &self,
         setting: Option<&Setting<T>>,
         default: T,
         step: &TaskStep,
         vars: &PlayVars,
-        places: &[usize],
+        host_indices: &[usize],
     ) -> T {
         if let Some(known) = setting.map_or(Some(default), Setting::known) {
             return known;
         }
-        let host = places.first().and_then(|place| self.hosts.get(*place));
+        let host = host_indices.first().and_then(|host_index| self.hosts.get(*host_index));
         let Some(host) = host else { return default };
-        let vars = self.scope(vars).step(host, step, &Layer::new(), Layer::new());
-        keywords::said(&self.context.engine, setting, default, &vars).unwrap_or_else(|error| {
-            self.context.warn(error.to_string());
-            default
-        })
+        let vars = self.scope(vars).step(host, step, &VarLayer::new(), VarLayer::new());
+        keywords::eval_keyword(&self.context.engine, setting, default, &vars).unwrap_or_else(
+            |error| {
+                self.context.warn(error.to_string());
+                default
+            },
+        )
     }
 
     /// Returns the display name of `step`.
-    pub(super) fn name_of(&self, step: &TaskStep, vars: &PlayVars, places: &[usize]) -> String {
+    pub(super) fn name_of(
+        &self,
+        step: &TaskStep,
+        vars: &PlayVars,
+        host_indices: &[usize],
+    ) -> String {
         let name = &step.task.name;
-        let host = places.first().and_then(|place| self.hosts.get(*place));
+        let host = host_indices.first().and_then(|host_index| self.hosts.get(*host_index));
         let rendered = host.filter(|_| name.contains("{{")).and_then(|host| {
-            let vars = self.scope(vars).step(host, step, &Layer::new(), Layer::new());
+            let vars = self.scope(vars).step(host, step, &VarLayer::new(), VarLayer::new());
             self.context.engine.render(name, &vars).ok()
         });
         match rendered {
@@ -140,10 +154,15 @@ impl Run<'_> {
         }
     }
 
-    pub(super) fn prepare(&self, step: &TaskStep, vars: &PlayVars, places: &[usize]) -> Vec<Job> {
+    pub(super) fn prepare(
+        &self,
+        step: &TaskStep,
+        vars: &PlayVars,
+        host_indices: &[usize],
+    ) -> Vec<Job> {
         let scope = self.scope(vars);
-        let desk = self.desk(&scope);
-        places.iter().flat_map(|place| desk.prepare(*place, step)).collect()
+        let task_context = self.task_context(&scope);
+        host_indices.iter().flat_map(|host_index| task_context.prepare(*host_index, step)).collect()
     }
 
     /// Executes the planned jobs. If a host's items run on several targets, each job waits for the
@@ -154,14 +173,14 @@ impl Run<'_> {
             let mut owners = BTreeSet::new();
             let (mut now, later): (Vec<Job>, Vec<Job>) =
                 rest.into_iter().partition(|job| owners.insert(job.owner));
-            self.on_targets(&mut now, Phase::Act { most }, step).await;
+            self.on_targets(&mut now, JobPhase::Act { most }, step).await;
             jobs.append(&mut now);
             rest = later;
         }
     }
 
     /// Processes all jobs, running those of different targets concurrently.
-    async fn on_targets(&mut self, jobs: &mut Vec<Job>, phase: Phase, step: &TaskStep) {
+    async fn on_targets(&mut self, jobs: &mut Vec<Job>, phase: JobPhase, step: &TaskStep) {
         let context = &self.context;
         let mut by_target: BTreeMap<usize, Vec<Job>> = BTreeMap::new();
         for job in jobs.drain(..) {
@@ -169,21 +188,21 @@ impl Run<'_> {
         }
         // Servers that start together wait for each other, so none may be queued. In a user-defined
         // playbook, however, `--forks 1` is the usual way to process servers one at a time.
-        let together = if context.library.is_ones_own() { 1 } else { self.servers };
-        let mut at_once = context.at_once(by_target.len().min(together));
-        if let Phase::Act { most: most @ 1.. } = phase {
+        let together = if context.library.is_user_playbook() { 1 } else { self.servers };
+        let mut at_once = context.concurrency(by_target.len().min(together));
+        if let JobPhase::Act { most: most @ 1.. } = phase {
             at_once = at_once.min(usize::try_from(most).unwrap_or(at_once));
         }
-        let work = self.hosts.iter_mut().enumerate().filter_map(|(place, host)| {
-            let mut jobs = by_target.remove(&place)?;
+        let work = self.hosts.iter_mut().enumerate().filter_map(|(host_index, host)| {
+            let mut jobs = by_target.remove(&host_index)?;
             Some(async move {
                 for job in &mut jobs {
                     if job.lost.is_some() {
                         continue;
                     }
                     match phase {
-                        Phase::Plan => plan_job(context, host, job, step).await,
-                        Phase::Act { .. } => carry_out(context, host, job, step).await,
+                        JobPhase::Plan => plan_job(context, host, job, step).await,
+                        JobPhase::Act { .. } => execute_job(context, host, job, step).await,
                     }
                 }
                 jobs
@@ -196,19 +215,24 @@ impl Run<'_> {
         jobs.sort_by_key(|job| (job.owner, job.items.first().map(|item| item.number)));
     }
 
-    fn foretell(&mut self, jobs: &mut [Job], step: &TaskStep) {
+    fn predict_outcomes(&mut self, jobs: &mut [Job], step: &TaskStep) {
         for job in jobs {
             let Some(host) = self.hosts.get_mut(job.target) else { continue };
             for item in &mut job.items {
-                foretell(&self.context, host, item, step);
+                predict_outcome(&self.context, host, item, step);
             }
         }
     }
 
     /// Returns the jobs of `step`, planned as far as possible.
-    async fn planned(&mut self, step: &TaskStep, vars: &PlayVars, places: &[usize]) -> Vec<Job> {
-        let mut jobs = self.prepare(step, vars, places);
-        self.on_targets(&mut jobs, Phase::Plan, step).await;
+    async fn planned(
+        &mut self,
+        step: &TaskStep,
+        vars: &PlayVars,
+        host_indices: &[usize],
+    ) -> Vec<Job> {
+        let mut jobs = self.prepare(step, vars, host_indices);
+        self.on_targets(&mut jobs, JobPhase::Plan, step).await;
         jobs
     }
 
@@ -227,21 +251,21 @@ impl Run<'_> {
         if !self.context.options.unlocked {
             self.lock.take(&self.context, &mut self.hosts).await?;
         }
-        let mut dangers: Vec<(String, Danger)> = Vec::new();
-        for (place, changes) in &all {
-            let Some(host) = self.hosts.get(*place) else { continue };
+        let mut dangers: Vec<(String, QuorumHazard)> = Vec::new();
+        for (host_index, changes) in &all {
+            let Some(host) = self.hosts.get(*host_index) else { continue };
             let server = host.fleet.role == Some(Role::Server);
-            let Some(layout) = self.cluster.places.get(host.name()) else { continue };
+            let Some(layout) = self.cluster.locations.get(host.name()) else { continue };
             let service = &layout.layout.service;
-            let own = changes.iter().filter_map(|change| Danger::of(change, service));
+            let own = changes.iter().filter_map(|change| QuorumHazard::of(change, service));
             let node = self.cluster.node_name(host.name());
             dangers.extend(own.filter(|_| server).map(|danger| (node.to_owned(), danger)));
         }
         if dangers.is_empty() || self.context.options.ends_cluster {
             return Ok(None);
         }
-        self.look_again().await;
-        let named: Vec<(&str, Danger)> =
+        self.reobserve_cluster().await;
+        let named: Vec<(&str, QuorumHazard)> =
             dangers.iter().map(|(name, danger)| (name.as_str(), danger.clone())).collect();
         Ok(Some(plan::check(&named, self.best_view())))
     }
@@ -249,7 +273,7 @@ impl Run<'_> {
     /// Returns whether `step` depends on the bootstrap decision and that decision has changed. A
     /// node that an earlier run started may have joined since it was observed, in which case its
     /// member must not be treated as one that lost its disk.
-    fn decides_anew(&mut self, step: &TaskStep) -> bool {
+    fn bootstrap_plan_changed(&mut self, step: &TaskStep) -> bool {
         if !self.mentions(step, "bootstrap") {
             return false;
         }
@@ -260,14 +284,14 @@ impl Run<'_> {
 
 impl<'c> Run<'c> {
     /// Returns the inputs needed to prepare tasks.
-    pub(super) fn desk<'a>(&'a self, scope: &'a Scope<'a>) -> Desk<'a, 'c> {
-        Desk { context: &self.context, cluster: &self.cluster, scope, hosts: &self.hosts }
+    pub(super) fn task_context<'a>(&'a self, scope: &'a VarScope<'a>) -> TaskContext<'a, 'c> {
+        TaskContext { context: &self.context, cluster: &self.cluster, scope, hosts: &self.hosts }
     }
 }
 
 /// The operation to perform on jobs.
 #[derive(Clone, Copy)]
-enum Phase {
+enum JobPhase {
     Plan,
     /// Execute on at most `most` hosts at once. 0 means no limit.
     Act {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use k3sup_rs_ansible::modules::{LocalContent as Content, LocalTree, TreeFile};
 
 use super::library::Library;
-use super::local::LocalContent;
+use super::local_files::LocalContent;
 
 /// Returns the permission bits of `path`, if it exists.
 pub(super) fn mode_of(path: &Path) -> Option<u32> {
@@ -18,11 +18,11 @@ pub(super) fn mode_of(path: &Path) -> Option<u32> {
 /// Reads the directory `root` recursively. With `follow`, symlinks are replaced by their targets.
 pub(super) fn read(library: &Library, root: &Path, follow: bool) -> Result<LocalTree, String> {
     let mut tree = LocalTree::default();
-    below(library, root, "", follow, &mut tree)?;
+    read_directory(library, root, "", follow, &mut tree)?;
     Ok(tree)
 }
 
-fn below(
+fn read_directory(
     library: &Library,
     directory: &Path,
     name: &str,
@@ -45,7 +45,7 @@ fn below(
         let mode = mode_of(&path).unwrap_or(0o644);
         if path.is_dir() {
             tree.directories.push((name.clone(), mode));
-            below(library, &path, &name, follow, tree)?;
+            read_directory(library, &path, &name, follow, tree)?;
         } else if path.is_file() {
             let content = match library.file(&path.to_string_lossy())? {
                 LocalContent::Short(bytes) => Content::Short(Bytes::from(bytes)),

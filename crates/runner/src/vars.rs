@@ -4,43 +4,47 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k3sup_rs_ansible::playbook::program::TaskStep;
-use k3sup_rs_ansible::playbook::{Layer, layer};
+use k3sup_rs_ansible::playbook::{VarLayer, layer};
 use k3sup_rs_ansible::template::{HostVars, OtherHosts, Var, Vars};
 use serde_json::{Map, Value as Json, json};
 
 use super::host::HostRun;
 
 /// The variable sources that all hosts share at one point in the run.
-pub(super) struct Scope<'a> {
+pub(super) struct VarScope<'a> {
     pub(super) hosts: Arc<HostVars>,
     pub(super) others: Arc<dyn OtherHosts>,
     pub(super) play: &'a PlayVars,
-    pub(super) run: Arc<Layer>,
-    pub(super) extra: Arc<Layer>,
+    pub(super) run: Arc<VarLayer>,
+    pub(super) extra: Arc<VarLayer>,
 }
 
 /// The variables that a play provides to its tasks.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PlayVars {
     /// The defaults of the play's roles, which have the lowest precedence.
-    pub(super) defaults: Vec<Arc<Layer>>,
+    pub(super) defaults: Vec<Arc<VarLayer>>,
     /// The play's own variables and those of its `vars_files`.
-    pub(super) vars: Vec<Arc<Layer>>,
+    pub(super) vars: Vec<Arc<VarLayer>>,
     /// The variables from files that differ per host.
-    pub(super) files: BTreeMap<String, Arc<Layer>>,
+    pub(super) files: BTreeMap<String, Arc<VarLayer>>,
     /// The variables of the play's roles.
-    pub(super) roles: Vec<Arc<Layer>>,
+    pub(super) roles: Vec<Arc<VarLayer>>,
     /// The variables that give the play's name and roles.
-    pub(super) names: Arc<Layer>,
+    pub(super) names: Arc<VarLayer>,
     /// The play's hosts: all of them, those that remain, and those of the current wave.
     hosts: [Vec<String>; 3],
     /// The host lists as variables.
-    hosts_named: Arc<Layer>,
+    hosts_named: Arc<VarLayer>,
 }
 
 impl PlayVars {
     /// Creates the variables of a play that has not started yet.
-    pub(super) fn new(names: Layer, defaults: Vec<Arc<Layer>>, vars: Vec<Arc<Layer>>) -> Self {
+    pub(super) fn new(
+        names: VarLayer,
+        defaults: Vec<Arc<VarLayer>>,
+        vars: Vec<Arc<VarLayer>>,
+    ) -> Self {
         Self { names: Arc::new(names), defaults, vars, ..Self::default() }
     }
 
@@ -58,7 +62,7 @@ impl PlayVars {
     }
 
     /// Removes the hosts that have dropped out of the play.
-    pub(super) fn keep(&mut self, is_left: impl Fn(&str) -> bool) {
+    pub(super) fn retain_hosts(&mut self, is_left: impl Fn(&str) -> bool) {
         let [_, left, batch] = &mut self.hosts;
         batch.retain(|name| is_left(name));
         let before = left.len();
@@ -81,7 +85,7 @@ impl PlayVars {
     }
 }
 
-impl Scope<'_> {
+impl VarScope<'_> {
     /// Returns the variables for an evaluation on `host` that is not a playbook task.
     pub(super) fn task(
         &self,
@@ -89,9 +93,9 @@ impl Scope<'_> {
         task: &Map<String, Json>,
         item: BTreeMap<String, Var>,
     ) -> Vars {
-        self.begin(host, &[])
+        self.base_vars(host, &[])
             .with(layer(task))
-            .with(Arc::clone(&host.known))
+            .with(Arc::clone(&host.registered_vars))
             .with(item)
             .with(Arc::clone(&self.extra))
             .with(Arc::clone(&self.run))
@@ -99,14 +103,20 @@ impl Scope<'_> {
 
     /// Returns the variables of `step` on `host`. `made` holds the facts that earlier loop items
     /// set, and `item` the current item's variables.
-    pub(super) fn step(&self, host: &HostRun, step: &TaskStep, made: &Layer, item: Layer) -> Vars {
+    pub(super) fn step(
+        &self,
+        host: &HostRun,
+        step: &TaskStep,
+        item_facts: &VarLayer,
+        item: VarLayer,
+    ) -> Vars {
         let layers = &step.layers;
-        let mut vars = self.begin(host, &layers.defaults);
+        let mut vars = self.base_vars(host, &layers.defaults);
         for layer in layers.roles.iter().chain(&layers.own) {
             vars.push(Arc::clone(layer));
         }
-        vars.push(Arc::clone(&host.known));
-        vars.push(made.clone());
+        vars.push(Arc::clone(&host.registered_vars));
+        vars.push(item_facts.clone());
         for layer in &layers.params {
             vars.push(Arc::clone(layer));
         }
@@ -117,7 +127,7 @@ impl Scope<'_> {
     }
 
     /// Returns a host's variables in this play, layered above `defaults`.
-    fn begin(&self, host: &HostRun, defaults: &[Arc<Layer>]) -> Vars {
+    fn base_vars(&self, host: &HostRun, defaults: &[Arc<VarLayer>]) -> Vars {
         let play = &self.play;
         let mut vars = Vars::for_host(host.name());
         for layer in play.defaults.iter().chain(defaults) {
@@ -137,9 +147,9 @@ impl Scope<'_> {
 }
 
 /// Returns the variables that describe where a task is defined.
-fn names_of(step: &TaskStep) -> Layer {
+fn names_of(step: &TaskStep) -> VarLayer {
     let place = &step.task.place;
-    let mut names = Layer::new();
+    let mut names = VarLayer::new();
     let mut set = |name: &str, value: Json| names.insert(name.to_owned(), Var::Plain(value));
     let search = place.searched();
     if !search.is_empty() {

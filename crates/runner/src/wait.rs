@@ -2,94 +2,94 @@
 
 use std::time::{Duration, Instant};
 
-use k3sup_rs_ansible::modules::{Until, Wait};
+use k3sup_rs_ansible::modules::{Wait, WaitCondition};
 use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_distribution::Provisioner;
 use k3sup_rs_ssh::RemoteError;
 use serde_json::{Map, Value as Json};
 
-use super::context::Context;
+use super::context::RunContext;
 use super::host::HostRun;
 use crate::distribution::provisioner;
 
 /// The interval at which a pause checks for an interruption.
-const PAUSE_LOOK: Duration = Duration::from_millis(100);
+const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The response timeout for a host that may be offline.
-const AWAY_TIME: Duration = Duration::from_secs(20);
+const OFFLINE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The number of log lines shown for a failed service.
 const LOG_LINES: u32 = 20;
 
 /// The outcome of a wait.
-pub(super) struct Waited {
+pub(super) struct WaitOutcome {
     /// `Ok`, or the unmet condition.
     pub(super) ended: Result<(), String>,
     /// The duration of the wait, in seconds.
     pub(super) seconds: u64,
     /// The fields that the last observation adds to the task's result.
-    pub(super) said: Map<String, Json>,
+    pub(super) result_fields: Map<String, Json>,
 }
 
 /// Performs a chain of waits in order.
 pub(super) async fn wait_for(
-    context: &Context<'_>,
+    context: &RunContext<'_>,
     host: &mut HostRun,
     user: Option<&str>,
     wait: &Wait,
-) -> Result<Waited, RemoteError> {
-    let begun = Instant::now();
-    let mut said = Map::new();
+) -> Result<WaitOutcome, RemoteError> {
+    let started_at = Instant::now();
+    let mut result_fields = Map::new();
     let mut next = Some(wait);
     let mut ended = Ok(());
     while let Some(wait) = next.filter(|_| ended.is_ok()) {
-        ended = one(context, host, user, wait, &mut said).await?;
+        ended = wait_once(context, host, user, wait, &mut result_fields).await?;
         next = wait.then.as_deref();
     }
     // Observations from before the wait are now stale.
     if wait.through_cuts && ended.is_ok() {
-        host.came_back(context, user).await?;
+        host.recover_after_reboot(context, user).await?;
     } else {
-        host.forget_moving();
+        host.forget_volatile();
     }
-    Ok(Waited { ended, seconds: begun.elapsed().as_secs(), said })
+    Ok(WaitOutcome { ended, seconds: started_at.elapsed().as_secs(), result_fields })
 }
 
-async fn one(
-    context: &Context<'_>,
+async fn wait_once(
+    context: &RunContext<'_>,
     host: &mut HostRun,
     user: Option<&str>,
     wait: &Wait,
-    said: &mut Map<String, Json>,
+    result_fields: &mut Map<String, Json>,
 ) -> Result<Result<(), String>, RemoteError> {
     pause(context, Duration::from_millis(wait.delay_ms)).await;
     let limit = Duration::from_millis(wait.timeout_ms);
-    if wait.until == Until::Elapsed {
+    if wait.until == WaitCondition::Elapsed {
         pause(context, limit).await;
         return Ok(Ok(()));
     }
-    if let Until::Entered { echo } = wait.until {
+    if let WaitCondition::Entered { echo } = wait.until {
         // If there is no user to prompt, continue.
-        let typed = context.ask(&wait.what, echo).unwrap_or_default();
-        said.insert("user_input".to_owned(), typed.into());
+        let typed = context.prompt(&wait.what, echo).unwrap_or_default();
+        result_fields.insert("user_input".to_owned(), typed.into());
         return Ok(Ok(()));
     }
-    let begun = Instant::now();
+    let started_at = Instant::now();
     loop {
-        let missing = match look(context, host, user, wait).await? {
+        let missing = match observe(context, host, user, wait).await? {
             Ok(observed) => match wait.until.check(&observed) {
                 Ok(()) => {
-                    said.extend(wait.until.said(&observed));
+                    result_fields.extend(wait.until.result_fields(&observed));
                     return Ok(Ok(()));
                 }
                 Err(why) => why,
             },
             Err(why) => why,
         };
-        let left = limit.saturating_sub(begun.elapsed());
+        let left = limit.saturating_sub(started_at.elapsed());
         if wait.interval_ms == 0 || left.is_zero() || context.is_interrupted() {
-            return Ok(Err(format!("{missing} (after {} s)", begun.elapsed().as_secs())));
+            return Ok(Err(format!("{missing} (after {} s)", started_at.elapsed().as_secs())));
         }
         pause(context, Duration::from_millis(wait.interval_ms).min(left)).await;
     }
@@ -97,41 +97,42 @@ async fn one(
 
 /// Performs one observation. If the wait allows the host to be offline, a lost connection counts as
 /// an unmet condition.
-async fn look(
-    context: &Context<'_>,
+async fn observe(
+    context: &RunContext<'_>,
     host: &mut HostRun,
     user: Option<&str>,
     wait: &Wait,
-) -> Result<Result<Observed, String>, RemoteError> {
+) -> Result<Result<ReadResult, String>, RemoteError> {
     if !wait.through_cuts {
-        let answer = host.look(context, user, wait.read.clone()).await?;
+        let answer = host.read_uncached(context, user, wait.read.clone()).await?;
         return Ok(answer.map_err(|error| error.message));
     }
-    let asked = async {
+    let request = async {
         let session = host.session(context, user).await?;
         session.read(vec![wait.read.clone()]).await
     };
-    match tokio::time::timeout(AWAY_TIME, asked).await {
+    match tokio::time::timeout(OFFLINE_TIMEOUT, request).await {
         Ok(Ok(answers)) => match answers.into_iter().next() {
             Some(answer) => Ok(answer.map_err(|error| error.message)),
             None => Ok(Err("the host returned no result".to_owned())),
         },
         Ok(Err(error)) => {
-            host.leave_sessions();
+            host.close_sessions();
             Ok(Err(error.to_string()))
         }
         Err(_) => {
-            host.leave_sessions();
+            host.close_sessions();
             Ok(Err("the host does not respond".to_owned()))
         }
     }
 }
 
 /// Sleeps for `time`, returning early if the run is interrupted.
-pub(super) async fn pause(context: &Context<'_>, time: Duration) {
-    let begun = Instant::now();
-    while !context.is_interrupted() && begun.elapsed() < time {
-        tokio::time::sleep(PAUSE_LOOK.min(time.saturating_sub(begun.elapsed()))).await;
+pub(super) async fn pause(context: &RunContext<'_>, time: Duration) {
+    let started_at = Instant::now();
+    while !context.is_interrupted() && started_at.elapsed() < time {
+        tokio::time::sleep(INTERRUPT_POLL_INTERVAL.min(time.saturating_sub(started_at.elapsed())))
+            .await;
     }
 }
 
@@ -146,7 +147,7 @@ pub(super) fn node_service(host: &HostRun) -> String {
 
 /// Returns the last lines of a service's log.
 pub(super) async fn service_log(
-    context: &Context<'_>,
+    context: &RunContext<'_>,
     host: &mut HostRun,
     user: Option<&str>,
     name: &str,
@@ -154,8 +155,8 @@ pub(super) async fn service_log(
     let node = (name == node_service(host)).then(|| provisioner(host.distribution));
     let lines = node.map_or(LOG_LINES, Provisioner::log_lines);
     let read = Read::ServiceLog { name: name.to_owned(), lines };
-    let text = match host.look(context, user, read).await {
-        Ok(Ok(Observed::Text(text))) if !text.trim().is_empty() => text,
+    let text = match host.read_uncached(context, user, read).await {
+        Ok(Ok(ReadResult::Text(text))) if !text.trim().is_empty() => text,
         _ => return None,
     };
     node.and_then(|node| node.explain_log(name, &text))

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::RemoteError;
-use super::elf::Has;
-use super::executor::{Executor, Loaded, runs};
+use super::elf::HostLibc;
+use super::executor::{Executor, LoadedBinary, can_run};
 
 /// Finds binaries for hosts on which this program cannot run. They are named `k3sup-rs-<machine>`,
 /// where the machine is the output of `uname -m`.
@@ -19,15 +19,15 @@ pub struct Binaries {
     // Keyed by path, so that each binary is read once for all hosts.
     known: Mutex<HashMap<PathBuf, Arc<Executor>>>,
     /// The directory that caches compressed binaries for later runs, if any.
-    kept: Option<PathBuf>,
+    cache_dir: Option<PathBuf>,
 }
 
 /// The properties of a host that determine which binaries can run on it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Kind<'a> {
+pub(super) struct HostPlatform<'a> {
     /// `uname -m`.
     pub(super) machine: &'a str,
-    pub(super) library: Has,
+    pub(super) library: HostLibc,
 }
 
 impl Binaries {
@@ -42,7 +42,11 @@ impl Binaries {
         let cache = etcetera::choose_base_strategy().ok();
         let cache = cache.map(|base| base.cache_dir().join("k3sup-rs/bin"));
         let directories = first.map(Path::to_owned).into_iter().chain(cache).collect();
-        Arc::new(Self { directories, kept: super::packed::directory(), ..Self::default() })
+        Arc::new(Self {
+            directories,
+            cache_dir: super::compressed_cache::directory(),
+            ..Self::default()
+        })
     }
 
     /// Returns a binary that runs on the host `name`, preferring `own`.
@@ -54,19 +58,21 @@ impl Binaries {
         &self,
         name: &str,
         own: &Arc<Executor>,
-        kind: Kind<'_>,
+        kind: HostPlatform<'_>,
     ) -> Result<Arc<Executor>, RemoteError> {
-        let Err(reason) = fits(own.load().await?, kind) else { return Ok(Arc::clone(own)) };
-        let mut reasons = vec![format!("{name} {}: this program {reason}", kind.shown())];
+        let Err(reason) = check_compatible(own.load().await?, kind) else {
+            return Ok(Arc::clone(own));
+        };
+        let mut reasons = vec![format!("{name} {}: this program {reason}", kind.describe())];
         for directory in &self.directories {
             let path = directory.join(format!("k3sup-rs-{}", kind.machine));
             if !path.is_file() {
                 reasons.push(format!("{} does not exist", path.display()));
                 continue;
             }
-            let executor = self.at(&path);
+            let executor = self.executor_at(&path);
             let loaded = executor.load().await?;
-            match fits(loaded, kind) {
+            match check_compatible(loaded, kind) {
                 Ok(()) if loaded.is_this_version() => return Ok(executor),
                 Ok(()) => reasons.push(format!("{} is a different version", path.display())),
                 Err(reason) => reasons.push(format!("{} {reason}", path.display())),
@@ -82,31 +88,31 @@ impl Binaries {
         })
     }
 
-    fn at(&self, path: &Path) -> Arc<Executor> {
+    fn executor_at(&self, path: &Path) -> Arc<Executor> {
         let mut known = self.known.lock();
         Arc::clone(
             known
                 .entry(path.to_owned())
-                .or_insert_with(|| Executor::kept_at(path, self.kept.clone())),
+                .or_insert_with(|| Executor::with_cache(path, self.cache_dir.clone())),
         )
     }
 }
 
-impl Kind<'_> {
-    fn shown(&self) -> String {
+impl HostPlatform<'_> {
+    fn describe(&self) -> String {
         match self.library {
-            Has::Unknown => format!("is {}", self.machine),
+            HostLibc::Unknown => format!("is {}", self.machine),
             library => format!("is {} with {library}", self.machine),
         }
     }
 }
 
 /// Checks whether a binary runs on this kind of host, and returns the reason if it does not.
-fn fits(binary: &Loaded, kind: Kind<'_>) -> Result<(), String> {
+fn check_compatible(binary: &LoadedBinary, kind: HostPlatform<'_>) -> Result<(), String> {
     let (Some(machine), Some(needs)) = (binary.machine, binary.needs) else {
         return Err("is not a Linux binary".to_owned());
     };
-    if !runs(kind.machine, machine) {
+    if !can_run(kind.machine, machine) {
         return Err(format!("is built for {machine}"));
     }
     if kind.library.meets(needs) { Ok(()) } else { Err(format!("needs {needs}")) }
@@ -116,8 +122,8 @@ fn fits(binary: &Loaded, kind: Kind<'_>) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn kind(machine: &'static str, library: &str) -> Kind<'static> {
-        Kind { machine, library: Has::parse(library) }
+    fn kind(machine: &'static str, library: &str) -> HostPlatform<'static> {
+        HostPlatform { machine, library: HostLibc::parse(library) }
     }
 
     /// Writes a copy of this binary with the aarch64 machine number in its header (`e_machine` in
@@ -154,7 +160,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_would_not_start_is_refused() {
+    async fn incompatible_binaries_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(format!("k3sup-rs-{}", std::env::consts::ARCH));
         std::fs::write(&path, "#!/bin/sh\n").unwrap();

@@ -13,7 +13,7 @@ pub(super) struct Glibc(u32, u32);
 
 /// The C library that a binary is linked to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Needs {
+pub(super) enum LibcRequirement {
     /// No C library: the binary is statically linked.
     Nothing,
     /// musl's loader.
@@ -24,7 +24,7 @@ pub(super) enum Needs {
 
 /// The C library that a host has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Has {
+pub(super) enum HostLibc {
     /// glibc of this version.
     Glibc(Glibc),
     /// musl.
@@ -39,7 +39,7 @@ impl fmt::Display for Glibc {
     }
 }
 
-impl fmt::Display for Needs {
+impl fmt::Display for LibcRequirement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Nothing => f.write_str("no C library"),
@@ -49,7 +49,7 @@ impl fmt::Display for Needs {
     }
 }
 
-impl fmt::Display for Has {
+impl fmt::Display for HostLibc {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Glibc(version) => version.fmt(f),
@@ -59,7 +59,7 @@ impl fmt::Display for Has {
     }
 }
 
-impl Has {
+impl HostLibc {
     /// Parses the value that the executor lookup script prints: `glibc-2.36`, `musl`, or anything
     /// else for unknown.
     pub(super) fn parse(word: &str) -> Self {
@@ -72,11 +72,15 @@ impl Has {
 
     /// Returns whether a binary with these requirements can start. If the host's library is
     /// unknown, returns `true` so that the binary is tried.
-    pub(super) fn meets(self, needs: Needs) -> bool {
-        match (needs, self) {
-            (Needs::Nothing, _) | (_, Self::Unknown) | (Needs::Musl, Self::Musl) => true,
-            (Needs::Glibc(needs), Self::Glibc(has)) => has >= needs,
-            (Needs::Musl, Self::Glibc(_)) | (Needs::Glibc(_), Self::Musl) => false,
+    pub(super) fn meets(self, required_libc: LibcRequirement) -> bool {
+        match (required_libc, self) {
+            (LibcRequirement::Nothing, _)
+            | (_, Self::Unknown)
+            | (LibcRequirement::Musl, Self::Musl) => true,
+            (LibcRequirement::Glibc(required_libc), Self::Glibc(has)) => has >= required_libc,
+            (LibcRequirement::Musl, Self::Glibc(_)) | (LibcRequirement::Glibc(_), Self::Musl) => {
+                false
+            }
         }
     }
 }
@@ -89,22 +93,24 @@ fn version(text: &str) -> Option<Glibc> {
 }
 
 /// Returns the C library that the binary requires, or `None` if it is not a valid ELF file.
-pub(super) fn needs(bytes: &[u8]) -> Option<Needs> {
+pub(super) fn required_libc(bytes: &[u8]) -> Option<LibcRequirement> {
     match object::FileKind::parse(bytes).ok()? {
-        object::FileKind::Elf32 => of::<FileHeader32<Endianness>>(bytes),
-        object::FileKind::Elf64 => of::<FileHeader64<Endianness>>(bytes),
+        object::FileKind::Elf32 => parse_requirement::<FileHeader32<Endianness>>(bytes),
+        object::FileKind::Elf64 => parse_requirement::<FileHeader64<Endianness>>(bytes),
         _ => None,
     }
 }
 
-fn of<Header: FileHeader<Endian = Endianness>>(bytes: &[u8]) -> Option<Needs> {
+fn parse_requirement<Header: FileHeader<Endian = Endianness>>(
+    bytes: &[u8],
+) -> Option<LibcRequirement> {
     let header = Header::parse(bytes).ok()?;
     let endian = header.endian().ok()?;
     let segments = header.program_headers(endian, bytes).ok()?;
     let loader = segments.iter().find_map(|segment| segment.interpreter(endian, bytes).ok()?);
-    let Some(loader) = loader else { return Some(Needs::Nothing) };
+    let Some(loader) = loader else { return Some(LibcRequirement::Nothing) };
     if String::from_utf8_lossy(loader).contains("ld-musl-") {
-        return Some(Needs::Musl);
+        return Some(LibcRequirement::Musl);
     }
     let mut newest = Glibc(2, 0);
     let sections = header.sections(endian, bytes).ok()?;
@@ -118,7 +124,7 @@ fn of<Header: FileHeader<Endian = Endianness>>(bytes: &[u8]) -> Option<Needs> {
             }
         }
     }
-    Some(Needs::Glibc(newest))
+    Some(LibcRequirement::Glibc(newest))
 }
 
 #[cfg(test)]
@@ -127,31 +133,39 @@ mod tests {
 
     #[test]
     fn hosts_and_binaries_are_compared() {
-        let old = Has::parse("glibc-2.31");
-        assert_eq!(old, Has::Glibc(Glibc(2, 31)));
-        assert!(old.meets(Needs::Glibc(Glibc(2, 9))) && old.meets(Needs::Glibc(Glibc(2, 31))));
-        assert!(!old.meets(Needs::Glibc(Glibc(2, 34))) && !old.meets(Needs::Musl));
-        assert!(Has::parse("musl").meets(Needs::Musl));
-        assert!(!Has::parse("musl").meets(Needs::Glibc(Glibc(2, 1))));
+        let old = HostLibc::parse("glibc-2.31");
+        assert_eq!(old, HostLibc::Glibc(Glibc(2, 31)));
+        assert!(
+            old.meets(LibcRequirement::Glibc(Glibc(2, 9)))
+                && old.meets(LibcRequirement::Glibc(Glibc(2, 31)))
+        );
+        assert!(
+            !old.meets(LibcRequirement::Glibc(Glibc(2, 34))) && !old.meets(LibcRequirement::Musl)
+        );
+        assert!(HostLibc::parse("musl").meets(LibcRequirement::Musl));
+        assert!(!HostLibc::parse("musl").meets(LibcRequirement::Glibc(Glibc(2, 1))));
         for word in ["-", "", "glibc-x", "glibc-2"] {
-            assert_eq!(Has::parse(word), Has::Unknown, "{word}");
+            assert_eq!(HostLibc::parse(word), HostLibc::Unknown, "{word}");
         }
-        assert!(Has::Unknown.meets(Needs::Glibc(Glibc(2, 99))));
-        assert!(old.meets(Needs::Nothing));
+        assert!(HostLibc::Unknown.meets(LibcRequirement::Glibc(Glibc(2, 99))));
+        assert!(old.meets(LibcRequirement::Nothing));
     }
 
     #[test]
-    fn this_binary_says_what_it_needs() {
+    fn own_libc_requirement_is_detected() {
         let own = std::fs::read("/proc/self/exe").unwrap();
-        let needs = needs(&own).unwrap();
+        let needs = required_libc(&own).unwrap();
         if cfg!(target_env = "gnu") && !cfg!(target_feature = "crt-static") {
-            assert!(matches!(needs, Needs::Glibc(version) if version > Glibc(2, 10)), "{needs}");
+            assert!(
+                matches!(needs, LibcRequirement::Glibc(version) if version > Glibc(2, 10)),
+                "{needs}"
+            );
         }
     }
 
     #[test]
     fn other_files_are_not_binaries() {
-        assert_eq!(needs(b"#!/bin/sh\n"), None);
-        assert_eq!(needs(b"\x7fELF"), None);
+        assert_eq!(required_libc(b"#!/bin/sh\n"), None);
+        assert_eq!(required_libc(b"\x7fELF"), None);
     }
 }

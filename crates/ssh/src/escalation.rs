@@ -10,17 +10,17 @@ use k3sup_rs_core::secret::Secret;
 use tokio::io::AsyncWriteExt as _;
 
 use super::RemoteError;
-use super::pipe::{Pipe, clean};
-use super::prompt::{Heard, our_line};
+use super::pipe::{Pipe, sanitize};
+use super::prompt::{StartupEvent, read_marker_line};
 use super::target::{Become, Method};
 
 /// The privilege escalation with which the executor is started.
 #[derive(Clone, Debug)]
-pub(super) enum Way {
+pub(super) enum LaunchMode {
     /// Run as the login user.
     Direct,
     /// Run as another user.
-    Other(Other),
+    BecomeUser(Other),
 }
 
 /// The user to become and the method to use.
@@ -36,14 +36,14 @@ pub(super) struct Other {
 
 /// The values that identify one launch of the executor.
 #[derive(Clone, Debug)]
-pub(super) struct Start {
+pub(super) struct LaunchToken {
     /// An unguessable hex nonce.
     pub(super) nonce: String,
     /// The executor's hash, if it has been verified.
     pub(super) sha256: Option<String>,
 }
 
-impl Start {
+impl LaunchToken {
     pub(super) fn new(sha256: Option<String>) -> Self {
         Self { nonce: format!("{:032x}", rand::random::<u128>()), sha256 }
     }
@@ -59,22 +59,22 @@ impl Start {
     }
 }
 
-impl Way {
+impl LaunchMode {
     /// Derives the escalation from the inventory's `become` settings.
-    pub(super) fn of(escalation: Option<&Become>) -> Result<Self, RemoteError> {
+    pub(super) fn from_become(escalation: Option<&Become>) -> Result<Self, RemoteError> {
         let Some(Become { user, password, method }) = escalation else { return Ok(Self::Direct) };
         // Accept only `useradd`'s grammar or a number, so that the name cannot become an option or
         // another argument.
-        let fine = !user.is_empty()
+        let is_valid = !user.is_empty()
             && !user.starts_with('-')
             && user.chars().all(|c| c.is_ascii_alphanumeric() || "_-.$".contains(c));
-        if !fine {
+        if !is_valid {
             return Err(RemoteError::Become {
                 message: format!("{user:?} is not a valid user name"),
                 hint: Some("see become_user / ansible_become_user".to_owned()),
             });
         }
-        Ok(Self::Other(Other {
+        Ok(Self::BecomeUser(Other {
             user: user.clone(),
             method: *method,
             password: password.clone(),
@@ -85,7 +85,7 @@ impl Way {
 
     /// Adjusts the escalation for the control node: none is needed if this process already runs as
     /// the target user.
-    pub(super) fn here(self) -> Self {
+    pub(super) fn for_local(self) -> Self {
         let own = k3sup_rs_executor::user_name(rustix::process::geteuid().as_raw());
         if self.user() == Some(&own) { Self::Direct } else { self }
     }
@@ -105,28 +105,28 @@ impl Way {
     }
 
     /// Returns whether a password prompt may appear before the executor's first output.
-    pub(super) fn may_ask(&self) -> bool {
+    pub(super) fn may_prompt(&self) -> bool {
         self.other().is_some_and(|other| other.password.is_some())
     }
 
     /// Returns the same escalation with a terminal, if `said` shows an unmet demand for one
     /// (`requiretty` in sudoers(5)). The word "tty" appears in every translation of sudo's message.
-    pub(super) fn with_terminal(&self, said: &str) -> Option<Self> {
+    pub(super) fn with_terminal(&self, output: &str) -> Option<Self> {
         let other = self.other()?;
-        let demanded = said.contains("tty") && said.contains(other.program());
+        let demanded = output.contains("tty") && output.contains(other.program());
         let other = Other { terminal: true, ..other.clone() };
-        (demanded && !self.on_terminal()).then_some(Self::Other(other))
+        (demanded && !self.on_terminal()).then_some(Self::BecomeUser(other))
     }
 
     fn other(&self) -> Option<&Other> {
         match self {
             Self::Direct => None,
-            Self::Other(other) => Some(other),
+            Self::BecomeUser(other) => Some(other),
         }
     }
 
     /// Returns the program and arguments that start the executor at `path`.
-    pub(super) fn argv(&self, path: &str, start: &Start) -> Vec<String> {
+    pub(super) fn argv(&self, path: &str, start: &LaunchToken) -> Vec<String> {
         let mut argv = self.other().map(|other| other.argv(start)).unwrap_or_default();
         let [host, marker] = COMMAND;
         argv.extend([path, host, marker, &start.marker()].map(str::to_owned));
@@ -146,7 +146,7 @@ impl Other {
     }
 
     /// Returns the arguments up to and including `--`. The executor's own arguments follow them.
-    fn argv(&self, start: &Start) -> Vec<String> {
+    fn argv(&self, start: &LaunchToken) -> Vec<String> {
         let prompt = start.prompt();
         let how: &[&str] = match (self.method, &self.password) {
             (Method::Sudo, None) => &["sudo", "-n", "-H"],
@@ -159,7 +159,7 @@ impl Other {
     }
 
     /// Returns the program's password prompt. doas does not allow a custom one.
-    fn prompt(&self, start: &Start) -> String {
+    fn prompt(&self, start: &LaunchToken) -> String {
         match self.method {
             Method::Sudo => start.prompt(),
             Method::Doas => ") password: ".to_owned(),
@@ -205,54 +205,57 @@ impl Other {
 /// one. Sends the password if prompted.
 pub(super) async fn first_line(
     pipe: &mut Pipe,
-    way: &Way,
-    start: &Start,
+    mode: &LaunchMode,
+    start: &LaunchToken,
 ) -> Result<Option<String>, RemoteError> {
     let lost = |error: std::io::Error| RemoteError::Unreachable {
         message: format!("lost the connection: {error}"),
         hint: None,
     };
-    let Some(Other { password: Some(password), .. }) = way.other() else {
-        return our_line(pipe, &start.nonce, None).await.map_err(lost).map(Heard::line);
+    let Some(Other { password: Some(password), .. }) = mode.other() else {
+        return read_marker_line(pipe, &start.nonce, None)
+            .await
+            .map_err(lost)
+            .map(StartupEvent::line);
     };
-    let Some(other) = way.other() else { return Ok(None) };
+    let Some(other) = mode.other() else { return Ok(None) };
     let prompt = other.prompt(start);
-    match our_line(pipe, &start.nonce, Some((&prompt, 1))).await.map_err(lost)? {
-        Heard::Prompt => {}
+    match read_marker_line(pipe, &start.nonce, Some((&prompt, 1))).await.map_err(lost)? {
+        StartupEvent::Prompt => {}
         heard => return Ok(heard.line()),
     }
-    let told = async {
+    let send_password = async {
         pipe.input.write_all(password.expose().as_bytes()).await?;
         pipe.input.write_all(b"\n").await?;
         pipe.input.flush().await
     };
-    told.await.map_err(lost)?;
-    match our_line(pipe, &start.nonce, Some((&prompt, 2))).await.map_err(lost)? {
-        Heard::Prompt => Err(other.wrong_password()),
+    send_password.await.map_err(lost)?;
+    match read_marker_line(pipe, &start.nonce, Some((&prompt, 2))).await.map_err(lost)? {
+        StartupEvent::Prompt => Err(other.wrong_password()),
         heard => Ok(heard.line()),
     }
 }
 
 /// Returns the process's output other than the executor's own lines and our password prompt.
-pub(super) fn spoken(pipe: &Pipe, way: &Way, start: &Start) -> String {
-    let mut text = pipe.said.borrow().text();
-    if way.on_terminal() {
-        text = format!("{}\n{text}", pipe.heard);
+pub(super) fn diagnostic_output(pipe: &Pipe, mode: &LaunchMode, start: &LaunchToken) -> String {
+    let mut text = pipe.stderr.borrow().text();
+    if mode.on_terminal() {
+        text = format!("{}\n{text}", pipe.preamble);
     }
-    clean(&text.replace(&start.prompt(), "\n"))
+    sanitize(&text.replace(&start.prompt(), "\n"))
 }
 
 /// Builds the error for an executor that printed nothing in time, possibly because of an unexpected
 /// prompt.
-pub(super) fn silent(
+pub(super) fn timeout_error(
     name: &str,
     pipe: &Pipe,
-    way: &Way,
-    start: &Start,
+    mode: &LaunchMode,
+    start: &LaunchToken,
     seconds: u64,
 ) -> RemoteError {
-    let text = spoken(pipe, way, start);
-    match way.other() {
+    let text = diagnostic_output(pipe, mode, start);
+    match mode.other() {
         Some(other) if !text.is_empty() => RemoteError::Become {
             message: format!(
                 "{} on {name} is waiting at an unexpected prompt: {text}",
@@ -268,13 +271,17 @@ pub(super) fn silent(
 }
 
 /// Builds the error for a failed launch from the process's output and exit status.
-pub(super) async fn explain(pipe: &mut Pipe, way: &Way, start: &Start) -> RemoteError {
-    let ended = pipe.said.wait_for(|said| said.status.is_some());
+pub(super) async fn launch_error(
+    pipe: &mut Pipe,
+    mode: &LaunchMode,
+    start: &LaunchToken,
+) -> RemoteError {
+    let ended = pipe.stderr.wait_for(|output| output.status.is_some());
     // If no exit status arrives in time, continue without it.
     let _ = tokio::time::timeout(std::time::Duration::from_secs(2), ended).await;
-    let status = pipe.said.borrow().status;
-    let text = spoken(pipe, way, start);
-    if let Some(other) = way.other().filter(|other| text.contains(other.program())) {
+    let status = pipe.stderr.borrow().status;
+    let text = diagnostic_output(pipe, mode, start);
+    if let Some(other) = mode.other().filter(|other| text.contains(other.program())) {
         // If only one attempt is allowed, there is no second prompt.
         let wrong = ["incorrect password", "Authentication failed", "Authorization failed"];
         if other.password.is_some() && wrong.iter().any(|words| text.contains(words)) {

@@ -10,11 +10,11 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use k3sup_rs_core::digest::Sha256;
-use k3sup_rs_executor::files::Hashes;
+use k3sup_rs_executor::files::HashCache;
 use tokio::sync::OnceCell;
 
-use super::elf::{self, Needs};
-use super::{RemoteError, packed};
+use super::elf::{self, LibcRequirement};
+use super::{RemoteError, compressed_cache};
 
 /// The number of ELF header bytes needed to read the machine (elf(5), `e_machine`).
 const ELF_HEADER_BYTES: usize = 20;
@@ -23,21 +23,21 @@ const ELF_HEADER_BYTES: usize = 20;
 pub struct Executor {
     path: PathBuf,
     sha256: OnceCell<String>,
-    loaded: OnceCell<Loaded>,
+    loaded: OnceCell<LoadedBinary>,
     compressed: OnceCell<Bytes>,
     /// The directory that caches the compressed binary for later runs, if any.
-    kept: Option<PathBuf>,
+    cache_dir: Option<PathBuf>,
 }
 
 /// The content and properties of a binary that has been read.
 #[derive(Clone, Debug)]
-pub(crate) struct Loaded {
+pub(crate) struct LoadedBinary {
     /// The hex-encoded SHA-256.
     pub(crate) sha256: String,
     /// The machine name as `uname -m` reports it, or `None` if this is not a recognized ELF binary.
     pub(crate) machine: Option<&'static str>,
     /// The required C library, or `None` if the file is not a binary.
-    pub(super) needs: Option<Needs>,
+    pub(super) needs: Option<LibcRequirement>,
     /// The complete file content.
     pub(crate) bytes: Bytes,
 }
@@ -57,7 +57,7 @@ impl Executor {
         } else {
             std::env::current_exe().unwrap_or_default()
         };
-        Arc::clone(OWN.get_or_init(|| Self::kept_at(path, packed::directory())))
+        Arc::clone(OWN.get_or_init(|| Self::with_cache(path, compressed_cache::directory())))
     }
 
     /// Returns `k3sup-rs-executor` from this program's directory if it exists and uses the same
@@ -66,7 +66,7 @@ impl Executor {
         static SMALL: OnceCell<Option<Arc<Executor>>> = OnceCell::const_new();
         let small = SMALL.get_or_init(|| async {
             let path = std::env::current_exe().ok()?.with_file_name("k3sup-rs-executor");
-            let small = Self::kept_at(path, packed::directory());
+            let small = Self::with_cache(path, compressed_cache::directory());
             // Hash it now so that the hash is cached.
             small.sha256().await.ok()?;
             k3sup_rs_cluster::protocol::is_marked(&small.load().await.ok()?.bytes).then_some(small)
@@ -76,13 +76,13 @@ impl Executor {
 
     /// Returns the binary at `path`, for example one built for another architecture.
     pub fn at(path: impl Into<PathBuf>) -> Arc<Self> {
-        Self::kept_at(path, None)
+        Self::with_cache(path, None)
     }
 
     /// Returns the binary at `path`, whose compressed form is cached across runs in `kept`.
-    pub(super) fn kept_at(path: impl Into<PathBuf>, kept: Option<PathBuf>) -> Arc<Self> {
+    pub(super) fn with_cache(path: impl Into<PathBuf>, cache_dir: Option<PathBuf>) -> Arc<Self> {
         let (sha256, loaded, compressed) = Default::default();
-        Arc::new(Self { path: path.into(), sha256, loaded, compressed, kept })
+        Arc::new(Self { path: path.into(), sha256, loaded, compressed, cache_dir })
     }
 
     /// Returns the binary's path on the control node.
@@ -96,22 +96,22 @@ impl Executor {
         if let Some(loaded) = self.loaded.get() {
             return Ok(&loaded.sha256);
         }
-        let hashed = || self.look(|path, hashes| hashes.of(path).map_err(io::Error::other));
+        let hashed = || self.with_file(|path, hashes| hashes.hash(path).map_err(io::Error::other));
         self.sha256.get_or_try_init(hashed).await.map(String::as_str)
     }
 
     /// Reads the binary on first use.
-    pub(crate) async fn load(&self) -> Result<&Loaded, RemoteError> {
-        self.loaded.get_or_try_init(|| self.look(read)).await
+    pub(crate) async fn load(&self) -> Result<&LoadedBinary, RemoteError> {
+        self.loaded.get_or_try_init(|| self.with_file(read)).await
     }
 
     /// Runs the blocking function `work` on the binary's file.
-    async fn look<T: Send + 'static>(
+    async fn with_file<T: Send + 'static>(
         &self,
-        work: fn(&Path, &Hashes) -> io::Result<T>,
+        work: fn(&Path, &HashCache) -> io::Result<T>,
     ) -> Result<T, RemoteError> {
         let path = self.path.clone();
-        let hashes = hashes_beside(self.kept.as_deref());
+        let hashes = hashes_beside(self.cache_dir.as_deref());
         let done = tokio::task::spawn_blocking(move || work(&path, &hashes)).await;
         done.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| {
             let message = format!("cannot read {}: {error}", self.path.display());
@@ -124,8 +124,9 @@ impl Executor {
     pub(crate) async fn compressed(&self) -> Result<Bytes, RemoteError> {
         let loaded = self.load().await?;
         let compressed = self.compressed.get_or_try_init(|| async {
-            let (loaded, kept) = (loaded.clone(), self.kept.clone());
-            let packed = tokio::task::spawn_blocking(move || pack(&loaded, kept.as_deref())).await;
+            let (loaded, cache_dir) = (loaded.clone(), self.cache_dir.clone());
+            let packed =
+                tokio::task::spawn_blocking(move || pack(&loaded, cache_dir.as_deref())).await;
             packed.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| {
                 RemoteError::Executor {
                     message: format!("cannot compress the executor: {error}"),
@@ -138,24 +139,24 @@ impl Executor {
 }
 
 /// Returns the control node's cache of program hashes.
-pub fn hashes() -> Hashes {
-    hashes_beside(packed::directory().as_deref())
+pub fn hashes() -> HashCache {
+    hashes_beside(compressed_cache::directory().as_deref())
 }
 
-fn hashes_beside(kept: Option<&Path>) -> Hashes {
-    Hashes::kept_in(kept.map(|kept| kept.with_file_name("hashes")))
+fn hashes_beside(cache_dir: Option<&Path>) -> HashCache {
+    HashCache::in_directory(cache_dir.map(|cache_dir| cache_dir.with_file_name("hashes")))
 }
 
-fn read(path: &Path, hashes: &Hashes) -> io::Result<Loaded> {
+fn read(path: &Path, hashes: &HashCache) -> io::Result<LoadedBinary> {
     let (mut file, mut bytes) = (File::open(path)?, Vec::new());
     file.read_to_end(&mut bytes)?;
-    let known = hashes.known(path, &file.metadata()?);
+    let known = hashes.cached(path, &file.metadata()?);
     let sha256 = known.unwrap_or_else(|| hex::encode(Sha256::digest(&bytes)));
-    let (machine, needs) = (machine(&bytes), elf::needs(&bytes));
-    Ok(Loaded { sha256, machine, needs, bytes: Bytes::from(bytes) })
+    let (machine, needs) = (machine(&bytes), elf::required_libc(&bytes));
+    Ok(LoadedBinary { sha256, machine, needs, bytes: Bytes::from(bytes) })
 }
 
-impl Loaded {
+impl LoadedBinary {
     /// Returns whether the binary has exactly this program's version.
     pub(super) fn is_this_version(&self) -> bool {
         k3sup_rs_core::version::of_binary(&self.bytes).as_deref()
@@ -163,13 +164,15 @@ impl Loaded {
     }
 }
 
-fn pack(loaded: &Loaded, kept: Option<&Path>) -> io::Result<Bytes> {
-    if let Some(found) = kept.and_then(|kept| packed::find(kept, &loaded.sha256)) {
+fn pack(loaded: &LoadedBinary, cache_dir: Option<&Path>) -> io::Result<Bytes> {
+    if let Some(found) =
+        cache_dir.and_then(|cache_dir| compressed_cache::find(cache_dir, &loaded.sha256))
+    {
         return Ok(found);
     }
     let packed = compress(&loaded.bytes)?;
-    if let Some(kept) = kept {
-        packed::keep(kept, &loaded.sha256, &packed);
+    if let Some(cache_dir) = cache_dir {
+        compressed_cache::store(cache_dir, &loaded.sha256, &packed);
     }
     Ok(packed)
 }
@@ -201,7 +204,7 @@ fn machine(bytes: &[u8]) -> Option<&'static str> {
 }
 
 /// Returns whether a host whose `uname -m` is `uname` can run binaries for `machine`.
-pub(crate) fn runs(uname: &str, machine: &str) -> bool {
+pub(crate) fn can_run(uname: &str, machine: &str) -> bool {
     match machine {
         "arm" => uname.starts_with("armv") || uname == "aarch64",
         "i686" => matches!(uname, "i386" | "i486" | "i586" | "i686" | "x86_64"),
@@ -223,19 +226,21 @@ mod tests {
     }
 
     #[test]
-    fn other_machines_and_other_files_are_told_apart() {
+    fn machine_is_read_from_the_elf_header() {
         let mut header = [0_u8; ELF_HEADER_BYTES];
         header[..6].copy_from_slice(&[0x7f, b'E', b'L', b'F', 2, 1]);
         header[18] = 183;
         assert_eq!(machine(&header), Some("aarch64"));
         assert_eq!(machine(b"#!/bin/sh\nexit 0\n\n\n\n\n\n"), None);
         assert_eq!(machine(b"\x7fELF"), None);
-        assert!(runs("aarch64", "aarch64") && !runs("x86_64", "aarch64"));
-        assert!(runs("armv7l", "arm") && runs("x86_64", "i686") && !runs("i686", "x86_64"));
+        assert!(can_run("aarch64", "aarch64") && !can_run("x86_64", "aarch64"));
+        assert!(
+            can_run("armv7l", "arm") && can_run("x86_64", "i686") && !can_run("i686", "x86_64")
+        );
     }
 
     #[tokio::test]
-    async fn what_is_compressed_comes_back() {
+    async fn compression_round_trips() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("binary");
         std::fs::write(&path, b"some bytes ".repeat(10_000)).unwrap();

@@ -5,6 +5,7 @@
 //! [`connect`] turns a [`Target`] into a [`Session`].
 
 mod binaries;
+mod compressed_cache;
 pub mod config;
 mod elf;
 mod escalation;
@@ -12,7 +13,6 @@ mod executor;
 pub mod hostkey;
 mod launch;
 mod local;
-mod packed;
 mod pipe;
 mod prompt;
 mod push;
@@ -26,11 +26,11 @@ mod upload;
 mod wildcard;
 
 pub use binaries::Binaries;
-use escalation::{Start, Way};
+use escalation::{LaunchMode, LaunchToken};
 pub use executor::{Executor, hashes};
 use futures::future::BoxFuture;
 use hostkey::{HostKeyMode, HostKeys};
-use k3sup_rs_cluster::protocol::{Change, Done, HostError, Observed, Read};
+use k3sup_rs_cluster::protocol::{Change, ChangeResult, HostError, Read, ReadResult};
 use k3sup_rs_lab::LabHost;
 #[cfg(test)]
 use pipe::Pipe;
@@ -87,7 +87,7 @@ pub enum RemoteError {
 
 impl RemoteError {
     /// Prefixes the message with `who`, the source of the error.
-    fn because_of(mut self, who: &str) -> Self {
+    fn with_prefix(mut self, who: &str) -> Self {
         let (Self::Unreachable { message, .. }
         | Self::HostKey { message, .. }
         | Self::Authentication { message, .. }
@@ -104,7 +104,7 @@ pub trait Session: Send {
     fn read(
         &mut self,
         reads: Vec<Read>,
-    ) -> BoxFuture<'_, Result<Vec<Result<Observed, HostError>>, RemoteError>>;
+    ) -> BoxFuture<'_, Result<Vec<Result<ReadResult, HostError>>, RemoteError>>;
 
     /// Applies `changes` in order in one round trip, stopping at the first failure, and returns one
     /// result per attempted change. If the connection is lost, the outcome is unknown and the host
@@ -112,7 +112,7 @@ pub trait Session: Send {
     fn change(
         &mut self,
         changes: Vec<Change>,
-    ) -> BoxFuture<'_, Result<Vec<Result<Done, HostError>>, RemoteError>>;
+    ) -> BoxFuture<'_, Result<Vec<Result<ChangeResult, HostError>>, RemoteError>>;
 
     /// Returns the number of round trips so far, excluding the connection's handshakes.
     fn round_trips(&self) -> u64;
@@ -131,24 +131,24 @@ pub async fn connect(
     progress(Progress::Connecting);
     let session = match &target.connection {
         Connection::Ssh(ssh) => {
-            let way = Way::of(target.escalation.as_ref())?;
-            ssh::connect(&target.name, ssh, way, options, progress).await?
+            let mode = LaunchMode::from_become(target.escalation.as_ref())?;
+            ssh::connect(&target.name, ssh, mode, options, progress).await?
         }
         Connection::Lab(host) => {
             let access = lab_access(host.clone()).await?;
-            push::hand(&options.executor, &host.home()).await?;
-            ssh::connect(&target.name, &access, Way::Direct, options, progress).await?
+            push::copy_to_local_cache(&options.executor, &host.home()).await?;
+            ssh::connect(&target.name, &access, LaunchMode::Direct, options, progress).await?
         }
         Connection::Program(words) => {
-            let way = Way::of(target.escalation.as_ref())?;
+            let mode = LaunchMode::from_become(target.escalation.as_ref())?;
             let shell = shell::Shell::Program(words.clone());
-            shell::enter(&target.name, &shell, way, options, progress).await?
+            shell::start_executor(&target.name, &shell, mode, options, progress).await?
         }
         Connection::Local => {
-            let way = Way::of(target.escalation.as_ref())?.here();
-            let start = Start::new(None);
-            let pipe = local::spawn(&options.executor, &way, &start)?;
-            launch::greet(&target.name, pipe, &way, &start).await?
+            let mode = LaunchMode::from_become(target.escalation.as_ref())?.for_local();
+            let start = LaunchToken::new(None);
+            let pipe = local::spawn(&options.executor, &mode, &start)?;
+            launch::greet(&target.name, pipe, &mode, &start).await?
         }
     };
     progress(Progress::Ready);

@@ -7,20 +7,24 @@ use tokio::process::{Child, Command};
 use tokio::sync::watch;
 
 use super::RemoteError;
-use super::escalation::{Start, Way};
+use super::escalation::{LaunchMode, LaunchToken};
 use super::executor::Executor;
-use super::pipe::{Pipe, Said, listen};
+use super::pipe::{CapturedStderr, Pipe, capture_stderr};
 
 /// Starts the executor on the control node.
-pub(super) fn spawn(executor: &Executor, way: &Way, start: &Start) -> Result<Pipe, RemoteError> {
+pub(super) fn spawn(
+    executor: &Executor,
+    mode: &LaunchMode,
+    start: &LaunchToken,
+) -> Result<Pipe, RemoteError> {
     let mut path = executor.path().to_owned();
     // Resolve the link now, because under sudo `/proc/self` would refer to a different process.
-    if !way.is_direct()
+    if !mode.is_direct()
         && let Ok(real) = std::fs::read_link(&path)
     {
         path = real;
     }
-    run(&way.argv(&path.to_string_lossy(), start))
+    run(&mode.argv(&path.to_string_lossy(), start))
 }
 
 /// Starts a program with piped streams. The process is killed when the pipe is dropped.
@@ -46,24 +50,24 @@ pub(super) fn run(argv: &[String]) -> Result<Pipe, RemoteError> {
     let (Some(input), Some(output), Some(errors)) = streams else {
         return Err(failed(std::io::ErrorKind::BrokenPipe.into()));
     };
-    let (said, receiver) = watch::channel(Said::default());
+    let (stderr_sender, receiver) = watch::channel(CapturedStderr::default());
     let task = tokio::spawn(async move {
-        listen(errors, &said).await;
-        wait(child, &said).await;
+        capture_stderr(errors, &stderr_sender).await;
+        wait(child, &stderr_sender).await;
     });
     Ok(Pipe {
         input: Box::new(input),
         output: Box::new(BufReader::new(output)),
-        said: receiver,
-        heard: String::new(),
+        stderr: receiver,
+        preamble: String::new(),
         _keep: Box::new(tokio_util::task::AbortOnDropHandle::new(task)),
     })
 }
 
-async fn wait(mut child: Child, said: &watch::Sender<Said>) {
+async fn wait(mut child: Child, stderr_sender: &watch::Sender<CapturedStderr>) {
     use std::os::unix::process::ExitStatusExt as _;
     let status = child.wait().await.ok();
     let code = status.and_then(|status| status.code().or(status.signal().map(|n| 128 + n)));
     let code = code.and_then(|code| u32::try_from(code).ok()).unwrap_or(255);
-    said.send_modify(|said| said.status = Some(code));
+    stderr_sender.send_modify(|stderr_sender| stderr_sender.status = Some(code));
 }

@@ -16,23 +16,23 @@ pub(crate) struct Pipe {
     /// The process's standard output.
     pub(crate) output: Box<dyn AsyncBufRead + Send + Unpin>,
     /// The process's standard error and exit status.
-    pub(crate) said: watch::Receiver<Said>,
+    pub(crate) stderr: watch::Receiver<CapturedStderr>,
     /// The output that preceded our first line: that of login scripts and, on a terminal, standard
     /// error too.
-    pub(crate) heard: String,
+    pub(crate) preamble: String,
     /// Resources that must stay alive while the process is in use.
     pub(crate) _keep: Box<dyn Any + Send>,
 }
 
 /// A process's standard error, and its exit status once it has exited.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Said {
+pub(crate) struct CapturedStderr {
     bytes: Vec<u8>,
     /// The exit status as a shell reports it: 128 + n for signal n.
     pub(crate) status: Option<u32>,
 }
 
-impl Said {
+impl CapturedStderr {
     /// Appends to the captured output.
     pub(crate) fn add(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
@@ -48,12 +48,12 @@ impl Said {
     /// Returns the output for display: trimmed, on one line and without control characters, so that
     /// a host cannot control the user's terminal.
     pub(crate) fn text(&self) -> String {
-        clean(&String::from_utf8_lossy(&self.bytes))
+        sanitize(&String::from_utf8_lossy(&self.bytes))
     }
 }
 
 /// Sanitizes text from a host for display: trimmed, on one line and without control characters.
-pub(crate) fn clean(text: &str) -> String {
+pub(crate) fn sanitize(text: &str) -> String {
     let lines: Vec<String> = text
         .lines()
         .map(|line| line.chars().filter(|c| !c.is_control()).collect::<String>())
@@ -65,15 +65,18 @@ pub(crate) fn clean(text: &str) -> String {
 
 /// Waits until the process or its channel is gone. A channel write that is waiting for buffer space
 /// is not woken when the connection ends, so large writes must also wait on this.
-pub(crate) async fn gone(mut said: watch::Receiver<Said>) {
-    while said.changed().await.is_ok() {}
+pub(crate) async fn wait_until_closed(mut captured: watch::Receiver<CapturedStderr>) {
+    while captured.changed().await.is_ok() {}
 }
 
 /// Captures standard error until the stream ends.
-pub(crate) async fn listen(mut stream: impl AsyncRead + Unpin, said: &watch::Sender<Said>) {
+pub(crate) async fn capture_stderr(
+    mut stream: impl AsyncRead + Unpin,
+    captured: &watch::Sender<CapturedStderr>,
+) {
     let mut chunk = vec![0; 4096];
     while let Ok(length @ 1..) = stream.read(&mut chunk).await {
-        said.send_modify(|said| said.add(chunk.get(..length).unwrap_or_default()));
+        captured.send_modify(|captured| captured.add(chunk.get(..length).unwrap_or_default()));
     }
 }
 
@@ -82,11 +85,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_host_says_cannot_write_to_the_terminal() {
-        let mut said = Said::default();
-        said.add(b"\x1b[2Jone\r\n\n  two\x07 \n");
-        assert_eq!(said.text(), "[2Jone; two");
-        said.add(&vec![b'x'; 2 * ERRORS_KEPT_BYTES]);
-        assert_eq!(said.text().len(), ERRORS_KEPT_BYTES);
+    fn host_output_is_stripped_of_control_characters() {
+        let mut captured = CapturedStderr::default();
+        captured.add(b"\x1b[2Jone\r\n\n  two\x07 \n");
+        assert_eq!(captured.text(), "[2Jone; two");
+        captured.add(&vec![b'x'; 2 * ERRORS_KEPT_BYTES]);
+        assert_eq!(captured.text().len(), ERRORS_KEPT_BYTES);
     }
 }

@@ -12,20 +12,20 @@ use super::pipe::Pipe;
 const NOISE_BYTES_MAX: usize = 64 * 1024;
 
 /// The first significant event in the output.
-pub(super) enum Heard {
+pub(super) enum StartupEvent {
     /// A line that begins with `k3sup-rs NONCE`.
     Line(String),
     /// The password prompt.
     Prompt,
     /// The end of the output.
-    Nothing,
+    Eof,
 }
 
-impl Heard {
+impl StartupEvent {
     pub(super) fn line(self) -> Option<String> {
         match self {
             Self::Line(line) => Some(line),
-            Self::Prompt | Self::Nothing => None,
+            Self::Prompt | Self::Eof => None,
         }
     }
 }
@@ -33,23 +33,23 @@ impl Heard {
 /// Reads until a line with the nonce, or the `n`th occurrence of `prompt`, appears. The prompt
 /// arrives on standard output if there is a terminal, and otherwise on standard error. All other
 /// lines count as diagnostic output.
-pub(super) async fn our_line(
+pub(super) async fn read_marker_line(
     pipe: &mut Pipe,
     nonce: &str,
     prompt: Option<(&str, usize)>,
-) -> io::Result<Heard> {
+) -> io::Result<StartupEvent> {
     let mark = format!("k3sup-rs {nonce} ");
-    let said = pipe.said.clone();
-    let asked = |heard: &str| {
+    let stderr = pipe.stderr.clone();
+    let was_prompted = |preamble: &str| {
         prompt.is_some_and(|(prompt, times)| {
-            said.borrow().count(prompt) + heard.matches(prompt).count() >= times
+            stderr.borrow().count(prompt) + preamble.matches(prompt).count() >= times
         })
     };
-    let mut beside = pipe.said.clone();
+    let mut stderr_changes = pipe.stderr.clone();
     let mut left = NOISE_BYTES_MAX;
     loop {
-        if asked(&pipe.heard) {
-            return Ok(Heard::Prompt);
+        if was_prompted(&pipe.preamble) {
+            return Ok(StartupEvent::Prompt);
         }
         let chunk = {
             let mut more = pin!(pipe.output.fill_buf());
@@ -57,7 +57,7 @@ pub(super) async fn our_line(
                 tokio::select! {
                     biased;
                     chunk = &mut more => break chunk?,
-                    Ok(()) = beside.changed() => if asked(&pipe.heard) { return Ok(Heard::Prompt) },
+                    Ok(()) = stderr_changes.changed() => if was_prompted(&pipe.preamble) { return Ok(StartupEvent::Prompt) },
                 }
             }
         };
@@ -65,19 +65,21 @@ pub(super) async fn our_line(
         let length = chunk.iter().position(|b| *b == b'\n').map_or(chunk.len(), |at| at + 1);
         let text = String::from_utf8_lossy(chunk.get(..length).unwrap_or_default()).into_owned();
         if length == 0 || length > left {
-            return Ok(Heard::Nothing);
+            return Ok(StartupEvent::Eof);
         }
         left -= length;
         pipe.output.consume(length);
-        pipe.heard.push_str(&text);
-        if !pipe.heard.ends_with('\n') {
+        pipe.preamble.push_str(&text);
+        if !pipe.preamble.ends_with('\n') {
             continue;
         }
         // The marker may follow unterminated output on the same line, including the prompt.
-        let line = pipe.heard.lines().last().unwrap_or_default();
+        let line = pipe.preamble.lines().last().unwrap_or_default();
         let line = prompt.map_or(line.to_owned(), |(prompt, _)| line.replace(prompt, ""));
         if let Some(at) = line.find(&mark) {
-            return Ok(Heard::Line(line.get(at..).unwrap_or_default().trim_end().to_owned()));
+            return Ok(StartupEvent::Line(
+                line.get(at..).unwrap_or_default().trim_end().to_owned(),
+            ));
         }
     }
 }

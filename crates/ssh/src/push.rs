@@ -15,11 +15,11 @@ use tokio::time::timeout;
 
 use super::shell::{Distance, Shell};
 use crate::RemoteError;
-use crate::binaries::Kind;
-use crate::elf::Has;
-use crate::escalation::{Start, Way};
+use crate::binaries::HostPlatform;
+use crate::elf::HostLibc;
+use crate::escalation::{LaunchMode, LaunchToken};
 use crate::executor::Executor;
-use crate::pipe::gone;
+use crate::pipe::wait_until_closed;
 
 /// The size of one write, which is a few SSH packets.
 const CHUNK_BYTES: usize = 128 * 1024;
@@ -88,7 +88,7 @@ printf \"k3sup-rs %s push %s %s %s %s\\n\" \"$n\" \"$(uname -m)\" $z \"${l:--}\"
 /// The script that receives the executor. `$1` is the hash, `$2` its prefix, `$3` the nonce and
 /// `$4` either `gzip` or `raw`. Prints `k3sup-rs NONCE ready` when it starts reading, followed by
 /// `… pushed` or `… failed WHY`. Directories that do not allow execution are skipped.
-const TAKE: &str = concat!(
+const RECEIVE: &str = concat!(
     functions!(),
     "\
 s=$1; k=$2; n=$3; z=$4; o=; t=; \
@@ -113,59 +113,59 @@ t=; note; say pushed"
 );
 
 /// The script that stamps the file `$1` as verified.
-const NOTE: &str = concat!(functions!(), "f=$1; note");
+const STAMP: &str = concat!(functions!(), "f=$1; note");
 
 /// The number of hash digits in the file name.
 const NAME_DIGITS: usize = 16;
 
 /// The properties that a host reports when it needs the executor.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Asked {
+pub(super) struct PushRequest {
     /// `uname -m`.
     machine: String,
-    library: Has,
+    library: HostLibc,
     /// Whether the host can decompress gzip.
     gzip: bool,
     /// The boot ID of the host's kernel.
     boot: String,
 }
 
-impl Asked {
+impl PushRequest {
     /// Parses `push MACHINE gzip|raw LIBRARY BOOT`.
     pub(super) fn parse(answer: &str) -> Option<Self> {
         let words: Vec<&str> = answer.split(' ').collect();
         let ["push", machine, packing, library, boot] = words.as_slice() else { return None };
-        let fine = machine.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c));
+        let is_valid = machine.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c));
         let (machine, boot) = ((*machine).to_owned(), (*boot).to_owned());
-        let (library, gzip) = (Has::parse(library), *packing == "gzip");
-        fine.then_some(Self { machine, library, gzip, boot })
+        let (library, gzip) = (HostLibc::parse(library), *packing == "gzip");
+        is_valid.then_some(Self { machine, library, gzip, boot })
     }
 
     /// Returns whether the host is a container on the control node, in which case they share a
     /// kernel and its boot ID.
-    fn is_here(&self) -> bool {
+    fn is_local(&self) -> bool {
         let own = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
         own.is_ok_and(|own| own.trim_end() == self.boot)
     }
 
     /// Returns the platform that the executor must run on.
-    pub(super) fn kind(&self) -> Kind<'_> {
-        Kind { machine: &self.machine, library: self.library }
+    pub(super) fn platform(&self) -> HostPlatform<'_> {
+        HostPlatform { machine: &self.machine, library: self.library }
     }
 }
 
 /// Returns the command line that execs the executor, or reports that the host lacks it.
-pub(super) fn probe(way: &Way, start: &Start) -> String {
-    let user = way.user().unwrap_or_default();
+pub(super) fn probe(mode: &LaunchMode, start: &LaunchToken) -> String {
+    let user = mode.user().unwrap_or_default();
     let sha256 = start.sha256.as_deref().unwrap_or_default();
-    let argv = way.argv("EXECUTOR", start);
-    let mut words = vec![sha256, beginning(sha256), &start.nonce, user];
+    let argv = mode.argv("EXECUTOR", start);
+    let mut words = vec![sha256, hash_prefix(sha256), &start.nonce, user];
     words.extend(argv.iter().map(String::as_str));
     script(PROBE, &words)
 }
 
 /// Returns the hash prefix that names the file.
-fn beginning(sha256: &str) -> &str {
+fn hash_prefix(sha256: &str) -> &str {
     sha256.get(..NAME_DIGITS).unwrap_or(sha256)
 }
 
@@ -187,9 +187,12 @@ fn quoted(word: &str) -> String {
 /// Copies the executor into the cache of a `home` on the control node. A lab's first run would
 /// otherwise spend most of its time encrypting and hashing it. If the copy fails, the executor is
 /// pushed as usual.
-pub(super) async fn hand(executor: &Executor, home: &Path) -> Result<(), RemoteError> {
+pub(super) async fn copy_to_local_cache(
+    executor: &Executor,
+    home: &Path,
+) -> Result<(), RemoteError> {
     let cache = home.join(".cache/k3sup-rs");
-    let path = cache.join(format!("k3sup-rs-{}", beginning(executor.sha256().await?)));
+    let path = cache.join(format!("k3sup-rs-{}", hash_prefix(executor.sha256().await?)));
     if path.exists() || k3sup_rs_executor::files::make_private_directory(&cache).is_err() {
         return Ok(());
     }
@@ -207,7 +210,7 @@ pub(super) async fn hand(executor: &Executor, home: &Path) -> Result<(), RemoteE
     }
     // Without the stamp, the host just hashes the file.
     let _ =
-        tokio::process::Command::new("/bin/sh").args(["-c", NOTE, "sh"]).arg(path).output().await;
+        tokio::process::Command::new("/bin/sh").args(["-c", STAMP, "sh"]).arg(path).output().await;
     Ok(())
 }
 
@@ -215,7 +218,7 @@ pub(super) async fn hand(executor: &Executor, home: &Path) -> Result<(), RemoteE
 pub(super) async fn push(
     shell: &Shell,
     executor: &Executor,
-    asked: &Asked,
+    request: &PushRequest,
     progress: &(dyn Fn(u64, u64) + Sync),
 ) -> Result<(), RemoteError> {
     let loaded = executor.load().await?;
@@ -224,17 +227,17 @@ pub(super) async fn push(
         Distance::Lan => loaded.bytes.len() <= LAN_RAW_BYTES_MAX,
         Distance::Far => false,
     };
-    let packed = asked.gzip && !is_cheap && !asked.is_here();
+    let packed = request.gzip && !is_cheap && !request.is_local();
     let bytes = if packed { executor.compressed().await? } else { loaded.bytes.clone() };
     let nonce = format!("{:032x}", rand::random::<u128>());
     let packing = if packed { "gzip" } else { "raw" };
-    let words = [&loaded.sha256, beginning(&loaded.sha256), &nonce, packing];
-    let mut pipe = shell.run(&script(TAKE, &words), false).await?;
-    let ended = gone(pipe.said.clone());
+    let words = [&loaded.sha256, hash_prefix(&loaded.sha256), &nonce, packing];
+    let mut pipe = shell.run(&script(RECEIVE, &words), false).await?;
+    let ended = wait_until_closed(pipe.stderr.clone());
     let mark = format!("k3sup-rs {nonce} ");
-    let mut said = Vec::new();
+    let mut received = Vec::new();
     let sending = async {
-        timeout(FINISH_TIMEOUT, until_ready(&mut pipe.output, &mark, &mut said)).await??;
+        timeout(FINISH_TIMEOUT, until_ready(&mut pipe.output, &mark, &mut received)).await??;
         send(&mut pipe.input, &bytes, progress).await
     };
     let sent = tokio::select! {
@@ -246,18 +249,22 @@ pub(super) async fn push(
     pipe.input = Box::new(tokio::io::sink());
     // Read the response even if sending failed, because it contains the reason.
     let limit = if sent.is_ok() { FINISH_TIMEOUT } else { Duration::from_secs(5) };
-    let heard = timeout(limit, (&mut pipe.output).take(64 * 1024).read_to_end(&mut said)).await;
-    let said = String::from_utf8_lossy(&said).into_owned();
-    let answer = said.lines().find_map(|line| line.find(&mark).and_then(|at| line.get(at..)));
+    let read_result =
+        timeout(limit, (&mut pipe.output).take(64 * 1024).read_to_end(&mut received)).await;
+    let received = String::from_utf8_lossy(&received).into_owned();
+    let answer = received.lines().find_map(|line| line.find(&mark).and_then(|at| line.get(at..)));
     let answer = answer.and_then(|line| line.strip_prefix(&mark));
     if answer == Some("pushed") {
         return Ok(());
     }
-    let _ =
-        timeout(Duration::from_millis(200), pipe.said.wait_for(|said| said.status.is_some())).await;
-    let errors = pipe.said.borrow().text();
-    Err(match (answer, sent, heard) {
-        (Some(answer), ..) => not_taken(answer, &errors),
+    let _ = timeout(
+        Duration::from_millis(200),
+        pipe.stderr.wait_for(|received| received.status.is_some()),
+    )
+    .await;
+    let errors = pipe.stderr.borrow().text();
+    Err(match (answer, sent, read_result) {
+        (Some(answer), ..) => push_failure(answer, &errors),
         (None, Err(error), _) => lost(&error.to_string(), &errors),
         (None, Ok(()), Err(_)) => lost("the host did not confirm the upload", &errors),
         (None, Ok(()), Ok(_)) => lost("the connection ended", &errors),
@@ -269,14 +276,14 @@ pub(super) async fn push(
 async fn until_ready(
     output: &mut (impl tokio::io::AsyncRead + Unpin),
     mark: &str,
-    said: &mut Vec<u8>,
+    received: &mut Vec<u8>,
 ) -> std::io::Result<()> {
     let ready = format!("{mark}ready\n");
     let mut output = output.take(64 * 1024);
-    while !said.ends_with(ready.as_bytes()) {
-        said.push(output.read_u8().await?);
+    while !received.ends_with(ready.as_bytes()) {
+        received.push(output.read_u8().await?);
     }
-    said.clear();
+    received.clear();
     Ok(())
 }
 
@@ -307,7 +314,7 @@ fn lost(reason: &str, errors: &str) -> RemoteError {
     }
 }
 
-fn not_taken(answer: &str, errors: &str) -> RemoteError {
+fn push_failure(answer: &str, errors: &str) -> RemoteError {
     let errors = if errors.is_empty() { String::new() } else { format!(": {errors}") };
     let (reason, hint) = match answer {
         "failed place" => (

@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use k3sup_rs_cluster::protocol::{
-    Change, CommandSpec, Done, HostError, HostErrorKind, Observed, PROTOCOL_VERSION, Read, Request,
-    Response,
+    Change, ChangeResult, CommandSpec, HostError, HostErrorKind, PROTOCOL_VERSION, Read,
+    ReadResult, Request, Response,
 };
 use k3sup_rs_core::limits::{HOST_FRAME_BYTES_MAX, PACKAGES_TIMEOUT_MS, PARTS_IN_FLIGHT_MAX};
 use k3sup_rs_executor::frame;
@@ -15,19 +15,19 @@ use k3sup_rs_executor::frame::FrameError;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
-use super::pipe::{Pipe, gone};
-use super::upload::{self, Parts, Run, Upload};
+use super::pipe::{Pipe, wait_until_closed};
+use super::upload::{self, ChangeGroup, Parts, Upload};
 use super::{RemoteError, Session};
 
 /// The time allowed for a response in addition to its instructions' own timeouts, to cover transfer
 /// and disk I/O.
-const ANSWER_TIME: Duration = Duration::from_secs(300);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The timeout for reading a snapshot of any size.
-const SNAPSHOT_TIME: Duration = Duration::from_secs(1800);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// The timeout for commands that do not specify one.
-const COMMAND_TIME: Duration = Duration::from_secs(600);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The bytes reserved in a frame for the envelope around the changes.
 const FRAME_MARGIN_BYTES: usize = 64;
@@ -53,9 +53,9 @@ impl FrameSession {
         if !greeted {
             session.send(&greeting()).await?;
         }
-        let answer = session.receive(limit).await?;
-        let Response::Welcome { protocol, version } = answer else {
-            return Err(session.misunderstood());
+        let response = session.receive(limit).await?;
+        let Response::Welcome { protocol, version } = response else {
+            return Err(session.unexpected_response());
         };
         if protocol != PROTOCOL_VERSION {
             return Err(RemoteError::Executor {
@@ -72,7 +72,7 @@ impl FrameSession {
     /// Starts a request, which requires the stream to be at a message boundary. The session counts
     /// as lost until the response arrives, because a caller that stops waiting leaves the stream in
     /// the middle of a message.
-    fn begin(&mut self) -> Result<(), RemoteError> {
+    fn start_request(&mut self) -> Result<(), RemoteError> {
         if let Some(lost) = &self.lost {
             return Err(lost.clone());
         }
@@ -87,7 +87,7 @@ impl FrameSession {
     /// Sends the parts of a file, several at a time without waiting for responses. Stops sending
     /// after a part fails.
     async fn parts(&mut self, mut parts: Parts) -> Result<Result<(), HostError>, RemoteError> {
-        let (mut under_way, mut result) = (0, Ok(()));
+        let (mut in_flight, mut result) = (0, Ok(()));
         loop {
             let next = match parts.next().await {
                 Ok(next) => next.filter(|_| result.is_ok()),
@@ -96,41 +96,45 @@ impl FrameSession {
                     None
                 }
             };
-            while under_way > 0 && (next.is_none() || under_way == PARTS_IN_FLIGHT_MAX) {
+            while in_flight > 0 && (next.is_none() || in_flight == PARTS_IN_FLIGHT_MAX) {
                 // Parts after a failed one fail only as a consequence, so keep the first error.
-                result = result.and(self.part_answer().await?);
-                under_way -= 1;
+                result = result.and(self.part_response().await?);
+                in_flight -= 1;
             }
             let Some(part) = next.filter(|_| result.is_ok()) else {
-                if under_way == 0 {
+                if in_flight == 0 {
                     return Ok(result);
                 }
                 continue;
             };
             self.send(&part.request).await?;
             self.transmit(&part.bytes).await?;
-            under_way += 1;
+            in_flight += 1;
         }
     }
 
-    async fn part_answer(&mut self) -> Result<Result<(), HostError>, RemoteError> {
-        match self.receive(ANSWER_TIME).await? {
+    async fn part_response(&mut self) -> Result<Result<(), HostError>, RemoteError> {
+        match self.receive(RESPONSE_TIMEOUT).await? {
             Response::Changed(mut answers) if answers.len() == 1 => {
-                Ok(answers.pop().unwrap_or(Ok(Done::Ok)).map(|_| ()))
+                Ok(answers.pop().unwrap_or(Ok(ChangeResult::Ok)).map(|_| ()))
             }
-            _ => Err(self.misunderstood()),
+            _ => Err(self.unexpected_response()),
         }
     }
 
-    async fn ask(&mut self, request: &Request, limit: Duration) -> Result<Response, RemoteError> {
-        self.begin()?;
-        let answer = async {
+    async fn round_trip(
+        &mut self,
+        request: &Request,
+        limit: Duration,
+    ) -> Result<Response, RemoteError> {
+        self.start_request()?;
+        let response = async {
             self.send(request).await?;
             self.receive(limit).await
         };
-        let answer = answer.await;
-        self.lost = answer.as_ref().err().cloned();
-        answer
+        let response = response.await;
+        self.lost = response.as_ref().err().cloned();
+        response
     }
 
     async fn send(&mut self, request: &Request) -> Result<(), RemoteError> {
@@ -141,8 +145,8 @@ impl FrameSession {
 
     /// Writes raw bytes to the executor.
     async fn transmit(&mut self, bytes: &[u8]) -> Result<(), RemoteError> {
-        let ended = gone(self.pipe.said.clone());
-        let written = timeout(ANSWER_TIME, async {
+        let ended = wait_until_closed(self.pipe.stderr.clone());
+        let written = timeout(RESPONSE_TIMEOUT, async {
             self.pipe.input.write_all(bytes).await?;
             self.pipe.input.flush().await
         });
@@ -173,13 +177,13 @@ impl FrameSession {
     /// Builds the connection-lost error, including the remote end's last output, which may still be
     /// in transit.
     async fn lost(&mut self, reason: &str) -> RemoteError {
-        let ended = self.pipe.said.wait_for(|said| said.status.is_some());
+        let ended = self.pipe.stderr.wait_for(|stderr| stderr.status.is_some());
         // It is fine if no exit status arrives.
         let _ = timeout(Duration::from_millis(200), ended).await;
-        let said = self.pipe.said.borrow().text();
-        let message = match said.as_str() {
+        let stderr = self.pipe.stderr.borrow().text();
+        let message = match stderr.as_str() {
             "" => format!("lost the connection to {}: {reason}", self.name),
-            said => format!("lost the connection to {}: {reason}: {said}", self.name),
+            stderr => format!("lost the connection to {}: {reason}: {stderr}", self.name),
         };
         let hint = "the operation in progress may or may not have completed; run again, which checks \
              the host's state first";
@@ -191,7 +195,7 @@ impl FrameSession {
         RemoteError::Executor { message, hint: None }
     }
 
-    fn misunderstood(&self) -> RemoteError {
+    fn unexpected_response(&self) -> RemoteError {
         RemoteError::Executor {
             message: format!("the executor on {} sent an unexpected response", self.name),
             hint: None,
@@ -201,27 +205,27 @@ impl FrameSession {
     async fn read_all(
         &mut self,
         reads: Vec<Read>,
-    ) -> Result<Vec<Result<Observed, HostError>>, RemoteError> {
+    ) -> Result<Vec<Result<ReadResult, HostError>>, RemoteError> {
         if reads.is_empty() {
             return Ok(Vec::new());
         }
-        let limit = ANSWER_TIME + reads.iter().map(read_time).sum::<Duration>();
+        let limit = RESPONSE_TIMEOUT + reads.iter().map(read_time).sum::<Duration>();
         let count = reads.len();
-        match self.ask(&Request::Read(reads), limit).await? {
+        match self.round_trip(&Request::Read(reads), limit).await? {
             Response::Read(results) if results.len() == count => Ok(results),
-            _ => Err(self.misunderstood()),
+            _ => Err(self.unexpected_response()),
         }
     }
 
     async fn change_all(
         &mut self,
         changes: Vec<Change>,
-    ) -> Result<Vec<Result<Done, HostError>>, RemoteError> {
+    ) -> Result<Vec<Result<ChangeResult, HostError>>, RemoteError> {
         let mut results = Vec::with_capacity(changes.len());
-        for run in upload::runs(changes) {
+        for run in upload::group_changes(changes) {
             let all_made = match run {
-                Run::Together(changes) => self.change_together(changes, &mut results).await?,
-                Run::Upload(upload) => {
+                ChangeGroup::Batch(changes) => self.send_batches(changes, &mut results).await?,
+                ChangeGroup::Upload(upload) => {
                     let result = self.upload(upload).await?;
                     let made = result.is_ok();
                     results.push(result);
@@ -237,42 +241,47 @@ impl FrameSession {
 
     /// Uploads, in parts, a file that is too large for one message, and then moves it into place
     /// atomically.
-    async fn upload(&mut self, upload: Upload) -> Result<Result<Done, HostError>, RemoteError> {
+    async fn upload(
+        &mut self,
+        upload: Upload,
+    ) -> Result<Result<ChangeResult, HostError>, RemoteError> {
         let parts = match upload.parts().await {
             Ok(parts) => parts,
             Err(error) => return Ok(Err(error)),
         };
-        self.begin()?;
+        self.start_request()?;
         let sent = self.parts(parts).await;
         self.lost = sent.as_ref().err().cloned();
         if let Err(error) = sent? {
             return Ok(Err(error));
         }
         let mut results = Vec::new();
-        self.change_together(upload.finish(), &mut results).await?;
-        Ok(results.into_iter().collect::<Result<Vec<_>, _>>().map(|_| Done::Ok))
+        self.send_batches(upload.finish(), &mut results).await?;
+        Ok(results.into_iter().collect::<Result<Vec<_>, _>>().map(|_| ChangeResult::Ok))
     }
 
     /// Sends changes that each fit in a message. Returns whether all were applied.
-    async fn change_together(
+    async fn send_batches(
         &mut self,
         changes: Vec<Change>,
-        results: &mut Vec<Result<Done, HostError>>,
+        results: &mut Vec<Result<ChangeResult, HostError>>,
     ) -> Result<bool, RemoteError> {
         for batch in batches(changes) {
             if let Err(error) = fits(&batch) {
                 results.push(Err(error));
                 return Ok(false);
             }
-            let limit = ANSWER_TIME + batch.iter().map(change_time).sum::<Duration>();
+            let limit = RESPONSE_TIMEOUT + batch.iter().map(change_time).sum::<Duration>();
             let count = batch.len();
-            let Response::Changed(answers) = self.ask(&Request::Change(batch), limit).await? else {
-                return Err(self.misunderstood());
+            let Response::Changed(answers) =
+                self.round_trip(&Request::Change(batch), limit).await?
+            else {
+                return Err(self.unexpected_response());
             };
             let all_made = answers.len() == count && answers.iter().all(Result::is_ok);
             if answers.len() > count || (answers.len() < count && answers.iter().all(Result::is_ok))
             {
-                return Err(self.misunderstood());
+                return Err(self.unexpected_response());
             }
             results.extend(answers);
             if !all_made {
@@ -287,14 +296,14 @@ impl Session for FrameSession {
     fn read(
         &mut self,
         reads: Vec<Read>,
-    ) -> BoxFuture<'_, Result<Vec<Result<Observed, HostError>>, RemoteError>> {
+    ) -> BoxFuture<'_, Result<Vec<Result<ReadResult, HostError>>, RemoteError>> {
         self.read_all(reads).boxed()
     }
 
     fn change(
         &mut self,
         changes: Vec<Change>,
-    ) -> BoxFuture<'_, Result<Vec<Result<Done, HostError>>, RemoteError>> {
+    ) -> BoxFuture<'_, Result<Vec<Result<ChangeResult, HostError>>, RemoteError>> {
         self.change_all(changes).boxed()
     }
 
@@ -312,17 +321,17 @@ pub(crate) fn greeting() -> Request {
 /// batch.
 fn batches(changes: Vec<Change>) -> Vec<Vec<Change>> {
     let mut batches: Vec<Vec<Change>> = Vec::new();
-    let mut room = 0;
+    let mut remaining = 0;
     for change in changes {
         let size = size(&change);
         match batches.last_mut() {
-            Some(batch) if size <= room => {
+            Some(batch) if size <= remaining => {
                 batch.push(change);
-                room -= size;
+                remaining -= size;
             }
             _ => {
                 batches.push(vec![change]);
-                room = (HOST_FRAME_BYTES_MAX - FRAME_MARGIN_BYTES).saturating_sub(size);
+                remaining = (HOST_FRAME_BYTES_MAX - FRAME_MARGIN_BYTES).saturating_sub(size);
             }
         }
     }
@@ -352,7 +361,7 @@ fn fits(batch: &[Change]) -> Result<(), HostError> {
 
 fn command_time(spec: &CommandSpec) -> Duration {
     match spec.timeout_ms {
-        0 => COMMAND_TIME,
+        0 => COMMAND_TIMEOUT,
         millis => Duration::from_millis(millis),
     }
 }
@@ -364,7 +373,7 @@ fn read_time(read: &Read) -> Duration {
         | Read::Ready { timeout_ms, .. }
         | Read::K3sReady { timeout_ms, .. }
         | Read::Idle { timeout_ms } => Duration::from_millis(*timeout_ms),
-        Read::Snapshot { .. } => SNAPSHOT_TIME,
+        Read::Snapshot { .. } => SNAPSHOT_TIMEOUT,
         _ => Duration::ZERO,
     }
 }
@@ -373,7 +382,7 @@ fn change_time(change: &Change) -> Duration {
     match change {
         Change::Run(spec) => command_time(spec),
         Change::Service { timeout_ms, .. } => Duration::from_millis(*timeout_ms),
-        Change::UnpackSnapshot { .. } | Change::BumpSnapshot { .. } => SNAPSHOT_TIME,
+        Change::UnpackSnapshot { .. } | Change::BumpSnapshot { .. } => SNAPSHOT_TIMEOUT,
         Change::ProbeK3sPods { targets, timeout_ms, .. } => {
             let rounds = targets.len().div_ceil(k3sup_rs_cluster::protocol::POD_PROBES_AT_ONCE);
             Duration::from_millis(timeout_ms.saturating_mul(rounds as u64))
@@ -404,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_travel_together_as_far_as_a_frame_goes() {
+    fn changes_are_batched_up_to_the_frame_limit() {
         let third = HOST_FRAME_BYTES_MAX / 3;
         let sizes = |changes: Vec<Change>| -> Vec<usize> {
             batches(changes).iter().map(Vec::len).collect()

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use super::escalation::{Start, Way};
-use super::launch::{Started, begin};
+use super::escalation::{LaunchMode, LaunchToken};
+use super::launch::{LaunchOutcome, try_handshake};
 use super::pipe::Pipe;
 use super::session::FrameSession;
 use super::ssh::channel::Connection;
@@ -50,38 +50,39 @@ pub(super) enum Distance {
 }
 
 /// Starts the executor on the host `name` and performs the handshake.
-pub(super) async fn enter(
+pub(super) async fn start_executor(
     name: &str,
     shell: &Shell,
-    mut way: Way,
+    mut mode: LaunchMode,
     options: &ConnectOptions,
     progress: ProgressFn<'_>,
 ) -> Result<FrameSession, RemoteError> {
-    let answer = match start(name, shell, &mut way, options.executor.sha256().await?).await? {
-        Started::Session(session) => return Ok(*session),
-        Started::Answer(answer) => answer,
-        Started::Again(_) => return Err(no_terminal(name)),
+    let answer = match start(name, shell, &mut mode, options.executor.sha256().await?).await? {
+        LaunchOutcome::Session(session) => return Ok(*session),
+        LaunchOutcome::Reply(answer) => answer,
+        LaunchOutcome::RetryWithTerminal(_) => return Err(no_terminal(name)),
     };
-    let asked = push::Asked::parse(&answer).ok_or_else(|| RemoteError::Executor {
+    let push_request = push::PushRequest::parse(&answer).ok_or_else(|| RemoteError::Executor {
         message: format!("{name} sent an unexpected response: {answer:?}"),
         hint: None,
     })?;
-    let chosen = options.binaries.choose(name, &options.executor, asked.kind()).await?;
+    let chosen = options.binaries.choose(name, &options.executor, push_request.platform()).await?;
     let loaded = chosen.load().await?;
     // The host may already have the chosen binary, which differs from the one that was tried first.
     if !Arc::ptr_eq(&chosen, &options.executor)
-        && let Started::Session(session) = start(name, shell, &mut way, &loaded.sha256).await?
+        && let LaunchOutcome::Session(session) =
+            start(name, shell, &mut mode, &loaded.sha256).await?
     {
         return Ok(*session);
     }
-    push::push(shell, &chosen, &asked, &|sent, total| {
+    push::push(shell, &chosen, &push_request, &|sent, total| {
         progress(Progress::Pushing { sent, total });
     })
     .await?;
-    match start(name, shell, &mut way, &loaded.sha256).await? {
-        Started::Session(session) => Ok(*session),
-        Started::Again(_) => Err(no_terminal(name)),
-        Started::Answer(_) => Err(RemoteError::Executor {
+    match start(name, shell, &mut mode, &loaded.sha256).await? {
+        LaunchOutcome::Session(session) => Ok(*session),
+        LaunchOutcome::RetryWithTerminal(_) => Err(no_terminal(name)),
+        LaunchOutcome::Reply(_) => Err(RemoteError::Executor {
             message: format!("the executor is missing on {name} right after it was pushed"),
             hint: Some("is its disk full, or does something delete ~/.cache?".to_owned()),
         }),
@@ -93,18 +94,18 @@ pub(super) async fn enter(
 async fn start(
     name: &str,
     shell: &Shell,
-    way: &mut Way,
+    mode: &mut LaunchMode,
     sha256: &str,
-) -> Result<Started, RemoteError> {
-    let start = Start::new(Some(sha256.to_owned()));
-    let pipe = shell.run(&push::probe(way, &start), way.on_terminal()).await?;
-    match begin(name, pipe, way, &start).await? {
-        Started::Again(on_terminal) => *way = on_terminal,
+) -> Result<LaunchOutcome, RemoteError> {
+    let start = LaunchToken::new(Some(sha256.to_owned()));
+    let pipe = shell.run(&push::probe(mode, &start), mode.on_terminal()).await?;
+    match try_handshake(name, pipe, mode, &start).await? {
+        LaunchOutcome::RetryWithTerminal(on_terminal) => *mode = on_terminal,
         started => return Ok(started),
     }
-    let start = Start::new(Some(sha256.to_owned()));
-    let pipe = shell.run(&push::probe(way, &start), true).await?;
-    begin(name, pipe, way, &start).await
+    let start = LaunchToken::new(Some(sha256.to_owned()));
+    let pipe = shell.run(&push::probe(mode, &start), true).await?;
+    try_handshake(name, pipe, mode, &start).await
 }
 
 fn no_terminal(name: &str) -> RemoteError {

@@ -19,7 +19,7 @@ async fn local(executor: &Path, escalation: Option<Become>) -> Result<(), Remote
 }
 
 #[tokio::test]
-async fn a_program_that_is_no_executor_is_explained() {
+async fn non_executor_program_gives_a_clear_error() {
     let dir = tempfile::tempdir().unwrap();
     let silent = script(&dir.path().join("silent"), "exit 3");
     let error = local(&silent, None).await.unwrap_err();
@@ -43,16 +43,16 @@ async fn another_protocol_is_refused() {
     assert!(error.to_string().contains("speaks protocol 99"), "{error}");
 }
 
-fn asking() -> Way {
+fn mode_with_password() -> LaunchMode {
     let password = Some("pass word".into());
-    Way::of(Some(&Become { password, ..Become::new("root") })).unwrap()
+    LaunchMode::from_become(Some(&Become { password, ..Become::new("root") })).unwrap()
 }
 
 /// Starts a stand-in for sudo, which consumes its own arguments up to `--` and then runs the
 /// program.
 fn sudo(dir: &Path, before: &str) -> Pipe {
-    let way = asking();
-    let start = Start { nonce: "abc".to_owned(), sha256: None };
+    let way = mode_with_password();
+    let start = LaunchToken { nonce: "abc".to_owned(), sha256: None };
     let text = format!(
         "while [ \"$1\" != -- ]; do [ \"$1\" = -p ] && p=$2; shift; done; shift\n{before}\nexec \"$@\""
     );
@@ -63,13 +63,13 @@ fn sudo(dir: &Path, before: &str) -> Pipe {
     local::run(&argv).unwrap()
 }
 
-async fn asked(before: &str) -> Result<Option<String>, RemoteError> {
+async fn run_with_sudo(before: &str) -> Result<Option<String>, RemoteError> {
     let dir = tempfile::tempdir().unwrap();
     let mut pipe = sudo(dir.path(), before);
-    let way = asking();
-    let start = Start { nonce: "abc".to_owned(), sha256: None };
+    let way = mode_with_password();
+    let start = LaunchToken { nonce: "abc".to_owned(), sha256: None };
     match escalation::first_line(&mut pipe, &way, &start).await {
-        Ok(None) => Err(escalation::explain(&mut pipe, &way, &start).await),
+        Ok(None) => Err(escalation::launch_error(&mut pipe, &way, &start).await),
         other => other,
     }
 }
@@ -77,24 +77,24 @@ async fn asked(before: &str) -> Result<Option<String>, RemoteError> {
 #[tokio::test]
 async fn a_password_is_given_when_it_is_asked_for() {
     let right = "printf %s \"$p\" >&2; read -r word; [ \"$word\" = 'pass word' ] || exit 1";
-    assert_eq!(asked(right).await.unwrap().unwrap(), "k3sup-rs abc ready");
-    assert_eq!(asked(":").await.unwrap().unwrap(), "k3sup-rs abc ready");
+    assert_eq!(run_with_sudo(right).await.unwrap().unwrap(), "k3sup-rs abc ready");
+    assert_eq!(run_with_sudo(":").await.unwrap().unwrap(), "k3sup-rs abc ready");
 }
 
 #[tokio::test]
 async fn a_wrong_password_is_given_once_only() {
     let wrong = "printf %s \"$p\" >&2; read -r one; echo 'Sorry, try again.' >&2; \
                  printf %s \"$p\" >&2; read -r two; echo \"$two\" >&2; exit 1";
-    let error = asked(wrong).await.unwrap_err();
+    let error = run_with_sudo(wrong).await.unwrap_err();
     assert!(
         matches!(&error, RemoteError::Become { message, .. } if message.contains("does not accept"))
     );
 }
 
 #[tokio::test]
-async fn what_sudo_refuses_is_told_with_its_words() {
+async fn sudo_refusal_includes_its_message() {
     let refused = "echo 'sudo: a password is required' >&2; exit 1";
-    let RemoteError::Become { message, hint } = asked(refused).await.unwrap_err() else {
+    let RemoteError::Become { message, hint } = run_with_sudo(refused).await.unwrap_err() else {
         panic!("not a refusal of sudo")
     };
     assert!(message.contains("a password is required"), "{message}");
@@ -105,6 +105,6 @@ async fn what_sudo_refuses_is_told_with_its_words() {
 fn names_of_users_are_never_options() {
     for user in ["", "-u", "a b", "root;id", "$(id)"] {
         let other = Become::new(user);
-        assert!(Way::of(Some(&other)).is_err(), "{user:?}");
+        assert!(LaunchMode::from_become(Some(&other)).is_err(), "{user:?}");
     }
 }

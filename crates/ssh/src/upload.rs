@@ -8,30 +8,30 @@ use std::sync::Arc;
 
 use k3sup_rs_cluster::protocol::{Change, FileContent, HostError, Request};
 use k3sup_rs_core::limits::PART_BYTES_MAX;
-use k3sup_rs_executor::files::PART_ENDING;
+use k3sup_rs_executor::files::PART_SUFFIX;
 use tokio::task::JoinHandle;
 
 /// A group of changes that are sent together, or a single change that is sent in parts.
-pub(super) enum Run {
+pub(super) enum ChangeGroup {
     /// Changes that each fit in a message.
-    Together(Vec<Change>),
+    Batch(Vec<Change>),
     /// A change that does not fit in a message.
     Upload(Upload),
 }
 
 /// Splits `changes` into groups, preserving their order and giving each large upload its own group.
-pub(super) fn runs(changes: Vec<Change>) -> Vec<Run> {
-    let mut runs = Vec::new();
+pub(super) fn group_changes(changes: Vec<Change>) -> Vec<ChangeGroup> {
+    let mut group_changes = Vec::new();
     for change in changes {
-        match Upload::of(change) {
-            Ok(upload) => runs.push(Run::Upload(upload)),
-            Err(change) => match runs.last_mut() {
-                Some(Run::Together(together)) => together.push(*change),
-                _ => runs.push(Run::Together(vec![*change])),
+        match Upload::from_change(change) {
+            Ok(upload) => group_changes.push(ChangeGroup::Upload(upload)),
+            Err(change) => match group_changes.last_mut() {
+                Some(ChangeGroup::Batch(together)) => together.push(*change),
+                _ => group_changes.push(ChangeGroup::Batch(vec![*change])),
             },
         }
     }
-    runs
+    group_changes
 }
 
 /// A large file to upload.
@@ -40,20 +40,20 @@ pub(super) struct Upload {
     from: String,
     size: u64,
     /// The path of the partial file on the host.
-    grows: String,
+    part_path: String,
     /// The change that moves the file into place.
     last: Change,
 }
 
 impl Upload {
-    fn of(mut change: Change) -> Result<Self, Box<Change>> {
+    fn from_change(mut change: Change) -> Result<Self, Box<Change>> {
         if let Change::PutFile { path, content, .. } = &mut change
             && let FileContent::Local { path: from, sha256, size } = content
         {
-            let grows = format!("{path}{PART_ENDING}");
+            let part_path = format!("{path}{PART_SUFFIX}");
             let (from, size) = (from.clone(), *size);
-            *content = FileContent::CopyOf { path: grows.clone(), sha256: sha256.clone() };
-            return Ok(Self { from, size, grows, last: change });
+            *content = FileContent::CopyOf { path: part_path.clone(), sha256: sha256.clone() };
+            return Ok(Self { from, size, part_path, last: change });
         }
         Err(Box::new(change))
     }
@@ -64,17 +64,23 @@ impl Upload {
         let opened = tokio::task::spawn_blocking(move || File::open(from)).await;
         let opened = opened.unwrap_or_else(|error| Err(io::Error::other(error)));
         let file = opened.map_err(|error| HostError::io("read", &self.from, &error))?;
-        let (from, grows) = (self.from.clone(), self.grows.clone());
-        let mut parts =
-            Parts { file: Arc::new(file), from, grows, size: self.size, offset: 0, ahead: None };
-        parts.read_on();
+        let (from, part_path) = (self.from.clone(), self.part_path.clone());
+        let mut parts = Parts {
+            file: Arc::new(file),
+            from,
+            part_path,
+            size: self.size,
+            offset: 0,
+            ahead: None,
+        };
+        parts.read_ahead();
         Ok(parts)
     }
 
     /// Returns the changes that follow the last part: move the file into place if its hash matches,
     /// then remove the partial file.
     pub(super) fn finish(self) -> Vec<Change> {
-        vec![self.last, Change::Remove { path: self.grows }]
+        vec![self.last, Change::Remove { path: self.part_path }]
     }
 }
 
@@ -88,7 +94,7 @@ pub(super) struct Part {
 pub(super) struct Parts {
     file: Arc<File>,
     from: String,
-    grows: String,
+    part_path: String,
     size: u64,
     /// The offset of the part that is being read ahead.
     offset: u64,
@@ -96,7 +102,7 @@ pub(super) struct Parts {
 }
 
 impl Parts {
-    fn read_on(&mut self) {
+    fn read_ahead(&mut self) {
         let (file, offset) = (Arc::clone(&self.file), self.offset);
         let left = usize::try_from(self.size.saturating_sub(offset)).unwrap_or(usize::MAX);
         self.ahead = Some(tokio::task::spawn_blocking(move || {
@@ -111,10 +117,10 @@ impl Parts {
         let read = ahead.await.unwrap_or_else(|error| Err(io::Error::other(error)));
         let bytes = read.map_err(|error| HostError::io("read", &self.from, &error))?;
         let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-        let request = Request::Part { path: self.grows.clone(), offset: self.offset, length };
+        let request = Request::Part { path: self.part_path.clone(), offset: self.offset, length };
         self.offset += u64::from(length);
         if self.offset < self.size {
-            self.read_on();
+            self.read_ahead();
         }
         Ok(Some(Part { request, bytes }))
     }
@@ -139,7 +145,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_long_file_goes_in_parts_and_in_its_turn() {
+    async fn large_file_is_sent_in_parts_and_in_order() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("long");
         let content: Vec<u8> = (0..PART_BYTES_MAX + 10).map(|n| n.to_le_bytes()[0]).collect();
@@ -150,9 +156,9 @@ mod tests {
             size: content.len() as u64,
         };
         let short = || put(FileContent::Bytes(Bytes::new()));
-        let mut runs = runs(vec![short(), short(), put(local), short()]).into_iter();
-        assert!(matches!(runs.next(), Some(Run::Together(changes)) if changes.len() == 2));
-        let Some(Run::Upload(upload)) = runs.next() else { panic!("no upload") };
+        let mut runs = group_changes(vec![short(), short(), put(local), short()]).into_iter();
+        assert!(matches!(runs.next(), Some(ChangeGroup::Batch(changes)) if changes.len() == 2));
+        let Some(ChangeGroup::Upload(upload)) = runs.next() else { panic!("no upload") };
         let (mut parts, mut sent) = (upload.parts().await.unwrap(), Vec::new());
         while let Some(part) = parts.next().await.unwrap() {
             let Request::Part { path, offset, length } = &part.request else { panic!("no part") };
@@ -167,6 +173,6 @@ mod tests {
             if path == "/x.k3sup-part")
         );
         assert!(matches!(&last[1], Change::Remove { path } if path == "/x.k3sup-part"));
-        assert!(matches!(runs.next(), Some(Run::Together(changes)) if changes.len() == 1));
+        assert!(matches!(runs.next(), Some(ChangeGroup::Batch(changes)) if changes.len() == 1));
     }
 }

@@ -13,7 +13,7 @@ use crate::escape::printable;
 
 /// Prints a line to standard output. Control characters are escaped.
 pub fn line(text: &str) -> Result<(), Failure> {
-    let text = printable(text, paints(&std::io::stdout()));
+    let text = printable(text, supports_colour(&std::io::stdout()));
     write_all(text.as_bytes()).and_then(|()| write_all(b"\n"))
 }
 
@@ -40,32 +40,32 @@ pub fn json<T: Serialize>(value: &T) -> Result<(), Failure> {
 }
 
 /// Returns the shared progress display. All other output is written above it.
-pub fn moving() -> &'static MultiProgress {
+pub fn progress_display() -> &'static MultiProgress {
     static MOVING: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
     &MOVING
 }
 
 /// Runs the prompt `ask` with the progress display hidden.
-pub fn at_rest<T>(ask: impl FnOnce() -> T) -> T {
+pub fn with_progress_hidden<T>(ask: impl FnOnce() -> T) -> T {
     // If this fails, there is nothing on the terminal to clear.
-    let _ = moving().clear();
-    moving().set_draw_target(ProgressDrawTarget::hidden());
+    let _ = progress_display().clear();
+    progress_display().set_draw_target(ProgressDrawTarget::hidden());
     let answer = ask();
-    moving().set_draw_target(ProgressDrawTarget::stderr());
+    progress_display().set_draw_target(ProgressDrawTarget::stderr());
     answer
 }
 
 /// Prints an error message to standard error. Control characters are escaped.
 pub fn error(text: &str) {
     let text = printable(text, false);
-    let painted = if paints(&std::io::stderr()) {
+    let painted = if supports_colour(&std::io::stderr()) {
         text.replacen("error:", "\u{1b}[1;31merror:\u{1b}[0m", 1)
             .replace("\nhint:", "\n\u{1b}[36mhint:\u{1b}[0m")
     } else {
         text
     };
     // A failure to write to standard error cannot be reported.
-    let _ = moving().suspend(|| writeln!(std::io::stderr().lock(), "{painted}"));
+    let _ = progress_display().suspend(|| writeln!(std::io::stderr().lock(), "{painted}"));
 }
 
 /// Returns the columns and rows of standard output, if it is a terminal.
@@ -76,6 +76,6 @@ pub fn size() -> Option<(usize, usize)> {
 
 /// Returns whether to use colour: `stream` is a terminal and `NO_COLOR` is not set
 /// (<https://no-color.org>).
-pub fn paints(stream: &impl IsTerminal) -> bool {
+pub fn supports_colour(stream: &impl IsTerminal) -> bool {
     stream.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }

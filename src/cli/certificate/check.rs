@@ -4,7 +4,7 @@ use clap::ValueEnum;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use serde_json::json;
 
-use super::Here;
+use super::LocalNodeArgs;
 use crate::cli::output::{self, Format};
 use crate::cli::target::Target;
 use crate::ops::certificate::{self, CertificateListing};
@@ -13,7 +13,7 @@ use crate::report::certificates::{Row, row, text};
 
 /// The four output formats that K3s supports for certificates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-enum Shape {
+enum CertificateFormat {
     /// A table.
     #[default]
     Text,
@@ -41,10 +41,10 @@ pub struct Check {
     target: Target,
     /// Output format
     #[arg(long, short, value_enum, default_value_t)]
-    output: Shape,
+    output: CertificateFormat,
     /// Local node options
     #[command(flatten)]
-    node: Here,
+    node: LocalNodeArgs,
 }
 
 pub(super) async fn run(args: Check) -> Result<(), Failure> {
@@ -60,8 +60,10 @@ pub(super) async fn run(args: Check) -> Result<(), Failure> {
     let rows: Vec<Row> =
         certificates.into_iter().map(|(host, view)| row(&host, view, now)).collect();
     match args.output {
-        Shape::Json | Shape::Yaml => output::json(&json!({ "Certificates": rows }))?,
-        Shape::Text | Shape::Table => output::line(&text(&rows))?,
+        CertificateFormat::Json | CertificateFormat::Yaml => {
+            output::json(&json!({ "Certificates": rows }))?
+        }
+        CertificateFormat::Text | CertificateFormat::Table => output::line(&text(&rows))?,
     }
     if !unreachable.is_empty() {
         let reasons: Vec<_> =

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::login::Login;
-use super::save::Save;
-use crate::cli::ask::Passwords;
+use super::save::KubeconfigSaveArgs;
+use crate::cli::prompt::Passwords;
 
 /// Arguments of `get-config`.
 #[derive(Debug, clap::Args)]
@@ -20,14 +20,15 @@ pub struct Args {
     #[command(flatten)]
     login: Login,
     #[command(flatten)]
-    save: Save,
+    save: KubeconfigSaveArgs,
     #[command(flatten)]
     passwords: Passwords,
 }
 
 /// Fetches the kubeconfig and saves it.
 pub async fn run(args: Args) -> Result<(), Failure> {
-    let inventory = args.login.alone()?.inventory(&[])?;
-    let reach = Reach::new(&inventory, &args.passwords.ask()?, false, Arc::new(|_, _| {}));
+    let inventory = args.login.single_server_inventory()?.inventory(&[])?;
+    let reach =
+        InventoryConnector::new(&inventory, &args.passwords.ask()?, false, Arc::new(|_, _| {}));
     args.save.fetch(&inventory, &reach, &args.login).await
 }

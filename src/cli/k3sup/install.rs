@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::reach::InventoryConnector;
 use serde_json::Value as Json;
 
 use super::login::{Login, host_name};
-use super::save::Save;
-use super::{K3sArgs, Typed, up};
-use crate::cli::ask::Passwords;
+use super::save::KubeconfigSaveArgs;
+use super::{InventoryDraft, K3sArgs, up};
+use crate::cli::prompt::Passwords;
 use crate::ops::adopt;
 
 /// Arguments of `install`.
@@ -31,7 +31,7 @@ pub struct Args {
     #[command(flatten)]
     k3s: K3sArgs,
     #[command(flatten)]
-    save: Save,
+    save: KubeconfigSaveArgs,
     /// Only fetch the kubeconfig
     #[arg(long)]
     skip_install: bool,
@@ -53,18 +53,19 @@ pub struct Args {
 
 /// Installs K3s, unless `--skip-install` is set, and fetches the kubeconfig.
 pub async fn run(args: Args) -> Result<(), Failure> {
-    let asked = args.passwords.ask()?;
-    let alone = args.login.alone()?.inventory(&args.k3s.extra_vars)?;
+    let login_options = args.passwords.ask()?;
+    let single_host = args.login.single_server_inventory()?.inventory(&args.k3s.extra_vars)?;
     if args.skip_install {
-        let reach = Reach::new(&alone, &asked, false, Arc::new(|_, _| {}));
-        return args.save.fetch(&alone, &reach, &args.login).await;
+        let reach =
+            InventoryConnector::new(&single_host, &login_options, false, Arc::new(|_, _| {}));
+        return args.save.fetch(&single_host, &reach, &args.login).await;
     }
-    let facts = args.login.session(&alone, &asked).await?.1;
+    let facts = args.login.session(&single_host, &login_options).await?.1;
     let address = args.login.address()?.to_owned();
     // An existing cluster keeps its settings, token and nodes.
     let found = match facts.k3s.as_slice() {
         [] => None,
-        installed => match adopt::find_cluster(args.login.vars()?, &asked).await {
+        installed => match adopt::find_cluster(args.login.vars()?, &login_options).await {
             Ok(found) => Some(found),
             // An earlier `install` was interrupted.
             Err(_) if installed.iter().all(|k3s| k3s.is_own) => None,
@@ -72,8 +73,8 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         },
     };
     let (mut typed, host, token) = match found {
-        Some(found) => (Typed { tree: found.inventory }, found.name, Some(found.token)),
-        None => (args.login.alone()?, host_name(&address), None),
+        Some(found) => (InventoryDraft { tree: found.inventory }, found.name, Some(found.token)),
+        None => (args.login.single_server_inventory()?, host_name(&address), None),
     };
     args.describe(&mut typed, &address);
     let mut inventory = typed.inventory(&args.k3s.extra_vars)?;
@@ -82,13 +83,13 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         return Err(Failure::new(ExitCode::Error, format!("{host} is not a node of the cluster")));
     }
     let run = args.k3s.run(&args.login, &host)?;
-    let reach = up(&run, inventory.clone(), asked).await?;
+    let reach = up(&run, inventory.clone(), login_options).await?;
     args.save.fetch(&inventory, &reach, &args.login).await
 }
 
 impl Args {
     /// Applies the command-line options to the inventory.
-    fn describe(&self, typed: &mut Typed, address: &str) {
+    fn describe(&self, typed: &mut InventoryDraft, address: &str) {
         typed.without_version();
         let mut vars = self.k3s.source();
         let names: Vec<Json> = [address]
@@ -100,7 +101,7 @@ impl Args {
         if let Some(datastore) = &self.datastore {
             vars.insert("datastore_endpoint".to_owned(), datastore.as_str().into());
         }
-        typed.say(vars);
+        typed.set_vars(vars);
         let mut config = self.k3s.config();
         if self.ipsec {
             config.insert("flannel-backend".to_owned(), "ipsec".into());

@@ -8,9 +8,9 @@ use k3sup_rs_core::secret::Secret;
 use serde_json::{Map, Value as Json};
 
 use super::login::{Login, host_name, quoted};
-use super::{K3sArgs, Typed, up};
-use crate::cli::ask::Passwords;
+use super::{InventoryDraft, K3sArgs, up};
 use crate::cli::output;
+use crate::cli::prompt::Passwords;
 use crate::ops::inventory_source::address_and_port;
 use crate::ops::{adopt, cluster_state};
 
@@ -67,17 +67,17 @@ pub struct Args {
 
 /// Reads the cluster's configuration from the server and adds the host.
 pub async fn run(args: Args) -> Result<(), Failure> {
-    let asked = args.passwords.ask()?;
+    let login_options = args.passwords.ask()?;
     let server = args.server_login()?;
-    let found = adopt::find_cluster(server.vars()?, &asked).await?;
+    let found = adopt::find_cluster(server.vars()?, &login_options).await?;
     let address = args.login.address()?.to_owned();
     // These values come from the hosts, so they must not be evaluated as templates.
-    let mut typed = Typed { tree: with_templates_disabled(found.inventory) };
-    let host = known(&typed.tree, &address).unwrap_or_else(|| host_name(&address));
+    let mut typed = InventoryDraft { tree: with_templates_disabled(found.inventory) };
+    let host = existing_host(&typed.tree, &address).unwrap_or_else(|| host_name(&address));
     args.describe(&mut typed, &host)?;
     let mut inventory = typed.inventory(&args.k3s.extra_vars)?;
     inventory.token = Some(args.token()?.unwrap_or(found.token));
-    up(&args.k3s.run(&args.login, &host)?, inventory, asked).await?;
+    up(&args.k3s.run(&args.login, &host)?, inventory, login_options).await?;
     let kind = if args.server { "a server" } else { "an agent" };
     output::line(&format!(
         "\n{address} is now {kind} in the cluster of {}. To see the whole cluster:\n  \
@@ -116,7 +116,7 @@ impl Args {
     }
 
     /// Adds the new host to the cluster's inventory.
-    fn describe(&self, typed: &mut Typed, host: &str) -> Result<(), Failure> {
+    fn describe(&self, typed: &mut InventoryDraft, host: &str) -> Result<(), Failure> {
         let group = if self.server { "servers" } else { "agents" };
         let mut vars = self.login.vars()?;
         // Command-line options apply to this node only. It inherits all other settings from its
@@ -124,7 +124,7 @@ impl Args {
         let own = self.k3s.config();
         if !own.is_empty() {
             let mut config: Map<String, Json> = typed
-                .at(&["all", "children", group, "vars", "config"])
+                .mapping_at(&["all", "children", group, "vars", "config"])
                 .cloned()
                 .unwrap_or_default();
             config.extend(own);
@@ -141,8 +141,8 @@ impl Args {
                     "invalid --server-url {url}: expected a URL like https://api.example.com:6443"
                 ))
             };
-            let place = url.strip_prefix("https://").ok_or_else(wrong)?.trim_end_matches('/');
-            let (name, port) = address_and_port(place).ok_or_else(wrong)?;
+            let authority = url.strip_prefix("https://").ok_or_else(wrong)?.trim_end_matches('/');
+            let (name, port) = address_and_port(authority).ok_or_else(wrong)?;
             vars.insert("api_endpoint".to_owned(), name.into());
             vars.insert("api_port".to_owned(), port.unwrap_or(443).into());
         }
@@ -152,7 +152,7 @@ impl Args {
 }
 
 /// Returns the name of the node at `address`, if it is already in the cluster.
-fn known(tree: &Json, address: &str) -> Option<String> {
+fn existing_host(tree: &Json, address: &str) -> Option<String> {
     let groups = tree.pointer("/all/children")?.as_object()?;
     let mut hosts = groups.values().filter_map(|group| group.get("hosts")?.as_object()).flatten();
     let is_it = |(name, vars): &(&String, &Json)| {

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::protocol::Facts;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::reach::{Asked, Reach};
+use k3sup_rs_runner::reach::{InventoryConnector, LoginOptions};
 use k3sup_rs_ssh::Session;
 use serde_json::{Map, Value as Json};
 
-use super::Typed;
+use super::InventoryDraft;
 use crate::ops::server;
 
 /// The address of the control node.
-const HERE: &str = "127.0.0.1";
+const LOCALHOST: &str = "127.0.0.1";
 
 /// A host and its login options.
 #[derive(Clone, Debug, clap::Args)]
@@ -46,7 +46,7 @@ impl Login {
     /// Returns the host's address.
     pub(super) fn address(&self) -> Result<&str, Failure> {
         if self.local {
-            return Ok(HERE);
+            return Ok(LOCALHOST);
         }
         self.host.as_deref().or(self.ip.as_deref()).ok_or_else(|| {
             Failure::new(ExitCode::BadInput, "no host specified: pass --ip, --host or --local")
@@ -54,7 +54,7 @@ impl Login {
     }
 
     /// Returns the host as `user@address`.
-    pub(super) fn shown(&self) -> Result<String, Failure> {
+    pub(super) fn display_name(&self) -> Result<String, Failure> {
         Ok(format!("{}@{}", self.user, self.address()?))
     }
 
@@ -63,7 +63,7 @@ impl Login {
         let port =
             if self.ssh_port == 22 { String::new() } else { format!(" -p {}", self.ssh_port) };
         let key = self.ssh_key.as_deref().map(|key| format!(" -i {}", quoted(key)));
-        Ok(format!("{}{port}{}", self.shown()?, key.unwrap_or_default()))
+        Ok(format!("{}{port}{}", self.display_name()?, key.unwrap_or_default()))
     }
 
     /// Returns the same login options for another host.
@@ -99,9 +99,9 @@ impl Login {
     }
 
     /// Returns an inventory that contains only this server.
-    pub(super) fn alone(&self) -> Result<Typed, Failure> {
+    pub(super) fn single_server_inventory(&self) -> Result<InventoryDraft, Failure> {
         let address = self.address()?;
-        let mut typed = Typed::new(&label(address));
+        let mut typed = InventoryDraft::new(&label(address));
         typed.add("servers", &host_name(address), self.vars()?);
         Ok(typed)
     }
@@ -110,13 +110,13 @@ impl Login {
     pub(super) async fn session(
         &self,
         inventory: &Inventory,
-        asked: &Asked,
+        login_options: &LoginOptions,
     ) -> Result<(Box<dyn Session>, Facts), Failure> {
         let host = inventory
             .hosts
             .first()
             .ok_or_else(|| Failure::new(ExitCode::Error, "the inventory has no hosts"))?;
-        let reach = Reach::new(inventory, asked, false, Arc::new(|_, _| {}));
+        let reach = InventoryConnector::new(inventory, login_options, false, Arc::new(|_, _| {}));
         let mut session = server::session(&reach, host).await?;
         let facts = server::facts(session.as_mut()).await;
         let facts = facts

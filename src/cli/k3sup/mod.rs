@@ -12,10 +12,10 @@ mod save;
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_ansible::inventory::{Inventory, Need, Request};
+use k3sup_rs_ansible::inventory::{Inventory, InventoryRequest, ValidationLevel};
 use k3sup_rs_cluster::k3s::installed::of_arguments;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_runner::reach::{Asked, Reach};
+use k3sup_rs_runner::reach::{InventoryConnector, LoginOptions};
 use login::Login;
 use serde_json::{Map, Value as Json, json};
 
@@ -52,9 +52,9 @@ pub struct K3sArgs {
 impl K3sArgs {
     /// Returns the variables that select the K3s release.
     fn source(&self) -> Map<String, Json> {
-        let said = [("k3s_version", &self.k3s_version), ("k3s_channel", &self.k3s_channel)];
-        let said = said.into_iter().filter_map(|(name, value)| Some((name, value.as_deref()?)));
-        said.map(|(name, value)| (name.to_owned(), value.into())).collect()
+        let values = [("k3s_version", &self.k3s_version), ("k3s_channel", &self.k3s_channel)];
+        let values = values.into_iter().filter_map(|(name, value)| Some((name, value.as_deref()?)));
+        values.map(|(name, value)| (name.to_owned(), value.into())).collect()
     }
 
     /// Returns the K3s configuration.
@@ -72,7 +72,7 @@ impl K3sArgs {
     /// Returns the arguments for a run limited to `host`.
     fn run(&self, login: &Login, host: &str) -> Result<RunArgs, Failure> {
         Ok(RunArgs {
-            inventory: login.shown()?.into(),
+            inventory: login.display_name()?.into(),
             limit: Some(host.to_owned()),
             forks: 20,
             yes: true,
@@ -83,12 +83,12 @@ impl K3sArgs {
 }
 
 /// An inventory built from command-line flags rather than a file.
-struct Typed {
+struct InventoryDraft {
     /// The inventory document.
     tree: Json,
 }
 
-impl Typed {
+impl InventoryDraft {
     /// Creates an inventory without hosts.
     fn new(name: &str) -> Self {
         let vars = json!({ "distribution": "k3s", "cluster_name": name });
@@ -96,23 +96,23 @@ impl Typed {
     }
 
     /// Returns the mapping at `path`, creating it if needed.
-    fn at(&mut self, path: &[&str]) -> Option<&mut Map<String, Json>> {
-        let mut place = &mut self.tree;
+    fn mapping_at(&mut self, path: &[&str]) -> Option<&mut Map<String, Json>> {
+        let mut node = &mut self.tree;
         for key in path {
-            if !place.is_object() {
-                *place = json!({});
+            if !node.is_object() {
+                *node = json!({});
             }
-            place = place.as_object_mut()?.entry(*key).or_insert_with(|| json!({}));
+            node = node.as_object_mut()?.entry(*key).or_insert_with(|| json!({}));
         }
-        if place.is_null() {
-            *place = json!({});
+        if node.is_null() {
+            *node = json!({});
         }
-        place.as_object_mut()
+        node.as_object_mut()
     }
 
     /// Sets variables for all hosts.
-    fn say(&mut self, vars: Map<String, Json>) {
-        if let Some(all) = self.at(&["all", "vars"]) {
+    fn set_vars(&mut self, vars: Map<String, Json>) {
+        if let Some(all) = self.mapping_at(&["all", "vars"]) {
             all.extend(vars);
         }
     }
@@ -120,7 +120,7 @@ impl Typed {
     /// Adds K3s configuration to a group.
     fn configure(&mut self, group: &str, config: Map<String, Json>) {
         if !config.is_empty()
-            && let Some(all) = self.at(&["all", "children", group, "vars", "config"])
+            && let Some(all) = self.mapping_at(&["all", "children", group, "vars", "config"])
         {
             all.extend(config);
         }
@@ -128,7 +128,7 @@ impl Typed {
 
     /// Adds a host to a group.
     fn add(&mut self, group: &str, name: &str, vars: Map<String, Json>) {
-        if let Some(hosts) = self.at(&["all", "children", group, "hosts"]) {
+        if let Some(hosts) = self.mapping_at(&["all", "children", group, "hosts"]) {
             hosts.insert(name.to_owned(), vars.into());
         }
     }
@@ -136,7 +136,7 @@ impl Typed {
     /// Removes the pinned K3s version. A new node gets the cluster's version by default, and the
     /// flags may request another.
     fn without_version(&mut self) {
-        if let Some(all) = self.at(&["all", "vars"]) {
+        if let Some(all) = self.mapping_at(&["all", "vars"]) {
             all.remove("k3s_version");
         }
     }
@@ -144,23 +144,28 @@ impl Typed {
     /// Parses the document as an inventory.
     fn inventory(&self, extra_vars: &[String]) -> Result<Inventory, Failure> {
         let name = "the command line".to_owned();
-        let extra =
-            Inventory::extra_vars(extra_vars).map_err(|found| inventory_source::failure(&found))?;
-        let request = Request {
+        let extra = Inventory::extra_vars(extra_vars)
+            .map_err(|diagnostics| inventory_source::failure(&diagnostics))?;
+        let request = InventoryRequest {
             texts: BTreeMap::from([(name.clone(), self.tree.to_string())]),
             sources: vec![name],
             extra,
-            need: Need::Cluster,
-            ..Request::default()
+            need: ValidationLevel::Cluster,
+            ..InventoryRequest::default()
         };
-        let read = Inventory::read(request).map_err(|found| inventory_source::failure(&found))?;
+        let read = Inventory::read(request)
+            .map_err(|diagnostics| inventory_source::failure(&diagnostics))?;
         // Drop the warnings, because the user has no file to correct.
         Ok(Inventory { warnings: Vec::new(), ..read })
     }
 }
 
 /// Runs `up` on the host selected by `run`'s limit and returns the connector for the hosts.
-async fn up(run: &RunArgs, inventory: Inventory, asked: Asked) -> Result<Reach, Failure> {
+async fn up(
+    run: &RunArgs,
+    inventory: Inventory,
+    login_options: LoginOptions,
+) -> Result<InventoryConnector, Failure> {
     let playbook = PlaybookRun::new(ops::up::PLAYBOOK, Purpose::Up).on(inventory);
-    Ok(playbook.run_to_success(&run.context().with_login(asked)).await?.reach)
+    Ok(playbook.run_to_success(&run.context().with_login(login_options)).await?.reach)
 }

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use k3sup_rs_core::error::Failure;
 
 use super::login::Login;
-use crate::cli::ask::Passwords;
 use crate::cli::output;
+use crate::cli::prompt::Passwords;
 use crate::ops::node_token;
 
 /// Arguments of `node-token`.
@@ -28,7 +28,7 @@ pub struct Args {
 
 /// Prints the token.
 pub async fn run(args: Args) -> Result<(), Failure> {
-    let inventory = args.login.alone()?.inventory(&[])?;
+    let inventory = args.login.single_server_inventory()?.inventory(&[])?;
     let (mut session, facts) = args.login.session(&inventory, &args.passwords.ask()?).await?;
     let token = node_token::read(session.as_mut(), &facts, args.server_data_dir.as_deref()).await?;
     output::line(token.expose())

@@ -8,7 +8,7 @@ use k3sup_rs_core::yaml;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::Typed;
+use super::InventoryDraft;
 use crate::cli::output;
 use crate::ops::cluster_state;
 use crate::report::checks::count;
@@ -104,7 +104,7 @@ fn read(path: &Path) -> Result<Vec<Machine>, Failure> {
 }
 
 fn script(args: &Args, machines: &[Machine]) -> Result<String, Failure> {
-    let mut typed = Typed::new(&args.context.to_lowercase());
+    let mut draft = InventoryDraft::new(&args.context.to_lowercase());
     let mut vars = Map::from_iter([("ansible_user".to_owned(), Json::from(args.user.as_str()))]);
     if args.user != "root" {
         vars.insert("ansible_become".to_owned(), true.into());
@@ -115,20 +115,20 @@ fn script(args: &Args, machines: &[Machine]) -> Result<String, Failure> {
     if !args.tls_san.is_empty() {
         vars.insert("tls_san".to_owned(), args.tls_san.clone().into());
     }
-    typed.say(vars);
+    draft.set_vars(vars);
     for (at, machine) in machines.iter().enumerate() {
         let group = if at < args.servers { "servers" } else { "agents" };
         let name = if machine.hostname.is_empty() { &machine.ip } else { &machine.hostname };
         let vars = Map::from_iter([("ansible_host".to_owned(), machine.ip.as_str().into())]);
-        typed.add(group, name, vars);
+        draft.add(group, name, vars);
     }
     let more = [("servers", &args.more_of_servers), ("agents", &args.more_of_agents)];
     for (group, more) in more {
-        typed.configure(group, of_arguments(more.as_deref().unwrap_or_default()));
+        draft.configure(group, of_arguments(more.as_deref().unwrap_or_default()));
     }
     // Validate the inventory now rather than when the script runs.
-    typed.inventory(&[])?;
-    let text = yaml::to_text(&typed.tree).map_err(|why| Failure::new(ExitCode::Error, why))?;
+    draft.inventory(&[])?;
+    let text = yaml::to_text(&draft.tree).map_err(|why| Failure::new(ExitCode::Error, why))?;
     let servers = machines.len().min(args.servers);
     let (servers, agents) = (count(servers, "server"), count(machines.len() - servers, "agent"));
     let file = shell_words::quote(&args.local_path.to_string_lossy()).into_owned();

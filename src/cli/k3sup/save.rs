@@ -7,7 +7,7 @@ use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::files;
 use k3sup_rs_distribution::settings;
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::login::{Login, quoted};
 use crate::cli::output;
@@ -15,7 +15,7 @@ use crate::ops::{cluster_state, kubeconfig};
 
 /// Options for saving the kubeconfig.
 #[derive(Clone, Debug, clap::Args)]
-pub(super) struct Save {
+pub(super) struct KubeconfigSaveArgs {
     /// Save the kubeconfig to this file
     #[arg(long, default_value = "kubeconfig", value_name = "FILE")]
     local_path: PathBuf,
@@ -27,12 +27,12 @@ pub(super) struct Save {
     merge: bool,
 }
 
-impl Save {
+impl KubeconfigSaveArgs {
     /// Fetches the kubeconfig from the server of `login`, saves it and prints usage instructions.
     pub(super) async fn fetch(
         &self,
         inventory: &Inventory,
-        reach: &Reach,
+        reach: &InventoryConnector,
         login: &Login,
     ) -> Result<(), Failure> {
         let port =

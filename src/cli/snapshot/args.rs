@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_node::node::snapshots::bundle::Key;
+use k3sup_rs_node::node::snapshots::bundle::BundleCryptoKey;
 
 use crate::cli::output::Format;
 use crate::cli::target::Target;
@@ -12,7 +12,7 @@ use crate::ops::snapshot::KeySource;
 
 /// Options shared by all `snapshot` subcommands.
 #[derive(Debug, clap::Args)]
-pub struct Common {
+pub struct SnapshotCommonArgs {
     #[command(flatten)]
     pub(super) target: Target,
     /// Output format
@@ -22,7 +22,7 @@ pub struct Common {
 
 /// Lock options of the subcommands that make changes.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub struct Hold {
+pub struct SnapshotLockArgs {
     /// Take the cluster lock even if another operator holds it
     #[arg(long)]
     pub(super) break_lock: bool,
@@ -37,7 +37,7 @@ Examples:
   k3sup-rs snapshot save -i inventory.yaml --all   one snapshot on each server")]
 pub struct Save {
     #[command(flatten)]
-    pub(super) common: Common,
+    pub(super) common: SnapshotCommonArgs,
     /// Name prefix; the server name and a timestamp are appended
     #[arg(long, default_value = "on-demand")]
     pub(super) name: String,
@@ -51,7 +51,7 @@ pub struct Save {
     #[arg(long, short = 'C')]
     pub(super) check: bool,
     #[command(flatten)]
-    pub(super) hold: Hold,
+    pub(super) hold: SnapshotLockArgs,
 }
 
 /// Arguments of `snapshot ls`.
@@ -65,7 +65,7 @@ VERIFIED shows how long ago the file last passed a full integrity check, or NO i
 checked.")]
 pub struct Ls {
     #[command(flatten)]
-    pub(super) common: Common,
+    pub(super) common: SnapshotCommonArgs,
 }
 
 /// Arguments of `snapshot verify`.
@@ -85,7 +85,7 @@ pub struct Verify {
     #[arg(long, conflicts_with = "names")]
     pub(super) all: bool,
     #[command(flatten)]
-    pub(super) common: Common,
+    pub(super) common: SnapshotCommonArgs,
 }
 
 /// Arguments of `snapshot rm`.
@@ -100,7 +100,7 @@ pub struct Rm {
     #[arg(required = true)]
     pub(super) names: Vec<String>,
     #[command(flatten)]
-    pub(super) how: How,
+    pub(super) how: SnapshotRemovalArgs,
 }
 
 /// Arguments of `snapshot prune`.
@@ -121,13 +121,13 @@ pub struct Prune {
     #[arg(long)]
     pub(super) name: Option<String>,
     #[command(flatten)]
-    pub(super) how: How,
+    pub(super) how: SnapshotRemovalArgs,
 }
 
 #[derive(Debug, clap::Args)]
-pub(super) struct How {
+pub(super) struct SnapshotRemovalArgs {
     #[command(flatten)]
-    pub(super) common: Common,
+    pub(super) common: SnapshotCommonArgs,
     /// Delete only from this server, or from `s3`
     #[arg(long, value_name = "PLACE")]
     pub(super) from: Option<String>,
@@ -138,7 +138,7 @@ pub(super) struct How {
     #[arg(long, short)]
     pub(super) yes: bool,
     #[command(flatten)]
-    pub(super) hold: Hold,
+    pub(super) hold: SnapshotLockArgs,
 }
 
 /// Arguments of `snapshot fetch`.
@@ -156,7 +156,7 @@ pub struct Fetch {
     /// Name of the snapshot, or `latest`
     pub(super) name: String,
     #[command(flatten)]
-    pub(super) common: Common,
+    pub(super) common: SnapshotCommonArgs,
     /// File to create
     #[arg(long = "file", short = 'o', value_name = "FILE")]
     pub(super) file: PathBuf,
@@ -164,7 +164,7 @@ pub struct Fetch {
     #[arg(long, value_name = "PLACE")]
     pub(super) from: Option<String>,
     #[command(flatten)]
-    pub(super) key: SealKey,
+    pub(super) key: BundleEncryptionArgs,
     /// Fetch only the snapshot, unencrypted and without the token
     #[arg(long, conflicts_with_all = ["recipient", "passphrase_file"])]
     pub(super) plain: bool,
@@ -172,7 +172,7 @@ pub struct Fetch {
 
 /// Bundle encryption options.
 #[derive(Debug, clap::Args)]
-pub(super) struct SealKey {
+pub(super) struct BundleEncryptionArgs {
     /// Encrypt to this age recipient; may be repeated
     #[arg(long, value_name = "age1…")]
     pub(super) recipient: Vec<String>,
@@ -194,7 +194,7 @@ pub struct Push {
     /// Bundle or snapshot file
     pub(super) file: PathBuf,
     #[command(flatten)]
-    pub(super) common: Common,
+    pub(super) common: SnapshotCommonArgs,
     /// Upload to this server [default: the first reachable one]
     #[arg(long, value_name = "SERVER")]
     pub(super) to: Option<String>,
@@ -207,7 +207,7 @@ pub struct Push {
     #[arg(long, short = 'C')]
     pub(super) check: bool,
     #[command(flatten)]
-    pub(super) hold: Hold,
+    pub(super) hold: SnapshotLockArgs,
 }
 
 /// The key that decrypts a bundle. Without one, the user is prompted for the passphrase.
@@ -221,14 +221,14 @@ pub struct BundleKey {
     pub(super) passphrase_file: Option<PathBuf>,
 }
 
-impl Common {
+impl SnapshotCommonArgs {
     /// Returns the context for an operation that changes nothing on the servers.
     pub(super) fn context(&self) -> Context {
         self.target.context(self.output)
     }
 
     /// Returns the context for an operation that takes the cluster's lock.
-    pub(super) fn locking_context(&self, check: bool, hold: Hold) -> Context {
+    pub(super) fn locking_context(&self, check: bool, hold: SnapshotLockArgs) -> Context {
         let mut context = self.context();
         context.options.check = check;
         context.options.break_lock = hold.break_lock;
@@ -236,7 +236,7 @@ impl Common {
     }
 }
 
-impl How {
+impl SnapshotRemovalArgs {
     pub(super) fn context(&self) -> Context {
         let mut context = self.common.locking_context(self.check, self.hold);
         context.options.assume_yes = self.yes;
@@ -244,12 +244,12 @@ impl How {
     }
 }
 
-impl SealKey {
+impl BundleEncryptionArgs {
     pub(super) fn source(self) -> KeySource {
         if self.recipient.is_empty() {
             return self.passphrase_file.map_or(KeySource::Ask, KeySource::PassphraseFile);
         }
-        KeySource::Key(Key::Keys(self.recipient.iter().map(Secret::new).collect()))
+        KeySource::Key(BundleCryptoKey::Keys(self.recipient.iter().map(Secret::new).collect()))
     }
 }
 

@@ -3,7 +3,7 @@
 mod args;
 mod show;
 
-pub use args::{BundleKey, Common, Hold};
+pub use args::{BundleKey, SnapshotCommonArgs, SnapshotLockArgs};
 use k3sup_rs_core::error::{ExitCode, Failure};
 pub(super) use show::event as show_event;
 

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_says_what_is_known() {
+    fn table_shows_known_fields_and_dashes_for_the_rest() {
         let mut good = found("server1", "a-server1-100", 100);
         good.view.revision = 7;
         good.view.cluster_id = "c1".to_owned();

@@ -17,7 +17,7 @@ use crate::report::loads::{HostLoad, loads};
 
 /// The status at one refresh.
 #[derive(Debug, Serialize)]
-struct Look {
+struct StatusFrame {
     at_unix_s: u64,
     cluster: Option<ClusterView>,
     hosts: Vec<HostLoad>,
@@ -36,7 +36,7 @@ pub(super) async fn run(context: &Context, format: Format, seconds: u64) -> Resu
     loop {
         let look = tokio::select! {
             () = &mut stop => break,
-            sample = monitor.sample() => look(sample),
+            sample = monitor.sample() => frame(sample),
         };
         match (format, &screen) {
             (Format::Json, _) => output::line(&serde_json::to_string(&look).unwrap_or_default())?,
@@ -61,7 +61,7 @@ pub(super) async fn run(context: &Context, format: Format, seconds: u64) -> Resu
     Ok(())
 }
 
-fn look(sample: Sample) -> Look {
+fn frame(sample: Sample) -> StatusFrame {
     let hosts = sample.hosts.into_iter().map(|(host, vitals)| match vitals {
         Ok(vitals) => HostLoad {
             host,
@@ -72,14 +72,14 @@ fn look(sample: Sample) -> Look {
         },
         Err(why) => HostLoad::unknown(&host, &why),
     });
-    Look { at_unix_s: now_unix_s(), cluster: sample.cluster, hosts: hosts.collect() }
+    StatusFrame { at_unix_s: now_unix_s(), cluster: sample.cluster, hosts: hosts.collect() }
 }
 
-fn text(look: &Look) -> String {
+fn text(frame: &StatusFrame) -> String {
     let time = humantime::format_rfc3339_seconds(SystemTime::now());
-    let loads = loads(&look.hosts);
-    match &look.cluster {
-        Some(view) => format!("{time}\n\n{}", cluster::watched(view, &loads, look.at_unix_s)),
+    let loads = loads(&frame.hosts);
+    match &frame.cluster {
+        Some(view) => format!("{time}\n\n{}", cluster::watched(view, &loads, frame.at_unix_s)),
         None => format!("{time}\n\nno server answers\n\n{loads}"),
     }
 }

@@ -2,7 +2,7 @@
 
 use k3sup_rs_cluster::safety::node_of;
 use k3sup_rs_cluster::view::{ClusterView, NodeView};
-use k3sup_rs_runner::history::{Outcome, Record};
+use k3sup_rs_runner::history::{RunRecord, RunStatus};
 
 use super::html::escaped;
 use super::{Outage, date};
@@ -54,17 +54,17 @@ pub(super) fn map(view: &ClusterView, balancers: &[(String, String)]) -> String 
         class: "",
         mark: "load balancer",
     };
-    let floors = [balancers.iter().map(balancer).collect(), nodes(true), nodes(false)];
+    let tiers = [balancers.iter().map(balancer).collect(), nodes(true), nodes(false)];
     let (mut lines, mut boxes, mut top) = (Vec::new(), Vec::new(), 10);
     // The y coordinate at which this tier's lines meet, just below the previous tier.
     let mut above: Option<usize> = None;
-    for floor in floors.iter().filter(|floor| !floor.is_empty()) {
-        let rows = floor.len().div_ceil(ROW);
-        for (at, host) in floor.iter().enumerate() {
-            let in_row = if at / ROW + 1 < rows { ROW } else { floor.len() - (rows - 1) * ROW };
+    for tier in tiers.iter().filter(|tier| !tier.is_empty()) {
+        let rows = tier.len().div_ceil(ROW);
+        for (at, host) in tier.iter().enumerate() {
+            let in_row = if at / ROW + 1 < rows { ROW } else { tier.len() - (rows - 1) * ROW };
             let left = (WIDTH - in_row * STEP.0) / 2 + at % ROW * STEP.0 + (STEP.0 - BOX.0) / 2;
             let y = top + at / ROW * STEP.1;
-            boxes.push(drawn(host, left, y));
+            boxes.push(draw_host(host, left, y));
             if let Some(above) = above.filter(|_| at < ROW) {
                 let (from, to) = (WIDTH / 2, left + BOX.0 / 2);
                 lines
@@ -78,7 +78,7 @@ pub(super) fn map(view: &ClusterView, balancers: &[(String, String)]) -> String 
     svg(top.max(STEP.1) - 30, "the hosts of the cluster", &body)
 }
 
-fn drawn(host: &Host, x: usize, y: usize) -> String {
+fn draw_host(host: &Host, x: usize, y: usize) -> String {
     let (width, height) = BOX;
     let short: String = host.name.chars().take(24).collect();
     let below = match host.mark {
@@ -100,24 +100,24 @@ fn drawn(host: &Host, x: usize, y: usize) -> String {
 }
 
 /// Draws a timeline with a point for each run.
-pub(super) fn time_line(runs: &[Record]) -> String {
+pub(super) fn time_line(runs: &[RunRecord]) -> String {
     let times = runs.iter().map(|run| run.began_unix_ms);
     let (Some(first), Some(last)) = (times.clone().min(), times.max()) else {
         return String::new();
     };
     let span = (last - first).max(1);
-    let room = u64::try_from(WIDTH - 40).unwrap_or_default();
-    let point = |run: &Record| {
-        let x = 20 + (run.began_unix_ms - first) * room / span;
+    let span_width = u64::try_from(WIDTH - 40).unwrap_or_default();
+    let point = |run: &RunRecord| {
+        let x = 20 + (run.began_unix_ms - first) * span_width / span;
         let class = match run.outcome {
-            Outcome::Ok => "ok",
-            Outcome::Running => "warn",
-            Outcome::Failed | Outcome::Died => "bad",
+            RunStatus::Ok => "ok",
+            RunStatus::Running => "warn",
+            RunStatus::Failed | RunStatus::Died => "bad",
         };
-        let said = format!("{} {}", date(run.began_unix_ms / 1000), run.beginning.what);
+        let label = format!("{} {}", date(run.began_unix_ms / 1000), run.beginning.what);
         format!(
             "<circle class=\"{class}\" cx=\"{x}\" cy=\"20\" r=\"6\" fill-opacity=\".7\"><title>{}</title></circle>\n",
-            escaped(&said)
+            escaped(&label)
         )
     };
     let points: Vec<String> = runs.iter().map(point).collect();
@@ -139,7 +139,7 @@ pub(super) fn outages(failures: &[Outage]) -> String {
     const LEFT: usize = 300;
     const HEIGHT: usize = 26;
     let longest = failures.iter().filter_map(|one| one.outage_ms).max().unwrap_or(0).max(1);
-    let room = u64::try_from(WIDTH - LEFT - 160).unwrap_or_default();
+    let span_width = u64::try_from(WIDTH - LEFT - 160).unwrap_or_default();
     let bar = |(at, failure): (usize, &Outage)| {
         let led = if failure.led { " (leader)" } else { "" };
         let what =
@@ -148,7 +148,7 @@ pub(super) fn outages(failures: &[Outage]) -> String {
             || "not seen by any client".to_owned(),
             |ms| format!("{}.{:02} s", ms / 1000, ms % 1000 / 10),
         );
-        let width = (failure.outage_ms.unwrap_or(0) * room / longest).max(2);
+        let width = (failure.outage_ms.unwrap_or(0) * span_width / longest).max(2);
         let y = at * HEIGHT;
         format!(
             "<text x=\"{}\" y=\"{}\" text-anchor=\"end\">{}</text>\

@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use html::{escaped, table};
 use k3sup_rs_cluster::view::{CertificateView, ClusterView};
 use k3sup_rs_core::quorum::{quorum, survives};
-use k3sup_rs_runner::history::{Outcome, Record};
+use k3sup_rs_runner::history::{RunRecord, RunStatus};
 use serde::Deserialize;
 
 use super::checks::count;
@@ -38,7 +38,7 @@ pub struct Page {
     /// The hosts that did not respond, with the reasons.
     pub silent: Vec<(String, String)>,
     /// The most recent runs, newest first.
-    pub runs: Vec<Record>,
+    pub runs: Vec<RunRecord>,
     /// The last failure drill.
     pub drill: Option<Drill>,
 }
@@ -199,13 +199,13 @@ impl Page {
     fn runs(&self) -> String {
         let rows = self.runs.iter().map(|run| {
             let result = match (run.outcome, &run.message) {
-                (Outcome::Ok, _) => "ok".to_owned(),
-                (Outcome::Running, _) => "running".to_owned(),
-                (Outcome::Died, _) => "!died".to_owned(),
-                (Outcome::Failed, Some(message)) => {
+                (RunStatus::Ok, _) => "ok".to_owned(),
+                (RunStatus::Running, _) => "running".to_owned(),
+                (RunStatus::Died, _) => "!died".to_owned(),
+                (RunStatus::Failed, Some(message)) => {
                     format!("!{}", message.lines().next().unwrap_or_default())
                 }
-                (Outcome::Failed, None) => "!failed".to_owned(),
+                (RunStatus::Failed, None) => "!failed".to_owned(),
             };
             let took = run.last_unix_ms.saturating_sub(run.began_unix_ms);
             vec![

@@ -1,7 +1,7 @@
 //! Tests the contents of the report and its HTML escaping.
 
 use k3sup_rs_cluster::view::{MemberView, NodeView};
-use k3sup_rs_runner::Beginning;
+use k3sup_rs_runner::JournalHeader;
 
 use super::*;
 
@@ -21,8 +21,8 @@ fn page() -> Page {
         healthy: true,
         ..MemberView::default()
     };
-    let run = |at, outcome, message: Option<&str>| Record {
-        beginning: Beginning { what: "up".into(), ..Beginning::default() },
+    let run = |at, outcome, message: Option<&str>| RunRecord {
+        beginning: JournalHeader { what: "up".into(), ..JournalHeader::default() },
         began_unix_ms: at,
         last_unix_ms: at + 2500,
         outcome,
@@ -55,8 +55,8 @@ fn page() -> Page {
         )],
         silent: vec![("a2".into(), "no <route>".into())],
         runs: vec![
-            run(1_799_999_000_000, Outcome::Failed, Some("failed on s2")),
-            run(1_799_990_000_000, Outcome::Ok, None),
+            run(1_799_999_000_000, RunStatus::Failed, Some("failed on s2")),
+            run(1_799_990_000_000, RunStatus::Ok, None),
         ],
         drill: serde_json::from_str(
             r#"{"at_unix_s": 1799999999, "acknowledged": 900, "failures": [
@@ -68,7 +68,7 @@ fn page() -> Page {
 }
 
 #[test]
-fn a_page_tells_what_there_is_and_what_is_wrong() {
+fn report_shows_state_and_problems() {
     let html = page().html();
     for part in [
         "<title>&lt;b&gt;prod&lt;/b&gt;</title>",
@@ -98,7 +98,7 @@ fn an_empty_cluster_has_a_page_too() {
 }
 
 #[test]
-fn nothing_that_a_host_reports_is_markup_or_ends_the_report() {
+fn host_data_is_escaped_and_cannot_panic() {
     let markup = || "\"><script>".to_owned();
     let mut page = page();
     for node in &mut page.view.nodes {

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::support::sshd::{Sshd, key, options, public, reach, status};
-use k3sup_rs::host::protocol::{Change, CommandSpec, Observed, Read};
+use k3sup_rs::host::protocol::{Change, CommandSpec, Read, ReadResult};
 use k3sup_rs::remote::hostkey::HostKeyMode;
 use k3sup_rs::remote::{ConnectOptions, RemoteError, SshTarget};
 use russh::keys::Algorithm;
@@ -219,10 +219,10 @@ async fn what_a_cut_link_leaves_under_way_is_waited_for() {
     assert!(matches!(error, RemoteError::Unreachable { .. }), "{error:?}");
     let mut session = reach(sshd.target(), None, &options).await.unwrap();
     let answers = session.read(vec![Read::Idle { timeout_ms: 0 }]).await.unwrap();
-    assert_eq!(answers, [Ok(Observed::Idle(false))], "it is under way");
+    assert_eq!(answers, [Ok(ReadResult::Idle(false))], "it is under way");
     std::fs::write(go, "").unwrap();
     let answers = session.read(vec![Read::Idle { timeout_ms: 120_000 }]).await.unwrap();
-    assert_eq!(answers, [Ok(Observed::Idle(true))]);
+    assert_eq!(answers, [Ok(ReadResult::Idle(true))]);
     assert!(ended.exists());
 }
 

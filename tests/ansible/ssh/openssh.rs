@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use crate::support::build::executor;
 use crate::support::prerequisites;
 use crate::support::sshd::{Sshd, key, public, save};
-use k3sup_rs::host::protocol::{CommandSpec, Observed, Read};
+use k3sup_rs::host::protocol::{CommandSpec, Read, ReadResult};
 use k3sup_rs::remote::hostkey::{HostKeyMode, HostKeys};
 use k3sup_rs::remote::ssh::keys::KeyRing;
 use k3sup_rs::remote::{
@@ -297,7 +297,7 @@ async fn the_executor_runs_over_a_real_sshd_and_ends_with_the_session() {
     let argv = ["sh", "-c", "echo $PPID"].map(str::to_owned).to_vec();
     let spec = CommandSpec { argv, timeout_ms: 20_000, ..CommandSpec::default() };
     let answers = session.read(vec![Read::Command(spec), Read::Facts]).await.unwrap();
-    let [Ok(Observed::Output(output)), Ok(Observed::Facts(facts))] = answers.as_slice() else {
+    let [Ok(ReadResult::Output(output)), Ok(ReadResult::Facts(facts))] = answers.as_slice() else {
         panic!("{answers:?}")
     };
     assert!(facts.lab_root.is_none());

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use crate::support::prerequisites;
 use crate::support::sshd::{Sshd, options, reach, status};
-use k3sup_rs::host::protocol::{Change, CommandSpec, Done, FileContent, Observed, Read};
+use k3sup_rs::host::protocol::{Change, ChangeResult, CommandSpec, FileContent, Read, ReadResult};
 use k3sup_rs::remote::hostkey::HostKeyMode;
 use k3sup_rs::remote::{Become, Method, RemoteError, Session, SshTarget};
 
@@ -106,7 +106,9 @@ async fn works(session: Result<Box<dyn Session>, RemoteError>, about: &str) {
     let argv = ["id", "-u"].map(str::to_owned).to_vec();
     let spec = CommandSpec { argv, timeout_ms: 20_000, ..CommandSpec::default() };
     let answers = session.read(vec![Read::Command(spec)]).await.unwrap();
-    let [Ok(Observed::Output(output))] = answers.as_slice() else { panic!("{about}: {answers:?}") };
+    let [Ok(ReadResult::Output(output))] = answers.as_slice() else {
+        panic!("{about}: {answers:?}")
+    };
     assert_eq!(&output.stdout[..], b"0\n", "{about}");
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("file");
@@ -120,7 +122,7 @@ async fn works(session: Result<Box<dyn Session>, RemoteError>, about: &str) {
         backup: false,
         validate: Vec::new(),
     };
-    assert_eq!(session.change(vec![put]).await.unwrap(), [Ok(Done::Ok)], "{about}");
+    assert_eq!(session.change(vec![put]).await.unwrap(), [Ok(ChangeResult::Ok)], "{about}");
     assert!(std::fs::read(&path).unwrap() == bytes, "{about}: the bytes are other ones");
 }
 

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::support::build::executor;
-use k3sup_rs::host::protocol::{Change, CommandSpec, Done, FileContent, Observed, Read};
+use k3sup_rs::host::protocol::{Change, ChangeResult, CommandSpec, FileContent, Read, ReadResult};
 use k3sup_rs::lab::{LabHost, SSH_PORT};
 use k3sup_rs::remote::hostkey::{HostKeyMode, HostKeys};
 use k3sup_rs::remote::{
@@ -176,7 +176,7 @@ async fn the_executor_is_pushed_once_and_then_found() {
     assert_eq!(session.round_trips(), 0);
 
     let answers = session.read(vec![Read::Facts, Read::Command(command(&["id"]))]).await.unwrap();
-    let [Ok(Observed::Facts(facts)), Ok(Observed::Output(id))] = answers.as_slice() else {
+    let [Ok(ReadResult::Facts(facts)), Ok(ReadResult::Output(id))] = answers.as_slice() else {
         panic!("{answers:?}")
     };
     assert_eq!((facts.hostname.as_str(), facts.service_manager.as_str()), ("one", "lab"));
@@ -194,7 +194,7 @@ async fn the_executor_is_pushed_once_and_then_found() {
         backup: false,
         validate: Vec::new(),
     };
-    assert_eq!(session.change(vec![put]).await.unwrap(), [Ok(Done::Ok)]);
+    assert_eq!(session.change(vec![put]).await.unwrap(), [Ok(ChangeResult::Ok)]);
     assert_eq!(std::fs::metadata(&path).unwrap().len(), 3 << 20);
     assert_eq!(session.round_trips(), 2);
     drop(session);

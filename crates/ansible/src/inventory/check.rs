@@ -4,24 +4,24 @@ use std::collections::BTreeMap;
 
 use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_core::yaml::{Finding, Mark, did_you_mean};
+use k3sup_rs_core::yaml::{SourceDiagnostic, SourcePosition, did_you_mean};
 use serde_json::Value as Json;
 
 use super::connection::{Connection, IGNORED, KNOWN};
 use super::model::{Host, Inventory};
 use super::names::node_name_problem;
 use super::resolve::{ROLE_GROUPS, role_group, roles};
-use super::tree::Tree;
+use super::tree::GroupTree;
 use crate::template::Engine;
 
 /// The cluster name when `cluster_name` is not set.
 const CLUSTER_NAME_DEFAULT: &str = "default";
 
 /// Reads the cluster-wide variables, which must be the same on all hosts.
-pub(super) fn product(
+pub(super) fn cluster_settings(
     inventory: &mut Inventory,
-    findings: &mut Vec<Finding>,
-    warnings: &mut Vec<Finding>,
+    findings: &mut Vec<SourceDiagnostic>,
+    warnings: &mut Vec<SourceDiagnostic>,
 ) {
     if let Some((mark, text)) = common_text(inventory, "distribution", findings) {
         match text.as_str() {
@@ -67,11 +67,11 @@ pub(super) fn product(
 fn common_text(
     inventory: &Inventory,
     name: &str,
-    findings: &mut Vec<Finding>,
-) -> Option<(Mark, String)> {
+    findings: &mut Vec<SourceDiagnostic>,
+) -> Option<(SourcePosition, String)> {
     let engine = Engine::new();
     let lookup = Json::String(format!("{{{{ {name} }}}}"));
-    let mut common: Option<(&Host, Mark, String)> = None;
+    let mut common: Option<(&Host, SourcePosition, String)> = None;
     for host in &inventory.hosts {
         if host.vars.get(name).is_none() {
             continue;
@@ -106,7 +106,7 @@ fn common_text(
 }
 
 /// Warns about names that are likely mistakes.
-pub(super) fn variables(inventory: &Inventory, warnings: &mut Vec<Finding>) {
+pub(super) fn variables(inventory: &Inventory, warnings: &mut Vec<SourceDiagnostic>) {
     for host in &inventory.hosts {
         unknown_connection_variables(host, warnings);
         if inventory.groups.contains_key(&host.name) {
@@ -116,7 +116,7 @@ pub(super) fn variables(inventory: &Inventory, warnings: &mut Vec<Finding>) {
 }
 
 /// Checks each cluster host, on its own and for conflicts with other hosts.
-pub(super) fn hosts(inventory: &Inventory, findings: &mut Vec<Finding>) {
+pub(super) fn hosts(inventory: &Inventory, findings: &mut Vec<SourceDiagnostic>) {
     let mut addresses: BTreeMap<String, &Host> = BTreeMap::new();
     for host in &inventory.hosts {
         let roles: Vec<Role> = roles(&host.groups).collect();
@@ -138,13 +138,13 @@ pub(super) fn hosts(inventory: &Inventory, findings: &mut Vec<Finding>) {
         let Some(address) = address(host) else { continue };
         match addresses.get(&address) {
             Some(other) => {
-                let place =
+                let address_mark =
                     |host: &Host| host.marks.get("ansible_host").unwrap_or(&host.mark).clone();
-                findings.push(place(host).finding(format!(
+                findings.push(address_mark(host).finding(format!(
                     "host `{}` has the same address and port ({address}) as `{}` on line {}",
                     host.name,
                     other.name,
-                    place(other).line
+                    address_mark(other).line
                 )));
             }
             None => {
@@ -170,7 +170,7 @@ fn address(host: &Host) -> Option<String> {
 }
 
 /// Warns about variables that look like Ansible connection variables but are not supported.
-fn unknown_connection_variables(host: &Host, warnings: &mut Vec<Finding>) {
+fn unknown_connection_variables(host: &Host, warnings: &mut Vec<SourceDiagnostic>) {
     for (name, mark) in &host.marks {
         let name = name.as_str();
         if !name.starts_with("ansible_") || KNOWN.contains(&name) || IGNORED.contains(&name) {
@@ -187,9 +187,9 @@ fn unknown_connection_variables(host: &Host, warnings: &mut Vec<Finding>) {
 /// Checks the groups that assign roles.
 pub(super) fn groups(
     inventory: &Inventory,
-    tree: &Tree,
-    findings: &mut Vec<Finding>,
-    warnings: &mut Vec<Finding>,
+    tree: &GroupTree,
+    findings: &mut Vec<SourceDiagnostic>,
+    warnings: &mut Vec<SourceDiagnostic>,
 ) {
     let servers: Vec<&Host> = inventory.servers().collect();
     let named = ROLE_GROUPS

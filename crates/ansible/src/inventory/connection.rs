@@ -138,13 +138,13 @@ pub(super) const IGNORED: [&str; 7] = [
 ///
 /// # Errors
 /// Fails if a connection variable is invalid.
-pub fn reached(name: &str, vars: &Vars) -> Result<(Connection, Become), String> {
+pub fn resolve_connection(name: &str, vars: &Vars) -> Result<(Connection, Become), String> {
     let engine = Engine::new();
-    let mut reader = Reader { engine: &engine, vars, problems: Vec::new() };
-    let found = (reader.connection(name), reader.r#become());
+    let mut reader = ConnectionVarsReader { engine: &engine, vars, problems: Vec::new() };
+    let settings = (reader.connection(name), reader.r#become());
     match reader.problems.first() {
-        Some((variable, why)) => Err(format!("`{variable}`: {why}")),
-        None => Ok(found),
+        Some((variable, reason)) => Err(format!("`{variable}`: {reason}")),
+        None => Ok(settings),
     }
 }
 
@@ -152,13 +152,13 @@ pub fn reached(name: &str, vars: &Vars) -> Result<(Connection, Become), String> 
 pub(super) type Problem = (&'static str, String);
 
 /// Reads the connection variables of `vars`.
-pub(super) struct Reader<'a> {
+pub(super) struct ConnectionVarsReader<'a> {
     pub(super) engine: &'a Engine,
     pub(super) vars: &'a Vars,
     pub(super) problems: Vec<Problem>,
 }
 
-impl Reader<'_> {
+impl ConnectionVarsReader<'_> {
     /// Returns the rendered value of the first of `names` that is set. Null counts as unset.
     fn value(&mut self, names: &[&'static str]) -> Option<(&'static str, Json)> {
         let name = *names.iter().find(|name| self.vars.get(name).is_some())?;
@@ -173,8 +173,8 @@ impl Reader<'_> {
         }
     }
 
-    fn refuse(&mut self, name: &'static str, why: impl Into<String>) {
-        self.problems.push((name, why.into()));
+    fn refuse(&mut self, name: &'static str, reason: impl Into<String>) {
+        self.problems.push((name, reason.into()));
     }
 
     fn text(&mut self, names: &[&'static str]) -> Option<(&'static str, String)> {
@@ -320,9 +320,9 @@ impl Reader<'_> {
         let mut args = SshArgs::default();
         for name in ["ansible_ssh_args", "ansible_ssh_common_args", "ansible_ssh_extra_args"] {
             if let Some((name, text)) = self.text(&[name])
-                && let Err(why) = ssh_args::read(&text, &mut args)
+                && let Err(reason) = ssh_args::read(&text, &mut args)
             {
-                self.refuse(name, why);
+                self.refuse(name, reason);
             }
         }
         args

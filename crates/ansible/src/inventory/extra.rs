@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::yaml;
-use k3sup_rs_core::yaml::{Finding, Mark};
+use k3sup_rs_core::yaml::{SourceDiagnostic, SourcePosition};
 use serde_json::Value as Json;
 
 use super::names::is_variable_name;
@@ -18,12 +18,12 @@ const COMMAND_LINE: &str = "--extra-vars";
 
 /// Parses an `-e` argument other than `@file`: either `key=value key2='v w'`, whose values are
 /// strings as in Ansible, or a YAML or JSON mapping that starts with `{`.
-pub(super) fn parse(argument: &str) -> Result<ExtraVars, Vec<Finding>> {
+pub(super) fn parse(argument: &str) -> Result<ExtraVars, Vec<SourceDiagnostic>> {
     if argument.trim_start().starts_with('{') {
         let document = yaml::parse(COMMAND_LINE, argument)?;
         return from_document(&document);
     }
-    let mark = Mark::new(COMMAND_LINE, 1, 1);
+    let mark = SourcePosition::new(COMMAND_LINE, 1, 1);
     let words = shell_words::split(argument)
         .map_err(|_| vec![mark.finding(format!("unclosed quote in `{argument}`"))])?;
     let mut vars = ExtraVars::new();
@@ -47,7 +47,7 @@ pub(super) fn parse(argument: &str) -> Result<ExtraVars, Vec<Finding>> {
 }
 
 /// Returns the variables in a YAML document.
-pub(super) fn from_document(document: &yaml::Document) -> Result<ExtraVars, Vec<Finding>> {
+pub(super) fn from_document(document: &yaml::Document) -> Result<ExtraVars, Vec<SourceDiagnostic>> {
     let entries = document.root().expect_map("extra variables").map_err(|finding| vec![finding])?;
     let mut findings = Vec::new();
     super::tree::check_variable_names(entries, &mut findings);
@@ -60,7 +60,7 @@ pub(super) fn from_document(document: &yaml::Document) -> Result<ExtraVars, Vec<
 /// Returns whether a variable name indicates a secret: `token`, `password` and names with such
 /// suffixes.
 pub fn is_secret_name(name: &str) -> bool {
-    const WORDS: [&str; 8] = [
+    const SECRET_SUFFIXES: [&str; 8] = [
         "token",
         "password",
         "passwd",
@@ -71,7 +71,7 @@ pub fn is_secret_name(name: &str) -> bool {
         "private_key",
     ];
     let name = name.to_ascii_lowercase().replace('-', "_");
-    WORDS.iter().any(|word| {
+    SECRET_SUFFIXES.iter().any(|word| {
         name.strip_suffix(word).is_some_and(|before| before.is_empty() || before.ends_with('_'))
     })
 }

@@ -4,7 +4,7 @@ use k3sup_rs_core::yaml;
 use proptest::prelude::*;
 use serde_json::json;
 
-use super::tests::{good, refused, value};
+use super::tests::{error_report, resolve_valid, value};
 use super::*;
 
 const HOSTILE: [&str; 10] = [
@@ -21,7 +21,7 @@ const HOSTILE: [&str; 10] = [
 ];
 
 #[test]
-fn hostile_values_arrive_as_they_are_or_are_refused() {
+fn hostile_values_are_preserved_or_rejected() {
     for hostile in HOSTILE {
         let quoted = serde_json::to_string(hostile).unwrap();
         for name in [
@@ -35,14 +35,14 @@ fn hostile_values_arrive_as_they_are_or_are_refused() {
             "ansible_become_method",
         ] {
             let text = format!("servers: {{hosts: {{s1: {{{name}: {quoted}}}}}}}");
-            assert!(refused(&text).starts_with("i.yml:1:"), "{text}");
+            assert!(error_report(&text).starts_with("i.yml:1:"), "{text}");
         }
         let text = format!("a: {{hosts: {{{quoted}: }}}}");
-        let report = refused(&text);
+        let report = error_report(&text);
         assert!(!report.contains(|c: char| c.is_control() && c != '\n'), "{text}: {report:?}");
         // Free-form text passes through unchanged unless it is a template.
         if !hostile.contains("{{") {
-            let inventory = good(&format!("a: {{hosts: {{x: {{motd: {quoted}}}}}}}"));
+            let inventory = resolve_valid(&format!("a: {{hosts: {{x: {{motd: {quoted}}}}}}}"));
             assert_eq!(value(&inventory, "x", "motd"), json!(hostile));
         }
     }
@@ -52,13 +52,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn no_inventory_makes_it_panic(
+    fn arbitrary_inventories_do_not_panic(
         text in "(all:|servers:|hosts:|vars:|children:|a\\[1:3\\]:|token: x|ansible_port: 1|[ \n{},:a-c\\[\\]\"'-]|\n  |\n    ){0,40}",
         pattern in "[a-c*?!&~:,\\[\\]0-9-]{0,20}",
     ) {
         if let Ok(document) = yaml::parse("i.yml", &text) {
-            let source = Source::new("i.yml", document);
-            let sources = Sources { inventory: vec![source], ..Sources::default() };
+            let source = InventoryDocument::new("i.yml", document);
+            let sources = InventorySources { inventory: vec![source], ..InventorySources::default() };
             if let Ok(inventory) = Inventory::resolve(&sources) {
                 let _ = inventory.select(&pattern);
             }

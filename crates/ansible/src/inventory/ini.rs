@@ -2,32 +2,32 @@
 
 use std::sync::Arc;
 
-use k3sup_rs_core::yaml::{Document, Entry, Finding, Mark, Node, Value};
+use k3sup_rs_core::yaml::{Document, Entry, Node, SourceDiagnostic, SourcePosition, Value};
 
-use super::literal::{literal, words};
+use super::literal::{literal, split_words};
 
 /// The kind of an INI section.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum SectionKind {
     Hosts,
     Vars,
     Children,
 }
 
 /// A group that is listed as a child before it is declared, with its parents.
-struct Pending {
+struct PendingChildGroup {
     name: String,
-    parents: Vec<(String, Mark)>,
+    parents: Vec<(String, SourcePosition)>,
 }
 
 /// The parser state for one INI file.
-struct Reader {
+struct IniInventoryParser {
     /// The entries of the tree's root. A group may have several entries, which the tree reader
     /// merges.
     groups: Vec<Entry>,
     /// The groups that have a hosts or children section.
     declared: Vec<String>,
-    pending: Vec<Pending>,
+    pending: Vec<PendingChildGroup>,
 }
 
 /// Parses `text`, the content of `file_name`. Values are Python literals. `known` lists the groups
@@ -36,16 +36,17 @@ pub(super) fn parse(
     file_name: &str,
     text: &str,
     known: &[String],
-) -> Result<Document, Vec<Finding>> {
+) -> Result<Document, Vec<SourceDiagnostic>> {
     let file: Arc<str> = file_name.into();
-    let mut reader = Reader { groups: Vec::new(), declared: known.to_vec(), pending: Vec::new() };
+    let mut reader =
+        IniInventoryParser { groups: Vec::new(), declared: known.to_vec(), pending: Vec::new() };
     let mut findings = Vec::new();
-    let mut section = ("ungrouped".to_owned(), Kind::Hosts);
+    let mut section = ("ungrouped".to_owned(), SectionKind::Hosts);
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     for (index, full) in text.split('\n').enumerate() {
         let line = full.trim();
         let column = 1 + full.chars().take_while(|c| c.is_whitespace()).count();
-        let mark = Mark::new(Arc::clone(&file), index + 1, column);
+        let mark = SourcePosition::new(Arc::clone(&file), index + 1, column);
         if line.is_empty() || line.starts_with(['#', ';']) {
             continue;
         }
@@ -64,15 +65,18 @@ pub(super) fn parse(
         return Err(findings);
     }
     reader.finish();
-    let root = Node { value: Value::Map(reader.groups), mark: Mark::new(file, 1, 1) };
+    let root = Node { value: Value::Map(reader.groups), mark: SourcePosition::new(file, 1, 1) };
     Ok(Document::from_root(root))
 }
 
 /// Parses a section header into its group and kind. Returns `None` for other lines, such as the
 /// host `[1:3].example`.
-fn header(line: &str, mark: &Mark) -> Option<Result<(String, Kind), Finding>> {
-    let (inside, behind) = line.strip_prefix('[')?.split_once(']')?;
-    let is_alone = behind.trim_start().is_empty() || behind.trim_start().starts_with('#');
+fn header(
+    line: &str,
+    mark: &SourcePosition,
+) -> Option<Result<(String, SectionKind), SourceDiagnostic>> {
+    let (inside, after) = line.strip_prefix('[')?.split_once(']')?;
+    let is_alone = after.trim_start().is_empty() || after.trim_start().starts_with('#');
     if !is_alone {
         return None;
     }
@@ -83,9 +87,9 @@ fn header(line: &str, mark: &Mark) -> Option<Result<(String, Kind), Finding>> {
             .hint("write a section header as `[group]`, without spaces")));
     }
     let kind = match kind {
-        None | Some("hosts") => Kind::Hosts,
-        Some("vars") => Kind::Vars,
-        Some("children") => Kind::Children,
+        None | Some("hosts") => SectionKind::Hosts,
+        Some("vars") => SectionKind::Vars,
+        Some("children") => SectionKind::Children,
         Some(other) => {
             return Some(Err(mark
                 .finding(format!("unknown section type `{other}`"))
@@ -95,12 +99,12 @@ fn header(line: &str, mark: &Mark) -> Option<Result<(String, Kind), Finding>> {
     Some(Ok((name.to_owned(), kind)))
 }
 
-impl Reader {
+impl IniInventoryParser {
     /// Starts a section. As in Ansible, a child group joins its parents when it is declared, which
     /// determines the order of their children.
-    fn declare(&mut self, name: &str, kind: Kind, mark: &Mark) {
+    fn declare(&mut self, name: &str, kind: SectionKind, mark: &SourcePosition) {
         self.groups.push(entry(name, Value::Null, mark));
-        if kind == Kind::Vars || self.declared.iter().any(|known| known == name) {
+        if kind == SectionKind::Vars || self.declared.iter().any(|known| known == name) {
             return;
         }
         self.declared.push(name.to_owned());
@@ -112,26 +116,32 @@ impl Reader {
         }
     }
 
-    fn join(&mut self, parent: &str, child: &str, mark: &Mark) {
+    fn join(&mut self, parent: &str, child: &str, mark: &SourcePosition) {
         self.put(parent, "children", entry(child, Value::Null, mark), mark);
     }
 
     /// Adds `item` to a part of a group.
-    fn put(&mut self, group: &str, part: &str, item: Entry, mark: &Mark) {
+    fn put(&mut self, group: &str, part: &str, item: Entry, mark: &SourcePosition) {
         let part = entry(part, Value::Map(vec![item]), mark);
         self.groups.push(entry(group, Value::Map(vec![part]), mark));
     }
 
-    fn item(&mut self, line: &str, group: &str, kind: Kind, mark: &Mark) -> Result<(), Finding> {
+    fn item(
+        &mut self,
+        line: &str,
+        group: &str,
+        kind: SectionKind,
+        mark: &SourcePosition,
+    ) -> Result<(), SourceDiagnostic> {
         match kind {
-            Kind::Vars => {
+            SectionKind::Vars => {
                 let (name, value) = line
                     .split_once('=')
                     .ok_or_else(|| mark.finding("expected `name=value` in a `:vars` section"))?;
                 let value = literal(value.trim(), mark);
                 self.put(group, "vars", entry(name.trim(), value, mark), mark);
             }
-            Kind::Children => {
+            SectionKind::Children => {
                 let name = line.split('#').next().unwrap_or(line).trim();
                 if name.contains([' ', '\t', ':', ']']) {
                     return Err(mark.finding(format!("`{name}` is not a valid group name")));
@@ -144,10 +154,10 @@ impl Reader {
                     pending.parents.push((group.to_owned(), mark.clone()));
                 } else {
                     let parents = vec![(group.to_owned(), mark.clone())];
-                    self.pending.push(Pending { name: name.to_owned(), parents });
+                    self.pending.push(PendingChildGroup { name: name.to_owned(), parents });
                 }
             }
-            Kind::Hosts => {
+            SectionKind::Hosts => {
                 let host = host(line, mark)?;
                 self.put(group, "hosts", host, mark);
             }
@@ -165,8 +175,8 @@ impl Reader {
     }
 }
 
-fn host(line: &str, mark: &Mark) -> Result<Entry, Finding> {
-    let mut words = words(line).map_err(|why| mark.finding(why))?.into_iter();
+fn host(line: &str, mark: &SourcePosition) -> Result<Entry, SourceDiagnostic> {
+    let mut words = split_words(line).map_err(|why| mark.finding(why))?.into_iter();
     let name = words.next().unwrap_or_default();
     if name.ends_with(':') || name == "---" {
         return Err(mark
@@ -183,6 +193,6 @@ fn host(line: &str, mark: &Mark) -> Result<Entry, Finding> {
     Ok(entry(&name, Value::Map(vars), mark))
 }
 
-fn entry(key: &str, value: Value, mark: &Mark) -> Entry {
+fn entry(key: &str, value: Value, mark: &SourcePosition) -> Entry {
     Entry { key: key.into(), key_mark: mark.clone(), value: Node { value, mark: mark.clone() } }
 }

@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use super::tree::Tree;
+use super::tree::GroupTree;
 use crate::template::Var;
 
 /// The group that contains all hosts in a k3s-ansible inventory.
 const GROUP: &str = "k3s_cluster";
 
 /// Variables specific to k3s-ansible (from its `inventory-sample.yml`).
-const SIGNS: [&str; 8] = [
+const MARKER_VARIABLES: [&str; 8] = [
     "agent_config_yaml",
     "airgap_dir",
     "extra_agent_args",
@@ -26,10 +26,10 @@ const SIGNS: [&str; 8] = [
 ];
 
 /// A filter that drops the cluster join settings, which the run determines itself.
-const DECIDED: &str = "rejectattr('key', 'in', ['token', 'token-file', 'server', 'cluster-init', 'datastore-endpoint'])";
+const DROP_JOIN_SETTINGS: &str = "rejectattr('key', 'in', ['token', 'token-file', 'server', 'cluster-init', 'datastore-endpoint'])";
 
 /// Variable translations: the native name, the k3s-ansible name and the template.
-const WORDS: [(&str, &str, &str); 4] = [
+const TRANSLATIONS: [(&str, &str, &str); 4] = [
     ("cluster_name", "cluster_context", "{{ cluster_context }}"),
     ("k3s_bin_dir", "airgap_dir", "{{ airgap_dir }}"),
     ("k3s_env", "extra_service_envs", "{{ extra_service_envs | assignments }}"),
@@ -37,18 +37,21 @@ const WORDS: [(&str, &str, &str); 4] = [
 ];
 
 /// Returns whether the inventory was written for k3s-ansible.
-pub(super) fn is_one(tree: &Tree, vars: &BTreeMap<String, Var>) -> bool {
-    tree.groups.contains_key(GROUP) || SIGNS.iter().any(|name| vars.contains_key(*name))
+pub(super) fn is_k3s_ansible_inventory(tree: &GroupTree, vars: &BTreeMap<String, Var>) -> bool {
+    tree.groups.contains_key(GROUP) || MARKER_VARIABLES.iter().any(|name| vars.contains_key(*name))
 }
 
 /// Translates a host's k3s-ansible variables, `theirs`, to native variables.
-pub(super) fn translated(theirs: &BTreeMap<String, Var>, is_server: bool) -> BTreeMap<String, Var> {
-    let has = |name: &&str| theirs.contains_key(*name);
-    let mut ours = BTreeMap::from([("distribution".to_owned(), Var::Plain("k3s".into()))]);
+pub(super) fn translate_vars(
+    source_vars: &BTreeMap<String, Var>,
+    is_server: bool,
+) -> BTreeMap<String, Var> {
+    let has = |name: &&str| source_vars.contains_key(*name);
+    let mut native_vars = BTreeMap::from([("distribution".to_owned(), Var::Plain("k3s".into()))]);
     let mut set = |name: &str, template: &str| {
-        ours.insert(name.to_owned(), Var::Template(json!(template)));
+        native_vars.insert(name.to_owned(), Var::Template(json!(template)));
     };
-    for (name, _, template) in WORDS.iter().filter(|(_, of, _)| has(of)) {
+    for (name, _, template) in TRANSLATIONS.iter().filter(|(_, of, _)| has(of)) {
         set(name, template);
     }
     let (yaml, args) = if is_server {
@@ -61,19 +64,22 @@ pub(super) fn translated(theirs: &BTreeMap<String, Var>, is_server: bool) -> BTr
             "({yaml} | default('{{}}') | from_yaml | default({{}}, true) \
              | combine({args} | default('') | k3s_settings))"
         );
-        set("config", &format!("{{{{ {all} | dict2items | {DECIDED} | list | items2dict }}}}"));
-        if [yaml, args].iter().any(|name| theirs.get(*name).is_some_and(names_a_datastore)) {
+        set(
+            "config",
+            &format!("{{{{ {all} | dict2items | {DROP_JOIN_SETTINGS} | list | items2dict }}}}"),
+        );
+        if [yaml, args].iter().any(|name| source_vars.get(*name).is_some_and(names_a_datastore)) {
             set("datastore_endpoint", &format!("{{{{ {all}['datastore-endpoint'] }}}}"));
         }
     }
     // The k3s-ansible playbooks always become root, while ours do so only if the inventory enables
     // it.
-    let user = theirs.get("ansible_user");
+    let user = source_vars.get("ansible_user");
     if user.is_some_and(|user| !matches!(user, Var::Template(value) if value == "root")) {
-        ours.insert("ansible_become".to_owned(), Var::Plain(true.into()));
+        native_vars.insert("ansible_become".to_owned(), Var::Plain(true.into()));
     }
-    ours.retain(|name, _| !theirs.contains_key(name));
-    ours
+    native_vars.retain(|name, _| !source_vars.contains_key(name));
+    native_vars
 }
 
 fn names_a_datastore(var: &Var) -> bool {
@@ -89,7 +95,7 @@ fn names_a_datastore(var: &Var) -> bool {
 mod tests {
     use k3sup_rs_cluster::layout::{Distribution, Role};
 
-    use super::super::tests::{good, value};
+    use super::super::tests::{resolve_valid, value};
     use super::*;
 
     const SAMPLE: &str = r#"k3s_cluster:
@@ -117,8 +123,8 @@ mod tests {
 "#;
 
     #[test]
-    fn its_sample_means_k3s_with_these_settings() {
-        let inventory = good(SAMPLE);
+    fn sample_inventory_translates_to_k3s_settings() {
+        let inventory = resolve_valid(SAMPLE);
         assert_eq!(inventory.distribution, Distribution::K3s);
         assert_eq!(inventory.cluster_name, "homelab");
         assert_eq!(inventory.with_role(Role::Server).count(), 3);
@@ -139,24 +145,24 @@ mod tests {
     }
 
     #[test]
-    fn an_external_database_is_among_its_arguments() {
+    fn datastore_endpoint_is_read_from_server_args() {
         let endpoint = "postgres://u:hunter2@db:5432/k3s";
         let text = format!(
             "server: {{hosts: {{s1: }}, vars: {{use_external_database: true, extra_server_args: '--datastore-endpoint={endpoint}'}}}}"
         );
-        let inventory = good(&text);
+        let inventory = resolve_valid(&text);
         assert_eq!(value(&inventory, "s1", "datastore_endpoint"), endpoint);
         assert_eq!(value(&inventory, "s1", "config"), json!({}));
         assert!(inventory.host("s1").unwrap().vars.get("extra_server_args").unwrap().is_secret());
     }
 
     #[test]
-    fn what_is_said_in_this_programs_words_counts_first() {
+    fn native_variables_take_precedence() {
         let text = "k3s_cluster: {children: {server: {hosts: {s1: }}}, vars: {distribution: embedded, \
                     extra_server_args: --debug, config: {a: 1}}}";
-        let inventory = good(text);
+        let inventory = resolve_valid(text);
         assert_eq!(inventory.distribution, Distribution::Embedded);
         assert_eq!(value(&inventory, "s1", "config"), json!({ "a": 1 }));
-        assert_eq!(good("servers: {hosts: {s1: }}").distribution, Distribution::Embedded);
+        assert_eq!(resolve_valid("servers: {hosts: {s1: }}").distribution, Distribution::Embedded);
     }
 }

@@ -5,28 +5,28 @@ use std::path::Path;
 use std::sync::Arc;
 
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_core::yaml::{Entry, Finding, Mark};
+use k3sup_rs_core::yaml::{Entry, SourceDiagnostic, SourcePosition};
 use serde_json::{Value as Json, json};
 
 use super::extra::{secret_variable, variable};
 use super::k3s_ansible;
 use super::resolve::{COMMAND_LINE, role_group};
-use super::source::{Source, Sources, VarsFiles};
-use super::tree::{ALL, RawHost, Tree, check_variable_names};
+use super::source::{InventoryDocument, InventorySources, VarsFiles};
+use super::tree::{ALL, GroupTree, RawHost, check_variable_names};
 use crate::template::{Var, Vars};
 
 /// A host whose variables are merged but not yet validated.
-pub(super) struct Draft {
+pub(super) struct UnvalidatedHost {
     pub(super) name: String,
-    pub(super) mark: Mark,
+    pub(super) mark: SourcePosition,
     pub(super) groups: BTreeSet<String>,
     pub(super) vars: Vars,
-    pub(super) marks: BTreeMap<String, Mark>,
+    pub(super) marks: BTreeMap<String, SourcePosition>,
 }
 
-pub(super) struct Layers<'a> {
-    pub(super) sources: &'a Sources,
-    pub(super) tree: &'a Tree,
+pub(super) struct VariableLayers<'a> {
+    pub(super) sources: &'a InventorySources,
+    pub(super) tree: &'a GroupTree,
     pub(super) encrypted: BTreeSet<&'a str>,
     pub(super) depths: BTreeMap<&'a str, usize>,
     pub(super) shared: Arc<BTreeMap<String, Var>>,
@@ -34,16 +34,16 @@ pub(super) struct Layers<'a> {
 }
 
 /// Collects the variables of a host. Later definitions take precedence.
-struct Gathered<'a> {
+struct HostVarsCollector<'a> {
     /// The inventory files that were encrypted.
     encrypted: &'a BTreeSet<&'a str>,
     vars: BTreeMap<String, Var>,
-    marks: BTreeMap<String, Mark>,
-    findings: &'a mut Vec<Finding>,
-    warnings: &'a mut Vec<Finding>,
+    marks: BTreeMap<String, SourcePosition>,
+    findings: &'a mut Vec<SourceDiagnostic>,
+    warnings: &'a mut Vec<SourceDiagnostic>,
 }
 
-impl Gathered<'_> {
+impl HostVarsCollector<'_> {
     fn put(&mut self, entries: &[Entry], secret: bool) {
         for entry in entries {
             let value = entry.value.to_json();
@@ -57,7 +57,7 @@ impl Gathered<'_> {
         }
     }
 
-    fn put_files(&mut self, files: Option<&Vec<Source>>) {
+    fn put_files(&mut self, files: Option<&Vec<InventoryDocument>>) {
         for file in files.into_iter().flatten() {
             match file.document.root().expect_map("a variables file") {
                 Ok(entries) => {
@@ -70,7 +70,7 @@ impl Gathered<'_> {
     }
 }
 
-impl Layers<'_> {
+impl VariableLayers<'_> {
     /// Returns the variable files in order of precedence: those next to the inventory, then those
     /// next to the playbook.
     fn directories(&self) -> impl Iterator<Item = &VarsFiles> {
@@ -81,14 +81,14 @@ impl Layers<'_> {
         &self,
         raw: &RawHost,
         groups: BTreeSet<String>,
-        findings: &mut Vec<Finding>,
-        warnings: &mut Vec<Finding>,
-    ) -> Draft {
+        findings: &mut Vec<SourceDiagnostic>,
+        warnings: &mut Vec<SourceDiagnostic>,
+    ) -> UnvalidatedHost {
         let mut ordered: Vec<&str> = groups.iter().map(String::as_str).collect();
         let priority = |name: &str| self.tree.groups.get(name).map_or(1, |group| group.priority);
         ordered.sort_by_key(|name| (self.depths.get(name), priority(name), *name));
 
-        let mut own = Gathered {
+        let mut host_vars = HostVarsCollector {
             encrypted: &self.encrypted,
             vars: BTreeMap::new(),
             marks: BTreeMap::new(),
@@ -97,49 +97,49 @@ impl Layers<'_> {
         };
         for name in std::iter::once(&ALL).chain(&ordered) {
             if let Some(group) = self.tree.groups.get(*name) {
-                own.put(&group.vars, false);
+                host_vars.put(&group.vars, false);
             }
         }
         for files in self.directories() {
-            own.put_files(files.groups.get(ALL));
+            host_vars.put_files(files.groups.get(ALL));
         }
         for files in self.directories() {
             for name in &ordered {
-                own.put_files(files.groups.get(*name));
+                host_vars.put_files(files.groups.get(*name));
             }
         }
-        own.put(&raw.vars, false);
+        host_vars.put(&raw.vars, false);
         for files in self.directories() {
-            own.put_files(files.hosts.get(&raw.name));
+            host_vars.put_files(files.hosts.get(&raw.name));
         }
-        let Gathered { vars: own, mut marks, .. } = own;
+        let HostVarsCollector { vars: host_vars, mut marks, .. } = host_vars;
 
         let short = raw.name.split('.').next().unwrap_or_default();
         let file = self.sources.paths.get(&*raw.mark.file);
         let directory = file.and_then(|file| Path::new(file).parent());
-        let known = BTreeMap::from([
+        let magic_vars = BTreeMap::from([
             ("inventory_hostname".to_owned(), Var::Plain(json!(raw.name))),
             ("inventory_hostname_short".to_owned(), Var::Plain(json!(short))),
             ("group_names".to_owned(), Var::Plain(json!(groups))),
             ("inventory_file".to_owned(), Var::Plain(json!(file))),
             ("inventory_dir".to_owned(), Var::Plain(json!(directory))),
         ]);
-        let translated = if k3s_ansible::is_one(self.tree, &own) {
-            k3s_ansible::translated(&own, groups.contains(role_group(Role::Server)))
+        let translated = if k3s_ansible::is_k3s_ansible_inventory(self.tree, &host_vars) {
+            k3s_ansible::translate_vars(&host_vars, groups.contains(role_group(Role::Server)))
         } else {
             BTreeMap::new()
         };
         let vars = Vars::for_host(raw.name.as_str())
             .with(translated)
-            .with(own)
+            .with(host_vars)
             .with(Arc::clone(&self.shared))
-            .with(known)
+            .with(magic_vars)
             .with(Arc::clone(&self.extra))
             .with_outside(self.sources.outside.clone());
         for name in self.extra.keys() {
-            marks.insert(name.clone(), Mark::new(COMMAND_LINE, 1, 1));
+            marks.insert(name.clone(), SourcePosition::new(COMMAND_LINE, 1, 1));
         }
-        Draft { name: raw.name.clone(), mark: raw.mark.clone(), groups, vars, marks }
+        UnvalidatedHost { name: raw.name.clone(), mark: raw.mark.clone(), groups, vars, marks }
     }
 }
 
@@ -156,7 +156,7 @@ fn is_in_plain_text(var: &Var) -> bool {
     }
 }
 
-fn plain_secret(entry: &Entry) -> Finding {
+fn plain_secret(entry: &Entry) -> SourceDiagnostic {
     entry
         .key_mark
         .finding(format!("`{}` holds a secret in plain text", entry.key))

@@ -1,34 +1,34 @@
 //! Parses the values in INI inventories: Python literals and shell-style words.
 
-use k3sup_rs_core::yaml::{Entry, Mark, Node, Value};
+use k3sup_rs_core::yaml::{Entry, Node, SourcePosition, Value};
 
 /// The maximum nesting depth of lists and mappings.
 const DEPTH_MAX: usize = 64;
 
 /// Parses `text` as a Python literal: `True`, `12`, `[1, 'a']`, `{'a': 1}`. Anything else is
 /// returned as a string.
-pub(super) fn literal(text: &str, mark: &Mark) -> Value {
-    let mut reader = Reader { rest: text.trim_start(), mark };
+pub(super) fn literal(text: &str, mark: &SourcePosition) -> Value {
+    let mut reader = PythonLiteralParser { rest: text.trim_start(), mark };
     let value = reader.tuple().filter(|_| {
-        reader.blanks();
+        reader.skip_whitespace();
         reader.rest.is_empty() || reader.rest.starts_with('#')
     });
     value.unwrap_or_else(|| Value::String(text.to_owned()))
 }
 
 /// A parser for Python literals. Its methods return `None` for input that Python would reject.
-struct Reader<'a> {
+struct PythonLiteralParser<'a> {
     rest: &'a str,
-    mark: &'a Mark,
+    mark: &'a SourcePosition,
 }
 
-impl Reader<'_> {
-    fn blanks(&mut self) {
+impl PythonLiteralParser<'_> {
+    fn skip_whitespace(&mut self) {
         self.rest = self.rest.trim_start();
     }
 
     fn take(&mut self, start: &str) -> bool {
-        self.blanks();
+        self.skip_whitespace();
         let rest = self.rest.strip_prefix(start);
         self.rest = rest.unwrap_or(self.rest);
         rest.is_some()
@@ -45,14 +45,14 @@ impl Reader<'_> {
             return Some(first);
         }
         let mut items = vec![self.node(first)];
-        self.blanks();
+        self.skip_whitespace();
         while !self.rest.is_empty() && !self.rest.starts_with('#') {
             let value = self.value(0)?;
             items.push(self.node(value));
             if !self.take(",") {
                 break;
             }
-            self.blanks();
+            self.skip_whitespace();
         }
         Some(Value::Seq(items))
     }
@@ -61,7 +61,7 @@ impl Reader<'_> {
         if depth > DEPTH_MAX {
             return None;
         }
-        self.blanks();
+        self.skip_whitespace();
         if self.take("[") {
             return self.items("]", depth).map(|(items, _)| Value::Seq(items));
         }
@@ -128,7 +128,7 @@ impl Reader<'_> {
     fn text(&mut self) -> Option<Value> {
         let mut text = None;
         loop {
-            self.blanks();
+            self.skip_whitespace();
             let start = self.rest.trim_start_matches(['r', 'R', 'b', 'B', 'u', 'U']);
             let prefix = self.rest.get(..self.rest.len() - start.len())?;
             if prefix.len() > 2 || !start.starts_with(['"', '\'']) {
@@ -232,14 +232,14 @@ fn number(word: &str) -> Option<Value> {
 
 /// Splits a line into words like Python's `shlex`. An unquoted `#` ends the line, even inside a
 /// word.
-pub(super) fn words(line: &str) -> Result<Vec<String>, &'static str> {
-    let mut words = Vec::new();
+pub(super) fn split_words(line: &str) -> Result<Vec<String>, &'static str> {
+    let mut split_words = Vec::new();
     let mut word: Option<String> = None;
     let mut chars = line.chars();
     while let Some(c) = chars.next() {
         match c {
             '#' => break,
-            c if c.is_whitespace() => words.extend(word.take()),
+            c if c.is_whitespace() => split_words.extend(word.take()),
             '\\' => {
                 let next = chars.next().ok_or("the line ends with a `\\`")?;
                 word.get_or_insert_default().push(next);
@@ -269,8 +269,8 @@ pub(super) fn words(line: &str) -> Result<Vec<String>, &'static str> {
             c => word.get_or_insert_default().push(c),
         }
     }
-    words.extend(word);
-    Ok(words)
+    split_words.extend(word);
+    Ok(split_words)
 }
 
 #[cfg(test)]
@@ -280,8 +280,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn literals_are_pythons() {
-        let mark = Mark::new("i", 1, 1);
+    fn literals_parse_as_in_python() {
+        let mark = SourcePosition::new("i", 1, 1);
         let cases = [
             ("True", json!(true)),
             ("None", json!(null)),
@@ -326,8 +326,8 @@ mod tests {
             ("a ''", vec!["a", ""]),
         ];
         for (line, expected) in cases {
-            assert_eq!(words(line).unwrap(), expected, "{line}");
+            assert_eq!(split_words(line).unwrap(), expected, "{line}");
         }
-        assert!(words("a 'b").is_err());
+        assert!(split_words("a 'b").is_err());
     }
 }

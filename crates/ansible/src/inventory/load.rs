@@ -7,16 +7,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
-use k3sup_rs_core::yaml::{Document, Entry, Finding, Mark, Node, Value};
+use k3sup_rs_core::yaml::{Document, Entry, Node, SourceDiagnostic, SourcePosition, Value};
 use k3sup_rs_core::{vault, yaml};
 
 use super::extra::{self, ExtraVars};
 use super::model::Inventory;
-use super::resolve::Need;
-use super::source::{Source, Sources, VarsFiles};
-use super::tree::Tree;
+use super::resolve::ValidationLevel;
+use super::source::{InventoryDocument, InventorySources, VarsFiles};
+use super::tree::GroupTree;
 use super::{ini, program};
-use crate::template::Outside;
+use crate::template::LookupContext;
 
 /// The YAML file extensions (JSON is YAML), in the order in which variable files are looked up.
 const YAML_EXTENSIONS: [&str; 3] = ["yml", "yaml", "json"];
@@ -39,7 +39,7 @@ const BUILT_IN: [(&str, &str); 2] = [
 
 /// The inventory sources to load and the options for loading them.
 #[derive(Clone, Debug, Default)]
-pub struct Request {
+pub struct InventoryRequest {
     /// Files, directories, programs, or comma-separated host lists (`web1,web2,`). Later sources
     /// add to earlier ones.
     pub sources: Vec<String>,
@@ -50,16 +50,16 @@ pub struct Request {
     /// The playbook directory, whose `group_vars` and `host_vars` are also loaded.
     pub playbook_dir: Option<PathBuf>,
     /// The intended use of the hosts.
-    pub need: Need,
+    pub need: ValidationLevel,
     /// Access to the control node for templates, including vault passwords.
-    pub outside: Option<Arc<dyn Outside>>,
+    pub outside: Option<Arc<dyn LookupContext>>,
 }
 
 impl Inventory {
     /// Reads the inventory of a cluster at `path`; see [`Inventory::read`].
-    pub fn load(path: &Path, extra: ExtraVars) -> Result<Self, Vec<Finding>> {
+    pub fn load(path: &Path, extra: ExtraVars) -> Result<Self, Vec<SourceDiagnostic>> {
         let sources = vec![path.display().to_string()];
-        Self::read(Request { sources, extra, ..Request::default() })
+        Self::read(InventoryRequest { sources, extra, ..InventoryRequest::default() })
     }
 
     /// Reads and merges inventories, with the `group_vars` and `host_vars` next to them (or inside
@@ -67,15 +67,21 @@ impl Inventory {
     /// used.
     ///
     /// On failure, returns all findings in file order.
-    pub fn read(request: Request) -> Result<Self, Vec<Finding>> {
-        let Request { sources: names, texts, extra, playbook_dir, need, outside } = request;
-        let mut reader = Reader { outside: outside.clone(), ..Reader::default() };
-        let mut sources = Sources { extra, file: names.join(","), outside, ..Sources::default() };
+    pub fn read(request: InventoryRequest) -> Result<Self, Vec<SourceDiagnostic>> {
+        let InventoryRequest { sources: names, texts, extra, playbook_dir, need, outside } =
+            request;
+        let mut reader = InventoryLoader { outside: outside.clone(), ..InventoryLoader::default() };
+        let mut sources = InventorySources {
+            extra,
+            file: names.join(","),
+            outside,
+            ..InventorySources::default()
+        };
         let mut directories: Vec<PathBuf> = Vec::new();
         for name in &names {
             let path = Path::new(name);
             if let Some(text) = texts.get(name) {
-                let known = Tree::read(&sources.inventory).order;
+                let known = GroupTree::read(&sources.inventory).order;
                 let read = inventory_text(Path::new(""), name, text, &known);
                 sources.inventory.extend(reader.keep(name.clone(), read));
                 continue;
@@ -102,7 +108,7 @@ impl Inventory {
                 std::path::absolute(&source.name).unwrap_or_else(|_| source.name.clone().into());
             sources.paths.insert(source.name.clone(), path.display().to_string());
         }
-        let names = Names::of(&sources.inventory);
+        let names = InventoryNames::from_sources(&sources.inventory);
         for directory in &directories {
             sources.beside_inventory.push(reader.variables(directory, &names));
         }
@@ -125,10 +131,11 @@ impl Inventory {
             // Skip follow-up errors at a position that is already reported, such as a duplicate
             // key.
             Err(more) => {
-                let place =
-                    |finding: &Finding| (Arc::clone(&finding.file), finding.line, finding.column);
-                let known: BTreeSet<_> = reader.findings.iter().map(place).collect();
-                let more = more.into_iter().filter(|finding| !known.contains(&place(finding)));
+                let position = |finding: &SourceDiagnostic| {
+                    (Arc::clone(&finding.file), finding.line, finding.column)
+                };
+                let known: BTreeSet<_> = reader.findings.iter().map(position).collect();
+                let more = more.into_iter().filter(|finding| !known.contains(&position(finding)));
                 Err(reader.findings.into_iter().chain(more).collect())
             }
         }
@@ -136,16 +143,16 @@ impl Inventory {
 
     /// Parses the arguments of `-e`: `name=value …`, a YAML or JSON mapping, or `@file`. Later
     /// arguments take precedence.
-    pub fn extra_vars<S: AsRef<str>>(arguments: &[S]) -> Result<ExtraVars, Vec<Finding>> {
+    pub fn extra_vars<S: AsRef<str>>(arguments: &[S]) -> Result<ExtraVars, Vec<SourceDiagnostic>> {
         Self::extra_vars_with(arguments, None)
     }
 
     /// Like [`Inventory::extra_vars`]; files may be encrypted.
     pub fn extra_vars_with<S: AsRef<str>>(
         arguments: &[S],
-        outside: Option<Arc<dyn Outside>>,
-    ) -> Result<ExtraVars, Vec<Finding>> {
-        let mut reader = Reader { outside, ..Reader::default() };
+        outside: Option<Arc<dyn LookupContext>>,
+    ) -> Result<ExtraVars, Vec<SourceDiagnostic>> {
+        let mut reader = InventoryLoader { outside, ..InventoryLoader::default() };
         let mut vars = ExtraVars::new();
         for argument in arguments {
             let argument = argument.as_ref();
@@ -169,8 +176,8 @@ impl Inventory {
 pub fn vars_text(
     name: &str,
     bytes: &[u8],
-    outside: Option<&Arc<dyn Outside>>,
-) -> Result<(String, bool), Finding> {
+    outside: Option<&Arc<dyn LookupContext>>,
+) -> Result<(String, bool), SourceDiagnostic> {
     let text = yaml::decode(name, bytes)?;
     if !vault::is_encrypted(text.as_bytes()) {
         return Ok((text.into_owned(), false));
@@ -181,50 +188,51 @@ pub fn vars_text(
     };
     opened
         .map(|text| (text.expose().to_owned(), true))
-        .map_err(|why| Mark::new(name, 1, 1).finding(why))
+        .map_err(|why| SourcePosition::new(name, 1, 1).finding(why))
 }
 
 /// Parses a list such as `web1,web2,` into hosts without groups or variables.
-fn host_list(text: &str) -> Source {
-    let mark = Mark::new(text, 1, 1);
+fn host_list(text: &str) -> InventoryDocument {
+    let mark = SourcePosition::new(text, 1, 1);
     let nothing = || Node { value: Value::Null, mark: mark.clone() };
     let entry = |key: &str, value| Entry { key: key.into(), key_mark: mark.clone(), value };
     let map = |entries| Node { value: Value::Map(entries), mark: mark.clone() };
     let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
     let hosts = map(names.map(|name| entry(name, nothing())).collect());
     let root = map(vec![entry("ungrouped", map(vec![entry("hosts", hosts)]))]);
-    Source::new(text, Document::from_root(root))
+    InventoryDocument::new(text, Document::from_root(root))
 }
 
 /// The group and host names that variable files may be named after.
-struct Names {
+struct InventoryNames {
     groups: Vec<String>,
     hosts: Vec<String>,
 }
 
-impl Names {
-    fn of(sources: &[Source]) -> Self {
-        let tree = Tree::read(sources);
+impl InventoryNames {
+    fn from_sources(sources: &[InventoryDocument]) -> Self {
+        let tree = GroupTree::read(sources);
         Self { groups: tree.order, hosts: tree.hosts.into_iter().map(|host| host.name).collect() }
     }
 }
 
 /// Reads files and collects findings.
 #[derive(Default)]
-struct Reader {
-    findings: Vec<Finding>,
-    warnings: Vec<Finding>,
+struct InventoryLoader {
+    findings: Vec<SourceDiagnostic>,
+    warnings: Vec<SourceDiagnostic>,
     /// Whether a file could not be read at all, so that the inventory is incomplete.
     incomplete: bool,
-    outside: Option<Arc<dyn Outside>>,
+    outside: Option<Arc<dyn LookupContext>>,
 }
 
-impl Reader {
+impl InventoryLoader {
     /// Reads an inventory file, or all files of a directory recursively, in name order.
-    fn inventory(&mut self, path: &Path, depth: usize, found: &mut Vec<Source>) {
+    fn inventory(&mut self, path: &Path, depth: usize, collected: &mut Vec<InventoryDocument>) {
         if !path.is_dir() {
-            let known = if found.is_empty() { Vec::new() } else { Tree::read(found).order };
-            found.extend(self.inventory_file(path, &known));
+            let known =
+                if collected.is_empty() { Vec::new() } else { GroupTree::read(collected).order };
+            collected.extend(self.inventory_file(path, &known));
             return;
         }
         for entry in self.list(path) {
@@ -233,19 +241,19 @@ impl Reader {
                 || NOT_INVENTORIES.contains(&name.as_str())
                 || IGNORED.iter().any(|ending| name.ends_with(ending));
             if !is_ignored && depth < DEPTH_MAX {
-                self.inventory(&entry, depth + 1, found);
+                self.inventory(&entry, depth + 1, collected);
             }
         }
     }
 
-    fn inventory_file(&mut self, path: &Path, known: &[String]) -> Option<Source> {
+    fn inventory_file(&mut self, path: &Path, known: &[String]) -> Option<InventoryDocument> {
         let name = path.display().to_string();
         let bytes = self.bytes(path)?;
         if program::is_program(path, &bytes) {
-            let answer = program::ask(path);
+            let output = program::run_inventory_program(path);
             return self.keep(
                 name,
-                answer.map_or_else(|why| (None, vec![why]), |tree| (Some(tree), Vec::new())),
+                output.map_or_else(|why| (None, vec![why]), |tree| (Some(tree), Vec::new())),
             );
         }
         let (text, secret) = match vars_text(&name, &bytes, self.outside.as_ref()) {
@@ -253,10 +261,10 @@ impl Reader {
             Err(finding) => return self.keep(name, (None, vec![finding])),
         };
         let source = self.keep(name.clone(), inventory_text(path, &name, &text, known))?;
-        Some(Source { secret, ..source })
+        Some(InventoryDocument { secret, ..source })
     }
 
-    fn yaml_file(&mut self, path: &Path) -> Option<Source> {
+    fn yaml_file(&mut self, path: &Path) -> Option<InventoryDocument> {
         let name = path.display().to_string();
         let bytes = self.bytes(path)?;
         let (text, secret) = match vars_text(&name, &bytes, self.outside.as_ref()) {
@@ -264,17 +272,17 @@ impl Reader {
             Err(finding) => return self.keep(name, (None, vec![finding])),
         };
         let source = self.keep(name.clone(), yaml::parse_partial(&name, &text))?;
-        Some(Source { secret, ..source })
+        Some(InventoryDocument { secret, ..source })
     }
 
     fn keep(
         &mut self,
         name: String,
-        (document, findings): (Option<Document>, Vec<Finding>),
-    ) -> Option<Source> {
+        (document, findings): (Option<Document>, Vec<SourceDiagnostic>),
+    ) -> Option<InventoryDocument> {
         self.findings.extend(findings);
         self.incomplete |= document.is_none();
-        document.map(|document| Source::new(name, document))
+        document.map(|document| InventoryDocument::new(name, document))
     }
 
     /// Reads a file up to one byte over the size limit, so that the parser reports an oversized
@@ -293,7 +301,7 @@ impl Reader {
 
     fn fail(&mut self, path: &Path, error: &std::io::Error) {
         self.incomplete = true;
-        let mark = Mark::new(path.display().to_string(), 1, 1);
+        let mark = SourcePosition::new(path.display().to_string(), 1, 1);
         let finding = mark.finding(format!("cannot be read: {error}"));
         self.findings.push(match error.kind() {
             std::io::ErrorKind::NotFound => finding.hint(
@@ -321,7 +329,7 @@ impl Reader {
     }
 
     /// Reads `group_vars` and `host_vars` in a directory.
-    fn variables(&mut self, directory: &Path, names: &Names) -> VarsFiles {
+    fn variables(&mut self, directory: &Path, names: &InventoryNames) -> VarsFiles {
         VarsFiles {
             groups: self.variables_of(&directory.join("group_vars"), &names.groups, "group"),
             hosts: self.variables_of(&directory.join("host_vars"), &names.hosts, "host"),
@@ -334,51 +342,51 @@ impl Reader {
         &mut self,
         directory: &Path,
         names: &[String],
-        what: &str,
-    ) -> BTreeMap<String, Vec<Source>> {
-        let mut there: BTreeMap<String, PathBuf> = BTreeMap::new();
+        kind: &str,
+    ) -> BTreeMap<String, Vec<InventoryDocument>> {
+        let mut unmatched: BTreeMap<String, PathBuf> = BTreeMap::new();
         for path in self.list(directory) {
             if let Some(name) = path.file_name() {
-                there.insert(name.to_string_lossy().into_owned(), path);
+                unmatched.insert(name.to_string_lossy().into_owned(), path);
             }
         }
-        let mut found = BTreeMap::new();
+        let mut collected = BTreeMap::new();
         for name in names {
             let endings = YAML_EXTENSIONS.map(|ending| format!("{name}.{ending}"));
             let mut paths =
-                std::iter::once(name).chain(&endings).filter_map(|file| there.remove(file));
+                std::iter::once(name).chain(&endings).filter_map(|file| unmatched.remove(file));
             let Some(path) = paths.next() else { continue };
             for other in paths {
                 let message = format!("is ignored because {} also exists", path.display());
-                let mark = Mark::new(other.display().to_string(), 1, 1);
+                let mark = SourcePosition::new(other.display().to_string(), 1, 1);
                 self.warnings
                     .push(mark.finding(message).hint("Ansible also reads only the first match"));
             }
             let mut files = Vec::new();
             self.vars_files(&path, 0, &mut files);
-            found.insert(
+            collected.insert(
                 name.clone(),
                 files.iter().filter_map(|file| self.yaml_file(file)).collect(),
             );
         }
-        for (file, path) in there {
+        for (file, path) in unmatched {
             let ending = path.extension().and_then(|ending| ending.to_str());
             if ending.is_some_and(|ending| YAML_EXTENSIONS.contains(&ending))
                 && !file.starts_with('.')
             {
                 let name = path.file_stem().unwrap_or_default().to_string_lossy();
-                let mark = Mark::new(path.display().to_string(), 1, 1);
-                let message = format!("there is no {what} `{name}` for these variables");
+                let mark = SourcePosition::new(path.display().to_string(), 1, 1);
+                let message = format!("there is no {kind} `{name}` for these variables");
                 self.warnings.push(mark.finding(message));
             }
         }
-        found
+        collected
     }
 
     /// Collects the file itself, or the files of a directory recursively, except backups.
-    fn vars_files(&mut self, path: &Path, depth: usize, found: &mut Vec<PathBuf>) {
+    fn vars_files(&mut self, path: &Path, depth: usize, collected: &mut Vec<PathBuf>) {
         if !path.is_dir() {
-            found.push(path.to_owned());
+            collected.push(path.to_owned());
             return;
         }
         for entry in self.list(path) {
@@ -389,7 +397,7 @@ impl Reader {
                 Some(ending) => YAML_EXTENSIONS.contains(&ending) && !entry.is_dir(),
             };
             if fits && !name.starts_with('.') && !name.ends_with('~') && depth < DEPTH_MAX {
-                self.vars_files(&entry, depth + 1, found);
+                self.vars_files(&entry, depth + 1, collected);
             }
         }
     }
@@ -401,9 +409,10 @@ fn inventory_text(
     name: &str,
     text: &str,
     known: &[String],
-) -> (Option<Document>, Vec<Finding>) {
-    let refused =
-        |message: &str, hint: &str| (None, vec![Mark::new(name, 1, 1).finding(message).hint(hint)]);
+) -> (Option<Document>, Vec<SourceDiagnostic>) {
+    let refused = |message: &str, hint: &str| {
+        (None, vec![SourcePosition::new(name, 1, 1).finding(message).hint(hint)])
+    };
     let ending = path.extension().and_then(|ending| ending.to_str());
     let is_called_yaml = ending
         .is_some_and(|ending| YAML_EXTENSIONS.contains(&ending.to_ascii_lowercase().as_str()));

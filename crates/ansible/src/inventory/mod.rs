@@ -8,9 +8,9 @@
 //!
 //! Does not depend on playbooks or transports.
 
-mod change;
 mod check;
 mod connection;
+mod edit;
 mod extra;
 mod ini;
 mod k3s_ansible;
@@ -27,17 +27,17 @@ mod source;
 mod ssh_args;
 mod tree;
 
-pub use change::Place;
 pub use connection::{
     Become, BecomeMethod, Connection, Container, HostKeys, KNOWN as CONNECTION_VARIABLES, Ssh,
-    reached,
+    resolve_connection,
 };
+pub use edit::HostMention;
 pub use extra::{ExtraVars, is_secret_name, secret_variable, variable};
-pub use load::{Request, vars_text};
+pub use load::{InventoryRequest, vars_text};
 pub use model::{Host, Inventory};
 pub use pattern::{PatternError, select, select_among};
-pub use resolve::Need;
-pub use source::{Source, Sources, VarsFiles};
+pub use resolve::ValidationLevel;
+pub use source::{InventoryDocument, InventorySources, VarsFiles};
 
 #[cfg(test)]
 mod hostile_tests;

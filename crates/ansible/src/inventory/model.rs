@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use k3sup_rs_cluster::layout::{Distribution, Role};
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_core::yaml::{Finding, Mark};
+use k3sup_rs_core::yaml::{SourceDiagnostic, SourcePosition};
 
 use super::connection::{Become, Connection};
-use crate::template::{HostVars, Outside, Var, Vars};
+use crate::template::{HostVars, LookupContext, Var, Vars};
 
 /// Hosts, groups and cluster-wide settings.
 #[derive(Clone, Debug)]
@@ -41,9 +41,9 @@ pub struct Inventory {
     /// Whether the file did not exist and the built-in inventory of that name was used.
     pub built_in: bool,
     /// Warnings about settings that are valid but likely mistakes.
-    pub warnings: Vec<Finding>,
+    pub warnings: Vec<SourceDiagnostic>,
     /// Access to the control node for templates, also used for hosts that are not in any file.
-    pub outside: Option<Arc<dyn Outside>>,
+    pub outside: Option<Arc<dyn LookupContext>>,
 }
 
 /// A host.
@@ -52,7 +52,7 @@ pub struct Host {
     /// The inventory name, which is also the node name.
     pub name: String,
     /// The position where the host first appears.
-    pub mark: Mark,
+    pub mark: SourcePosition,
     /// The names of all the host's groups except `all`.
     pub groups: BTreeSet<String>,
     /// The host's role, derived from its groups.
@@ -60,7 +60,7 @@ pub struct Host {
     /// The host's variables, overridden by extra variables.
     pub vars: Vars,
     /// The source position of each variable defined in a file.
-    pub marks: BTreeMap<String, Mark>,
+    pub marks: BTreeMap<String, SourcePosition>,
     /// The connection settings.
     pub connection: Connection,
     /// The privilege escalation settings.

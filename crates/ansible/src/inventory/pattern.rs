@@ -47,8 +47,8 @@ pub fn select(
     hosts: &[&str],
     groups: &BTreeMap<String, Vec<String>>,
 ) -> Result<Vec<String>, PatternError> {
-    let chosen = select_among(pattern, hosts, groups, &|_| false)?;
-    Ok(chosen.into_iter().map(str::to_owned).collect())
+    let selected = select_among(pattern, hosts, groups, &|_| false)?;
+    Ok(selected.into_iter().map(str::to_owned).collect())
 }
 
 /// Like [`select`], but borrows the names. A part that matches nothing is not an error if
@@ -59,24 +59,24 @@ pub fn select_among<'a>(
     groups: &'a BTreeMap<String, Vec<String>>,
     may_miss: &dyn Fn(&str) -> bool,
 ) -> Result<Vec<&'a str>, PatternError> {
-    let names = Names { hosts, groups, may_miss };
+    let names = HostPatternMatcher { hosts, groups, may_miss };
     let parts = split(pattern);
     let added = parts.iter().filter(|part| !part.starts_with(['!', '&']));
     let added = added.map(|part| names.matching(part)).collect::<Result<Vec<_>, _>>()?;
-    let mut chosen =
-        if added.is_empty() && !parts.is_empty() { hosts.to_vec() } else { each_once(added) };
+    let mut selected =
+        if added.is_empty() && !parts.is_empty() { hosts.to_vec() } else { concat_unique(added) };
     for (sign, wanted) in [('&', true), ('!', false)] {
         for part in parts.iter().filter_map(|part| part.strip_prefix(sign)) {
             let other: HashSet<&str> = names.matching(part)?.into_iter().collect();
-            chosen.retain(|name| other.contains(name) == wanted);
+            selected.retain(|name| other.contains(name) == wanted);
         }
     }
-    Ok(chosen)
+    Ok(selected)
 }
 
 /// Concatenates `lists`, keeping the first occurrence of each name. Each list must be free of
 /// duplicates.
-fn each_once(mut lists: Vec<Vec<&str>>) -> Vec<&str> {
+fn concat_unique(mut lists: Vec<Vec<&str>>) -> Vec<&str> {
     lists.retain(|list| !list.is_empty());
     if lists.len() <= 1 {
         return lists.pop().unwrap_or_default();
@@ -86,13 +86,13 @@ fn each_once(mut lists: Vec<Vec<&str>>) -> Vec<&str> {
 }
 
 /// The hosts, in inventory order, and the groups that a pattern is matched against.
-struct Names<'a, 'b> {
+struct HostPatternMatcher<'a, 'b> {
     hosts: &'b [&'a str],
     groups: &'a BTreeMap<String, Vec<String>>,
     may_miss: &'b dyn Fn(&str) -> bool,
 }
 
-impl<'a> Names<'a, '_> {
+impl<'a> HostPatternMatcher<'a, '_> {
     fn matching(&self, part: &str) -> Result<Vec<&'a str>, PatternError> {
         let syntax =
             |why: &str| PatternError::Syntax { part: part.to_owned(), why: why.to_owned() };
@@ -136,7 +136,7 @@ impl<'a> Names<'a, '_> {
             return Err(PatternError::NoMatch { part: part.to_owned(), near });
         }
         found.push(named);
-        Ok(each_once(found))
+        Ok(concat_unique(found))
     }
 }
 

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use k3sup_rs_core::yaml::{Document, Entry, Finding, Mark, Node, Value};
+use k3sup_rs_core::yaml::{Document, Entry, Node, SourceDiagnostic, SourcePosition, Value};
 use serde_json::{Map, Value as Json};
 
 /// Returns whether the file is a program: it is executable and is a script or an ELF binary.
@@ -15,23 +15,23 @@ pub(super) fn is_program(path: &Path, bytes: &[u8]) -> bool {
 }
 
 /// Runs the program and parses its output.
-pub(super) fn ask(path: &Path) -> Result<Document, Finding> {
-    let mark = Mark::new(path.display().to_string(), 1, 1);
-    let groups = answer(path, &["--list"], &mark)?;
+pub(super) fn run_inventory_program(path: &Path) -> Result<Document, SourceDiagnostic> {
+    let mark = SourcePosition::new(path.display().to_string(), 1, 1);
+    let groups = run_for_json(path, &["--list"], &mark)?;
     let hostvars = groups.get("_meta").and_then(|meta| meta.get("hostvars"));
-    let mut known = hostvars.and_then(Json::as_object).cloned();
+    let mut host_vars = hostvars.and_then(Json::as_object).cloned();
     let mut entries = Vec::new();
     for (name, group) in groups.iter().filter(|(name, _)| *name != "_meta") {
-        let group = Group::read(name, group, &mark)?;
+        let group = ProgramGroup::read(name, group, &mark)?;
         let mut hosts = Vec::new();
         for host in group.hosts {
-            let vars = match &mut known {
-                Some(known) => known.remove(&host).unwrap_or(Json::Null),
-                None => Json::Object(answer(path, &["--host", &host], &mark)?),
+            let vars = match &mut host_vars {
+                Some(host_vars) => host_vars.remove(&host).unwrap_or(Json::Null),
+                None => Json::Object(run_for_json(path, &["--host", &host], &mark)?),
             };
             hosts.push(entry(&host, node(&vars, &mark), &mark));
         }
-        let children = group.children.iter().map(|name| entry(name, nothing(&mark), &mark));
+        let children = group.children.iter().map(|name| entry(name, null_node(&mark), &mark));
         let part = |name, entries| {
             entry(name, Node { value: Value::Map(entries), mark: mark.clone() }, &mark)
         };
@@ -46,7 +46,11 @@ pub(super) fn ask(path: &Path) -> Result<Document, Finding> {
 }
 
 /// Runs the program with `args` and parses its output, which must be a JSON object.
-fn answer(path: &Path, args: &[&str], mark: &Mark) -> Result<Map<String, Json>, Finding> {
+fn run_for_json(
+    path: &Path,
+    args: &[&str],
+    mark: &SourcePosition,
+) -> Result<Map<String, Json>, SourceDiagnostic> {
     // A name without a slash would be looked up in PATH.
     let program = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let output = Command::new(program)
@@ -54,34 +58,34 @@ fn answer(path: &Path, args: &[&str], mark: &Mark) -> Result<Map<String, Json>, 
         .stdin(Stdio::null())
         .output()
         .map_err(|error| mark.finding(format!("cannot run the inventory program: {error}")))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    let last = said.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("no error output");
-    let what = format!("{} {}", mark.file, args.join(" "));
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let last = stderr.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("no error output");
+    let label = format!("{} {}", mark.file, args.join(" "));
     if !output.status.success() {
-        return Err(mark.finding(format!("`{what}` failed, {}: {last}", output.status)));
+        return Err(mark.finding(format!("`{label}` failed, {}: {last}", output.status)));
     }
     if output.stdout.iter().all(u8::is_ascii_whitespace) && args.len() > 1 {
         return Ok(Map::new());
     }
     serde_json::from_slice(&output.stdout)
-        .map_err(|error| mark.finding(format!("`{what}` did not print a JSON object: {error}")))
+        .map_err(|error| mark.finding(format!("`{label}` did not print a JSON object: {error}")))
 }
 
-struct Group {
+struct ProgramGroup {
     hosts: Vec<String>,
     vars: Json,
     children: Vec<String>,
 }
 
-impl Group {
-    fn read(name: &str, group: &Json, mark: &Mark) -> Result<Self, Finding> {
-        let texts = |what: &str, value: Option<&Json>| match value {
+impl ProgramGroup {
+    fn read(name: &str, group: &Json, mark: &SourcePosition) -> Result<Self, SourceDiagnostic> {
+        let texts = |label: &str, value: Option<&Json>| match value {
             None | Some(Json::Null) => Ok(Vec::new()),
             Some(Json::Array(items)) => Ok(items
                 .iter()
                 .map(|item| item.as_str().map_or_else(|| item.to_string(), str::to_owned))
                 .collect()),
-            Some(_) => Err(mark.finding(format!("`{what}` of the group `{name}` must be a list"))),
+            Some(_) => Err(mark.finding(format!("`{label}` of the group `{name}` must be a list"))),
         };
         let Json::Object(parts) = group else {
             return Ok(Self {
@@ -108,21 +112,21 @@ impl Group {
     }
 }
 
-fn entry(key: &str, value: Node, mark: &Mark) -> Entry {
+fn entry(key: &str, value: Node, mark: &SourcePosition) -> Entry {
     Entry { key: key.into(), key_mark: mark.clone(), value }
 }
 
-fn nothing(mark: &Mark) -> Node {
+fn null_node(mark: &SourcePosition) -> Node {
     Node { value: Value::Null, mark: mark.clone() }
 }
 
 /// Converts a JSON value to a YAML node. The JSON parser bounds the depth.
-fn node(json: &Json, mark: &Mark) -> Node {
+fn node(json: &Json, mark: &SourcePosition) -> Node {
     let value = match json {
         Json::Null => Value::Null,
         Json::Bool(flag) => Value::Bool(*flag),
         Json::Number(number) => match number.as_i64() {
-            Some(whole) => Value::Int(whole),
+            Some(integer) => Value::Int(integer),
             None => number.as_f64().map_or_else(|| Value::String(number.to_string()), Value::Float),
         },
         Json::String(text) => Value::String(text.clone()),

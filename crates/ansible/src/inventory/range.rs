@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_ranges_say_what_is_bad() {
+    fn invalid_ranges_report_the_cause() {
         let cases = [
             ("n[3:1]", "`3` comes after `1`", 1),
             ("n[c:a]", "`c` comes after `a`", 1),

@@ -10,16 +10,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_core::yaml::Finding;
+use k3sup_rs_core::yaml::SourceDiagnostic;
 use serde_json::{Value as Json, json};
 
 use super::check;
-use super::connection::Reader;
+use super::connection::ConnectionVarsReader;
 use super::extra::variable;
-use super::layers::{Draft, Layers};
+use super::layers::{UnvalidatedHost, VariableLayers};
 use super::model::{Host, Inventory};
-use super::source::Sources;
-use super::tree::{ALL, RawHost, Tree};
+use super::source::InventorySources;
+use super::tree::{ALL, GroupTree, RawHost};
 use crate::template::{Engine, HostVars, Var};
 
 /// The groups that assign each role. The first name is the one that playbooks use.
@@ -34,7 +34,7 @@ pub(super) const COMMAND_LINE: &str = "--extra-vars";
 
 /// The intended use of the hosts. Each later variant requires stricter validation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Need {
+pub enum ValidationLevel {
     /// Listing the hosts.
     Names,
     /// Running tasks on the hosts.
@@ -47,16 +47,19 @@ pub enum Need {
 impl Inventory {
     /// Resolves `sources` as a cluster inventory, without I/O. Reports all errors together, in file
     /// order.
-    pub fn resolve(sources: &Sources) -> Result<Self, Vec<Finding>> {
-        Self::resolve_for(sources, Need::Cluster)
+    pub fn resolve(sources: &InventorySources) -> Result<Self, Vec<SourceDiagnostic>> {
+        Self::resolve_for(sources, ValidationLevel::Cluster)
     }
 
     /// Resolves `sources`, validating only as much as `need` requires.
-    pub fn resolve_for(sources: &Sources, need: Need) -> Result<Self, Vec<Finding>> {
-        let mut tree = Tree::read(&sources.inventory);
+    pub fn resolve_for(
+        sources: &InventorySources,
+        need: ValidationLevel,
+    ) -> Result<Self, Vec<SourceDiagnostic>> {
+        let mut tree = GroupTree::read(&sources.inventory);
         let mut findings = std::mem::take(&mut tree.findings);
         if tree.is_circular {
-            return Err(in_order(findings));
+            return Err(sort_findings(findings));
         }
         // Checks that span all hosts and groups are unreliable if one of them failed to parse.
         let complete = findings.is_empty();
@@ -67,30 +70,30 @@ impl Inventory {
         let mut inventory =
             assemble(sources, &tree, groups, &mut findings, &mut connections, &mut warnings);
         check::variables(&inventory, &mut warnings);
-        if need >= Need::Hosts {
+        if need >= ValidationLevel::Hosts {
             findings.append(&mut connections);
         }
-        let (mut problems, mut doubts) = (Vec::new(), Vec::new());
-        check::product(&mut inventory, &mut problems, &mut doubts);
-        if need == Need::Cluster {
+        let (mut problems, mut cluster_warnings) = (Vec::new(), Vec::new());
+        check::cluster_settings(&mut inventory, &mut problems, &mut cluster_warnings);
+        if need == ValidationLevel::Cluster {
             findings.append(&mut problems);
-            warnings.append(&mut doubts);
+            warnings.append(&mut cluster_warnings);
             check::hosts(&inventory, &mut findings);
             if complete {
                 check::groups(&inventory, &tree, &mut findings, &mut warnings);
             }
         }
-        inventory.warnings = in_order(warnings);
-        if findings.is_empty() { Ok(inventory) } else { Err(in_order(findings)) }
+        inventory.warnings = sort_findings(warnings);
+        if findings.is_empty() { Ok(inventory) } else { Err(sort_findings(findings)) }
     }
 }
 
-fn in_order(findings: Vec<Finding>) -> Vec<Finding> {
+fn sort_findings(findings: Vec<SourceDiagnostic>) -> Vec<SourceDiagnostic> {
     findings.into_iter().collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Returns the hosts of every group, in Ansible's order.
-fn members(tree: &Tree) -> BTreeMap<String, Vec<String>> {
+fn members(tree: &GroupTree) -> BTreeMap<String, Vec<String>> {
     let mut groups: BTreeMap<String, Vec<String>> =
         tree.order.iter().map(|name| (name.clone(), tree.members(name))).collect();
     if !ROLE_GROUPS.iter().flat_map(|(_, names)| names).any(|name| groups.contains_key(*name)) {
@@ -108,7 +111,7 @@ fn members(tree: &Tree) -> BTreeMap<String, Vec<String>> {
 }
 
 /// Returns the depth of each group. `all` is the ancestor of every other group.
-fn depths(tree: &Tree) -> BTreeMap<&str, usize> {
+fn depths(tree: &GroupTree) -> BTreeMap<&str, usize> {
     let mut depths: BTreeMap<&str, usize> =
         tree.groups.keys().map(|name| (name.as_str(), usize::from(name != ALL))).collect();
     // There are no cycles at this point, so the loop ends after one round per level.
@@ -132,17 +135,17 @@ fn depths(tree: &Tree) -> BTreeMap<&str, usize> {
 }
 
 fn assemble(
-    sources: &Sources,
-    tree: &Tree,
+    sources: &InventorySources,
+    tree: &GroupTree,
     groups: BTreeMap<String, Vec<String>>,
-    findings: &mut Vec<Finding>,
-    connections: &mut Vec<Finding>,
-    warnings: &mut Vec<Finding>,
+    findings: &mut Vec<SourceDiagnostic>,
+    connections: &mut Vec<SourceDiagnostic>,
+    warnings: &mut Vec<SourceDiagnostic>,
 ) -> Inventory {
-    let mut of_host: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    let mut groups_by_host: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
     for (group, hosts) in groups.iter().filter(|(name, _)| *name != ALL) {
         for host in hosts {
-            of_host.entry(host).or_default().insert(group.clone());
+            groups_by_host.entry(host).or_default().insert(group.clone());
         }
     }
     // Groups in file order, followed by the added role groups.
@@ -153,7 +156,7 @@ fn assemble(
         .chain(added)
         .filter_map(|name| Some((name.clone(), json!(groups.get(name)?))))
         .collect();
-    let layers = Layers {
+    let layers = VariableLayers {
         sources,
         tree,
         encrypted: sources
@@ -180,7 +183,7 @@ fn assemble(
     let mut drafts = Vec::with_capacity(tree.hosts.len());
     for name in groups.get(ALL).into_iter().flatten() {
         let Some(raw) = raw.remove(name.as_str()) else { continue };
-        let member_of = of_host.remove(name.as_str()).unwrap_or_default();
+        let member_of = groups_by_host.remove(name.as_str()).unwrap_or_default();
         drafts.push(layers.host(raw, member_of, findings, warnings));
     }
     let host_vars: Arc<HostVars> = Arc::new(
@@ -216,13 +219,13 @@ fn assemble(
 }
 
 fn finish(
-    draft: Draft,
+    draft: UnvalidatedHost,
     host_vars: &Arc<HostVars>,
     engine: &Engine,
-    connections: &mut Vec<Finding>,
+    connections: &mut Vec<SourceDiagnostic>,
 ) -> Host {
     let vars = draft.vars.with_hosts(Arc::clone(host_vars));
-    let mut reader = Reader { engine, vars: &vars, problems: Vec::new() };
+    let mut reader = ConnectionVarsReader { engine, vars: &vars, problems: Vec::new() };
     let connection = reader.connection(&draft.name);
     let r#become = reader.r#become();
     for (name, why) in std::mem::take(&mut reader.problems) {

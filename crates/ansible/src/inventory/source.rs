@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k3sup_rs_core::yaml::{Document, Finding};
+use k3sup_rs_core::yaml::{Document, SourceDiagnostic};
 
 use super::extra::ExtraVars;
-use crate::template::Outside;
+use crate::template::LookupContext;
 
 /// A parsed file.
 #[derive(Clone, Debug)]
-pub struct Source {
+pub struct InventoryDocument {
     /// The file name shown in findings.
     pub name: String,
     /// The parsed content.
@@ -19,7 +19,7 @@ pub struct Source {
     pub secret: bool,
 }
 
-impl Source {
+impl InventoryDocument {
     /// Creates an unencrypted source.
     pub fn new(name: impl Into<String>, document: Document) -> Self {
         Self { name: name.into(), document, secret: false }
@@ -30,16 +30,16 @@ impl Source {
 #[derive(Clone, Debug, Default)]
 pub struct VarsFiles {
     /// The `group_vars` files of each group, in order.
-    pub groups: BTreeMap<String, Vec<Source>>,
+    pub groups: BTreeMap<String, Vec<InventoryDocument>>,
     /// The `host_vars` files of each host, in order.
-    pub hosts: BTreeMap<String, Vec<Source>>,
+    pub hosts: BTreeMap<String, Vec<InventoryDocument>>,
 }
 
 /// All sources of an inventory.
 #[derive(Clone, Debug, Default)]
-pub struct Sources {
+pub struct InventorySources {
     /// The inventory's files, in order.
-    pub inventory: Vec<Source>,
+    pub inventory: Vec<InventoryDocument>,
     /// The `group_vars` and `host_vars` next to each inventory source, in order.
     pub beside_inventory: Vec<VarsFiles>,
     /// The variable files next to the playbook, which take precedence.
@@ -53,7 +53,7 @@ pub struct Sources {
     /// Whether the inventory is built in.
     pub built_in: bool,
     /// Access to the control node for templates.
-    pub outside: Option<Arc<dyn Outside>>,
+    pub outside: Option<Arc<dyn LookupContext>>,
     /// Non-fatal findings from reading the files.
-    pub warnings: Vec<Finding>,
+    pub warnings: Vec<SourceDiagnostic>,
 }

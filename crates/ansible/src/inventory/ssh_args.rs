@@ -2,7 +2,7 @@
 //! `ssh_config(5)` options. Does no I/O and does not interpret the options.
 
 /// Flags of `ssh` that have no effect here.
-const WITHOUT_MEANING: [&str; 8] = ["-C", "-a", "-n", "-q", "-T", "-x", "-t", "-k"];
+const IGNORED_FLAGS: [&str; 8] = ["-C", "-a", "-n", "-q", "-T", "-x", "-t", "-k"];
 
 /// Parsed `ssh` arguments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub(super) fn read(text: &str, args: &mut SshArgs) -> Result<(), String> {
     let mut words = words.into_iter();
     while let Some(word) = words.next() {
         let all_v = word.strip_prefix("-v").is_some_and(|rest| rest.chars().all(|c| c == 'v'));
-        if all_v || WITHOUT_MEANING.contains(&word.as_str()) {
+        if all_v || IGNORED_FLAGS.contains(&word.as_str()) {
             continue;
         }
         let (flag, attached) = match word.char_indices().nth(2) {
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_supported_is_named() {
+    fn unsupported_flags_are_named_in_the_error() {
         for (text, part) in [
             ("-A", "never forwarded"),
             ("-L 80:a:80", "`-L` is not supported"),

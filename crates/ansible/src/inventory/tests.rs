@@ -11,19 +11,23 @@ use crate::template::{Engine, Var};
 const LAB: &str = include_str!("../../inventories/lab.yaml");
 const EXAMPLE: &str = include_str!("../../inventories/example.yaml");
 
-fn source(name: &str, text: &str) -> Source {
-    Source::new(name, yaml::parse(name, text).expect("is YAML"))
+fn source(name: &str, text: &str) -> InventoryDocument {
+    InventoryDocument::new(name, yaml::parse(name, text).expect("is YAML"))
 }
 
-fn sources(text: &str) -> Sources {
-    Sources { inventory: vec![source("i.yml", text)], file: "i.yml".into(), ..Sources::default() }
+fn sources(text: &str) -> InventorySources {
+    InventorySources {
+        inventory: vec![source("i.yml", text)],
+        file: "i.yml".into(),
+        ..InventorySources::default()
+    }
 }
 
-pub(super) fn good(text: &str) -> Inventory {
+pub(super) fn resolve_valid(text: &str) -> Inventory {
     Inventory::resolve(&sources(text)).unwrap_or_else(|findings| panic!("{}", report(&findings)))
 }
 
-pub(super) fn refused(text: &str) -> String {
+pub(super) fn error_report(text: &str) -> String {
     report(&Inventory::resolve(&sources(text)).expect_err("is refused"))
 }
 
@@ -38,8 +42,8 @@ fn names<'a>(hosts: impl Iterator<Item = &'a Host>) -> Vec<&'a str> {
 }
 
 #[test]
-fn the_inventories_that_come_along() {
-    let lab = good(LAB);
+fn built_in_inventories_resolve() {
+    let lab = resolve_valid(LAB);
     assert_eq!(names(lab.servers()), ["server1", "server2", "server3"]);
     assert_eq!(names(lab.agents()), ["agent1", "agent2"]);
     assert_eq!((lab.cluster_name.as_str(), lab.distribution), ("lab", Distribution::Embedded));
@@ -48,7 +52,7 @@ fn the_inventories_that_come_along() {
     assert_eq!(lab.warnings, []);
     assert!(lab.token.is_none());
 
-    let example = good(EXAMPLE);
+    let example = resolve_valid(EXAMPLE);
     assert_eq!(example.servers().count(), 3);
     let Connection::Ssh(ssh) = example.host("agent2.example.com").unwrap().connection() else {
         panic!("not by SSH")
@@ -63,7 +67,7 @@ fn the_inventories_that_come_along() {
 
 #[test]
 fn an_official_k3s_ansible_inventory_works_unchanged() {
-    let inventory = good(
+    let inventory = resolve_valid(
         "k3s_cluster:
   children:
     server:
@@ -93,7 +97,7 @@ fn an_official_k3s_ansible_inventory_works_unchanged() {
 }
 
 #[test]
-fn precedence_is_ansibles() {
+fn precedence_matches_ansible() {
     let mut sources = sources(
         "all:
   vars: {a: all, b: all, c: all, d: all, e: all, f: all, inventory_hostname: fake}
@@ -134,7 +138,7 @@ fn precedence_is_ansibles() {
 
 #[test]
 fn membership_and_order() {
-    let inventory = good(
+    let inventory = resolve_valid(
         "all:
   hosts:
     zed:
@@ -153,7 +157,7 @@ fn membership_and_order() {
 }
 
 #[test]
-fn what_ansible_takes_is_taken() {
+fn inventories_that_ansible_accepts_are_accepted() {
     let inventory = Inventory::resolve_for(
         &sources(
             "all:
@@ -165,7 +169,7 @@ fn what_ansible_takes_is_taken() {
     2nd: {children: node, vars: {x: second}, more: {}}
 ",
         ),
-        Need::Hosts,
+        ValidationLevel::Hosts,
     );
     let inventory = inventory.unwrap_or_else(|findings| panic!("{}", report(&findings)));
     assert_eq!(inventory.groups["1st"], ["s1", "S_2", "fd00::1"]);
@@ -182,15 +186,15 @@ fn what_ansible_takes_is_taken() {
 }
 
 #[test]
-fn the_domain_of_kubernetes_is_no_clusters_name() {
-    let inventory = good("servers: {hosts: {s1: }, vars: {cluster_name: cluster.local}}");
+fn cluster_domain_is_not_used_as_cluster_name() {
+    let inventory = resolve_valid("servers: {hosts: {s1: }, vars: {cluster_name: cluster.local}}");
     assert_eq!(inventory.cluster_name, "default");
     assert!(report(&inventory.warnings).contains("`cluster.local` is a domain"));
 }
 
 #[test]
 fn connections_are_typed() {
-    let inventory = good(
+    let inventory = resolve_valid(
         "servers:
   vars:
     ansible_user: '{{ login }}'
@@ -234,7 +238,7 @@ fn connections_are_typed() {
 }
 
 #[test]
-fn all_that_cannot_be_meant_is_found_at_once() {
+fn all_errors_are_reported_together() {
     let text = "all:
   vars:
     distribution: embeded
@@ -252,7 +256,7 @@ fn all_that_cannot_be_meant_is_found_at_once() {
       hosts: [a, b]
 ";
     assert_eq!(
-        refused(text),
+        error_report(text),
         "i.yml:3:5: unknown distribution `embeded` (did you mean `embedded`?)\ni.yml:4:5: \
              `My Cluster` is not a valid cluster name: it must be in lower case\ni.yml:10:10: \
              bad range in `s[3:1]`: `3` comes after `1`\ni.yml:12:9: `Ünicode` is not a valid \
@@ -279,7 +283,7 @@ fn all_that_cannot_be_meant_is_found_at_once() {
         a1: {ansible_connection: lab}
 ";
     assert_eq!(
-        refused(second),
+        error_report(second),
         "i.yml:3:5: unknown distribution `embeded` (did you mean `embedded`?)\ni.yml:4:5: \
              `My Cluster` is not a valid cluster name: it must be in lower case\ni.yml:5:5: \
              `token`: must not contain whitespace or control characters\ni.yml:9:9: host `s1` \
@@ -296,7 +300,7 @@ fn all_that_cannot_be_meant_is_found_at_once() {
 }
 
 #[test]
-fn single_refusals() {
+fn invalid_inventories_are_rejected() {
     let cases = [
         ("servers: {hosts: {}}", "i.yml:1:1: the server group has no hosts"),
         ("a: {children: {b: {children: {a: }}}}", "the group `a` is its own descendant"),
@@ -324,13 +328,13 @@ fn single_refusals() {
         ("a: {hosts: {x: {ansible_host: [1]}}}", "it must be a string"),
     ];
     for (text, part) in cases {
-        let report = refused(text);
+        let report = error_report(text);
         assert!(report.contains(part), "{text}: {report}");
     }
 }
 
 #[test]
-fn what_is_likely_wrong_is_a_warning() {
+fn likely_mistakes_are_warnings() {
     let sources = sources(
         "servers:
   hosts: {s1: , s2: }
@@ -354,7 +358,7 @@ s1: {hosts: {lonely: }}
 
 #[test]
 fn patterns_select_as_in_ansible() {
-    let inventory = good(
+    let inventory = resolve_valid(
         "servers: {hosts: {'s[1:3]': }}
 agents: {hosts: {'a[1:2]': }}
 east: {hosts: {s1: , a1: }}
@@ -469,9 +473,9 @@ fn an_ini_inventory_of_techno_tim() {
     let text = "; comment\n[master]\n192.168.30.[38:40]\n\n[node]\n192.168.30.41:2222\n\n\
         [k3s_cluster:children]\nmaster\nnode\n";
     let document = ini::parse("hosts.ini", text, &[]).unwrap();
-    let inventory = Inventory::resolve(&Sources {
-        inventory: vec![Source::new("hosts.ini", document)],
-        ..Sources::default()
+    let inventory = Inventory::resolve(&InventorySources {
+        inventory: vec![InventoryDocument::new("hosts.ini", document)],
+        ..InventorySources::default()
     })
     .unwrap();
     assert_eq!(inventory.servers().count(), 3);
@@ -481,7 +485,7 @@ fn an_ini_inventory_of_techno_tim() {
 }
 
 #[test]
-fn whatever_a_file_is_called_its_form_is_found() {
+fn format_is_detected_from_content() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path();
     write(root, "ini.yml", "[web]\nweb1 x=1\n");
@@ -497,7 +501,11 @@ fn whatever_a_file_is_called_its_form_is_found() {
         .unwrap();
     let read = |source: &str| {
         let sources = vec![source.to_owned()];
-        Inventory::read(Request { sources, need: Need::Hosts, ..Request::default() })
+        Inventory::read(InventoryRequest {
+            sources,
+            need: ValidationLevel::Hosts,
+            ..InventoryRequest::default()
+        })
     };
     for name in ["ini.yml", "json", "returns", "program"] {
         let inventory = read(&root.join(name).display().to_string());
@@ -508,8 +516,8 @@ fn whatever_a_file_is_called_its_form_is_found() {
     }
     assert_eq!(read("web1,web2,").unwrap().groups["ungrouped"], ["web1", "web2"]);
     write(root, "plugin.yml", "plugin: amazon.aws.aws_ec2\n");
-    let refused = read(&root.join("plugin.yml").display().to_string()).unwrap_err();
-    assert!(report(&refused).contains("ansible-inventory"));
+    let error_report = read(&root.join("plugin.yml").display().to_string()).unwrap_err();
+    assert!(report(&error_report).contains("ansible-inventory"));
 }
 
 #[test]
@@ -522,7 +530,7 @@ fn extra_variables() {
 }
 
 #[test]
-fn names_of_secrets() {
+fn secret_names_are_detected() {
     for name in ["token", "agent_token", "ansible_password", "ansible_ssh_pass", "S3_SECRET_KEY"] {
         assert!(is_secret_name(name), "{name}");
     }

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use k3sup_rs_core::yaml::{Entry, Finding, Mark, Node, Value, did_you_mean};
+use k3sup_rs_core::yaml::{Entry, Node, SourceDiagnostic, SourcePosition, Value, did_you_mean};
 
 use super::names::{group_name_problem, host_name_problem, is_variable_name};
 use super::range::{HOSTS_MAX, expand};
-use super::source::Source;
+use super::source::InventoryDocument;
 
 /// The group that holds all hosts.
 pub(super) const ALL: &str = "all";
@@ -20,7 +20,7 @@ const PRIORITY: &str = "ansible_group_priority";
 #[derive(Clone, Debug)]
 pub(super) struct RawGroup {
     /// The position where the group first appears.
-    pub(super) mark: Option<Mark>,
+    pub(super) mark: Option<SourcePosition>,
     /// The direct member hosts, in order.
     pub(super) hosts: Vec<String>,
     /// The group's inline variables, in order.
@@ -42,14 +42,14 @@ impl Default for RawGroup {
 pub(super) struct RawHost {
     pub(super) name: String,
     /// The position where the host first appears.
-    pub(super) mark: Mark,
+    pub(super) mark: SourcePosition,
     /// The host's inline variables, in order.
     pub(super) vars: Vec<Entry>,
 }
 
 /// All groups and hosts.
 #[derive(Debug, Default)]
-pub(super) struct Tree {
+pub(super) struct GroupTree {
     pub(super) groups: BTreeMap<String, RawGroup>,
     /// The group names, in file order.
     pub(super) order: Vec<String>,
@@ -57,16 +57,16 @@ pub(super) struct Tree {
     pub(super) hosts: Vec<RawHost>,
     index: BTreeMap<String, usize>,
     /// The pairs of group and direct member host.
-    placed: BTreeSet<(String, String)>,
-    pub(super) findings: Vec<Finding>,
-    pub(super) warnings: Vec<Finding>,
+    memberships: BTreeSet<(String, String)>,
+    pub(super) findings: Vec<SourceDiagnostic>,
+    pub(super) warnings: Vec<SourceDiagnostic>,
     /// Whether the groups form a cycle, which makes inheritance impossible.
     pub(super) is_circular: bool,
 }
 
-impl Tree {
+impl GroupTree {
     /// Reads all sources. Errors in one file do not hide errors in another.
-    pub(super) fn read(sources: &[Source]) -> Self {
+    pub(super) fn read(sources: &[InventoryDocument]) -> Self {
         let mut tree = Self::default();
         for name in [ALL, UNGROUPED] {
             tree.group_mut(name);
@@ -82,14 +82,14 @@ impl Tree {
                 Err(finding) => tree.findings.push(finding),
             }
         }
-        tree.find_circles();
+        tree.report_cycles();
         if !tree.is_circular {
-            tree.gather();
+            tree.fill_implicit_groups();
         }
         tree
     }
 
-    fn find(&mut self, result: Result<(), Finding>) {
+    fn record_error(&mut self, result: Result<(), SourceDiagnostic>) {
         self.findings.extend(result.err());
     }
 
@@ -123,13 +123,13 @@ impl Tree {
                 "children" => self.children(&name, &part.value),
                 other => self.unknown_part(part, other),
             };
-            self.find(result);
+            self.record_error(result);
         }
     }
 
     /// Reports an unknown group key. Ansible ignores such keys, but a likely misspelling is an
     /// error because it may hide hosts.
-    fn unknown_part(&mut self, part: &Entry, name: &str) -> Result<(), Finding> {
+    fn unknown_part(&mut self, part: &Entry, name: &str) -> Result<(), SourceDiagnostic> {
         let finding = part.key_mark.finding(format!("unknown key `{name}` in a group"));
         if let Some(near) = did_you_mean(name, ["hosts", "vars", "children"]) {
             return Err(finding.hint(format!("did you mean `{near}`?")));
@@ -139,18 +139,18 @@ impl Tree {
         Ok(())
     }
 
-    fn hosts(&mut self, group: &str, node: &Node) -> Result<(), Finding> {
+    fn hosts(&mut self, group: &str, node: &Node) -> Result<(), SourceDiagnostic> {
         let entries = entries(node, "`hosts`").map_err(|finding| {
             finding.hint("write each host as a key: `server1:`, its variables below it")
         })?;
         for entry in &entries {
             let result = self.host(group, entry);
-            self.find(result);
+            self.record_error(result);
         }
         Ok(())
     }
 
-    fn host(&mut self, group: &str, entry: &Entry) -> Result<(), Finding> {
+    fn host(&mut self, group: &str, entry: &Entry) -> Result<(), SourceDiagnostic> {
         let (pattern, port) = split_port(&entry.key);
         let names = expand(pattern).map_err(|(message, offset)| {
             let mut mark = entry.key_mark.clone();
@@ -174,13 +174,13 @@ impl Tree {
         &mut self,
         group: &str,
         name: String,
-        mark: &Mark,
+        mark: &SourcePosition,
         vars: &[Entry],
-    ) -> Result<(), Finding> {
+    ) -> Result<(), SourceDiagnostic> {
         if let Some(problem) = host_name_problem(&name) {
             return Err(mark.finding(format!("`{name}` is not a valid host name: {problem}")));
         }
-        if self.placed.insert((group.to_owned(), name.clone())) {
+        if self.memberships.insert((group.to_owned(), name.clone())) {
             self.group_mut(group).hosts.push(name.clone());
         }
         if let Some(host) = self.index.get(&name).copied().and_then(|i| self.hosts.get_mut(i)) {
@@ -194,7 +194,7 @@ impl Tree {
         Ok(())
     }
 
-    fn group_vars(&mut self, group: &str, node: &Node) -> Result<(), Finding> {
+    fn group_vars(&mut self, group: &str, node: &Node) -> Result<(), SourceDiagnostic> {
         let entries = node.expect_map("`vars`")?;
         check_variable_names(entries, &mut self.warnings);
         for entry in entries {
@@ -214,7 +214,7 @@ impl Tree {
         Ok(())
     }
 
-    fn children(&mut self, parent: &str, node: &Node) -> Result<(), Finding> {
+    fn children(&mut self, parent: &str, node: &Node) -> Result<(), SourceDiagnostic> {
         let entries = entries(node, "`children`").map_err(|finding| {
             finding.hint("write each group as a key: `servers:`, its hosts below it")
         })?;
@@ -235,11 +235,11 @@ impl Tree {
     }
 
     /// Reports groups that are their own descendants.
-    fn find_circles(&mut self) {
+    fn report_cycles(&mut self) {
         let mut findings = Vec::new();
         for (name, group) in &self.groups {
             let below: BTreeSet<&str> =
-                group.children.iter().flat_map(|child| self.below(child)).collect();
+                group.children.iter().flat_map(|child| self.descendants(child)).collect();
             if below.contains(name.as_str())
                 && let Some(mark) = &group.mark
             {
@@ -252,7 +252,7 @@ impl Tree {
 
     /// Makes groups without a parent children of `all`, and sets `ungrouped` to exactly the hosts
     /// that are in no other group.
-    fn gather(&mut self) {
+    fn fill_implicit_groups(&mut self) {
         let mut has_parent: BTreeSet<&String> = BTreeSet::new();
         for group in self.groups.values() {
             has_parent.extend(&group.children);
@@ -270,26 +270,26 @@ impl Tree {
             .filter(|(name, _)| !matches!(name.as_str(), ALL | UNGROUPED))
             .flat_map(|(_, group)| &group.hosts)
             .collect();
-        let alone: Vec<String> = self
+        let ungrouped: Vec<String> = self
             .hosts
             .iter()
             .map(|host| &host.name)
             .filter(|name| !grouped.contains(name))
             .cloned()
             .collect();
-        self.group_mut(UNGROUPED).hosts = alone;
+        self.group_mut(UNGROUPED).hosts = ungrouped;
     }
 
     /// Returns the group `name` and its descendants in breadth-first order, without duplicates.
-    pub(super) fn below<'a>(&'a self, name: &'a str) -> Vec<&'a str> {
+    pub(super) fn descendants<'a>(&'a self, name: &'a str) -> Vec<&'a str> {
         let mut seen = BTreeSet::new();
         let mut order = Vec::new();
-        let mut waiting = VecDeque::from([name]);
-        while let Some(next) = waiting.pop_front() {
+        let mut queue = VecDeque::from([name]);
+        while let Some(next) = queue.pop_front() {
             if seen.insert(next) {
                 order.push(next);
                 if let Some(group) = self.groups.get(next) {
-                    waiting.extend(group.children.iter().map(String::as_str));
+                    queue.extend(group.children.iter().map(String::as_str));
                 }
             }
         }
@@ -299,14 +299,14 @@ impl Tree {
     /// Returns the hosts of a group and its descendants in Ansible's order, without duplicates.
     pub(super) fn members(&self, name: &str) -> Vec<String> {
         let mut seen = BTreeSet::new();
-        let below = self.below(name);
+        let below = self.descendants(name);
         let groups = below.iter().filter_map(|group| self.groups.get(*group));
         groups.flat_map(|group| &group.hosts).filter(|host| seen.insert(*host)).cloned().collect()
     }
 }
 
 /// Returns the entries of a mapping. A bare string is a single key: `hosts: web1`.
-fn entries(node: &Node, what: &str) -> Result<Vec<Entry>, Finding> {
+fn entries(node: &Node, what: &str) -> Result<Vec<Entry>, SourceDiagnostic> {
     match &node.value {
         Value::String(text) => {
             let value = Node { value: Value::Null, mark: node.mark.clone() };
@@ -335,7 +335,7 @@ fn split_port(key: &str) -> (&str, Option<u16>) {
 }
 
 /// Reports variable names that a template cannot use.
-pub(super) fn check_variable_names(entries: &[Entry], findings: &mut Vec<Finding>) {
+pub(super) fn check_variable_names(entries: &[Entry], findings: &mut Vec<SourceDiagnostic>) {
     for entry in entries {
         if !is_variable_name(&entry.key) {
             findings.push(

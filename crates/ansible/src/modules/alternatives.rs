@@ -2,14 +2,16 @@
 
 use serde::Deserialize;
 
-use super::tools::run;
-use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
+use super::host_commands::run;
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+};
 
-pub(super) static ALTERNATIVES: Spec = plain(
+pub(super) static ALTERNATIVES: ModuleSpec = module_spec(
     "alternatives",
     &["name", "path", "link", "priority", "state", "subcommands", "slaves"],
     &["name"],
-    nothing_to_see,
+    no_reads,
     plan,
 );
 
@@ -42,7 +44,7 @@ enum State {
 
 /// The parsed output of `update-alternatives --display`.
 #[derive(Default)]
-struct Known {
+struct AlternativesStatus {
     manual: bool,
     path: Option<String>,
     link: Option<String>,
@@ -50,42 +52,42 @@ struct Known {
     choices: Vec<(String, i64)>,
 }
 
-impl Known {
+impl AlternativesStatus {
     fn parse(text: &str) -> Self {
-        let mut known = Self::default();
+        let mut current = Self::default();
         for line in text.lines() {
             let plain = line.trim();
             if let Some(path) = plain.strip_prefix("link currently points to ") {
-                known.path = Some(path.to_owned());
+                current.path = Some(path.to_owned());
             } else if let Some((_, link)) =
                 plain.strip_prefix("link ").and_then(|rest| rest.split_once(" is "))
             {
-                known.link = Some(link.to_owned());
+                current.link = Some(link.to_owned());
             } else if line.starts_with('/')
                 && let Some((path, priority)) = line.split_once(" - ")
             {
                 let priority = priority.rsplit(' ').next().and_then(|number| number.parse().ok());
-                known.choices.push((path.to_owned(), priority.unwrap_or_default()));
+                current.choices.push((path.to_owned(), priority.unwrap_or_default()));
             } else if plain.ends_with("manual mode") || plain.ends_with("status is manual.") {
-                known.manual = true;
+                current.manual = true;
             }
         }
-        known
+        current
     }
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let name = args.name.as_str();
     let state = args.state.unwrap_or(State::Selected);
-    let said = world.said(&["update-alternatives", "--display", name])?;
-    let known = Known::parse(&said.unwrap_or_default());
+    let output = world.command_stdout(&["update-alternatives", "--display", name])?;
+    let current = AlternativesStatus::parse(&output.unwrap_or_default());
     let mut plan = ModulePlan::default();
     let Some(path) = args.path.as_deref() else {
         if state != State::Auto {
             return Err(PlanError::failed("`path` is missing"));
         }
-        if known.manual {
+        if current.manual {
             plan.change(
                 run(&["update-alternatives", "--auto", name]),
                 format!("{name} is in manual mode"),
@@ -93,7 +95,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         }
         return Ok(plan);
     };
-    let choice = known.choices.iter().find(|(known, _)| known == path);
+    let choice = current.choices.iter().find(|(current, _)| current == path);
     if state == State::Absent {
         if choice.is_some() {
             plan.change(
@@ -104,11 +106,11 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         return Ok(plan);
     }
     let priority = args.priority.or(choice.map(|(_, priority)| *priority)).unwrap_or(50);
-    if choice.is_none_or(|(_, known)| *known != priority) {
+    if choice.is_none_or(|(_, current)| *current != priority) {
         if world.path(path, false)?.is_none() {
             return Err(PlanError::failed(format!("{path} does not exist")));
         }
-        let Some(link) = args.link.as_ref().or(known.link.as_ref()) else {
+        let Some(link) = args.link.as_ref().or(current.link.as_ref()) else {
             return Err(PlanError::failed(format!("`link` is required: {name} has no link yet")));
         };
         let priority = priority.to_string();
@@ -121,11 +123,11 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             format!("{path} is not an alternative for {name}, or has a different priority"),
         );
     }
-    if state == State::Selected && known.path.as_deref() != Some(path) {
+    if state == State::Selected && current.path.as_deref() != Some(path) {
         let set = run(&["update-alternatives", "--set", name, path]);
-        plan.change(set, format!("{name} is {}", known.path.as_deref().unwrap_or("not set")));
+        plan.change(set, format!("{name} is {}", current.path.as_deref().unwrap_or("not set")));
     }
-    if state == State::Auto && known.manual {
+    if state == State::Auto && current.manual {
         plan.change(
             run(&["update-alternatives", "--auto", name]),
             format!("{name} is in manual mode"),
@@ -139,15 +141,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_there_is_to_choose_from_is_understood() {
-        let known = Known::parse(
+    fn display_output_is_parsed() {
+        let current = AlternativesStatus::parse(
             "iptables - manual mode\n  link best version is /usr/sbin/iptables-nft\n  \
              link currently points to /usr/sbin/iptables-legacy\n  link iptables is /usr/sbin/iptables\n\
              /usr/sbin/iptables-legacy - priority 10\n/usr/sbin/iptables-nft - priority 20\n",
         );
-        assert!(known.manual);
-        assert_eq!(known.path.as_deref(), Some("/usr/sbin/iptables-legacy"));
-        assert_eq!(known.link.as_deref(), Some("/usr/sbin/iptables"));
-        assert_eq!(known.choices.last(), Some(&("/usr/sbin/iptables-nft".to_owned(), 20)));
+        assert!(current.manual);
+        assert_eq!(current.path.as_deref(), Some("/usr/sbin/iptables-legacy"));
+        assert_eq!(current.link.as_deref(), Some("/usr/sbin/iptables"));
+        assert_eq!(current.choices.last(), Some(&("/usr/sbin/iptables-nft".to_owned(), 20)));
     }
 }

@@ -3,9 +3,11 @@
 use k3sup_rs_cluster::protocol::{Change, CommandSpec};
 use serde::Deserialize;
 
-use super::package::{Asked, conclude};
-use super::tools::{ask, text, work};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, path_read, plain};
+use super::host_commands::{change_command, query_command, text};
+use super::package::{PackageArgs, conclude};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads, path_read,
+};
 
 /// Runs apt, updating the package lists first if the first argument is `1`. Otherwise it updates
 /// them and retries only after a failure: a new host has no lists yet, and stale lists name
@@ -23,9 +25,9 @@ exit $code
 /// The default dpkg options for locally modified configuration files.
 const DPKG_OPTIONS: &str = "force-confdef,force-confold";
 
-pub(super) static APT: Spec = Spec {
+pub(super) static APT: ModuleSpec = ModuleSpec {
     conclude,
-    ..plain(
+    ..module_spec(
         "apt",
         &[
             "name",
@@ -63,7 +65,7 @@ pub(super) static APT: Spec = Spec {
             "use",
         ],
         &[],
-        nothing_to_see,
+        no_reads,
         plan,
     )
 };
@@ -119,7 +121,7 @@ enum State {
 
 impl Args {
     /// Returns the `apt-get` command line with the options common to all operations.
-    fn words(&self) -> Vec<String> {
+    fn base_argv(&self) -> Vec<String> {
         let mut words = vec!["apt-get".to_owned(), "--quiet".to_owned(), "--yes".to_owned()];
         let mut option = |text: String| words.extend(["-o".to_owned(), text]);
         for each in self.dpkg_options.as_deref().unwrap_or(DPKG_OPTIONS).split(',') {
@@ -144,30 +146,30 @@ impl Args {
     }
 }
 
-pub(super) fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+pub(super) fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let asked: Asked<State> = input.decode()?;
-    let state = asked.state.unwrap_or(State::Present);
-    let update = asked.update_cache && !is_fresh(world, args.cache_valid_time)?;
+    let request: PackageArgs<State> = input.decode()?;
+    let state = request.state.unwrap_or(State::Present);
+    let update = request.update_cache && !is_fresh(world, args.cache_valid_time)?;
     let mut plan = ModulePlan::default();
     let mut fetched = false;
-    let mut act = |plan: &mut ModulePlan, verb: &[&str], names: &[String], reason: String| {
-        let mut words = args.words();
-        words.extend(verb.iter().map(ToString::to_string));
-        words.extend(names.iter().cloned());
+    let mut act = |plan: &mut ModulePlan, subcommand: &[&str], names: &[String], reason: String| {
+        let mut argv_words = args.base_argv();
+        argv_words.extend(subcommand.iter().map(ToString::to_string));
+        argv_words.extend(names.iter().cloned());
         // Update the package lists only once.
         let first = if update && !fetched { "1" } else { "0" };
         fetched = true;
-        plan.change(run(input, first, &words), reason);
+        plan.change(run(input, first, &argv_words), reason);
     };
     if let Some(upgrade) =
         args.upgrade.as_deref().filter(|upgrade| !matches!(*upgrade, "no" | "False"))
     {
-        let verb: &[&str] = match upgrade {
+        let subcommand: &[&str] = match upgrade {
             "dist" | "full" => &["dist-upgrade"],
             _ => &["upgrade", "--with-new-pkgs"],
         };
-        act(&mut plan, verb, &[], "packages may be outdated".to_owned());
+        act(&mut plan, subcommand, &[], "packages may be outdated".to_owned());
     }
     if let Some(deb) = &args.deb {
         let names = [deb.clone()];
@@ -175,15 +177,16 @@ pub(super) fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError
             act(&mut plan, &["install"], &names, format!("{deb} is not installed"));
         }
     }
-    let names: Vec<String> = asked.names().into_iter().map(str::to_owned).collect();
-    let is_alone = names.is_empty();
-    if !is_alone {
+    let names: Vec<String> = request.names().into_iter().map(str::to_owned).collect();
+    let has_no_names = names.is_empty();
+    if !has_no_names {
         let installed = installed(world, &names)?;
-        let is_there = |name: &String| installed.iter().any(|each| each.fits(name, "installed"));
+        let is_installed =
+            |name: &String| installed.iter().any(|each| each.fits(name, "installed"));
         match state {
             State::Present => {
                 let missing: Vec<String> =
-                    names.into_iter().filter(|name| !is_there(name)).collect();
+                    names.into_iter().filter(|name| !is_installed(name)).collect();
                 if !missing.is_empty() {
                     let reason = format!("{} is not installed", missing.join(", "));
                     act(&mut plan, &["install"], &missing, reason);
@@ -212,11 +215,11 @@ pub(super) fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError
                 let left = |name: &String| {
                     args.purge && installed.iter().any(|each| each.fits(name, "config-files"))
                 };
-                let there: Vec<String> =
-                    names.into_iter().filter(|name| is_there(name) || left(name)).collect();
-                if !there.is_empty() {
-                    let reason = format!("{} is installed", there.join(", "));
-                    act(&mut plan, &["remove"], &there, reason);
+                let to_remove: Vec<String> =
+                    names.into_iter().filter(|name| is_installed(name) || left(name)).collect();
+                if !to_remove.is_empty() {
+                    let reason = format!("{} is installed", to_remove.join(", "));
+                    act(&mut plan, &["remove"], &to_remove, reason);
                 }
             }
         }
@@ -224,30 +227,30 @@ pub(super) fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError
         act(&mut plan, &["autoremove"], &[], "some packages may no longer be needed".to_owned());
     }
     if args.clean || args.autoclean {
-        let verb = if args.clean { "clean" } else { "autoclean" };
-        act(&mut plan, &[verb], &[], "the cache may contain downloaded packages".to_owned());
+        let subcommand = if args.clean { "clean" } else { "autoclean" };
+        act(&mut plan, &[subcommand], &[], "the cache may contain downloaded packages".to_owned());
     }
-    if update && is_alone && plan.changes.is_empty() {
-        let words = ["apt-get", "--quiet", "update"].map(str::to_owned);
-        plan.change(run(input, "0", &words), "the package lists may be outdated");
+    if update && has_no_names && plan.changes.is_empty() {
+        let argv_words = ["apt-get", "--quiet", "update"].map(str::to_owned);
+        plan.change(run(input, "0", &argv_words), "the package lists may be outdated");
     }
-    plan.say("cache_updated", update && !plan.changes.is_empty());
+    plan.set_result("cache_updated", update && !plan.changes.is_empty());
     Ok(plan)
 }
 
-fn run(input: &Input, update: &str, words: &[String]) -> Change {
+fn run(input: &ModuleInput, update: &str, words: &[String]) -> Change {
     let mut argv = vec!["/bin/sh", "-c", SCRIPT, "apt", update];
     argv.extend(words.iter().map(String::as_str));
-    let work = work(&argv);
-    let own =
+    let work = change_command(&argv);
+    let defaults =
         [("DEBIAN_FRONTEND", "noninteractive")].map(|(name, value)| (name.into(), value.into()));
     let env =
-        work.env.iter().cloned().chain(own).chain(input.environment.iter().cloned()).collect();
+        work.env.iter().cloned().chain(defaults).chain(input.environment.iter().cloned()).collect();
     Change::Run(CommandSpec { env, ..work })
 }
 
 /// Returns whether the package lists were updated less than `seconds` ago.
-fn is_fresh(world: &World, seconds: u64) -> Result<bool, PlanError> {
+fn is_fresh(world: &HostState, seconds: u64) -> Result<bool, PlanError> {
     if seconds == 0 {
         return Ok(false);
     }
@@ -264,56 +267,59 @@ fn is_fresh(world: &World, seconds: u64) -> Result<bool, PlanError> {
 }
 
 /// A package's entry in the dpkg database.
-struct Known {
+struct DpkgPackage {
     status: String,
     name: String,
     architecture: String,
     version: String,
 }
 
-impl Known {
+impl DpkgPackage {
     /// Returns whether the package has `status` and matches `wanted`, a name with an optional
     /// architecture and version.
     fn fits(&self, wanted: &str, status: &str) -> bool {
         let (name, version) = wanted.split_once('=').map_or((wanted, "*"), |pair| pair);
         let (name, architecture) = name.split_once(':').map_or((name, None), |(a, b)| (a, Some(b)));
         self.status == status
-            && like(name, &self.name)
+            && wildcard_matches(name, &self.name)
             && architecture.is_none_or(|wanted| wanted == self.architecture)
-            && like(version, &self.version)
+            && wildcard_matches(version, &self.version)
     }
 }
 
 /// Returns whether `text` matches `pattern`, in which `*` matches any string.
-fn like(pattern: &str, text: &str) -> bool {
+fn wildcard_matches(pattern: &str, text: &str) -> bool {
     let Some((head, tail)) = pattern.split_once('*') else { return pattern == text };
     let Some(rest) = text.strip_prefix(head) else { return false };
     if tail.is_empty() {
         return true;
     }
-    rest.char_indices().any(|(at, _)| rest.get(at..).is_some_and(|rest| like(tail, rest)))
+    rest.char_indices()
+        .any(|(at, _)| rest.get(at..).is_some_and(|rest| wildcard_matches(tail, rest)))
 }
 
-fn installed(world: &World, names: &[String]) -> Result<Vec<Known>, PlanError> {
+fn installed(world: &HostState, names: &[String]) -> Result<Vec<DpkgPackage>, PlanError> {
     let format = "--showformat=${db:Status-Status}\\t${Package}\\t${Architecture}\\t${Version}\\n";
     let plain = names.iter().map(|name| name.split('=').next().unwrap_or_default());
     let argv: Vec<&str> = ["dpkg-query", "--show", format, "--"].into_iter().chain(plain).collect();
     // A non-zero exit status only means that a package is unknown.
-    let said = text(&world.output(&ask(&argv))?.stdout);
-    let known = said.lines().filter_map(|line| {
+    let output = text(&world.output(&query_command(&argv))?.stdout);
+    let packages = output.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split('\t').collect();
         let [status, name, architecture, version] = fields.as_slice() else { return None };
         let [status, name, architecture, version] =
             [status, name, architecture, version].map(|field| (*field).to_owned());
-        Some(Known { status, name, architecture, version })
+        Some(DpkgPackage { status, name, architecture, version })
     });
-    Ok(known.collect())
+    Ok(packages.collect())
 }
 
 /// Returns whether the package file at `path` is installed in the same version.
-fn is_deb_installed(world: &World, path: &str) -> Result<bool, PlanError> {
+fn is_deb_installed(world: &HostState, path: &str) -> Result<bool, PlanError> {
     let format = "--showformat=${Package}=${Version}";
-    let Some(name) = world.said(&["dpkg-deb", "--show", format, path])? else { return Ok(false) };
+    let Some(name) = world.command_stdout(&["dpkg-deb", "--show", format, path])? else {
+        return Ok(false);
+    };
     Ok(installed(world, std::slice::from_ref(&name))?
         .iter()
         .any(|each| each.fits(&name, "installed")))
@@ -321,16 +327,16 @@ fn is_deb_installed(world: &World, path: &str) -> Result<bool, PlanError> {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::{Change, Observed, Output, Read};
+    use k3sup_rs_cluster::protocol::{Change, Output, Read, ReadResult};
     use serde_json::{Value as Json, json};
 
     use super::super::tests::{input, plan_with};
 
     fn command(args: Json) -> Option<String> {
-        let said = "installed\tcurl\tamd64\t7.88.1-10\nconfig-files\tvim\tamd64\t9\n";
+        let output = "installed\tcurl\tamd64\t7.88.1-10\nconfig-files\tvim\tamd64\t9\n";
         let plan = plan_with("apt", &input(args), |read| match read {
-            Read::Command(_) => Observed::Output(Output {
-                stdout: said.as_bytes().to_vec().into(),
+            Read::Command(_) => ReadResult::Output(Output {
+                stdout: output.as_bytes().to_vec().into(),
                 ..Output::default()
             }),
             other => panic!("{other:?}"),
@@ -343,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_missing_is_installed() {
+    fn only_missing_packages_are_installed() {
         let apt = |rest: &str| Some(format!("0 apt-get --quiet --yes {rest}"));
         for (args, wanted) in [
             (json!({"name": "curl"}), None),

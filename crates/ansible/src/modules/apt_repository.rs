@@ -1,17 +1,20 @@
 //! The `apt_repository` module: manages apt's package sources.
 
-use k3sup_rs_cluster::protocol::{Change, Observed, Read};
+use k3sup_rs_cluster::protocol::{Change, Read, ReadResult};
 use serde::Deserialize;
 
 use super::args::State;
-use super::edit::{Edited, Text, file_read};
-use super::tools::run;
-use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, odd, plain};
+use super::edit::{EditArgs, EditableFile, file_read};
+use super::host_commands::run;
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+    unexpected_response,
+};
 
 /// The main apt sources list.
 const SOURCES: &str = "/etc/apt/sources.list";
 
-pub(super) static APT_REPOSITORY: Spec = plain(
+pub(super) static APT_REPOSITORY: ModuleSpec = module_spec(
     "apt_repository",
     &[
         "repo",
@@ -27,7 +30,7 @@ pub(super) static APT_REPOSITORY: Spec = plain(
         "update_cache_retry_max_delay",
     ],
     &["repo"],
-    nothing_to_see,
+    no_reads,
     plan,
 );
 
@@ -70,24 +73,24 @@ fn list_name(source: &str) -> String {
     words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("_")
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let present = args.state == State::Present;
     let mut plan = ModulePlan::default();
-    plan.say("repo", args.repo.as_str());
-    plan.say("state", if present { "present" } else { "absent" });
+    plan.set_result("repo", args.repo.as_str());
+    plan.set_result("state", if present { "present" } else { "absent" });
     let lists = lists(world)?;
     if args.repo.starts_with("ppa:") {
         let name = args.repo.trim_start_matches("ppa:");
-        let there = lists.iter().any(|(_, text)| {
+        let exists = lists.iter().any(|(_, text)| {
             text.lines().filter_map(source).any(|(enabled, line)| enabled && line.contains(name))
         });
-        if there != present {
+        if exists != present {
             let remove = if present { &[][..] } else { &["--remove"] };
             let argv = [&["add-apt-repository", "--yes"], remove, &[args.repo.as_str()]].concat();
             plan.change(
                 run(&argv),
-                format!("{} is {}present", args.repo, if there { "" } else { "not " }),
+                format!("{} is {}present", args.repo, if exists { "" } else { "not " }),
             );
         }
         return Ok(plan);
@@ -97,12 +100,12 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             format!("`{}` is not a valid source: expected `deb URL SUITE COMPONENT…`", args.repo);
         return Err(PlanError::failed(why));
     };
-    let is = |line: &str| source(line).filter(|(_, source)| *source == wanted);
+    let matching_source = |line: &str| source(line).filter(|(_, source)| *source == wanted);
     let mut found = false;
     for (path, text) in &lists {
         let mut lines: Vec<String> = Vec::new();
         for line in text.lines() {
-            match is(line) {
+            match matching_source(line) {
                 Some(_) if present => {
                     found = true;
                     lines.push(wanted.clone());
@@ -111,7 +114,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
                 _ => lines.push(line.to_owned()),
             }
         }
-        let enabled = text.lines().filter_map(is).all(|(enabled, _)| enabled);
+        let enabled = text.lines().filter_map(matching_source).all(|(enabled, _)| enabled);
         if (present && !enabled) || (!present && lines.len() != text.lines().count()) {
             if lines.is_empty() && path != SOURCES {
                 plan.change(
@@ -121,23 +124,23 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
                 continue;
             }
             let after: Vec<String> = lines.iter().map(|line| format!("{line}\n")).collect();
-            let edited = Text::open(world, path)?.become_text(
+            let edited = EditableFile::open(world, path)?.plan_write(
                 input,
                 world,
-                &Edited::at(path),
+                &EditArgs::at(path),
                 after.concat(),
             )?;
-            plan.take(edited);
+            plan.merge(edited);
         }
     }
     if present && !found {
         let name = args.filename.unwrap_or_else(|| list_name(&wanted));
         let path = if name.starts_with('/') { name } else { format!("{SOURCES}.d/{name}") };
         let path = format!("{}.list", path.trim_end_matches(".list"));
-        let file = Text::open(world, &path)?;
+        let file = EditableFile::open(world, &path)?;
         let after = format!("{}{wanted}\n", file.content.clone().unwrap_or_default());
-        let edited = file.become_text(input, world, &Edited::at(&path), after)?;
-        plan.take(edited);
+        let edited = file.plan_write(input, world, &EditArgs::at(&path), after)?;
+        plan.merge(edited);
     }
     if !plan.changes.is_empty() && args.update_cache.unwrap_or(true) {
         plan.changes.push(run(&["apt-get", "--quiet", "update"]));
@@ -146,16 +149,16 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
 }
 
 /// Returns the path and content of every sources list.
-fn lists(world: &World) -> Result<Vec<(String, String)>, PlanError> {
+fn lists(world: &HostState) -> Result<Vec<(String, String)>, PlanError> {
     let pattern = format!("{SOURCES}.d/*.list");
     let names = match world.get(&Read::Glob { pattern })? {
-        Observed::Names(names) => names.clone().unwrap_or_default(),
-        other => return Err(odd(other)),
+        ReadResult::Names(names) => names.clone().unwrap_or_default(),
+        other => return Err(unexpected_response(other)),
     };
     let paths: Vec<String> = std::iter::once(SOURCES.to_owned()).chain(names).collect();
     world.need(paths.iter().map(|path| file_read(path)))?;
     let text = |path: String| match world.peek(&file_read(&path)) {
-        Some(Observed::File(Some(bytes))) => {
+        Some(ReadResult::File(Some(bytes))) => {
             Some((path, String::from_utf8_lossy(bytes).into_owned()))
         }
         _ => None,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, de};
 use serde_json::{Map, Value as Json};
 
 use super::mode::Mode;
-use super::types::{Input, ModulePlan, PlanError};
+use super::types::{ModuleInput, ModulePlan, PlanError};
 
 /// Lists the argument keys of a module that creates or edits files: the given keys, those of
 /// [`Attributes`], and the label keys.
@@ -41,9 +41,9 @@ pub(super) enum State {
 
 /// An owner or group, as a name or a numeric ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Who(pub(super) String);
+pub(super) struct UserOrGroup(pub(super) String);
 
-impl<'de> Deserialize<'de> for Who {
+impl<'de> Deserialize<'de> for UserOrGroup {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         match Json::deserialize(deserializer)? {
             Json::String(text) if !text.is_empty() => Ok(Self(text)),
@@ -57,12 +57,12 @@ impl<'de> Deserialize<'de> for Who {
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(super) struct Attributes {
     pub(super) mode: Option<Mode>,
-    pub(super) owner: Option<Who>,
-    pub(super) group: Option<Who>,
+    pub(super) owner: Option<UserOrGroup>,
+    pub(super) group: Option<UserOrGroup>,
 }
 
 impl Attributes {
-    pub(super) fn of(input: &Input) -> Result<Self, PlanError> {
+    pub(super) fn from_input(input: &ModuleInput) -> Result<Self, PlanError> {
         input.decode()
     }
 
@@ -75,7 +75,7 @@ impl Attributes {
     }
 
     /// Adds a change that sets the attributes of `path`, if any of them differs.
-    pub(super) fn correct(&self, plan: &mut ModulePlan, path: &str, facts: &PathFacts) {
+    pub(super) fn plan_correction(&self, plan: &mut ModulePlan, path: &str, facts: &PathFacts) {
         let mut reasons = Vec::new();
         let is_directory = facts.kind == PathKind::Directory;
         let mode = self.mode.as_ref().map(|mode| mode.apply(facts.mode, is_directory));
@@ -84,17 +84,17 @@ impl Attributes {
         if let Some(mode) = mode {
             reasons.push(format!("mode is {:04o}, should be {mode:04o}", facts.mode));
         }
-        let differs = |who: &Who, name: &str, number: u32| {
+        let differs = |who: &UserOrGroup, name: &str, number: u32| {
             who.0 != name && who.0.parse::<u32>().ok().is_none_or(|wanted| wanted != number)
         };
         let owner = self.owner.as_ref();
         let owner = owner.filter(|who| differs(who, &facts.owner, facts.inode.uid));
-        if let Some(Who(owner)) = owner {
+        if let Some(UserOrGroup(owner)) = owner {
             reasons.push(format!("owner is {}, should be {owner}", facts.owner));
         }
         let group = self.group.as_ref();
         let group = group.filter(|who| differs(who, &facts.group, facts.inode.gid));
-        if let Some(Who(group)) = group {
+        if let Some(UserOrGroup(group)) = group {
             reasons.push(format!("group is {}, should be {group}", facts.group));
         }
         if reasons.is_empty() {

@@ -1,19 +1,20 @@
 //! The `assemble` module: concatenates the fragments in a directory into one file, in name order.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use serde::Deserialize;
 
 use super::args::{Attributes, file_keys};
-use super::content::{self, Content, Wanted, validator};
+use super::content::{self, DesiredContent, DesiredFile, validator};
 use super::edit::file_read;
 use super::paths::file_name;
 use super::types::{
-    Input, LocalContent, ModulePlan, PlanError, Spec, World, nothing_to_see, odd, plain,
+    HostState, LocalContent, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+    unexpected_response,
 };
-use crate::pattern::{Flags, Pattern};
+use crate::pattern::{Pattern, RegexFlags};
 
-pub(super) static ASSEMBLE: Spec = plain(
+pub(super) static ASSEMBLE: ModuleSpec = module_spec(
     "assemble",
     file_keys![
         "src",
@@ -27,7 +28,7 @@ pub(super) static ASSEMBLE: Spec = plain(
         "decrypt"
     ],
     &["src", "dest"],
-    nothing_to_see,
+    no_reads,
     plan,
 );
 
@@ -44,9 +45,9 @@ struct Args {
     validate: Option<String>,
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let regexp = args.regexp.as_ref().map(|text| Pattern::new(text, Flags::default()));
+    let regexp = args.regexp.as_ref().map(|text| Pattern::new(text, RegexFlags::default()));
     let regexp = regexp.transpose().map_err(PlanError::Failed)?;
     let is_part = |name: &str| -> Result<bool, PlanError> {
         let named = regexp.as_ref().map_or(Ok(true), |regexp| regexp.matches(name));
@@ -67,13 +68,13 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             }
         }
     } else {
-        let src = world.place(input, &args.src)?;
+        let src = world.expand_path(input, &args.src)?;
         let names = match world.get(&Read::Directory { path: src.clone() })? {
-            Observed::Names(Some(names)) => names,
-            Observed::Names(None) => {
+            ReadResult::Names(Some(names)) => names,
+            ReadResult::Names(None) => {
                 return Err(PlanError::failed(format!("the directory {src} does not exist")));
             }
-            other => return Err(odd(other)),
+            other => return Err(unexpected_response(other)),
         };
         let mut files = Vec::new();
         for name in names {
@@ -84,44 +85,44 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         world.need(files.iter().map(|path| file_read(path)))?;
         for path in &files {
             // Subdirectories are skipped.
-            if let Some(Observed::File(Some(bytes))) = world.peek(&file_read(path)) {
+            if let Some(ReadResult::File(Some(bytes))) = world.peek(&file_read(path)) {
                 parts.push(bytes.clone());
             }
         }
     }
     let delimiter = args.delimiter.as_ref().map(|text| text.replace("\\n", "\n"));
-    let dest = world.place(input, &args.dest)?;
-    let wanted = Wanted {
+    let dest = world.expand_path(input, &args.dest)?;
+    let wanted = DesiredFile {
         path: dest.clone(),
-        content: Content::Bytes(joined(&parts, delimiter.as_deref())),
-        attributes: Attributes::of(input)?,
+        content: DesiredContent::Bytes(joined(&parts, delimiter.as_deref())),
+        attributes: Attributes::from_input(input)?,
         mode_new: 0o644,
         backup: args.backup,
         force: true,
         validate: validator(args.validate.as_deref())?,
     };
     let mut plan = content::plan(input, world, wanted)?;
-    plan.say("src", file_name(&args.src));
+    plan.set_result("src", file_name(&args.src));
     Ok(plan)
 }
 
 /// Concatenates the fragments, each starting on a new line, with the optional delimiter between
 /// them.
 fn joined(parts: &[Bytes], delimiter: Option<&str>) -> Bytes {
-    let mut whole = Vec::new();
+    let mut content = Vec::new();
     for part in parts {
-        if !whole.is_empty() && !whole.ends_with(b"\n") {
-            whole.push(b'\n');
+        if !content.is_empty() && !content.ends_with(b"\n") {
+            content.push(b'\n');
         }
-        if let Some(delimiter) = delimiter.filter(|_| !whole.is_empty()) {
-            whole.extend_from_slice(delimiter.as_bytes());
+        if let Some(delimiter) = delimiter.filter(|_| !content.is_empty()) {
+            content.extend_from_slice(delimiter.as_bytes());
             if !delimiter.ends_with('\n') {
-                whole.push(b'\n');
+                content.push(b'\n');
             }
         }
-        whole.extend_from_slice(part);
+        content.extend_from_slice(part);
     }
-    Bytes::from(whole)
+    Bytes::from(content)
 }
 
 #[cfg(test)]
@@ -129,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_joined_with_what_is_between_them() {
+    fn fragments_are_joined_with_the_delimiter() {
         let parts = [Bytes::from_static(b"a"), Bytes::from_static(b"b\n")];
         assert_eq!(joined(&parts, None), "a\nb\n");
         assert_eq!(joined(&parts, Some("#--")), "a\n#--\nb\n");

@@ -3,22 +3,24 @@
 use serde::Deserialize;
 use serde_json::Value as Json;
 
-use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+};
 
-pub(super) static ASSERT: Spec = Spec {
+pub(super) static ASSERT: ModuleSpec = ModuleSpec {
     expressions: &["that"],
-    ..plain(
+    ..module_spec(
         "assert",
         &["that", "fail_msg", "msg", "success_msg", "quiet"],
         &["that"],
-        nothing_to_see,
+        no_reads,
         plan,
     )
 };
 
 #[derive(Deserialize)]
 struct Args {
-    that: Vec<Judged>,
+    that: Vec<EvaluatedAssertion>,
     #[serde(alias = "msg")]
     fail_msg: Option<Json>,
     success_msg: Option<Json>,
@@ -26,37 +28,37 @@ struct Args {
     quiet: bool,
 }
 
-/// An expression and its value, in the form in which [`Spec::expressions`] are passed.
+/// An expression and its value, in the form in which [`ModuleSpec::expressions`] are passed.
 #[derive(Deserialize)]
-struct Judged {
+struct EvaluatedAssertion {
     expression: String,
     truth: bool,
 }
 
-fn plan(input: &Input, _: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let mut plan = ModulePlan { speaks: !args.quiet, ..ModulePlan::default() };
-    if let Some(judged) = args.that.iter().find(|judged| !judged.truth) {
-        plan.say("assertion", judged.expression.as_str());
-        plan.say("evaluated_to", false);
-        let message = args.fail_msg.map(said);
+    if let Some(assertion) = args.that.iter().find(|assertion| !assertion.truth) {
+        plan.set_result("assertion", assertion.expression.as_str());
+        plan.set_result("evaluated_to", false);
+        let message = args.fail_msg.map(message_text);
         // The registered result has Ansible's message, while the displayed failure names the
         // expression.
-        plan.say("msg", message.as_deref().unwrap_or("Assertion failed"));
+        plan.set_result("msg", message.as_deref().unwrap_or("Assertion failed"));
         plan.failed =
-            Some(message.unwrap_or_else(|| format!("`{}` is not true", judged.expression)));
+            Some(message.unwrap_or_else(|| format!("`{}` is not true", assertion.expression)));
     } else {
-        let message = args.success_msg.map(said);
-        plan.say("msg", message.as_deref().unwrap_or("All assertions passed"));
+        let message = args.success_msg.map(message_text);
+        plan.set_result("msg", message.as_deref().unwrap_or("All assertions passed"));
     }
     Ok(plan)
 }
 
 /// Converts a message, either a string or a list of lines, to a string.
-fn said(message: Json) -> String {
+fn message_text(message: Json) -> String {
     match message {
         Json::String(text) => text,
-        Json::Array(lines) => lines.into_iter().map(said).collect::<Vec<_>>().join("\n"),
+        Json::Array(lines) => lines.into_iter().map(message_text).collect::<Vec<_>>().join("\n"),
         other => other.to_string(),
     }
 }

@@ -1,51 +1,54 @@
 //! The `async_status` module, which reports the status of a background job, and the wrapper that
 //! starts such jobs.
 
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Observed, Read};
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::text;
-use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
+};
 
 /// The timeout of a status query, in milliseconds.
-const LOOK_MS: u64 = 60_000;
+const STATUS_TIMEOUT_MS: u64 = 60_000;
 
 /// A script that starts a job named `$0`. Its arguments are the timeout in seconds and the command.
-const START: &str = r#"d="${HOME:-/tmp}/.k3sup-rs-jobs"; mkdir -p "$d" && chmod 700 "$d" || exit 1
+const START_SCRIPT: &str = r#"d="${HOME:-/tmp}/.k3sup-rs-jobs"; mkdir -p "$d" && chmod 700 "$d" || exit 1
 l=$1; shift; f="$d/$0"; : >"$f.out"
 s=; command -v setsid >/dev/null && s=setsid
 $s sh -c 'f=$1; l=$2; shift 2; timeout "$l" "$@" >"$f.out" 2>"$f.err"
 echo $? >"$f.new"; mv "$f.new" "$f.rc"' sh "$f" "$l" "$@" </dev/null >/dev/null 2>&1 &"#;
 
 /// A script that prints a job's exit status and stdout length, then its stdout and stderr.
-const LOOK: &str = r#"f="${HOME:-/tmp}/.k3sup-rs-jobs/$0"
+const STATUS_SCRIPT: &str = r#"f="${HOME:-/tmp}/.k3sup-rs-jobs/$0"
 if [ -e "$f.rc" ]; then echo "$(cat "$f.rc") $(wc -c <"$f.out")"; cat "$f.out" "$f.err"
 elif [ -e "$f.out" ]; then echo runs
 else echo none; fi"#;
 
-const FORGET: &str = r#"f="${HOME:-/tmp}/.k3sup-rs-jobs/$0"; rm -f "$f.out" "$f.err" "$f.rc""#;
+const CLEANUP_SCRIPT: &str =
+    r#"f="${HOME:-/tmp}/.k3sup-rs-jobs/$0"; rm -f "$f.out" "$f.err" "$f.rc""#;
 
-pub(super) static ASYNC_STATUS: Spec =
-    plain("async_status", &["jid", "mode"], &["jid"], observe, plan);
+pub(super) static ASYNC_STATUS: ModuleSpec =
+    module_spec("async_status", &["jid", "mode"], &["jid"], observe, plan);
 
 /// Wraps `command` so that it runs in the background as the job `id` and is terminated after
 /// `seconds`.
 pub fn in_background(command: &mut CommandSpec, id: &str, seconds: u32) {
-    let start = ["/bin/sh", "-c", START, id, &seconds.to_string()].map(str::to_owned);
+    let start = ["/bin/sh", "-c", START_SCRIPT, id, &seconds.to_string()].map(str::to_owned);
     command.argv.splice(0..0, start);
 }
 
 fn script(text: &str, id: &str) -> CommandSpec {
     CommandSpec {
         argv: ["/bin/sh", "-c", text, id].map(str::to_owned).to_vec(),
-        timeout_ms: LOOK_MS,
+        timeout_ms: STATUS_TIMEOUT_MS,
         ..CommandSpec::default()
     }
 }
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
-    text(args, &["jid"]).map(|id| Read::Command(script(LOOK, id))).into_iter().collect()
+    text(args, &["jid"]).map(|id| Read::Command(script(STATUS_SCRIPT, id))).into_iter().collect()
 }
 
 #[derive(Deserialize)]
@@ -55,25 +58,28 @@ struct Args {
     mode: Option<String>,
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let mut plan = ModulePlan::default();
-    plan.say("ansible_job_id", args.jid.as_str());
+    plan.set_result("ansible_job_id", args.jid.as_str());
     if args.mode.as_deref() == Some("cleanup") {
-        plan.change(Change::Run(script(FORGET, &args.jid)), "cleanup of the job was requested");
+        plan.change(
+            Change::Run(script(CLEANUP_SCRIPT, &args.jid)),
+            "cleanup of the job was requested",
+        );
         return Ok(plan);
     }
-    let output = match world.get(&Read::Command(script(LOOK, &args.jid)))? {
-        Observed::Output(output) => &output.stdout,
-        other => return Err(odd(other)),
+    let output = match world.get(&Read::Command(script(STATUS_SCRIPT, &args.jid)))? {
+        ReadResult::Output(output) => &output.stdout,
+        other => return Err(unexpected_response(other)),
     };
     let all = String::from_utf8_lossy(output);
     let (first, rest) = all.split_once('\n').unwrap_or((&all, ""));
     let numbers = first.split_once(' ').and_then(|(status, length)| {
         Some((status.parse::<i64>().ok()?, length.trim().parse::<usize>().ok()?))
     });
-    plan.say("started", true);
-    plan.say("finished", numbers.is_some());
+    plan.set_result("started", true);
+    plan.set_result("finished", numbers.is_some());
     let Some((status, length)) = numbers else {
         if first != "runs" {
             plan.failed = Some(format!("job {} does not exist", args.jid));
@@ -83,12 +89,12 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let out = rest.get(..length).unwrap_or(rest);
     for (name, text) in [("stdout", out), ("stderr", rest.get(length..).unwrap_or_default())] {
         let text = text.trim_end_matches('\n');
-        plan.say(name, text);
-        plan.say(&format!("{name}_lines"), text.lines().collect::<Vec<_>>());
+        plan.set_result(name, text);
+        plan.set_result(&format!("{name}_lines"), text.lines().collect::<Vec<_>>());
     }
-    plan.say("rc", status);
+    plan.set_result("rc", status);
     // A finished job is reported as changed.
-    plan.say("changed", true);
+    plan.set_result("changed", true);
     if status != 0 {
         plan.failed = Some(format!("the command exited with status {status}"));
     }

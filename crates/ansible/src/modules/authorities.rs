@@ -3,12 +3,14 @@
 use k3sup_rs_cluster::protocol::Change;
 use serde::Deserialize;
 
-use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+};
 
 const ARGUMENTS: &[&str] = &["path", "data_dir"];
 
-pub(super) static AUTHORITIES: Spec =
-    plain("authorities", ARGUMENTS, ARGUMENTS, nothing_to_see, plan);
+pub(super) static AUTHORITIES: ModuleSpec =
+    module_spec("authorities", ARGUMENTS, ARGUMENTS, no_reads, plan);
 
 #[derive(Deserialize)]
 struct Args {
@@ -16,7 +18,7 @@ struct Args {
     data_dir: String,
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let Args { path, data_dir } = input.decode()?;
     let mut plan = ModulePlan::default();
     if world.path(&path, false)?.is_none() {

@@ -1,18 +1,20 @@
 //! The `authorized_key` module: manages the SSH keys that may log in as a user.
 
-use k3sup_rs_cluster::protocol::{Change, HttpRequest, Observed, Read};
+use k3sup_rs_cluster::protocol::{Change, HttpRequest, Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::{State, text as argument};
-use super::edit::{Edited, Text, close, lines};
+use super::edit::{EditArgs, EditableFile, ensure_final_newline, lines};
 use super::paths::parent;
-use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
+};
 
 /// Key type prefixes, which mark the end of the options in a line (sshd(8)).
-const KINDS: &[&str] = &["ssh-", "ecdsa-", "sk-ssh-", "sk-ecdsa-"];
+const KEY_TYPE_PREFIXES: &[&str] = &["ssh-", "ecdsa-", "sk-ssh-", "sk-ecdsa-"];
 
-pub(super) static AUTHORIZED_KEY: Spec = plain(
+pub(super) static AUTHORIZED_KEY: ModuleSpec = module_spec(
     "authorized_key",
     &[
         "user",
@@ -47,14 +49,14 @@ struct Args {
 
 /// A key entry in an `authorized_keys` file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Key {
+struct AuthorizedKey {
     options: String,
     /// The key type and the key data.
-    words: String,
+    type_and_data: String,
     comment: String,
 }
 
-impl Key {
+impl AuthorizedKey {
     fn parse(line: &str) -> Option<Self> {
         let line = line.trim();
         if line.starts_with('#') {
@@ -69,7 +71,7 @@ impl Key {
                 quoted = !quoted;
             } else if each.is_whitespace() && !quoted {
                 let word = line.get(start..at).unwrap_or_default();
-                if KINDS.iter().any(|known| word.starts_with(known)) {
+                if KEY_TYPE_PREFIXES.iter().any(|known| word.starts_with(known)) {
                     kind = Some(start);
                     break;
                 }
@@ -81,13 +83,13 @@ impl Key {
         let (kind, key) = (words.next()?, words.next()?);
         Some(Self {
             options: options.trim().to_owned(),
-            words: format!("{kind} {key}"),
+            type_and_data: format!("{kind} {key}"),
             comment: words.next().unwrap_or_default().trim().to_owned(),
         })
     }
 
     fn line(&self) -> String {
-        let parts = [&self.options, &self.words, &self.comment];
+        let parts = [&self.options, &self.type_and_data, &self.comment];
         let parts: Vec<&str> =
             parts.into_iter().map(String::as_str).filter(|part| !part.is_empty()).collect();
         format!("{}\n", parts.join(" "))
@@ -99,17 +101,17 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     user.map(|name| Read::User { name: name.to_owned() }).into_iter().collect()
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let Some(user) = world.user(&args.user)? else {
         return Err(PlanError::failed(format!("user {} does not exist", args.user)));
     };
     let path = match &args.path {
-        Some(path) => world.place(input, path)?,
+        Some(path) => world.expand_path(input, path)?,
         None => format!("{}/.ssh/authorized_keys", user.home.trim_end_matches('/')),
     };
     let wanted = keys(input, world, &args)?;
-    let text = Text::open(world, &path)?;
+    let text = EditableFile::open(world, &path)?;
     let before = text.content.clone().unwrap_or_default();
     let present = args.state != Some(State::Absent);
     let after = edited(&before, &wanted, &args, present);
@@ -117,36 +119,40 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     if after != before {
         let is_new = text.content.is_none();
         let real = text.path.clone();
-        plan = text.become_text(input, world, &Edited::at(&path), after)?;
+        plan = text.plan_write(input, world, &EditArgs::at(&path), after)?;
         let owner = Some(args.user.clone());
         let group = Some(user.group.clone()).filter(|group| !group.is_empty());
         for change in &mut plan.changes {
             match change {
-                Change::PutFile { mode, owner: its, group: whose, .. } if is_new => {
+                Change::PutFile { mode, owner: new_owner, group: new_group, .. } if is_new => {
                     *mode = 0o600;
-                    (*its, *whose) = (owner.clone(), group.clone());
+                    (*new_owner, *new_group) = (owner.clone(), group.clone());
                 }
                 // The user owns the directory only if `manage_dir` is set.
-                Change::MakeDirectory { mode, owner: its, group: whose, .. }
+                Change::MakeDirectory { mode, owner: new_owner, group: new_group, .. }
                     if args.manage_dir.unwrap_or(true) =>
                 {
                     *mode = 0o700;
-                    (*its, *whose) = (owner.clone(), group.clone());
+                    (*new_owner, *new_group) = (owner.clone(), group.clone());
                 }
                 _ => {}
             }
         }
-        plan.say("keyfile", real.as_str());
-        plan.say("directory", parent(&real));
+        plan.set_result("keyfile", real.as_str());
+        plan.set_result("directory", parent(&real));
     }
-    plan.say("user", args.user.as_str());
-    plan.say("key", args.key.as_str());
-    plan.say("exclusive", args.exclusive);
+    plan.set_result("user", args.user.as_str());
+    plan.set_result("key", args.key.as_str());
+    plan.set_result("exclusive", args.exclusive);
     Ok(plan)
 }
 
 /// Parses the keys in the `key` argument, downloading them first if it is a URL.
-fn keys(input: &Input, world: &World, args: &Args) -> Result<Vec<Key>, PlanError> {
+fn keys(
+    input: &ModuleInput,
+    world: &HostState,
+    args: &Args,
+) -> Result<Vec<AuthorizedKey>, PlanError> {
     let text = if ["http://", "https://"].iter().any(|scheme| args.key.starts_with(scheme)) {
         let request = HttpRequest {
             url: args.key.clone(),
@@ -159,21 +165,22 @@ fn keys(input: &Input, world: &World, args: &Args) -> Result<Vec<Key>, PlanError
             ..HttpRequest::default()
         };
         match world.get(&Read::Http(Box::new(request)))? {
-            Observed::Http(answer) if answer.status == 200 => {
-                String::from_utf8_lossy(&answer.body).into_owned()
+            ReadResult::Http(response) if response.status == 200 => {
+                String::from_utf8_lossy(&response.body).into_owned()
             }
-            Observed::Http(answer) => {
-                let why = format!("cannot read {}: {} {}", args.key, answer.status, answer.reason);
+            ReadResult::Http(response) => {
+                let why =
+                    format!("cannot read {}: {} {}", args.key, response.status, response.reason);
                 return Err(PlanError::Failed(why));
             }
-            other => return Err(odd(other)),
+            other => return Err(unexpected_response(other)),
         }
     } else {
         args.key.clone()
     };
     let mut keys = Vec::new();
     for line in text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
-        let Some(mut key) = Key::parse(line) else {
+        let Some(mut key) = AuthorizedKey::parse(line) else {
             let shown: String = line.chars().take(40).collect();
             return Err(PlanError::failed(format!("`{shown}` is not a public key")));
         };
@@ -188,21 +195,23 @@ fn keys(input: &Input, world: &World, args: &Args) -> Result<Vec<Key>, PlanError
     Ok(keys)
 }
 
-fn edited(text: &str, wanted: &[Key], args: &Args, present: bool) -> String {
+fn edited(text: &str, wanted: &[AuthorizedKey], args: &Args, present: bool) -> String {
     let mut lines = lines(text);
-    close(&mut lines);
-    let find = |key: &Key| wanted.iter().find(|wanted| wanted.words == key.words);
-    let mut seen: Vec<&Key> = Vec::new();
+    ensure_final_newline(&mut lines);
+    let find = |key: &AuthorizedKey| {
+        wanted.iter().find(|wanted| wanted.type_and_data == key.type_and_data)
+    };
+    let mut seen: Vec<&AuthorizedKey> = Vec::new();
     let mut out: Vec<String> = Vec::new();
     for line in lines {
-        match Key::parse(&line) {
+        match AuthorizedKey::parse(&line) {
             None if args.exclusive && present => {}
             None => out.push(line),
-            Some(known) => match find(&known) {
+            Some(existing) => match find(&existing) {
                 Some(key) if present && !seen.contains(&key) => {
                     seen.push(key);
-                    let same = key.options == known.options
-                        && (key.comment == known.comment || args.comment.is_none());
+                    let same = key.options == existing.options
+                        && (key.comment == existing.comment || args.comment.is_none());
                     out.push(if same { line } else { key.line() });
                 }
                 Some(_) => {}
@@ -213,7 +222,7 @@ fn edited(text: &str, wanted: &[Key], args: &Args, present: bool) -> String {
     }
     if present {
         let missing = wanted.iter().filter(|key| !seen.contains(key));
-        out.extend(missing.map(Key::line));
+        out.extend(missing.map(AuthorizedKey::line));
     }
     out.concat()
 }
@@ -227,14 +236,14 @@ mod tests {
     fn file(text: &str, mut args: Json) -> String {
         args["user"] = "ada".into();
         let Json::Object(args) = args else { panic!() };
-        let input = Input { args, ..Input::default() };
+        let input = ModuleInput { args, ..ModuleInput::default() };
         let args: Args = input.decode().unwrap();
-        let wanted = keys(&input, &World::default(), &args).unwrap();
+        let wanted = keys(&input, &HostState::default(), &args).unwrap();
         edited(text, &wanted, &args, args.state != Some(State::Absent))
     }
 
     #[test]
-    fn a_key_is_let_in_once() {
+    fn keys_are_added_idempotently() {
         let text = "# team\nssh-rsa AAA ada@home\n";
         for (args, after) in [
             (json!({"key": "ssh-rsa AAA ada@work"}), text.to_owned()),
@@ -249,7 +258,7 @@ mod tests {
             assert_eq!(file(text, args.clone()), after, "{args}");
         }
         let line = "command=\"ssh-rsa x\" ssh-rsa AAA c d";
-        let key = Key::parse(line).unwrap();
+        let key = AuthorizedKey::parse(line).unwrap();
         assert_eq!((key.options.as_str(), key.comment.as_str()), ("command=\"ssh-rsa x\"", "c d"));
         assert_eq!(key.line().trim_end(), line);
     }

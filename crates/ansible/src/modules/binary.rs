@@ -1,20 +1,27 @@
 //! The `binary` module: installs this program on the host by copying the pushed executor.
 
-use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
+use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};
 use k3sup_rs_cluster::rolling::skew;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::{Attributes, text};
-use super::content::{self, Content, Wanted};
+use super::content::{self, DesiredContent, DesiredFile};
 use super::mode::Mode;
-use super::types::{Input, ModulePlan, PlanError, Spec, World, path_read, plain};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, path_read,
+};
 
 /// The timeout for querying a binary's version, in milliseconds.
 const VERSION_TIMEOUT_MS: u64 = 10_000;
 
-pub(super) static BINARY: Spec =
-    plain("binary", &["path", "dest", "mode", "owner", "group"], &["path|dest"], observe, plan);
+pub(super) static BINARY: ModuleSpec = module_spec(
+    "binary",
+    &["path", "dest", "mode", "owner", "group"],
+    &["path|dest"],
+    observe,
+    plan,
+);
 
 #[derive(Deserialize)]
 struct Args {
@@ -27,22 +34,22 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     std::iter::once(Read::Facts).chain(path).collect()
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let facts = world.facts()?;
     if let Some(newer) = newer(world, &args.path, &facts.executor_sha256)? {
-        let kept = format!(
+        let reason = format!(
             "{} is version {newer}, newer than this program ({}), and is kept",
             args.path,
             k3sup_rs_core::version::own()
         );
-        return Ok(ModulePlan { skipped: Some(kept), ..ModulePlan::default() });
+        return Ok(ModulePlan { skipped: Some(reason), ..ModulePlan::default() });
     }
-    let mut attributes = Attributes::of(input)?;
+    let mut attributes = Attributes::from_input(input)?;
     attributes.mode = attributes.mode.or(Some(Mode::Bits(0o755)));
-    let wanted = Wanted {
+    let wanted = DesiredFile {
         path: args.path,
-        content: Content::CopyOf {
+        content: DesiredContent::CopyOf {
             path: facts.executor_path.clone(),
             sha256: facts.executor_sha256.clone(),
         },
@@ -57,9 +64,10 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
 
 /// Returns the version of the binary at `path` if it is a different, newer build. An older control
 /// node must not undo an upgrade.
-fn newer(world: &World, path: &str, ours: &str) -> Result<Option<String>, PlanError> {
-    let there = world.path(path, true)?;
-    let other = there.and_then(|facts| facts.sha256.as_deref()).is_some_and(|hash| hash != ours);
+fn newer(world: &HostState, path: &str, own_sha256: &str) -> Result<Option<String>, PlanError> {
+    let existing = world.path(path, true)?;
+    let other =
+        existing.and_then(|facts| facts.sha256.as_deref()).is_some_and(|hash| hash != own_sha256);
     if !other {
         return Ok(None);
     }
@@ -72,9 +80,12 @@ fn newer(world: &World, path: &str, ours: &str) -> Result<Option<String>, PlanEr
         return Err(PlanError::Missing(vec![read]));
     }
     // A binary that does not run is not worth keeping.
-    let Some(Observed::Output(output)) = world.peek(&read) else { return Ok(None) };
-    let said: Option<Json> = serde_json::from_slice(&output.stdout).ok();
-    let version = said.as_ref().and_then(|said| said.get("version")).and_then(Json::as_str);
+    let Some(ReadResult::Output(output)) = world.peek(&read) else { return Ok(None) };
+    let version_info: Option<Json> = serde_json::from_slice(&output.stdout).ok();
+    let version = version_info
+        .as_ref()
+        .and_then(|version_info| version_info.get("version"))
+        .and_then(Json::as_str);
     let version = version.filter(|version| skew::is_newer(version, k3sup_rs_core::version::own()));
     Ok(version.map(str::to_owned))
 }

@@ -3,11 +3,11 @@
 use serde::Deserialize;
 
 use super::args::{State, file_keys};
-use super::edit::{self, Edited, Text, close, lines};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
-use crate::pattern::{Flags, Pattern};
+use super::edit::{self, EditArgs, EditableFile, ensure_final_newline, lines};
+use super::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec};
+use crate::pattern::{Pattern, RegexFlags};
 
-pub(super) static BLOCKINFILE: Spec = plain(
+pub(super) static BLOCKINFILE: ModuleSpec = module_spec(
     "blockinfile",
     file_keys![
         "path",
@@ -52,24 +52,25 @@ struct Args {
     prepend_newline: bool,
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let file: Edited = input.decode()?;
+    let file: EditArgs = input.decode()?;
     if args.insertafter.is_some() && args.insertbefore.is_some() {
         return Err(PlanError::failed("`insertafter` and `insertbefore` are mutually exclusive"));
     }
-    let Some(text) = Text::of(input, world, &file, args.state, args.create)? else {
+    let Some(text) = EditableFile::open_for_edit(input, world, &file, args.state, args.create)?
+    else {
         let mut plan = ModulePlan::default();
-        plan.say("msg", format!("File {} not present", file.path));
+        plan.set_result("msg", format!("File {} not present", file.path));
         return Ok(plan);
     };
     let before = text.content.clone().unwrap_or_default();
     let after = with_block(&before, &args).map_err(PlanError::Failed)?;
     let is_new = text.content.is_none();
     let mut plan = if after == before && !is_new {
-        text.stay(input, world)?
+        text.plan_unchanged(input, world)?
     } else {
-        text.become_text(input, world, &file, after.clone())?
+        text.plan_write(input, world, &file, after.clone())?
     };
     let message = match () {
         () if is_new => "File created",
@@ -77,7 +78,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         () if args.state == State::Absent || args.block.is_empty() => "Block removed",
         () => "Block inserted",
     };
-    plan.say("msg", message);
+    plan.set_result("msg", message);
     Ok(plan)
 }
 
@@ -92,13 +93,13 @@ fn with_block(text: &str, args: &Args) -> Result<String, String> {
     let mut block = Vec::new();
     if present && !args.block.is_empty() {
         block = lines(&args.block);
-        close(&mut block);
+        ensure_final_newline(&mut block);
         block.insert(0, begin.clone());
         block.push(end.clone());
     }
     let mut lines = lines(text);
     let last = |lines: &[String], mark: &str| lines.iter().rposition(|line| line == mark);
-    let mut place = match (last(&lines, &begin), last(&lines, &end)) {
+    let mut index = match (last(&lines, &begin), last(&lines, &end)) {
         (Some(one), Some(other)) => {
             let first = one.min(other);
             lines.drain(first..=one.max(other));
@@ -107,43 +108,43 @@ fn with_block(text: &str, args: &Args) -> Result<String, String> {
         _ => insertion(text, &lines, args)?,
     };
     // Make sure that the line before the block ends with a newline.
-    if let Some(previous) = lines.get_mut(..place) {
-        close(previous);
+    if let Some(previous) = lines.get_mut(..index) {
+        ensure_final_newline(previous);
     }
     let is_blank = |line: Option<&String>| line.is_none_or(|line| line == "\n");
-    let before = place.checked_sub(1).and_then(|at| lines.get(at));
+    let before = index.checked_sub(1).and_then(|at| lines.get(at));
     if args.prepend_newline && present && !is_blank(before) {
-        lines.insert(place, "\n".to_owned());
-        place += 1;
+        lines.insert(index, "\n".to_owned());
+        index += 1;
     }
-    let behind = place + block.len();
-    lines.splice(place..place, block);
-    if args.append_newline && present && !is_blank(lines.get(behind)) {
-        lines.insert(behind, "\n".to_owned());
+    let block_end = index + block.len();
+    lines.splice(index..index, block);
+    if args.append_newline && present && !is_blank(lines.get(block_end)) {
+        lines.insert(block_end, "\n".to_owned());
     }
     Ok(lines.concat())
 }
 
 /// Returns the line index at which a new block is inserted.
 fn insertion(text: &str, lines: &[String], args: &Args) -> Result<usize, String> {
-    let (anchor, behind) = match (&args.insertafter, &args.insertbefore) {
+    let (anchor, offset) = match (&args.insertafter, &args.insertbefore) {
         (Some(anchor), _) if anchor != "EOF" => (anchor, 1),
         (None, Some(anchor)) if anchor == "BOF" => return Ok(0),
         (None, Some(anchor)) => (anchor, 0),
         _ => return Ok(lines.len()),
     };
-    let pattern = Pattern::new(anchor, Flags::default())?;
+    let pattern = Pattern::new(anchor, RegexFlags::default())?;
     if anchor.starts_with("(?m)") {
         // A multiline pattern may span several lines.
         let found = pattern.search(text)?.and_then(|found| found.get(0));
-        let at = found.map(|found| if behind == 1 { found.end() } else { found.start() });
+        let at = found.map(|found| if offset == 1 { found.end() } else { found.start() });
         let line = at.map(|at| text.get(..at).unwrap_or_default().matches('\n').count());
-        return Ok(line.map_or(lines.len(), |line| line + behind));
+        return Ok(line.map_or(lines.len(), |line| line + offset));
     }
     let mut found = None;
     for (at, line) in lines.iter().enumerate() {
         if pattern.matches(line)? {
-            found = Some(at + behind);
+            found = Some(at + offset);
         }
     }
     Ok(found.unwrap_or(lines.len()))
@@ -156,7 +157,7 @@ mod tests {
     use super::super::tests::edited;
 
     #[test]
-    fn a_block_is_put_in_changed_and_taken_out() {
+    fn blocks_are_inserted_updated_and_removed() {
         let text = "a\nb\n";
         let with = |block: &str| {
             format!("# BEGIN ANSIBLE MANAGED BLOCK\n{block}# END ANSIBLE MANAGED BLOCK\n")

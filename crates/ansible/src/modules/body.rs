@@ -4,22 +4,22 @@ use std::fmt::Write as _;
 
 use base64::Engine as _;
 use bytes::{BufMut as _, Bytes, BytesMut};
-use k3sup_rs_cluster::protocol::Observed;
+use k3sup_rs_cluster::protocol::ReadResult;
 use serde::Deserialize;
 use serde_json::Value as Json;
 use sha2::{Digest as _, Sha256};
 
 use super::edit::file_read;
 use super::paths::file_name;
-use super::types::{Input, LocalContent, PlanError, World, odd};
+use super::types::{HostState, LocalContent, ModuleInput, PlanError, unexpected_response};
 use crate::template::{json_text, plain_text};
 
 /// The length of a base64 line in a MIME message (RFC 2045).
-const LINE: usize = 76;
+const BASE64_LINE_LENGTH: usize = 76;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Format {
+pub(super) enum BodyFormat {
     #[default]
     Raw,
     Json,
@@ -28,29 +28,29 @@ pub(super) enum Format {
 }
 
 /// A request body and its content type.
-pub(super) struct Body {
+pub(super) struct UriRequestBody {
     pub(super) bytes: Bytes,
     pub(super) kind: Option<String>,
 }
 
 /// Encodes `body` in `format`.
 pub(super) fn body(
-    input: &Input,
-    world: &World,
+    input: &ModuleInput,
+    world: &HostState,
     body: &Json,
-    format: Format,
-) -> Result<Body, PlanError> {
+    format: BodyFormat,
+) -> Result<UriRequestBody, PlanError> {
     let (text, kind) = match (body, format) {
-        (_, Format::FormMultipart) => return multipart(input, world, body),
-        (_, Format::Raw) => (plain_text(body), None),
-        (Json::String(text), Format::Json) => (text.clone(), Some("application/json")),
-        (body, Format::Json) => (json_text(body), Some("application/json")),
-        (body, Format::FormUrlencoded) => {
+        (_, BodyFormat::FormMultipart) => return multipart(input, world, body),
+        (_, BodyFormat::Raw) => (plain_text(body), None),
+        (Json::String(text), BodyFormat::Json) => (text.clone(), Some("application/json")),
+        (body, BodyFormat::Json) => (json_text(body), Some("application/json")),
+        (body, BodyFormat::FormUrlencoded) => {
             let text = body.as_str().map_or_else(|| form(body), |text| Ok(text.to_owned()))?;
             (text, Some("application/x-www-form-urlencoded"))
         }
     };
-    Ok(Body { bytes: Bytes::from(text), kind: kind.map(str::to_owned) })
+    Ok(UriRequestBody { bytes: Bytes::from(text), kind: kind.map(str::to_owned) })
 }
 
 /// Encodes names and values as a URL-encoded form.
@@ -91,7 +91,7 @@ fn quoted(text: &str) -> String {
 
 /// A multipart field that is a file or has a MIME type.
 #[derive(Deserialize)]
-struct Field {
+struct MultipartField {
     filename: Option<String>,
     content: Option<String>,
     mime_type: Option<String>,
@@ -99,7 +99,11 @@ struct Field {
 }
 
 /// Encodes a multipart form, with its fields sorted by name (RFC 7578).
-fn multipart(input: &Input, world: &World, body: &Json) -> Result<Body, PlanError> {
+fn multipart(
+    input: &ModuleInput,
+    world: &HostState,
+    body: &Json,
+) -> Result<UriRequestBody, PlanError> {
     let Json::Object(fields) = body else {
         return Err(PlanError::failed("`body` must be a mapping for `form-multipart`"));
     };
@@ -120,15 +124,22 @@ fn multipart(input: &Input, world: &World, body: &Json) -> Result<Body, PlanErro
     }
     bytes.put(format!("--{boundary}--\r\n").as_bytes());
     let kind = format!("multipart/form-data; boundary=\"{boundary}\"");
-    Ok(Body { bytes: bytes.freeze(), kind: Some(kind) })
+    Ok(UriRequestBody { bytes: bytes.freeze(), kind: Some(kind) })
 }
 
 /// Encodes one field with its headers.
-fn part(input: &Input, world: &World, name: &str, value: &Json) -> Result<Bytes, PlanError> {
+fn part(
+    input: &ModuleInput,
+    world: &HostState,
+    name: &str,
+    value: &Json,
+) -> Result<Bytes, PlanError> {
     let failed = |why: String| PlanError::failed(format!("the field `{name}` of `body`: {why}"));
     let field = match value {
-        Json::Object(_) => Field::deserialize(value).map_err(|error| failed(error.to_string()))?,
-        Json::String(text) => Field {
+        Json::Object(_) => {
+            MultipartField::deserialize(value).map_err(|error| failed(error.to_string()))?
+        }
+        Json::String(text) => MultipartField {
             filename: None,
             content: Some(text.clone()),
             mime_type: Some("text/plain".to_owned()),
@@ -146,7 +157,7 @@ fn part(input: &Input, world: &World, name: &str, value: &Json) -> Result<Bytes,
         (Some(text), _) => Bytes::from(text),
         (None, None) => return Err(failed("needs `filename` or `content`".to_owned())),
         (None, Some(file)) => {
-            let bytes = file_of(input, world, file)?;
+            let bytes = read_file_content(input, world, file)?;
             match field.multipart_encoding.as_deref().unwrap_or("base64") {
                 "base64" => {
                     headers.push_str("Content-Transfer-Encoding: base64\r\n");
@@ -175,24 +186,28 @@ fn part(input: &Input, world: &World, name: &str, value: &Json) -> Result<Bytes,
 }
 
 /// Returns the content of `file`, from the control node or the host.
-fn file_of(input: &Input, world: &World, file: &str) -> Result<Bytes, PlanError> {
+fn read_file_content(
+    input: &ModuleInput,
+    world: &HostState,
+    file: &str,
+) -> Result<Bytes, PlanError> {
     let sent = input.tree.iter().flat_map(|tree| &tree.files).find(|sent| sent.path == file);
     if let Some(LocalContent::Short(bytes)) = sent.map(|sent| &sent.content) {
         return Ok(bytes.clone());
     }
-    match world.get(&file_read(&world.place(input, file)?))? {
-        Observed::File(Some(bytes)) => Ok(bytes.clone()),
-        Observed::File(None) => Err(PlanError::failed(format!("{file} does not exist"))),
-        other => Err(odd(other)),
+    match world.get(&file_read(&world.expand_path(input, file)?))? {
+        ReadResult::File(Some(bytes)) => Ok(bytes.clone()),
+        ReadResult::File(None) => Err(PlanError::failed(format!("{file} does not exist"))),
+        other => Err(unexpected_response(other)),
     }
 }
 
 /// Encodes `bytes` as line-wrapped base64.
 fn lines(bytes: &[u8]) -> String {
     let text = base64::engine::general_purpose::STANDARD.encode(bytes);
-    let mut lines = String::with_capacity(text.len() + text.len() / LINE * 2);
+    let mut lines = String::with_capacity(text.len() + text.len() / BASE64_LINE_LENGTH * 2);
     for (at, letter) in text.chars().enumerate() {
-        if at > 0 && at % LINE == 0 {
+        if at > 0 && at % BASE64_LINE_LENGTH == 0 {
             lines.push_str("\r\n");
         }
         lines.push(letter);
@@ -211,7 +226,7 @@ mod tests {
 
     use super::*;
 
-    fn sent(value: &Json, format: Format) -> Result<String, PlanError> {
+    fn sent(value: &Json, format: BodyFormat) -> Result<String, PlanError> {
         let tree = super::super::types::LocalTree {
             files: vec![super::super::types::TreeFile {
                 path: "files/logo.png".to_owned(),
@@ -220,8 +235,8 @@ mod tests {
             }],
             ..Default::default()
         };
-        let input = Input { tree: Some(tree), ..Input::default() };
-        let body = body(&input, &World::default(), value, format)?;
+        let input = ModuleInput { tree: Some(tree), ..ModuleInput::default() };
+        let body = body(&input, &HostState::default(), value, format)?;
         let text = String::from_utf8(body.bytes.to_vec()).unwrap();
         Ok(format!("{}|{text}", body.kind.unwrap_or_default()))
     }
@@ -230,19 +245,19 @@ mod tests {
     fn each_format_writes_values_as_ansible_does() {
         let value = json!({ "a b": [1, true], "c": "ü&", "d": null });
         let form = "application/x-www-form-urlencoded|a+b=1&a+b=True&c=%C3%BC%26";
-        assert_eq!(sent(&value, Format::FormUrlencoded).unwrap(), form);
+        assert_eq!(sent(&value, BodyFormat::FormUrlencoded).unwrap(), form);
         let pairs = json!([["a b", [1, true]], ["c", "ü&"]]);
-        assert_eq!(sent(&pairs, Format::FormUrlencoded).unwrap(), form);
+        assert_eq!(sent(&pairs, BodyFormat::FormUrlencoded).unwrap(), form);
         let json = r#"application/json|{"a b": [1, true], "c": "\u00fc&", "d": null}"#;
-        assert_eq!(sent(&value, Format::Json).unwrap(), json);
-        assert!(sent(&json!(3), Format::FormUrlencoded).is_err());
+        assert_eq!(sent(&value, BodyFormat::Json).unwrap(), json);
+        assert!(sent(&json!(3), BodyFormat::FormUrlencoded).is_err());
     }
 
     #[test]
-    fn a_form_has_files_and_texts() {
+    fn multipart_forms_encode_files_and_strings() {
         let value = json!({ "logo": { "filename": "files/logo.png" }, "by": "web",
             "note": { "content": "hi", "filename": "n.txt" } });
-        let text = sent(&value, Format::FormMultipart).unwrap();
+        let text = sent(&value, BodyFormat::FormMultipart).unwrap();
         let (kind, text) = text.split_once('|').unwrap();
         let boundary = kind.split('"').nth(1).unwrap();
         let parts: Vec<&str> = text.split(&format!("--{boundary}")).collect();
@@ -258,6 +273,6 @@ mod tests {
                 "--\r\n",
             ]
         );
-        assert!(sent(&json!({ "x": {} }), Format::FormMultipart).is_err());
+        assert!(sent(&json!({ "x": {} }), BodyFormat::FormMultipart).is_err());
     }
 }

@@ -8,9 +8,9 @@ use serde::{Deserializer, forward_to_deserialize_any};
 use serde_json::Value as Json;
 
 /// A JSON value that is coerced to the requested type when deserialized.
-pub(super) struct Lenient(pub(super) Json);
+pub(super) struct CoercingDeserializer(pub(super) Json);
 
-impl IntoDeserializer<'_, Error> for Lenient {
+impl IntoDeserializer<'_, Error> for CoercingDeserializer {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {
@@ -18,7 +18,7 @@ impl IntoDeserializer<'_, Error> for Lenient {
     }
 }
 
-impl Lenient {
+impl CoercingDeserializer {
     fn text(self) -> Result<String, Error> {
         match self.0 {
             Json::String(text) => Ok(text),
@@ -30,7 +30,7 @@ impl Lenient {
         }
     }
 
-    fn truth(&self) -> Option<bool> {
+    fn as_bool(&self) -> Option<bool> {
         match &self.0 {
             Json::Bool(value) => Some(*value),
             Json::Number(number) => match number.as_f64() {
@@ -47,7 +47,7 @@ impl Lenient {
         }
     }
 
-    fn whole(&self) -> Option<i64> {
+    fn as_integer(&self) -> Option<i64> {
         match &self.0 {
             Json::Number(number) => number.as_i64().or_else(|| {
                 // In a template, `4 / 2` yields a float.
@@ -61,10 +61,10 @@ impl Lenient {
 }
 
 /// Implements the integer methods. The visitor reports values that are out of its range.
-macro_rules! whole {
+macro_rules! deserialize_integers {
     ($($method:ident)*) => {
         $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-            match self.whole() {
+            match self.as_integer() {
                 Some(number) => match u64::try_from(number) {
                     Ok(number) => visitor.visit_u64(number),
                     Err(_) => visitor.visit_i64(number),
@@ -75,7 +75,7 @@ macro_rules! whole {
     };
 }
 
-impl<'de> Deserializer<'de> for Lenient {
+impl<'de> Deserializer<'de> for CoercingDeserializer {
     type Error = Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -93,7 +93,7 @@ impl<'de> Deserializer<'de> for Lenient {
             }
             Json::String(text) => visitor.visit_string(text),
             Json::Array(items) => {
-                visitor.visit_seq(SeqDeserializer::new(items.into_iter().map(Lenient)))
+                visitor.visit_seq(SeqDeserializer::new(items.into_iter().map(CoercingDeserializer)))
             }
             Json::Object(map) => {
                 let entries = map.into_iter().map(|(key, value)| (key, Self(value)));
@@ -103,13 +103,13 @@ impl<'de> Deserializer<'de> for Lenient {
     }
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        match self.truth() {
+        match self.as_bool() {
             Some(truth) => visitor.visit_bool(truth),
             None => Err(Error::custom("must be yes or no")),
         }
     }
 
-    whole! {
+    deserialize_integers! {
         deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64
         deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64
     }
@@ -162,7 +162,7 @@ impl<'de> Deserializer<'de> for Lenient {
             Json::Object(_) => return Err(Error::custom("must be a list")),
             single => vec![single],
         };
-        visitor.visit_seq(SeqDeserializer::new(items.into_iter().map(Lenient)))
+        visitor.visit_seq(SeqDeserializer::new(items.into_iter().map(CoercingDeserializer)))
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -224,10 +224,10 @@ mod tests {
     }
 
     #[test]
-    fn texts_of_templates_become_what_is_asked_for() {
+    fn strings_are_coerced_to_the_requested_type() {
         let args = json!({ "force": "yes", "port": "80", "names": "a, b", "line": 5,
                            "state": "present", "any": { "k": [1, "1"] } });
-        let args = Args::deserialize(Lenient(args)).unwrap();
+        let args = Args::deserialize(CoercingDeserializer(args)).unwrap();
         let any = json!({ "k": [1, "1"] });
         let names = vec!["a".to_owned(), "b".to_owned()];
         let state = Some(State::Present);
@@ -242,7 +242,7 @@ mod tests {
         ] {
             let mut args = json!({ "force": 1, "port": 1, "names": [], "line": "", "any": 1 });
             args[key] = value;
-            let error = Args::deserialize(Lenient(args)).unwrap_err().to_string();
+            let error = Args::deserialize(CoercingDeserializer(args)).unwrap_err().to_string();
             assert!(error.contains(why), "{key}: {error}");
         }
     }

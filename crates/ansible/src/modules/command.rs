@@ -2,22 +2,24 @@
 //! that always report "changed", unless `creates`, `removes` or `changed_when` overrides that.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, Observed, Output, Read};
+use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec, Output, Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::text;
 use super::times;
-use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
+};
 use crate::template::plain_text;
 
 /// The default `timeout` in seconds (one day), after which a command is killed.
 const TIMEOUT_SECONDS_DEFAULT: u64 = 24 * 3600;
 
-pub(super) static COMMAND: Spec = Spec {
+pub(super) static COMMAND: ModuleSpec = ModuleSpec {
     free_form: Some("cmd"),
     conclude,
-    ..plain(
+    ..module_spec(
         "command",
         &[
             "cmd",
@@ -39,10 +41,10 @@ pub(super) static COMMAND: Spec = Spec {
     )
 };
 
-pub(super) static SHELL: Spec = Spec {
+pub(super) static SHELL: ModuleSpec = ModuleSpec {
     free_form: Some("cmd"),
     conclude,
-    ..plain(
+    ..module_spec(
         "shell",
         &[
             "cmd",
@@ -63,16 +65,22 @@ pub(super) static SHELL: Spec = Spec {
     )
 };
 
-pub(super) static RAW: Spec = Spec {
+pub(super) static RAW: ModuleSpec = ModuleSpec {
     free_form: Some("cmd"),
-    conclude: conclude_whole,
-    ..plain("raw", &["cmd", "_raw_params", "executable"], &["cmd|_raw_params"], observe, shell)
+    conclude: conclude_untrimmed,
+    ..module_spec(
+        "raw",
+        &["cmd", "_raw_params", "executable"],
+        &["cmd|_raw_params"],
+        observe,
+        shell,
+    )
 };
 
-pub(super) static SCRIPT: Spec = Spec {
+pub(super) static SCRIPT: ModuleSpec = ModuleSpec {
     free_form: Some("cmd"),
-    conclude: conclude_whole,
-    ..plain(
+    conclude: conclude_untrimmed,
+    ..module_spec(
         "script",
         &["cmd", "_raw_params", "chdir", "creates", "removes", "executable", "decrypt"],
         &["cmd|_raw_params"],
@@ -97,7 +105,7 @@ struct Args {
 }
 
 /// The command to run and its `cmd` value in the result.
-struct Run {
+struct CommandInvocation {
     spec: CommandSpec,
     cmd: Json,
 }
@@ -108,7 +116,7 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     full.map(|pattern| Read::Glob { pattern: pattern.to_owned() }).collect()
 }
 
-fn command(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn command(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let argv = match (&args.cmd, &args.argv) {
         (Some(cmd), None) => shell_words::split(cmd)
@@ -125,11 +133,11 @@ fn command(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         input,
         world,
         args,
-        Run { cmd, spec: CommandSpec { argv, expand, ..CommandSpec::default() } },
+        CommandInvocation { cmd, spec: CommandSpec { argv, expand, ..CommandSpec::default() } },
     )
 }
 
-fn shell(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn shell(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let line = args.cmd.clone().unwrap_or_default();
     if line.trim().is_empty() {
@@ -138,10 +146,15 @@ fn shell(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let program = args.executable.clone().unwrap_or_else(|| "/bin/sh".to_owned());
     let cmd = line.as_str().into();
     let argv = vec![program, "-c".to_owned(), line];
-    plan(input, world, args, Run { cmd, spec: CommandSpec { argv, ..CommandSpec::default() } })
+    plan(
+        input,
+        world,
+        args,
+        CommandInvocation { cmd, spec: CommandSpec { argv, ..CommandSpec::default() } },
+    )
 }
 
-fn script(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn script(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let line = args.cmd.clone().unwrap_or_default();
     let Some(content) = &input.content else {
@@ -155,7 +168,7 @@ fn script(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     };
     let argv = ["/bin/sh", "-c", &line, "%s"].map(str::to_owned).to_vec();
     let spec = CommandSpec { argv, script: Some(content.clone()), ..CommandSpec::default() };
-    plan(input, world, args, Run { cmd: Json::Null, spec })
+    plan(input, world, args, CommandInvocation { cmd: Json::Null, spec })
 }
 
 /// Splits the free-form line of `script` into the script path and its arguments.
@@ -178,7 +191,12 @@ pub fn script_of(line: &str) -> (String, &str) {
     (name.trim_matches(['"', '\'']).to_owned(), rest.trim_start())
 }
 
-fn plan(input: &Input, world: &World, args: Args, run: Run) -> Result<ModulePlan, PlanError> {
+fn plan(
+    input: &ModuleInput,
+    world: &HostState,
+    args: Args,
+    run: CommandInvocation,
+) -> Result<ModulePlan, PlanError> {
     let mut plan = ModulePlan::default();
     let secret =
         ["cmd", "argv", "_raw_params", "environment"].iter().any(|key| input.is_secret(key));
@@ -188,19 +206,19 @@ fn plan(input: &Input, world: &World, args: Args, run: Run) -> Result<ModulePlan
                  the host; pass it through `stdin` or a file",
         ));
     }
-    plan.say("cmd", run.cmd);
-    let cwd = args.chdir.as_deref().map(|path| world.place(input, path)).transpose()?;
+    plan.set_result("cmd", run.cmd);
+    let cwd = args.chdir.as_deref().map(|path| world.expand_path(input, path)).transpose()?;
     for (pattern, wanted) in [(&args.creates, false), (&args.removes, true)] {
         let Some(pattern) = pattern else { continue };
-        if is_there(input, world, pattern, cwd.as_deref())? != wanted {
+        if glob_matches(input, world, pattern, cwd.as_deref())? != wanted {
             let what = if wanted { "does not exist" } else { "exists" };
             let skipped = format!("skipped, since {pattern} {what}");
-            plan.say("stdout_lines", vec![skipped.as_str()]);
-            plan.say("stdout", skipped);
-            plan.say("stderr", "");
-            plan.say("stderr_lines", Vec::<Json>::new());
-            plan.say("msg", format!("Did not run command since '{pattern}' {what}"));
-            plan.say("rc", 0);
+            plan.set_result("stdout_lines", vec![skipped.as_str()]);
+            plan.set_result("stdout", skipped);
+            plan.set_result("stderr", "");
+            plan.set_result("stderr_lines", Vec::<Json>::new());
+            plan.set_result("msg", format!("Did not run command since '{pattern}' {what}"));
+            plan.set_result("rc", 0);
             return Ok(plan);
         }
     }
@@ -218,30 +236,30 @@ fn plan(input: &Input, world: &World, args: Args, run: Run) -> Result<ModulePlan
 
 /// Returns whether any path matches `pattern`, which may be relative to the command's working
 /// directory.
-fn is_there(
-    input: &Input,
-    world: &World,
+fn glob_matches(
+    input: &ModuleInput,
+    world: &HostState,
     pattern: &str,
     cwd: Option<&str>,
 ) -> Result<bool, PlanError> {
-    let mut pattern = world.place(input, pattern)?;
+    let mut pattern = world.expand_path(input, pattern)?;
     if let (false, Some(cwd)) = (pattern.starts_with('/'), cwd) {
         pattern = format!("{}/{pattern}", cwd.trim_end_matches('/'));
     }
     match world.get(&Read::Glob { pattern })? {
-        Observed::Names(names) => Ok(names.as_ref().is_some_and(|names| !names.is_empty())),
-        other => Err(odd(other)),
+        ReadResult::Names(names) => Ok(names.as_ref().is_some_and(|names| !names.is_empty())),
+        other => Err(unexpected_response(other)),
     }
 }
 
-pub(super) fn conclude(input: &Input, result: &mut Map<String, Json>, done: &[Done]) {
+pub(super) fn conclude(input: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
     let ends = text_of(input.args.get("strip_empty_ends")).to_lowercase();
-    say_end(result, done, matches!(ends.as_str(), "false" | "no"));
+    set_exit_result(result, done, matches!(ends.as_str(), "false" | "no"));
 }
 
 /// Builds the result for modules whose output is not trimmed.
-fn conclude_whole(_: &Input, result: &mut Map<String, Json>, done: &[Done]) {
-    say_end(result, done, true);
+fn conclude_untrimmed(_: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
+    set_exit_result(result, done, true);
 }
 
 fn text_of(value: Option<&Json>) -> String {
@@ -250,13 +268,13 @@ fn text_of(value: Option<&Json>) -> String {
 
 /// Adds a program's output and exit status to the result under Ansible's keys. With `whole`,
 /// trailing newlines are kept.
-fn say_end(result: &mut Map<String, Json>, done: &[Done], whole: bool) {
+fn set_exit_result(result: &mut Map<String, Json>, done: &[ChangeResult], keep_newlines: bool) {
     let output = done.iter().find_map(|done| match done {
-        Done::Output(output) => Some(output),
+        ChangeResult::Output(output) => Some(output),
         _ => None,
     });
     let Some(output) = output else { return };
-    say_output(result, output, whole);
+    set_output_result(result, output, keep_newlines);
     if output.timed_out {
         result.insert("msg".to_owned(), "the command timed out and was killed".into());
         result.insert("changed".to_owned(), false.into());
@@ -269,20 +287,20 @@ fn say_end(result: &mut Map<String, Json>, done: &[Done], whole: bool) {
     }
 }
 
-fn say_output(result: &mut Map<String, Json>, output: &Output, whole: bool) {
-    let mut say = |key: &str, value: Json| result.insert(key.to_owned(), value);
-    say("rc", output.status.into());
+fn set_output_result(result: &mut Map<String, Json>, output: &Output, keep_newlines: bool) {
+    let mut set = |key: &str, value: Json| result.insert(key.to_owned(), value);
+    set("rc", output.status.into());
     for (name, bytes) in [("stdout", &output.stdout), ("stderr", &output.stderr)] {
         let text = String::from_utf8_lossy(bytes);
-        let text = if whole { &*text } else { text.trim_end_matches(['\r', '\n']) };
-        say(name, text.into());
-        say(&format!("{name}_lines"), text.lines().collect::<Vec<_>>().into());
+        let text = if keep_newlines { &*text } else { text.trim_end_matches(['\r', '\n']) };
+        set(name, text.into());
+        set(&format!("{name}_lines"), text.lines().collect::<Vec<_>>().into());
     }
-    say("start", times::date(output.began_unix_us).into());
-    say("end", times::date(output.began_unix_us + output.took_us).into());
-    say("delta", times::length(output.took_us).into());
+    set("start", times::date(output.began_unix_us).into());
+    set("end", times::date(output.began_unix_us + output.took_us).into());
+    set("delta", times::format_duration(output.took_us).into());
     if output.truncated {
-        say("truncated", true.into());
+        set("truncated", true.into());
     }
 }
 
@@ -291,7 +309,7 @@ mod tests {
     use super::script_of;
 
     #[test]
-    fn a_script_is_told_from_its_arguments() {
+    fn script_path_is_split_from_arguments() {
         for (line, name, arguments) in [
             ("note.sh /out \"two words\"", "note.sh", "/out \"two words\""),
             ("'my script.sh' x", "my script.sh", "x"),

@@ -3,22 +3,22 @@
 
 use bytes::Bytes;
 use k3sup_rs_cluster::protocol::{
-    Change, FileContent, Observed, PathFacts, PathKind, Read, SecretText,
+    Change, FileContent, PathFacts, PathKind, Read, ReadResult, SecretText,
 };
 use k3sup_rs_core::secret::Secret;
 use sha1::Digest as _;
 
 use super::args::Attributes;
-use super::diff::{Diff, Side};
-use super::types::{Input, LocalFile, ModulePlan, PlanError, World, odd};
+use super::diff::{Diff, DiffSide};
+use super::types::{HostState, LocalFile, ModuleInput, ModulePlan, PlanError, unexpected_response};
 
 /// The maximum size of a file that is read for a diff, in bytes.
 const DIFF_BYTES_MAX: u64 = 128 * 1024;
 
 /// The desired state of a file.
-pub(super) struct Wanted {
+pub(super) struct DesiredFile {
     pub(super) path: String,
-    pub(super) content: Content,
+    pub(super) content: DesiredContent,
     pub(super) attributes: Attributes,
     /// The permission bits of a new file, if `attributes` has no mode.
     pub(super) mode_new: u32,
@@ -30,7 +30,7 @@ pub(super) struct Wanted {
 }
 
 /// The desired content of a file.
-pub(super) enum Content {
+pub(super) enum DesiredContent {
     Bytes(Bytes),
     Secret(Bytes),
     /// A file on the control node that is too large to load into memory for each host.
@@ -42,7 +42,7 @@ pub(super) enum Content {
     },
 }
 
-impl Content {
+impl DesiredContent {
     fn sha256(&self) -> String {
         match self {
             Self::Bytes(bytes) | Self::Secret(bytes) => hex::encode(sha2::Sha256::digest(bytes)),
@@ -51,12 +51,12 @@ impl Content {
         }
     }
 
-    fn side(&self) -> Side {
+    fn side(&self) -> DiffSide {
         match self {
-            Self::Bytes(bytes) => Side::of(bytes),
-            Self::Secret(_) => Side::Secret,
+            Self::Bytes(bytes) => DiffSide::from_bytes(bytes),
+            Self::Secret(_) => DiffSide::Secret,
             Self::CopyOf { sha256, .. } | Self::Local(LocalFile { sha256, .. }) => {
-                Side::Note(format!("sha256 {sha256}"))
+                DiffSide::Note(format!("sha256 {sha256}"))
             }
         }
     }
@@ -77,35 +77,39 @@ impl Content {
 }
 
 /// Plans the changes that bring the file to the `wanted` state.
-pub(super) fn plan(input: &Input, world: &World, wanted: Wanted) -> Result<ModulePlan, PlanError> {
+pub(super) fn plan(
+    input: &ModuleInput,
+    world: &HostState,
+    wanted: DesiredFile,
+) -> Result<ModulePlan, PlanError> {
     let mut plan = ModulePlan::default();
     let sha256 = wanted.content.sha256();
-    let found = world.path(&wanted.path, true)?;
-    if found.is_some_and(|facts| facts.kind == PathKind::Directory) {
+    let existing = world.path(&wanted.path, true)?;
+    if existing.is_some_and(|facts| facts.kind == PathKind::Directory) {
         return Err(PlanError::failed(format!(
             "{} is a directory, but a file is expected",
             wanted.path
         )));
     }
-    let mode = match (&wanted.attributes.mode, found) {
+    let mode = match (&wanted.attributes.mode, existing) {
         (Some(mode), Some(facts)) => mode.apply(facts.mode, false),
-        (Some(mode), None) => mode.fresh(false),
+        (Some(mode), None) => mode.for_new(false),
         (None, Some(facts)) if facts.kind == PathKind::File => facts.mode,
         (None, _) => wanted.mode_new,
     };
-    say(&mut plan, &wanted, found, mode);
-    let same = found.is_some_and(|facts| facts.sha256.as_deref() == Some(sha256.as_str()));
-    if same || (found.is_some() && !wanted.force) {
-        if let Some(facts) = found.filter(|_| wanted.force) {
-            wanted.attributes.correct(&mut plan, &wanted.path, facts);
+    set_file_result(&mut plan, &wanted, existing, mode);
+    let same = existing.is_some_and(|facts| facts.sha256.as_deref() == Some(sha256.as_str()));
+    if same || (existing.is_some() && !wanted.force) {
+        if let Some(facts) = existing.filter(|_| wanted.force) {
+            wanted.attributes.plan_correction(&mut plan, &wanted.path, facts);
         }
         return Ok(plan);
     }
     if input.diff {
-        let before = before(world, &wanted, mode, found)?;
+        let before = before(world, &wanted, mode, existing)?;
         plan.diffs.push(Diff { path: wanted.path.clone(), before, after: wanted.content.side() });
     }
-    let reason = match found {
+    let reason = match existing {
         None => format!("{} does not exist", wanted.path),
         Some(facts) if facts.kind != PathKind::File => {
             format!("{} is not a regular file", wanted.path)
@@ -115,9 +119,9 @@ pub(super) fn plan(input: &Input, world: &World, wanted: Wanted) -> Result<Modul
     let change = Change::PutFile {
         content: wanted.content.into_change()?,
         mode,
-        owner: wanted.attributes.owner().or(found.map(|facts| facts.owner.clone())),
-        group: wanted.attributes.group().or(found.map(|facts| facts.group.clone())),
-        backup: wanted.backup && found.is_some(),
+        owner: wanted.attributes.owner().or(existing.map(|facts| facts.owner.clone())),
+        group: wanted.attributes.group().or(existing.map(|facts| facts.group.clone())),
+        backup: wanted.backup && existing.is_some(),
         validate: wanted.validate,
         path: wanted.path,
     };
@@ -126,49 +130,54 @@ pub(super) fn plan(input: &Input, world: &World, wanted: Wanted) -> Result<Modul
 }
 
 /// Adds the result fields that Ansible's `copy` and `template` report for the final file.
-fn say(plan: &mut ModulePlan, wanted: &Wanted, found: Option<&PathFacts>, mode: u32) {
-    plan.say("dest", wanted.path.as_str());
-    plan.say("state", "file");
-    plan.say("mode", format!("{mode:04o}"));
-    if let Content::Bytes(bytes) | Content::Secret(bytes) = &wanted.content {
-        plan.say("checksum", hex::encode(sha1::Sha1::digest(bytes)));
-        plan.say("size", bytes.len());
+fn set_file_result(
+    plan: &mut ModulePlan,
+    wanted: &DesiredFile,
+    existing: Option<&PathFacts>,
+    mode: u32,
+) {
+    plan.set_result("dest", wanted.path.as_str());
+    plan.set_result("state", "file");
+    plan.set_result("mode", format!("{mode:04o}"));
+    if let DesiredContent::Bytes(bytes) | DesiredContent::Secret(bytes) = &wanted.content {
+        plan.set_result("checksum", hex::encode(sha1::Sha1::digest(bytes)));
+        plan.set_result("size", bytes.len());
     }
-    if let Some(owner) = wanted.attributes.owner().or(found.map(|facts| facts.owner.clone())) {
-        plan.say("owner", owner);
+    if let Some(owner) = wanted.attributes.owner().or(existing.map(|facts| facts.owner.clone())) {
+        plan.set_result("owner", owner);
     }
-    if let Some(group) = wanted.attributes.group().or(found.map(|facts| facts.group.clone())) {
-        plan.say("group", group);
+    if let Some(group) = wanted.attributes.group().or(existing.map(|facts| facts.group.clone())) {
+        plan.set_result("group", group);
     }
 }
 
 fn before(
-    world: &World,
-    wanted: &Wanted,
+    world: &HostState,
+    wanted: &DesiredFile,
     mode: u32,
-    found: Option<&PathFacts>,
-) -> Result<Side, PlanError> {
-    let Some(facts) = found else { return Ok(Side::Absent) };
+    existing: Option<&PathFacts>,
+) -> Result<DiffSide, PlanError> {
+    let Some(facts) = existing else { return Ok(DiffSide::Absent) };
     match &wanted.content {
-        Content::Secret(_) => return Ok(Side::Secret),
-        Content::CopyOf { .. } | Content::Local(_) => {
+        DesiredContent::Secret(_) => return Ok(DiffSide::Secret),
+        DesiredContent::CopyOf { .. } | DesiredContent::Local(_) => {
             let sha256 = facts.sha256.as_deref().unwrap_or("unknown");
-            return Ok(Side::Note(format!("sha256 {sha256}")));
+            return Ok(DiffSide::Note(format!("sha256 {sha256}")));
         }
-        Content::Bytes(_) => {}
+        DesiredContent::Bytes(_) => {}
     }
     if facts.kind != PathKind::File || facts.size > DIFF_BYTES_MAX {
-        return Ok(Side::Note(format!("{:?}, {} bytes", facts.kind, facts.size)));
+        return Ok(DiffSide::Note(format!("{:?}, {} bytes", facts.kind, facts.size)));
     }
     // The old content may be secret even if the new content is not, so show it only if others could
     // already read the file.
     if facts.mode & 0o044 == 0 && mode & 0o044 != 0 {
-        return Ok(Side::Secret);
+        return Ok(DiffSide::Secret);
     }
     match world.get(&Read::File { path: wanted.path.clone(), bytes_max: DIFF_BYTES_MAX })? {
-        Observed::File(Some(bytes)) => Ok(Side::of(bytes)),
-        Observed::File(None) => Ok(Side::Absent),
-        other => Err(odd(other)),
+        ReadResult::File(Some(bytes)) => Ok(DiffSide::from_bytes(bytes)),
+        ReadResult::File(None) => Ok(DiffSide::Absent),
+        other => Err(unexpected_response(other)),
     }
 }
 

@@ -6,14 +6,16 @@ use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::{Attributes, file_keys, text};
-use super::content::{self, Content, Wanted, validator};
+use super::content::{self, DesiredContent, DesiredFile, validator};
 use super::mode::Mode;
 use super::paths::file_name;
-use super::tree::{self, Source, Tree};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, path_read, plain};
+use super::tree::{self, TreeCopyOptions, TreeSource};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, path_read,
+};
 use crate::template::plain_text;
 
-pub(super) static COPY: Spec = plain(
+pub(super) static COPY: ModuleSpec = module_spec(
     "copy",
     file_keys![
         "dest",
@@ -36,7 +38,7 @@ pub(super) static COPY: Spec = plain(
 
 /// The `template` module. The runner renders the content and handles the delimiter and whitespace
 /// options.
-pub(super) static TEMPLATE: Spec = plain(
+pub(super) static TEMPLATE: ModuleSpec = module_spec(
     "template",
     file_keys![
         "src",
@@ -93,14 +95,14 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     reads
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     if args.content.is_some() && args.src.is_some() {
         return Err(PlanError::failed("`content` and `src` are mutually exclusive"));
     }
-    let dest = world.place_of_login(input, &args.dest)?;
+    let dest = world.expand_login_path(input, &args.dest)?;
     if args.remote_src {
-        return remote(input, world, args, &dest);
+        return plan_remote_copy(input, world, args, &dest);
     }
     if let Some(tree) = &input.tree {
         // A trailing slash selects the directory's contents instead of the directory itself.
@@ -108,8 +110,15 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         let name = if src.ends_with('/') { "" } else { file_name(src) };
         let dest = format!("{}/{name}", dest.trim_end_matches('/'));
         let dest = if dest == "/" { "/" } else { dest.trim_end_matches('/') };
-        let how = Tree { directory_mode: args.directory_mode, delete: false };
-        return tree::plan(input, world, &how, &Source::of(tree, false), dest, &|_| false);
+        let options = TreeCopyOptions { directory_mode: args.directory_mode, delete: false };
+        return tree::plan(
+            input,
+            world,
+            &options,
+            &TreeSource::from_local(tree, false),
+            dest,
+            &|_| false,
+        );
     }
     let secret = input.is_secret("content") || input.is_secret("src");
     let src = args.src.clone();
@@ -117,42 +126,42 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let content = match (&args.content, &input.content, &input.local) {
         (Some(content), ..) => local(Bytes::from(plain_text(content)), secret),
         (None, Some(bytes), _) => local(bytes.clone(), secret),
-        (None, None, Some(file)) => Content::Local(file.clone()),
+        (None, None, Some(file)) => DesiredContent::Local(file.clone()),
         (None, None, None) => {
             return Err(PlanError::failed("either `content` or `src` is required"));
         }
     };
     let mode_new = if secret && !input.ones_own { 0o600 } else { 0o644 };
-    one(input, world, args, &dest, name, content, mode_new)
+    plan_file(input, world, args, &dest, name, content, mode_new)
 }
 
 /// Plans a single file at `dest`, or inside `dest` if that is a directory.
-fn one(
-    input: &Input,
-    world: &World,
+fn plan_file(
+    input: &ModuleInput,
+    world: &HostState,
     args: Args,
     dest: &str,
     name: Option<&str>,
-    content: Content,
+    content: DesiredContent,
     mode_new: u32,
 ) -> Result<ModulePlan, PlanError> {
-    let mut attributes = Attributes::of(input)?;
+    let mut attributes = Attributes::from_input(input)?;
     if attributes.mode == Some(Mode::Preserve) {
         attributes.mode = Some(Mode::Bits(input.local_mode.unwrap_or(mode_new)));
     }
-    let whole = dest.trim_end_matches('/');
-    let (there, found) = world.followed(whole, true)?;
+    let trimmed = dest.trim_end_matches('/');
+    let (resolved, found) = world.resolve_links(trimmed, true)?;
     let is_directory = found.is_some_and(|found| found.kind == PathKind::Directory);
     let path = match name {
-        Some(name) if is_directory || dest.ends_with('/') => format!("{whole}/{name}"),
+        Some(name) if is_directory || dest.ends_with('/') => format!("{trimmed}/{name}"),
         None if is_directory || dest.ends_with('/') => {
             let why = format!("{dest} is a directory: `content` requires a file path");
             return Err(PlanError::failed(why));
         }
-        _ if args.follow => there,
-        _ => whole.to_owned(),
+        _ if args.follow => resolved,
+        _ => trimmed.to_owned(),
     };
-    let wanted = Wanted {
+    let wanted = DesiredFile {
         path,
         content,
         attributes,
@@ -161,8 +170,9 @@ fn one(
         force: args.force.unwrap_or(true),
         validate: validator(args.validate.as_deref())?,
     };
-    let open = wanted.attributes.mode.as_ref().is_some_and(|mode| mode.fresh(false) & 0o007 != 0);
-    if matches!(wanted.content, Content::Secret(_)) && !input.ones_own && open {
+    let world_accessible =
+        wanted.attributes.mode.as_ref().is_some_and(|mode| mode.for_new(false) & 0o007 != 0);
+    if matches!(wanted.content, DesiredContent::Secret(_)) && !input.ones_own && world_accessible {
         return Err(PlanError::failed(format!(
             "{} would contain a secret and be accessible to all users: its mode must end in 0",
             wanted.path
@@ -176,47 +186,52 @@ fn one(
     }
     if dest.ends_with('/') && !is_directory {
         let make = Change::MakeDirectory {
-            path: whole.to_owned(),
-            mode: args.directory_mode.map_or(0o755, |mode| mode.fresh(true)),
+            path: trimmed.to_owned(),
+            mode: args.directory_mode.map_or(0o755, |mode| mode.for_new(true)),
             owner: None,
             group: None,
         };
         plan.changes.insert(0, make);
     }
     if let Some(src) = args.src {
-        plan.say("src", src);
+        plan.set_result("src", src);
     }
     Ok(plan)
 }
 
 /// Plans a copy whose source is already on the host (`remote_src`).
-fn remote(input: &Input, world: &World, args: Args, dest: &str) -> Result<ModulePlan, PlanError> {
+fn plan_remote_copy(
+    input: &ModuleInput,
+    world: &HostState,
+    args: Args,
+    dest: &str,
+) -> Result<ModulePlan, PlanError> {
     let Some(src) = &args.src else {
         return Err(PlanError::failed("`remote_src` needs `src`"));
     };
-    let src = world.place_of_login(input, src)?;
-    let (real, found) = world.followed(src.trim_end_matches('/'), true)?;
+    let src = world.expand_login_path(input, src)?;
+    let (real, found) = world.resolve_links(src.trim_end_matches('/'), true)?;
     let Some(found) = found else {
         return Err(PlanError::failed(format!("{src} does not exist on the host")));
     };
     if found.kind == PathKind::Directory {
-        let there = world.path(dest.trim_end_matches('/'), true)?.is_some();
-        let below = !src.ends_with('/') && (there || dest.ends_with('/'));
+        let dest_exists = world.path(dest.trim_end_matches('/'), true)?.is_some();
+        let below = !src.ends_with('/') && (dest_exists || dest.ends_with('/'));
         let name = if below { file_name(&src) } else { "" };
         let dest = format!("{}/{name}", dest.trim_end_matches('/'));
-        let source = Source::on_host(world, &real)?;
-        let how = Tree { directory_mode: args.directory_mode, delete: false };
-        return tree::plan(input, world, &how, &source, dest.trim_end_matches('/'), &|_| false);
+        let source = TreeSource::on_host(world, &real)?;
+        let options = TreeCopyOptions { directory_mode: args.directory_mode, delete: false };
+        return tree::plan(input, world, &options, &source, dest.trim_end_matches('/'), &|_| false);
     }
     let Some(sha256) = found.sha256.clone() else {
         return Err(PlanError::failed(format!("{src} is not a file")));
     };
     let mode = found.mode;
-    let input = Input { local_mode: Some(mode), ..input.clone() };
-    let content = Content::CopyOf { path: real, sha256 };
-    one(&input, world, args, dest, Some(file_name(&src)), content, mode)
+    let input = ModuleInput { local_mode: Some(mode), ..input.clone() };
+    let content = DesiredContent::CopyOf { path: real, sha256 };
+    plan_file(&input, world, args, dest, Some(file_name(&src)), content, mode)
 }
 
-fn local(bytes: Bytes, secret: bool) -> Content {
-    if secret { Content::Secret(bytes) } else { Content::Bytes(bytes) }
+fn local(bytes: Bytes, secret: bool) -> DesiredContent {
+    if secret { DesiredContent::Secret(bytes) } else { DesiredContent::Bytes(bytes) }
 }

@@ -5,14 +5,16 @@ use k3sup_rs_cluster::protocol::{Change, CommandSpec};
 use serde::Deserialize;
 
 use super::args::State;
-use super::edit::{Edited, Text};
-use super::tools::{ask, text, work};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
+use super::edit::{EditArgs, EditableFile};
+use super::host_commands::{change_command, query_command, text};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+};
 
 /// The prefix of the comment line that names the job below it.
 const MARK: &str = "#Ansible: ";
 
-pub(super) static CRON: Spec = plain(
+pub(super) static CRON: ModuleSpec = module_spec(
     "cron",
     &[
         "name",
@@ -36,7 +38,7 @@ pub(super) static CRON: Spec = plain(
         "insertbefore",
     ],
     &["name"],
-    nothing_to_see,
+    no_reads,
     plan,
 );
 
@@ -91,7 +93,7 @@ impl Args {
     }
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let present = args.state != Some(State::Absent);
     if present && args.job.is_none() {
@@ -109,7 +111,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     }
     let mut plan = if let Some(file) = &args.cron_file {
         let path = if file.starts_with('/') { file.clone() } else { format!("/etc/cron.d/{file}") };
-        let table = Text::open(world, &path)?;
+        let table = EditableFile::open(world, &path)?;
         let before = table.content.clone().unwrap_or_default();
         let after = edited(&before, &args, present).map_err(PlanError::Failed)?;
         if after == before {
@@ -119,14 +121,14 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             plan.change(Change::Remove { path: path.clone() }, format!("{path} has no other job"));
             plan
         } else {
-            let file = Edited { backup: args.backup, ..Edited::at(&path) };
-            table.become_text(input, world, &file, after)?
+            let file = EditArgs { backup: args.backup, ..EditArgs::at(&path) };
+            table.plan_write(input, world, &file, after)?
         }
     } else {
         let user = args.user.as_deref();
-        let of: Vec<&str> = user.iter().flat_map(|user| ["-u", user]).collect();
-        let argv: Vec<&str> = ["crontab"].into_iter().chain(of.iter().copied()).collect();
-        let output = world.output(&ask(&[&argv[..], &["-l"]].concat()))?;
+        let user_args: Vec<&str> = user.iter().flat_map(|user| ["-u", user]).collect();
+        let argv: Vec<&str> = ["crontab"].into_iter().chain(user_args.iter().copied()).collect();
+        let output = world.output(&query_command(&[&argv[..], &["-l"]].concat()))?;
         // Exit status 1 means that the user has no crontab yet.
         if output.status > 1 {
             return Err(PlanError::failed(format!(
@@ -139,13 +141,13 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         let after = edited(&before, &args, present).map_err(PlanError::Failed)?;
         let mut plan = ModulePlan::default();
         if after != before {
-            let write = work(&[&argv[..], &["-"]].concat());
+            let write = change_command(&[&argv[..], &["-"]].concat());
             let write = CommandSpec { stdin: Some(Bytes::from(after)), ..write };
             plan.change(Change::Run(write), format!("the job {} differs", args.name));
         }
         plan
     };
-    plan.say("name", args.name.as_str());
+    plan.set_result("name", args.name.as_str());
     Ok(plan)
 }
 
@@ -197,13 +199,13 @@ fn variable(lines: &mut Vec<String>, args: &Args, present: bool) -> Result<(), S
             }
         }
         (None, true) => {
-            let place = match (&args.insertafter, &args.insertbefore) {
+            let index = match (&args.insertafter, &args.insertbefore) {
                 (Some(other), _) => find(lines, other).map(|at| at + 1),
                 (None, Some(other)) => find(lines, other),
                 (None, None) => Some(0),
             };
             lines.insert(
-                place.ok_or(
+                index.ok_or(
                     "the variable named by `insertafter` or `insertbefore` does not exist",
                 )?,
                 new,
@@ -221,13 +223,13 @@ mod tests {
 
     fn table(text: &str, args: Json) -> String {
         let Json::Object(args) = args else { panic!() };
-        let input = Input { args, ..Input::default() };
+        let input = ModuleInput { args, ..ModuleInput::default() };
         let args: Args = input.decode().unwrap();
         edited(text, &args, args.state != Some(State::Absent)).unwrap()
     }
 
     #[test]
-    fn a_job_has_its_name_above_it() {
+    fn jobs_are_labelled_with_their_name() {
         let backup = json!({"name": "backup", "hour": "5,2", "minute": 0, "job": "/bin/backup"});
         let first = table("MAILTO=me\n", backup);
         assert_eq!(first, "MAILTO=me\n#Ansible: backup\n0 5,2 * * * /bin/backup\n");

@@ -10,15 +10,15 @@ pub struct Diff {
     /// The path of the file.
     pub path: String,
     /// The current state.
-    pub before: Side,
+    pub before: DiffSide,
     /// The state after the change.
-    pub after: Side,
+    pub after: DiffSide,
 }
 
 /// One side of a [`Diff`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Side {
+pub enum DiffSide {
     /// The file does not exist.
     Absent,
     /// Text content.
@@ -29,9 +29,9 @@ pub enum Side {
     Secret,
 }
 
-impl Side {
+impl DiffSide {
     /// Returns `bytes` as text, or a note with their size if they are binary.
-    pub(super) fn of(bytes: &[u8]) -> Self {
+    pub(super) fn from_bytes(bytes: &[u8]) -> Self {
         match std::str::from_utf8(bytes) {
             Ok(text) if !text.contains('\0') => Self::Text(text.to_owned()),
             _ => Self::Note(format!("binary, {} bytes", bytes.len())),
@@ -52,12 +52,12 @@ impl Diff {
     /// Returns the unified diff, with `--- before` and `+++ after` headers.
     pub fn unified(&self) -> String {
         let after = match (&self.before, &self.after) {
-            (Side::Secret, Side::Secret) => format!("{MASK} (changed)\n"),
+            (DiffSide::Secret, DiffSide::Secret) => format!("{MASK} (changed)\n"),
             _ => self.after.lines(),
         };
         let before = self.before.lines();
-        let title = |what: &str, side: &Side| match side {
-            Side::Absent => format!("{what}: (absent)"),
+        let title = |what: &str, side: &DiffSide| match side {
+            DiffSide::Absent => format!("{what}: (absent)"),
             _ => format!("{what}: {}", self.path),
         };
         TextDiff::from_lines(&before, &after)

@@ -3,9 +3,11 @@
 use k3sup_rs_cluster::protocol::{Change, CommandSpec};
 use serde::Deserialize;
 
-use super::package::{Asked, State, conclude};
-use super::tools::{ask, text, work};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
+use super::host_commands::{change_command, query_command, text};
+use super::package::{PackageArgs, State, conclude};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+};
 
 /// Runs `dnf`, or `yum` if `dnf` is not installed.
 const SCRIPT: &str = r#"exec "$(command -v dnf || command -v yum || echo dnf)" "$@""#;
@@ -43,9 +45,12 @@ const KEYS: &[&str] = &[
     "use",
 ];
 
-pub(super) static DNF: Spec = Spec { conclude, ..plain("dnf", KEYS, &[], nothing_to_see, plan) };
-pub(super) static DNF5: Spec = Spec { conclude, ..plain("dnf5", KEYS, &[], nothing_to_see, plan) };
-pub(super) static YUM: Spec = Spec { conclude, ..plain("yum", KEYS, &[], nothing_to_see, plan) };
+pub(super) static DNF: ModuleSpec =
+    ModuleSpec { conclude, ..module_spec("dnf", KEYS, &[], no_reads, plan) };
+pub(super) static DNF5: ModuleSpec =
+    ModuleSpec { conclude, ..module_spec("dnf5", KEYS, &[], no_reads, plan) };
+pub(super) static YUM: ModuleSpec =
+    ModuleSpec { conclude, ..module_spec("yum", KEYS, &[], no_reads, plan) };
 
 #[derive(Deserialize)]
 struct Args {
@@ -124,33 +129,35 @@ impl Args {
     }
 }
 
-pub(super) fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+pub(super) fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let asked: Asked = input.decode()?;
+    let request: PackageArgs = input.decode()?;
     let mut plan = ModulePlan::default();
-    let act = |plan: &mut ModulePlan, verb: &str, names: &[&str], reason: String| {
+    let act = |plan: &mut ModulePlan, subcommand: &str, names: &[&str], reason: String| {
         let options = args.options();
         let mut argv = vec!["/bin/sh", "-c", SCRIPT, "dnf"];
         argv.extend(options.iter().map(String::as_str));
-        argv.push(verb);
+        argv.push(subcommand);
         argv.extend(names);
-        let work = work(&argv);
+        let work = change_command(&argv);
         let env = work.env.iter().chain(&input.environment).cloned().collect();
         plan.change(Change::Run(CommandSpec { env, ..work }), reason);
     };
-    let names = asked.names();
+    let names = request.names();
     // Groups, files and URLs are left to the package manager to check.
     let is_plain =
         |name: &&str| !name.starts_with('@') && !name.contains(['/', '*', '?', '>', '<', '=']);
     let known: Vec<&str> = names.iter().copied().filter(is_plain).collect();
     let installed = installed(world, &known)?;
-    let is_there = |name: &&str| is_plain(name) && installed.iter().any(|known| known == name);
-    let state = asked.state.unwrap_or(if args.autoremove { State::Absent } else { State::Present });
+    let is_installed = |name: &&str| is_plain(name) && installed.iter().any(|known| known == name);
+    let state =
+        request.state.unwrap_or(if args.autoremove { State::Absent } else { State::Present });
     match state {
         State::Present => {
-            let missing: Vec<&str> = names.iter().copied().filter(|name| !is_there(name)).collect();
+            let missing: Vec<&str> =
+                names.iter().copied().filter(|name| !is_installed(name)).collect();
             if !missing.is_empty() {
-                if asked.update_cache {
+                if request.update_cache {
                     act(
                         &mut plan,
                         "makecache",
@@ -159,12 +166,12 @@ pub(super) fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError
                     );
                 }
                 let reason = format!("{} is not installed", missing.join(", "));
-                let verb = if args.update_only { "upgrade" } else { "install" };
-                act(&mut plan, verb, &missing, reason);
+                let subcommand = if args.update_only { "upgrade" } else { "install" };
+                act(&mut plan, subcommand, &missing, reason);
                 if args.allow_downgrade && missing.iter().any(|name| name.contains('-')) {
                     plan.reasons.push("an older version may have been requested".to_owned());
                 }
-            } else if asked.update_cache && names.is_empty() {
+            } else if request.update_cache && names.is_empty() {
                 act(&mut plan, "makecache", &[], "the package lists may be outdated".to_owned());
                 plan.changed = Some(false);
             }
@@ -173,7 +180,7 @@ pub(super) fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError
             let new: Vec<&str> = names
                 .iter()
                 .copied()
-                .filter(|name| !is_there(name) && *name != "*" && !args.update_only)
+                .filter(|name| !is_installed(name) && *name != "*" && !args.update_only)
                 .collect();
             if !new.is_empty() {
                 act(&mut plan, "install", &new, format!("{} may not be installed", new.join(", ")));
@@ -185,10 +192,18 @@ pub(super) fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError
             }
         }
         State::Absent => {
-            let there: Vec<&str> =
-                names.iter().copied().filter(|name| is_there(name) || !is_plain(name)).collect();
-            if !there.is_empty() {
-                act(&mut plan, "remove", &there, format!("{} is installed", there.join(", ")));
+            let to_remove: Vec<&str> = names
+                .iter()
+                .copied()
+                .filter(|name| is_installed(name) || !is_plain(name))
+                .collect();
+            if !to_remove.is_empty() {
+                act(
+                    &mut plan,
+                    "remove",
+                    &to_remove,
+                    format!("{} is installed", to_remove.join(", ")),
+                );
             }
             if args.autoremove {
                 act(
@@ -204,15 +219,15 @@ pub(super) fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError
 }
 
 /// Returns those of `names` that are installed or provided by an installed package.
-fn installed(world: &World, names: &[&str]) -> Result<Vec<String>, PlanError> {
+fn installed(world: &HostState, names: &[&str]) -> Result<Vec<String>, PlanError> {
     if names.is_empty() {
         return Ok(Vec::new());
     }
     let argv = [&["rpm", "--query", "--whatprovides", "--"], names].concat();
-    let said = text(&world.output(&ask(&argv))?.stdout);
+    let output = text(&world.output(&query_command(&argv))?.stdout);
     // rpm prints one line per name, in order: the providing package, or that there is none.
     let missing = |name: &&&str| {
-        said.lines().any(|line| {
+        output.lines().any(|line| {
             line == format!("no package provides {name}")
                 || line == format!("package {name} is not installed")
         })
@@ -222,16 +237,16 @@ fn installed(world: &World, names: &[&str]) -> Result<Vec<String>, PlanError> {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::{Change, Observed, Output, Read};
+    use k3sup_rs_cluster::protocol::{Change, Output, Read, ReadResult};
     use serde_json::{Value as Json, json};
 
     use super::super::tests::{input, plan_with};
 
     fn commands(args: Json) -> Vec<String> {
-        let said = "curl-7.76.1-26.el9.x86_64\nno package provides vim\n";
+        let output = "curl-7.76.1-26.el9.x86_64\nno package provides vim\n";
         let plan = plan_with("dnf", &input(args), |read| match read {
-            Read::Command(_) => Observed::Output(Output {
-                stdout: said.as_bytes().to_vec().into(),
+            Read::Command(_) => ReadResult::Output(Output {
+                stdout: output.as_bytes().to_vec().into(),
                 ..Output::default()
             }),
             other => panic!("{other:?}"),
@@ -244,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_missing_is_installed() {
+    fn only_missing_packages_are_installed() {
         let none: Vec<&str> = Vec::new();
         for (args, wanted) in [
             (json!({"name": "curl"}), none.clone()),

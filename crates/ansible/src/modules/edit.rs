@@ -2,19 +2,19 @@
 //! replace it atomically.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{Change, Observed, PathKind, Read};
+use k3sup_rs_cluster::protocol::{Change, PathKind, Read, ReadResult};
 use k3sup_rs_core::limits::OUTPUT_BYTES_MAX;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::{Attributes, State, text};
-use super::content::{self, Content, Wanted, validator};
+use super::content::{self, DesiredContent, DesiredFile, validator};
 use super::paths::parent;
-use super::types::{Input, ModulePlan, PlanError, World, odd, path_read};
+use super::types::{HostState, ModuleInput, ModulePlan, PlanError, path_read, unexpected_response};
 
 /// The arguments common to all modules that edit a text file.
 #[derive(Deserialize)]
-pub(super) struct Edited {
+pub(super) struct EditArgs {
     #[serde(alias = "dest", alias = "destfile", alias = "name")]
     pub(super) path: String,
     #[serde(default)]
@@ -22,7 +22,7 @@ pub(super) struct Edited {
     pub(super) validate: Option<String>,
 }
 
-impl Edited {
+impl EditArgs {
     /// Returns the arguments for `path` with default options.
     pub(super) fn at(path: &str) -> Self {
         Self { path: path.to_owned(), backup: false, validate: None }
@@ -41,7 +41,7 @@ pub(super) fn file_read(path: &str) -> Read {
 }
 
 /// A text file on the host.
-pub(super) struct Text {
+pub(super) struct EditableFile {
     /// The path after following symbolic links.
     pub(super) path: String,
     /// The content, or `None` if the file does not exist.
@@ -50,17 +50,17 @@ pub(super) struct Text {
     bytewise: bool,
 }
 
-impl Text {
+impl EditableFile {
     /// Opens `file` for editing. Returns `None` if the file does not exist and `state` is absent.
     /// With `create`, a missing file is treated as empty.
-    pub(super) fn of(
-        input: &Input,
-        world: &World,
-        file: &Edited,
+    pub(super) fn open_for_edit(
+        input: &ModuleInput,
+        world: &HostState,
+        file: &EditArgs,
         state: State,
         create: bool,
     ) -> Result<Option<Self>, PlanError> {
-        let text = Self::open(world, &world.place(input, &file.path)?)?;
+        let text = Self::open(world, &world.expand_path(input, &file.path)?)?;
         match (&text.content, state) {
             (None, State::Absent) => Ok(None),
             (None, State::Present) if !create => {
@@ -72,14 +72,14 @@ impl Text {
     }
 
     /// Reads the text file at `path`.
-    pub(super) fn open(world: &World, path: &str) -> Result<Self, PlanError> {
-        let (path, found) = world.followed(path, true)?;
+    pub(super) fn open(world: &HostState, path: &str) -> Result<Self, PlanError> {
+        let (path, found) = world.resolve_links(path, true)?;
         if found.is_some_and(|facts| facts.kind == PathKind::Directory) {
             return Err(PlanError::failed(format!("{path} is a directory")));
         }
         let bytes = match world.get(&file_read(&path))? {
-            Observed::File(bytes) => bytes,
-            other => return Err(odd(other)),
+            ReadResult::File(bytes) => bytes,
+            other => return Err(unexpected_response(other)),
         };
         let (text, bytewise) = match bytes.as_ref().map(|bytes| std::str::from_utf8(bytes)) {
             None => (None, false),
@@ -93,11 +93,11 @@ impl Text {
     }
 
     /// Plans the changes that replace the content with `after`.
-    pub(super) fn become_text(
+    pub(super) fn plan_write(
         self,
-        input: &Input,
-        world: &World,
-        args: &Edited,
+        input: &ModuleInput,
+        world: &HostState,
+        args: &EditArgs,
         after: String,
     ) -> Result<ModulePlan, PlanError> {
         let bytes = if self.bytewise {
@@ -112,10 +112,14 @@ impl Text {
             .any(|key| input.is_secret(key));
         let is_new = self.content.is_none();
         let path = self.path.clone();
-        let wanted = Wanted {
+        let wanted = DesiredFile {
             path: self.path,
-            content: if secret { Content::Secret(bytes) } else { Content::Bytes(bytes) },
-            attributes: Attributes::of(input)?,
+            content: if secret {
+                DesiredContent::Secret(bytes)
+            } else {
+                DesiredContent::Bytes(bytes)
+            },
+            attributes: Attributes::from_input(input)?,
             mode_new: if secret && !input.ones_own { 0o600 } else { 0o644 },
             backup: args.backup,
             force: true,
@@ -132,10 +136,14 @@ impl Text {
     }
 
     /// Plans only mode and owner corrections, leaving the content unchanged.
-    pub(super) fn stay(self, input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+    pub(super) fn plan_unchanged(
+        self,
+        input: &ModuleInput,
+        world: &HostState,
+    ) -> Result<ModulePlan, PlanError> {
         let mut plan = ModulePlan::default();
         if let Some(facts) = world.path(&self.path, true)? {
-            Attributes::of(input)?.correct(&mut plan, &self.path, facts);
+            Attributes::from_input(input)?.plan_correction(&mut plan, &self.path, facts);
         }
         Ok(plan)
     }
@@ -147,12 +155,12 @@ pub(super) fn lines(text: &str) -> Vec<String> {
 }
 
 /// Returns `line` without its line ending.
-pub(super) fn bare(line: &str) -> &str {
+pub(super) fn trim_line_ending(line: &str) -> &str {
     line.trim_end_matches(['\r', '\n'])
 }
 
 /// Appends a newline to the last of `lines` if it has none.
-pub(super) fn close(lines: &mut [String]) {
+pub(super) fn ensure_final_newline(lines: &mut [String]) {
     if let Some(last) = lines.last_mut().filter(|last| !last.ends_with('\n')) {
         last.push('\n');
     }

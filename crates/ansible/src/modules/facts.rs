@@ -5,7 +5,7 @@ mod files;
 use std::net::{IpAddr, Ipv4Addr};
 
 use chrono::{DateTime, FixedOffset, Utc};
-use k3sup_rs_cluster::protocol::{Facts, Machine, Nic, NicAddress};
+use k3sup_rs_cluster::protocol::{Facts, MachineFacts, Nic, NicAddress};
 use serde_json::{Map, Value as Json, json};
 
 use crate::ini::Dialect;
@@ -27,11 +27,15 @@ pub fn facts(facts: &Facts) -> Map<String, Json> {
         let python =
             json!({ "executable": plain_text(program), "version": version, "type": "cpython" });
         map.insert("ansible_python".to_owned(), python);
-        map.insert("ansible_python_version".to_owned(), word(&parts_of(&parts)).into());
+        map.insert(
+            "ansible_python_version".to_owned(),
+            sanitize_word(&join_version(&parts)).into(),
+        );
     }
     for nic in &machine.nics {
         // Variable names may contain only letters, digits and `_`.
-        let name = word(&nic.name).replace(|each: char| !each.is_ascii_alphanumeric(), "_");
+        let name =
+            sanitize_word(&nic.name).replace(|each: char| !each.is_ascii_alphanumeric(), "_");
         map.insert(format!("ansible_{name}"), interface(nic));
     }
     map
@@ -89,10 +93,10 @@ fn hardware(facts: &Facts) -> Json {
         "ansible_mounts": machine.mounts.iter().map(mount).collect::<Vec<_>>(),
         "ansible_selinux": selinux(facts),
         "ansible_apparmor": { "status": if machine.apparmor { "enabled" } else { "disabled" } },
-        "ansible_virtualization_tech_guest": word(&machine.virtualization).split_whitespace().collect::<Vec<_>>(),
+        "ansible_virtualization_tech_guest": sanitize_word(&machine.virtualization).split_whitespace().collect::<Vec<_>>(),
         "ansible_processor_threads_per_core": (facts.cpus / machine.sockets_cores.0.max(1) / machine.sockets_cores.1.max(1)).max(1),
         "ansible_proc_cmdline": cmdline(machine),
-        "ansible_virtualization_type": word(&machine.virtualization),
+        "ansible_virtualization_type": sanitize_word(&machine.virtualization),
         "ansible_virtualization_role": if machine.virtualization.is_empty() { "host" } else { "guest" },
         "ansible_cmdline": cmdline(machine),
     })
@@ -101,7 +105,7 @@ fn hardware(facts: &Facts) -> Json {
 fn user(facts: &Facts) -> Json {
     let machine = &facts.machine;
     json!({
-        "ansible_user_id": word(&facts.user),
+        "ansible_user_id": sanitize_word(&facts.user),
         "ansible_user_uid": machine.uid,
         "ansible_user_gid": machine.gid,
         "ansible_real_user_id": machine.uid,
@@ -128,15 +132,15 @@ fn network(facts: &Facts) -> Json {
         "ansible_default_ipv6": default_v6(facts, &v6),
         "ansible_all_ipv4_addresses": v4,
         "ansible_all_ipv6_addresses": files::with_link_local(facts, &v6),
-        "ansible_interfaces": machine.nics.iter().map(|nic| word(&nic.name)).collect::<Vec<_>>(),
+        "ansible_interfaces": machine.nics.iter().map(|nic| sanitize_word(&nic.name)).collect::<Vec<_>>(),
         "ansible_dns": {
             "nameservers": machine.dns.0.iter().filter(|text| is_address(text)).collect::<Vec<_>>(),
-            "search": machine.dns.1.iter().map(|text| word(text)).collect::<Vec<_>>(),
+            "search": machine.dns.1.iter().map(|text| sanitize_word(text)).collect::<Vec<_>>(),
         },
     })
 }
 
-fn parts_of(parts: &[u32]) -> String {
+fn join_version(parts: &[u32]) -> String {
     parts.iter().map(ToString::to_string).collect::<Vec<_>>().join(".")
 }
 
@@ -145,19 +149,19 @@ fn megabytes(bytes: u64) -> u64 {
 }
 
 /// Returns the number, vendor and model of each processor as a flat list.
-fn processors(machine: &Machine) -> Vec<String> {
+fn processors(machine: &MachineFacts) -> Vec<String> {
     let each = |(number, (vendor, model)): (usize, &(String, String))| {
         [number.to_string(), plain_text(vendor), plain_text(model)]
     };
     machine.processors.iter().enumerate().flat_map(each).collect()
 }
 
-fn environment(machine: &Machine) -> Map<String, Json> {
+fn environment(machine: &MachineFacts) -> Map<String, Json> {
     let env = machine.env.iter();
-    env.map(|(name, value)| (word(name), line(value).into())).collect()
+    env.map(|(name, value)| (sanitize_word(name), line(value).into())).collect()
 }
 
-fn cmdline(machine: &Machine) -> Map<String, Json> {
+fn cmdline(machine: &MachineFacts) -> Map<String, Json> {
     let words = machine.cmdline.iter().map(|text| plain_text(text));
     let pair = |text: String| match text.split_once('=') {
         Some((name, value)) => (name.to_owned(), value.into()),
@@ -169,13 +173,13 @@ fn cmdline(machine: &Machine) -> Map<String, Json> {
 fn selinux(facts: &Facts) -> Json {
     match facts.selinux.as_str() {
         "" => json!({ "status": "disabled" }),
-        mode => json!({ "status": "enabled", "mode": word(mode) }),
+        mode => json!({ "status": "enabled", "mode": sanitize_word(mode) }),
     }
 }
 
 /// Parses the local facts that the host's administrator provides: JSON, or INI as sections with
 /// options.
-fn local(machine: &Machine) -> Map<String, Json> {
+fn local(machine: &MachineFacts) -> Map<String, Json> {
     let value = |text: &str| {
         serde_json::from_str(text).unwrap_or_else(|_| {
             let sections = Dialect::LOCAL_FACTS.parse(text).into_iter();
@@ -185,14 +189,14 @@ fn local(machine: &Machine) -> Map<String, Json> {
             Json::Object(named.collect())
         })
     };
-    machine.local.iter().map(|(name, text)| (word(name), value(text))).collect()
+    machine.local.iter().map(|(name, text)| (sanitize_word(name), value(text))).collect()
 }
 
 fn mount(mount: &k3sup_rs_cluster::protocol::Mount) -> Json {
     json!({
         "mount": plain_text(&mount.path),
         "device": plain_text(&mount.device),
-        "fstype": word(&mount.kind),
+        "fstype": sanitize_word(&mount.kind),
         "options": plain_text(&mount.options),
         "size_total": mount.size_bytes,
         "size_available": mount.free_bytes,
@@ -218,26 +222,26 @@ fn v4(address: Ipv4Addr, prefix: u8, broadcast: Option<IpAddr>) -> Json {
 
 fn interface(nic: &Nic) -> Json {
     let Json::Object(mut value) = json!({
-        "device": word(&nic.name),
+        "device": sanitize_word(&nic.name),
         "active": nic.active,
-        "macaddress": word(&nic.mac),
+        "macaddress": sanitize_word(&nic.mac),
         "mtu": nic.mtu,
-        "type": word(&nic.kind),
+        "type": sanitize_word(&nic.kind),
     }) else {
         return Json::Null;
     };
-    let mut four = nic.addresses.iter().filter_map(|one| match one.address {
-        IpAddr::V4(address) => Some(v4(address, one.prefix, one.broadcast)),
+    let mut ipv4 = nic.addresses.iter().filter_map(|entry| match entry.address {
+        IpAddr::V4(address) => Some(v4(address, entry.prefix, entry.broadcast)),
         IpAddr::V6(_) => None,
     });
-    if let Some(first) = four.next() {
+    if let Some(first) = ipv4.next() {
         value.insert("ipv4".to_owned(), first);
     }
-    let more: Vec<Json> = four.collect();
+    let more: Vec<Json> = ipv4.collect();
     if !more.is_empty() {
         value.insert("ipv4_secondaries".to_owned(), more.into());
     }
-    let six = nic.addresses.iter().filter_map(|one| match one.address {
+    let ipv6 = nic.addresses.iter().filter_map(|entry| match entry.address {
         IpAddr::V4(_) => None,
         IpAddr::V6(address) => {
             let scope = match () {
@@ -245,40 +249,40 @@ fn interface(nic: &Nic) -> Json {
                 () if address.is_unicast_link_local() => "link",
                 () => "global",
             };
-            Some(json!({ "address": address, "prefix": one.prefix.to_string(), "scope": scope }))
+            Some(json!({ "address": address, "prefix": entry.prefix.to_string(), "scope": scope }))
         }
     });
-    let six: Vec<Json> = six.collect();
-    if !six.is_empty() {
-        value.insert("ipv6".to_owned(), six.into());
+    let ipv6: Vec<Json> = ipv6.collect();
+    if !ipv6.is_empty() {
+        value.insert("ipv6".to_owned(), ipv6.into());
     }
     Json::Object(value)
 }
 
 /// Finds the interface that has the address `wanted`, and its entry for that address.
-fn found<'a>(machine: &'a Machine, wanted: &str) -> Option<(&'a Nic, &'a NicAddress)> {
+fn find_address<'a>(machine: &'a MachineFacts, wanted: &str) -> Option<(&'a Nic, &'a NicAddress)> {
     let wanted: IpAddr = wanted.parse().ok()?;
     let nics = machine.nics.iter();
-    nics.flat_map(|nic| nic.addresses.iter().map(move |one| (nic, one)))
-        .find(|(_, one)| one.address == wanted)
+    nics.flat_map(|nic| nic.addresses.iter().map(move |entry| (nic, entry)))
+        .find(|(_, entry)| entry.address == wanted)
 }
 
 fn default_v4(facts: &Facts) -> Json {
     let default =
         facts.default_address.as_deref().filter(|text| is_address(text) && !text.contains(':'));
-    let interface = facts.default_interface.as_deref().map(word);
+    let interface = facts.default_interface.as_deref().map(sanitize_word);
     let mut value = Map::from_iter([
         ("address".to_owned(), json!(default)),
         ("interface".to_owned(), json!(interface)),
     ]);
-    if let Some((nic, one)) = default.and_then(|default| found(&facts.machine, default)) {
-        let name = word(&nic.name);
+    if let Some((nic, entry)) = default.and_then(|default| find_address(&facts.machine, default)) {
+        let name = sanitize_word(&nic.name);
         let more = json!({
-            "interface": name, "alias": name, "macaddress": word(&nic.mac), "mtu": nic.mtu,
-            "type": word(&nic.kind),
+            "interface": name, "alias": name, "macaddress": sanitize_word(&nic.mac), "mtu": nic.mtu,
+            "type": sanitize_word(&nic.kind),
         });
-        let address = match one.address {
-            IpAddr::V4(address) => v4(address, one.prefix, one.broadcast),
+        let address = match entry.address {
+            IpAddr::V4(address) => v4(address, entry.prefix, entry.broadcast),
             IpAddr::V6(_) => Json::Null,
         };
         for part in [address, more] {
@@ -294,13 +298,14 @@ fn default_v4(facts: &Facts) -> Json {
 fn default_v6(facts: &Facts, addresses: &[&str]) -> Json {
     let default = facts.default_address.as_deref().filter(|text| text.contains(':'));
     let default = default.filter(|text| is_address(text)).or(addresses.first().copied());
-    let Some((nic, one)) = default.and_then(|default| found(&facts.machine, default)) else {
+    let Some((nic, entry)) = default.and_then(|default| find_address(&facts.machine, default))
+    else {
         return json!({});
     };
     json!({
-        "address": one.address, "prefix": one.prefix.to_string(), "scope": "global",
-        "interface": word(&nic.name), "macaddress": word(&nic.mac), "mtu": nic.mtu,
-        "type": word(&nic.kind),
+        "address": entry.address, "prefix": entry.prefix.to_string(), "scope": "global",
+        "interface": sanitize_word(&nic.name), "macaddress": sanitize_word(&nic.mac), "mtu": nic.mtu,
+        "type": sanitize_word(&nic.kind),
     })
 }
 
@@ -310,27 +315,27 @@ fn date_time(facts: &Facts) -> Json {
     let (zone, offset) = &facts.machine.zone;
     let offset = FixedOffset::east_opt(*offset).or(FixedOffset::east_opt(0));
     let local = offset.map_or_else(|| utc.fixed_offset(), |offset| utc.with_timezone(&offset));
-    let of = |format: &str| local.format(format).to_string();
+    let formatted = |format: &str| local.format(format).to_string();
     json!({
-        "date": of("%Y-%m-%d"),
-        "time": of("%H:%M:%S"),
-        "year": of("%Y"),
-        "month": of("%m"),
-        "day": of("%d"),
-        "hour": of("%H"),
-        "minute": of("%M"),
-        "second": of("%S"),
-        "weekday": of("%A"),
-        "weekday_number": of("%w"),
-        "weeknumber": of("%W"),
+        "date": formatted("%Y-%m-%d"),
+        "time": formatted("%H:%M:%S"),
+        "year": formatted("%Y"),
+        "month": formatted("%m"),
+        "day": formatted("%d"),
+        "hour": formatted("%H"),
+        "minute": formatted("%M"),
+        "second": formatted("%S"),
+        "weekday": formatted("%A"),
+        "weekday_number": formatted("%w"),
+        "weeknumber": formatted("%W"),
         "epoch": utc.timestamp().to_string(),
         "epoch_int": utc.timestamp().to_string(),
         "iso8601": utc.format("%Y-%m-%dT%H:%M:%SZ").to_string(),
         "iso8601_micro": utc.format("%Y-%m-%dT%H:%M:%S%.6fZ").to_string(),
-        "iso8601_basic": of("%Y%m%dT%H%M%S%6f"),
-        "iso8601_basic_short": of("%Y%m%dT%H%M%S"),
-        "tz": word(zone),
-        "tz_offset": of("%z"),
+        "iso8601_basic": formatted("%Y%m%dT%H%M%S%6f"),
+        "iso8601_basic_short": formatted("%Y%m%dT%H%M%S"),
+        "tz": sanitize_word(zone),
+        "tz_offset": formatted("%z"),
     })
 }
 /// Returns Ansible's distribution name (`lib/ansible/module_utils/facts/system/distribution.py`)
@@ -366,7 +371,7 @@ fn major(version: &str) -> &str {
 fn os_family(facts: &Facts) -> String {
     let is = |names: &[&str]| {
         let words = std::iter::once(facts.os_id.as_str()).chain(facts.os_like.split(' '));
-        words.into_iter().any(|word| names.contains(&word))
+        words.into_iter().any(|sanitize_word| names.contains(&sanitize_word))
     };
     match () {
         () if is(&["debian", "ubuntu"]) => "Debian".to_owned(),
@@ -384,8 +389,9 @@ fn executor_cache(facts: &Facts) -> Option<&str> {
     let (directory, name) = facts.executor_path.rsplit_once('/')?;
     let hash = name.strip_prefix("k3sup-rs-")?;
     let pushed = hash.len() == 16 && facts.executor_sha256.starts_with(hash);
-    let ours = directory.ends_with("/k3sup-rs") || directory.starts_with("/var/tmp/k3sup-rs-");
-    (pushed && ours && word(directory) == directory).then_some(directory)
+    let is_cache_dir =
+        directory.ends_with("/k3sup-rs") || directory.starts_with("/var/tmp/k3sup-rs-");
+    (pushed && is_cache_dir && sanitize_word(directory) == directory).then_some(directory)
 }
 
 fn is_address(text: &str) -> bool {
@@ -393,17 +399,17 @@ fn is_address(text: &str) -> bool {
 }
 
 /// Keeps only letters, digits and `-_.:+@/`, up to 128 characters.
-fn word(text: &str) -> String {
+fn sanitize_word(text: &str) -> String {
     text.chars()
         .filter(|each| each.is_ascii_alphanumeric() || "-_.:+@/".contains(*each))
         .take(128)
         .collect()
 }
 
-/// Like [`word`], but safe as part of a file name: playbooks include `{{ ansible_os_family }}.yml`
+/// Like [`sanitize_word`], but safe as part of a file name: playbooks include `{{ ansible_os_family }}.yml`
 /// and fetch into `{{ ansible_hostname }}/`.
 fn file_name_word(text: &str) -> String {
-    word(text).replace('/', "_").trim_start_matches('.').to_owned()
+    sanitize_word(text).replace('/', "_").trim_start_matches('.').to_owned()
 }
 
 /// Removes control characters, braces and `%`, and truncates to 256 characters.
@@ -422,7 +428,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn facts_that_name_files_are_no_paths() {
+    fn facts_used_in_file_names_cannot_be_paths() {
         for path in ["../../tmp/x", "/tmp/x", "..", "x..."] {
             let mut host = Facts::default();
             for field in [
@@ -447,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn systems_have_the_names_that_playbooks_ask_for() {
+    fn distribution_names_match_ansible() {
         for (id, name) in [
             ("debian", "Debian"),
             ("ubuntu", "Ubuntu"),

@@ -7,10 +7,11 @@ use serde_json::{Map, Value as Json};
 use super::args::text;
 use super::paths::{file_name, stays_below};
 use super::types::{
-    Fetched, FetchedKind, Input, ModulePlan, PlanError, Spec, World, path_read, plain,
+    FetchItem, FetchItemKind, HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError,
+    module_spec, path_read,
 };
 
-pub(super) static FETCH: Spec = plain(
+pub(super) static FETCH: ModuleSpec = module_spec(
     "fetch",
     &["src", "dest", "flat", "fail_on_missing", "validate_checksum"],
     &["src", "dest"],
@@ -32,48 +33,53 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     src.map(|path| path_read(path, true)).into_iter().collect()
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let src = world.place_of_login(input, &args.src)?;
-    let (from, found) = world.followed(&src, true)?;
+    let src = world.expand_login_path(input, &args.src)?;
+    let (from, found) = world.resolve_links(&src, true)?;
     let mut plan = ModulePlan::default();
-    plan.say("file", src.as_str());
+    plan.set_result("file", src.as_str());
     let why = match found {
         None => format!("{src} does not exist"),
         Some(found) if found.kind != PathKind::File => format!("{src} is not a file"),
         Some(found) => {
             // Each host gets its own directory, unless `flat` is set.
-            let (dest, below) = match (args.flat, args.dest.ends_with('/')) {
+            let (dest, relative) = match (args.flat, args.dest.ends_with('/')) {
                 (true, false) => (args.dest.as_str(), String::new()),
                 (true, true) => (args.dest.as_str(), file_name(&src).to_owned()),
                 (false, _) => {
-                    let below = format!("/{}/{}", input.host, src.trim_start_matches('/'));
-                    (args.dest.trim_end_matches('/'), below)
+                    let relative = format!("/{}/{}", input.host, src.trim_start_matches('/'));
+                    (args.dest.trim_end_matches('/'), relative)
                 }
             };
             // The host controls the expansion of `~` and `$NAME`, and often `src` itself.
-            if !stays_below(&below) {
+            if !stays_below(&relative) {
                 return Err(PlanError::failed(format!(
                     "cannot fetch {src}: its path leads out of {}; give an absolute `src`",
                     args.dest
                 )));
             }
-            let to = format!("{dest}{below}");
+            let to = format!("{dest}{relative}");
             let sha256 = found.sha256.clone().unwrap_or_default();
-            plan.fetched.push(Fetched { from, to, mode: None, what: FetchedKind::File(sha256) });
+            plan.fetched.push(FetchItem {
+                from,
+                to,
+                mode: None,
+                what: FetchItemKind::File(sha256),
+            });
             return Ok(plan);
         }
     };
     if args.fail_on_missing.unwrap_or(true) {
         return Err(PlanError::Failed(why));
     }
-    plan.say("msg", format!("{why}, not transferring, ignored"));
+    plan.set_result("msg", format!("{why}, not transferring, ignored"));
     Ok(plan)
 }
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::Observed;
+    use k3sup_rs_cluster::protocol::ReadResult;
     use serde_json::json;
 
     use super::super::tests::{file_facts, input, plan_with};
@@ -85,14 +91,14 @@ mod tests {
         {
             let mut input = input(json!({"src": src, "dest": "out/", "flat": flat}));
             input.host = host.to_owned();
-            let there = |_: &_| Observed::Path(Some(file_facts("aa", 0o600)));
-            let error = plan_with("fetch", &input, there).unwrap_err();
+            let observe_file = |_: &_| ReadResult::Path(Some(file_facts("aa", 0o600)));
+            let error = plan_with("fetch", &input, observe_file).unwrap_err();
             assert!(format!("{error:?}").contains("leads out of out/"), "{error:?}");
         }
     }
 
     #[test]
-    fn a_file_of_each_host_has_its_own_place() {
+    fn fetched_files_get_per_host_paths() {
         for (args, to) in [
             (json!({"src": "/etc/a", "dest": "out"}), "out/web1/etc/a"),
             (json!({"src": "/etc/a", "dest": "out/", "flat": "yes"}), "out/a"),
@@ -100,11 +106,13 @@ mod tests {
         ] {
             let mut input = input(args);
             input.host = "web1".to_owned();
-            let there = |_: &_| Observed::Path(Some(file_facts("aa", 0o600)));
-            let plan = plan_with("fetch", &input, there).unwrap();
+            let observe_file = |_: &_| ReadResult::Path(Some(file_facts("aa", 0o600)));
+            let plan = plan_with("fetch", &input, observe_file).unwrap();
             assert_eq!(plan.fetched[0].to, to);
         }
         let missing = input(json!({"src": "/a", "dest": "b", "fail_on_missing": false}));
-        assert!(plan_with("fetch", &missing, |_| Observed::Path(None)).unwrap().fetched.is_empty());
+        assert!(
+            plan_with("fetch", &missing, |_| ReadResult::Path(None)).unwrap().fetched.is_empty()
+        );
     }
 }

@@ -5,12 +5,14 @@ use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::{Attributes, file_keys, text};
-use super::diff::{Diff, Side};
-use super::paths::{file_name, parent, without_parents};
+use super::diff::{Diff, DiffSide};
+use super::paths::{file_name, normalize_path, parent};
 use super::times::seconds;
-use super::types::{Input, ModulePlan, PlanError, Spec, World, path_read, plain};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, path_read,
+};
 
-pub(super) static FILE: Spec = plain(
+pub(super) static FILE: ModuleSpec = module_spec(
     "file",
     file_keys![
         "path",
@@ -61,32 +63,32 @@ enum State {
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
     let path = text(args, &["path", "dest", "name"]).filter(|path| path.starts_with('/'));
-    path.map(|path| path_read(whole(path), false)).into_iter().collect()
+    path.map(|path| path_read(trim_trailing_slashes(path), false)).into_iter().collect()
 }
 
 /// Returns `path` without trailing slashes.
-fn whole(path: &str) -> &str {
+fn trim_trailing_slashes(path: &str) -> &str {
     match path.trim_end_matches('/') {
         "" if !path.is_empty() => "/",
         path => path,
     }
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let attributes = Attributes::of(input)?;
+    let attributes = Attributes::from_input(input)?;
     // An empty variable must not resolve to the root directory.
     match (args.path.is_empty(), args.state) {
         (true, Some(State::Absent)) => return Ok(ModulePlan::default()),
         (true, _) => return Err(PlanError::failed("`path` is empty")),
         (false, _) => {}
     }
-    let mut path = whole(&world.place(input, &args.path)?).to_owned();
-    let mut found = world.path(&path, false)?;
-    let state = args.state.unwrap_or(match found {
+    let mut path = trim_trailing_slashes(&world.expand_path(input, &args.path)?).to_owned();
+    let mut existing = world.path(&path, false)?;
+    let state = args.state.unwrap_or(match existing {
         _ if args.recurse => State::Directory,
-        Some(found) if found.kind == PathKind::Directory => State::Directory,
-        Some(found) if found.kind == PathKind::Link => State::Link,
+        Some(existing) if existing.kind == PathKind::Directory => State::Directory,
+        Some(existing) if existing.kind == PathKind::Link => State::Link,
         _ => State::File,
     });
     if args.recurse && state != State::Directory {
@@ -98,25 +100,25 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let mut plan = ModulePlan::default();
     match state {
         State::Absent => {
-            if let Some(found) = found {
-                remove(&mut plan, &path, found);
+            if let Some(existing) = existing {
+                remove(&mut plan, &path, existing);
             }
-            plan.say("path", path);
-            plan.say("state", "absent");
+            plan.set_result("path", path);
+            plan.set_result("state", "absent");
             return Ok(plan);
         }
-        State::Link => link(world, &mut plan, &args, &path, found)?,
-        State::Hard => hard(world, input, &mut plan, &args, &path, found)?,
+        State::Link => link(world, &mut plan, &args, &path, existing)?,
+        State::Hard => plan_hard_link(world, input, &mut plan, &args, &path, existing)?,
         State::File | State::Directory | State::Touch => {}
     }
     // Mode and owner apply to the link target, unless `follow` is false.
     if args.follow.unwrap_or(true) && !matches!(state, State::Link | State::Hard) {
-        (path, found) = world.followed(&path, false)?;
+        (path, existing) = world.resolve_links(&path, false)?;
     }
-    match (state, found) {
+    match (state, existing) {
         (State::Directory, None) => make_directory(&mut plan, &attributes, &path),
         (State::Touch, None) => touch(&mut plan, &attributes, &path),
-        (State::Directory, Some(found)) if found.kind != PathKind::Directory => {
+        (State::Directory, Some(existing)) if existing.kind != PathKind::Directory => {
             return Err(PlanError::failed(format!("{path} already exists and is not a directory")));
         }
         (State::File, None) => {
@@ -125,24 +127,26 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
                      `copy` to create one with content"
             )));
         }
-        (State::File, Some(found)) if found.kind == PathKind::Directory => {
+        (State::File, Some(existing)) if existing.kind == PathKind::Directory => {
             return Err(PlanError::failed(format!("{path} already exists and is a directory")));
         }
-        (State::Link, _) => own_link(world, &mut plan, &args, &attributes, &path, found)?,
-        (_, Some(found)) => attributes.correct(&mut plan, &path, found),
+        (State::Link, _) => {
+            set_link_attributes(world, &mut plan, &args, &attributes, &path, existing)?
+        }
+        (_, Some(existing)) => attributes.plan_correction(&mut plan, &path, existing),
         _ => {}
     }
-    if args.recurse && found.is_some() {
+    if args.recurse && existing.is_some() {
         for (below, facts) in world.tree(&path, false)?.iter().filter(|(below, _)| *below != path) {
-            attributes.correct(&mut plan, below, facts);
+            attributes.plan_correction(&mut plan, below, facts);
         }
     }
-    times(&mut plan, &args, state, &path, found)?;
-    plan.say(
+    times(&mut plan, &args, state, &path, existing)?;
+    plan.set_result(
         if matches!(state, State::Touch | State::Link | State::Hard) { "dest" } else { "path" },
         path,
     );
-    describe(&mut plan, &attributes, state, found);
+    describe(&mut plan, &attributes, state, existing);
     Ok(plan)
 }
 
@@ -151,18 +155,18 @@ fn describe(
     plan: &mut ModulePlan,
     attributes: &Attributes,
     state: State,
-    found: Option<&PathFacts>,
+    existing: Option<&PathFacts>,
 ) {
     let is_directory = state == State::Directory;
-    let mode = match (&attributes.mode, found) {
-        (Some(mode), Some(found)) => mode.apply(found.mode, is_directory),
-        (Some(mode), None) => mode.fresh(is_directory),
-        (None, Some(found)) => found.mode,
+    let mode = match (&attributes.mode, existing) {
+        (Some(mode), Some(existing)) => mode.apply(existing.mode, is_directory),
+        (Some(mode), None) => mode.for_new(is_directory),
+        (None, Some(existing)) => existing.mode,
         (None, None) if is_directory => 0o755,
         (None, None) => 0o644,
     };
-    plan.say("mode", format!("{mode:04o}"));
-    plan.say(
+    plan.set_result("mode", format!("{mode:04o}"));
+    plan.set_result(
         "state",
         match state {
             State::Directory => "directory",
@@ -171,24 +175,28 @@ fn describe(
             _ => "file",
         },
     );
-    if let Some(owner) = attributes.owner().or(found.map(|found| found.owner.clone())) {
-        plan.say("owner", owner);
+    if let Some(owner) = attributes.owner().or(existing.map(|existing| existing.owner.clone())) {
+        plan.set_result("owner", owner);
     }
-    if let Some(group) = attributes.group().or(found.map(|found| found.group.clone())) {
-        plan.say("group", group);
+    if let Some(group) = attributes.group().or(existing.map(|existing| existing.group.clone())) {
+        plan.set_result("group", group);
     }
 }
 
-fn remove(plan: &mut ModulePlan, path: &str, found: &PathFacts) {
-    let kind = format!("{:?}", found.kind).to_lowercase();
-    plan.diffs.push(Diff { path: path.to_owned(), before: Side::Note(kind), after: Side::Absent });
+fn remove(plan: &mut ModulePlan, path: &str, existing: &PathFacts) {
+    let kind = format!("{:?}", existing.kind).to_lowercase();
+    plan.diffs.push(Diff {
+        path: path.to_owned(),
+        before: DiffSide::Note(kind),
+        after: DiffSide::Absent,
+    });
     plan.change(Change::Remove { path: path.to_owned() }, format!("{path} exists"));
 }
 
 fn make_directory(plan: &mut ModulePlan, attributes: &Attributes, path: &str) {
     let change = Change::MakeDirectory {
         path: path.to_owned(),
-        mode: attributes.mode.as_ref().map_or(0o755, |mode| mode.fresh(true)),
+        mode: attributes.mode.as_ref().map_or(0o755, |mode| mode.for_new(true)),
         owner: attributes.owner(),
         group: attributes.group(),
     };
@@ -200,7 +208,7 @@ fn touch(plan: &mut ModulePlan, attributes: &Attributes, path: &str) {
     let change = Change::PutFile {
         path: path.to_owned(),
         content: FileContent::Bytes(bytes::Bytes::new()),
-        mode: attributes.mode.as_ref().map_or(0o644, |mode| mode.fresh(false)),
+        mode: attributes.mode.as_ref().map_or(0o644, |mode| mode.for_new(false)),
         owner: attributes.owner(),
         group: attributes.group(),
         backup: false,
@@ -211,41 +219,41 @@ fn touch(plan: &mut ModulePlan, attributes: &Attributes, path: &str) {
 }
 
 fn link(
-    world: &World,
+    world: &HostState,
     plan: &mut ModulePlan,
     args: &Args,
     path: &str,
-    found: Option<&PathFacts>,
+    existing: Option<&PathFacts>,
 ) -> Result<(), PlanError> {
     let Some(target) = &args.src else {
-        if found.is_some_and(|found| found.kind == PathKind::Link) {
+        if existing.is_some_and(|existing| existing.kind == PathKind::Link) {
             return Ok(());
         }
         return Err(PlanError::failed("a link requires `src`, its target"));
     };
-    plan.say("src", target.as_str());
-    let reason = match found {
-        Some(found) if found.target.as_ref() == Some(target) => return Ok(()),
+    plan.set_result("src", target.as_str());
+    let reason = match existing {
+        Some(existing) if existing.target.as_ref() == Some(target) => return Ok(()),
         None => format!("{path} does not exist"),
-        Some(found) if found.kind != PathKind::Link => {
+        Some(existing) if existing.kind != PathKind::Link => {
             if !args.force {
                 let why =
                     format!("{path} exists and is not a link; set `force: true` to replace it");
                 return Err(PlanError::failed(why));
             }
-            if found.kind == PathKind::Directory && world.tree(path, false)?.len() > 1 {
+            if existing.kind == PathKind::Directory && world.tree(path, false)?.len() > 1 {
                 return Err(PlanError::failed(format!("{path} is a non-empty directory")));
             }
             plan.changes.push(Change::Remove { path: path.to_owned() });
             format!("{path} is not a link")
         }
-        Some(found) => format!(
+        Some(existing) => format!(
             "{path} points to {}, should point to {target}",
-            found.target.as_deref().unwrap_or("nothing")
+            existing.target.as_deref().unwrap_or("nothing")
         ),
     };
     if !args.force {
-        let end = end_of(path, target);
+        let end = resolve_link_target(path, target);
         if !target.contains("..") && world.path(&end, false)?.is_none() {
             let why = format!("{end} does not exist; set `force: true` to create the link anyway");
             return Err(PlanError::failed(why));
@@ -257,25 +265,28 @@ fn link(
 
 /// Sets the mode and owner of the future target of the link at `path`, or of the link itself if
 /// `follow` is false.
-fn own_link(
-    world: &World,
+fn set_link_attributes(
+    world: &HostState,
     plan: &mut ModulePlan,
     args: &Args,
     attributes: &Attributes,
     path: &str,
-    found: Option<&PathFacts>,
+    existing: Option<&PathFacts>,
 ) -> Result<(), PlanError> {
     let (owner, group) = (attributes.owner(), attributes.group());
     if attributes.mode.is_none() && owner.is_none() && group.is_none() {
         return Ok(());
     }
     if args.follow.unwrap_or(true) {
-        let end = args.src.as_ref().map_or_else(|| path.to_owned(), |target| end_of(path, target));
-        if let (end, Some(facts)) = world.followed(&without_parents(end), false)? {
-            attributes.correct(plan, &end, facts);
+        let end = args
+            .src
+            .as_ref()
+            .map_or_else(|| path.to_owned(), |target| resolve_link_target(path, target));
+        if let (end, Some(facts)) = world.resolve_links(&normalize_path(end), false)? {
+            attributes.plan_correction(plan, &end, facts);
         }
-    } else if let Some(found) = found.filter(|_| plan.changes.is_empty()) {
-        attributes.correct(plan, path, found);
+    } else if let Some(existing) = existing.filter(|_| plan.changes.is_empty()) {
+        attributes.plan_correction(plan, path, existing);
     } else {
         plan.changes.push(Change::SetAttributes {
             path: path.to_owned(),
@@ -288,7 +299,7 @@ fn own_link(
 }
 
 /// Resolves `target` relative to a link at `path`.
-fn end_of(path: &str, target: &str) -> String {
+fn resolve_link_target(path: &str, target: &str) -> String {
     if target.starts_with('/') {
         target.to_owned()
     } else {
@@ -296,31 +307,31 @@ fn end_of(path: &str, target: &str) -> String {
     }
 }
 
-fn hard(
-    world: &World,
-    input: &Input,
+fn plan_hard_link(
+    world: &HostState,
+    input: &ModuleInput,
     plan: &mut ModulePlan,
     args: &Args,
     path: &str,
-    found: Option<&PathFacts>,
+    existing: Option<&PathFacts>,
 ) -> Result<(), PlanError> {
     let Some(target) = &args.src else {
         return Err(PlanError::failed("a hard link requires `src`, the file to link to"));
     };
-    let target = world.place(input, target)?;
+    let target = world.expand_path(input, target)?;
     let Some(file) = world.path(&target, false)? else {
         return Err(PlanError::failed(format!("{target} does not exist")));
     };
-    plan.say("src", target.as_str());
-    let reason = match found {
+    plan.set_result("src", target.as_str());
+    let reason = match existing {
         None => format!("{path} does not exist"),
-        Some(found)
-            if (found.inode.number, found.inode.device)
+        Some(existing)
+            if (existing.inode.number, existing.inode.device)
                 == (file.inode.number, file.inode.device) =>
         {
             return Ok(());
         }
-        Some(found) if found.kind != PathKind::Link && !args.force => {
+        Some(existing) if existing.kind != PathKind::Link && !args.force => {
             let why = format!("{path} is a different file; set `force: true` to replace it");
             return Err(PlanError::failed(why));
         }
@@ -336,10 +347,10 @@ fn times(
     args: &Args,
     state: State,
     path: &str,
-    found: Option<&PathFacts>,
+    existing: Option<&PathFacts>,
 ) -> Result<(), PlanError> {
     let wanted = |text: &Option<String>, format: &Option<String>| match text.as_deref() {
-        None if state == State::Touch && found.is_some() => Ok(Some(0)),
+        None if state == State::Touch && existing.is_some() => Ok(Some(0)),
         None | Some("preserve") => Ok(None),
         Some("now") => Ok(Some(0)),
         Some(text) => {
@@ -352,8 +363,8 @@ fn times(
     let is = |wanted: Option<u64>, now: i64| {
         wanted.is_none_or(|wanted| wanted != 0 && i64::try_from(wanted) == Ok(now / 1_000_000_000))
     };
-    let same = found.map_or(modified.is_none() && accessed.is_none(), |found| {
-        is(modified, found.inode.modified_ns) && is(accessed, found.inode.accessed_ns)
+    let same = existing.map_or(modified.is_none() && accessed.is_none(), |existing| {
+        is(modified, existing.inode.modified_ns) && is(accessed, existing.inode.accessed_ns)
     });
     if !same {
         let change = Change::SetTimes { path: path.to_owned(), accessed, modified };
@@ -363,5 +374,9 @@ fn times(
 }
 
 fn note(path: &str, after: &str) -> Diff {
-    Diff { path: path.to_owned(), before: Side::Absent, after: Side::Note(after.to_owned()) }
+    Diff {
+        path: path.to_owned(),
+        before: DiffSide::Absent,
+        after: DiffSide::Note(after.to_owned()),
+    }
 }

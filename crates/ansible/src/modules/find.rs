@@ -1,20 +1,22 @@
 //! The `find` module: finds files by name, age, size and content.
 
-use k3sup_rs_cluster::protocol::{Observed, PathFacts, PathKind, Read};
+use k3sup_rs_cluster::protocol::{PathFacts, PathKind, Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 
 use super::args::text;
-use super::coerce::Lenient;
+use super::coerce::CoercingDeserializer;
 use super::edit::file_read;
 use super::mode::Mode;
 use super::paths::file_name;
-use super::stat::described;
+use super::stat::stat_fields;
 use super::tree::DEPTH_MAX;
-use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
-use crate::pattern::{Flags, Pattern};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
+};
+use crate::pattern::{Pattern, RegexFlags};
 
-pub(super) static FIND: Spec = plain(
+pub(super) static FIND: ModuleSpec = module_spec(
     "find",
     &[
         "paths",
@@ -59,7 +61,7 @@ struct Args {
     contains: Option<String>,
     #[serde(default)]
     read_whole_file: bool,
-    file_type: Option<Kind>,
+    file_type: Option<FileTypeFilter>,
     age: Option<String>,
     age_stamp: Option<String>,
     size: Option<String>,
@@ -83,7 +85,7 @@ struct Args {
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Kind {
+enum FileTypeFilter {
     Any,
     Directory,
     File,
@@ -106,13 +108,15 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     if text(args, &["age"]).is_some() {
         return Vec::new();
     }
-    let Ok(args) = Args::deserialize(Lenient(args.clone().into())) else { return Vec::new() };
+    let Ok(args) = Args::deserialize(CoercingDeserializer(args.clone().into())) else {
+        return Vec::new();
+    };
     let full = args.paths.iter().filter(|path| path.starts_with('/'));
     full.map(|path| args.read(path)).collect()
 }
 
 /// The criteria that a file must match.
-struct Wanted {
+struct FindCriteria {
     patterns: Vec<Pattern>,
     excludes: Vec<Pattern>,
     contains: Option<Pattern>,
@@ -121,33 +125,33 @@ struct Wanted {
     now_ns: i64,
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let names = |texts: &[String]| -> Result<Vec<Pattern>, PlanError> {
         let read = |text: &String| {
             let text = if args.use_regex { format!("^(?:{text})") } else { shell_pattern(text) };
-            Pattern::new(&text, Flags::default())
+            Pattern::new(&text, RegexFlags::default())
         };
         texts.iter().map(read).collect::<Result<_, _>>().map_err(PlanError::Failed)
     };
     let now_ms = if args.age.is_some() { world.facts()?.clock_unix_ms } else { 0 };
     let contains = args.contains.as_ref().map(|text| {
         let text = if args.read_whole_file { text.clone() } else { format!("(?m)^(?:{text})") };
-        Pattern::new(&text, Flags::default())
+        Pattern::new(&text, RegexFlags::default())
     });
-    let wanted = Wanted {
+    let wanted = FindCriteria {
         patterns: names(&args.patterns)?,
         excludes: names(&args.excludes)?,
         contains: contains.transpose().map_err(PlanError::Failed)?,
         age: args
             .age
             .as_deref()
-            .map(|age| amount(age, "smhdw", &[1, 60, 3600, 86_400, 604_800]))
+            .map(|age| parse_with_unit(age, "smhdw", &[1, 60, 3600, 86_400, 604_800]))
             .transpose()?,
         size: args
             .size
             .as_deref()
-            .map(|size| amount(size, "bkmgt", &[1, 1 << 10, 1 << 20, 1 << 30, 1 << 40]))
+            .map(|size| parse_with_unit(size, "bkmgt", &[1, 1 << 10, 1 << 20, 1 << 30, 1 << 40]))
             .transpose()?,
         now_ns: i64::try_from(now_ms).unwrap_or(i64::MAX).saturating_mul(1_000_000),
     };
@@ -155,11 +159,11 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let mut examined = 0_usize;
     let mut skipped = Map::new();
     for path in &args.paths {
-        let root = world.place(input, path)?;
+        let root = world.expand_path(input, path)?;
         let root = root.trim_end_matches('/');
         let tree = match world.get(&args.read(if root.is_empty() { "/" } else { root }))? {
-            Observed::Tree(tree) => tree.as_deref().unwrap_or_default(),
-            other => return Err(odd(other)),
+            ReadResult::Tree(tree) => tree.as_deref().unwrap_or_default(),
+            other => return Err(unexpected_response(other)),
         };
         if tree.first().is_none_or(|(_, facts)| facts.kind != PathKind::Directory) {
             skipped.insert(path.clone(), format!("'{path}' is not a directory").into());
@@ -182,55 +186,55 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     }
     let mut files = Vec::new();
     for (path, facts) in found {
-        let mut said = described(path, facts);
-        said.remove("exists");
+        let mut entry = stat_fields(path, facts);
+        entry.remove("exists");
         if args.get_checksum
             && facts.kind == PathKind::File
-            && let Observed::Text(sum) = world.get(&args.digest(path))?
+            && let ReadResult::Text(sum) = world.get(&args.digest(path))?
         {
-            said.insert("checksum".to_owned(), sum.as_str().into());
+            entry.insert("checksum".to_owned(), sum.as_str().into());
         }
-        files.push(Json::Object(said));
+        files.push(Json::Object(entry));
     }
     let mut plan = ModulePlan::default();
-    plan.say("matched", files.len());
-    plan.say("files", files);
-    plan.say("examined", examined);
+    plan.set_result("matched", files.len());
+    plan.set_result("files", files);
+    plan.set_result("examined", examined);
     let all = skipped.is_empty();
     let message = "Not all paths examined, check warnings for details";
-    plan.say("msg", if all { "All paths examined" } else { message });
-    plan.say("skipped_paths", json!(skipped));
+    plan.set_result("msg", if all { "All paths examined" } else { message });
+    plan.set_result("skipped_paths", json!(skipped));
     Ok(plan)
 }
 
 /// Returns the files in `found` whose content matches `pattern`.
 fn containing<'a>(
-    world: &World,
+    world: &HostState,
     found: &[(&'a str, &'a PathFacts)],
     pattern: &Pattern,
 ) -> Result<Vec<(&'a str, &'a PathFacts)>, PlanError> {
     let files = || found.iter().filter(|(_, facts)| facts.kind == PathKind::File);
     world.need(files().map(|(path, _)| file_read(path)))?;
-    let mut kept = Vec::new();
+    let mut matching = Vec::new();
     for (path, facts) in files() {
         // Unreadable files do not match.
-        if let Some(Observed::File(Some(bytes))) = world.peek(&file_read(path))
+        if let Some(ReadResult::File(Some(bytes))) = world.peek(&file_read(path))
             && pattern.matches(&String::from_utf8_lossy(bytes)).map_err(PlanError::Failed)?
         {
-            kept.push((*path, *facts));
+            matching.push((*path, *facts));
         }
     }
-    Ok(kept)
+    Ok(matching)
 }
 
-impl Wanted {
+impl FindCriteria {
     fn fits(&self, args: &Args, path: &str, facts: &PathFacts) -> Result<bool, PlanError> {
         let name = file_name(path);
-        let is_kind = match args.file_type.unwrap_or(Kind::File) {
-            Kind::Any => true,
-            Kind::Directory => facts.kind == PathKind::Directory,
-            Kind::File => facts.kind == PathKind::File,
-            Kind::Link => facts.kind == PathKind::Link,
+        let is_kind = match args.file_type.unwrap_or(FileTypeFilter::File) {
+            FileTypeFilter::Any => true,
+            FileTypeFilter::Directory => facts.kind == PathKind::Directory,
+            FileTypeFilter::File => facts.kind == PathKind::File,
+            FileTypeFilter::Link => facts.kind == PathKind::Link,
         };
         if !is_kind || (name.starts_with('.') && !args.hidden) {
             return Ok(false);
@@ -272,7 +276,7 @@ impl Wanted {
 
 /// Parses an integer with an optional suffix from `units`, whose multipliers are in `each`: `-3d`
 /// as seconds, `10m` as bytes.
-fn amount(text: &str, units: &str, each: &[i64]) -> Result<i64, PlanError> {
+fn parse_with_unit(text: &str, units: &str, each: &[i64]) -> Result<i64, PlanError> {
     let text = text.trim().to_lowercase();
     let unit = text.chars().last().and_then(|last| units.find(last));
     let number = if unit.is_some() { text.get(..text.len() - 1) } else { Some(text.as_str()) };
@@ -324,7 +328,10 @@ mod tests {
     #[test]
     fn names_are_matched_as_a_shell_does() {
         let is = |glob: &str, name: &str| {
-            Pattern::new(&shell_pattern(glob), Flags::default()).unwrap().matches(name).unwrap()
+            Pattern::new(&shell_pattern(glob), RegexFlags::default())
+                .unwrap()
+                .matches(name)
+                .unwrap()
         };
         for (glob, name, matched) in [
             ("*.log", "a.log", true),
@@ -337,8 +344,8 @@ mod tests {
         ] {
             assert_eq!(is(glob, name), matched, "{glob} {name}");
         }
-        assert_eq!(amount("-2d", "smhdw", &[1, 60, 3600, 86_400, 604_800]), Ok(-172_800));
-        assert_eq!(amount("10k", "bkmgt", &[1, 1024]), Ok(10_240));
-        assert!(amount("x", "b", &[1]).is_err());
+        assert_eq!(parse_with_unit("-2d", "smhdw", &[1, 60, 3600, 86_400, 604_800]), Ok(-172_800));
+        assert_eq!(parse_with_unit("10k", "bkmgt", &[1, 1024]), Ok(10_240));
+        assert!(parse_with_unit("x", "b", &[1]).is_err());
     }
 }

@@ -2,10 +2,12 @@
 
 use serde::Deserialize;
 
-use super::tools::{ask, run, text};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
+use super::host_commands::{query_command, run, text};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+};
 
-pub(super) static FIREWALLD: Spec = plain(
+pub(super) static FIREWALLD: ModuleSpec = module_spec(
     "firewalld",
     &[
         "service",
@@ -24,7 +26,7 @@ pub(super) static FIREWALLD: Spec = plain(
         "timeout",
     ],
     &["state"],
-    nothing_to_see,
+    no_reads,
     plan,
 );
 
@@ -59,10 +61,10 @@ enum State {
     Absent,
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let wanted = matches!(args.state, State::Enabled | State::Present);
-    let things = [
+    let rules = [
         ("service", &args.service),
         ("port", &args.port),
         ("protocol", &args.protocol),
@@ -72,14 +74,14 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         ("icmp-block", &args.icmp_block),
     ];
     // Each entry is the option name, its value, and whether it should be enabled.
-    let mut things: Vec<(&str, Option<&str>, bool)> = things
+    let mut rules: Vec<(&str, Option<&str>, bool)> = rules
         .into_iter()
         .filter_map(|(name, value)| value.as_deref().map(|value| (name, Some(value), wanted)))
         .collect();
     if let Some(masquerade) = args.masquerade {
-        things.push(("masquerade", None, masquerade == wanted));
+        rules.push(("masquerade", None, masquerade == wanted));
     }
-    if let Some((_, Some(port), _)) = things.iter().find(|(name, ..)| *name == "port")
+    if let Some((_, Some(port), _)) = rules.iter().find(|(name, ..)| *name == "port")
         && !port.contains('/')
     {
         return Err(PlanError::failed(format!(
@@ -89,21 +91,22 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let mut plan = ModulePlan::default();
     let zone = args.zone.as_ref().map(|zone| format!("--zone={zone}"));
     // A rule that is not permanent takes effect immediately.
-    let places = [(args.permanent, "--permanent"), (args.immediate || !args.permanent, "")];
-    if things.is_empty() {
+    let scopes = [(args.permanent, "--permanent"), (args.immediate || !args.permanent, "")];
+    if rules.is_empty() {
         return zones(world, plan, &args);
     }
-    for (_, place) in places.iter().filter(|(counts, _)| *counts) {
+    for (_, scope) in scopes.iter().filter(|(applies, _)| *applies) {
         let program =
-            if args.offline && !place.is_empty() { "firewall-offline-cmd" } else { "firewall-cmd" };
-        let place = Some(*place).filter(|place| !place.is_empty() && program == "firewall-cmd");
-        let head: Vec<&str> = [program].into_iter().chain(place).chain(zone.as_deref()).collect();
-        for (name, value, wanted) in &things {
-            let option = |verb: &str| match value {
-                Some(value) => format!("--{verb}-{name}={value}"),
-                None => format!("--{verb}-{name}"),
+            if args.offline && !scope.is_empty() { "firewall-offline-cmd" } else { "firewall-cmd" };
+        let scope = Some(*scope).filter(|scope| !scope.is_empty() && program == "firewall-cmd");
+        let head: Vec<&str> = [program].into_iter().chain(scope).chain(zone.as_deref()).collect();
+        for (name, value, wanted) in &rules {
+            let option = |action: &str| match value {
+                Some(value) => format!("--{action}-{name}={value}"),
+                None => format!("--{action}-{name}"),
             };
-            let output = world.output(&ask(&[&head[..], &[&option("query")]].concat()))?;
+            let output =
+                world.output(&query_command(&[&head[..], &[&option("query")]].concat()))?;
             // Exit status 1 means "no". A higher status is an error.
             if output.status > 1 {
                 return Err(PlanError::Failed(text(&output.stderr)));
@@ -112,11 +115,11 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             if is == *wanted {
                 continue;
             }
-            let verb = if *wanted { "add" } else { "remove" };
+            let action = if *wanted { "add" } else { "remove" };
             let limit = format!("--timeout={}", args.timeout);
-            let limit = (args.timeout > 0 && place.is_none() && *wanted).then_some(limit.as_str());
+            let limit = (args.timeout > 0 && scope.is_none() && *wanted).then_some(limit.as_str());
             let shown = value.unwrap_or_default();
-            let option = option(verb);
+            let option = option(action);
             let argv = [&head[..], &[&option], limit.as_slice()].concat();
             let what = if is { "lets" } else { "does not let" };
             plan.change(run(&argv), format!("the firewall {what} {name} {shown} through"));
@@ -126,11 +129,12 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
 }
 
 /// Creates or deletes a zone.
-fn zones(world: &World, mut plan: ModulePlan, args: &Args) -> Result<ModulePlan, PlanError> {
+fn zones(world: &HostState, mut plan: ModulePlan, args: &Args) -> Result<ModulePlan, PlanError> {
     let (Some(zone), State::Present | State::Absent) = (&args.zone, args.state) else {
         return Err(PlanError::failed("no service, port or other firewall rule is specified"));
     };
-    let zones = world.said(&["firewall-cmd", "--permanent", "--get-zones"])?.unwrap_or_default();
+    let zones =
+        world.command_stdout(&["firewall-cmd", "--permanent", "--get-zones"])?.unwrap_or_default();
     let is = zones.split_whitespace().any(|known| known == zone);
     let wanted = args.state == State::Present;
     if is != wanted {
@@ -144,19 +148,19 @@ fn zones(world: &World, mut plan: ModulePlan, args: &Args) -> Result<ModulePlan,
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::{Change, Observed, Output, Read};
+    use k3sup_rs_cluster::protocol::{Change, Output, Read, ReadResult};
     use serde_json::json;
 
     use super::super::tests::{input, plan_with};
 
     #[test]
-    fn a_port_is_opened_now_and_for_good_where_it_is_closed() {
+    fn port_is_opened_only_in_scopes_where_it_is_closed() {
         let args = json!({"port": "6443/tcp", "zone": "internal", "state": "enabled",
                           "permanent": true, "immediate": true});
         let plan = plan_with("firewalld", &input(args), |read| match read {
             Read::Command(spec) => {
                 let open = spec.argv.iter().any(|word| word == "--permanent");
-                Observed::Output(Output { status: i32::from(!open), ..Output::default() })
+                ReadResult::Output(Output { status: i32::from(!open), ..Output::default() })
             }
             other => panic!("{other:?}"),
         });

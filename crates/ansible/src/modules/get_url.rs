@@ -1,21 +1,26 @@
 //! The `get_url` module: downloads a file to the host.
 
-use k3sup_rs_cluster::protocol::{Change, Done, Observed, PathKind, Read, Save};
+use k3sup_rs_cluster::protocol::{
+    Change, ChangeResult, DownloadTarget, PathKind, Read, ReadResult,
+};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::{Attributes, text};
-use super::http::{Connection, http_date, http_keys};
+use super::http::{HttpArgs, http_date, http_keys};
 use super::paths::file_name;
-use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, path_read, plain};
-use super::uri::say_answer;
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, path_read,
+    unexpected_response,
+};
+use super::uri::set_response_fields;
 
 /// The default request timeout, in seconds.
 const TIMEOUT_SECONDS_DEFAULT: u64 = 10;
 
-pub(super) static GET_URL: Spec = Spec {
+pub(super) static GET_URL: ModuleSpec = ModuleSpec {
     conclude,
-    ..plain(
+    ..module_spec(
         "get_url",
         http_keys!["dest", "backup", "checksum", "tmp_dest"],
         &["url", "dest"],
@@ -38,26 +43,26 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     dest.map(|dest| path_read(dest.trim_end_matches('/'), true)).into_iter().collect()
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let connection: Connection = input.decode()?;
-    let attributes = Attributes::of(input)?;
-    let dest = world.place(input, &args.dest)?;
-    let (path, found) = world.followed(dest.trim_end_matches('/'), true)?;
+    let connection: HttpArgs = input.decode()?;
+    let attributes = Attributes::from_input(input)?;
+    let dest = world.expand_path(input, &args.dest)?;
+    let (path, found) = world.resolve_links(dest.trim_end_matches('/'), true)?;
     let is_directory = found.is_some_and(|found| found.kind == PathKind::Directory);
     let found = found.filter(|_| !is_directory);
     let mut request = connection.get(input, world, &connection.url)?;
     request.timeout_ms = connection.timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT) * 1000;
     let mut plan = ModulePlan::default();
-    plan.say("dest", dest.as_str());
-    plan.say("url", request.url.as_str());
+    plan.set_result("dest", dest.as_str());
+    plan.set_result("url", request.url.as_str());
     let digest = digest(input, world, &connection, &args.checksum)?;
     if let (Some(found), false) = (found, connection.force) {
         let same = if let Some((algorithm, wanted)) = &digest {
             let read = Read::Digest { path: path.clone(), algorithm: algorithm.clone() };
             match world.get(&read)? {
-                Observed::Text(is) => is == wanted,
-                other => return Err(odd(other)),
+                ReadResult::Text(is) => is == wanted,
+                other => return Err(unexpected_response(other)),
             }
         } else {
             let since = http_date(found.inode.modified_ns);
@@ -65,17 +70,17 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             false
         };
         if same {
-            attributes.correct(&mut plan, &path, found);
-            plan.say("msg", "file already exists");
+            attributes.plan_correction(&mut plan, &path, found);
+            plan.set_result("msg", "file already exists");
             return Ok(plan);
         }
     }
-    request.save = Some(Save {
+    request.save = Some(DownloadTarget {
         path: if is_directory { format!("{path}/") } else { path.clone() },
         digest,
         mode: attributes.mode.as_ref().map(|mode| match found {
             Some(found) => mode.apply(found.mode, false),
-            None => mode.fresh(false),
+            None => mode.for_new(false),
         }),
         owner: attributes.owner(),
         group: attributes.group(),
@@ -88,7 +93,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     };
     plan.change(Change::Http(Box::new(request)), reason);
     if let Some(found) = found {
-        attributes.correct(&mut plan, &path, found);
+        attributes.plan_correction(&mut plan, &path, found);
     }
     Ok(plan)
 }
@@ -96,9 +101,9 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
 /// Parses `checksum` into an algorithm and a hash. It is a prefix such as `sha256:` followed by a
 /// hash or the URL of a checksum file.
 fn digest(
-    input: &Input,
-    world: &World,
-    connection: &Connection,
+    input: &ModuleInput,
+    world: &HostState,
+    connection: &HttpArgs,
     checksum: &str,
 ) -> Result<Option<(String, String)>, PlanError> {
     if checksum.is_empty() {
@@ -111,18 +116,18 @@ fn digest(
     let hash = if ["http://", "https://"].iter().any(|scheme| hash.starts_with(scheme)) {
         let mut request = connection.get(input, world, hash)?;
         request.timeout_ms = connection.timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT) * 1000;
-        let answer = match world.get(&Read::Http(Box::new(request)))? {
-            Observed::Http(answer) => answer,
-            other => return Err(odd(other)),
+        let response = match world.get(&Read::Http(Box::new(request)))? {
+            ReadResult::Http(response) => response,
+            other => return Err(unexpected_response(other)),
         };
-        if answer.status != 200 {
-            let why = format!("cannot read {hash}: {} {}", answer.status, answer.reason);
+        if response.status != 200 {
+            let why = format!("cannot read {hash}: {} {}", response.status, response.reason);
             return Err(PlanError::Failed(why));
         }
         let url = connection.url.split(['?', '#']).next().unwrap_or_default();
         let name = if url.ends_with('/') { "index.html" } else { file_name(url) };
-        let sums = String::from_utf8_lossy(&answer.body);
-        let Some(found) = listed(&sums, name) else {
+        let sums = String::from_utf8_lossy(&response.body);
+        let Some(found) = find_checksum(&sums, name) else {
             return Err(PlanError::failed(format!("{hash} has no checksum for `{name}`")));
         };
         found.to_owned()
@@ -139,7 +144,7 @@ fn digest(
 
 /// Finds the hash of `name` in a checksum file in `sha256sum` or BSD format. A file with a single
 /// word is the hash itself.
-fn listed<'a>(sums: &'a str, name: &str) -> Option<&'a str> {
+fn find_checksum<'a>(sums: &'a str, name: &str) -> Option<&'a str> {
     let words: Vec<&str> = sums.split_whitespace().take(2).collect();
     if let [only] = words.as_slice() {
         return Some(only);
@@ -154,32 +159,32 @@ fn listed<'a>(sums: &'a str, name: &str) -> Option<&'a str> {
     })
 }
 
-fn conclude(_: &Input, result: &mut Map<String, Json>, done: &[Done]) {
-    let answer = done.iter().find_map(|done| match done {
-        Done::Http(answer) => Some(answer),
+fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
+    let response = done.iter().find_map(|done| match done {
+        ChangeResult::Http(response) => Some(response),
         _ => None,
     });
-    let Some(answer) = answer else { return };
-    let mut said = Map::new();
-    say_answer(&mut said, answer);
+    let Some(response) = response else { return };
+    let mut fields = Map::new();
+    set_response_fields(&mut fields, response);
     for key in ["elapsed", "msg", "url"] {
-        result.insert(key.to_owned(), said.remove(key).unwrap_or_default());
+        result.insert(key.to_owned(), fields.remove(key).unwrap_or_default());
     }
-    result.insert("status_code".to_owned(), answer.status.into());
-    result.insert("changed".to_owned(), (answer.changed || done.len() > 1).into());
-    if let Some(path) = &answer.path {
+    result.insert("status_code".to_owned(), response.status.into());
+    result.insert("changed".to_owned(), (response.changed || done.len() > 1).into());
+    if let Some(path) = &response.path {
         result.insert("dest".to_owned(), path.as_str().into());
-        result.insert("size".to_owned(), answer.size.into());
-        result.insert("checksum_src".to_owned(), answer.sha1.clone().into());
+        result.insert("size".to_owned(), response.size.into());
+        result.insert("checksum_src".to_owned(), response.sha1.clone().into());
         result.insert("state".to_owned(), "file".into());
     }
-    if !matches!(answer.status, 200 | 304) {
-        let why = if answer.status == -1 {
-            answer.reason.clone()
+    if !matches!(response.status, 200 | 304) {
+        let why = if response.status == -1 {
+            response.reason.clone()
         } else {
-            format!("Request failed: {} {}", answer.status, answer.reason)
+            format!("Request failed: {} {}", response.status, response.reason)
         };
-        result.insert("response".to_owned(), answer.reason.as_str().into());
+        result.insert("response".to_owned(), response.reason.as_str().into());
         result.insert("msg".to_owned(), why.into());
         result.insert("failed".to_owned(), true.into());
     }
@@ -187,10 +192,10 @@ fn conclude(_: &Input, result: &mut Map<String, Json>, done: &[Done]) {
 
 #[cfg(test)]
 mod tests {
-    use super::listed;
+    use super::find_checksum;
 
     #[test]
-    fn a_checksum_is_found_in_lists_of_all_kinds() {
+    fn checksums_are_found_in_all_file_formats() {
         for (sums, found) in [
             ("aa\n", Some("aa")),
             ("bb  other\naa  tool\n", Some("aa")),
@@ -199,7 +204,7 @@ mod tests {
             ("SHA256 (other) = bb\nSHA256 (tool) = aa\n", Some("aa")),
             ("bb  other\ncc  tool2\n", None),
         ] {
-            assert_eq!(listed(sums, "tool"), found, "{sums}");
+            assert_eq!(find_checksum(sums, "tool"), found, "{sums}");
         }
     }
 }

@@ -4,10 +4,10 @@ use k3sup_rs_cluster::protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::tools::{ask, text};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
+use super::host_commands::{query_command, text};
+use super::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec};
 
-pub(super) static GETENT: Spec = plain(
+pub(super) static GETENT: ModuleSpec = module_spec(
     "getent",
     &["database", "key", "service", "split", "fail_key"],
     &["database"],
@@ -24,22 +24,22 @@ struct Args {
     fail_key: Option<bool>,
 }
 
-fn question(args: &Args) -> Read {
+fn getent_read(args: &Args) -> Read {
     let mut argv = vec!["getent"];
     argv.extend(args.service.iter().flat_map(|service| ["-s", service]));
     argv.push(&args.database);
     argv.extend(args.key.as_deref());
-    ask(&argv)
+    query_command(&argv)
 }
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
-    let args = Args::deserialize(super::coerce::Lenient(args.clone().into()));
-    args.iter().map(question).collect()
+    let args = Args::deserialize(super::coerce::CoercingDeserializer(args.clone().into()));
+    args.iter().map(getent_read).collect()
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let output = world.output(&question(&args))?;
+    let output = world.output(&getent_read(&args))?;
     let mut entries = Map::new();
     let key = args.key.as_deref().unwrap_or_default();
     match output.status {
@@ -68,6 +68,6 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     }
     let mut plan = ModulePlan::default();
     plan.facts.insert(format!("getent_{}", args.database), Json::Object(entries));
-    plan.say("ansible_facts", Json::Object(plan.facts.clone()));
+    plan.set_result("ansible_facts", Json::Object(plan.facts.clone()));
     Ok(plan)
 }

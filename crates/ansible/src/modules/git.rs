@@ -1,11 +1,13 @@
 //! The `git` module: checks out a version of a repository, using the host's git.
 
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done};
+use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::tools::{outputs, text, work};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
+use super::host_commands::{change_command, outputs, text};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+};
 
 /// The checkout script. Its arguments are the repository, directory, version, remote name and
 /// depth, then a flag (`1` for on) for each of clone, update, force, submodules, bare and single
@@ -69,9 +71,9 @@ fi
 printf '%s\n%s\n' "$before" "$(git rev-parse HEAD)"
 "#;
 
-pub(super) static GIT: Spec = Spec {
+pub(super) static GIT: ModuleSpec = ModuleSpec {
     conclude,
-    ..plain(
+    ..module_spec(
         "git",
         &[
             "repo",
@@ -92,7 +94,7 @@ pub(super) static GIT: Spec = Spec {
             "single_branch",
         ],
         &["repo|name"],
-        nothing_to_see,
+        no_reads,
         plan,
     )
 };
@@ -122,11 +124,11 @@ struct Args {
     single_branch: bool,
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let clone = args.clone.unwrap_or(true);
     let dest = match &args.dest {
-        Some(dest) => world.place(input, dest)?,
+        Some(dest) => world.expand_path(input, dest)?,
         None if clone => return Err(PlanError::failed("`dest` is missing")),
         None => "/nonexistent".to_owned(),
     };
@@ -151,7 +153,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     ];
     let mut ssh = "ssh -o BatchMode=yes".to_owned();
     if let Some(key) = &args.key_file {
-        let key = world.place(input, key)?;
+        let key = world.expand_path(input, key)?;
         ssh = format!("{ssh} -o IdentitiesOnly=yes -i {}", shell_words::quote(&key));
     }
     if args.accept_newhostkey {
@@ -162,20 +164,20 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     if let Some(more) = &args.ssh_opts {
         ssh = format!("{ssh} {more}");
     }
-    let own =
+    let defaults =
         [("GIT_SSH_COMMAND", ssh), ("GIT_TERMINAL_PROMPT", "0".into()), ("LC_ALL", "C".into())];
-    let own = own.into_iter().map(|(name, value)| (name.to_owned(), value));
-    let env = own.chain(input.environment.iter().cloned()).collect();
+    let defaults = defaults.into_iter().map(|(name, value)| (name.to_owned(), value));
+    let env = defaults.chain(input.environment.iter().cloned()).collect();
     let mut plan = ModulePlan::default();
     let reason = format!("{} may have new commits", args.repo);
-    plan.change(Change::Run(CommandSpec { env, ..work(&words) }), reason);
+    plan.change(Change::Run(CommandSpec { env, ..change_command(&words) }), reason);
     Ok(plan)
 }
 
-fn conclude(_: &Input, result: &mut Map<String, Json>, done: &[Done]) {
+fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
     let Some(output) = outputs(done).next_back() else { return };
-    let said = text(&output.stdout);
-    let mut lines = said.lines().rev();
+    let stdout = text(&output.stdout);
+    let mut lines = stdout.lines().rev();
     let (after, before) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
     let before = Some(before).filter(|before| !before.is_empty());
     result.insert("changed".to_owned(), (before != Some(after)).into());

@@ -5,10 +5,10 @@ use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::{State, text};
-use super::tools::{ask, run};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
+use super::host_commands::{query_command, run};
+use super::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec};
 
-pub(super) static GROUP: Spec = plain(
+pub(super) static GROUP: ModuleSpec = module_spec(
     "group",
     &["name", "state", "gid", "system", "local", "non_unique", "force"],
     &["name"],
@@ -30,20 +30,23 @@ struct Args {
 }
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
-    text(args, &["name"]).map(|name| ask(&["getent", "group", name])).into_iter().collect()
+    text(args, &["name"])
+        .map(|name| query_command(&["getent", "group", name]))
+        .into_iter()
+        .collect()
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let found = world.entry("group", &args.name)?;
+    let found = world.getent_entry("group", &args.name)?;
     let name = args.name.as_str();
     let mut plan = ModulePlan::default();
-    plan.say("name", name);
-    plan.say("system", args.system);
-    let is = found.as_ref().and_then(|fields| fields.get(2)).cloned();
+    plan.set_result("name", name);
+    plan.set_result("system", args.system);
+    let current_gid = found.as_ref().and_then(|fields| fields.get(2)).cloned();
     let wanted = args.gid.map(|gid| gid.to_string());
     let mut argv = Vec::new();
-    match (&is, args.state) {
+    match (&current_gid, args.state) {
         (None, Some(State::Absent)) => {}
         (Some(_), Some(State::Absent)) => {
             argv.push("groupdel");
@@ -59,19 +62,22 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             argv.extend(["--", name]);
             plan.change(run(&argv), format!("the group {name} does not exist"));
         }
-        (Some(is), _) => {
-            if let Some(gid) = wanted.as_ref().filter(|gid| *gid != is) {
+        (Some(current_gid), _) => {
+            if let Some(gid) = wanted.as_ref().filter(|gid| *gid != current_gid) {
                 argv.extend(["groupmod", "--gid", gid]);
                 argv.extend(args.non_unique.then_some("--non-unique"));
                 argv.extend(["--", name]);
-                plan.change(run(&argv), format!("the GID of {name} is {is}, should be {gid}"));
+                plan.change(
+                    run(&argv),
+                    format!("the GID of {name} is {current_gid}, should be {gid}"),
+                );
             }
         }
     }
     let absent = args.state == Some(State::Absent);
-    plan.say("state", if absent { "absent" } else { "present" });
-    if let Some(gid) = wanted.or(is).and_then(|gid| gid.parse::<u32>().ok()) {
-        plan.say("gid", gid);
+    plan.set_result("state", if absent { "absent" } else { "present" });
+    if let Some(gid) = wanted.or(current_gid).and_then(|gid| gid.parse::<u32>().ok()) {
+        plan.set_result("gid", gid);
     }
     Ok(plan)
 }

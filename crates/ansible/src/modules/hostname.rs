@@ -1,39 +1,47 @@
 //! The `hostname` and `timezone` modules: set the host name and the time zone.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{Change, FileContent, Observed, Read};
+use k3sup_rs_cluster::protocol::{Change, FileContent, Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 
 use super::edit::file_read;
-use super::tools::{run, text};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, path_read, plain};
+use super::host_commands::{run, text};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, path_read,
+    unexpected_response,
+};
 
 /// The file with the static host name, which is applied at boot.
-const STATIC: &str = "/etc/hostname";
+const STATIC_HOSTNAME_PATH: &str = "/etc/hostname";
 
 /// The file with the current host name.
-const NOW: &str = "/proc/sys/kernel/hostname";
+const CURRENT_HOSTNAME_PATH: &str = "/proc/sys/kernel/hostname";
 
-pub(super) static HOSTNAME: Spec =
-    plain("hostname", &["name", "use"], &["name"], observe_name, hostname);
+pub(super) static HOSTNAME: ModuleSpec =
+    module_spec("hostname", &["name", "use"], &["name"], observe_name, hostname);
 
-pub(super) static TIMEZONE: Spec =
-    plain("timezone", &["name", "hwclock", "rtc"], &["name|hwclock|rtc"], observe_zone, timezone);
+pub(super) static TIMEZONE: ModuleSpec = module_spec(
+    "timezone",
+    &["name", "hwclock", "rtc"],
+    &["name|hwclock|rtc"],
+    observe_zone,
+    timezone,
+);
 
 #[derive(Deserialize)]
-struct Hostname {
+struct HostnameArgs {
     name: String,
 }
 
 fn observe_name(_: &Map<String, Json>) -> Vec<Read> {
-    vec![file_read(STATIC), file_read(NOW), Read::Facts]
+    vec![file_read(STATIC_HOSTNAME_PATH), file_read(CURRENT_HOSTNAME_PATH), Read::Facts]
 }
 
-fn line(world: &World, path: &str) -> Result<String, PlanError> {
+fn line(world: &HostState, path: &str) -> Result<String, PlanError> {
     match world.get(&file_read(path))? {
-        Observed::File(bytes) => Ok(text(bytes.as_deref().unwrap_or_default())),
-        other => Err(odd(other)),
+        ReadResult::File(bytes) => Ok(text(bytes.as_deref().unwrap_or_default())),
+        other => Err(unexpected_response(other)),
     }
 }
 
@@ -49,17 +57,18 @@ fn put(path: &str, text: String) -> Change {
     }
 }
 
-fn hostname(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
-    let name = input.decode::<Hostname>()?.name;
-    let (kept, now) = (line(world, STATIC)?, line(world, NOW)?);
+fn hostname(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+    let name = input.decode::<HostnameArgs>()?.name;
+    let (static_name, now) =
+        (line(world, STATIC_HOSTNAME_PATH)?, line(world, CURRENT_HOSTNAME_PATH)?);
     let mut plan = ModulePlan::default();
-    plan.say("name", name.as_str());
-    if kept != name || now != name {
-        let reason = format!("the host name is {now}, and the static host name is {kept}");
+    plan.set_result("name", name.as_str());
+    if static_name != name || now != name {
+        let reason = format!("the host name is {now}, and the static host name is {static_name}");
         if world.facts()?.service_manager == "systemd" {
             plan.change(run(&["hostnamectl", "set-hostname", &name]), reason);
         } else {
-            plan.change(put(STATIC, format!("{name}\n")), reason.clone());
+            plan.change(put(STATIC_HOSTNAME_PATH, format!("{name}\n")), reason.clone());
             plan.change(run(&["hostname", &name]), reason);
         }
     }
@@ -72,22 +81,22 @@ fn hostname(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         "ansible_domain": domain,
     });
     if let Json::Object(facts) = facts {
-        plan.say("ansible_facts", facts.clone());
+        plan.set_result("ansible_facts", facts.clone());
         plan.facts = facts;
     }
     Ok(plan)
 }
 
 #[derive(Deserialize)]
-struct Timezone {
+struct TimezoneArgs {
     name: Option<String>,
     #[serde(alias = "rtc")]
-    hwclock: Option<Clock>,
+    hwclock: Option<HardwareClock>,
 }
 
 /// The time standard of the hardware clock.
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
-enum Clock {
+enum HardwareClock {
     #[serde(rename = "UTC")]
     Utc,
     #[serde(rename = "local")]
@@ -98,8 +107,8 @@ fn observe_zone(_: &Map<String, Json>) -> Vec<Read> {
     vec![path_read("/etc/localtime", false), file_read("/etc/timezone")]
 }
 
-fn timezone(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
-    let args: Timezone = input.decode()?;
+fn timezone(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+    let args: TimezoneArgs = input.decode()?;
     let mut plan = ModulePlan::default();
     if let Some(name) = &args.name {
         let zone = format!("/usr/share/zoneinfo/{name}");
@@ -131,8 +140,8 @@ fn timezone(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     }
     if let Some(clock) = args.hwclock {
         let now = line(world, "/etc/adjtime")?.lines().nth(2) == Some("LOCAL");
-        if now != (clock == Clock::Local) {
-            let local = if clock == Clock::Local { "1" } else { "0" };
+        if now != (clock == HardwareClock::Local) {
+            let local = if clock == HardwareClock::Local { "1" } else { "0" };
             plan.change(
                 run(&["timedatectl", "set-local-rtc", local]),
                 "the hardware clock uses a different time standard",

@@ -7,10 +7,10 @@ use k3sup_rs_cluster::protocol::HttpRequest;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::types::{Input, PlanError, World};
+use super::types::{HostState, ModuleInput, PlanError};
 
 /// Lists the argument keys of a module that sends requests: the given keys and those of
-/// [`Connection`].
+/// [`HttpArgs`].
 macro_rules! http_keys {
     ($($key:literal),* $(,)?) => {
         &[$($key,)* "url", "headers", "timeout", "force", "http_agent", "use_proxy", "validate_certs",
@@ -24,7 +24,7 @@ pub(super) use http_keys;
 
 /// The arguments that configure an HTTP request.
 #[derive(Deserialize)]
-pub(super) struct Connection {
+pub(super) struct HttpArgs {
     pub(super) url: String,
     #[serde(default)]
     pub(super) headers: Map<String, Json>,
@@ -45,17 +45,17 @@ pub(super) struct Connection {
     unredirected_headers: Vec<String>,
 }
 
-impl Connection {
+impl HttpArgs {
     /// Builds a `GET` request for `url`.
     pub(super) fn get(
         &self,
-        input: &Input,
-        world: &World,
+        input: &ModuleInput,
+        world: &HostState,
         url: &str,
     ) -> Result<HttpRequest, PlanError> {
-        let (url, login) = without_login(url);
-        let place = |path: &Option<String>| match path {
-            Some(path) => world.place(input, path).map(Some),
+        let (url, login) = split_credentials(url);
+        let expand = |path: &Option<String>| match path {
+            Some(path) => world.expand_path(input, path).map(Some),
             None => Ok(None),
         };
         let text = |value: &Json| match value {
@@ -88,9 +88,9 @@ impl Connection {
             follow: "all".to_owned(),
             first_only: self.unredirected_headers.clone(),
             insecure: !self.validate_certs.unwrap_or(true),
-            ca_path: place(&self.ca_path)?,
-            client_cert: match place(&self.client_cert)? {
-                Some(certificate) => Some((certificate, place(&self.client_key)?)),
+            ca_path: expand(&self.ca_path)?,
+            client_cert: match expand(&self.client_cert)? {
+                Some(certificate) => Some((certificate, expand(&self.client_key)?)),
                 None => None,
             },
             use_proxy: self.use_proxy.unwrap_or(true),
@@ -101,7 +101,7 @@ impl Connection {
 }
 
 /// Splits a URL into the URL without credentials and the credentials.
-fn without_login(url: &str) -> (String, Option<String>) {
+fn split_credentials(url: &str) -> (String, Option<String>) {
     let parts = url.split_once("://").and_then(|(scheme, rest)| {
         let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         let (login, host) = authority.rsplit_once('@')?;
@@ -120,8 +120,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_login_in_an_address_is_taken_out_of_it() {
-        let plain = |url: &str| without_login(url);
+    fn credentials_are_split_from_the_url() {
+        let plain = |url: &str| split_credentials(url);
         assert_eq!(plain("http://u:p@h:1/a@b"), ("http://h:1/a@b".into(), Some("u:p".into())));
         assert_eq!(plain("http://h/a@b"), ("http://h/a@b".into(), None));
         assert_eq!(http_date(1_700_000_000_000_000_000), "Tue, 14 Nov 2023 22:13:20 GMT");

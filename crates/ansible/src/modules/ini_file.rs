@@ -3,10 +3,10 @@
 use serde::Deserialize;
 
 use super::args::{State, file_keys};
-use super::edit::{self, Edited, Text, close, lines};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
+use super::edit::{self, EditArgs, EditableFile, ensure_final_newline, lines};
+use super::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec};
 
-pub(super) static INI_FILE: Spec = plain(
+pub(super) static INI_FILE: ModuleSpec = module_spec(
     "ini_file",
     file_keys![
         "path",
@@ -35,7 +35,7 @@ pub(super) static INI_FILE: Spec = plain(
 struct Args {
     section: Option<String>,
     #[serde(default)]
-    section_has_values: Vec<Condition>,
+    section_has_values: Vec<SectionCondition>,
     option: Option<String>,
     value: Option<String>,
     values: Option<Vec<String>>,
@@ -57,7 +57,7 @@ struct Args {
 
 /// An option and values that a section must contain to be selected.
 #[derive(Deserialize)]
-struct Condition {
+struct SectionCondition {
     option: String,
     value: Option<String>,
     #[serde(default)]
@@ -68,9 +68,9 @@ fn yes() -> bool {
     true
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let file: Edited = input.decode()?;
+    let file: EditArgs = input.decode()?;
     let mut values = args.values.clone().unwrap_or_default();
     values.extend(args.value.clone());
     let mut seen = Vec::new();
@@ -83,7 +83,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     if args.state == State::Present && !args.allow_no_value && values.is_empty() {
         return Err(PlanError::failed("`value` is required unless `allow_no_value: true` is set"));
     }
-    let text = Text::open(world, &world.place(input, &file.path)?)?;
+    let text = EditableFile::open(world, &world.expand_path(input, &file.path)?)?;
     if text.content.is_none() && !args.create {
         return Err(PlanError::failed(format!("{} does not exist", text.path)));
     }
@@ -91,12 +91,12 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let (after, message) = edited(&before, &args, values);
     let path = text.path.clone();
     let mut plan = if after == before {
-        text.stay(input, world)?
+        text.plan_unchanged(input, world)?
     } else {
-        text.become_text(input, world, &file, after)?
+        text.plan_write(input, world, &file, after)?
     };
-    plan.say("msg", message);
-    plan.say("path", path);
+    plan.set_result("msg", message);
+    plan.set_result("path", path);
     Ok(plan)
 }
 
@@ -109,7 +109,7 @@ impl Args {
         }
     }
 
-    fn is_meant(&self, section: &[String]) -> bool {
+    fn matches_section(&self, section: &[String]) -> bool {
         self.section_has_values.iter().all(|condition| {
             let wanted = || condition.values.iter().chain(&condition.value);
             section.iter().any(|line| {
@@ -129,7 +129,7 @@ fn edited(text: &str, args: &Args, values: Vec<String>) -> (String, &'static str
     if lines.is_empty() {
         lines.push("\n".to_owned());
     }
-    close(&mut lines);
+    ensure_final_newline(&mut lines);
     let Some((start, end)) = section(&lines, args) else {
         if args.state == State::Absent {
             return (text.to_owned(), "OK");
@@ -138,25 +138,25 @@ fn edited(text: &str, args: &Args, values: Vec<String>) -> (String, &'static str
         let message = append(&mut lines, args, &values);
         return (lines.concat(), message);
     };
-    let mut own: Vec<String> = lines.get(start..end).unwrap_or_default().to_vec();
+    let mut section_lines: Vec<String> = lines.get(start..end).unwrap_or_default().to_vec();
     let message = match (&args.option, args.state) {
-        (Some(option), State::Present) => set(&mut own, args, option, values),
+        (Some(option), State::Present) => set(&mut section_lines, args, option, values),
         (Some(option), State::Absent) => {
-            let before = own.len();
-            own.retain(|line| {
+            let before = section_lines.len();
+            section_lines.retain(|line| {
                 let found = value_of(line, option, false);
                 !found
                     .is_some_and(|found| args.exclusive || values.iter().any(|v| v == found.value))
             });
-            if own.len() == before { "OK" } else { "option changed" }
+            if section_lines.len() == before { "OK" } else { "option changed" }
         }
         (None, State::Absent) => {
-            own.clear();
+            section_lines.clear();
             "section removed"
         }
         (None, State::Present) => "OK",
     };
-    lines.splice(start..end, own);
+    lines.splice(start..end, section_lines);
     (lines.concat(), message)
 }
 
@@ -196,18 +196,19 @@ fn section(lines: &[String], args: &Args) -> Option<(usize, usize)> {
     };
     let starts = lines.iter().enumerate().filter(|(_, line)| is_title(line));
     let sections = starts.map(|(start, _)| (start, end_of(start)));
-    let is_meant =
-        |(start, end): &(usize, usize)| args.is_meant(lines.get(*start..*end).unwrap_or_default());
+    let is_meant = |(start, end): &(usize, usize)| {
+        args.matches_section(lines.get(*start..*end).unwrap_or_default())
+    };
     sections.into_iter().find(is_meant)
 }
 
 /// The value of a line that sets the option.
-struct Found<'a> {
+struct IniOptionLine<'a> {
     value: &'a str,
     commented: bool,
 }
 
-fn value_of<'a>(line: &'a str, option: &str, inactive: bool) -> Option<Found<'a>> {
+fn value_of<'a>(line: &'a str, option: &str, inactive: bool) -> Option<IniOptionLine<'a>> {
     let blank = |each: char| each == ' ' || each == '\t';
     let line = line.trim_end_matches(['\r', '\n']).trim_start_matches(blank);
     let active = line.strip_prefix(option);
@@ -218,15 +219,20 @@ fn value_of<'a>(line: &'a str, option: &str, inactive: bool) -> Option<Found<'a>
     };
     let rest = rest.trim_start_matches(blank);
     let value = if rest.is_empty() { "" } else { rest.strip_prefix('=')? };
-    Some(Found { value: value.trim_start_matches(blank), commented: commented.is_some() })
+    Some(IniOptionLine { value: value.trim_start_matches(blank), commented: commented.is_some() })
 }
 
 /// Sets `option` to `values` in the section lines `own`.
-fn set(own: &mut Vec<String>, args: &Args, option: &str, values: Vec<String>) -> &'static str {
-    let before = own.clone();
+fn set(
+    section_lines: &mut Vec<String>,
+    args: &Args,
+    option: &str,
+    values: Vec<String>,
+) -> &'static str {
+    let before = section_lines.clone();
     let mut missing = values;
     let without_value = missing.is_empty();
-    let mut done = vec![false; own.len()];
+    let mut done = vec![false; section_lines.len()];
     let put = |line: &mut String, value: Option<&str>| {
         let new = args.line(option, value);
         let same = value_of(line, option, false).is_some_and(|found| {
@@ -237,7 +243,7 @@ fn set(own: &mut Vec<String>, args: &Args, option: &str, values: Vec<String>) ->
         }
     };
     // First, keep the lines that already have a wanted value.
-    for (line, done) in own.iter_mut().zip(&mut done) {
+    for (line, done) in section_lines.iter_mut().zip(&mut done) {
         let Some(found) = value_of(line, option, args.modify_inactive_option) else { continue };
         let known = missing.iter().position(|value| value == found.value);
         if let Some(known) = known {
@@ -246,13 +252,13 @@ fn set(own: &mut Vec<String>, args: &Args, option: &str, values: Vec<String>) ->
             *done = true;
         } else if without_value && args.allow_no_value {
             put(line, None);
-            return if *own == before { "OK" } else { "option changed" };
+            return if *section_lines == before { "OK" } else { "option changed" };
         }
     }
     // Then reuse the option's other lines for the missing values, and remove the rest.
     if args.exclusive && !args.allow_no_value {
         let mut at = 0;
-        own.retain_mut(|line| {
+        section_lines.retain_mut(|line| {
             let is_done = done.get(at).copied().unwrap_or_default();
             at += 1;
             // The section header is never an option, whatever its name.
@@ -267,18 +273,18 @@ fn set(own: &mut Vec<String>, args: &Args, option: &str, values: Vec<String>) ->
             true
         });
     }
-    let changed = *own != before;
+    let changed = *section_lines != before;
     let is_text = |line: &String| {
         let line = line.trim();
         !line.is_empty() && !line.starts_with(['#', ';'])
     };
-    let end = own.iter().rposition(is_text).map_or(0, |last| last + 1);
+    let end = section_lines.iter().rposition(is_text).map_or(0, |last| last + 1);
     let mut new: Vec<String> = missing.iter().map(|value| args.line(option, Some(value))).collect();
     if without_value && args.allow_no_value {
         new.push(args.line(option, None));
     }
     let added = !new.is_empty();
-    own.splice(end..end, new);
+    section_lines.splice(end..end, new);
     match () {
         () if added => "option added",
         () if changed => "option changed",

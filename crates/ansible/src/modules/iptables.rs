@@ -3,10 +3,12 @@
 use serde::Deserialize;
 
 use super::args::State;
-use super::tools::{ask, run, text};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
+use super::host_commands::{query_command, run, text};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+};
 
-pub(super) static IPTABLES: Spec = plain(
+pub(super) static IPTABLES: ModuleSpec = module_spec(
     "iptables",
     &[
         "table",
@@ -52,7 +54,7 @@ pub(super) static IPTABLES: Spec = plain(
         "numeric",
     ],
     &["chain|flush"],
-    nothing_to_see,
+    no_reads,
     plan,
 );
 
@@ -60,8 +62,8 @@ pub(super) static IPTABLES: Spec = plain(
 struct Args {
     table: Option<String>,
     state: Option<State>,
-    action: Option<Action>,
-    ip_version: Option<Version>,
+    action: Option<RulePosition>,
+    ip_version: Option<IpVersion>,
     chain: Option<String>,
     rule_num: Option<String>,
     protocol: Option<String>,
@@ -115,14 +117,14 @@ struct TcpFlags {
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Action {
+enum RulePosition {
     Append,
     Insert,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Version {
+enum IpVersion {
     Ipv4,
     Ipv6,
     Both,
@@ -130,9 +132,9 @@ enum Version {
 
 /// The arguments of a rule in the order that iptables(8) requires: each match module precedes its
 /// options.
-struct Rule(Vec<String>);
+struct IptablesRule(Vec<String>);
 
-impl Rule {
+impl IptablesRule {
     /// Appends an option with a value. A leading `!` in the value negates the option.
     #[expect(clippy::ref_option, reason = "callers pass the argument fields directly")]
     fn with(&mut self, option: &str, value: &Option<String>) -> &mut Self {
@@ -162,8 +164,8 @@ impl Rule {
 }
 
 impl Args {
-    fn rule(&self, version: Version) -> Vec<String> {
-        let mut rule = Rule(Vec::new());
+    fn rule(&self, version: IpVersion) -> Vec<String> {
+        let mut rule = IptablesRule(Vec::new());
         let named = &self.matches;
         rule.with("-p", &self.protocol).with("-s", &self.source).with("-d", &self.destination);
         for name in named {
@@ -207,7 +209,7 @@ impl Args {
             .with("--uid-owner", &self.uid_owner)
             .with("--gid-owner", &self.gid_owner)
             .with(
-                if version == Version::Ipv6 { "--icmpv6-type" } else { "--icmp-type" },
+                if version == IpVersion::Ipv6 { "--icmpv6-type" } else { "--icmp-type" },
                 &self.icmp_type,
             )
             .module(named, "comment", self.comment.is_some())
@@ -224,34 +226,36 @@ impl Args {
     }
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let present = args.state != Some(State::Absent);
     let table = args.table.as_deref().unwrap_or("filter");
     let chain = args.chain.as_deref().unwrap_or_default();
-    let versions: &[Version] = match args.ip_version.unwrap_or(Version::Ipv4) {
-        Version::Both => &[Version::Ipv4, Version::Ipv6],
-        Version::Ipv4 => &[Version::Ipv4],
-        Version::Ipv6 => &[Version::Ipv6],
+    let versions: &[IpVersion] = match args.ip_version.unwrap_or(IpVersion::Ipv4) {
+        IpVersion::Both => &[IpVersion::Ipv4, IpVersion::Ipv6],
+        IpVersion::Ipv4 => &[IpVersion::Ipv4],
+        IpVersion::Ipv6 => &[IpVersion::Ipv6],
     };
     let mut plan = ModulePlan::default();
     for version in versions {
-        let program = if *version == Version::Ipv6 { "ip6tables" } else { "iptables" };
+        let program = if *version == IpVersion::Ipv6 { "ip6tables" } else { "iptables" };
         let wait = args.wait.as_deref().map_or(vec!["-w"], |wait| vec!["-w", wait]);
         let head = [&[program], &wait[..], &["-t", table]].concat();
-        let words = |verb: &str, rest: &[&str]| -> Vec<String> {
+        let build_argv = |command: &str, rest: &[&str]| -> Vec<String> {
             let chain = Some(chain).filter(|chain| !chain.is_empty());
-            let all = head.iter().chain([&verb]).copied().chain(chain).chain(rest.iter().copied());
+            let all =
+                head.iter().chain([&command]).copied().chain(chain).chain(rest.iter().copied());
             all.map(str::to_owned).collect()
         };
-        let mut act = |verb: &str, rest: &[&str], reason: String| {
-            let words = words(verb, rest);
-            plan.change(run(&words.iter().map(String::as_str).collect::<Vec<_>>()), reason);
+        let mut act = |command: &str, rest: &[&str], reason: String| {
+            let build_argv = build_argv(command, rest);
+            plan.change(run(&build_argv.iter().map(String::as_str).collect::<Vec<_>>()), reason);
         };
-        let is = |verb: &str, rest: &[&str]| -> Result<Option<String>, PlanError> {
-            let words = words(verb, rest);
-            let output =
-                world.output(&ask(&words.iter().map(String::as_str).collect::<Vec<_>>()))?;
+        let query = |command: &str, rest: &[&str]| -> Result<Option<String>, PlanError> {
+            let build_argv = build_argv(command, rest);
+            let output = world.output(&query_command(
+                &build_argv.iter().map(String::as_str).collect::<Vec<_>>(),
+            ))?;
             Ok((output.status == 0).then(|| text(&output.stdout)))
         };
         let rule = args.rule(*version);
@@ -259,40 +263,40 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         if args.flush {
             act("-F", &[], "a flush was requested".to_owned());
         } else if let Some(policy) = &args.policy {
-            let now = is("-S", &[])?.unwrap_or_default();
+            let now = query("-S", &[])?.unwrap_or_default();
             if !now.lines().any(|line| line == format!("-P {chain} {policy}")) {
                 act("-P", &[policy], format!("{chain} has a different policy"));
             }
         } else if rule.is_empty() {
-            let there = is("-S", &[])?.is_some();
-            if there != present && args.chain_management {
-                let verb = if present { "-N" } else { "-X" };
+            let exists = query("-S", &[])?.is_some();
+            if exists != present && args.chain_management {
+                let command = if present { "-N" } else { "-X" };
                 act(
-                    verb,
+                    command,
                     &[],
-                    format!("there is {} chain {chain}", if there { "a" } else { "no" }),
+                    format!("there is {} chain {chain}", if exists { "a" } else { "no" }),
                 );
             }
-        } else if is("-C", &rule)?.is_some() != present {
+        } else if query("-C", &rule)?.is_some() != present {
             let number = args.rule_num.as_deref();
-            let (verb, rest) = match (present, args.action) {
+            let (command, rest) = match (present, args.action) {
                 (false, _) => ("-D", rule),
-                (true, Some(Action::Insert)) => ("-I", [number.as_slice(), &rule].concat()),
+                (true, Some(RulePosition::Insert)) => ("-I", [number.as_slice(), &rule].concat()),
                 (true, _) => ("-A", rule),
             };
             let what = if present { "does not exist" } else { "exists" };
-            act(verb, &rest, format!("the rule {what}"));
+            act(command, &rest, format!("the rule {what}"));
         }
     }
-    plan.say("table", table);
-    plan.say("chain", chain);
-    plan.say("rule", args.rule(Version::Ipv4).join(" "));
+    plan.set_result("table", table);
+    plan.set_result("chain", chain);
+    plan.set_result("rule", args.rule(IpVersion::Ipv4).join(" "));
     Ok(plan)
 }
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::{Change, Observed, Output, Read};
+    use k3sup_rs_cluster::protocol::{Change, Output, Read, ReadResult};
     use serde_json::json;
 
     use super::super::tests::{input, plan_with};
@@ -301,7 +305,7 @@ mod tests {
     fn a_rule_is_added_where_it_is_missing() {
         let command = |args, status| {
             let plan = plan_with("iptables", &input(args), |read| match read {
-                Read::Command(_) => Observed::Output(Output { status, ..Output::default() }),
+                Read::Command(_) => ReadResult::Output(Output { status, ..Output::default() }),
                 other => panic!("{other:?}"),
             });
             let changes = plan.unwrap().changes;

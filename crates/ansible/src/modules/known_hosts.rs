@@ -7,14 +7,16 @@ use serde::Deserialize;
 use sha1::{Digest as _, Sha1};
 
 use super::args::State;
-use super::edit::{Edited, Text, close, lines};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
+use super::edit::{EditArgs, EditableFile, ensure_final_newline, lines};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+};
 
-pub(super) static KNOWN_HOSTS: Spec = plain(
+pub(super) static KNOWN_HOSTS: ModuleSpec = module_spec(
     "known_hosts",
     &["name", "host", "key", "path", "hash_host", "state"],
     &["name|host"],
-    nothing_to_see,
+    no_reads,
     plan,
 );
 
@@ -30,14 +32,14 @@ struct Args {
 }
 
 /// The marker, host names, key type and key of a line (sshd(8)).
-struct Entry<'a> {
+struct KnownHostsEntry<'a> {
     marker: Option<&'a str>,
     names: &'a str,
     kind: &'a str,
     key: &'a str,
 }
 
-impl<'a> Entry<'a> {
+impl<'a> KnownHostsEntry<'a> {
     fn parse(line: &'a str) -> Option<Self> {
         let mut words = line.split_whitespace();
         let first = words.next().filter(|first| !first.starts_with('#'))?;
@@ -46,7 +48,7 @@ impl<'a> Entry<'a> {
         Some(Self { marker, names, kind: words.next()?, key: words.next()? })
     }
 
-    fn is_of(&self, host: &str) -> bool {
+    fn matches_host(&self, host: &str) -> bool {
         self.names.split(',').any(|name| match name.strip_prefix("|1|") {
             Some(hashed) => hashed.split_once('|').is_some_and(|(salt, hash)| {
                 STANDARD.decode(salt).is_ok_and(|salt| hashed_name(&salt, host) == hash)
@@ -62,30 +64,30 @@ fn hashed_name(salt: &[u8], host: &str) -> String {
     STANDARD.encode(mac.finalize().into_bytes())
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let present = args.state != Some(State::Absent);
     let host = args.name.to_lowercase();
-    let path = world.place(input, args.path.as_deref().unwrap_or("~/.ssh/known_hosts"))?;
-    let text = Text::open(world, &path)?;
+    let path = world.expand_path(input, args.path.as_deref().unwrap_or("~/.ssh/known_hosts"))?;
+    let text = EditableFile::open(world, &path)?;
     let before = text.content.clone().unwrap_or_default();
     let after = edited(&before, &host, &args, present).map_err(PlanError::Failed)?;
     let mut plan = if after == before {
         ModulePlan::default()
     } else {
-        text.become_text(input, world, &Edited::at(&path), after)?
+        text.plan_write(input, world, &EditArgs::at(&path), after)?
     };
-    plan.say("name", args.name);
-    plan.say("path", path);
-    plan.say("key", args.key);
+    plan.set_result("name", args.name);
+    plan.set_result("path", path);
+    plan.set_result("key", args.key);
     Ok(plan)
 }
 
 fn edited(text: &str, host: &str, args: &Args, present: bool) -> Result<String, String> {
     let key = args.key.as_deref().map(str::trim);
     let wanted = match key {
-        Some(key) => match Entry::parse(key) {
-            Some(entry) if entry.is_of(host) => Some(entry),
+        Some(key) => match KnownHostsEntry::parse(key) {
+            Some(entry) if entry.matches_host(host) => Some(entry),
             Some(_) => {
                 return Err(format!(
                     "the key does not belong to {host}: its line starts with other host names"
@@ -101,10 +103,13 @@ fn edited(text: &str, host: &str, args: &Args, present: bool) -> Result<String, 
         None => None,
     };
     let mut lines = lines(text);
-    close(&mut lines);
+    ensure_final_newline(&mut lines);
     let mut found = false;
     lines.retain(|line| {
-        let Some(entry) = Entry::parse(line).filter(|entry| entry.is_of(host)) else { return true };
+        let Some(entry) = KnownHostsEntry::parse(line).filter(|entry| entry.matches_host(host))
+        else {
+            return true;
+        };
         match &wanted {
             None => false,
             Some(wanted) if entry.kind != wanted.kind || entry.marker != wanted.marker => true,
@@ -139,7 +144,7 @@ mod tests {
 
     fn file(text: &str, args: Json) -> Result<String, String> {
         let Json::Object(args) = args else { panic!() };
-        let args: Args = Input { args, ..Input::default() }.decode().unwrap();
+        let args: Args = ModuleInput { args, ..ModuleInput::default() }.decode().unwrap();
         edited(text, "git.lan", &args, args.state != Some(State::Absent))
     }
 

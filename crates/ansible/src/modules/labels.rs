@@ -4,34 +4,42 @@
 use k3sup_rs_cluster::protocol::Change;
 
 use super::args::text;
-use super::tools::run;
-use super::types::{Input, ModulePlan, PlanError, Spec, World};
+use super::host_commands::run;
+use super::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError};
 
 /// The module arguments and their chcon(1) options, in the order of a label's parts.
 const PARTS: [(&str, &str); 4] =
     [("seuser", "--user"), ("serole", "--role"), ("setype", "--type"), ("selevel", "--range")];
 
 /// Returns the plan of `spec` for `input`, extended with the requested labels.
-pub fn plan(spec: &Spec, input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+pub fn plan(
+    spec: &ModuleSpec,
+    input: &ModuleInput,
+    world: &HostState,
+) -> Result<ModulePlan, PlanError> {
     let mut plan = (spec.plan)(input, world)?;
     let attributes = text(&input.args, &["attributes", "attr"]);
     let parts = PARTS.map(|(key, option)| Some((option, text(&input.args, &[key])?)));
-    let is_asked = attributes.is_some() || parts.iter().any(Option::is_some);
-    if !is_asked || !spec.keys.contains(&"setype") || plan.failed.is_some() {
+    let is_requested = attributes.is_some() || parts.iter().any(Option::is_some);
+    if !is_requested || !spec.keys.contains(&"setype") || plan.failed.is_some() {
         return Ok(plan);
     }
     let path = text(&plan.result, &["dest", "path"]);
     let Some(path) = path.or(text(&input.args, &["path", "dest", "name"])) else { return Ok(plan) };
-    let path = world.place(input, path)?;
+    let path = world.expand_path(input, path)?;
     // A file that is created or replaced must be labelled again.
     let is_new = plan.changes.iter().any(|change| !matches!(change, Change::SetAttributes { .. }));
     if !matches!(world.facts()?.selinux.as_str(), "" | "disabled") {
-        let now = if is_new { None } else { world.said(&["stat", "--format=%C", "--", &path])? };
-        let now: Vec<&str> = now.as_deref().unwrap_or_default().splitn(4, ':').collect();
+        let current = if is_new {
+            None
+        } else {
+            world.command_stdout(&["stat", "--format=%C", "--", &path])?
+        };
+        let current: Vec<&str> = current.as_deref().unwrap_or_default().splitn(4, ':').collect();
         let differs = |(at, part): (usize, &Option<(&'static str, &str)>)| {
             // `_default` means the policy's label, which the file already has.
             let (option, wanted) = part.filter(|(_, wanted)| *wanted != "_default")?;
-            (now.get(at) != Some(&wanted)).then(|| format!("{option}={wanted}"))
+            (current.get(at) != Some(&wanted)).then(|| format!("{option}={wanted}"))
         };
         let options: Vec<String> = parts.iter().enumerate().filter_map(differs).collect();
         if !options.is_empty() {
@@ -42,10 +50,11 @@ pub fn plan(spec: &Spec, input: &Input, world: &World) -> Result<ModulePlan, Pla
         }
     }
     if let Some(wanted) = attributes {
-        let now = if is_new { None } else { world.said(&["lsattr", "-d", "--", &path])? };
-        let now = now.unwrap_or_default();
-        let now = now.split_whitespace().next().unwrap_or_default();
-        if !has(now, wanted) {
+        let current =
+            if is_new { None } else { world.command_stdout(&["lsattr", "-d", "--", &path])? };
+        let current = current.unwrap_or_default();
+        let current = current.split_whitespace().next().unwrap_or_default();
+        if !attributes_match(current, wanted) {
             let wanted = if wanted.starts_with(['+', '-', '=']) {
                 wanted.to_owned()
             } else {
@@ -62,35 +71,35 @@ pub fn plan(spec: &Spec, input: &Input, world: &World) -> Result<ModulePlan, Pla
 
 /// Returns whether the attributes `now`, as shown by lsattr(1), already match what chattr(1) would
 /// set for `wanted`.
-fn has(now: &str, wanted: &str) -> bool {
-    let (how, letters) = match wanted.split_at_checked(1) {
-        Some((how @ ("+" | "-" | "="), letters)) => (how, letters),
+fn attributes_match(current: &str, wanted: &str) -> bool {
+    let (operator, letters) = match wanted.split_at_checked(1) {
+        Some((operator @ ("+" | "-" | "="), letters)) => (operator, letters),
         _ => ("=", wanted),
     };
-    match how {
-        "+" => letters.chars().all(|letter| now.contains(letter)),
-        "-" => !letters.chars().any(|letter| now.contains(letter)),
+    match operator {
+        "+" => letters.chars().all(|letter| current.contains(letter)),
+        "-" => !letters.chars().any(|letter| current.contains(letter)),
         _ => {
             let all = |text: &str| {
                 let mut all: Vec<char> = text.chars().filter(|letter| *letter != '-').collect();
                 all.sort_unstable();
                 all
             };
-            all(now) == all(letters)
+            all(current) == all(letters)
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::{Facts, Observed, Output, Read};
+    use k3sup_rs_cluster::protocol::{Facts, Output, Read, ReadResult};
     use serde_json::json;
 
     use super::super::tests::{file_facts, input};
     use super::*;
 
     fn planned(args: serde_json::Value) -> Vec<String> {
-        let (input, mut world) = (input(args), World::default());
+        let (input, mut world) = (input(args), HostState::default());
         loop {
             let reads = match plan(super::super::find("file").unwrap(), &input, &world) {
                 Ok(plan) => {
@@ -104,19 +113,19 @@ mod tests {
                 Err(PlanError::Failed(why)) => panic!("{why}"),
             };
             for read in reads {
-                let said = |text: &'static [u8]| {
-                    Observed::Output(Output { stdout: text.into(), ..Output::default() })
+                let output = |text: &'static [u8]| {
+                    ReadResult::Output(Output { stdout: text.into(), ..Output::default() })
                 };
                 let seen = match &read {
                     Read::Facts => {
                         let selinux = "enforcing".to_owned();
-                        Observed::Facts(Box::new(Facts { selinux, ..Facts::default() }))
+                        ReadResult::Facts(Box::new(Facts { selinux, ..Facts::default() }))
                     }
                     Read::Command(spec) if spec.argv[0] == "stat" => {
-                        said(b"system_u:object_r:etc_t:s0\n")
+                        output(b"system_u:object_r:etc_t:s0\n")
                     }
-                    Read::Command(_) => said(b"----i---------e------- /etc/x\n"),
-                    _ => Observed::Path(Some(file_facts("aa", 0o644))),
+                    Read::Command(_) => output(b"----i---------e------- /etc/x\n"),
+                    _ => ReadResult::Path(Some(file_facts("aa", 0o644))),
                 };
                 world.insert(read, Ok(seen));
             }
@@ -124,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_differs_is_set() {
+    fn only_differing_labels_are_set() {
         let none: [&str; 0] = [];
         assert_eq!(planned(json!({ "path": "/etc/x", "setype": "etc_t", "attr": "+i" })), none);
         assert_eq!(
@@ -135,7 +144,15 @@ mod tests {
 
     #[test]
     fn attributes_are_compared_as_chattr_reads_them() {
-        assert!(has("--i--e", "+i") && has("--i--e", "ei") && has("--i--e", "-a"));
-        assert!(!has("--i--e", "=i") && !has("-----e", "+i") && !has("--i--e", "-i"));
+        assert!(
+            attributes_match("--i--e", "+i")
+                && attributes_match("--i--e", "ei")
+                && attributes_match("--i--e", "-a")
+        );
+        assert!(
+            !attributes_match("--i--e", "=i")
+                && !attributes_match("-----e", "+i")
+                && !attributes_match("--i--e", "-i")
+        );
     }
 }

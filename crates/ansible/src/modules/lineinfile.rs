@@ -3,11 +3,11 @@
 use serde::Deserialize;
 
 use super::args::{State, file_keys};
-use super::edit::{self, Edited, Text, bare, close, lines};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
-use crate::pattern::{Flags, Pattern, expand};
+use super::edit::{self, EditArgs, EditableFile, ensure_final_newline, lines, trim_line_ending};
+use super::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec};
+use crate::pattern::{Pattern, RegexFlags, expand};
 
-pub(super) static LINEINFILE: Spec = plain(
+pub(super) static LINEINFILE: ModuleSpec = module_spec(
     "lineinfile",
     file_keys![
         "path",
@@ -52,17 +52,18 @@ struct Args {
     firstmatch: bool,
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let file: Edited = input.decode()?;
+    let file: EditArgs = input.decode()?;
     check(&args)?;
-    let Some(text) = Text::of(input, world, &file, args.state, args.create)? else {
+    let Some(text) = EditableFile::open_for_edit(input, world, &file, args.state, args.create)?
+    else {
         let mut plan = ModulePlan::default();
-        plan.say("msg", "file not present");
+        plan.set_result("msg", "file not present");
         return Ok(plan);
     };
     let mut lines = lines(text.content.as_deref().unwrap_or_default());
-    let target = Target::of(&args).map_err(PlanError::Failed)?;
+    let target = LineMatcher::from_args(&args).map_err(PlanError::Failed)?;
     let before = lines.len();
     let message = match args.state {
         State::Present => present(&mut lines, &args, &target),
@@ -70,13 +71,13 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     };
     let message = message.map_err(PlanError::Failed)?;
     let mut plan = match &message {
-        Some(_) => text.become_text(input, world, &file, lines.concat())?,
-        None => text.stay(input, world)?,
+        Some(_) => text.plan_write(input, world, &file, lines.concat())?,
+        None => text.plan_unchanged(input, world)?,
     };
-    plan.say("msg", message.unwrap_or_default());
-    plan.say("backup", "");
+    plan.set_result("msg", message.unwrap_or_default());
+    plan.set_result("backup", "");
     if args.state == State::Absent {
-        plan.say("found", before - lines.len());
+        plan.set_result("found", before - lines.len());
     }
     Ok(plan)
 }
@@ -100,23 +101,23 @@ fn check(args: &Args) -> Result<(), PlanError> {
 }
 
 /// The criterion that selects the line to edit.
-enum Target {
+enum LineMatcher {
     Pattern(Pattern),
     Part(String),
     /// Only an exact match of `line`.
     Whole,
 }
 
-impl Target {
-    fn of(args: &Args) -> Result<Self, String> {
+impl LineMatcher {
+    fn from_args(args: &Args) -> Result<Self, String> {
         match (&args.regexp, &args.search_string) {
-            (Some(regexp), _) => Pattern::new(regexp, Flags::default()).map(Self::Pattern),
+            (Some(regexp), _) => Pattern::new(regexp, RegexFlags::default()).map(Self::Pattern),
             (None, Some(part)) => Ok(Self::Part(part.clone())),
             (None, None) => Ok(Self::Whole),
         }
     }
 
-    fn is(&self, line: &str) -> Result<bool, String> {
+    fn matches_line(&self, line: &str) -> Result<bool, String> {
         match self {
             Self::Pattern(pattern) => pattern.matches(line),
             Self::Part(part) => Ok(line.contains(part)),
@@ -147,28 +148,28 @@ fn find(
 fn present(
     lines: &mut Vec<String>,
     args: &Args,
-    target: &Target,
+    target: &LineMatcher,
 ) -> Result<Option<String>, String> {
     let line = args.line.as_deref().unwrap_or_default();
-    let matched = find(lines, args.firstmatch, |each| target.is(each))?;
-    let place = match matched {
-        Some(place) => Some(place),
-        None => find(lines, false, |each| Ok(bare(each) == line))?,
+    let matched = find(lines, args.firstmatch, |each| target.matches_line(each))?;
+    let position = match matched {
+        Some(position) => Some(position),
+        None => find(lines, false, |each| Ok(trim_line_ending(each) == line))?,
     };
-    if let Some(place) = place.and_then(|place| lines.get_mut(place)) {
+    if let Some(position) = position.and_then(|position| lines.get_mut(position)) {
         let mut new = match target {
-            Target::Pattern(pattern) if args.backrefs && matched.is_some() => {
-                pattern.search(place)?.map_or_else(String::new, |found| expand(&found, line))
+            LineMatcher::Pattern(pattern) if args.backrefs && matched.is_some() => {
+                pattern.search(position)?.map_or_else(String::new, |found| expand(&found, line))
             }
             _ => line.to_owned(),
         };
         if !new.ends_with('\n') {
             new.push('\n');
         }
-        if *place == new {
+        if *position == new {
             return Ok(None);
         }
-        *place = new;
+        *position = new;
         return Ok(Some("line replaced".to_owned()));
     }
     // Without a match, the backreferences in the line cannot be expanded.
@@ -177,7 +178,7 @@ fn present(
     }
     let at = insertion(lines, args)?;
     if at == lines.len() {
-        close(lines);
+        ensure_final_newline(lines);
     }
     lines.insert(at, format!("{line}\n"));
     Ok(Some("line added".to_owned()))
@@ -185,7 +186,7 @@ fn present(
 
 /// Returns the index at which a new line is inserted.
 fn insertion(lines: &[String], args: &Args) -> Result<usize, String> {
-    let (anchor, behind) = match (&args.insertafter, &args.insertbefore) {
+    let (anchor, offset) = match (&args.insertafter, &args.insertbefore) {
         (Some(anchor), _) => (anchor, 1),
         (None, Some(anchor)) => (anchor, 0),
         (None, None) => return Ok(lines.len()),
@@ -195,27 +196,31 @@ fn insertion(lines: &[String], args: &Args) -> Result<usize, String> {
         "EOF" => return Ok(lines.len()),
         _ => {}
     }
-    let anchor = Pattern::new(anchor, Flags::default())?;
+    let anchor = Pattern::new(anchor, RegexFlags::default())?;
     let found = find(lines, args.firstmatch, |line| anchor.matches(line))?;
-    Ok(found.map_or(lines.len(), |at| at + behind))
+    Ok(found.map_or(lines.len(), |at| at + offset))
 }
 
 /// Removes the matching lines from `lines`. Returns a message if anything changed.
-fn absent(lines: &mut Vec<String>, args: &Args, target: &Target) -> Result<Option<String>, String> {
+fn absent(
+    lines: &mut Vec<String>,
+    args: &Args,
+    target: &LineMatcher,
+) -> Result<Option<String>, String> {
     let line = args.line.as_deref().unwrap_or_default();
     let mut kept = Vec::new();
     for each in lines.iter() {
         let is = match target {
-            Target::Whole => bare(each) == line,
-            target => target.is(each)?,
+            LineMatcher::Whole => trim_line_ending(each) == line,
+            target => target.matches_line(each)?,
         };
         if !is {
             kept.push(each.clone());
         }
     }
-    let gone = lines.len() - kept.len();
+    let removed = lines.len() - kept.len();
     *lines = kept;
-    Ok((gone > 0).then(|| format!("{gone} line(s) removed")))
+    Ok((removed > 0).then(|| format!("{removed} line(s) removed")))
 }
 
 #[cfg(test)]
@@ -225,7 +230,7 @@ mod tests {
     use super::super::tests::edited;
 
     #[test]
-    fn a_line_is_replaced_added_or_left_where_it_belongs() {
+    fn lines_are_replaced_added_or_removed() {
         let text = "# a\nPORT=1\nPORT=2\n# end\n";
         for (args, after) in [
             (json!({"regexp": "^PORT=", "line": "PORT=3"}), "# a\nPORT=1\nPORT=3\n# end\n"),
@@ -252,13 +257,13 @@ mod tests {
     }
 
     #[test]
-    fn a_last_line_without_an_end_gets_one() {
+    fn missing_final_newline_is_added() {
         assert_eq!(edited("lineinfile", json!({"line": "b"}), "a").unwrap(), "a\nb\n");
         assert_eq!(edited("lineinfile", json!({"line": "a"}), "a").unwrap(), "a\n");
     }
 
     #[test]
-    fn what_cannot_be_meant_is_refused() {
+    fn invalid_arguments_are_rejected() {
         for (args, why) in [
             (json!({"state": "present"}), "`line`"),
             (json!({"line": "x", "backrefs": true}), "`regexp`"),

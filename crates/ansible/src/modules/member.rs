@@ -2,16 +2,19 @@
 //! be stopped safely or has caught up, transfers leadership, or removes lost members.
 
 use k3sup_rs_cluster::layout::K3sNode;
-use k3sup_rs_cluster::protocol::{Change, Observed, Read};
+use k3sup_rs_cluster::protocol::{Change, Read, ReadResult};
 use k3sup_rs_cluster::rolling;
 use k3sup_rs_cluster::view::{ClusterView, MemberView};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::{k3s_node, text};
-use super::types::{Input, ModulePlan, PlanError, Spec, Until, Wait, World, odd, plain};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, Wait, WaitCondition, module_spec,
+    unexpected_response,
+};
 
-pub(super) static MEMBER: Spec = plain(
+pub(super) static MEMBER: ModuleSpec = module_spec(
     "member",
     &["state", "node", "ids", "data_dir", "supervisor", "timeout"],
     &["state"],
@@ -53,13 +56,13 @@ enum State {
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
     match (text(args, &["data_dir"]), text(args, &["supervisor"])) {
         (Some(data_dir), Some(supervisor)) => {
-            vec![look(data_dir, supervisor, k3s_node(args).as_ref())]
+            vec![cluster_read(data_dir, supervisor, k3s_node(args).as_ref())]
         }
         _ => Vec::new(),
     }
 }
 
-fn look(data_dir: &str, supervisor: &str, k3s: Option<&K3sNode>) -> Read {
+fn cluster_read(data_dir: &str, supervisor: &str, k3s: Option<&K3sNode>) -> Read {
     if let Some(node) = k3s {
         return Read::K3sCluster { node: node.clone() };
     }
@@ -75,8 +78,8 @@ fn belongs(member: &MemberView, node: &str) -> bool {
 /// Checks that the member of `node` is a voter and responds. The error is the unmet condition.
 pub(super) fn is_voter(view: Option<&ClusterView>, node: &str) -> Result<(), String> {
     let view = view.ok_or("the node does not respond")?;
-    let own = view.members.iter().filter(|member| belongs(member, node));
-    match own.max_by_key(|member| (member.voter, member.healthy)) {
+    let node_members = view.members.iter().filter(|member| belongs(member, node));
+    match node_members.max_by_key(|member| (member.voter, member.healthy)) {
         None => Err(format!("no member of the cluster belongs to {node}")),
         Some(member) if !member.voter => Err(format!("{node} is not a voter yet")),
         Some(member) if !member.healthy => Err(format!("the member of {node} does not respond")),
@@ -84,7 +87,7 @@ pub(super) fn is_voter(view: Option<&ClusterView>, node: &str) -> Result<(), Str
     }
 }
 
-fn hand_over(args: &Args) -> Change {
+fn transfer_leadership(args: &Args) -> Change {
     match &args.k3s {
         Some(node) => Change::HandOverK3s { node: node.clone() },
         None => Change::HandOver {
@@ -94,15 +97,15 @@ fn hand_over(args: &Args) -> Change {
     }
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let read = look(&args.data_dir, &args.supervisor, args.k3s.as_ref());
+    let read = cluster_read(&args.data_dir, &args.supervisor, args.k3s.as_ref());
     let seen = world.get(&read)?;
-    let Observed::Cluster(view) = seen else { return Err(odd(seen)) };
+    let ReadResult::Cluster(view) = seen else { return Err(unexpected_response(seen)) };
     let mut plan = ModulePlan::default();
     let node = || args.node.clone().ok_or_else(|| PlanError::failed("`node` is missing"));
     let timeout_ms = args.timeout.unwrap_or(300) * 1000;
-    let wait = |plan: &mut ModulePlan, seen: &Observed, what: &str, until: Until| {
+    let wait = |plan: &mut ModulePlan, seen: &ReadResult, what: &str, until: WaitCondition| {
         if until.check(seen).is_err() {
             let (what, read) = (what.to_owned(), read.clone());
             plan.wait = Some(Wait::new(what, read, until, timeout_ms, 200));
@@ -110,15 +113,15 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     };
     match args.state {
         State::Voter => {
-            let until = Until::Voter { node: node()? };
+            let until = WaitCondition::Voter { node: node()? };
             wait(&mut plan, seen, "the node's member to become a voter and respond", until);
         }
         State::Spare => {
-            let until = Until::Spare { node: node()? };
+            let until = WaitCondition::Spare { node: node()? };
             wait(&mut plan, seen, "the other servers to have quorum without this one", until);
         }
         State::CaughtUp => {
-            let until = Until::CaughtUp { node: node()? };
+            let until = WaitCondition::CaughtUp { node: node()? };
             wait(&mut plan, seen, "the node to become a voter and catch up", until);
         }
         State::Forgotten => {
@@ -135,8 +138,8 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         }
         State::Follower => {
             let node = node()?;
-            if rolling::hands_over(view.as_deref(), &node) {
-                plan.change(hand_over(&args), format!("{node} is the leader"));
+            if rolling::should_transfer_leadership(view.as_deref(), &node) {
+                plan.change(transfer_leadership(&args), format!("{node} is the leader"));
             }
         }
         State::Absent => {

@@ -3,62 +3,64 @@
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
-
-pub(super) static DEBUG: Spec = Spec {
-    expressions: &["var"],
-    ..plain("debug", &["msg", "var", "verbosity"], &[], nothing_to_see, debug)
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
 
-pub(super) static FAIL: Spec =
-    Spec { free_form: Some("msg"), ..plain("fail", &["msg"], &[], nothing_to_see, fail) };
+pub(super) static DEBUG: ModuleSpec = ModuleSpec {
+    expressions: &["var"],
+    ..module_spec("debug", &["msg", "var", "verbosity"], &[], no_reads, debug)
+};
 
-pub(super) static SET_FACT: Spec =
-    Spec { any_key: true, ..plain("set_fact", &[], &[], nothing_to_see, set_fact) };
+pub(super) static FAIL: ModuleSpec =
+    ModuleSpec { free_form: Some("msg"), ..module_spec("fail", &["msg"], &[], no_reads, fail) };
+
+pub(super) static SET_FACT: ModuleSpec =
+    ModuleSpec { any_key: true, ..module_spec("set_fact", &[], &[], no_reads, set_fact) };
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Debug {
+struct DebugArgs {
     msg: Option<Json>,
-    var: Option<Vec<Evaluated>>,
+    var: Option<Vec<DebugVar>>,
     verbosity: Option<u64>,
 }
 
-/// An expression and its value, in the form in which [`Spec::expressions`] are passed.
+/// An expression and its value, in the form in which [`ModuleSpec::expressions`] are passed.
 #[derive(Deserialize)]
-struct Evaluated {
+struct DebugVar {
     expression: String,
     value: Json,
 }
 
-fn debug(input: &Input, _: &World) -> Result<ModulePlan, PlanError> {
-    let args: Debug = input.decode()?;
+fn debug(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
+    let args: DebugArgs = input.decode()?;
     let mut plan = ModulePlan { speaks: true, ..ModulePlan::default() };
     if args.verbosity.is_some_and(|least| u64::from(input.verbosity) < least) {
         plan.skipped = Some("requires a higher verbosity (-v)".to_owned());
         return Ok(plan);
     }
     match args.var.and_then(|mut each| each.pop()) {
-        Some(evaluated) => plan.say(&evaluated.expression, evaluated.value),
-        None => plan.say("msg", args.msg.unwrap_or_else(|| "Hello world!".into())),
+        Some(evaluated) => plan.set_result(&evaluated.expression, evaluated.value),
+        None => plan.set_result("msg", args.msg.unwrap_or_else(|| "Hello world!".into())),
     }
     Ok(plan)
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Fail {
+struct FailArgs {
     msg: Option<String>,
 }
 
-fn fail(input: &Input, _: &World) -> Result<ModulePlan, PlanError> {
-    let args: Fail = input.decode()?;
+fn fail(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
+    let args: FailArgs = input.decode()?;
     let why = args.msg.unwrap_or_else(|| "Failed as requested from task".to_owned());
     Ok(ModulePlan { failed: Some(why), ..ModulePlan::default() })
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "the module table requires this signature")]
-fn set_fact(input: &Input, _: &World) -> Result<ModulePlan, PlanError> {
+fn set_fact(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
     let facts: Map<String, Json> = input
         .args
         .iter()
@@ -66,7 +68,7 @@ fn set_fact(input: &Input, _: &World) -> Result<ModulePlan, PlanError> {
         .map(|(key, value)| (key.clone(), value.clone()))
         .collect();
     let mut plan = ModulePlan::default();
-    plan.say("ansible_facts", Json::Object(facts.clone()));
+    plan.set_result("ansible_facts", Json::Object(facts.clone()));
     plan.facts = facts;
     Ok(plan)
 }

@@ -1,8 +1,8 @@
 //! Ansible-style modules: typed arguments, host observations and a pure plan of changes.
 //!
-//! A module is a table entry ([`Spec`]) with its arguments, the reads to perform on the host for
-//! the arguments known so far ([`Spec::observe`]), and a pure function from arguments and
-//! observations to changes ([`Spec::plan`]). If an observation is missing, the function requests it
+//! A module is a table entry ([`ModuleSpec`]) with its arguments, the reads to perform on the host for
+//! the arguments known so far ([`ModuleSpec::observe`]), and a pure function from arguments and
+//! observations to changes ([`ModuleSpec::plan`]). If an observation is missing, the function requests it
 //! and is called again.
 //!
 //! Modules never contact a host themselves and do not depend on plays, loops or conditions.
@@ -27,7 +27,6 @@ mod cron;
 mod diff;
 mod dnf;
 mod edit;
-mod engine;
 mod facts;
 mod fetch;
 mod file;
@@ -37,12 +36,13 @@ mod get_url;
 mod getent;
 mod git;
 mod group;
+mod host_commands;
+mod host_state;
 mod hostname;
 mod http;
 mod ini_file;
-mod inventory;
+mod installed_facts;
 mod iptables;
-mod keys;
 mod known_hosts;
 mod labels;
 mod lineinfile;
@@ -60,44 +60,44 @@ mod python;
 mod ready;
 mod reboot;
 mod replace;
+mod runner_modules;
 mod selinux;
 mod service;
 mod setup;
+mod signing_keys;
 mod stat;
 mod synchronize;
 mod sysctl;
 mod tempfile;
 mod times;
 mod token;
-mod tools;
 mod tree;
 mod types;
 mod ufw;
 mod unarchive;
-mod until;
 mod uri;
 mod user;
+mod wait_condition;
 mod wait_for;
-mod world;
 mod yum_repository;
 
 pub use async_status::in_background;
 pub use command::script_of;
-pub use diff::{Diff, Side};
+pub use diff::{Diff, DiffSide};
 pub use facts::facts;
 pub use labels::plan;
-pub use python::foreign;
+pub use python::external_module;
 pub use types::{
-    Archive, Fetched, FetchedKind, Input, LocalContent, LocalFile, LocalTree, ModulePlan,
-    PlanError, PythonModule, Spec, TreeFile, Until, Wait, World,
+    FetchItem, FetchItemKind, HostState, LocalContent, LocalFile, LocalTree, ModuleInput,
+    ModulePlan, ModuleSpec, PlanError, PythonArchive, PythonModule, TreeFile, Wait, WaitCondition,
 };
 
 /// All modules, sorted by name.
-static TABLE: &[&Spec] = &[
-    &engine::ADD_HOST,
+static TABLE: &[&ModuleSpec] = &[
+    &runner_modules::ADD_HOST,
     &alternatives::ALTERNATIVES,
     &apt::APT,
-    &keys::APT_KEY,
+    &signing_keys::APT_KEY,
     &apt_repository::APT_REPOSITORY,
     &assemble::ASSEMBLE,
     &assert::ASSERT,
@@ -122,13 +122,13 @@ static TABLE: &[&Spec] = &[
     &getent::GETENT,
     &git::GIT,
     &group::GROUP,
-    &engine::GROUP_BY,
+    &runner_modules::GROUP_BY,
     &hostname::HOSTNAME,
-    &engine::IMPORT_ROLE,
-    &engine::IMPORT_TASKS,
-    &engine::INCLUDE_ROLE,
-    &engine::INCLUDE_TASKS,
-    &engine::INCLUDE_VARS,
+    &runner_modules::IMPORT_ROLE,
+    &runner_modules::IMPORT_TASKS,
+    &runner_modules::INCLUDE_ROLE,
+    &runner_modules::INCLUDE_TASKS,
+    &runner_modules::INCLUDE_VARS,
     &ini_file::INI_FILE,
     &iptables::IPTABLES,
     &known_hosts::KNOWN_HOSTS,
@@ -138,7 +138,7 @@ static TABLE: &[&Spec] = &[
     &modprobe::MODPROBE,
     &mount::MOUNT,
     &package::PACKAGE,
-    &inventory::PACKAGE_FACTS,
+    &installed_facts::PACKAGE_FACTS,
     &pacman::PACMAN,
     &meta::PAUSE,
     &setup::PING,
@@ -147,14 +147,14 @@ static TABLE: &[&Spec] = &[
     &ready::READY,
     &reboot::REBOOT,
     &replace::REPLACE,
-    &keys::RPM_KEY,
+    &signing_keys::RPM_KEY,
     &command::SCRIPT,
     &selinux::SEBOOLEAN,
     &selinux::SELINUX,
     &service::SERVICE,
-    &inventory::SERVICE_FACTS,
+    &installed_facts::SERVICE_FACTS,
     &messages::SET_FACT,
-    &engine::SET_STATS,
+    &runner_modules::SET_STATS,
     &setup::SETUP,
     &command::SHELL,
     &stat::SLURP,
@@ -171,7 +171,7 @@ static TABLE: &[&Spec] = &[
     &unarchive::UNARCHIVE,
     &uri::URI,
     &user::USER,
-    &engine::VALIDATE_ARGUMENT_SPEC,
+    &runner_modules::VALIDATE_ARGUMENT_SPEC,
     &wait_for::WAIT_FOR,
     &wait_for::WAIT_FOR_CONNECTION,
     &dnf::YUM,
@@ -183,7 +183,7 @@ const COLLECTIONS: &[&str] =
     &["ansible.builtin.", "ansible.legacy.", "ansible.posix.", "community.general.", "k3sup."];
 
 /// Finds a built-in module by its short name or its fully qualified name (`ansible.builtin.copy`).
-pub fn find(name: &str) -> Option<&'static Spec> {
+pub fn find(name: &str) -> Option<&'static ModuleSpec> {
     let short = COLLECTIONS.iter().find_map(|prefix| name.strip_prefix(prefix)).unwrap_or(name);
     TABLE.iter().find(|spec| spec.name == short).copied()
 }

@@ -12,14 +12,14 @@ pub(super) enum Mode {
     /// `"0644"`, or a number that YAML read as octal.
     Bits(u32),
     /// A symbolic mode such as `u=rwX,go=rX`.
-    Letters(Vec<Clause>),
+    Symbolic(Vec<ModeClause>),
     /// `preserve`: the mode of the source.
     Preserve,
 }
 
 /// One clause of a symbolic mode, such as `u+rw`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Clause {
+pub(super) struct ModeClause {
     /// The classes `u`, `g` and `o`. Empty means all of them, subject to the umask.
     who: String,
     /// The operators (`+`, `-` or `=`), each with the letters that follow it.
@@ -32,20 +32,20 @@ impl Mode {
         match self {
             Self::Bits(bits) => *bits,
             Self::Preserve => current,
-            Self::Letters(clauses) => clauses
+            Self::Symbolic(clauses) => clauses
                 .iter()
                 .fold(current & 0o7777, |bits, clause| clause.apply(bits, is_directory)),
         }
     }
 
     /// Returns the bits for a new file or directory.
-    pub(super) fn fresh(&self, is_directory: bool) -> u32 {
+    pub(super) fn for_new(&self, is_directory: bool) -> u32 {
         let default = if is_directory { 0o777 } else { 0o666 };
         self.apply(default & !UMASK, is_directory)
     }
 }
 
-impl Clause {
+impl ModeClause {
     fn parse(text: &str) -> Option<Self> {
         let at = text.find(['+', '-', '='])?;
         let (who, mut rest) = text.split_at(at);
@@ -71,14 +71,14 @@ impl Clause {
         for (operator, letters) in &self.operations {
             let before = bits;
             for each in who.chars() {
-                let mut given = of_letters(each, letters, before, is_directory);
+                let mut given = bits_from_letters(each, letters, before, is_directory);
                 if everybody {
                     given &= !UMASK;
                 }
                 match operator {
                     '+' => bits |= given,
                     '-' => bits &= !given,
-                    _ => bits = bits & !all_of(each) | given,
+                    _ => bits = bits & !class_mask(each) | given,
                 }
             }
         }
@@ -87,7 +87,7 @@ impl Clause {
 }
 
 /// Returns the shift of the three permission bits of `who`, and the special bit of that class.
-fn place(who: char) -> (u32, u32) {
+fn class_bits(who: char) -> (u32, u32) {
     match who {
         'u' => (6, 0o4000),
         'g' => (3, 0o2000),
@@ -95,13 +95,13 @@ fn place(who: char) -> (u32, u32) {
     }
 }
 
-fn all_of(who: char) -> u32 {
-    let (shift, special) = place(who);
+fn class_mask(who: char) -> u32 {
+    let (shift, special) = class_bits(who);
     0o7 << shift | special
 }
 
-fn of_letters(who: char, letters: &str, before: u32, is_directory: bool) -> u32 {
-    let (shift, special) = place(who);
+fn bits_from_letters(who: char, letters: &str, before: u32, is_directory: bool) -> u32 {
+    let (shift, special) = class_bits(who);
     letters.chars().fold(0, |bits, letter| {
         bits | match letter {
             'r' => 0o4 << shift,
@@ -110,7 +110,7 @@ fn of_letters(who: char, letters: &str, before: u32, is_directory: bool) -> u32 
             'X' if is_directory || before & 0o111 != 0 => 0o1 << shift,
             's' if who != 'o' => special,
             't' if who == 'o' => special,
-            'u' | 'g' | 'o' => (before >> place(letter).0 & 0o7) << shift,
+            'u' | 'g' | 'o' => (before >> class_bits(letter).0 & 0o7) << shift,
             _ => 0,
         }
     })
@@ -129,9 +129,9 @@ impl<'de> Deserialize<'de> for Mode {
         let bits = match &value {
             Json::String(text) if text == "preserve" => return Ok(Self::Preserve),
             Json::String(text) if text.contains(['+', '-', '=']) => {
-                let clauses: Option<Vec<Clause>> =
-                    text.split(',').map(|clause| Clause::parse(clause.trim())).collect();
-                return clauses.map(Self::Letters).ok_or_else(|| {
+                let clauses: Option<Vec<ModeClause>> =
+                    text.split(',').map(|clause| ModeClause::parse(clause.trim())).collect();
+                return clauses.map(Self::Symbolic).ok_or_else(|| {
                     de::Error::custom(format!(
                         "`{text}` is not a valid symbolic mode such as `u=rwX,go=rX`"
                     ))
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn letters_mean_what_they_mean_to_chmod() {
+    fn symbolic_modes_match_chmod() {
         for (text, before, is_directory, after) in [
             ("u=rw,g=r,o=", 0o777, false, 0o640),
             ("u=rwX,g=rX,o=", 0o644, false, 0o640),
@@ -183,6 +183,6 @@ mod tests {
         {
             assert_eq!(Mode::deserialize(Json::from(number)).is_ok(), is_mode, "{number}");
         }
-        assert_eq!(mode("o=").fresh(false), 0o640);
+        assert_eq!(mode("o=").for_new(false), 0o640);
     }
 }

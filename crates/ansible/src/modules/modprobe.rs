@@ -1,23 +1,25 @@
 //! The `modprobe` module: loads or unloads a kernel module, now and at boot.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{Change, FileContent, Observed, Read};
+use k3sup_rs_cluster::protocol::{Change, FileContent, Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::{State, text as argument};
 use super::edit::file_read;
-use super::tools::{run, text};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
+use super::host_commands::{run, text};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
+};
 
 /// The directory that lists the modules to load at boot (modules-load.d(5)).
-const LOADED: &str = "/etc/modules-load.d";
+const MODULES_LOAD_DIR: &str = "/etc/modules-load.d";
 
 /// The directory with module parameters (modprobe.d(5)).
-const OPTIONS: &str = "/etc/modprobe.d";
+const MODPROBE_DIR: &str = "/etc/modprobe.d";
 
-pub(super) static MODPROBE: Spec =
-    plain("modprobe", &["name", "state", "params", "persistent"], &["name"], observe, plan);
+pub(super) static MODPROBE: ModuleSpec =
+    module_spec("modprobe", &["name", "state", "params", "persistent"], &["name"], observe, plan);
 
 #[derive(Deserialize)]
 struct Args {
@@ -41,14 +43,14 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     name.map(|_| file_read("/proc/modules")).into_iter().chain([Read::Facts]).collect()
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let name = args.name.as_str();
     let absent = args.state == Some(State::Absent);
     let mut plan = ModulePlan::default();
-    plan.say("name", name);
-    plan.say("params", args.params.as_str());
-    plan.say("state", if absent { "absent" } else { "present" });
+    plan.set_result("name", name);
+    plan.set_result("params", args.params.as_str());
+    plan.set_result("state", if absent { "absent" } else { "present" });
     let is_loaded = is_loaded(world, name)?;
     if absent && is_loaded {
         plan.change(run(&["modprobe", "-r", name]), format!("the module {name} is loaded"));
@@ -60,18 +62,18 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         plan.change(run(&argv), format!("the module {name} is not loaded"));
     }
     match args.persistent {
-        Some(Persistent::Present) => keep(world, &mut plan, &args, true)?,
-        Some(Persistent::Absent) => keep(world, &mut plan, &args, false)?,
+        Some(Persistent::Present) => plan_persistence(world, &mut plan, &args, true)?,
+        Some(Persistent::Absent) => plan_persistence(world, &mut plan, &args, false)?,
         Some(Persistent::Disabled) | None => {}
     }
     Ok(plan)
 }
 
 /// Returns whether the module is loaded or built into the kernel.
-fn is_loaded(world: &World, name: &str) -> Result<bool, PlanError> {
+fn is_loaded(world: &HostState, name: &str) -> Result<bool, PlanError> {
     let read = |path: &str| match world.get(&file_read(path))? {
-        Observed::File(bytes) => Ok(text(bytes.as_deref().unwrap_or_default())),
-        other => Err(odd(other)),
+        ReadResult::File(bytes) => Ok(text(bytes.as_deref().unwrap_or_default())),
+        other => Err(unexpected_response(other)),
     };
     let loaded = format!("{} ", name.replace('-', "_"));
     if read("/proc/modules")?.lines().any(|line| line.starts_with(&loaded)) {
@@ -84,15 +86,18 @@ fn is_loaded(world: &World, name: &str) -> Result<bool, PlanError> {
 }
 
 /// Returns the path and content of each file in a directory.
-fn texts(world: &World, directory: &str) -> Result<Vec<(String, String)>, PlanError> {
+fn read_directory_files(
+    world: &HostState,
+    directory: &str,
+) -> Result<Vec<(String, String)>, PlanError> {
     let names = match world.get(&Read::Directory { path: directory.to_owned() })? {
-        Observed::Names(names) => names.clone().unwrap_or_default(),
-        other => return Err(odd(other)),
+        ReadResult::Names(names) => names.clone().unwrap_or_default(),
+        other => return Err(unexpected_response(other)),
     };
     let paths: Vec<String> = names.iter().map(|name| format!("{directory}/{name}")).collect();
     world.need(paths.iter().map(|path| file_read(path)))?;
     let read = |path: String| match world.peek(&file_read(&path)) {
-        Some(Observed::File(Some(bytes))) => {
+        Some(ReadResult::File(Some(bytes))) => {
             Some((path, String::from_utf8_lossy(bytes).into_owned()))
         }
         _ => None,
@@ -102,7 +107,12 @@ fn texts(world: &World, directory: &str) -> Result<Vec<(String, String)>, PlanEr
 
 /// Enables or disables loading the module at boot with its parameters. Conflicting lines in
 /// existing files are commented out.
-fn keep(world: &World, plan: &mut ModulePlan, args: &Args, wanted: bool) -> Result<(), PlanError> {
+fn plan_persistence(
+    world: &HostState,
+    plan: &mut ModulePlan,
+    args: &Args,
+    wanted: bool,
+) -> Result<(), PlanError> {
     let name = args.name.as_str();
     let bare = |line: &str| line.split(['#', ';']).next().unwrap_or_default().trim().to_owned();
     let option = |line: &str| {
@@ -110,8 +120,8 @@ fn keep(world: &World, plan: &mut ModulePlan, args: &Args, wanted: bool) -> Resu
         let is_own = words.next() == Some("options") && words.next() == Some(name);
         is_own.then(|| words.next().unwrap_or_default().to_owned())
     };
-    let loads = texts(world, LOADED)?;
-    let options = texts(world, OPTIONS)?;
+    let loads = read_directory_files(world, MODULES_LOAD_DIR)?;
+    let options = read_directory_files(world, MODPROBE_DIR)?;
     let is_loaded = loads.iter().any(|(_, text)| text.lines().any(|line| bare(line) == name));
     let mut set: Vec<String> =
         options.iter().flat_map(|(_, text)| text.lines()).filter_map(option).collect();
@@ -134,7 +144,7 @@ fn keep(world: &World, plan: &mut ModulePlan, args: &Args, wanted: bool) -> Resu
     };
     if wanted && !is_loaded {
         let reason = format!("{name} is not loaded at boot");
-        plan.change(put(format!("{LOADED}/{name}.conf"), format!("{name}\n")), reason);
+        plan.change(put(format!("{MODULES_LOAD_DIR}/{name}.conf"), format!("{name}\n")), reason);
     } else if !wanted && is_loaded {
         for (path, text) in &loads {
             let new = without(text, &|line| bare(line) == name);
@@ -161,7 +171,7 @@ fn keep(world: &World, plan: &mut ModulePlan, args: &Args, wanted: bool) -> Resu
         let params = args.params.split_whitespace();
         let lines: Vec<String> = params.map(|param| format!("options {name} {param}\n")).collect();
         let reason = format!("the parameters of {name} differ");
-        plan.change(put(format!("{OPTIONS}/{name}.conf"), lines.concat()), reason);
+        plan.change(put(format!("{MODPROBE_DIR}/{name}.conf"), lines.concat()), reason);
     }
     Ok(())
 }

@@ -1,13 +1,16 @@
 //! The `mount` module: mounts a file system, now and at boot.
 
-use k3sup_rs_cluster::protocol::{Change, Observed};
+use k3sup_rs_cluster::protocol::{Change, ReadResult};
 use serde::Deserialize;
 
-use super::edit::{Edited, Text, file_read};
-use super::tools::{run, text};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, odd, plain};
+use super::edit::{EditArgs, EditableFile, file_read};
+use super::host_commands::{run, text};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+    unexpected_response,
+};
 
-pub(super) static MOUNT: Spec = plain(
+pub(super) static MOUNT: ModuleSpec = module_spec(
     "mount",
     &[
         "path",
@@ -24,7 +27,7 @@ pub(super) static MOUNT: Spec = plain(
         "backup",
     ],
     &["path|name", "state"],
-    nothing_to_see,
+    no_reads,
     plan,
 );
 
@@ -57,14 +60,14 @@ enum State {
 }
 
 /// A line of fstab(5) or the kernel's mount table: source, mount point, type and options.
-struct Line {
+struct MountEntry {
     fields: Vec<String>,
 }
 
-impl Line {
+impl MountEntry {
     fn parse(line: &str) -> Option<Self> {
         let line = line.trim();
-        let fields: Vec<String> = line.split_whitespace().map(plain_field).collect();
+        let fields: Vec<String> = line.split_whitespace().map(unescape_field).collect();
         (!line.starts_with('#') && fields.len() >= 3).then_some(Self { fields })
     }
 
@@ -74,7 +77,7 @@ impl Line {
 }
 
 /// Decodes the octal escapes for spaces, tabs and backslashes.
-fn plain_field(text: &str) -> String {
+fn unescape_field(text: &str) -> String {
     text.replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\")
 }
 
@@ -82,20 +85,21 @@ fn escaped(text: &str) -> String {
     text.replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011")
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let path = world.place(input, &args.path)?;
-    let place = if path.len() > 1 { path.trim_end_matches('/') } else { &path };
+    let path = world.expand_path(input, &args.path)?;
+    let mount_point = if path.len() > 1 { path.trim_end_matches('/') } else { &path };
     let kind = args.fstype.clone().unwrap_or_default();
     let in_fstab = matches!(args.state, State::Present | State::Mounted);
     if (in_fstab || args.state == State::Ephemeral) && (args.src.is_none() || kind.is_empty()) {
         return Err(PlanError::failed("this state requires `src` and `fstype`"));
     }
     let table = match world.get(&file_read("/proc/mounts"))? {
-        Observed::File(bytes) => text(bytes.as_deref().unwrap_or_default()),
-        other => return Err(odd(other)),
+        ReadResult::File(bytes) => text(bytes.as_deref().unwrap_or_default()),
+        other => return Err(unexpected_response(other)),
     };
-    let is_mounted = table.lines().filter_map(Line::parse).any(|line| line.field(1) == place);
+    let is_mounted =
+        table.lines().filter_map(MountEntry::parse).any(|line| line.field(1) == mount_point);
     let mut options = args.opts.clone().unwrap_or_else(|| "defaults".to_owned());
     if !args.boot.unwrap_or(true) && !options.split(',').any(|option| option == "noauto") {
         options.push_str(",noauto");
@@ -105,36 +109,38 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let fstab = args.fstab.as_deref().unwrap_or("/etc/fstab");
     let mut rewritten = false;
     if in_fstab || matches!(args.state, State::Absent | State::AbsentFromFstab) {
-        let file = Text::open(world, fstab)?;
+        let file = EditableFile::open(world, fstab)?;
         let before = file.content.clone().unwrap_or_default();
         let dump = args.dump.as_deref().unwrap_or("0");
         let passno = args.passno.as_deref().unwrap_or("0");
-        let wanted = [&src, place, &kind, &options, dump, passno].map(escaped).join(" ");
-        let after = with(&before, &src, place, &kind, in_fstab.then_some(&*wanted));
+        let wanted = [&src, mount_point, &kind, &options, dump, passno].map(escaped).join(" ");
+        let after = edit_fstab(&before, &src, mount_point, &kind, in_fstab.then_some(&*wanted));
         rewritten = after != before;
         if rewritten {
-            let edited = Edited { backup: args.backup, ..Edited::at(fstab) };
-            plan = file.become_text(input, world, &edited, after)?;
+            let edited = EditArgs { backup: args.backup, ..EditArgs::at(fstab) };
+            plan = file.plan_write(input, world, &edited, after)?;
         }
     }
-    plan.say("name", place);
-    plan.say("src", src.as_str());
-    plan.say("fstype", kind.as_str());
-    plan.say("opts", options.as_str());
-    plan.say("fstab", fstab);
-    let away = format!("{place} is mounted");
+    plan.set_result("name", mount_point);
+    plan.set_result("src", src.as_str());
+    plan.set_result("fstype", kind.as_str());
+    plan.set_result("opts", options.as_str());
+    plan.set_result("fstab", fstab);
+    let mounted_reason = format!("{mount_point} is mounted");
     match args.state {
-        State::Unmounted if is_mounted => plan.change(run(&["umount", place]), away),
+        State::Unmounted if is_mounted => {
+            plan.change(run(&["umount", mount_point]), mounted_reason)
+        }
         State::Present | State::AbsentFromFstab | State::Unmounted => {}
         State::Mounted | State::Ephemeral if is_mounted => {
             if rewritten && kind != "swap" {
-                let reason = format!("{place} is mounted with its old settings");
-                plan.change(run(&["mount", "-o", "remount", place]), reason);
+                let reason = format!("{mount_point} is mounted with its old settings");
+                plan.change(run(&["mount", "-o", "remount", mount_point]), reason);
             }
         }
         State::Mounted | State::Ephemeral => {
-            if world.path(place, false)?.is_none() {
-                let path = place.to_owned();
+            if world.path(mount_point, false)?.is_none() {
+                let path = mount_point.to_owned();
                 plan.changes.push(Change::MakeDirectory {
                     path,
                     mode: 0o755,
@@ -142,26 +148,26 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
                     group: None,
                 });
             }
-            let reason = format!("{place} is not mounted");
+            let reason = format!("{mount_point} is not mounted");
             let change = if args.state == State::Ephemeral {
-                run(&["mount", "-t", &kind, "-o", &options, &src, place])
+                run(&["mount", "-t", &kind, "-o", &options, &src, mount_point])
             } else if fstab == "/etc/fstab" {
-                run(&["mount", place])
+                run(&["mount", mount_point])
             } else {
-                run(&["mount", "-T", fstab, place])
+                run(&["mount", "-T", fstab, mount_point])
             };
             plan.change(change, reason);
         }
         State::Remounted => {
-            plan.change(run(&["mount", "-o", "remount", place]), "a remount was requested");
+            plan.change(run(&["mount", "-o", "remount", mount_point]), "a remount was requested");
         }
         State::Absent => {
             if is_mounted {
-                plan.change(run(&["umount", place]), away);
+                plan.change(run(&["umount", mount_point]), mounted_reason);
             }
-            if world.path(place, false)?.is_some() {
+            if world.path(mount_point, false)?.is_some() {
                 // Remove the directory only if it is empty.
-                plan.change(run(&["rmdir", "--", place]), format!("{place} exists"));
+                plan.change(run(&["rmdir", "--", mount_point]), format!("{mount_point} exists"));
             }
         }
     }
@@ -170,10 +176,17 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
 
 /// Returns `text` with the line for `place` set to `wanted`, or removed. Swap has no mount point
 /// and is matched by its source.
-fn with(text: &str, src: &str, place: &str, kind: &str, wanted: Option<&str>) -> String {
+fn edit_fstab(
+    text: &str,
+    src: &str,
+    mount_point: &str,
+    kind: &str,
+    wanted: Option<&str>,
+) -> String {
     let is_own = |line: &str| {
-        Line::parse(line).is_some_and(|line| {
-            line.field(1) == place && (kind != "swap" || place != "none" || line.field(0) == src)
+        MountEntry::parse(line).is_some_and(|line| {
+            line.field(1) == mount_point
+                && (kind != "swap" || mount_point != "none" || line.field(0) == src)
         })
     };
     let mut found = false;
@@ -205,10 +218,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_has_one_line_in_the_table() {
+    fn each_mount_point_has_one_fstab_line() {
         let text = "# disks\nUUID=1  /  ext4  defaults  0 1\n/dev/b /data ext4 defaults 0 0\n";
         let line = "/dev/c /data xfs noatime 0 0";
-        let set = |place: &str, line: Option<&str>| with(text, "", place, "", line);
+        let set =
+            |mount_point: &str, line: Option<&str>| edit_fstab(text, "", mount_point, "", line);
         assert_eq!(set("/data", Some(line)), text.replace("/dev/b /data ext4 defaults 0 0", line));
         assert_eq!(set("/data", None), "# disks\nUUID=1  /  ext4  defaults  0 1\n");
         assert_eq!(set("/", Some("UUID=1 / ext4 defaults 0 1")), text);

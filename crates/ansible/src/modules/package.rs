@@ -1,23 +1,23 @@
 //! The `package` module: installs or removes packages with the host's package manager.
 
-use k3sup_rs_cluster::protocol::{Change, Done, PackageAction, Read};
+use k3sup_rs_cluster::protocol::{Change, ChangeResult, PackageAction, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::tools::{outputs, text};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
+use super::host_commands::{outputs, text};
+use super::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec};
 use super::{apt, dnf};
 
-pub(super) static PACKAGE: Spec = Spec {
+pub(super) static PACKAGE: ModuleSpec = ModuleSpec {
     // Accept any argument of the host's package manager.
     any_key: true,
     conclude,
-    ..plain("package", &["name", "state", "update_cache", "use"], &[], observe, plan)
+    ..module_spec("package", &["name", "state", "update_cache", "use"], &[], observe, plan)
 };
 
 /// The arguments common to all package managers. `S` is the type of the package state.
 #[derive(Deserialize)]
-pub(super) struct Asked<S = State> {
+pub(super) struct PackageArgs<S = State> {
     #[serde(alias = "pkg", alias = "package", default)]
     name: Vec<String>,
     pub(super) state: Option<S>,
@@ -25,7 +25,7 @@ pub(super) struct Asked<S = State> {
     pub(super) update_cache: bool,
 }
 
-impl<S> Asked<S> {
+impl<S> PackageArgs<S> {
     /// Returns the package names, skipping empty strings.
     pub(super) fn names(&self) -> Vec<&str> {
         self.name.iter().map(String::as_str).filter(|name| !name.is_empty()).collect()
@@ -44,13 +44,14 @@ pub(super) enum State {
 }
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
-    let asked = Asked::<State>::deserialize(super::coerce::Lenient(args.clone().into()));
-    asked.into_iter().map(|asked| Read::Packages { names: asked.name }).collect()
+    let request =
+        PackageArgs::<State>::deserialize(super::coerce::CoercingDeserializer(args.clone().into()));
+    request.into_iter().map(|request| Read::Packages { names: request.name }).collect()
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
-    let asked: Asked = input.decode()?;
-    let names = asked.name;
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+    let request: PackageArgs = input.decode()?;
+    let names = request.name;
     let facts = world.packages(&names)?;
     if input.ones_own {
         match facts.manager.as_deref() {
@@ -62,14 +63,14 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     if names.is_empty() {
         return Err(PlanError::failed("argument `name` is empty"));
     }
-    let (action, there, what) = match asked.state {
+    let (action, want_installed, what) = match request.state {
         Some(State::Absent) => (PackageAction::Remove, false, "is installed"),
         Some(State::Present | State::Latest) | None => {
             (PackageAction::Install, true, "is not installed")
         }
     };
     let names: Vec<String> =
-        names.into_iter().filter(|name| facts.installed.contains(name) != there).collect();
+        names.into_iter().filter(|name| facts.installed.contains(name) != want_installed).collect();
     let mut plan = ModulePlan::default();
     if names.is_empty() {
         return Ok(plan);
@@ -81,19 +82,19 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         )));
     }
     let reason = format!("{} {what}", names.join(", "));
-    plan.change(Change::Packages { names, action, update_cache: asked.update_cache }, reason);
+    plan.change(Change::Packages { names, action, update_cache: request.update_cache }, reason);
     Ok(plan)
 }
 
 /// Sets `changed` from the summary that apt or dnf prints.
-pub(super) fn conclude(_: &Input, result: &mut Map<String, Json>, done: &[Done]) {
+pub(super) fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
     let mut changed = None;
     for output in outputs(done) {
-        let said = text(&output.stdout);
-        if let Some(is) = is_changed(&said) {
+        let stdout = text(&output.stdout);
+        if let Some(is) = is_changed(&stdout) {
             changed = Some(changed.unwrap_or(false) || is);
         }
-        result.insert("stdout".to_owned(), said.into());
+        result.insert("stdout".to_owned(), stdout.into());
         result.insert("stderr".to_owned(), text(&output.stderr).into());
         result.insert("rc".to_owned(), output.status.into());
     }
@@ -102,10 +103,10 @@ pub(super) fn conclude(_: &Input, result: &mut Map<String, Json>, done: &[Done])
     }
 }
 
-fn is_changed(said: &str) -> Option<bool> {
+fn is_changed(stdout: &str) -> Option<bool> {
     // `1 upgraded, 2 newly installed, 0 to remove and 7 not upgraded.`
     let counted = |line: &&str| line.contains(" upgraded, ") && line.contains(" to remove");
-    let sums: Vec<&str> = said.lines().filter(counted).collect();
+    let sums: Vec<&str> = stdout.lines().filter(counted).collect();
     if !sums.is_empty() {
         let acted = |line: &&str| {
             let parts = line.split([',', '.']).flat_map(|part| part.split(" and "));
@@ -117,9 +118,9 @@ fn is_changed(said: &str) -> Option<bool> {
         };
         return Some(sums.iter().any(acted));
     }
-    let idle = said.lines().filter(|line| line.starts_with("Nothing to do")).count();
-    let ended = said.lines().filter(|line| line.starts_with("Complete!")).count();
-    (idle + ended > 0).then_some(said.contains("Transaction Summary") || ended > idle)
+    let idle = stdout.lines().filter(|line| line.starts_with("Nothing to do")).count();
+    let ended = stdout.lines().filter(|line| line.starts_with("Complete!")).count();
+    (idle + ended > 0).then_some(stdout.contains("Transaction Summary") || ended > idle)
 }
 
 #[cfg(test)]
@@ -127,8 +128,8 @@ mod tests {
     use super::is_changed;
 
     #[test]
-    fn package_managers_say_whether_they_did_something() {
-        for (said, changed) in [
+    fn changes_are_detected_from_package_manager_output() {
+        for (stdout, changed) in [
             ("x\n0 upgraded, 0 newly installed, 0 to remove and 7 not upgraded.", Some(false)),
             (
                 "0 upgraded, 1 newly installed, 0 to remove and 7 not upgraded.\nSetting up",
@@ -138,7 +139,7 @@ mod tests {
             ("Transaction Summary\nInstall 1 Package\nComplete!", Some(true)),
             ("Hit:1 http://deb", None),
         ] {
-            assert_eq!(is_changed(said), changed, "{said}");
+            assert_eq!(is_changed(stdout), changed, "{stdout}");
         }
     }
 }

@@ -2,15 +2,17 @@
 
 use serde::Deserialize;
 
-use super::package::{Asked, State};
-use super::tools::{ask, run, text};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
+use super::host_commands::{query_command, run, text};
+use super::package::{PackageArgs, State};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+};
 
-pub(super) static PACMAN: Spec = plain(
+pub(super) static PACMAN: ModuleSpec = module_spec(
     "pacman",
     &["name", "pkg", "package", "state", "force", "update_cache", "upgrade", "extra_args"],
     &["name|pkg|package|update_cache|upgrade"],
-    nothing_to_see,
+    no_reads,
     plan,
 );
 
@@ -25,18 +27,21 @@ struct Args {
     more: String,
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let asked: Asked = input.decode()?;
-    let names = asked.names();
+    let request: PackageArgs = input.decode()?;
+    let names = request.names();
     let more = shell_words::split(&args.more)
         .map_err(|error| PlanError::failed(format!("argument `extra_args`: {error}")))?;
     let mut plan = ModulePlan::default();
-    let act = |plan: &mut ModulePlan, verb: &[&str], names: &[&str], reason: String| {
+    let act = |plan: &mut ModulePlan, operation: &[&str], names: &[&str], reason: String| {
         let more: Vec<&str> = more.iter().map(String::as_str).collect();
-        plan.change(run(&[&["pacman"], verb, &["--noconfirm"], &more, names].concat()), reason);
+        plan.change(
+            run(&[&["pacman"], operation, &["--noconfirm"], &more, names].concat()),
+            reason,
+        );
     };
-    if asked.update_cache {
+    if request.update_cache {
         act(
             &mut plan,
             &["--sync", "--refresh"],
@@ -50,18 +55,20 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     if names.is_empty() {
         return Ok(plan);
     }
-    let said = text(
-        &world.output(&ask(&[&["pacman", "--query", "--quiet"], &names[..]].concat()))?.stdout,
+    let installed = text(
+        &world
+            .output(&query_command(&[&["pacman", "--query", "--quiet"], &names[..]].concat()))?
+            .stdout,
     );
-    let is_there = |name: &&str| said.lines().any(|line| line == *name);
-    let is_absent = asked.state == Some(State::Absent);
+    let is_installed = |name: &&str| installed.lines().any(|line| line == *name);
+    let is_absent = request.state == Some(State::Absent);
     let differ: Vec<&str> =
-        names.iter().copied().filter(|name| is_there(name) == is_absent).collect();
+        names.iter().copied().filter(|name| is_installed(name) == is_absent).collect();
     if is_absent && !differ.is_empty() {
-        let verb: &[&str] =
+        let operation: &[&str] =
             if args.force { &["--remove", "--nodeps", "--nodeps"] } else { &["--remove"] };
-        act(&mut plan, verb, &differ, format!("{} is installed", differ.join(", ")));
-    } else if asked.state == Some(State::Latest) {
+        act(&mut plan, operation, &differ, format!("{} is installed", differ.join(", ")));
+    } else if request.state == Some(State::Latest) {
         act(&mut plan, &["--sync", "--needed"], &names, "there may be a newer version".to_owned());
     } else if !differ.is_empty() {
         let reason = format!("{} is not installed", differ.join(", "));

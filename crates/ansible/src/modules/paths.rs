@@ -1,32 +1,41 @@
 //! Expands user-written paths: `~`, `~user`, `$HOME` and `..` are resolved before a path is sent to
 //! a host.
 
-use super::types::{Input, PlanError, World};
+use super::types::{HostState, ModuleInput, PlanError};
 
 /// The source of the home directory for `~`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Home {
+enum HomeSource {
     /// The `HOME` environment variable, as programs see it.
     Environment,
     /// The user's account entry.
     Account,
 }
 
-impl World {
+impl HostState {
     /// Expands `path` as a program on the host would.
-    pub(super) fn place(&self, input: &Input, path: &str) -> Result<String, PlanError> {
-        self.full(input, path, Home::Environment)
+    pub(super) fn expand_path(&self, input: &ModuleInput, path: &str) -> Result<String, PlanError> {
+        self.expand_with_home(input, path, HomeSource::Environment)
     }
 
     /// Expands `path` for transfers from the control node: `~` is the home directory in the login
     /// user's account, regardless of the environment.
-    pub(super) fn place_of_login(&self, input: &Input, path: &str) -> Result<String, PlanError> {
-        self.full(input, path, Home::Account)
+    pub(super) fn expand_login_path(
+        &self,
+        input: &ModuleInput,
+        path: &str,
+    ) -> Result<String, PlanError> {
+        self.expand_with_home(input, path, HomeSource::Account)
     }
 
-    fn full(&self, input: &Input, path: &str, whose: Home) -> Result<String, PlanError> {
+    fn expand_with_home(
+        &self,
+        input: &ModuleInput,
+        path: &str,
+        source: HomeSource,
+    ) -> Result<String, PlanError> {
         let path = if path.contains('$') { self.with_variables(input, path)? } else { path.into() };
-        let Some(rest) = path.strip_prefix('~') else { return Ok(without_parents(path)) };
+        let Some(rest) = path.strip_prefix('~') else { return Ok(normalize_path(path)) };
         let (name, rest) = match rest.find('/') {
             Some(at) => rest.split_at(at),
             None => (rest, ""),
@@ -35,7 +44,7 @@ impl World {
             ("", None) => {
                 let machine = &self.facts()?.machine;
                 let set = machine.env.iter().find(|(name, _)| name == "HOME");
-                match set.filter(|_| whose == Home::Environment) {
+                match set.filter(|_| source == HomeSource::Environment) {
                     Some((_, home)) => home.clone(),
                     None => machine.home.clone(),
                 }
@@ -43,7 +52,7 @@ impl World {
             ("", Some(user)) => self.home_of(user)?,
             (name, _) => self.home_of(name)?,
         };
-        Ok(without_parents(format!("{}{rest}", home.trim_end_matches('/'))))
+        Ok(normalize_path(format!("{}{rest}", home.trim_end_matches('/'))))
     }
 
     fn home_of(&self, name: &str) -> Result<String, PlanError> {
@@ -55,7 +64,7 @@ impl World {
         }
     }
 
-    fn with_variables(&self, input: &Input, path: &str) -> Result<String, PlanError> {
+    fn with_variables(&self, input: &ModuleInput, path: &str) -> Result<String, PlanError> {
         let env = &self.facts()?.machine.env;
         let known = |name: &str| {
             let own = input.environment.iter().chain(env).find(|(known, _)| known == name);
@@ -66,7 +75,7 @@ impl World {
 }
 
 /// Returns `path` without `..`, `.` and double slashes, keeping a trailing slash.
-pub(super) fn without_parents(path: String) -> String {
+pub(super) fn normalize_path(path: String) -> String {
     if !path.starts_with('/') || !path.split('/').any(|part| part == "..") {
         return path;
     }
@@ -102,22 +111,22 @@ pub(super) fn file_name(path: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::{Facts, Observed, Read, UserFacts};
+    use k3sup_rs_cluster::protocol::{Facts, Read, ReadResult, UserFacts};
 
     use super::*;
 
     #[test]
-    fn a_home_is_that_of_who_the_task_runs_as() {
-        let mut world = World::default();
+    fn tilde_expands_to_the_task_users_home() {
+        let mut world = HostState::default();
         let mut facts = Facts::default();
         facts.machine.env = vec![("HOME".into(), "/tmp/h".into()), ("APP".into(), "web".into())];
         facts.machine.home = "/home/ada".into();
-        world.insert(Read::Facts, Ok(Observed::Facts(Box::new(facts))));
+        world.insert(Read::Facts, Ok(ReadResult::Facts(Box::new(facts))));
         let bob = UserFacts { home: "/srv/bob".into(), ..UserFacts::default() };
-        world.insert(Read::User { name: "bob".into() }, Ok(Observed::User(Some(bob))));
-        world.insert(Read::User { name: "eve".into() }, Ok(Observed::User(None)));
-        let login = Input::default();
-        let bob = Input { user: Some("bob".into()), ..Input::default() };
+        world.insert(Read::User { name: "bob".into() }, Ok(ReadResult::User(Some(bob))));
+        world.insert(Read::User { name: "eve".into() }, Ok(ReadResult::User(None)));
+        let login = ModuleInput::default();
+        let bob = ModuleInput { user: Some("bob".into()), ..ModuleInput::default() };
         for (input, path, full) in [
             (&login, "~/a", "/tmp/h/a"),
             (&bob, "~/a/", "/srv/bob/a/"),
@@ -125,10 +134,10 @@ mod tests {
             (&login, "/opt/$APP/../${APP}-2", "/opt/web-2"),
             (&login, "/a//b", "/a//b"),
         ] {
-            assert_eq!(world.place(input, path).unwrap(), full, "{path}");
+            assert_eq!(world.expand_path(input, path).unwrap(), full, "{path}");
         }
-        assert_eq!(world.place_of_login(&login, "~/a").unwrap(), "/home/ada/a");
-        assert!(matches!(world.place(&login, "~eve/x"), Err(PlanError::Failed(_))));
+        assert_eq!(world.expand_login_path(&login, "~/a").unwrap(), "/home/ada/a");
+        assert!(matches!(world.expand_path(&login, "~eve/x"), Err(PlanError::Failed(_))));
         assert_eq!((parent("/a/b/"), parent("/a"), file_name("/a/b/")), ("/a", "/", "b"));
     }
 }

@@ -4,17 +4,20 @@
 //! itself does not fail, so that a playbook can fail the affected hosts.
 
 use k3sup_rs_cluster::layout::K3sNode;
-use k3sup_rs_cluster::protocol::{Change, Done, Observed, PodProbe, Read};
+use k3sup_rs_cluster::protocol::{Change, ChangeResult, PodProbe, Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, odd, plain};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+    unexpected_response,
+};
 
 const TIMEOUT_SECONDS_DEFAULT: u64 = 180;
 
-pub(super) static POD_PROBE: Spec = Spec {
+pub(super) static POD_PROBE: ModuleSpec = ModuleSpec {
     conclude,
-    ..plain("pod_probe", &["nodes", "if_stuck", "timeout"], &[], nothing_to_see, plan)
+    ..module_spec("pod_probe", &["nodes", "if_stuck", "timeout"], &[], no_reads, plan)
 };
 
 #[derive(Deserialize)]
@@ -30,7 +33,7 @@ struct Args {
     k3s: Option<K3sNode>,
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let Args { nodes: mut targets, if_stuck, timeout, k3s } = input.decode()?;
     let Some(node) = k3s.filter(|node| node.is_server) else {
         return Err(PlanError::failed("`pod_probe` must run on a K3s server"));
@@ -38,16 +41,16 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let others: Vec<String> = if_stuck.into_iter().filter(|it| !targets.contains(it)).collect();
     if !others.is_empty() {
         match world.get(&Read::K3sSandboxFailures { node: node.clone() })? {
-            Observed::Names(stuck) => {
+            ReadResult::Names(stuck) => {
                 targets.extend(stuck.iter().flatten().filter(|it| others.contains(it)).cloned());
             }
-            other => return Err(odd(other)),
+            other => return Err(unexpected_response(other)),
         }
     }
     // The probe is removed before the task ends, so nothing changes.
     let mut plan = ModulePlan { changed: Some(false), ..ModulePlan::default() };
-    plan.say("failures", Map::new());
-    plan.say("inconclusive", Map::new());
+    plan.set_result("failures", Map::new());
+    plan.set_result("inconclusive", Map::new());
     if !targets.is_empty() {
         let timeout_ms = timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT).saturating_mul(1000);
         let reason = format!("no pod is known to start on {}", targets.join(", "));
@@ -56,8 +59,8 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     Ok(plan)
 }
 
-fn conclude(_: &Input, result: &mut Map<String, Json>, done: &[Done]) {
-    let [Done::PodProbes(probes)] = done else { return };
+fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
+    let [ChangeResult::PodProbes(probes)] = done else { return };
     for (node, probe) in probes {
         let (key, reason) = match probe {
             PodProbe::Started => continue,

@@ -9,13 +9,14 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, FileContent, Output, Read};
+use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec, FileContent, Output, Read};
 use parking_lot::Mutex;
 use serde_json::{Map, Value as Json, json};
 
-use super::tools::{outputs, text};
+use super::host_commands::{outputs, text};
 use super::types::{
-    Input, ModulePlan, PlanError, PythonModule, Spec, World, nothing_to_see, path_read, plain,
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, PythonModule, module_spec, no_reads,
+    path_read,
 };
 
 /// The timeout of a module in milliseconds (one day).
@@ -74,24 +75,25 @@ cat >"$args"
 "#;
 
 /// The specs of the modules that are not built in, by name.
-static KNOWN: Mutex<BTreeMap<String, &'static Spec>> = Mutex::new(BTreeMap::new());
+static EXTERNAL_SPECS: Mutex<BTreeMap<String, &'static ModuleSpec>> = Mutex::new(BTreeMap::new());
 
 /// Returns the spec of the module `name`, which is not built in. The module is located only when it
 /// is used.
-pub fn foreign(name: &str) -> &'static Spec {
-    let mut known = KNOWN.lock();
+pub fn external_module(name: &str) -> &'static ModuleSpec {
+    let mut known = EXTERNAL_SPECS.lock();
     if let Some(spec) = known.get(name) {
         return spec;
     }
     // Leak the spec: their number is bounded by the modules that playbooks name.
     let name: &'static str = Box::leak(name.to_owned().into_boxed_str());
-    let spec = Spec { any_key: true, conclude, ..plain(name, &[], &[], nothing_to_see, plan) };
-    let spec: &'static Spec = Box::leak(Box::new(spec));
+    let spec =
+        ModuleSpec { any_key: true, conclude, ..module_spec(name, &[], &[], no_reads, plan) };
+    let spec: &'static ModuleSpec = Box::leak(Box::new(spec));
     known.insert(name.to_owned(), spec);
     spec
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let Some(module) = &input.python else {
         return Err(PlanError::failed(
             "the module is not built in, and no Python module of that name was found",
@@ -117,7 +119,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         let read = Read::Command(process(input, module, &[], &archives));
         let output = world.output(&read)?;
         let mut result = Map::new();
-        understand(&mut result, output);
+        parse_result(&mut result, output);
         plan.changed = result.get("changed").and_then(Json::as_bool);
         plan.failed = (result.get("failed") == Some(&Json::Bool(true))).then(|| {
             result.get("msg").and_then(Json::as_str).unwrap_or("the module failed").to_owned()
@@ -130,16 +132,16 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         plan.result = result;
         return Ok(plan);
     }
-    let directory = world.place(input, "~/.cache/k3sup-rs/python")?;
-    let places: Vec<String> = module
+    let directory = world.expand_path(input, "~/.cache/k3sup-rs/python")?;
+    let archive_paths: Vec<String> = module
         .archives
         .iter()
         .map(|archive| format!("{directory}/{}.zip", archive.sha256))
         .collect();
-    world.need(places.iter().map(|path| path_read(path, true)))?;
-    for (archive, path) in module.archives.iter().zip(&places) {
-        let there = world.path(path, true)?.and_then(|facts| facts.sha256.as_ref());
-        if there == Some(&archive.sha256) {
+    world.need(archive_paths.iter().map(|path| path_read(path, true)))?;
+    for (archive, path) in module.archives.iter().zip(&archive_paths) {
+        let existing_hash = world.path(path, true)?.and_then(|facts| facts.sha256.as_ref());
+        if existing_hash == Some(&archive.sha256) {
             continue;
         }
         if plan.changes.is_empty() {
@@ -161,7 +163,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             validate: Vec::new(),
         });
     }
-    let run = process(input, module, &places, &[]);
+    let run = process(input, module, &archive_paths, &[]);
     plan.change(Change::Run(run), "the module's changes are not known in advance");
     Ok(plan)
 }
@@ -178,13 +180,13 @@ impl PythonModule {
 
 /// Builds the command that runs `module`, with its imports in `paths` or `archives`.
 fn process(
-    input: &Input,
+    input: &ModuleInput,
     module: &PythonModule,
     paths: &[String],
     archives: &[String],
 ) -> CommandSpec {
     let mut args = input.args.clone();
-    let own = json!({
+    let internal_args = json!({
         "_ansible_check_mode": input.check,
         "_ansible_diff": input.diff,
         "_ansible_verbosity": input.verbosity,
@@ -198,12 +200,12 @@ fn process(
         "_ansible_remote_tmp": "~/.ansible/tmp",
         "_ansible_shell_executable": "/bin/sh",
     });
-    args.extend(own.as_object().cloned().unwrap_or_default());
+    args.extend(internal_args.as_object().cloned().unwrap_or_default());
     let fqn = match module.package.as_str() {
         "" => format!("ansible.modules.{}", module.name),
         package => format!("{package}.{}", module.name.rsplit('.').next().unwrap_or_default()),
     };
-    let sent = json!({
+    let payload = json!({
         "name": module.name,
         "package": module.package,
         "fqn": fqn,
@@ -217,7 +219,7 @@ fn process(
         ["/bin/sh", "-c", LAUNCH, "python", interpreter, PROGRAM].map(str::to_owned).to_vec();
     CommandSpec {
         argv,
-        stdin: Some(Bytes::from(sent.to_string())),
+        stdin: Some(Bytes::from(payload.to_string())),
         env: input.environment.clone(),
         timeout_ms: TIMEOUT_MS,
         ..CommandSpec::default()
@@ -226,7 +228,7 @@ fn process(
 
 /// Builds the command for a module in another language. The module receives a file with its
 /// arguments: JSON if its source contains `WANT_JSON`, otherwise `key=value` pairs.
-fn with_file(input: &Input, module: &PythonModule) -> CommandSpec {
+fn with_file(input: &ModuleInput, module: &PythonModule) -> CommandSpec {
     let wants_json = module.source.windows(9).any(|window| window == b"WANT_JSON");
     let args = if wants_json {
         Json::Object(input.args.clone()).to_string()
@@ -247,20 +249,20 @@ fn with_file(input: &Input, module: &PythonModule) -> CommandSpec {
     }
 }
 
-fn conclude(_: &Input, result: &mut Map<String, Json>, done: &[Done]) {
+fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
     if let Some(output) = outputs(done).next_back() {
-        understand(result, output);
+        parse_result(result, output);
     }
 }
 
 /// Parses a module's result, the JSON object at the end of its output.
-fn understand(result: &mut Map<String, Json>, output: &Output) {
-    let said = text(&output.stdout);
-    let starts = said
+fn parse_result(result: &mut Map<String, Json>, output: &Output) {
+    let stdout_text = text(&output.stdout);
+    let starts = stdout_text
         .match_indices('{')
-        .filter(|(at, _)| *at == 0 || said.as_bytes().get(at - 1) == Some(&b'\n'));
+        .filter(|(at, _)| *at == 0 || stdout_text.as_bytes().get(at - 1) == Some(&b'\n'));
     let found = starts.into_iter().find_map(|(at, _)| {
-        let rest = said.get(at..)?;
+        let rest = stdout_text.get(at..)?;
         serde_json::Deserializer::from_str(rest).into_iter::<Map<String, Json>>().next()?.ok()
     });
     let Some(mut found) = found else {
@@ -275,7 +277,7 @@ fn understand(result: &mut Map<String, Json>, output: &Output) {
             _ => format!("the module exited without a result: {last}"),
         };
         result.insert("msg".to_owned(), why.into());
-        result.insert("module_stdout".to_owned(), said.into());
+        result.insert("module_stdout".to_owned(), stdout_text.into());
         result.insert("module_stderr".to_owned(), errors.into());
         result.insert("rc".to_owned(), output.status.into());
         result.insert("failed".to_owned(), true.into());
@@ -297,31 +299,31 @@ fn understand(result: &mut Map<String, Json>, output: &Output) {
 mod tests {
     use super::*;
 
-    fn understood(stdout: &'static str, stderr: &'static str, status: i32) -> Map<String, Json> {
+    fn parsed_result(stdout: &'static str, stderr: &'static str, status: i32) -> Map<String, Json> {
         let mut result = Map::new();
         let (stdout, stderr) = (stdout.into(), stderr.into());
-        understand(&mut result, &Output { stdout, stderr, status, ..Output::default() });
+        parse_result(&mut result, &Output { stdout, stderr, status, ..Output::default() });
         result
     }
 
     #[test]
-    fn a_modules_result_is_found_in_what_it_prints() {
+    fn result_is_extracted_from_noisy_output() {
         let noisy =
             "a warning {of a library}\n\n{\"greeting\": \"hello\", \"invocation\": {}}\nbye\n";
-        let result = understood(noisy, "", 0);
+        let result = parsed_result(noisy, "", 0);
         assert_eq!((&result["greeting"], &result["changed"]), (&"hello".into(), &false.into()));
         assert!(!result.contains_key("invocation"));
         assert!(LAUNCH.contains(NO_PYTHON));
-        let none = understood("", "no Python on the host\n", 127);
+        let none = parsed_result("", "no Python on the host\n", 127);
         assert!(none["msg"].as_str().unwrap().contains("install python3"));
-        let broken = understood("", "Traceback\nImportError: No module named docker\n", 1);
+        let broken = parsed_result("", "Traceback\nImportError: No module named docker\n", 1);
         assert!(broken["msg"].as_str().unwrap().ends_with("No module named docker"));
     }
 
     #[test]
-    fn a_name_is_one_module_however_often_it_is_asked_for() {
-        let first = foreign("community.docker.docker_container");
-        assert!(std::ptr::eq(first, foreign("community.docker.docker_container")));
+    fn external_module_specs_are_interned() {
+        let first = external_module("community.docker.docker_container");
+        assert!(std::ptr::eq(first, external_module("community.docker.docker_container")));
         assert!(first.any_key);
     }
 }

@@ -6,12 +6,14 @@ use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::{k3s_node, text};
-use super::types::{Input, ModulePlan, PlanError, Spec, Until, Wait, World, plain};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, Wait, WaitCondition, module_spec,
+};
 
 const TIMEOUT_SECONDS_DEFAULT: u64 = 300;
 
-pub(super) static READY: Spec =
-    plain("ready", &["data_dir", "supervisor", "timeout"], &[], observe, plan);
+pub(super) static READY: ModuleSpec =
+    module_spec("ready", &["data_dir", "supervisor", "timeout"], &[], observe, plan);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -26,7 +28,7 @@ struct Args {
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
     match (text(args, &["data_dir"]), text(args, &["supervisor"])) {
         (Some(data_dir), Some(supervisor)) => {
-            vec![look(data_dir, supervisor, k3s_node(args).as_ref(), 0)]
+            vec![ready_read(data_dir, supervisor, k3s_node(args).as_ref(), 0)]
         }
         _ => Vec::new(),
     }
@@ -34,22 +36,23 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
 
 /// Returns the readiness read. With `timeout_ms` the wait happens on the host, which takes a single
 /// round trip.
-fn look(data_dir: &str, supervisor: &str, k3s: Option<&K3sNode>, timeout_ms: u64) -> Read {
+fn ready_read(data_dir: &str, supervisor: &str, k3s: Option<&K3sNode>, timeout_ms: u64) -> Read {
     if let Some(node) = k3s {
         return Read::K3sReady { node: node.clone(), timeout_ms };
     }
     Read::Ready { data_dir: data_dir.to_owned(), supervisor: supervisor.to_owned(), timeout_ms }
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let mut plan = ModulePlan::default();
-    let look = |timeout_ms| look(&args.data_dir, &args.supervisor, args.k3s.as_ref(), timeout_ms);
+    let look =
+        |timeout_ms| ready_read(&args.data_dir, &args.supervisor, args.k3s.as_ref(), timeout_ms);
     let now = look(0);
-    if Until::Ready.check(world.get(&now)?).is_err() {
+    if WaitCondition::Ready.check(world.get(&now)?).is_err() {
         let timeout_ms = args.timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT) * 1000;
         let what = format!("the node at {} to be ready", args.supervisor);
-        plan.wait = Some(Wait::new(what, look(timeout_ms), Until::Ready, timeout_ms, 0));
+        plan.wait = Some(Wait::new(what, look(timeout_ms), WaitCondition::Ready, timeout_ms, 0));
     }
     Ok(plan)
 }

@@ -1,20 +1,23 @@
 //! The `reboot` module: reboots the host and waits for it to come back.
 
-use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::edit::file_read;
-use super::tools::{ask, run, text};
-use super::types::{Input, ModulePlan, PlanError, Spec, Until, Wait, World, odd, plain};
+use super::host_commands::{query_command, run, text};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, Wait, WaitCondition, module_spec,
+    unexpected_response,
+};
 
 /// The file with the kernel's unique boot ID (random(4)).
-const BOOT: &str = "/proc/sys/kernel/random/boot_id";
+const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
 /// Runs the reboot command in the background, so that it outlives the response and the connection.
 const SCRIPT: &str = r#"nohup /bin/sh -c "sleep $0; $1" >/dev/null 2>&1 </dev/null &"#;
 
-pub(super) static REBOOT: Spec = plain(
+pub(super) static REBOOT: ModuleSpec = module_spec(
     "reboot",
     &[
         "pre_reboot_delay",
@@ -49,25 +52,27 @@ struct Args {
 }
 
 fn observe(_: &Map<String, Json>) -> Vec<Read> {
-    vec![file_read(BOOT)]
+    vec![file_read(BOOT_ID_PATH)]
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     if input.is_here {
         return Err(PlanError::failed("refusing to reboot the control node"));
     }
-    let boot = match world.get(&file_read(BOOT))? {
-        Observed::File(Some(boot)) => text(boot),
-        Observed::File(None) => return Err(PlanError::failed(format!("{BOOT} does not exist"))),
-        other => return Err(odd(other)),
+    let boot = match world.get(&file_read(BOOT_ID_PATH))? {
+        ReadResult::File(Some(boot)) => text(boot),
+        ReadResult::File(None) => {
+            return Err(PlanError::failed(format!("{BOOT_ID_PATH} does not exist")));
+        }
+        other => return Err(unexpected_response(other)),
     };
     let delay = args.pre_reboot_delay.max(1).to_string();
     let command = args.reboot_command.as_deref().unwrap_or("shutdown -r now");
     let mut plan = ModulePlan::default();
     plan.change(run(&["/bin/sh", "-c", SCRIPT, &delay, command]), "a reboot was requested");
-    plan.say("rebooted", true);
-    plan.say("elapsed", 0);
+    plan.set_result("rebooted", true);
+    plan.set_result("elapsed", 0);
     let timeout_ms = args.reboot_timeout.unwrap_or(600) * 1000;
     let test = args.test_command.as_deref().unwrap_or("whoami");
     let test = Wait {
@@ -75,16 +80,16 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         through_cuts: true,
         ..Wait::new(
             format!("`{test}` to succeed"),
-            ask(&["/bin/sh", "-c", test]),
-            Until::Succeeds,
+            query_command(&["/bin/sh", "-c", test]),
+            WaitCondition::Succeeds,
             timeout_ms,
             1000,
         )
     };
     let up = Wait::new(
         "the host to come back up",
-        file_read(BOOT),
-        Until::Rebooted { boot },
+        file_read(BOOT_ID_PATH),
+        WaitCondition::Rebooted { boot },
         timeout_ms,
         1000,
     );

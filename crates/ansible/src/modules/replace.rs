@@ -3,11 +3,11 @@
 use serde::Deserialize;
 
 use super::args::file_keys;
-use super::edit::{self, Edited, Text};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
-use crate::pattern::{Flags, Pattern};
+use super::edit::{self, EditArgs, EditableFile};
+use super::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec};
+use crate::pattern::{Pattern, RegexFlags};
 
-pub(super) static REPLACE: Spec = plain(
+pub(super) static REPLACE: ModuleSpec = module_spec(
     "replace",
     file_keys![
         "path", "dest", "destfile", "name", "regexp", "replace", "after", "before", "backup",
@@ -28,37 +28,37 @@ struct Args {
     encoding: Option<String>,
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let file: Edited = input.decode()?;
+    let file: EditArgs = input.decode()?;
     let encoding = args.encoding.as_deref().unwrap_or("utf-8").to_lowercase();
     if !["utf-8", "utf8", "ascii", "latin-1", "iso-8859-1"].contains(&encoding.as_str()) {
         let why = format!("the encoding {encoding} is not supported; use utf-8 or latin-1");
         return Err(PlanError::failed(why));
     }
-    let text = Text::open(world, &world.place(input, &file.path)?)?;
+    let text = EditableFile::open(world, &world.expand_path(input, &file.path)?)?;
     let Some(before) = text.content.clone() else {
         return Err(PlanError::failed(format!("{} does not exist", text.path)));
     };
     let Some((start, end)) = section(&before, &args).map_err(PlanError::Failed)? else {
         let mut plan = ModulePlan::default();
-        plan.say("msg", "`after` and `before` were not found in the file");
+        plan.set_result("msg", "`after` and `before` were not found in the file");
         return Ok(plan);
     };
     let (head, rest) = before.split_at(start);
     let (middle, tail) = rest.split_at(end - start);
-    let flags = Flags { multi_line: true, ..Flags::default() };
+    let flags = RegexFlags { multi_line: true, ..RegexFlags::default() };
     let replaced =
         Pattern::new(&args.regexp, flags).and_then(|all| all.replace_all(middle, &args.replace));
     let (new, count) = replaced.map_err(PlanError::Failed)?;
     if new == middle {
-        let mut plan = text.stay(input, world)?;
-        plan.say("msg", "");
+        let mut plan = text.plan_unchanged(input, world)?;
+        plan.set_result("msg", "");
         return Ok(plan);
     }
-    let mut plan = text.become_text(input, world, &file, format!("{head}{new}{tail}"))?;
-    plan.say("msg", format!("{count} replacements made"));
-    plan.say("rc", 0);
+    let mut plan = text.plan_write(input, world, &file, format!("{head}{new}{tail}"))?;
+    plan.set_result("msg", format!("{count} replacements made"));
+    plan.set_result("rc", 0);
     Ok(plan)
 }
 
@@ -70,7 +70,7 @@ fn section(text: &str, args: &Args) -> Result<Option<(usize, usize)>, String> {
         (Some(after), None) => format!("{after}(?P<subsection>.*)"),
         (None, Some(before)) => format!("(?P<subsection>.*){before}"),
     };
-    let flags = Flags { dot_all: true, ..Flags::default() };
+    let flags = RegexFlags { dot_all: true, ..RegexFlags::default() };
     let pattern = Pattern::new(&pattern, flags)?;
     let found = pattern.search(text)?;
     Ok(found.and_then(|found| found.name("subsection")).map(|part| (part.start(), part.end())))
@@ -83,7 +83,7 @@ mod tests {
     use super::super::tests::edited;
 
     #[test]
-    fn all_matches_are_replaced_also_between_two_marks_only() {
+    fn matches_are_replaced_within_the_selected_section() {
         let text = "[x]\nkey=1\nkey=2\n[y]\nkey=3\n";
         for (args, after) in [
             (json!({"regexp": "^key=", "replace": "k="}), "[x]\nk=1\nk=2\n[y]\nk=3\n"),

@@ -1,17 +1,20 @@
 //! The `selinux` and `seboolean` modules: set the SELinux mode and booleans.
 
-use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::edit::{Edited, Text, close, file_read, lines};
-use super::tools::{run, text};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, odd, plain};
+use super::edit::{EditArgs, EditableFile, ensure_final_newline, file_read, lines};
+use super::host_commands::{run, text};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+    unexpected_response,
+};
 
 /// The file that contains `1` in enforcing mode. It does not exist if SELinux is disabled.
-const ENFORCES: &str = "/sys/fs/selinux/enforce";
+const ENFORCE_PATH: &str = "/sys/fs/selinux/enforce";
 
-pub(super) static SELINUX: Spec = plain(
+pub(super) static SELINUX: ModuleSpec = module_spec(
     "selinux",
     &["policy", "state", "configfile", "conf", "file"],
     &["state"],
@@ -19,16 +22,16 @@ pub(super) static SELINUX: Spec = plain(
     selinux,
 );
 
-pub(super) static SEBOOLEAN: Spec = plain(
+pub(super) static SEBOOLEAN: ModuleSpec = module_spec(
     "seboolean",
     &["name", "state", "persistent", "ignore_selinux_state"],
     &["name", "state"],
-    nothing_to_see,
+    no_reads,
     seboolean,
 );
 
 #[derive(Deserialize)]
-struct Selinux {
+struct SelinuxArgs {
     policy: Option<String>,
     state: State,
     #[serde(alias = "conf", alias = "file")]
@@ -54,30 +57,30 @@ impl State {
 }
 
 fn observe(_: &Map<String, Json>) -> Vec<Read> {
-    vec![file_read(ENFORCES)]
+    vec![file_read(ENFORCE_PATH)]
 }
 
-fn selinux(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
-    let args: Selinux = input.decode()?;
+fn selinux(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+    let args: SelinuxArgs = input.decode()?;
     let path = args.configfile.as_deref().unwrap_or("/etc/selinux/config");
-    let file = Text::open(world, path)?;
+    let file = EditableFile::open(world, path)?;
     let Some(before) = file.content.clone() else {
         return Err(PlanError::failed(format!(
             "{path} does not exist: SELinux is not installed on the host"
         )));
     };
-    let mut after = with(&before, "SELINUX", args.state.word());
+    let mut after = with_setting(&before, "SELINUX", args.state.word());
     if let Some(policy) = &args.policy {
-        after = with(&after, "SELINUXTYPE", policy);
+        after = with_setting(&after, "SELINUXTYPE", policy);
     }
-    let now = match world.get(&file_read(ENFORCES))? {
-        Observed::File(now) => now.as_ref().map(|now| text(now) == "1"),
-        other => return Err(odd(other)),
+    let now = match world.get(&file_read(ENFORCE_PATH))? {
+        ReadResult::File(now) => now.as_ref().map(|now| text(now) == "1"),
+        other => return Err(unexpected_response(other)),
     };
     let mut plan = if after == before {
         ModulePlan::default()
     } else {
-        file.become_text(input, world, &Edited::at(path), after)?
+        file.plan_write(input, world, &EditArgs::at(path), after)?
     };
     // Enabling or disabling SELinux requires a reboot.
     let mut reboot = now.is_some() == (args.state == State::Disabled);
@@ -91,17 +94,17 @@ fn selinux(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         (None, State::Disabled) => reboot = false,
         _ => {}
     }
-    plan.say("state", args.state.word());
-    plan.say("configfile", path);
-    plan.say("policy", args.policy);
-    plan.say("reboot_required", reboot);
+    plan.set_result("state", args.state.word());
+    plan.set_result("configfile", path);
+    plan.set_result("policy", args.policy);
+    plan.set_result("reboot_required", reboot);
     Ok(plan)
 }
 
 /// Returns `text` with the setting `name` set to `value`.
-fn with(text: &str, name: &str, value: &str) -> String {
+fn with_setting(text: &str, name: &str, value: &str) -> String {
     let mut lines = lines(text);
-    close(&mut lines);
+    ensure_final_newline(&mut lines);
     let new = format!("{name}={value}\n");
     let is = |line: &String| line.strip_prefix(name).is_some_and(|rest| rest.starts_with('='));
     match lines.iter_mut().find(|line| is(line)) {
@@ -112,7 +115,7 @@ fn with(text: &str, name: &str, value: &str) -> String {
 }
 
 #[derive(Deserialize)]
-struct Seboolean {
+struct SebooleanArgs {
     name: String,
     state: bool,
     #[serde(default)]
@@ -121,33 +124,33 @@ struct Seboolean {
     ignore_selinux_state: bool,
 }
 
-fn seboolean(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
-    let args: Seboolean = input.decode()?;
+fn seboolean(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+    let args: SebooleanArgs = input.decode()?;
     let mut plan = ModulePlan::default();
-    plan.say("name", args.name.as_str());
-    plan.say("state", args.state);
-    plan.say("persistent", args.persistent);
-    let Some(said) = world.said(&["getsebool", &args.name])? else {
+    plan.set_result("name", args.name.as_str());
+    plan.set_result("state", args.state);
+    plan.set_result("persistent", args.persistent);
+    let Some(output) = world.command_stdout(&["getsebool", &args.name])? else {
         if args.ignore_selinux_state {
             return Ok(plan);
         }
         let why = format!("SELinux is disabled on the host, or has no boolean {}", args.name);
         return Err(PlanError::Failed(why));
     };
-    let now = said.trim_end().ends_with("on");
+    let now = output.trim_end().ends_with("on");
     let mut is = now == args.state;
     if args.persistent && is {
         // `name (on , off) …` shows the current and the persistent value.
-        let listed = world.said(&["semanage", "boolean", "--list", "--noheading"])?;
+        let listed = world.command_stdout(&["semanage", "boolean", "--list", "--noheading"])?;
         let line = listed
             .as_deref()
             .unwrap_or_default()
             .lines()
             .find(|line| line.split_whitespace().next() == Some(args.name.as_str()));
-        let kept = line
+        let persisted = line
             .and_then(|line| line.split(['(', ')']).nth(1))
-            .map(|pair| pair.split(',').nth(1).is_some_and(|kept| kept.trim() == "on"));
-        is = kept.is_none_or(|kept| kept == args.state);
+            .map(|pair| pair.split(',').nth(1).is_some_and(|persisted| persisted.trim() == "on"));
+        is = persisted.is_none_or(|persisted| persisted == args.state);
     }
     if !is {
         let value = if args.state { "on" } else { "off" };
@@ -161,12 +164,12 @@ fn seboolean(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
 
 #[cfg(test)]
 mod tests {
-    use super::with;
+    use super::with_setting;
 
     #[test]
-    fn the_mode_is_set_where_it_stands() {
+    fn the_mode_is_replaced_in_place() {
         let text = "# SELINUX= can be\nSELINUX=enforcing\nSELINUXTYPE=targeted\n";
-        let after = with(text, "SELINUX", "permissive");
+        let after = with_setting(text, "SELINUX", "permissive");
         assert_eq!(after, "# SELINUX= can be\nSELINUX=permissive\nSELINUXTYPE=targeted\n");
     }
 }

@@ -5,8 +5,8 @@ use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 
 use super::args::text;
-use super::tools::{ask, run, text as text_of};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
+use super::host_commands::{query_command, run, text as text_of};
+use super::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec};
 
 /// The default `timeout` for starting a service, in seconds. Joining a cluster with a lot of data
 /// takes minutes.
@@ -35,12 +35,13 @@ const KEYS: &[&str] = &[
     "args",
 ];
 
-const NEEDED: &[&str] =
+const REQUIRED: &[&str] =
     &["name|service|unit|daemon_reload|daemon-reload|daemon_reexec|daemon-reexec"];
 
-pub(super) static SERVICE: Spec = plain("service", KEYS, NEEDED, observe, plan);
-pub(super) static SYSTEMD: Spec = plain("systemd", KEYS, NEEDED, observe, plan);
-pub(super) static SYSTEMD_SERVICE: Spec = plain("systemd_service", KEYS, NEEDED, observe, plan);
+pub(super) static SERVICE: ModuleSpec = module_spec("service", KEYS, REQUIRED, observe, plan);
+pub(super) static SYSTEMD: ModuleSpec = module_spec("systemd", KEYS, REQUIRED, observe, plan);
+pub(super) static SYSTEMD_SERVICE: ModuleSpec =
+    module_spec("systemd_service", KEYS, REQUIRED, observe, plan);
 
 #[derive(Deserialize)]
 struct Args {
@@ -75,11 +76,11 @@ fn unit(name: &str) -> String {
     name.strip_suffix(".service").unwrap_or(name).to_owned()
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let mut plan = ModulePlan::default();
     if args.scope.as_deref().is_some_and(|scope| scope != "system") {
-        return of_a_user(world, &args);
+        return plan_user_service(world, &args);
     }
     if args.daemon_reload {
         plan.change(Change::ReloadUnits, "a daemon reload was requested");
@@ -90,21 +91,21 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     }
     let Some(name) = args.name.as_deref().map(unit) else { return Ok(plan) };
     let facts = world.service(&name)?;
-    plan.say("name", name.as_str());
-    plan.say("status", status(facts));
-    plan.say("enabled", args.enabled);
-    let asks = args.state.is_some() || args.enabled.is_some();
+    plan.set_result("name", name.as_str());
+    plan.set_result("status", status(facts));
+    plan.set_result("enabled", args.enabled);
+    let needs_service = args.state.is_some() || args.enabled.is_some();
     if let Some(masked) = args.masked {
         let state = ["systemctl", "is-enabled", &name];
-        let said = text_of(&world.output(&ask(&state))?.stdout);
-        if said.starts_with("masked") != masked {
-            let verb = if masked { "mask" } else { "unmask" };
+        let output = text_of(&world.output(&query_command(&state))?.stdout);
+        if output.starts_with("masked") != masked {
+            let subcommand = if masked { "mask" } else { "unmask" };
             let reason = format!("{name} is {}masked", if masked { "not " } else { "" });
-            plan.change(run(&["systemctl", verb, "--", &name]), reason);
+            plan.change(run(&["systemctl", subcommand, "--", &name]), reason);
         }
     }
     let stopping = args.state == Some(State::Stopped);
-    if !facts.exists && asks {
+    if !facts.exists && needs_service {
         // In the built-in playbooks, a missing service counts as stopped.
         if stopping && !input.ones_own && args.enabled.is_none_or(|enabled| !enabled) {
             return Ok(plan);
@@ -166,7 +167,7 @@ fn status(facts: &ServiceFacts) -> Json {
 }
 
 /// Plans a user service, for one user or all users: `systemctl --user` and `--global`.
-fn of_a_user(world: &World, args: &Args) -> Result<ModulePlan, PlanError> {
+fn plan_user_service(world: &HostState, args: &Args) -> Result<ModulePlan, PlanError> {
     let scope = format!("--{}", args.scope.as_deref().unwrap_or("user"));
     let mut plan = ModulePlan::default();
     if args.daemon_reload {
@@ -174,25 +175,32 @@ fn of_a_user(world: &World, args: &Args) -> Result<ModulePlan, PlanError> {
         plan.change(reload, "a daemon reload was requested");
     }
     let Some(name) = args.name.as_deref() else { return Ok(plan) };
-    let says = |verb: &str, word: &str| -> Result<bool, PlanError> {
-        let output = world.output(&ask(&["systemctl", &scope, verb, "--", name]))?;
+    let reports = |subcommand: &str, word: &str| -> Result<bool, PlanError> {
+        let output =
+            world.output(&query_command(&["systemctl", &scope, subcommand, "--", name]))?;
         Ok(text_of(&output.stdout) == word)
     };
     if let Some(enabled) = args.enabled
-        && says("is-enabled", "enabled")? != enabled
+        && reports("is-enabled", "enabled")? != enabled
     {
-        let verb = if enabled { "enable" } else { "disable" };
-        plan.change(run(&["systemctl", &scope, verb, "--", name]), format!("{verb} {name}"));
+        let subcommand = if enabled { "enable" } else { "disable" };
+        plan.change(
+            run(&["systemctl", &scope, subcommand, "--", name]),
+            format!("{subcommand} {name}"),
+        );
     }
-    let verb = match args.state {
+    let subcommand = match args.state {
         None => None,
         Some(State::Restarted) => Some("restart"),
         Some(State::Reloaded) => Some("reload-or-restart"),
-        Some(State::Started) => (!says("is-active", "active")?).then_some("start"),
-        Some(State::Stopped) => says("is-active", "active")?.then_some("stop"),
+        Some(State::Started) => (!reports("is-active", "active")?).then_some("start"),
+        Some(State::Stopped) => reports("is-active", "active")?.then_some("stop"),
     };
-    if let Some(verb) = verb {
-        plan.change(run(&["systemctl", &scope, verb, "--", name]), format!("{verb} {name}"));
+    if let Some(subcommand) = subcommand {
+        plan.change(
+            run(&["systemctl", &scope, subcommand, "--", name]),
+            format!("{subcommand} {name}"),
+        );
     }
     Ok(plan)
 }

@@ -6,14 +6,14 @@ use serde_json::{Map, Value as Json};
 
 use super::facts::facts;
 use super::find::shell_pattern;
-use super::types::{Input, ModulePlan, PlanError, Spec, World, plain};
-use crate::pattern::{Flags, Pattern};
+use super::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec};
+use crate::pattern::{Pattern, RegexFlags};
 
 const KEYS: &[&str] = &["gather_subset", "filter", "gather_timeout", "fact_path", "parallel"];
 
-pub(super) static SETUP: Spec = plain("setup", KEYS, &[], observe, plan);
-pub(super) static GATHER_FACTS: Spec = plain("gather_facts", KEYS, &[], observe, plan);
-pub(super) static PING: Spec = plain("ping", &["data"], &[], observe, ping);
+pub(super) static SETUP: ModuleSpec = module_spec("setup", KEYS, &[], observe, plan);
+pub(super) static GATHER_FACTS: ModuleSpec = module_spec("gather_facts", KEYS, &[], observe, plan);
+pub(super) static PING: ModuleSpec = module_spec("ping", &["data"], &[], observe, ping);
 
 #[derive(Deserialize)]
 struct Args {
@@ -25,12 +25,12 @@ fn observe(_: &Map<String, Json>) -> Vec<Read> {
     vec![Read::Facts]
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let mut facts = facts(world.facts()?);
     let mut patterns = Vec::new();
     for filter in args.filter.iter().filter(|filter| !filter.is_empty()) {
-        let pattern = Pattern::new(&shell_pattern(filter), Flags::default());
+        let pattern = Pattern::new(&shell_pattern(filter), RegexFlags::default());
         patterns.push(pattern.map_err(PlanError::Failed)?);
     }
     if !patterns.is_empty() {
@@ -39,20 +39,20 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         facts.retain(|name, _| fits(name) || name.strip_prefix("ansible_").is_some_and(fits));
     }
     let mut plan = ModulePlan::default();
-    plan.say("ansible_facts", Json::Object(facts.clone()));
+    plan.set_result("ansible_facts", Json::Object(facts.clone()));
     plan.facts = facts;
     Ok(plan)
 }
 
 #[derive(Deserialize)]
-struct Ping {
+struct PingArgs {
     data: Option<String>,
 }
 
-fn ping(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
-    let args: Ping = input.decode()?;
+fn ping(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+    let args: PingArgs = input.decode()?;
     world.facts()?;
     let mut plan = ModulePlan::default();
-    plan.say("ping", args.data.as_deref().unwrap_or("pong"));
+    plan.set_result("ping", args.data.as_deref().unwrap_or("pong"));
     Ok(plan)
 }

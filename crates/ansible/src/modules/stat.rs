@@ -2,15 +2,17 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use k3sup_rs_cluster::protocol::{Observed, PathFacts, PathKind, Read};
+use k3sup_rs_cluster::protocol::{PathFacts, PathKind, Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 
 use super::args::text;
 use super::edit::file_read;
-use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
+};
 
-pub(super) static STAT: Spec = plain(
+pub(super) static STAT: ModuleSpec = module_spec(
     "stat",
     &[
         "path",
@@ -34,11 +36,11 @@ pub(super) static STAT: Spec = plain(
     stat,
 );
 
-pub(super) static SLURP: Spec =
-    plain("slurp", &["src", "path"], &["src|path"], observe_slurp, slurp);
+pub(super) static SLURP: ModuleSpec =
+    module_spec("slurp", &["src", "path"], &["src|path"], observe_slurp, slurp);
 
 #[derive(Deserialize)]
-struct Stat {
+struct StatArgs {
     #[serde(alias = "dest", alias = "name")]
     path: String,
     #[serde(default)]
@@ -57,7 +59,8 @@ fn digest(path: &str, algorithm: &str) -> Read {
 }
 
 fn observe_stat(args: &Map<String, Json>) -> Vec<Read> {
-    let args: Result<Stat, _> = Stat::deserialize(super::coerce::Lenient(args.clone().into()));
+    let args: Result<StatArgs, _> =
+        StatArgs::deserialize(super::coerce::CoercingDeserializer(args.clone().into()));
     match args {
         Ok(args) if args.path.starts_with('/') => {
             let algorithm = args.checksum_algorithm.as_deref().unwrap_or("sha1");
@@ -68,31 +71,31 @@ fn observe_stat(args: &Map<String, Json>) -> Vec<Read> {
     }
 }
 
-fn stat(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
-    let args: Stat = input.decode()?;
-    let path = world.place(input, &args.path)?;
+fn stat(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+    let args: StatArgs = input.decode()?;
+    let path = world.expand_path(input, &args.path)?;
     let seen = world.get(&path_read(&path, args.follow))?;
-    let Observed::Path(facts) = seen else { return Err(odd(seen)) };
+    let ReadResult::Path(facts) = seen else { return Err(unexpected_response(seen)) };
     let mut plan = ModulePlan::default();
     let Some(facts) = facts else {
-        plan.say("stat", json!({ "exists": false }));
+        plan.set_result("stat", json!({ "exists": false }));
         return Ok(plan);
     };
-    let mut said = described(&path, facts);
+    let mut fields = stat_fields(&path, facts);
     let readable = facts.inode.allowed & 4 != 0;
     if facts.kind == PathKind::File && readable && args.get_checksum.unwrap_or(true) {
         let algorithm = args.checksum_algorithm.as_deref().unwrap_or("sha1");
         match world.get(&digest(&path, algorithm))? {
-            Observed::Text(sum) => said.insert("checksum".to_owned(), sum.as_str().into()),
-            other => return Err(odd(other)),
+            ReadResult::Text(sum) => fields.insert("checksum".to_owned(), sum.as_str().into()),
+            other => return Err(unexpected_response(other)),
         };
     }
-    plan.say("stat", said);
+    plan.set_result("stat", fields);
     Ok(plan)
 }
 
 /// Returns the metadata of `path` in the format of Ansible's `stat` and `find`.
-pub(super) fn described(path: &str, facts: &PathFacts) -> Map<String, Json> {
+pub(super) fn stat_fields(path: &str, facts: &PathFacts) -> Map<String, Json> {
     let inode = &facts.inode;
     // Type bits of inode(7).
     let is = |kind: u32| inode.mode & 0o170_000 == kind;
@@ -149,7 +152,7 @@ pub(super) fn described(path: &str, facts: &PathFacts) -> Map<String, Json> {
 }
 
 #[derive(Deserialize)]
-struct Slurp {
+struct SlurpArgs {
     #[serde(alias = "path")]
     src: String,
 }
@@ -159,18 +162,18 @@ fn observe_slurp(args: &Map<String, Json>) -> Vec<Read> {
     path.map(file_read).into_iter().collect()
 }
 
-fn slurp(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
-    let args: Slurp = input.decode()?;
-    let path = world.place(input, &args.src)?;
+fn slurp(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+    let args: SlurpArgs = input.decode()?;
+    let path = world.expand_path(input, &args.src)?;
     match world.get(&file_read(&path))? {
-        Observed::File(Some(bytes)) => {
+        ReadResult::File(Some(bytes)) => {
             let mut plan = ModulePlan::default();
-            plan.say("content", STANDARD.encode(bytes));
-            plan.say("encoding", "base64");
-            plan.say("source", path);
+            plan.set_result("content", STANDARD.encode(bytes));
+            plan.set_result("encoding", "base64");
+            plan.set_result("source", path);
             Ok(plan)
         }
-        Observed::File(None) => Err(PlanError::failed(format!("file not found: {path}"))),
-        other => Err(odd(other)),
+        ReadResult::File(None) => Err(PlanError::failed(format!("file not found: {path}"))),
+        other => Err(unexpected_response(other)),
     }
 }

@@ -7,13 +7,14 @@ use serde::Deserialize;
 
 use super::find::shell_pattern;
 use super::paths::{file_name, stays_below};
-use super::tree::{self, Source, Tree};
+use super::tree::{self, TreeCopyOptions, TreeSource};
 use super::types::{
-    Fetched, FetchedKind, Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain,
+    FetchItem, FetchItemKind, HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError,
+    module_spec, no_reads,
 };
-use crate::pattern::{Flags, Pattern};
+use crate::pattern::{Pattern, RegexFlags};
 
-pub(super) static SYNCHRONIZE: Spec = plain(
+pub(super) static SYNCHRONIZE: ModuleSpec = module_spec(
     "synchronize",
     &[
         "src",
@@ -42,7 +43,7 @@ pub(super) static SYNCHRONIZE: Spec = plain(
         "partial",
     ],
     &["src", "dest"],
-    nothing_to_see,
+    no_reads,
     plan,
 );
 
@@ -50,7 +51,7 @@ pub(super) static SYNCHRONIZE: Spec = plain(
 struct Args {
     src: String,
     dest: String,
-    mode: Option<Direction>,
+    mode: Option<SyncDirection>,
     #[serde(default)]
     delete: bool,
     perms: Option<bool>,
@@ -60,21 +61,21 @@ struct Args {
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Direction {
+enum SyncDirection {
     Push,
     Pull,
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let excluded = excluded(&args.rsync_opts)?;
-    let is_out = |path: &str| excluded.iter().any(|each| each.matches(path));
+    let is_excluded = |path: &str| excluded.iter().any(|each| each.matches(path));
     // A trailing slash selects the directory's contents instead of the directory itself.
     let name = if args.src.ends_with('/') { "" } else { file_name(&args.src) };
-    if args.mode == Some(Direction::Pull) {
-        return pull(input, world, &args, name, &is_out);
+    if args.mode == Some(SyncDirection::Pull) {
+        return pull(input, world, &args, name, &is_excluded);
     }
-    let dest = world.place(input, &args.dest)?;
+    let dest = world.expand_path(input, &args.dest)?;
     let Some(local) = &input.tree else {
         return Err(PlanError::failed(format!(
             "{} is not a directory on the control node",
@@ -82,30 +83,30 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         )));
     };
     let dest = format!("{}/{name}", dest.trim_end_matches('/'));
-    let mut source = Source::of(local, args.perms.unwrap_or(true));
-    source.retain(|path| !is_out(path));
-    let wanted = Tree { directory_mode: None, delete: args.delete };
+    let mut source = TreeSource::from_local(local, args.perms.unwrap_or(true));
+    source.retain(|path| !is_excluded(path));
+    let wanted = TreeCopyOptions { directory_mode: None, delete: args.delete };
     // Here `mode` is the direction. Files keep their own permissions.
-    let mut own = input.clone();
+    let mut tree_input = input.clone();
     for key in ["mode", "owner", "group"] {
-        own.args.remove(key);
+        tree_input.args.remove(key);
     }
-    tree::plan(&own, world, &wanted, &source, dest.trim_end_matches('/'), &is_out)
+    tree::plan(&tree_input, world, &wanted, &source, dest.trim_end_matches('/'), &is_excluded)
 }
 
 /// Plans the copy of a file or directory from the host to the control node.
 fn pull(
-    input: &Input,
-    world: &World,
+    input: &ModuleInput,
+    world: &HostState,
     args: &Args,
     name: &str,
-    is_out: &dyn Fn(&str) -> bool,
+    is_excluded: &dyn Fn(&str) -> bool,
 ) -> Result<ModulePlan, PlanError> {
     if args.delete {
         return Err(PlanError::failed("`delete` is not supported with `mode: pull`"));
     }
-    let src = world.place(input, args.src.trim_end_matches('/'))?;
-    let (root, found) = world.followed(&src, false)?;
+    let src = world.expand_path(input, args.src.trim_end_matches('/'))?;
+    let (root, found) = world.resolve_links(&src, false)?;
     let Some(found) = found else {
         return Err(PlanError::failed(format!("{src} does not exist on the host")));
     };
@@ -127,49 +128,49 @@ fn pull(
             .filter(|below| below.is_empty() || below.starts_with('/'))
             .filter(|below| stays_below(below) && stays_below(name))
             .ok_or_else(outside)?;
-        if is_out(below.trim_start_matches('/')) {
+        if is_excluded(below.trim_start_matches('/')) {
             continue;
         }
         let what = match (facts.kind, &facts.sha256, &facts.target) {
-            (PathKind::Directory, ..) => FetchedKind::Directory,
-            (PathKind::File, Some(sha256), _) => FetchedKind::File(sha256.clone()),
-            (PathKind::Link, _, Some(target)) => FetchedKind::Link(target.clone()),
+            (PathKind::Directory, ..) => FetchItemKind::Directory,
+            (PathKind::File, Some(sha256), _) => FetchItemKind::File(sha256.clone()),
+            (PathKind::Link, _, Some(target)) => FetchItemKind::Link(target.clone()),
             _ => continue,
         };
         // A setuid or setgid program would run with the privileges of the operator, who owns the
         // copy.
-        let allowed = if what == FetchedKind::Directory { 0o7777 } else { 0o777 };
+        let allowed = if what == FetchItemKind::Directory { 0o7777 } else { 0o777 };
         let mode = args.perms.unwrap_or(true).then_some(facts.mode & allowed);
         let to = format!("{dest}{below}");
         // A link at `dest` itself is followed, so only the operator may create one there.
-        if matches!(what, FetchedKind::Link(_)) && Path::new(&to) == Path::new(mirror_root) {
+        if matches!(what, FetchItemKind::Link(_)) && Path::new(&to) == Path::new(mirror_root) {
             return Err(outside());
         }
-        plan.fetched.push(Fetched { from: path.clone(), to, mode, what });
+        plan.fetched.push(FetchItem { from: path.clone(), to, mode, what });
     }
     Ok(plan)
 }
 
 /// A pattern of `--exclude`.
-struct Excluded {
+struct ExcludePattern {
     /// Whether the pattern contains a slash, which anchors it at the root. Otherwise it matches any
     /// path component.
-    whole: bool,
+    anchored: bool,
     pattern: Pattern,
 }
 
-impl Excluded {
+impl ExcludePattern {
     fn matches(&self, path: &str) -> bool {
         let mut top = String::new();
         path.split('/').any(|part| {
             top = if top.is_empty() { part.to_owned() } else { format!("{top}/{part}") };
-            self.pattern.matches(if self.whole { &top } else { part }).unwrap_or(false)
+            self.pattern.matches(if self.anchored { &top } else { part }).unwrap_or(false)
         })
     }
 }
 
 /// Parses the `--exclude` options of rsync. No other options are supported.
-fn excluded(options: &[String]) -> Result<Vec<Excluded>, PlanError> {
+fn excluded(options: &[String]) -> Result<Vec<ExcludePattern>, PlanError> {
     let mut excluded = Vec::new();
     let mut options = options.iter();
     while let Some(option) = options.next() {
@@ -183,16 +184,16 @@ fn excluded(options: &[String]) -> Result<Vec<Excluded>, PlanError> {
             }
         };
         let value = value.trim_matches(['/', '"', '\'']);
-        let pattern = Pattern::new(&shell_pattern(value), Flags::default());
+        let pattern = Pattern::new(&shell_pattern(value), RegexFlags::default());
         let pattern = pattern.map_err(PlanError::Failed)?;
-        excluded.push(Excluded { whole: value.contains('/'), pattern });
+        excluded.push(ExcludePattern { anchored: value.contains('/'), pattern });
     }
     Ok(excluded)
 }
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::{Observed, PathFacts, Read};
+    use k3sup_rs_cluster::protocol::{PathFacts, Read, ReadResult};
     use serde_json::json;
 
     use super::super::tests::{file_facts, input, plan_with};
@@ -203,12 +204,14 @@ mod tests {
         let file = file_facts("aa", 0o6755);
         let link = PathFacts { kind: PathKind::Link, target: Some("/x".into()), ..file.clone() };
         let pull = |path: &str, facts: &PathFacts| {
-            let there = |read: &Read| match read {
-                Read::Tree { .. } => Observed::Tree(Some(vec![(path.to_owned(), facts.clone())])),
-                _ => Observed::Path(Some(PathFacts { kind: PathKind::Directory, ..file.clone() })),
+            let observe_host = |read: &Read| match read {
+                Read::Tree { .. } => ReadResult::Tree(Some(vec![(path.to_owned(), facts.clone())])),
+                _ => {
+                    ReadResult::Path(Some(PathFacts { kind: PathKind::Directory, ..file.clone() }))
+                }
             };
             let args = json!({ "src": "/etc/a/", "dest": "out", "mode": "pull" });
-            plan_with("synchronize", &input(args), there)
+            plan_with("synchronize", &input(args), observe_host)
         };
         for (path, facts) in [
             ("/etc/a/../../b", &file),
@@ -224,23 +227,23 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_of_the_host_comes_here() {
+    fn pull_copies_a_directory_to_the_control_node() {
         let directory = || PathFacts { kind: PathKind::Directory, ..file_facts("", 0o755) };
-        let there = |read: &Read| match read {
-            Read::Tree { .. } => Observed::Tree(Some(vec![
+        let observe_host = |read: &Read| match read {
+            Read::Tree { .. } => ReadResult::Tree(Some(vec![
                 ("/etc/a".to_owned(), directory()),
                 ("/etc/a/b".to_owned(), file_facts("aa", 0o600)),
                 ("/etc/a/b.tmp".to_owned(), file_facts("bb", 0o600)),
             ])),
-            _ => Observed::Path(Some(directory())),
+            _ => ReadResult::Path(Some(directory())),
         };
         for (src, top) in [("/etc/a", "out/a"), ("/etc/a/", "out")] {
             let args = json!({ "src": src, "dest": "out", "mode": "pull",
                 "rsync_opts": ["--exclude=*.tmp"] });
-            let plan = plan_with("synchronize", &input(args), there).unwrap();
+            let plan = plan_with("synchronize", &input(args), observe_host).unwrap();
             let to: Vec<&str> = plan.fetched.iter().map(|each| each.to.as_str()).collect();
             assert_eq!(to, [top, &format!("{top}/b")]);
-            assert_eq!(plan.fetched[1].what, FetchedKind::File("aa".to_owned()));
+            assert_eq!(plan.fetched[1].what, FetchItemKind::File("aa".to_owned()));
         }
     }
 }

@@ -1,18 +1,20 @@
 //! The `sysctl` module: sets a kernel parameter, now and at boot.
 
-use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::{State, text};
-use super::edit::{Edited, Text, file_read, observe as observe_file};
-use super::tools::{run, text as plain_text};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
+use super::edit::{EditArgs, EditableFile, file_read, observe as observe_file};
+use super::host_commands::{run, text as plain_text};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
+};
 
 /// The default file of parameters that are applied at boot.
 const FILE: &str = "/etc/sysctl.conf";
 
-pub(super) static SYSCTL: Spec = plain(
+pub(super) static SYSCTL: ModuleSpec = module_spec(
     "sysctl",
     &[
         "name",
@@ -64,7 +66,7 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     reads
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let name = args.name.trim();
     let absent = args.state == Some(State::Absent);
@@ -79,21 +81,21 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     if !absent && value.is_empty() {
         return Err(PlanError::failed("`value` is missing"));
     }
-    let file = world.place(input, args.sysctl_file.as_deref().unwrap_or(FILE))?;
-    let text = Text::open(world, &file)?;
+    let file = world.expand_path(input, args.sysctl_file.as_deref().unwrap_or(FILE))?;
+    let text = EditableFile::open(world, &file)?;
     let before = text.content.clone().unwrap_or_default();
-    let after = with(&before, name, (!absent).then_some(&*value));
+    let after = with_parameter(&before, name, (!absent).then_some(&*value));
     // The kernel has the actual value. The file holds only the value for the next boot.
     let now = match world.get(&file_read(&proc_path(name)))? {
-        Observed::File(now) => now.as_ref().map(|now| plain_text(now)),
-        other => return Err(odd(other)),
+        ReadResult::File(now) => now.as_ref().map(|now| plain_text(now)),
+        other => return Err(unexpected_response(other)),
     };
     let same = |now: &String| now.split_whitespace().eq(value.split_whitespace());
     let is_set = now.as_ref().is_some_and(same);
     let reload = args.reload.unwrap_or(true);
     let mut plan = ModulePlan::default();
-    if is_written(&before, name) != (!absent).then_some(value.clone()) {
-        plan = text.become_text(input, world, &Edited::at(&file), after)?;
+    if configured_value(&before, name) != (!absent).then_some(value.clone()) {
+        plan = text.plan_write(input, world, &EditArgs::at(&file), after)?;
     }
     let ignore = args.ignoreerrors.then_some("-e");
     if args.sysctl_set && !absent && !is_set {
@@ -117,14 +119,14 @@ fn pair(line: &str) -> Option<(&str, &str)> {
 }
 
 /// Returns the last value that the file sets for the parameter.
-fn is_written(text: &str, name: &str) -> Option<String> {
+fn configured_value(text: &str, name: &str) -> Option<String> {
     let mut values = text.lines().rev().filter_map(pair).filter(|(known, _)| *known == name);
     values.next().map(|(_, value)| value.to_owned())
 }
 
 /// Returns `text` with the parameter set once, or removed. As in Ansible, other parameters are also
 /// deduplicated and lose the spaces around `=`.
-fn with(text: &str, name: &str, value: Option<&str>) -> String {
+fn with_parameter(text: &str, name: &str, value: Option<&str>) -> String {
     let mut seen: Vec<&str> = Vec::new();
     let mut out = String::new();
     for line in text.lines() {
@@ -152,15 +154,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_parameter_stands_once_in_the_file() {
+    fn a_parameter_appears_once_in_the_file() {
         let text = "# forward\nnet.ipv4.ip_forward = 0\nvm.swappiness=10\nnet.ipv4.ip_forward=0\n";
         let name = "net.ipv4.ip_forward";
         assert_eq!(
-            with(text, name, Some("1")),
+            with_parameter(text, name, Some("1")),
             "# forward\nnet.ipv4.ip_forward=1\nvm.swappiness=10\n"
         );
-        assert_eq!(with(text, name, None), "# forward\nvm.swappiness=10\n");
-        assert_eq!(with("", name, Some("1")), "net.ipv4.ip_forward=1\n");
+        assert_eq!(with_parameter(text, name, None), "# forward\nvm.swappiness=10\n");
+        assert_eq!(with_parameter("", name, Some("1")), "net.ipv4.ip_forward=1\n");
         assert_eq!(proc_path("net.ipv4.conf.eth0/1.x"), "/proc/sys/net/ipv4/conf/eth0.1/x");
         assert_eq!(proc_path("net/ipv4/conf/eth0.1/x"), "/proc/sys/net/ipv4/conf/eth0.1/x");
     }

@@ -1,15 +1,17 @@
 //! The `tempfile` module: creates a file or directory with a unique name.
 
-use k3sup_rs_cluster::protocol::Done;
+use k3sup_rs_cluster::protocol::ChangeResult;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::tools::{outputs, run, text};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
+use super::host_commands::{outputs, run, text};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+};
 
-pub(super) static TEMPFILE: Spec = Spec {
+pub(super) static TEMPFILE: ModuleSpec = ModuleSpec {
     conclude,
-    ..plain("tempfile", &["state", "path", "prefix", "suffix"], &[], nothing_to_see, plan)
+    ..module_spec("tempfile", &["state", "path", "prefix", "suffix"], &[], no_reads, plan)
 };
 
 #[derive(Deserialize)]
@@ -27,9 +29,9 @@ enum State {
     Directory,
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let path = args.path.map(|path| world.place(input, &path)).transpose()?;
+    let path = args.path.map(|path| world.expand_path(input, &path)).transpose()?;
     let prefix = args.prefix.as_deref().unwrap_or("ansible.");
     let template = format!("{prefix}XXXXXXXX{}", args.suffix.as_deref().unwrap_or_default());
     let is_directory = args.state == Some(State::Directory);
@@ -40,12 +42,12 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     argv.push(&template);
     let mut plan = ModulePlan::default();
     plan.change(run(&argv), "a new temporary path is always created");
-    plan.say("state", if is_directory { "directory" } else { "file" });
-    plan.say("mode", if is_directory { "0700" } else { "0600" });
+    plan.set_result("state", if is_directory { "directory" } else { "file" });
+    plan.set_result("mode", if is_directory { "0700" } else { "0600" });
     Ok(plan)
 }
 
-fn conclude(_: &Input, result: &mut Map<String, Json>, done: &[Done]) {
+fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
     if let Some(output) = outputs(done).next() {
         result.insert("path".to_owned(), text(&output.stdout).into());
     }

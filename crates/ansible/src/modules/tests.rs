@@ -1,5 +1,5 @@
 use k3sup_rs_cluster::protocol::{
-    Change, FileContent, Observed, PackageAction, PackageFacts, PathFacts, PathKind, Read,
+    Change, FileContent, PackageAction, PackageFacts, PathFacts, PathKind, Read, ReadResult,
     ServiceAction, ServiceFacts,
 };
 use k3sup_rs_cluster::view::{ClusterView, MemberView};
@@ -7,20 +7,20 @@ use serde_json::{Value as Json, json};
 
 use super::*;
 
-pub(super) fn input(args: Json) -> Input {
+pub(super) fn input(args: Json) -> ModuleInput {
     let Json::Object(args) = args else { panic!("arguments are a mapping") };
-    Input { args, diff: true, ..Input::default() }
+    ModuleInput { args, diff: true, ..ModuleInput::default() }
 }
 
 /// Plans the module `name`, resolving each missing read with `answer`. Returns the plan or the
 /// failure message.
 pub(super) fn plan_with(
     name: &str,
-    input: &Input,
-    answer: impl Fn(&Read) -> Observed,
+    input: &ModuleInput,
+    answer: impl Fn(&Read) -> ReadResult,
 ) -> Result<ModulePlan, String> {
     let spec = find(name).unwrap();
-    let mut world = World::default();
+    let mut world = HostState::default();
     for read in (spec.observe)(&input.args) {
         let observed = answer(&read);
         world.insert(read, Ok(observed));
@@ -56,8 +56,8 @@ pub(super) fn file_facts(sha256: &str, mode: u32) -> PathFacts {
 pub(super) fn edited(name: &str, mut args: Json, text: &str) -> Result<String, String> {
     args["path"] = "/etc/x".into();
     let plan = plan_with(name, &input(args), |read| match read {
-        Read::Path { .. } => Observed::Path(Some(file_facts("00", 0o644))),
-        Read::File { .. } => Observed::File(Some(text.to_owned().into())),
+        Read::Path { .. } => ReadResult::Path(Some(file_facts("00", 0o644))),
+        Read::File { .. } => ReadResult::File(Some(text.to_owned().into())),
         other => panic!("{other:?}"),
     })?;
     match &plan.changes[..] {
@@ -88,8 +88,8 @@ fn a_file_is_written_only_when_its_hash_differs() {
     let args = input(json!({ "dest": "/etc/x", "content": "abc", "mode": "0644" }));
     let answer = |facts: Option<PathFacts>| {
         move |read: &Read| match read {
-            Read::Path { .. } => Observed::Path(facts.clone()),
-            Read::File { .. } => Observed::File(Some("abd".into())),
+            Read::Path { .. } => ReadResult::Path(facts.clone()),
+            Read::File { .. } => ReadResult::File(Some("abd".into())),
             other => panic!("{other:?}"),
         }
     };
@@ -110,7 +110,7 @@ fn a_file_is_written_only_when_its_hash_differs() {
 fn a_secret_is_neither_shown_nor_put_where_others_can_read_it() {
     let mut args = input(json!({ "dest": "/etc/token", "content": "hunter2" }));
     args.secrets.insert("content".to_owned());
-    let answer = |_: &Read| Observed::Path(Some(file_facts("00", 0o600)));
+    let answer = |_: &Read| ReadResult::Path(Some(file_facts("00", 0o600)));
     let plan = plan_with("copy", &args, answer).unwrap();
     assert!(matches!(
         plan.changes[..],
@@ -136,7 +136,7 @@ fn permission_bits_that_yaml_would_misread_are_refused() {
         [(json!("0750"), Some(0o750)), (json!(0o600), Some(0o600)), (json!(644), None)]
     {
         let args = input(json!({ "path": "/x", "state": "directory", "mode": mode }));
-        let made = plan_with("file", &args, |_| Observed::Path(None)).map(|plan| plan.changes);
+        let made = plan_with("file", &args, |_| ReadResult::Path(None)).map(|plan| plan.changes);
         match (bits, made) {
             (Some(bits), Ok(changes)) => {
                 assert!(
@@ -163,7 +163,7 @@ fn a_service_is_acted_on_only_as_far_as_its_state_differs() {
     for (state, active, enabled, expected) in table {
         let args = input(json!({ "name": "x.service", "state": state, "enabled": true }));
         let facts = ServiceFacts { exists: true, active, enabled, ..ServiceFacts::default() };
-        let plan = plan_with("service", &args, |_| Observed::Service(facts.clone())).unwrap();
+        let plan = plan_with("service", &args, |_| ReadResult::Service(facts.clone())).unwrap();
         let actions: Vec<_> = plan
             .changes
             .iter()
@@ -176,19 +176,19 @@ fn a_service_is_acted_on_only_as_far_as_its_state_differs() {
     }
     let args = input(json!({ "name": "x", "state": "started" }));
     let error =
-        plan_with("service", &args, |_| Observed::Service(ServiceFacts::default())).unwrap_err();
+        plan_with("service", &args, |_| ReadResult::Service(ServiceFacts::default())).unwrap_err();
     assert!(error.contains("no service `x`"), "{error}");
 }
 
 #[test]
 fn a_command_with_creates_runs_once() {
     let args = input(json!({ "cmd": "touch '/a b'", "creates": "/a*" }));
-    let plan = plan_with("command", &args, |_| Observed::Names(Some(Vec::new()))).unwrap();
+    let plan = plan_with("command", &args, |_| ReadResult::Names(Some(Vec::new()))).unwrap();
     assert!(
         matches!(&plan.changes[..], [Change::Run(spec)] if spec.argv == ["touch", "/a b"]),
         "{plan:?}"
     );
-    let there = |_: &Read| Observed::Names(Some(vec!["/a b".into()]));
+    let there = |_: &Read| ReadResult::Names(Some(vec!["/a b".into()]));
     assert!(plan_with("command", &args, there).unwrap().changes.is_empty());
 }
 
@@ -197,7 +197,7 @@ fn only_packages_that_are_missing_are_installed() {
     let answer = |manager: Option<&str>, installed: &[&str]| {
         let installed = installed.iter().map(ToString::to_string).collect();
         let facts = PackageFacts { manager: manager.map(str::to_owned), installed };
-        move |_: &Read| Observed::Packages(facts.clone())
+        move |_: &Read| ReadResult::Packages(facts.clone())
     };
     let args = input(json!({ "name": ["haproxy", "curl"] }));
     assert!(
@@ -222,8 +222,8 @@ fn only_packages_that_are_missing_are_installed() {
 }
 
 #[test]
-fn what_validate_says_goes_to_the_host_as_words() {
-    let answer = |_: &Read| Observed::Path(None);
+fn validate_command_is_split_into_arguments() {
+    let answer = |_: &Read| ReadResult::Path(None);
     let args =
         |validate: &str| input(json!({ "dest": "/etc/x", "content": "abc", "validate": validate }));
     let plan = plan_with("copy", &args("check -c '%s'"), answer).unwrap();
@@ -245,20 +245,20 @@ fn a_member_is_waited_for_until_it_votes_and_removed_only_if_listed() {
     };
     let view = |members| {
         let view = ClusterView { members, ..ClusterView::default() };
-        move |_: &Read| Observed::Cluster(Some(Box::new(view.clone())))
+        move |_: &Read| ReadResult::Cluster(Some(Box::new(view.clone())))
     };
-    let place = |mut args: Json| {
+    let node_input = |mut args: Json| {
         args["data_dir"] = "/d".into();
         args["supervisor"] = "127.0.0.1:6443".into();
         input(args)
     };
-    let voter = place(json!({ "state": "voter", "node": "server1" }));
+    let voter = node_input(json!({ "state": "voter", "node": "server1" }));
     let learner = vec![member("1", "server1-0a1b2c3d", false)];
     let plan = plan_with("member", &voter, view(learner)).unwrap();
     assert!(plan.wait.is_some() && plan.changes.is_empty());
     let member1 = vec![member("1", "server1-0a1b2c3d", true)];
     assert!(plan_with("member", &voter, view(member1.clone())).unwrap().wait.is_none());
-    let absent = place(json!({ "state": "absent", "ids": ["1", "9"] }));
+    let absent = node_input(json!({ "state": "absent", "ids": ["1", "9"] }));
     let plan = plan_with("member", &absent, view(member1)).unwrap();
     assert!(
         matches!(&plan.changes[..], [Change::RemoveMember { member_id, .. }] if member_id == "1")
@@ -266,7 +266,7 @@ fn a_member_is_waited_for_until_it_votes_and_removed_only_if_listed() {
 }
 
 #[test]
-fn families_of_systems_have_ansibles_names() {
+fn os_family_names_match_ansible() {
     for (id, like, expected) in [
         ("debian", "", "Debian"),
         ("ubuntu", "debian", "Debian"),
@@ -284,17 +284,17 @@ fn families_of_systems_have_ansibles_names() {
 }
 
 #[test]
-fn selinux_is_told_as_ansible_tells_it() {
-    let of = |selinux: &str| {
+fn selinux_facts_match_ansible() {
+    let selinux_fact = |selinux: &str| {
         let selinux = selinux.to_owned();
         facts(&k3sup_rs_cluster::protocol::Facts { selinux, ..Default::default() })["ansible_selinux"].clone()
     };
-    assert_eq!(of(""), json!({ "status": "disabled" }));
-    assert_eq!(of("enforcing"), json!({ "status": "enabled", "mode": "enforcing" }));
+    assert_eq!(selinux_fact(""), json!({ "status": "disabled" }));
+    assert_eq!(selinux_fact("enforcing"), json!({ "status": "enabled", "mode": "enforcing" }));
 }
 
 #[test]
-fn hostile_facts_lose_what_is_not_plain() {
+fn hostile_facts_are_sanitized() {
     let facts = facts(&k3sup_rs_cluster::protocol::Facts {
         hostname: "a\x1b[31m;rm -rf {{ x }}".into(),
         addresses: vec!["10.0.0.1".into(), "$(reboot)".into(), "fe80::1".into()],
@@ -316,7 +316,7 @@ fn a_token_is_given_to_k3s_only_when_the_cluster_has_another() {
     };
     let server = |value: &str| with(value, Role::Server);
     // The first digits of the hash of `secret`.
-    let cluster_has = |_: &Read| Observed::Text("2bb80d537b1d".to_owned());
+    let cluster_has = |_: &Read| ReadResult::Text("2bb80d537b1d".to_owned());
     let full = format!("K10{}::server:secret", "ab".repeat(32));
     for same in ["secret", &full] {
         assert!(plan_with("token", &server(same), cluster_has).unwrap().changes.is_empty());
@@ -325,7 +325,7 @@ fn a_token_is_given_to_k3s_only_when_the_cluster_has_another() {
     let [Change::RotateK3sToken { token, .. }] = &plan.changes[..] else { panic!("{plan:?}") };
     assert_eq!(token.0.expose(), "new");
     assert!(!format!("{plan:?}").contains("\"new\""), "{plan:?}");
-    let refused = |input: &Input| plan_with("token", input, cluster_has).unwrap_err();
+    let refused = |input: &ModuleInput| plan_with("token", input, cluster_has).unwrap_err();
     assert!(refused(&server("abcdef.0123456789abcdef")).contains("bootstrap"));
     assert!(refused(&with("new", Role::Agent)).contains("K3s server"));
     let embedded = input(json!({ "value": "new", "data_dir": "/d", "supervisor": "a:1" }));

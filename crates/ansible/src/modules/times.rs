@@ -9,7 +9,7 @@ pub(super) fn date(unix_us: u64) -> String {
 }
 
 /// Formats `us` as a duration: `0:00:01.250000`.
-pub(super) fn length(us: u64) -> String {
+pub(super) fn format_duration(us: u64) -> String {
     let seconds = us / 1_000_000;
     let (hours, minutes) = (seconds / 3600, seconds / 60 % 60);
     format!("{hours}:{minutes:02}:{:02}.{:06}", seconds % 60, us % 1_000_000)
@@ -27,9 +27,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_look_as_in_python() {
+    fn time_formats_match_python() {
         assert_eq!(date(1_700_000_000_000_012), "2023-11-14 22:13:20.000012");
-        assert_eq!(length(3_661_250_000), "1:01:01.250000");
+        assert_eq!(format_duration(3_661_250_000), "1:01:01.250000");
         assert_eq!(seconds("202311142213.20", "%Y%m%d%H%M.%S"), Ok(1_700_000_000));
         assert!(seconds("now", "%Y").is_err());
     }

@@ -2,17 +2,19 @@
 
 use k3sup_rs_cluster::k3s::token::{check_new, short_hash};
 use k3sup_rs_cluster::layout::K3sNode;
-use k3sup_rs_cluster::protocol::{Change, Observed, Read, SecretText};
+use k3sup_rs_cluster::protocol::{Change, Read, ReadResult, SecretText};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::{k3s_node, text};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
+};
 
-pub(super) static TOKEN: Spec =
-    plain("token", &["value", "data_dir", "supervisor"], &["value"], observe, plan);
+pub(super) static TOKEN: ModuleSpec =
+    module_spec("token", &["value", "data_dir", "supervisor"], &["value"], observe, plan);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -27,14 +29,14 @@ struct Args {
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
     let is_server = k3s_node(args).is_some_and(|node| node.is_server);
     let data_dir = text(args, &["data_dir"]).filter(|_| is_server);
-    data_dir.map(look).into_iter().collect()
+    data_dir.map(token_hash_read).into_iter().collect()
 }
 
-fn look(data_dir: &str) -> Read {
+fn token_hash_read(data_dir: &str) -> Read {
     Read::K3sTokenHash { data_dir: data_dir.to_owned() }
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     if !args.k3s.is_some_and(|node| node.is_server) {
         return Err(PlanError::failed("`token` must run on a K3s server"));
@@ -43,9 +45,9 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let token = Token::parse(args.value.expose()).map_err(|error| wrong(&error.to_string()))?;
     check_new(&token).map_err(wrong)?;
     let mut plan = ModulePlan::default();
-    match world.get(&look(&args.data_dir))? {
-        Observed::Text(hash) if *hash == short_hash(&token.password) => {}
-        Observed::Text(_) => plan.change(
+    match world.get(&token_hash_read(&args.data_dir))? {
+        ReadResult::Text(hash) if *hash == short_hash(&token.password) => {}
+        ReadResult::Text(_) => plan.change(
             Change::RotateK3sToken {
                 data_dir: args.data_dir,
                 supervisor: args.supervisor,
@@ -53,7 +55,7 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             },
             "the cluster has a different token",
         ),
-        other => return Err(odd(other)),
+        other => return Err(unexpected_response(other)),
     }
     Ok(plan)
 }

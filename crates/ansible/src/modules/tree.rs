@@ -3,19 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{Change, FileContent, Observed, PathFacts, PathKind, Read};
+use k3sup_rs_cluster::protocol::{Change, FileContent, PathFacts, PathKind, Read, ReadResult};
 use sha2::{Digest as _, Sha256};
 
 use super::args::Attributes;
 use super::mode::Mode;
-use super::types::{Input, LocalContent, LocalTree, ModulePlan, PlanError, World, odd};
+use super::types::{
+    HostState, LocalContent, LocalTree, ModuleInput, ModulePlan, PlanError, unexpected_response,
+};
 
 /// The maximum directory depth that is read.
 pub(super) const DEPTH_MAX: u32 = 64;
 
 /// Options for copying a tree.
 #[derive(Default)]
-pub(super) struct Tree {
+pub(super) struct TreeCopyOptions {
     /// The mode of created directories. Defaults to the source's mode, then 0755.
     pub(super) directory_mode: Option<Mode>,
     /// Whether to delete paths that are not in the source.
@@ -23,14 +25,14 @@ pub(super) struct Tree {
 }
 
 /// The tree to copy.
-pub(super) struct Source {
+pub(super) struct TreeSource {
     /// The relative directory paths, parents first, with the modes to preserve.
     directories: Vec<(String, Option<u32>)>,
-    files: Vec<File>,
+    files: Vec<TreeSourceFile>,
     links: Vec<(String, String)>,
 }
 
-struct File {
+struct TreeSourceFile {
     path: String,
     mode: u32,
     /// Whether to preserve the source's mode when no mode is specified.
@@ -39,10 +41,10 @@ struct File {
     content: FileContent,
 }
 
-impl Source {
+impl TreeSource {
     /// Creates a source from a tree on the control node. With `keeps_mode`, its permission bits are
     /// preserved.
-    pub(super) fn of(tree: &LocalTree, keeps_mode: bool) -> Self {
+    pub(super) fn from_local(tree: &LocalTree, keeps_mode: bool) -> Self {
         let file = |file: &super::types::TreeFile| {
             let (sha256, content) = match &file.content {
                 LocalContent::Short(bytes) => {
@@ -53,7 +55,7 @@ impl Source {
                     (sha256.clone(), FileContent::Local { path, sha256, size })
                 }
             };
-            File { path: file.path.clone(), mode: file.mode, keeps_mode, sha256, content }
+            TreeSourceFile { path: file.path.clone(), mode: file.mode, keeps_mode, sha256, content }
         };
         let directory = |(path, mode): &(String, u32)| (path.clone(), keeps_mode.then_some(*mode));
         Self {
@@ -71,7 +73,7 @@ impl Source {
     }
 
     /// Creates a source from the tree at `root` on the host.
-    pub(super) fn on_host(world: &World, root: &str) -> Result<Self, PlanError> {
+    pub(super) fn on_host(world: &HostState, root: &str) -> Result<Self, PlanError> {
         let mut source = Self { directories: Vec::new(), files: Vec::new(), links: Vec::new() };
         for (path, facts) in world.tree(root, true)? {
             let Some(name) = path.strip_prefix(root).map(|name| name.trim_start_matches('/'))
@@ -81,7 +83,7 @@ impl Source {
             let (name, path) = (name.to_owned(), path.clone());
             match (facts.kind, &facts.sha256, &facts.target) {
                 (PathKind::Directory, ..) => source.directories.push((name, Some(facts.mode))),
-                (PathKind::File, Some(sha256), _) => source.files.push(File {
+                (PathKind::File, Some(sha256), _) => source.files.push(TreeSourceFile {
                     path: name,
                     mode: facts.mode,
                     keeps_mode: true,
@@ -96,13 +98,13 @@ impl Source {
     }
 }
 
-impl World {
+impl HostState {
     /// Returns `root` and everything below it, or nothing if it does not exist.
     pub(super) fn tree(&self, root: &str, hash: bool) -> Result<&[(String, PathFacts)], PlanError> {
         let read = Read::Tree { path: root.to_owned(), depth: DEPTH_MAX, follow: false, hash };
         match self.get(&read)? {
-            Observed::Tree(found) => Ok(found.as_deref().unwrap_or_default()),
-            other => Err(odd(other)),
+            ReadResult::Tree(found) => Ok(found.as_deref().unwrap_or_default()),
+            other => Err(unexpected_response(other)),
         }
     }
 }
@@ -110,14 +112,14 @@ impl World {
 /// Plans the changes that make `dest` match `source`. Paths that `spared` selects are never
 /// removed.
 pub(super) fn plan(
-    input: &Input,
-    world: &World,
-    args: &Tree,
-    source: &Source,
+    input: &ModuleInput,
+    world: &HostState,
+    args: &TreeCopyOptions,
+    source: &TreeSource,
     dest: &str,
-    spared: &dyn Fn(&str) -> bool,
+    is_protected: &dyn Fn(&str) -> bool,
 ) -> Result<ModulePlan, PlanError> {
-    let attributes = Attributes::of(input)?;
+    let attributes = Attributes::from_input(input)?;
     let found: BTreeMap<&str, &PathFacts> =
         world.tree(dest, true)?.iter().map(|(path, facts)| (path.as_str(), facts)).collect();
     let at = |name: &str| match name {
@@ -132,13 +134,13 @@ pub(super) fn plan(
         let owners = Attributes { mode: args.directory_mode.clone(), ..attributes.clone() };
         match found.get(path.as_str()) {
             Some(facts) if facts.kind == PathKind::Directory => {
-                owners.correct(&mut plan, &path, facts);
+                owners.plan_correction(&mut plan, &path, facts);
             }
             Some(_) => {
                 return Err(PlanError::failed(format!("{path} exists and is not a directory")));
             }
             None => {
-                let mode = args.directory_mode.as_ref().map(|mode| mode.fresh(true)).or(*mode);
+                let mode = args.directory_mode.as_ref().map(|mode| mode.for_new(true)).or(*mode);
                 let make = Change::MakeDirectory {
                     path: path.clone(),
                     mode: mode.unwrap_or(0o755),
@@ -151,24 +153,26 @@ pub(super) fn plan(
     }
     for file in &source.files {
         let path = at(&file.path);
-        let there = found.get(path.as_str()).copied();
-        let mut own = attributes.clone();
-        if own.mode == Some(Mode::Preserve) || (own.mode.is_none() && file.keeps_mode) {
-            own.mode = Some(Mode::Bits(file.mode));
-        }
-        if let Some(there) = there
-            && there.sha256.as_ref() == Some(&file.sha256)
+        let existing = found.get(path.as_str()).copied();
+        let mut file_attributes = attributes.clone();
+        if file_attributes.mode == Some(Mode::Preserve)
+            || (file_attributes.mode.is_none() && file.keeps_mode)
         {
-            own.correct(&mut plan, &path, there);
+            file_attributes.mode = Some(Mode::Bits(file.mode));
+        }
+        if let Some(existing) = existing
+            && existing.sha256.as_ref() == Some(&file.sha256)
+        {
+            file_attributes.plan_correction(&mut plan, &path, existing);
             continue;
         }
-        let mode = match (&own.mode, there) {
-            (Some(mode), Some(there)) => mode.apply(there.mode, false),
-            (Some(mode), None) => mode.fresh(false),
-            (None, Some(there)) if there.kind == PathKind::File => there.mode,
+        let mode = match (&file_attributes.mode, existing) {
+            (Some(mode), Some(existing)) => mode.apply(existing.mode, false),
+            (Some(mode), None) => mode.for_new(false),
+            (None, Some(existing)) if existing.kind == PathKind::File => existing.mode,
             (None, _) => 0o644,
         };
-        let reason = match there {
+        let reason = match existing {
             Some(_) => format!("the content of {path} differs"),
             None => format!("{path} does not exist"),
         };
@@ -176,8 +180,8 @@ pub(super) fn plan(
             path,
             content: file.content.clone(),
             mode,
-            owner: own.owner(),
-            group: own.group(),
+            owner: file_attributes.owner(),
+            group: file_attributes.group(),
             backup: false,
             validate: Vec::new(),
         };
@@ -185,25 +189,26 @@ pub(super) fn plan(
     }
     for (name, target) in &source.links {
         let path = at(name);
-        if found.get(path.as_str()).is_none_or(|there| there.target.as_ref() != Some(target)) {
+        if found.get(path.as_str()).is_none_or(|existing| existing.target.as_ref() != Some(target))
+        {
             let reason = format!("{path} does not point to {target}");
             plan.change(Change::Link { path, target: target.clone() }, reason);
         }
     }
     if args.delete {
-        remove(&mut plan, source, dest, found.keys().copied(), spared);
+        remove(&mut plan, source, dest, found.keys().copied(), is_protected);
     }
-    plan.say("dest", format!("{}/", dest.trim_end_matches('/')));
+    plan.set_result("dest", format!("{}/", dest.trim_end_matches('/')));
     Ok(plan)
 }
 
 /// Removes the paths in `dest` that are not in `source`. Directories are removed recursively.
 fn remove<'a>(
     plan: &mut ModulePlan,
-    source: &Source,
+    source: &TreeSource,
     dest: &str,
     found: impl Iterator<Item = &'a str>,
-    spared: &dyn Fn(&str) -> bool,
+    is_protected: &dyn Fn(&str) -> bool,
 ) {
     let wanted: BTreeSet<&str> = source
         .directories
@@ -212,15 +217,15 @@ fn remove<'a>(
         .chain(source.files.iter().map(|file| file.path.as_str()))
         .chain(source.links.iter().map(|(path, _)| path.as_str()))
         .collect();
-    let mut gone: Vec<&str> = Vec::new();
+    let mut removed: Vec<&str> = Vec::new();
     for path in found {
         let Some(name) = path.strip_prefix(dest).and_then(|name| name.strip_prefix('/')) else {
             continue;
         };
         let is_below =
-            |gone: &&str| path.strip_prefix(*gone).is_some_and(|rest| rest.starts_with('/'));
-        if !wanted.contains(name) && !spared(name) && !gone.iter().any(is_below) {
-            gone.push(path);
+            |removed: &&str| path.strip_prefix(*removed).is_some_and(|rest| rest.starts_with('/'));
+        if !wanted.contains(name) && !is_protected(name) && !removed.iter().any(is_below) {
+            removed.push(path);
             plan.change(
                 Change::Remove { path: path.to_owned() },
                 format!("{path} is not in the source"),

@@ -3,21 +3,21 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{Change, Done, Read};
+use k3sup_rs_cluster::protocol::{Change, ChangeResult, Read};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value as Json};
 
-use super::coerce::Lenient;
+use super::coerce::CoercingDeserializer;
 use super::diff::Diff;
-pub use super::until::{Until, Wait};
-pub use super::world::World;
-pub(super) use super::world::{odd, path_read};
+pub use super::host_state::HostState;
+pub(super) use super::host_state::{path_read, unexpected_response};
+pub use super::wait_condition::{Wait, WaitCondition};
 use crate::template::Trust;
 
 /// The definition of a module, an entry of the module table.
 #[derive(Debug)]
-pub struct Spec {
+pub struct ModuleSpec {
     /// The module name.
     pub name: &'static str,
     /// The names of the accepted arguments.
@@ -34,21 +34,21 @@ pub struct Spec {
     /// missing one costs a round trip.
     pub observe: fn(&Map<String, Json>) -> Vec<Read>,
     /// Computes the plan.
-    pub plan: fn(&Input, &World) -> Result<ModulePlan, PlanError>,
+    pub plan: fn(&ModuleInput, &HostState) -> Result<ModulePlan, PlanError>,
     /// Adds the outcome of the changes, such as a command's output, to the result. Any `changed`
     /// and `failed` that it sets take precedence.
-    pub conclude: fn(&Input, &mut Map<String, Json>, &[Done]),
+    pub conclude: fn(&ModuleInput, &mut Map<String, Json>, &[ChangeResult]),
 }
 
-/// Returns a [`Spec`] with defaults for the optional fields.
-pub(super) const fn plain(
+/// Returns a [`ModuleSpec`] with defaults for the optional fields.
+pub(super) const fn module_spec(
     name: &'static str,
     keys: &'static [&'static str],
     required: &'static [&'static str],
     observe: fn(&Map<String, Json>) -> Vec<Read>,
-    plan: fn(&Input, &World) -> Result<ModulePlan, PlanError>,
-) -> Spec {
-    Spec {
+    plan: fn(&ModuleInput, &HostState) -> Result<ModulePlan, PlanError>,
+) -> ModuleSpec {
+    ModuleSpec {
         name,
         keys,
         required,
@@ -57,19 +57,19 @@ pub(super) const fn plain(
         expressions: &[],
         observe,
         plan,
-        conclude: nothing_more,
+        conclude: no_conclusion,
     }
 }
 
-pub(super) fn nothing_more(_: &Input, _: &mut Map<String, Json>, _: &[Done]) {}
+pub(super) fn no_conclusion(_: &ModuleInput, _: &mut Map<String, Json>, _: &[ChangeResult]) {}
 
-pub(super) fn nothing_to_see(_: &Map<String, Json>) -> Vec<Read> {
+pub(super) fn no_reads(_: &Map<String, Json>) -> Vec<Read> {
     Vec::new()
 }
 
 /// The rendered arguments and context of one module invocation on one host.
 #[derive(Clone, Debug, Default)]
-pub struct Input {
+pub struct ModuleInput {
     /// The arguments.
     pub args: Map<String, Json>,
     /// The names of the arguments that contain a secret.
@@ -159,24 +159,24 @@ pub struct PythonModule {
     /// The source code.
     pub source: Bytes,
     /// The archives that contain its imports.
-    pub archives: Vec<Archive>,
+    pub archives: Vec<PythonArchive>,
     /// The version of ansible-core that provides it.
     pub version: String,
 }
 
 /// A zip archive of Python packages.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Archive {
+pub struct PythonArchive {
     /// The SHA-256 hash, in hex.
     pub sha256: String,
     /// The archive.
     pub bytes: Bytes,
 }
 
-impl Input {
+impl ModuleInput {
     /// Deserializes the arguments into a typed value.
     pub(super) fn decode<T: DeserializeOwned>(&self) -> Result<T, PlanError> {
-        let value = Lenient(Json::Object(self.args.clone()));
+        let value = CoercingDeserializer(Json::Object(self.args.clone()));
         serde_path_to_error::deserialize(value).map_err(|error| {
             let path = error.path().to_string();
             // serde repeats the value in its message, and the value may be secret.
@@ -234,7 +234,7 @@ pub struct ModulePlan {
     /// Overrides whether the task is reported as changed.
     pub changed: Option<bool>,
     /// The files to copy from the host to the control node.
-    pub fetched: Vec<Fetched>,
+    pub fetched: Vec<FetchItem>,
     /// The directory that `fetched` is mirrored into. The host chooses the names below it and may
     /// have put links there, so links are never followed.
     pub mirror_root: Option<String>,
@@ -244,7 +244,7 @@ pub struct ModulePlan {
 
 /// A file, directory or link to copy from the host to the control node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Fetched {
+pub struct FetchItem {
     /// The path on the host.
     pub from: String,
     /// The destination path on the control node.
@@ -252,12 +252,12 @@ pub struct Fetched {
     /// The permission bits to preserve.
     pub mode: Option<u32>,
     /// The kind of entry.
-    pub what: FetchedKind,
+    pub what: FetchItemKind,
 }
 
-/// The kind of a [`Fetched`].
+/// The kind of a [`FetchItem`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub enum FetchedKind {
+pub enum FetchItemKind {
     /// A file with this SHA-256.
     File(String),
     /// A directory, without its contents.
@@ -274,7 +274,7 @@ impl ModulePlan {
     }
 
     /// Appends the changes, reasons and diffs of `other`.
-    pub(super) fn take(&mut self, other: Self) {
+    pub(super) fn merge(&mut self, other: Self) {
         self.changes.extend(other.changes);
         self.reasons.extend(other.reasons);
         self.diffs.extend(other.diffs);
@@ -282,13 +282,13 @@ impl ModulePlan {
 
     /// Records in the result that the command continues as the background job `id`.
     pub fn say_started(&mut self, id: &str) {
-        self.say("ansible_job_id", id);
-        self.say("started", true);
-        self.say("finished", false);
+        self.set_result("ansible_job_id", id);
+        self.set_result("started", true);
+        self.set_result("finished", false);
     }
 
     /// Sets a field of the result.
-    pub(super) fn say(&mut self, key: &str, value: impl Into<Json>) {
+    pub(super) fn set_result(&mut self, key: &str, value: impl Into<Json>) {
         self.result.insert(key.to_owned(), value.into());
     }
 }

@@ -3,8 +3,10 @@
 use k3sup_rs_cluster::protocol::Change;
 use serde::Deserialize;
 
-use super::tools::{judged, work};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
+use super::host_commands::{change_command, conclude_self_reported};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+};
 
 /// A script that runs ufw with its arguments and reports whether the state or the rules changed.
 const SCRIPT: &str = r#"
@@ -18,9 +20,9 @@ said=$(ufw "$@" 2>&1) || { echo "$said" >&2; exit 1; }
 if [ "$(look)" = "$before" ]; then echo unchanged; else echo changed; fi
 "#;
 
-pub(super) static UFW: Spec = Spec {
-    conclude: judged,
-    ..plain(
+pub(super) static UFW: ModuleSpec = ModuleSpec {
+    conclude: conclude_self_reported,
+    ..module_spec(
         "ufw",
         &[
             "state",
@@ -55,7 +57,7 @@ pub(super) static UFW: Spec = Spec {
             "comment",
         ],
         &["state|default|policy|logging|rule"],
-        nothing_to_see,
+        no_reads,
         plan,
     )
 };
@@ -104,12 +106,12 @@ enum State {
     Reset,
 }
 
-fn plan(input: &Input, _: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let mut plan = ModulePlan::default();
     let mut act = |words: &[&str]| {
         let argv = [&["/bin/sh", "-c", SCRIPT, "ufw"], words].concat();
-        plan.change(Change::Run(work(&argv)), format!("ufw {}", words.join(" ")));
+        plan.change(Change::Run(change_command(&argv)), format!("ufw {}", words.join(" ")));
     };
     if let Some(level) = &args.logging {
         act(&["logging", level]);
@@ -119,7 +121,7 @@ fn plan(input: &Input, _: &World) -> Result<ModulePlan, PlanError> {
         act(&[&["default", policy.as_str()], direction.as_slice()].concat());
     }
     if let Some(rule) = &args.rule {
-        let words = rule_of(&args, rule);
+        let words = rule_args(&args, rule);
         act(&words.iter().map(String::as_str).collect::<Vec<_>>());
     }
     match args.state {
@@ -133,36 +135,36 @@ fn plan(input: &Input, _: &World) -> Result<ModulePlan, PlanError> {
 }
 
 /// Builds the arguments of a rule in ufw's full syntax (ufw(8)).
-fn rule_of(args: &Args, rule: &str) -> Vec<String> {
+fn rule_args(args: &Args, rule: &str) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
-    let mut say = |given: &[&str]| words.extend(given.iter().map(ToString::to_string));
+    let mut push = |given: &[&str]| words.extend(given.iter().map(ToString::to_string));
     if args.route {
-        say(&["route"]);
+        push(&["route"]);
     }
     if args.delete {
-        say(&["delete"]);
-    } else if let Some(place) = args.insert {
-        say(&["insert", &place.to_string()]);
+        push(&["delete"]);
+    } else if let Some(position) = args.insert {
+        push(&["insert", &position.to_string()]);
     }
-    say(&[rule]);
-    say(args.direction.as_deref().as_slice());
+    push(&[rule]);
+    push(args.direction.as_deref().as_slice());
     for (words, name) in [
         (&["on"][..], &args.interface),
         (&["in", "on"], &args.interface_in),
         (&["out", "on"], &args.interface_out),
     ] {
         if let Some(name) = name {
-            say(words);
-            say(&[name]);
+            push(words);
+            push(&[name]);
         }
     }
     if args.log {
-        say(&["log"]);
+        push(&["log"]);
     }
-    say(&["from", args.from_ip.as_deref().unwrap_or("any")]);
+    push(&["from", args.from_ip.as_deref().unwrap_or("any")]);
     let mut pair = |word: &str, value: &Option<String>| {
         if let Some(value) = value {
-            say(&[word, value]);
+            push(&[word, value]);
         }
     };
     pair("port", &args.from_port);
@@ -182,7 +184,7 @@ mod tests {
     use super::super::tests::{input, plan_with};
 
     #[test]
-    fn a_rule_is_said_in_ufws_own_words() {
+    fn rules_use_ufw_syntax() {
         for (args, words) in [
             (
                 json!({"rule": "allow", "port": 6443, "proto": "tcp"}),

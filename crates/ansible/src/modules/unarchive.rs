@@ -1,13 +1,17 @@
 //! The `unarchive` module: extracts an archive into a directory with the host's tar or unzip.
 
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, FileContent, HttpRequest, Save};
+use k3sup_rs_cluster::protocol::{
+    Change, ChangeResult, CommandSpec, DownloadTarget, FileContent, HttpRequest,
+};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::{Attributes, file_keys};
+use super::host_commands::{change_command, conclude_self_reported};
 use super::paths::file_name;
-use super::tools::{judged, work};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+};
 
 /// A script that extracts a tar archive unless its contents are already in place. Its arguments are
 /// the archive, the directory, `1` to remove the archive afterwards, the `tar --diff` pattern that
@@ -63,9 +67,9 @@ fi
 echo "${said:-unchanged}"
 "#;
 
-pub(super) static UNARCHIVE: Spec = Spec {
+pub(super) static UNARCHIVE: ModuleSpec = ModuleSpec {
     conclude,
-    ..plain(
+    ..module_spec(
         "unarchive",
         file_keys![
             "src",
@@ -83,7 +87,7 @@ pub(super) static UNARCHIVE: Spec = Spec {
             "io_buffer_size"
         ],
         &["src", "dest"],
-        nothing_to_see,
+        no_reads,
         plan,
     )
 };
@@ -109,27 +113,27 @@ struct Args {
 }
 
 /// The archive's path on the host, and the change that puts it there.
-struct Archive {
+struct StagedArchive {
     path: String,
-    fetched: Option<Change>,
+    transfer: Option<Change>,
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let attributes = Attributes::of(input)?;
-    let dest = world.place_of_login(input, &args.dest)?;
+    let attributes = Attributes::from_input(input)?;
+    let dest = world.expand_login_path(input, &args.dest)?;
     let mut plan = ModulePlan::default();
-    plan.say("dest", dest.as_str());
-    plan.say("src", args.src.as_str());
+    plan.set_result("dest", dest.as_str());
+    plan.set_result("src", args.src.as_str());
     if let Some(path) = &args.creates {
-        let path = world.place_of_login(input, path)?;
+        let path = world.expand_login_path(input, path)?;
         if world.path(&path, false)?.is_some() {
             plan.skipped = Some(format!("skipped, since {path} exists"));
             return Ok(plan);
         }
     }
     let archive = archive(input, world, &args, &dest)?;
-    let gone = if archive.fetched.is_some() { "1" } else { "0" };
+    let remove_archive = if archive.transfer.is_some() { "1" } else { "0" };
     let list = if args.list_files { "1" } else { "0" };
     let group = attributes.group().map(|group| format!(":{group}")).unwrap_or_default();
     let owner = format!("{}{group}", attributes.owner().unwrap_or_default());
@@ -139,42 +143,51 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         _ => String::new(),
     };
     let is_zip = args.src.to_lowercase().ends_with(".zip");
-    plan.say("handler", if is_zip { "ZipArchive" } else { "TgzArchive" });
-    let mut words = vec!["/bin/sh", "-c", if is_zip { ZIP } else { TAR }, "unarchive"];
-    words.extend([archive.path.as_str(), &dest, gone]);
+    plan.set_result("handler", if is_zip { "ZipArchive" } else { "TgzArchive" });
+    let mut argv = vec!["/bin/sh", "-c", if is_zip { ZIP } else { TAR }, "unarchive"];
+    argv.extend([archive.path.as_str(), &dest, remove_archive]);
     let (differs, owners) = differences(&attributes);
     let excludes: Vec<String> =
         args.exclude.iter().map(|path| format!("--exclude={path}")).collect();
     if is_zip {
-        words.extend([owner.as_str(), &mode, list]);
-        words.extend(args.extra_opts.iter().chain(&args.include).map(String::as_str));
+        argv.extend([owner.as_str(), &mode, list]);
+        argv.extend(args.extra_opts.iter().chain(&args.include).map(String::as_str));
         if !args.exclude.is_empty() {
-            words.push("-x");
-            words.extend(args.exclude.iter().map(String::as_str));
+            argv.push("-x");
+            argv.extend(args.exclude.iter().map(String::as_str));
         }
     } else {
-        words.extend([differs.as_str(), &owners, &owner, &mode, list]);
-        words.extend(args.extra_opts.iter().chain(&excludes).map(String::as_str));
-        words.extend(args.keep_newer.then_some("--keep-newer-files"));
+        argv.extend([differs.as_str(), &owners, &owner, &mode, list]);
+        argv.extend(args.extra_opts.iter().chain(&excludes).map(String::as_str));
+        argv.extend(args.keep_newer.then_some("--keep-newer-files"));
         // Member names are not options, so their position does not matter.
-        words.extend(args.include.iter().map(String::as_str));
+        argv.extend(args.include.iter().map(String::as_str));
     }
-    plan.changes.extend(archive.fetched);
+    plan.changes.extend(archive.transfer);
     let reason = format!("the contents of {} may not be in {dest}", args.src);
-    plan.change(Change::Run(CommandSpec { env: environment(input), ..work(&words) }), reason);
+    plan.change(
+        Change::Run(CommandSpec { env: environment(input), ..change_command(&argv) }),
+        reason,
+    );
     Ok(plan)
 }
 
-fn environment(input: &Input) -> Vec<(String, String)> {
-    let own = [("LC_ALL", "C"), ("LANGUAGE", "C")].map(|(name, value)| (name.into(), value.into()));
-    input.environment.iter().cloned().chain(own).collect()
+fn environment(input: &ModuleInput) -> Vec<(String, String)> {
+    let locale =
+        [("LC_ALL", "C"), ("LANGUAGE", "C")].map(|(name, value)| (name.into(), value.into()));
+    input.environment.iter().cloned().chain(locale).collect()
 }
 
-fn archive(input: &Input, world: &World, args: &Args, dest: &str) -> Result<Archive, PlanError> {
+fn archive(
+    input: &ModuleInput,
+    world: &HostState,
+    args: &Args,
+    dest: &str,
+) -> Result<StagedArchive, PlanError> {
     let remote = args.remote_src.unwrap_or(args.copy.is_some_and(|copy| !copy));
-    let beside = |name: &str| format!("{}/.k3sup-{name}", dest.trim_end_matches('/'));
+    let staging_path = |name: &str| format!("{}/.k3sup-{name}", dest.trim_end_matches('/'));
     if remote && args.src.contains("://") {
-        let path = beside(file_name(args.src.split('?').next().unwrap_or_default()));
+        let path = staging_path(file_name(args.src.split('?').next().unwrap_or_default()));
         let request = HttpRequest {
             url: args.src.clone(),
             method: "GET".to_owned(),
@@ -183,14 +196,18 @@ fn archive(input: &Input, world: &World, args: &Args, dest: &str) -> Result<Arch
             use_proxy: true,
             env: input.environment.clone(),
             timeout_ms: 60_000,
-            save: Some(Save { path: path.clone(), statuses: vec![200], ..Save::default() }),
+            save: Some(DownloadTarget {
+                path: path.clone(),
+                statuses: vec![200],
+                ..DownloadTarget::default()
+            }),
             ..HttpRequest::default()
         };
-        return Ok(Archive { path, fetched: Some(Change::Http(Box::new(request))) });
+        return Ok(StagedArchive { path, transfer: Some(Change::Http(Box::new(request))) });
     }
     if remote {
-        let path = world.place(input, &args.src)?;
-        return Ok(Archive { path, fetched: None });
+        let path = world.expand_path(input, &args.src)?;
+        return Ok(StagedArchive { path, transfer: None });
     }
     let content = match (&input.content, &input.local) {
         (Some(bytes), _) => FileContent::Bytes(bytes.clone()),
@@ -200,7 +217,7 @@ fn archive(input: &Input, world: &World, args: &Args, dest: &str) -> Result<Arch
         }
         (None, None) => return Err(PlanError::failed(format!("{} does not exist", args.src))),
     };
-    let path = beside(file_name(&args.src));
+    let path = staging_path(file_name(&args.src));
     let put = Change::PutFile {
         path: path.clone(),
         content,
@@ -210,7 +227,7 @@ fn archive(input: &Input, world: &World, args: &Args, dest: &str) -> Result<Arch
         backup: false,
         validate: Vec::new(),
     };
-    Ok(Archive { path, fetched: Some(put) })
+    Ok(StagedArchive { path, transfer: Some(put) })
 }
 
 /// Returns the `tar --diff` patterns that mark a differing file, excluding attributes that are set
@@ -232,8 +249,8 @@ fn differences(attributes: &Attributes) -> (String, String) {
     (differs, owners)
 }
 
-fn conclude(input: &Input, result: &mut Map<String, Json>, done: &[Done]) {
-    judged(input, result, done);
+fn conclude(input: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
+    conclude_self_reported(input, result, done);
     let files = result.remove("stdout");
     if input.args.contains_key("list_files") {
         let files = files.as_ref().and_then(Json::as_str).unwrap_or_default();

@@ -1,22 +1,27 @@
 //! The `uri` module: sends an HTTP request from the host.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::protocol::{Change, Done, HttpAnswer, Observed, PathKind, Read, Save};
+use k3sup_rs_cluster::protocol::{
+    Change, ChangeResult, DownloadTarget, HostHttpResponse, PathKind, Read, ReadResult,
+};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::{Attributes, text};
-use super::body::{Body, Format, body};
+use super::body::{BodyFormat, UriRequestBody, body};
 use super::edit::file_read;
-use super::http::{Connection, http_date, http_keys};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, path_read, plain};
+use super::http::{HttpArgs, http_date, http_keys};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, path_read,
+    unexpected_response,
+};
 
 /// The default request timeout, in seconds.
 const TIMEOUT_SECONDS_DEFAULT: u64 = 30;
 
-pub(super) static URI: Spec = Spec {
+pub(super) static URI: ModuleSpec = ModuleSpec {
     conclude,
-    ..plain(
+    ..module_spec(
         "uri",
         http_keys![
             "dest",
@@ -44,7 +49,7 @@ struct Args {
     dest: Option<String>,
     body: Option<Json>,
     #[serde(default)]
-    body_format: Format,
+    body_format: BodyFormat,
     src: Option<String>,
     method: Option<String>,
     #[serde(default)]
@@ -71,15 +76,15 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     full.map(|path| path_read(path, false)).collect()
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let connection: Connection = input.decode()?;
+    let connection: HttpArgs = input.decode()?;
     let mut plan = ModulePlan { changed: Some(false), ..ModulePlan::default() };
     for (path, wanted) in [(&args.creates, false), (&args.removes, true)] {
         let Some(path) = path else { continue };
-        if world.path(&world.place(input, path)?, false)?.is_some() != wanted {
+        if world.path(&world.expand_path(input, path)?, false)?.is_some() != wanted {
             let what = if wanted { "does not exist" } else { "exists" };
-            plan.say("stdout", format!("skipped, since '{path}' {what}"));
+            plan.set_result("stdout", format!("skipped, since '{path}' {what}"));
             return Ok(plan);
         }
     }
@@ -97,28 +102,28 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     };
     follow.clone_into(&mut request.follow);
     request.unix_socket.clone_from(&args.unix_socket);
-    if let Some(body) = sent(input, world, &args)? {
+    if let Some(body) = request_body(input, world, &args)? {
         request.body = Some(body.bytes);
         let is_kind = |(name, _): &(String, String)| name.eq_ignore_ascii_case("content-type");
         // Only the generated content type has the correct multipart boundary.
-        if args.body_format == Format::FormMultipart {
+        if args.body_format == BodyFormat::FormMultipart {
             request.headers.retain(|header| !is_kind(header));
         }
         let kind = body.kind.filter(|_| !request.headers.iter().any(is_kind));
         request.headers.extend(kind.map(|kind| ("Content-Type".to_owned(), kind)));
     }
     if let Some(dest) = &args.dest {
-        let attributes = Attributes::of(input)?;
-        let (path, found) = world.followed(&world.place(input, dest)?, false)?;
+        let attributes = Attributes::from_input(input)?;
+        let (path, found) = world.resolve_links(&world.expand_path(input, dest)?, false)?;
         let is_directory = found.is_some_and(|found| found.kind == PathKind::Directory);
         if let Some(found) = found.filter(|_| !is_directory && !connection.force) {
             let since = http_date(found.inode.modified_ns);
             request.headers.push(("If-Modified-Since".to_owned(), since));
         }
-        request.save = Some(Save {
+        request.save = Some(DownloadTarget {
             path: if is_directory { format!("{}/", path.trim_end_matches('/')) } else { path },
             digest: None,
-            mode: attributes.mode.as_ref().map(|mode| mode.fresh(false)),
+            mode: attributes.mode.as_ref().map(|mode| mode.for_new(false)),
             owner: attributes.owner(),
             group: attributes.group(),
             backup: false,
@@ -131,36 +136,40 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
 }
 
 /// Returns the request body: the `src` file, or `body` in its format.
-fn sent(input: &Input, world: &World, args: &Args) -> Result<Option<Body>, PlanError> {
-    let whole = |bytes: Option<Bytes>| bytes.map(|bytes| Body { bytes, kind: None });
+fn request_body(
+    input: &ModuleInput,
+    world: &HostState,
+    args: &Args,
+) -> Result<Option<UriRequestBody>, PlanError> {
+    let raw_body = |bytes: Option<Bytes>| bytes.map(|bytes| UriRequestBody { bytes, kind: None });
     match (&args.src, &args.body) {
-        (Some(_), _) if !args.remote_src => Ok(whole(input.content.clone())),
-        (Some(src), _) => match world.get(&file_read(&world.place(input, src)?))? {
-            Observed::File(Some(bytes)) => Ok(whole(Some(bytes.clone()))),
-            Observed::File(None) => Err(PlanError::failed(format!("{src} does not exist"))),
-            other => Err(odd(other)),
+        (Some(_), _) if !args.remote_src => Ok(raw_body(input.content.clone())),
+        (Some(src), _) => match world.get(&file_read(&world.expand_path(input, src)?))? {
+            ReadResult::File(Some(bytes)) => Ok(raw_body(Some(bytes.clone()))),
+            ReadResult::File(None) => Err(PlanError::failed(format!("{src} does not exist"))),
+            other => Err(unexpected_response(other)),
         },
-        (None, Some(said)) => body(input, world, said, args.body_format).map(Some),
+        (None, Some(value)) => body(input, world, value, args.body_format).map(Some),
         (None, None) => Ok(None),
     }
 }
 
-fn conclude(input: &Input, result: &mut Map<String, Json>, done: &[Done]) {
-    let answer = done.iter().find_map(|done| match done {
-        Done::Http(answer) => Some(answer),
+fn conclude(input: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
+    let response = done.iter().find_map(|done| match done {
+        ChangeResult::Http(response) => Some(response),
         _ => None,
     });
-    let (Some(answer), Ok(args)) = (answer, input.decode::<Args>()) else { return };
-    say_answer(result, answer);
+    let (Some(response), Ok(args)) = (response, input.decode::<Args>()) else { return };
+    set_response_fields(result, response);
     let sent_to = input.args.get("url").and_then(Json::as_str).unwrap_or_default();
-    result.insert("redirected".to_owned(), (answer.url != sent_to).into());
-    cookies(result, answer);
+    result.insert("redirected".to_owned(), (response.url != sent_to).into());
+    cookies(result, response);
     let statuses = args.statuses();
-    let fine = statuses.iter().any(|status| i32::from(*status) == answer.status);
-    let kind = header(answer, "content-type").unwrap_or_default().to_lowercase();
+    let is_expected = statuses.iter().any(|status| i32::from(*status) == response.status);
+    let kind = header(response, "content-type").unwrap_or_default().to_lowercase();
     let kind = kind.split(';').next().unwrap_or_default();
     let is_json = ["/json", "+json", "/javascript", "/x-javascript"];
-    let text = String::from_utf8_lossy(&answer.body);
+    let text = String::from_utf8_lossy(&response.body);
     if is_json.iter().any(|end| kind.ends_with(end))
         && let Ok(json) = serde_json::from_str::<Json>(&text)
     {
@@ -169,47 +178,47 @@ fn conclude(input: &Input, result: &mut Map<String, Json>, done: &[Done]) {
     if args.return_content {
         result.insert("content".to_owned(), text.as_ref().into());
     }
-    if let Some(path) = &answer.path {
+    if let Some(path) = &response.path {
         result.insert("path".to_owned(), path.as_str().into());
         result.insert("changed".to_owned(), true.into());
     }
-    if !fine {
+    if !is_expected {
         let wanted: Vec<String> = statuses.iter().map(ToString::to_string).collect();
-        let reason = match answer.status {
-            -1 => answer.reason.clone(),
-            status => format!("HTTP Error {status}: {}", answer.reason),
+        let reason = match response.status {
+            -1 => response.reason.clone(),
+            status => format!("HTTP Error {status}: {}", response.reason),
         };
         let wanted = wanted.join(", ");
-        let message = format!("Status code was {} and not [{wanted}]: {reason}", answer.status);
+        let message = format!("Status code was {} and not [{wanted}]: {reason}", response.status);
         result.insert("msg".to_owned(), message.into());
         result.insert("failed".to_owned(), true.into());
     }
 }
 
-pub(super) fn header<'a>(answer: &'a HttpAnswer, name: &str) -> Option<&'a str> {
-    let found = answer.headers.iter().find(|(known, _)| known == name);
+pub(super) fn header<'a>(response: &'a HostHttpResponse, name: &str) -> Option<&'a str> {
+    let found = response.headers.iter().find(|(known, _)| known == name);
     found.map(|(_, value)| value.as_str())
 }
 
 /// Adds an HTTP response to the result under Ansible's keys.
-pub(super) fn say_answer(result: &mut Map<String, Json>, answer: &HttpAnswer) {
-    for (name, value) in &answer.headers {
+pub(super) fn set_response_fields(result: &mut Map<String, Json>, response: &HostHttpResponse) {
+    for (name, value) in &response.headers {
         let name = name.replace('-', "_");
         match result.get_mut(&name) {
             Some(Json::String(before)) => *before = format!("{before}, {value}"),
             _ => drop(result.insert(name, value.as_str().into())),
         }
     }
-    let size = header(answer, "content-length").unwrap_or("unknown");
-    result.insert("status".to_owned(), answer.status.into());
-    result.insert("url".to_owned(), answer.url.as_str().into());
-    result.insert("elapsed".to_owned(), (answer.took_ms / 1000).into());
-    result.insert("msg".to_owned(), format!("{} ({size} bytes)", answer.reason).into());
+    let size = header(response, "content-length").unwrap_or("unknown");
+    result.insert("status".to_owned(), response.status.into());
+    result.insert("url".to_owned(), response.url.as_str().into());
+    result.insert("elapsed".to_owned(), (response.took_ms / 1000).into());
+    result.insert("msg".to_owned(), format!("{} ({size} bytes)", response.reason).into());
     result.insert("changed".to_owned(), false.into());
 }
 
-fn cookies(result: &mut Map<String, Json>, answer: &HttpAnswer) {
-    let set = answer.headers.iter().filter(|(name, _)| name == "set-cookie");
+fn cookies(result: &mut Map<String, Json>, response: &HostHttpResponse) {
+    let set = response.headers.iter().filter(|(name, _)| name == "set-cookie");
     let pairs = set.filter_map(|(_, value)| value.split(';').next()?.split_once('='));
     let pairs: Vec<(&str, &str)> = pairs.map(|(name, value)| (name.trim(), value)).collect();
     let text: Vec<String> = pairs.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -224,32 +233,32 @@ mod tests {
 
     use super::*;
 
-    fn ended(args: Json, status: i32, kind: &str, body: &'static str) -> Map<String, Json> {
+    fn result_of(args: Json, status: i32, kind: &str, body: &'static str) -> Map<String, Json> {
         let Json::Object(args) = args else { panic!() };
-        let input = Input { args, ..Input::default() };
-        let answer = HttpAnswer {
+        let input = ModuleInput { args, ..ModuleInput::default() };
+        let response = HostHttpResponse {
             status,
             reason: "OK".into(),
             url: "http://a/".into(),
             headers: vec![("content-type".into(), kind.into()), ("x-a".into(), "1".into())],
             body: Bytes::from_static(body.as_bytes()),
-            ..HttpAnswer::default()
+            ..HostHttpResponse::default()
         };
         let mut result = Map::new();
-        conclude(&input, &mut result, &[Done::Http(answer)]);
+        conclude(&input, &mut result, &[ChangeResult::Http(response)]);
         result
     }
 
     #[test]
-    fn an_answer_is_told_as_ansible_tells_it() {
-        let json = ended(json!({"url": "http://a/"}), 200, "application/json", "{\"v\": 1}");
+    fn response_fields_match_ansible() {
+        let json = result_of(json!({"url": "http://a/"}), 200, "application/json", "{\"v\": 1}");
         assert_eq!(
             (&json["json"]["v"], &json["status"], &json["x_a"]),
             (&1.into(), &200.into(), &"1".into())
         );
         assert!(!json.contains_key("content") && !json.contains_key("failed"));
         let args = json!({"url": "http://b", "status_code": "200, 201", "return_content": "yes"});
-        let failed = ended(args, 404, "text/html", "no");
+        let failed = result_of(args, 404, "text/html", "no");
         assert_eq!(failed["msg"], "Status code was 404 and not [200, 201]: HTTP Error 404: OK");
         assert_eq!((&failed["content"], &failed["redirected"]), (&"no".into(), &true.into()));
     }

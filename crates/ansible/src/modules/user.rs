@@ -2,24 +2,26 @@
 
 use bytes::Bytes;
 use chrono::DateTime;
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, Observed, Read, UserFacts};
+use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec, Read, ReadResult, UserFacts};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::{State, text as argument};
 use super::edit::file_read;
-use super::tools::{outputs, run, text, work};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, odd, plain};
+use super::host_commands::{change_command, outputs, run, text};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
+};
 
 /// A script that runs a program with `$0` as its `SSH_ASKPASS` helper.
-const ASKED: &str = r#"SSH_ASKPASS="$0" SSH_ASKPASS_REQUIRE=force exec "$@""#;
+const ASKPASS_SCRIPT: &str = r#"SSH_ASKPASS="$0" SSH_ASKPASS_REQUIRE=force exec "$@""#;
 
 /// The file with the password hashes (shadow(5)).
 const SHADOW: &str = "/etc/shadow";
 
-pub(super) static USER: Spec = Spec {
+pub(super) static USER: ModuleSpec = ModuleSpec {
     conclude,
-    ..plain(
+    ..module_spec(
         "user",
         &[
             "name",
@@ -119,14 +121,14 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     name.into_iter().chain(shadow.then(|| file_read(SHADOW))).collect()
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let found = world.user(&args.name)?;
+    let existing = world.user(&args.name)?;
     let mut plan = ModulePlan::default();
-    plan.say("name", args.name.as_str());
+    plan.set_result("name", args.name.as_str());
     let present = args.state == State::Present;
-    plan.say("state", if present { "present" } else { "absent" });
-    match found {
+    plan.set_result("state", if present { "present" } else { "absent" });
+    match existing {
         None if !present => {}
         Some(_) if !present => {
             let mut argv = vec!["userdel"];
@@ -134,35 +136,35 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
             argv.extend(args.remove.then_some("--remove"));
             argv.extend(["--", &args.name]);
             plan.change(run(&argv), format!("user {} exists", args.name));
-            plan.say("remove", args.remove);
-            plan.say("force", args.force);
+            plan.set_result("remove", args.remove);
+            plan.set_result("force", args.force);
         }
-        Some(found) => {
-            modify(world, &mut plan, &args, found)?;
-            say(&mut plan.result, found);
+        Some(existing) => {
+            modify(world, &mut plan, &args, existing)?;
+            set_user_fields(&mut plan.result, existing);
         }
         None => {
             let home = args.create_home.unwrap_or(true);
             plan.change(create(world, &args, home)?, format!("user {} does not exist", args.name));
-            plan.say("create_home", home);
-            plan.say("system", args.system);
+            plan.set_result("create_home", home);
+            plan.set_result("system", args.system);
         }
     }
     if present {
-        passwords(world, &mut plan, &args, found.is_some())?;
+        passwords(world, &mut plan, &args, existing.is_some())?;
         if args.generate_ssh_key {
-            key(world, &mut plan, &args, found)?;
+            key(world, &mut plan, &args, existing)?;
         }
         if !plan.changes.is_empty() {
             // Read the resulting account back from the host.
-            let ask = work(&["getent", "passwd", &args.name]);
+            let ask = change_command(&["getent", "passwd", &args.name]);
             plan.changes.push(Change::Run(ask));
         }
     }
     Ok(plan)
 }
 
-fn create(world: &World, args: &Args, home: bool) -> Result<Change, PlanError> {
+fn create(world: &HostState, args: &Args, home: bool) -> Result<Change, PlanError> {
     let uid = args.uid.map(|uid| uid.to_string());
     let groups = args.groups.as_ref().map(|groups| groups.join(","));
     let umask = args.umask.as_ref().map(|umask| format!("UMASK={umask}"));
@@ -170,7 +172,7 @@ fn create(world: &World, args: &Args, home: bool) -> Result<Change, PlanError> {
     argv.extend(args.non_unique.then_some("--non-unique"));
     argv.extend(args.system.then_some("--system"));
     // `useradd` cannot create the user's group if a group of that name already exists.
-    if args.group.is_none() && world.entry("group", &args.name)?.is_some() {
+    if args.group.is_none() && world.getent_entry("group", &args.name)?.is_some() {
         argv.push("--no-user-group");
     }
     argv.push(if home { "--create-home" } else { "--no-create-home" });
@@ -192,10 +194,10 @@ fn create(world: &World, args: &Args, home: bool) -> Result<Change, PlanError> {
 }
 
 fn modify(
-    world: &World,
+    world: &HostState,
     plan: &mut ModulePlan,
     args: &Args,
-    found: &UserFacts,
+    existing: &UserFacts,
 ) -> Result<(), PlanError> {
     let mut words: Vec<String> = Vec::new();
     let mut reasons = Vec::new();
@@ -203,25 +205,25 @@ fn modify(
         words.extend([option.to_owned(), wanted.to_owned()]);
         reasons.push(format!("{what} is {is:?}, should be {wanted:?}"));
     };
-    if let Some(uid) = args.uid.filter(|uid| *uid != found.uid) {
-        differs("--uid", "the UID", &found.uid.to_string(), &uid.to_string());
+    if let Some(uid) = args.uid.filter(|uid| *uid != existing.uid) {
+        differs("--uid", "the UID", &existing.uid.to_string(), &uid.to_string());
     }
     if let Some(group) = &args.group
-        && *group != found.group
-        && *group != found.gid.to_string()
+        && *group != existing.group
+        && *group != existing.gid.to_string()
     {
-        differs("--gid", "the group", &found.group, group);
+        differs("--gid", "the group", &existing.group, group);
     }
-    if let Some(comment) = args.comment.as_ref().filter(|comment| **comment != found.comment) {
-        differs("--comment", "the comment", &found.comment, comment);
+    if let Some(comment) = args.comment.as_ref().filter(|comment| **comment != existing.comment) {
+        differs("--comment", "the comment", &existing.comment, comment);
     }
-    if let Some(shell) = args.shell.as_ref().filter(|shell| **shell != found.shell) {
-        differs("--shell", "the shell", &found.shell, shell);
+    if let Some(shell) = args.shell.as_ref().filter(|shell| **shell != existing.shell) {
+        differs("--shell", "the shell", &existing.shell, shell);
     }
     if let Some(home) = &args.home
-        && home.trim_end_matches('/') != found.home.trim_end_matches('/')
+        && home.trim_end_matches('/') != existing.home.trim_end_matches('/')
     {
-        differs("--home", "the home directory", &found.home, home);
+        differs("--home", "the home directory", &existing.home, home);
     }
     if let Some(wanted) = &args.groups {
         let mut wanted: Vec<String> =
@@ -229,21 +231,21 @@ fn modify(
         for name in &mut wanted {
             // A group may also be given by its GID.
             if name.parse::<u32>().is_ok() {
-                let entry = world.entry("group", name)?;
+                let entry = world.getent_entry("group", name)?;
                 *name = entry.and_then(|entry| entry.into_iter().next()).unwrap_or_default();
             }
         }
-        wanted.retain(|name| *name != found.group);
+        wanted.retain(|name| *name != existing.group);
         if args.append {
-            wanted.extend(found.groups.iter().cloned());
+            wanted.extend(existing.groups.iter().cloned());
         }
         wanted.sort();
         wanted.dedup();
-        if wanted != found.groups {
+        if wanted != existing.groups {
             differs(
                 "--groups",
                 "the supplementary group list",
-                &found.groups.join(","),
+                &existing.groups.join(","),
                 &wanted.join(","),
             );
         }
@@ -262,22 +264,23 @@ fn modify(
 
 /// Plans the password, its lock, and the expiry of the password and the account.
 fn passwords(
-    world: &World,
+    world: &HostState,
     plan: &mut ModulePlan,
     args: &Args,
-    is_there: bool,
+    exists: bool,
 ) -> Result<(), PlanError> {
-    let asks = args.password.is_some() || args.password_lock.is_some() || args.expires.is_some();
-    let line = if asks && is_there { shadow(world, &args.name)? } else { Vec::new() };
+    let needs_shadow =
+        args.password.is_some() || args.password_lock.is_some() || args.expires.is_some();
+    let line = if needs_shadow && exists { shadow(world, &args.name)? } else { Vec::new() };
     let field = |at: usize| line.get(at).map_or("", String::as_str);
     let name = args.name.as_str();
-    let always = args.update_password.as_deref() != Some("on_create") || !is_there;
+    let always = args.update_password.as_deref() != Some("on_create") || !exists;
     if let Some(password) = args.password.as_ref().filter(|_| always)
         && field(1).trim_start_matches('!') != password.trim_start_matches('!')
     {
         // Use standard input, because all users can read a command's arguments.
         let stdin = Some(Bytes::from(format!("{name}:{password}\n")));
-        let set = CommandSpec { stdin, ..work(&["chpasswd", "--encrypted"]) };
+        let set = CommandSpec { stdin, ..change_command(&["chpasswd", "--encrypted"]) };
         plan.change(Change::Run(set), format!("{name} has a different password"));
     }
     let is_locked = field(1).starts_with('!');
@@ -311,7 +314,7 @@ fn passwords(
         ("--warndays", args.password_expire_warn, 5),
     ] {
         let Some(wanted) = wanted.map(|days| days.to_string()) else { continue };
-        let line = if is_there { shadow(world, name)? } else { Vec::new() };
+        let line = if exists { shadow(world, name)? } else { Vec::new() };
         if line.get(at) != Some(&wanted) {
             let set = run(&["chage", option, &wanted, "--", name]);
             plan.change(set, format!("the password of {name} has different aging limits"));
@@ -321,34 +324,38 @@ fn passwords(
 }
 
 /// Returns the fields of the user's line in [`SHADOW`].
-fn shadow(world: &World, name: &str) -> Result<Vec<String>, PlanError> {
+fn shadow(world: &HostState, name: &str) -> Result<Vec<String>, PlanError> {
     match world.get(&file_read(SHADOW))? {
-        Observed::File(bytes) => {
+        ReadResult::File(bytes) => {
             let all = text(bytes.as_deref().unwrap_or_default());
             let line = all.lines().find(|line| line.split(':').next() == Some(name));
             Ok(line.unwrap_or_default().split(':').map(str::to_owned).collect())
         }
-        other => Err(odd(other)),
+        other => Err(unexpected_response(other)),
     }
 }
 
 /// Plans the generation of the user's SSH key.
 fn key(
-    world: &World,
+    world: &HostState,
     plan: &mut ModulePlan,
     args: &Args,
-    found: Option<&UserFacts>,
+    existing: Option<&UserFacts>,
 ) -> Result<(), PlanError> {
     let kind = args.ssh_key_type.as_deref().unwrap_or("rsa");
     let default = || format!("/home/{}", args.name);
-    let home = args.home.clone().or(found.map(|found| found.home.clone())).unwrap_or_else(default);
+    let home = args
+        .home
+        .clone()
+        .or(existing.map(|existing| existing.home.clone()))
+        .unwrap_or_else(default);
     let file = args.ssh_key_file.clone().unwrap_or_else(|| format!(".ssh/id_{kind}"));
     let path = if file.starts_with('/') { file } else { format!("{home}/{file}") };
     let public = format!("{path}.pub");
-    plan.say("ssh_key_file", path.as_str());
+    plan.set_result("ssh_key_file", path.as_str());
     if world.path(&path, false)?.is_some() {
-        if let Observed::File(Some(key)) = world.get(&file_read(&public))? {
-            plan.say("ssh_public_key", text(key));
+        if let ReadResult::File(Some(key)) = world.get(&file_read(&public))? {
+            plan.set_result("ssh_public_key", text(key));
         }
         return Ok(());
     }
@@ -365,15 +372,15 @@ fn key(
     let make = match args.ssh_key_passphrase.as_deref().filter(|secret| !secret.is_empty()) {
         None => {
             argv.extend(["-N", ""]);
-            work(&argv)
+            change_command(&argv)
         }
         // Pass the passphrase through a private helper program, because all users can read
         // arguments (ssh(1), SSH_ASKPASS).
         Some(secret) => {
-            let mut asking = vec!["/bin/sh", "-c", ASKED, "%s"];
-            asking.extend(argv);
-            let say = format!("#!/bin/sh\nprintf '%s\\n' {}\n", shell_words::quote(secret));
-            CommandSpec { script: Some(Bytes::from(say)), ..work(&asking) }
+            let mut askpass_argv = vec!["/bin/sh", "-c", ASKPASS_SCRIPT, "%s"];
+            askpass_argv.extend(argv);
+            let askpass = format!("#!/bin/sh\nprintf '%s\\n' {}\n", shell_words::quote(secret));
+            CommandSpec { script: Some(Bytes::from(askpass)), ..change_command(&askpass_argv) }
         }
     };
     plan.change(Change::Run(make), format!("{path} does not exist"));
@@ -385,16 +392,16 @@ fn key(
     Ok(())
 }
 
-fn say(result: &mut Map<String, Json>, user: &UserFacts) {
-    let mut say = |key: &str, value: Json| result.insert(key.to_owned(), value);
-    say("uid", user.uid.into());
-    say("group", user.gid.into());
-    say("home", user.home.as_str().into());
-    say("shell", user.shell.as_str().into());
-    say("comment", user.comment.as_str().into());
+fn set_user_fields(result: &mut Map<String, Json>, user: &UserFacts) {
+    let mut set = |key: &str, value: Json| result.insert(key.to_owned(), value);
+    set("uid", user.uid.into());
+    set("group", user.gid.into());
+    set("home", user.home.as_str().into());
+    set("shell", user.shell.as_str().into());
+    set("comment", user.comment.as_str().into());
 }
 
-fn conclude(_: &Input, result: &mut Map<String, Json>, done: &[Done]) {
+fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
     let printed: Vec<String> = outputs(done).map(|output| text(&output.stdout)).collect();
     for said in &printed {
         let fields: Vec<&str> = said.split(':').collect();
@@ -407,7 +414,7 @@ fn conclude(_: &Input, result: &mut Map<String, Json>, done: &[Done]) {
                 comment: (*comment).to_owned(),
                 ..UserFacts::default()
             };
-            say(result, &user);
+            set_user_fields(result, &user);
         } else if said.starts_with("ssh-") || said.starts_with("ecdsa-") {
             result.insert("ssh_public_key".to_owned(), said.as_str().into());
         }
@@ -436,11 +443,11 @@ mod tests {
 
     fn commands(args: Json, user: Option<&UserFacts>) -> Vec<String> {
         let plan = plan_with("user", &input(args), |read| match read {
-            Read::User { .. } => Observed::User(user.cloned()),
+            Read::User { .. } => ReadResult::User(user.cloned()),
             Read::File { .. } => {
-                Observed::File(Some(Bytes::from_static(b"ada:!$6$x:1:0:99999:7:::\n")))
+                ReadResult::File(Some(Bytes::from_static(b"ada:!$6$x:1:0:99999:7:::\n")))
             }
-            Read::Command(_) => Observed::Output(Output { status: 2, ..Output::default() }),
+            Read::Command(_) => ReadResult::Output(Output { status: 2, ..Output::default() }),
             other => panic!("{other:?}"),
         });
         let argv = |change: &Change| match change {
@@ -452,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn an_account_is_made_and_changed_only_where_it_differs() {
+    fn accounts_are_created_and_modified_idempotently() {
         for (args, user, wanted) in [
             (
                 json!({"name": "ada", "shell": "/bin/bash", "groups": "sudo,adm"}),

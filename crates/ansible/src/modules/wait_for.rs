@@ -5,17 +5,18 @@ use k3sup_rs_cluster::protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::coerce::Lenient;
+use super::coerce::CoercingDeserializer;
 use super::edit::file_read;
 use super::types::{
-    Input, ModulePlan, PlanError, Spec, Until, Wait, World, nothing_to_see, path_read, plain,
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, Wait, WaitCondition, module_spec,
+    no_reads, path_read,
 };
-use crate::pattern::{Flags, Pattern};
+use crate::pattern::{Pattern, RegexFlags};
 
 /// The default timeout of one connection attempt, in seconds.
 const CONNECT_SECONDS: u64 = 5;
 
-pub(super) static WAIT_FOR: Spec = plain(
+pub(super) static WAIT_FOR: ModuleSpec = module_spec(
     "wait_for",
     &[
         "host",
@@ -36,11 +37,11 @@ pub(super) static WAIT_FOR: Spec = plain(
     plan,
 );
 
-pub(super) static WAIT_FOR_CONNECTION: Spec = plain(
+pub(super) static WAIT_FOR_CONNECTION: ModuleSpec = module_spec(
     "wait_for_connection",
     &["timeout", "connect_timeout", "delay", "sleep"],
     &[],
-    nothing_to_see,
+    no_reads,
     connection,
 );
 
@@ -83,30 +84,35 @@ impl State {
 }
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
-    let args = Args::deserialize(Lenient(args.clone().into()));
+    let args = Args::deserialize(CoercingDeserializer(args.clone().into()));
     let is_full = |args: &Args| args.path.as_ref().is_none_or(|path| path.starts_with('/'));
     let wait = args.ok().filter(is_full).and_then(|args| {
         let path = args.path.clone();
         wait(args, path).ok()
     });
-    wait.into_iter().filter(|wait| wait.until != Until::Elapsed).map(|wait| wait.read).collect()
+    wait.into_iter()
+        .filter(|wait| wait.until != WaitCondition::Elapsed)
+        .map(|wait| wait.read)
+        .collect()
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let mut plan = ModulePlan::default();
-    let path = args.path.as_deref().map(|path| world.place(input, path)).transpose()?;
-    plan.say("state", args.state.unwrap_or(State::Started).word());
-    plan.say("port", args.port);
-    plan.say("path", path.clone());
-    plan.say("search_regex", args.search_regex.clone());
-    plan.say("match_groups", Json::Array(Vec::new()));
-    plan.say("match_groupdict", Map::new());
-    plan.say("elapsed", 0);
+    let path = args.path.as_deref().map(|path| world.expand_path(input, path)).transpose()?;
+    plan.set_result("state", args.state.unwrap_or(State::Started).word());
+    plan.set_result("port", args.port);
+    plan.set_result("path", path.clone());
+    plan.set_result("search_regex", args.search_regex.clone());
+    plan.set_result("match_groups", Json::Array(Vec::new()));
+    plan.set_result("match_groupdict", Map::new());
+    plan.set_result("elapsed", 0);
     let wait = wait(args, path)?;
     // Do not poll if the condition already holds.
     match world.peek(&wait.read).filter(|_| wait.delay_ms == 0) {
-        Some(seen) if wait.until.check(seen).is_ok() => plan.result.extend(wait.until.said(seen)),
+        Some(seen) if wait.until.check(seen).is_ok() => {
+            plan.result.extend(wait.until.result_fields(seen))
+        }
         _ => plan.wait = Some(wait),
     }
     Ok(plan)
@@ -121,35 +127,37 @@ fn wait(args: Args, path: Option<String>) -> Result<Wait, PlanError> {
     let probe_ms = args.connect_timeout.unwrap_or(CONNECT_SECONDS).clamp(1, seconds.max(1)) * 1000;
     let pattern = args.search_regex.filter(|_| wanted);
     if let Some(pattern) = &pattern {
-        Pattern::new(pattern, Flags::default()).map_err(PlanError::Failed)?;
+        Pattern::new(pattern, RegexFlags::default()).map_err(PlanError::Failed)?;
     }
     let (read, until, what) = match (path, args.port, pattern) {
         (Some(_), Some(_), _) => return Err(PlanError::failed("specify either `port` or `path`")),
         (Some(path), None, Some(pattern)) => {
             let what = format!("`{pattern}` in {path}");
-            (file_read(&path), Until::Matches { pattern }, what)
+            (file_read(&path), WaitCondition::Matches { pattern }, what)
         }
         (Some(path), None, None) => {
             let what = if wanted { "to exist" } else { "to be removed" };
-            (path_read(&path, false), Until::Present(wanted), format!("{path} {what}"))
+            (path_read(&path, false), WaitCondition::Present(wanted), format!("{path} {what}"))
         }
         (None, Some(port), _) if state == State::Drained => {
             let table = if host.contains(':') { "/proc/net/tcp6" } else { "/proc/net/tcp" };
-            let until = Until::Drained { port, except: args.exclude_hosts };
+            let until = WaitCondition::Drained { port, except: args.exclude_hosts };
             (file_read(table), until, format!("the connections to port {port} to end"))
         }
         (None, Some(port), Some(pattern)) => {
             let what = format!("`{pattern}` from {host}:{port}");
             let read = Read::TcpText { host, port, timeout_ms: probe_ms };
-            (read, Until::Matches { pattern }, what)
+            (read, WaitCondition::Matches { pattern }, what)
         }
         (None, Some(port), None) => {
             let what = if wanted { "to accept connections" } else { "to be closed" };
             let what = format!("{host}:{port} {what}");
             let read = Read::TcpProbe { host, port, timeout_ms: probe_ms };
-            (read, Until::Reachable(wanted), what)
+            (read, WaitCondition::Reachable(wanted), what)
         }
-        (None, None, _) => (Read::Facts, Until::Elapsed, format!("{seconds} seconds to pass")),
+        (None, None, _) => {
+            (Read::Facts, WaitCondition::Elapsed, format!("{seconds} seconds to pass"))
+        }
     };
     let interval_ms = args.sleep.unwrap_or(1) * 1000;
     Ok(Wait {
@@ -160,23 +168,23 @@ fn wait(args: Args, path: Option<String>) -> Result<Wait, PlanError> {
 }
 
 #[derive(Deserialize)]
-struct Connection {
+struct WaitForConnectionArgs {
     timeout: Option<u64>,
     delay: Option<u64>,
     sleep: Option<u64>,
 }
 
-fn connection(input: &Input, _: &World) -> Result<ModulePlan, PlanError> {
-    let args: Connection = input.decode()?;
+fn connection(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
+    let args: WaitForConnectionArgs = input.decode()?;
     let mut plan = ModulePlan::default();
-    plan.say("elapsed", 0);
+    plan.set_result("elapsed", 0);
     let timeout_ms = args.timeout.unwrap_or(600) * 1000;
     let interval_ms = args.sleep.unwrap_or(1) * 1000;
     let read = Read::Space { path: "/".to_owned() };
     plan.wait = Some(Wait {
         delay_ms: args.delay.unwrap_or(0) * 1000,
         through_cuts: true,
-        ..Wait::new("the host to respond", read, Until::Answered, timeout_ms, interval_ms)
+        ..Wait::new("the host to respond", read, WaitCondition::Answered, timeout_ms, interval_ms)
     });
     Ok(plan)
 }

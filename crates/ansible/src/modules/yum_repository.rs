@@ -5,8 +5,10 @@ use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::args::{State, file_keys};
-use super::edit::{Edited, Text};
-use super::types::{Input, ModulePlan, PlanError, Spec, World, nothing_to_see, plain};
+use super::edit::{EditArgs, EditableFile};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+};
 
 /// The keys of a repository section (yum.conf(5)), in the order in which Ansible writes them.
 const KEYS: &[&str] = &[
@@ -48,7 +50,7 @@ const KEYS: &[&str] = &[
     "username",
 ];
 
-pub(super) static YUM_REPOSITORY: Spec = plain(
+pub(super) static YUM_REPOSITORY: ModuleSpec = module_spec(
     "yum_repository",
     file_keys![
         "name",
@@ -95,7 +97,7 @@ pub(super) static YUM_REPOSITORY: Spec = plain(
         "username"
     ],
     &["name"],
-    nothing_to_see,
+    no_reads,
     plan,
 );
 
@@ -109,7 +111,7 @@ struct Args {
     state: State,
 }
 
-fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let present = args.state == State::Present;
     if present && args.description.is_none() {
@@ -118,12 +120,12 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
     let directory = args.reposdir.as_deref().unwrap_or("/etc/yum.repos.d");
     let file = args.file.as_deref().unwrap_or(&args.name);
     let path = format!("{}/{file}.repo", directory.trim_end_matches('/'));
-    let text = Text::open(world, &path)?;
+    let text = EditableFile::open(world, &path)?;
     let before = text.content.clone().unwrap_or_default();
     let section = present.then(|| section(&args, &input.args));
     let after = with_section(&before, &args.name, section.as_deref());
     let mut plan = if after == before {
-        text.stay(input, world)?
+        text.plan_unchanged(input, world)?
     } else if after.trim().is_empty() {
         let mut plan = ModulePlan::default();
         plan.change(
@@ -132,10 +134,10 @@ fn plan(input: &Input, world: &World) -> Result<ModulePlan, PlanError> {
         );
         plan
     } else {
-        text.become_text(input, world, &Edited::at(&path), after)?
+        text.plan_write(input, world, &EditArgs::at(&path), after)?
     };
-    plan.say("repo", args.name);
-    plan.say("state", if present { "present" } else { "absent" });
+    plan.set_result("repo", args.name);
+    plan.set_result("state", if present { "present" } else { "absent" });
     Ok(plan)
 }
 
@@ -200,7 +202,7 @@ mod tests {
         }) else {
             panic!()
         };
-        let input = Input { args, ..Input::default() };
+        let input = ModuleInput { args, ..ModuleInput::default() };
         let text = section(&input.decode().unwrap(), &input.args);
         assert_eq!(
             text,

@@ -25,15 +25,15 @@ pub fn affects(change: &Change, read: &Read) -> bool {
         Change::Remove { path } => touches(path, read, true),
         Change::Move { from, to } => touches(from, read, true) || touches(to, read, true),
         // Like a command, a service may write anything, and it keeps doing so.
-        Change::Service { .. } => moves_by_itself(read) || is_of_files(read),
+        Change::Service { .. } => is_volatile(read) || reads_files(read),
         Change::ReloadUnits => matches!(read, Read::Service { .. }),
         Change::ProbeK3sPods { .. } => matches!(read, Read::K3sSandboxFailures { .. }),
         Change::MakeK3sAuthorities { .. }
         | Change::SaveK3sSnapshot { .. }
-        | Change::DeleteK3sSnapshot { .. } => is_of_files(read),
+        | Change::DeleteK3sSnapshot { .. } => reads_files(read),
         // K3s writes the token to its disk and to the store.
         Change::RotateK3sToken { .. } => {
-            matches!(read, Read::K3sTokenHash { .. } | Read::Command(_)) || is_of_files(read)
+            matches!(read, Read::K3sTokenHash { .. } | Read::Command(_)) || reads_files(read)
         }
         Change::RemoveMember { .. }
         | Change::RemoveK3sMember { .. }
@@ -52,7 +52,7 @@ pub fn affects(change: &Change, read: &Read) -> bool {
 }
 
 /// Returns whether the result of `read` changes while a service starts or stops.
-pub fn moves_by_itself(read: &Read) -> bool {
+pub fn is_volatile(read: &Read) -> bool {
     matches!(
         read,
         Read::Service { .. }
@@ -73,7 +73,7 @@ pub fn moves_by_itself(read: &Read) -> bool {
 }
 
 /// Returns whether `read` observes files.
-pub fn is_of_files(read: &Read) -> bool {
+pub fn reads_files(read: &Read) -> bool {
     matches!(
         read,
         Read::Path { .. }
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_unit_is_looked_at_again_when_its_file_was_written() {
+    fn unit_files_are_matched_to_their_units() {
         assert!(is_unit_of("backup.timer", "/etc/systemd/system/backup.timer"));
         assert!(is_unit_of("vpn@home", "/etc/systemd/system/vpn@.service"));
         assert!(is_unit_of("k3s", "/etc/init.d/k3s"));

@@ -2,11 +2,11 @@
 
 use serde_json::{Map, Value as Json};
 
-use crate::playbook::{Setting, Text};
+use crate::playbook::{Setting, SpannedText};
 use crate::template::{Engine, ErrorKind, OMIT, TemplateError, Trust, Vars, tagged_unsafe};
 
 /// A type that a keyword's template can evaluate to.
-pub trait Value: Copy {
+pub trait KeywordValue: Copy {
     /// A description of the expected value, for error messages.
     const WHAT: &'static str;
 
@@ -14,7 +14,7 @@ pub trait Value: Copy {
     fn of(value: &Json) -> Option<Self>;
 }
 
-impl Value for bool {
+impl KeywordValue for bool {
     const WHAT: &'static str = "yes or no";
 
     fn of(value: &Json) -> Option<Self> {
@@ -32,7 +32,7 @@ impl Value for bool {
     }
 }
 
-impl Value for u32 {
+impl KeywordValue for u32 {
     const WHAT: &'static str = "a non-negative integer";
 
     fn of(value: &Json) -> Option<Self> {
@@ -44,7 +44,7 @@ impl Value for u32 {
     }
 }
 
-impl Value for f64 {
+impl KeywordValue for f64 {
     const WHAT: &'static str = "a number";
 
     fn of(value: &Json) -> Option<Self> {
@@ -57,7 +57,7 @@ impl Value for f64 {
 }
 
 /// Evaluates a keyword with `vars`. Returns `default` if the keyword is unset or omitted.
-pub fn said<T: Value>(
+pub fn eval_keyword<T: KeywordValue>(
     engine: &Engine,
     setting: Option<&Setting<T>>,
     default: T,
@@ -82,7 +82,7 @@ pub fn said<T: Value>(
 /// Renders a string keyword. Returns `None` if it is unset, empty or omitted.
 pub fn text(
     engine: &Engine,
-    text: Option<&Text>,
+    text: Option<&SpannedText>,
     vars: &Vars,
 ) -> Result<Option<String>, TemplateError> {
     let Some(text) = text else { return Ok(None) };
@@ -97,7 +97,7 @@ pub fn text(
 pub fn arguments(
     engine: &Engine,
     args: &Map<String, Json>,
-    more: Option<&Text>,
+    more: Option<&SpannedText>,
     vars: &Vars,
 ) -> Result<Map<String, Json>, TemplateError> {
     let Some(more) = more else { return Ok(args.clone()) };

@@ -11,10 +11,10 @@ mod restricted;
 mod safety;
 mod task;
 
-pub use affects::{affects, is_cheap, is_of_files, moves_by_itself};
+pub use affects::{affects, is_cheap, is_volatile, reads_files};
 pub use describe::describe;
 pub use restricted::is_restricted_variable;
-pub use safety::{Danger, check};
+pub use safety::{QuorumHazard, check};
 pub use task::{PlannedTask, conditions, prepare, prepare_task};
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Variables that a host must not set.
 
 use crate::inventory::CONNECTION_VARIABLES;
-use crate::modules::Spec;
+use crate::modules::ModuleSpec;
 use crate::template::{ErrorKind, TemplateError};
 
 /// Variables that identify a host or determine where the control node looks for files.
@@ -40,7 +40,7 @@ pub fn is_restricted_variable(name: &str) -> bool {
 }
 
 /// Refuses `name`, which came from untrusted data, if `set_fact` would set a restricted variable with it.
-pub(super) fn check_untrusted_name(spec: &Spec, name: &str) -> Result<(), TemplateError> {
+pub(super) fn check_untrusted_name(spec: &ModuleSpec, name: &str) -> Result<(), TemplateError> {
     if spec.name != "set_fact" || !is_restricted_variable(name) {
         return Ok(());
     }

@@ -4,13 +4,13 @@
 //! each step with a fresh view of the cluster.
 
 use k3sup_rs_cluster::protocol::{Change, ServiceAction};
-use k3sup_rs_cluster::safety::{Rule, SafetyFinding, may_stop, node_of};
+use k3sup_rs_cluster::safety::{SafetyFinding, SafetyRule, may_stop, node_of};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::quorum::quorum;
 
 /// The risk that a change poses to the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Danger {
+pub enum QuorumHazard {
     /// The node's service stops.
     Stops,
     /// The node's service restarts.
@@ -22,7 +22,7 @@ pub enum Danger {
     },
 }
 
-impl Danger {
+impl QuorumHazard {
     /// Returns the risk of `change` on a host whose node runs as `service`.
     pub fn of(change: &Change, service: &str) -> Option<Self> {
         match change {
@@ -46,12 +46,12 @@ impl Danger {
 /// Checks whether all `dangers`, each paired with a server name, may happen at once. `view` is the
 /// cluster as a live member sees it, or `None` if no member responds, in which case there is no
 /// quorum to lose.
-pub fn check(dangers: &[(&str, Danger)], view: Option<&ClusterView>) -> Vec<SafetyFinding> {
+pub fn check(dangers: &[(&str, QuorumHazard)], view: Option<&ClusterView>) -> Vec<SafetyFinding> {
     let Some(view) = view else { return Vec::new() };
     let mut findings = Vec::new();
     let mut stops: Vec<&str> = dangers
         .iter()
-        .filter(|(_, danger)| matches!(danger, Danger::Stops | Danger::Restarts))
+        .filter(|(_, danger)| matches!(danger, QuorumHazard::Stops | QuorumHazard::Restarts))
         .map(|(node, _)| *node)
         .collect();
     stops.sort_unstable();
@@ -61,12 +61,13 @@ pub fn check(dangers: &[(&str, Danger)], view: Option<&ClusterView>) -> Vec<Safe
         [] => {}
         // Two voters cannot keep quorum while one restarts, but there is no other way to
         // reconfigure them, and no data is lost.
-        [_] if voters <= 2 && dangers.iter().all(|(_, danger)| *danger == Danger::Restarts) => {}
+        [_] if voters <= 2
+            && dangers.iter().all(|(_, danger)| *danger == QuorumHazard::Restarts) => {}
         [node] => findings.extend(may_stop(view, node).err()),
         several => findings.extend(several_at_once(view, several)),
     }
     for (_, danger) in dangers {
-        if let Danger::Removes { member_id } = danger {
+        if let QuorumHazard::Removes { member_id } = danger {
             findings.extend(removal(view, member_id));
         }
     }
@@ -91,7 +92,7 @@ fn several_at_once(view: &ClusterView, nodes: &[&str]) -> Option<SafetyFinding> 
         stopped.join(", "),
         quorum(voters)
     );
-    Some(SafetyFinding::new(Rule::QuorumRisk, message).hint("set `serial: 1` on the play"))
+    Some(SafetyFinding::new(SafetyRule::QuorumRisk, message).hint("set `serial: 1` on the play"))
 }
 
 fn removal(view: &ClusterView, member_id: &str) -> Option<SafetyFinding> {
@@ -111,7 +112,7 @@ fn removal(view: &ClusterView, member_id: &str) -> Option<SafetyFinding> {
         voters.saturating_sub(1)
     );
     Some(
-        SafetyFinding::new(Rule::QuorumRisk, message)
+        SafetyFinding::new(SafetyRule::QuorumRisk, message)
             .hint("bring the other servers up first: `k3sup-rs status` shows which are down"),
     )
 }

@@ -7,10 +7,10 @@ use serde_json::{Map, Value as Json, json};
 use super::describe::describe;
 use super::keywords;
 use super::restricted::check_untrusted_name;
-use crate::modules::{Diff, Input, ModulePlan, Spec, Wait};
-use crate::playbook::{Task, Text};
+use crate::modules::{Diff, ModuleInput, ModulePlan, ModuleSpec, Wait};
+use crate::playbook::{SpannedText, Task};
 use crate::template::{
-    Engine, ErrorKind, Evaluated, TemplateError, Trust, Vars, plain_text, unsafe_content,
+    Engine, ErrorKind, EvaluatedValue, TemplateError, Trust, Vars, plain_text, unsafe_content,
 };
 
 /// One task (or one loop item) on one host, ready to be executed or displayed.
@@ -78,7 +78,7 @@ pub fn prepare_task(
     task: &Task,
     environment: &[Json],
     vars: &Vars,
-) -> Result<Input, TemplateError> {
+) -> Result<ModuleInput, TemplateError> {
     let args = keywords::arguments(engine, &task.args, task.more_args.as_ref(), vars)?;
     for (name, value) in &args {
         if !task.args.contains_key(name) && unsafe_content(value).is_some() {
@@ -92,23 +92,23 @@ pub fn prepare_task(
 /// which is enough to determine the reads.
 pub fn prepare(
     engine: &Engine,
-    spec: &Spec,
+    spec: &ModuleSpec,
     args: &Map<String, Json>,
     environment: &[Json],
     vars: &Vars,
     partial: bool,
-) -> Result<Input, TemplateError> {
-    let mut input = Input::default();
+) -> Result<ModuleInput, TemplateError> {
+    let mut input = ModuleInput::default();
     for (key, value) in args {
         let rendered = if spec.expressions.contains(&key.as_str()) {
-            expressions(engine, spec, value, vars).map(|judged| (judged, Trust::Untrusted))
+            expressions(engine, spec, value, vars).map(|results| (results, Trust::Untrusted))
         } else {
             engine.evaluate_with_trust(value, vars)
         };
         let name = argument_name(engine, spec, key, vars);
         match rendered.and_then(|(evaluated, trust)| Ok((name?, evaluated, trust))) {
             Ok((_, evaluated, _)) if evaluated.value == crate::template::OMIT => {}
-            Ok((name, Evaluated { value, secret }, trust)) => {
+            Ok((name, EvaluatedValue { value, secret }, trust)) => {
                 if secret {
                     input.secrets.insert(name.clone());
                 }
@@ -130,7 +130,7 @@ pub fn prepare(
     }
     for each in environment {
         match engine.evaluate(each, vars) {
-            Ok(Evaluated { value: Json::Object(map), secret }) => {
+            Ok(EvaluatedValue { value: Json::Object(map), secret }) => {
                 if secret {
                     input.secrets.insert("environment".to_owned());
                 }
@@ -151,7 +151,7 @@ pub fn prepare(
 /// `"port_{{ item }}": 80`.
 fn argument_name(
     engine: &Engine,
-    spec: &Spec,
+    spec: &ModuleSpec,
     key: &str,
     vars: &Vars,
 ) -> Result<String, TemplateError> {
@@ -171,17 +171,17 @@ fn argument_name(
 /// modules that need the value.
 fn expressions(
     engine: &Engine,
-    spec: &Spec,
+    spec: &ModuleSpec,
     value: &Json,
     vars: &Vars,
-) -> Result<Evaluated, TemplateError> {
+) -> Result<EvaluatedValue, TemplateError> {
     let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
     let text_of = |item: &Json| item.as_str().map_or_else(|| item.to_string(), str::to_owned);
     let mut secret = false;
-    let mut judged = Vec::new();
+    let mut results = Vec::new();
     for item in items {
         let text = text_of(item);
-        judged.push(match (unsafe_content(item), spec.name) {
+        results.push(match (unsafe_content(item), spec.name) {
             (Some(data), "debug") => json!({ "expression": "var", "value": data }),
             (None, "debug") => {
                 let evaluated = value_of(engine, &text, vars)?;
@@ -192,7 +192,7 @@ fn expressions(
             (None, _) => json!({ "expression": text, "truth": engine.condition(&text, vars)? }),
         });
     }
-    Ok(Evaluated { value: Json::Array(judged), secret })
+    Ok(EvaluatedValue { value: Json::Array(results), secret })
 }
 
 /// Returns whether untrusted `data` used as conditions is true. Only booleans are accepted, since
@@ -213,25 +213,25 @@ fn booleans(data: &Json) -> Result<bool, TemplateError> {
 }
 
 /// Evaluates an expression. As in Ansible, an undefined variable yields a placeholder message.
-fn value_of(engine: &Engine, text: &str, vars: &Vars) -> Result<Evaluated, TemplateError> {
+fn value_of(engine: &Engine, text: &str, vars: &Vars) -> Result<EvaluatedValue, TemplateError> {
     if text.contains("{{") {
         // A trusted string that names a variable resolves to that variable. Anything else is shown
         // unchanged.
         let is_name =
             |name: &str| name.chars().all(|c| c.is_alphanumeric() || "_.[]'\"".contains(c));
-        let (made, trust) = engine.evaluate_with_trust(&text.into(), vars)?;
-        let name = made.value.as_str().filter(|name| is_name(name) && !made.secret);
+        let (rendered, trust) = engine.evaluate_with_trust(&text.into(), vars)?;
+        let name = rendered.value.as_str().filter(|name| is_name(name) && !rendered.secret);
         let named = name.and_then(|name| match trust {
             Trust::Trusted => value_of(engine, name, vars).ok(),
             Trust::Untrusted => engine.interpolated(text, vars).ok(),
         });
-        return Ok(named.unwrap_or(made));
+        return Ok(named.unwrap_or(rendered));
     }
     let evaluated = engine.evaluate(&Json::String(format!("{{{{ {text} }}}}")), vars);
     match evaluated {
         Err(error) if error.kind == ErrorKind::Undefined => {
             let value = format!("<< error 1 - '{text}' is undefined >>").into();
-            Ok(Evaluated { value, secret: false })
+            Ok(EvaluatedValue { value, secret: false })
         }
         other => other,
     }
@@ -240,9 +240,9 @@ fn value_of(engine: &Engine, text: &str, vars: &Vars) -> Result<Evaluated, Templ
 /// Evaluates `conditions` and returns the first that is false, if any.
 pub fn conditions<'a>(
     engine: &Engine,
-    conditions: &'a [Text],
+    conditions: &'a [SpannedText],
     vars: &Vars,
-) -> Result<Option<&'a Text>, TemplateError> {
+) -> Result<Option<&'a SpannedText>, TemplateError> {
     for condition in conditions {
         let holds = engine.condition(&condition.text, vars).map_err(|error| TemplateError {
             message: format!("{}: `{}`: {error}", condition.mark, condition.text),

@@ -21,7 +21,7 @@ fn path(path: &str) -> Read {
 }
 
 #[test]
-fn a_change_makes_stale_what_it_touches_and_no_more() {
+fn a_change_invalidates_only_the_reads_it_affects() {
     let make = Change::MakeDirectory { path: "/a/b".into(), mode: 0o755, owner: None, group: None };
     let remove = Change::Remove { path: "/a/b".into() };
     let service = |name: &str| Read::Service { name: name.into() };
@@ -46,7 +46,7 @@ fn a_change_makes_stale_what_it_touches_and_no_more() {
 }
 
 #[test]
-fn words_about_a_change_have_no_secret() {
+fn descriptions_omit_secrets() {
     assert_eq!(describe(&put("/t")), "write a secret to /t (mode 0600)");
 }
 
@@ -65,7 +65,7 @@ fn view(healthy: [bool; 3]) -> ClusterView {
 fn one_server_at_a_time_may_stop() {
     let all = view([true; 3]);
     let stop = |nodes: &[&'static str]| {
-        nodes.iter().map(|node| (*node, Danger::Stops)).collect::<Vec<_>>()
+        nodes.iter().map(|node| (*node, QuorumHazard::Stops)).collect::<Vec<_>>()
     };
     assert!(check(&stop(&["s0"]), Some(&all)).is_empty());
     let findings = check(&stop(&["s0", "s1"]), Some(&all));
@@ -79,14 +79,14 @@ fn one_server_at_a_time_may_stop() {
     two.members.pop();
     assert_eq!(check(&stop(&["s0"]), Some(&two)).len(), 1);
     assert!(
-        check(&[("s0", Danger::Restarts)], Some(&two)).is_empty(),
+        check(&[("s0", QuorumHazard::Restarts)], Some(&two)).is_empty(),
         "two voters cannot restart any other way"
     );
 }
 
 #[test]
-fn a_member_may_go_when_the_rest_still_has_a_quorum() {
-    let remove = |id: &str| [("s0", Danger::Removes { member_id: id.to_owned() })];
+fn a_member_may_be_removed_if_quorum_remains() {
+    let remove = |id: &str| [("s0", QuorumHazard::Removes { member_id: id.to_owned() })];
     assert!(check(&remove("2"), Some(&view([true, true, false]))).is_empty());
     assert_eq!(check(&remove("1"), Some(&view([true, true, false]))).len(), 1);
     assert_eq!(check(&remove("2"), Some(&view([true, false, false]))).len(), 1);

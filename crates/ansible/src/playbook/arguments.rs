@@ -23,12 +23,12 @@ fn check(
         match given.get(name).filter(|value| !value.is_null()) {
             None if is("required") => errors.push(format!("missing required arguments: {path}")),
             None => {}
-            Some(value) => one(option, value, &path, errors),
+            Some(value) => check_value(option, value, &path, errors),
         }
     }
 }
 
-fn one(option: &Json, value: &Json, path: &str, errors: &mut Vec<String>) {
+fn check_value(option: &Json, value: &Json, path: &str, errors: &mut Vec<String>) {
     let text = |key: &str| option.get(key).and_then(Json::as_str);
     let kind = text("type").unwrap_or("str");
     if !fits(kind, value) {
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_missing_or_of_another_type_is_told() {
+    fn missing_and_invalid_arguments_are_reported() {
         let spec = json!({
             "port": {"type": "int", "required": true},
             "state": {"choices": ["present", "absent"]},

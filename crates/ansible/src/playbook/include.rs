@@ -3,17 +3,17 @@
 
 use std::sync::Arc;
 
-use k3sup_rs_core::yaml::{Entry, Mark, Node, Value, report};
+use k3sup_rs_core::yaml::{Entry, Node, SourcePosition, Value, report};
 use serde_json::{Map, Value as Json};
 
 use super::inherited::Inherited;
-use super::place::{Place, join};
-use super::role::Wanted;
-use super::source::{Source, SourceFile};
-use super::task::Reader;
-use super::types::{Block, From, Item, Later, Opened, Task};
+use super::location::{TaskLocation, join};
+use super::role::RoleReference;
+use super::source::{PlaybookSource, SourceFile};
+use super::task::TaskParser;
+use super::types::{Block, DynamicInclude, IncludeSource, IncludedTasks, Task, TaskItem};
 use super::value::has_template;
-use super::{keys, uses};
+use super::{invocation, keys};
 
 /// The maximum nesting depth of imports.
 const DEPTH_MAX: usize = 16;
@@ -21,10 +21,10 @@ const DEPTH_MAX: usize = 16;
 /// The maximum nesting depth of includes at run time, which stops a file that includes itself.
 const INCLUDES_MAX: usize = 100;
 
-impl Reader<'_> {
+impl TaskParser<'_> {
     /// Parses the file that `import_tasks` names into a block with the import's keywords.
-    pub(super) fn import_tasks(&mut self, mut task: Task) -> Option<Item> {
-        self.import_is_plain(&task);
+    pub(super) fn import_tasks(&mut self, mut task: Task) -> Option<TaskItem> {
+        self.reject_import_loop(&task);
         let path = text(&task.args, "file");
         if has_template(&path) {
             // Load the file when it is reached, regardless of tags, because its tasks may have
@@ -32,15 +32,19 @@ impl Reader<'_> {
             let always = Inherited { tags: vec!["always".to_owned()], ..Inherited::default() };
             let inherited = std::mem::replace(&mut task.inherited, always);
             self.include_tasks(&mut task);
-            let block = Block::of(task.mark.clone(), inherited, vec![Item::Task(Box::new(task))]);
-            return Some(Item::Block(Box::new(block)));
+            let block = Block::with_body(
+                task.mark.clone(),
+                inherited,
+                vec![TaskItem::Task(Box::new(task))],
+            );
+            return Some(TaskItem::Block(Box::new(block)));
         }
         let items = self.tasks_file(&path, "import", &task.mark)?;
-        Some(Item::Block(Box::new(Block::of(task.mark, task.inherited, items))))
+        Some(TaskItem::Block(Box::new(Block::with_body(task.mark, task.inherited, items))))
     }
 
     /// Reports `loop` or `register` on an import, which has no items and no result.
-    pub(super) fn import_is_plain(&mut self, task: &Task) {
+    pub(super) fn reject_import_loop(&mut self, task: &Task) {
         if task.loop_.is_some() || task.register.is_some() {
             let name = task.module.name;
             self.notes.add(
@@ -52,7 +56,12 @@ impl Reader<'_> {
     }
 
     /// Parses the tasks of the file `path`.
-    fn tasks_file(&mut self, path: &str, verb: &str, mark: &Mark) -> Option<Vec<Item>> {
+    fn tasks_file(
+        &mut self,
+        path: &str,
+        verb: &str,
+        mark: &SourcePosition,
+    ) -> Option<Vec<TaskItem>> {
         if self.within.len() >= DEPTH_MAX {
             let message = format!("files import each other more than {DEPTH_MAX} deep");
             self.notes.add(mark.finding(message));
@@ -68,11 +77,11 @@ impl Reader<'_> {
     }
 
     /// Parses the tasks of `file`, which the current file references.
-    pub(super) fn items_of(&mut self, file: &SourceFile) -> Vec<Item> {
+    pub(super) fn items_of(&mut self, file: &SourceFile) -> Vec<TaskItem> {
         let (document, findings) = k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);
         self.notes.findings.extend(findings);
         let Some(document) = document else { return Vec::new() };
-        let here = Place {
+        let here = TaskLocation {
             directory: file.directory.clone(),
             role: self.place.role.clone(),
             from: Some(Arc::clone(&self.place)),
@@ -92,55 +101,57 @@ impl Reader<'_> {
         let directories = self.place.searched_for_tasks();
         let known = !has_template(&path) && !self.is_within(&directories, &path);
         let mark = task.mark.clone();
-        let ahead = self.ahead(task, known, |reader| reader.tasks_file(&path, "include", &mark));
-        task.later = Some(self.later_with(From::Tasks, ahead, apply));
+        let preloaded =
+            self.parse_ahead(task, known, |reader| reader.tasks_file(&path, "include", &mark));
+        task.later = Some(self.dynamic_include_with(IncludeSource::Tasks, preloaded, apply));
     }
 
     /// `include_role`: like [`Self::include_tasks`].
     pub(super) fn include_role(&mut self, task: &mut Task) {
         let apply = self.apply(task);
-        let wanted = Wanted::of(&task.args);
+        let wanted = RoleReference::from_args(&task.args);
         let known = wanted.is_known() && !self.within.contains(&wanted.to_string());
         let mark = task.mark.clone();
-        let ahead =
-            self.ahead(task, known, |reader| reader.role(&wanted, &mark).map(|it| vec![it]));
-        task.later = Some(self.later_with(From::Role, ahead, apply));
+        let preloaded =
+            self.parse_ahead(task, known, |reader| reader.role(&wanted, &mark).map(|it| vec![it]));
+        task.later = Some(self.dynamic_include_with(IncludeSource::Role, preloaded, apply));
     }
 
     /// Parses an included file in advance if its name is `known`. Its errors fail the whole
     /// playbook only if every host reaches the include.
-    fn ahead(
+    fn parse_ahead(
         &mut self,
         task: &Task,
         known: bool,
-        read: impl FnOnce(&mut Self) -> Option<Vec<Item>>,
-    ) -> Option<Result<Opened, String>> {
+        read: impl FnOnce(&mut Self) -> Option<Vec<TaskItem>>,
+    ) -> Option<Result<IncludedTasks, String>> {
         if !known || self.within.len() >= DEPTH_MAX {
             return None;
         }
-        let certain = !self.maybe && task.inherited.when.is_empty() && task.loop_.is_none();
+        let certain =
+            !self.is_conditional && task.inherited.when.is_empty() && task.loop_.is_none();
         let findings = std::mem::take(&mut self.notes.findings);
-        let outside = std::mem::replace(&mut self.maybe, !certain);
+        let outside = std::mem::replace(&mut self.is_conditional, !certain);
         let opened = self.opened(read);
-        self.maybe = outside;
-        let found = std::mem::replace(&mut self.notes.findings, findings);
+        self.is_conditional = outside;
+        let new_findings = std::mem::replace(&mut self.notes.findings, findings);
         if certain {
-            self.notes.findings.extend(found);
-        } else if !found.is_empty() {
-            return Some(Err(report(&found)));
+            self.notes.findings.extend(new_findings);
+        } else if !new_findings.is_empty() {
+            return Some(Err(report(&new_findings)));
         }
         Some(Ok(opened))
     }
 
     /// Calls `read` and returns its items with the handlers and roles that it added.
-    fn opened(&mut self, read: impl FnOnce(&mut Self) -> Option<Vec<Item>>) -> Opened {
-        let (handlers, roles, done) = (self.handlers.len(), self.roles.len(), self.done.len());
+    fn opened(&mut self, read: impl FnOnce(&mut Self) -> Option<Vec<TaskItem>>) -> IncludedTasks {
+        let (handlers, roles, done) = (self.handlers.len(), self.roles.len(), self.roles_run.len());
         let items = read(self).unwrap_or_default();
-        Opened {
+        IncludedTasks {
             items,
             handlers: self.handlers.split_off(handlers),
             roles: self.roles.split_off(roles),
-            once: self.done.split_off(done),
+            once: self.roles_run.split_off(done),
         }
     }
 
@@ -148,19 +159,23 @@ impl Reader<'_> {
         directories.iter().any(|directory| self.within.contains(&join(directory, path)))
     }
 
-    pub(super) fn later(&self, from: From, ahead: Option<Result<Opened, String>>) -> Arc<Later> {
-        self.later_with(from, ahead, Inherited::default())
+    pub(super) fn later(
+        &self,
+        from: IncludeSource,
+        preloaded: Option<Result<IncludedTasks, String>>,
+    ) -> Arc<DynamicInclude> {
+        self.dynamic_include_with(from, preloaded, Inherited::default())
     }
 
-    fn later_with(
+    fn dynamic_include_with(
         &self,
-        from: From,
-        ahead: Option<Result<Opened, String>>,
+        from: IncludeSource,
+        preloaded: Option<Result<IncludedTasks, String>>,
         apply: Inherited,
-    ) -> Arc<Later> {
+    ) -> Arc<DynamicInclude> {
         let module_defaults = self.module_defaults.clone();
         let collections = self.collections.clone();
-        Arc::new(Later { from, apply, ahead, module_defaults, collections })
+        Arc::new(DynamicInclude { from, apply, ahead: preloaded, module_defaults, collections })
     }
 
     /// Removes `apply` from the arguments and parses it into the keywords for the included tasks.
@@ -186,12 +201,12 @@ impl Reader<'_> {
 /// # Errors
 /// Returns a report of all errors in the included content.
 pub fn open(
-    source: &dyn Source,
+    source: &dyn PlaybookSource,
     task: &Task,
     args: &Map<String, Json>,
     done: &[String],
-) -> Result<Opened, String> {
-    let Some(later) = &task.later else { return Ok(Opened::default()) };
+) -> Result<IncludedTasks, String> {
+    let Some(later) = &task.later else { return Ok(IncludedTasks::default()) };
     match &later.ahead {
         Some(Err(why)) => return Err(why.clone()),
         Some(Ok(opened)) if opened.once.is_empty() => return Ok(opened.clone()),
@@ -200,18 +215,20 @@ pub fn open(
     if task.place.chain().count() > INCLUDES_MAX {
         return Err(format!("files include each other more than {INCLUDES_MAX} deep"));
     }
-    let mut reader = Reader::new(source, Arc::clone(&task.place));
+    let mut reader = TaskParser::new(source, Arc::clone(&task.place));
     reader.module_defaults.clone_from(&later.module_defaults);
     reader.collections.clone_from(&later.collections);
-    reader.done = done.to_vec();
+    reader.roles_run = done.to_vec();
     // Nested includes are parsed when a host reaches them.
-    reader.maybe = true;
+    reader.is_conditional = true;
     let opened = reader.opened(|reader| match &later.from {
-        From::Tasks => reader.tasks_file(&text(args, "file"), "include", &task.mark),
-        From::Role => reader.role(&Wanted::of(args), &task.mark).map(|item| vec![item]),
-        From::Module(node) => {
+        IncludeSource::Tasks => reader.tasks_file(&text(args, "file"), "include", &task.mark),
+        IncludeSource::Role => {
+            reader.role(&RoleReference::from_args(args), &task.mark).map(|item| vec![item])
+        }
+        IncludeSource::Module(node) => {
             let name = text(args, "file");
-            reader.item(&uses::named(node, &name)).map(|item| vec![item])
+            reader.item(&invocation::with_module_name(node, &name)).map(|item| vec![item])
         }
     });
     let findings = reader.notes.findings;
@@ -219,7 +236,11 @@ pub fn open(
 }
 
 /// Finds the first file named `name` in `directories`, falling back to the built-in playbook files.
-fn find(source: &dyn Source, directories: &[String], name: &str) -> Result<SourceFile, String> {
+fn find(
+    source: &dyn PlaybookSource,
+    directories: &[String],
+    name: &str,
+) -> Result<SourceFile, String> {
     for directory in directories {
         if let Some(file) = source.read(&join(directory, name))? {
             return Ok(file);
@@ -233,7 +254,7 @@ fn text(args: &Map<String, Json>, key: &str) -> String {
 }
 
 /// Converts `value` to a YAML node positioned at `mark`.
-fn node(value: &Json, mark: &Mark) -> Node {
+fn node(value: &Json, mark: &SourcePosition) -> Node {
     let value = match value {
         Json::Null => Value::Null,
         Json::Bool(value) => Value::Bool(*value),

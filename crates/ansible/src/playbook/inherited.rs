@@ -2,13 +2,13 @@
 
 use serde_json::{Map, Value as Json};
 
-use super::types::{Setting, Text};
+use super::types::{Setting, SpannedText};
 
 /// The keywords that tasks inherit from a play or block. A task's own keywords take precedence.
 #[derive(Clone, Debug, Default)]
 pub struct Inherited {
     /// The conditions, outermost first. All must be true.
-    pub when: Vec<Text>,
+    pub when: Vec<SpannedText>,
     /// Variables. Inner scopes take precedence.
     pub vars: Map<String, Json>,
     /// Command environments: mappings, or templates that evaluate to one. Inner scopes take
@@ -19,15 +19,15 @@ pub struct Inherited {
     /// Whether to run as another user.
     pub become_: Option<Setting<bool>>,
     /// The user to become. Defaults to root.
-    pub become_user: Option<Text>,
+    pub become_user: Option<SpannedText>,
     /// The login user, unless the inventory sets one.
-    pub remote_user: Option<Text>,
+    pub remote_user: Option<SpannedText>,
     /// The connection type. `local` runs the task on the control node.
-    pub connection: Option<Text>,
+    pub connection: Option<SpannedText>,
     /// The SSH port, unless a variable sets one.
     pub port: Option<Setting<u32>>,
     /// `sudo` or `doas`, unless a variable sets the method.
-    pub become_method: Option<Text>,
+    pub become_method: Option<SpannedText>,
     /// The number of seconds after which a command is terminated.
     pub timeout: Option<Setting<u32>>,
     /// Whether to continue after a failure.
@@ -43,7 +43,7 @@ pub struct Inherited {
     /// Whether one host runs the task on behalf of all.
     pub run_once: Option<Setting<bool>>,
     /// The host that runs the task instead.
-    pub delegate_to: Option<Text>,
+    pub delegate_to: Option<SpannedText>,
     /// Whether facts are assigned to the delegate host.
     pub delegate_facts: Option<Setting<bool>>,
     /// The maximum number of hosts that run the task concurrently.

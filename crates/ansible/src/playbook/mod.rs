@@ -1,6 +1,6 @@
 //! Parses playbooks in Ansible's syntax into typed plays, blocks and tasks. Does no I/O.
 //!
-//! [`parse()`] reads one playbook and loads its imports through a [`Source`]. All unknown keywords
+//! [`parse()`] reads one playbook and loads its imports through a [`PlaybookSource`]. All unknown keywords
 //! are reported together, with file, line, column and "did you mean". [`program`] flattens a play
 //! into steps and determines which of them a host runs after a failure.
 //!
@@ -10,9 +10,11 @@
 mod arguments;
 mod include;
 mod inherited;
+mod inline_args;
+mod invocation;
 mod keys;
+mod location;
 mod parse;
-mod place;
 mod play;
 pub mod program;
 mod role;
@@ -20,20 +22,18 @@ mod role_files;
 mod source;
 mod task;
 mod types;
-mod uses;
 mod value;
-mod words;
 
 pub use arguments::check_arguments;
 pub use include::open;
 pub use inherited::Inherited;
+pub use location::{PlaybookRole, TaskLocation, VarLayer};
 pub use parse::parse;
-pub use place::{Layer, Place, Role};
 pub use role_files::{layer, read_vars};
-pub use source::{Source, SourceFile};
+pub use source::{PlaybookSource, SourceFile};
 pub use types::{
-    Block, From, Item, Later, Loop, Opened, Order, Play, Playbook, Prompt, Setting, Task, Text,
-    WaveSize,
+    Block, DynamicInclude, HostOrder, IncludeSource, IncludedTasks, Loop, Play, Playbook, Setting,
+    SpannedText, Task, TaskItem, VarsPrompt, WaveSize,
 };
 
 #[cfg(test)]

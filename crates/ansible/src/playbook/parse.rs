@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use k3sup_rs_core::yaml::{Entry, Finding, Mark, Node, Value};
+use k3sup_rs_core::yaml::{Entry, Node, SourceDiagnostic, SourcePosition, Value};
 use serde_json::Map;
 
 use super::inherited::Inherited;
-use super::place::{Place, join};
+use super::location::{TaskLocation, join};
 use super::play::play;
-use super::source::{Source, SourceFile};
-use super::task::Reader;
+use super::source::{PlaybookSource, SourceFile};
+use super::task::TaskParser;
 use super::types::{Play, Playbook};
 use super::value::has_template;
 
@@ -17,8 +17,11 @@ use super::value::has_template;
 const IMPORT_DEPTH_MAX: usize = 16;
 
 /// Parses the playbook `file` and all its imports, reporting all errors.
-pub fn parse(file: &SourceFile, source: &dyn Source) -> Result<Playbook, Vec<Finding>> {
-    let mut book = Book { source, findings: Vec::new(), depth: 0 };
+pub fn parse(
+    file: &SourceFile,
+    source: &dyn PlaybookSource,
+) -> Result<Playbook, Vec<SourceDiagnostic>> {
+    let mut book = PlaybookParser { source, findings: Vec::new(), depth: 0 };
     let plays = book.plays(file);
     if book.findings.is_empty() {
         Ok(Playbook { file: file.name.clone(), plays })
@@ -28,13 +31,13 @@ pub fn parse(file: &SourceFile, source: &dyn Source) -> Result<Playbook, Vec<Fin
 }
 
 /// Parses playbooks and follows their imports.
-struct Book<'a> {
-    source: &'a dyn Source,
-    findings: Vec<Finding>,
+struct PlaybookParser<'a> {
+    source: &'a dyn PlaybookSource,
+    findings: Vec<SourceDiagnostic>,
     depth: usize,
 }
 
-impl Book<'_> {
+impl PlaybookParser<'_> {
     fn plays(&mut self, file: &SourceFile) -> Vec<Play> {
         let (document, findings) = k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);
         self.findings.extend(findings);
@@ -42,12 +45,14 @@ impl Book<'_> {
         let root = document.root();
         match &root.value {
             Value::Seq(items) => {
-                let place =
-                    Arc::new(Place { directory: file.directory.clone(), ..Place::default() });
+                let place = Arc::new(TaskLocation {
+                    directory: file.directory.clone(),
+                    ..TaskLocation::default()
+                });
                 items.iter().flat_map(|item| self.entry(item, &place)).collect()
             }
             Value::Null => {
-                let mark = Mark::new(file.name.as_str(), 1, 1);
+                let mark = SourcePosition::new(file.name.as_str(), 1, 1);
                 self.findings.push(mark.finding("the playbook is empty"));
                 Vec::new()
             }
@@ -61,7 +66,7 @@ impl Book<'_> {
         }
     }
 
-    fn entry(&mut self, node: &Node, place: &Arc<Place>) -> Vec<Play> {
+    fn entry(&mut self, node: &Node, place: &Arc<TaskLocation>) -> Vec<Play> {
         let entries = node.as_map().unwrap_or_default();
         let import = entries
             .iter()
@@ -69,15 +74,20 @@ impl Book<'_> {
         if let Some(import) = import {
             return self.import(import, entries, place);
         }
-        let mut reader = Reader::new(self.source, Arc::clone(place));
+        let mut reader = TaskParser::new(self.source, Arc::clone(place));
         let play = play(&mut reader, node);
         self.findings.extend(reader.notes.findings);
         vec![play]
     }
 
     /// Returns the plays of an imported playbook, with the import's keywords applied.
-    fn import(&mut self, import: &Entry, entries: &[Entry], place: &Arc<Place>) -> Vec<Play> {
-        let mut reader = Reader::new(self.source, Arc::clone(place));
+    fn import(
+        &mut self,
+        import: &Entry,
+        entries: &[Entry],
+        place: &Arc<TaskLocation>,
+    ) -> Vec<Play> {
+        let mut reader = TaskParser::new(self.source, Arc::clone(place));
         let mut keywords = Inherited::default();
         for entry in entries.iter().filter(|entry| entry.key != import.key) {
             match &*entry.key {
@@ -118,17 +128,17 @@ impl Book<'_> {
     }
 
     /// Finds a playbook next to the current one or in a collection.
-    fn find(&self, name: &str, place: &Place) -> Result<SourceFile, String> {
-        let mut places = vec![join(&place.directory, name)];
+    fn find(&self, name: &str, place: &TaskLocation) -> Result<SourceFile, String> {
+        let mut candidates = vec![join(&place.directory, name)];
         if let [space, collection, book] = name.splitn(3, '.').collect::<Vec<_>>().as_slice() {
             let inside = format!("ansible_collections/{space}/{collection}/playbooks/{book}");
             for place in self.source.collections() {
-                places.extend(
+                candidates.extend(
                     ["", ".yml", ".yaml"].map(|end| join(&place, &format!("{inside}{end}"))),
                 );
             }
         }
-        for path in places {
+        for path in candidates {
             if let Some(file) = self.source.read(&path)? {
                 return Ok(file);
             }

@@ -7,21 +7,21 @@ use serde_json::{Map, Value as Json};
 
 use super::inherited::Inherited;
 use super::keys;
-use super::program::Program;
-use super::task::Reader;
-use super::types::{Order, Play, Prompt, Setting, Text, WaveSize};
-use super::value::{Notes, has_template};
+use super::program::PlayProgram;
+use super::task::TaskParser;
+use super::types::{HostOrder, Play, Setting, SpannedText, VarsPrompt, WaveSize};
+use super::value::{FindingCollector, has_template};
 
 /// Inheritable keywords that are not allowed on a play.
-const NOT_OF_PLAYS: [&str; 3] = ["when", "delegate_to", "delegate_facts"];
+const NOT_ALLOWED_ON_PLAYS: [&str; 3] = ["when", "delegate_to", "delegate_facts"];
 
 /// Parses one play.
-pub(super) fn play(reader: &mut Reader<'_>, node: &Node) -> Play {
+pub(super) fn play(reader: &mut TaskParser<'_>, node: &Node) -> Play {
     let mut play = Play {
         mark: node.mark.clone(),
         name: String::new(),
-        hosts: Text { text: String::new(), mark: node.mark.clone() },
-        order: Order::default(),
+        hosts: SpannedText { text: String::new(), mark: node.mark.clone() },
+        order: HostOrder::default(),
         serial: Vec::new(),
         max_fail_percentage: None,
         gather_facts: None,
@@ -68,8 +68,8 @@ pub(super) fn play(reader: &mut Reader<'_>, node: &Node) -> Play {
 
 /// Reports notifications that match no handler, which would otherwise be lost silently. Skips the
 /// check if some handlers are known only at run time.
-fn check_notifications(notes: &mut Notes, play: &Play) {
-    let program = Program::ahead(play);
+fn check_notifications(notes: &mut FindingCollector, play: &Play) {
+    let program = PlayProgram::ahead(play);
     let opened = program.tasks().filter_map(|step| step.task.later.as_ref());
     let mut items = play.handlers.clone();
     for later in opened {
@@ -78,7 +78,7 @@ fn check_notifications(notes: &mut Notes, play: &Play) {
             _ => return,
         }
     }
-    let handlers = Program::handlers(play, &items);
+    let handlers = PlayProgram::handlers(play, &items);
     let names = || {
         let tasks = handlers.tasks().map(|step| &step.task);
         tasks.flat_map(|task| std::iter::once(&task.name).chain(&task.listen)).map(String::as_str)
@@ -101,7 +101,7 @@ fn check_notifications(notes: &mut Notes, play: &Play) {
     }
 }
 
-fn keyword(reader: &mut Reader<'_>, play: &mut Play, entry: &Entry) {
+fn keyword(reader: &mut TaskParser<'_>, play: &mut Play, entry: &Entry) {
     let value = &entry.value;
     let notes = &mut reader.notes;
     match &*entry.key {
@@ -111,7 +111,7 @@ fn keyword(reader: &mut Reader<'_>, play: &mut Play, entry: &Entry) {
             let texts = notes.texts(entry);
             let mark = value.mark.clone();
             let joined = texts.into_iter().map(|text| text.text).collect::<Vec<_>>().join(":");
-            play.hosts = Text { text: joined, mark };
+            play.hosts = SpannedText { text: joined, mark };
         }
         "serial" => play.serial = serial(notes, entry),
         "order" => play.order = order(notes, value),
@@ -129,19 +129,19 @@ fn keyword(reader: &mut Reader<'_>, play: &mut Play, entry: &Entry) {
         "user" => play.inherited.remote_user = Some(notes.text("user", value)),
         // These are parsed earlier, or have no effect without Python on the hosts.
         "roles" | "collections" | "gather_subset" | "gather_timeout" | "fact_path" => {}
-        key if keys::INHERITED.contains(&key) && !NOT_OF_PLAYS.contains(&key) => {
+        key if keys::INHERITED.contains(&key) && !NOT_ALLOWED_ON_PLAYS.contains(&key) => {
             reader.inherited(&mut play.inherited, entry);
         }
         key => {
             let mut known = [keys::PLAY, keys::INHERITED].concat();
-            known.retain(|key| !NOT_OF_PLAYS.contains(key));
+            known.retain(|key| !NOT_ALLOWED_ON_PLAYS.contains(key));
             reader.refuse(entry, "keyword of a play", key, &known);
         }
     }
 }
 
 /// Parses `vars_files`. A nested list names alternatives, of which the first existing file is used.
-fn vars_files(notes: &mut Notes, entry: &Entry) -> Vec<Vec<Text>> {
+fn vars_files(notes: &mut FindingCollector, entry: &Entry) -> Vec<Vec<SpannedText>> {
     let one = std::slice::from_ref(&entry.value);
     let nodes = entry.value.as_seq().unwrap_or(one);
     let nodes = nodes.iter().filter(|node| !node.is_null());
@@ -152,7 +152,7 @@ fn vars_files(notes: &mut Notes, entry: &Entry) -> Vec<Vec<Text>> {
     nodes.map(texts).collect()
 }
 
-fn prompts(notes: &mut Notes, entry: &Entry) -> Vec<Prompt> {
+fn prompts(notes: &mut FindingCollector, entry: &Entry) -> Vec<VarsPrompt> {
     let mut prompts = Vec::new();
     for node in notes.seq(&entry.value, "`vars_prompt`") {
         let Some(name) = node.get("name").and_then(Node::as_str) else {
@@ -161,10 +161,10 @@ fn prompts(notes: &mut Notes, entry: &Entry) -> Vec<Prompt> {
         };
         let text = |key: &str| node.get(key).and_then(Node::as_str).map(str::to_owned);
         let mut flag = |key: &str, default: bool| {
-            let said = node.entry(key).map(|entry| notes.flag(entry));
-            said.and_then(|said| said.known()).unwrap_or(default)
+            let setting = node.entry(key).map(|entry| notes.flag(entry));
+            setting.and_then(|setting| setting.known()).unwrap_or(default)
         };
-        prompts.push(Prompt {
+        prompts.push(VarsPrompt {
             mark: node.mark.clone(),
             name: name.to_owned(),
             question: text("prompt"),
@@ -179,7 +179,7 @@ fn prompts(notes: &mut Notes, entry: &Entry) -> Vec<Prompt> {
 }
 
 /// Parses `strategy` and returns whether hosts proceed independently.
-fn strategy(notes: &mut Notes, value: &Node) -> bool {
+fn strategy(notes: &mut FindingCollector, value: &Node) -> bool {
     let name = value.as_str().unwrap_or_default().trim_start_matches("ansible.builtin.");
     match name {
         "linear" | "debug" => false,
@@ -193,25 +193,25 @@ fn strategy(notes: &mut Notes, value: &Node) -> bool {
     }
 }
 
-fn order(notes: &mut Notes, value: &Node) -> Order {
+fn order(notes: &mut FindingCollector, value: &Node) -> HostOrder {
     match value.as_str() {
-        Some("inventory") => Order::Inventory,
-        Some("reverse_inventory") => Order::ReverseInventory,
-        Some("sorted") => Order::Sorted,
-        Some("reverse_sorted") => Order::ReverseSorted,
-        Some("shuffle") => Order::Shuffle,
-        Some("rolling") => Order::Rolling,
+        Some("inventory") => HostOrder::Inventory,
+        Some("reverse_inventory") => HostOrder::ReverseInventory,
+        Some("sorted") => HostOrder::Sorted,
+        Some("reverse_sorted") => HostOrder::ReverseSorted,
+        Some("shuffle") => HostOrder::Shuffle,
+        Some("rolling") => HostOrder::Rolling,
         _ => {
             notes.add(value.finding(
                 "`order` must be `inventory`, `reverse_inventory`, `sorted`, \
                      `reverse_sorted`, `shuffle`, or `rolling` for one server at a time",
             ));
-            Order::Inventory
+            HostOrder::Inventory
         }
     }
 }
 
-fn percentage(notes: &mut Notes, entry: &Entry) -> Option<Setting<f64>> {
+fn percentage(notes: &mut FindingCollector, entry: &Entry) -> Option<Setting<f64>> {
     let percent = match &entry.value.value {
         #[expect(clippy::cast_precision_loss, reason = "only 0 to 100 is accepted below")]
         Value::Int(value) => Some(*value as f64),
@@ -229,7 +229,7 @@ fn percentage(notes: &mut Notes, entry: &Entry) -> Option<Setting<f64>> {
     percent.map(Setting::Is)
 }
 
-fn serial(notes: &mut Notes, entry: &Entry) -> Vec<Setting<WaveSize>> {
+fn serial(notes: &mut FindingCollector, entry: &Entry) -> Vec<Setting<WaveSize>> {
     let one = std::slice::from_ref(&entry.value);
     let items = entry.value.as_seq().unwrap_or(one);
     let mut sizes = Vec::new();

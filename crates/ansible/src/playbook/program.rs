@@ -7,24 +7,24 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use super::inherited::Inherited;
-use super::place::{Layer, Role};
+use super::location::{PlaybookRole, VarLayer};
 use super::role_files::layer;
-use super::types::{From, Item, Opened, Play, Task};
+use super::types::{IncludeSource, IncludedTasks, Play, Task, TaskItem};
 
 /// A play's tasks in the order in which they run.
 #[derive(Clone, Debug, Default)]
-pub struct Program {
+pub struct PlayProgram {
     /// The steps.
-    pub steps: Vec<Step>,
+    pub steps: Vec<ProgramStep>,
     /// For each block, whether it has a `rescue`.
     rescues: Vec<bool>,
     /// Whether included tasks are also listed, where they are known in advance.
     ahead: bool,
 }
 
-/// One entry of a [`Program`].
+/// One entry of a [`PlayProgram`].
 #[derive(Clone, Debug)]
-pub enum Step {
+pub enum ProgramStep {
     /// A task.
     Task(Arc<TaskStep>),
     /// The end of a section of the play, where notified handlers run.
@@ -39,37 +39,37 @@ pub struct TaskStep {
     /// The keywords of the task, merged with those of its play and blocks.
     pub inherited: Inherited,
     /// The task's variables, other than those of the play and the host.
-    pub layers: Layers,
+    pub layers: TaskVarLayers,
     /// The variables that describe the task's location, computed on first use.
-    pub names: OnceLock<Arc<Layer>>,
+    pub names: OnceLock<Arc<VarLayer>>,
     /// For an include, the inherited keywords without its own, which apply only to the include
     /// itself.
-    around: Option<Box<Inherited>>,
+    outer_keywords: Option<Box<Inherited>>,
     /// The enclosing blocks, outermost first.
-    scopes: Vec<Scope>,
+    scopes: Vec<BlockScope>,
 }
 
 /// The variables of a task, grouped by precedence. Within a list, later layers take precedence.
 #[derive(Clone, Debug, Default)]
-pub struct Layers {
+pub struct TaskVarLayers {
     /// The defaults of the enclosing roles. Inventory variables override them.
-    pub defaults: Vec<Arc<Layer>>,
+    pub defaults: Vec<Arc<VarLayer>>,
     /// The variables of the enclosing roles. They override play variables.
-    pub roles: Vec<Arc<Layer>>,
+    pub roles: Vec<Arc<VarLayer>>,
     /// The variables of the blocks and the task.
-    pub own: Vec<Arc<Layer>>,
+    pub own: Vec<Arc<VarLayer>>,
     /// The parameters of roles and includes. They override facts.
-    pub params: Vec<Arc<Layer>>,
+    pub params: Vec<Arc<VarLayer>>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Scope {
+struct BlockScope {
     block: usize,
-    section: Section,
+    section: BlockSection,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Section {
+enum BlockSection {
     Body,
     Rescue,
     Always,
@@ -79,7 +79,7 @@ enum Section {
 
 impl TaskStep {
     /// Returns the role that the task belongs to.
-    pub fn role(&self) -> Option<&Arc<Role>> {
+    pub fn role(&self) -> Option<&Arc<PlaybookRole>> {
         self.task.place.role.as_ref()
     }
 
@@ -102,7 +102,7 @@ impl TaskStep {
     }
 }
 
-impl Program {
+impl PlayProgram {
     /// Returns the steps of all sections of `play`.
     pub fn of(play: &Play) -> Self {
         Self::default().with(play)
@@ -116,20 +116,20 @@ impl Program {
 
     fn with(mut self, play: &Play) -> Self {
         for section in &play.sections {
-            self.add(section, &play.inherited, &Layers::default(), &[]);
+            self.add(section, &play.inherited, &TaskVarLayers::default(), &[]);
             if !section.is_empty() {
-                self.steps.push(Step::Flush);
+                self.steps.push(ProgramStep::Flush);
             }
         }
         self
     }
 
     /// Returns the handlers as steps that inherit from `play`.
-    pub fn handlers(play: &Play, items: &[Item]) -> Self {
+    pub fn handlers(play: &Play, items: &[TaskItem]) -> Self {
         let mut program = Self::default();
         // Handlers run regardless of the tags selected for the run.
         let inherited = Inherited { tags: Vec::new(), ..play.inherited.clone() };
-        program.add(items, &inherited, &Layers::default(), &[]);
+        program.add(items, &inherited, &TaskVarLayers::default(), &[]);
         program
     }
 
@@ -147,9 +147,9 @@ impl Program {
     pub fn by_precedence(&self) -> Vec<(usize, &Arc<TaskStep>)> {
         let steps = self.steps.iter().enumerate();
         let tasks: Vec<(usize, &Arc<TaskStep>)> = steps
-            .filter_map(|(place, step)| match step {
-                Step::Task(task) => Some((place, task)),
-                Step::Flush => None,
+            .filter_map(|(index, step)| match step {
+                ProgramStep::Task(task) => Some((index, task)),
+                ProgramStep::Flush => None,
             })
             .collect();
         let list = |step: &TaskStep| step.scopes.last().map(|scope| scope.block);
@@ -161,43 +161,55 @@ impl Program {
 
     /// Returns a copy of this program that contains only `step`.
     pub fn only(&self, step: &Arc<TaskStep>) -> Self {
-        Self { steps: vec![Step::Task(Arc::clone(step))], ..self.clone() }
+        Self { steps: vec![ProgramStep::Task(Arc::clone(step))], ..self.clone() }
     }
 
     /// Returns all tasks, without the flush steps.
     pub fn tasks(&self) -> impl Iterator<Item = &Arc<TaskStep>> {
         self.steps.iter().filter_map(|step| match step {
-            Step::Task(task) => Some(task),
-            Step::Flush => None,
+            ProgramStep::Task(task) => Some(task),
+            ProgramStep::Flush => None,
         })
     }
 
     /// Inserts the tasks that `step` includes at index `at`, with `params`. Returns the number of
     /// the new block, which hosts must enter.
-    pub fn include(&mut self, at: usize, step: &TaskStep, opened: &Opened, params: Layer) -> usize {
+    pub fn include(
+        &mut self,
+        at: usize,
+        step: &TaskStep,
+        opened: &IncludedTasks,
+        params: VarLayer,
+    ) -> usize {
         let block = self.rescues.len();
         self.rescues.push(false);
         let mut scopes = step.scopes.clone();
-        scopes.push(Scope { block, section: Section::Included });
+        scopes.push(BlockScope { block, section: BlockSection::Included });
         let mut layers = step.layers.clone();
         let Some(later) = &step.task.later else { return block };
         // The include's own variables become parameters of the included tasks.
         let own = if step.task.inherited.vars.is_empty() { None } else { layers.own.pop() };
-        layers.params.extend(own.filter(|_| !matches!(later.from, From::Module(_))));
+        layers.params.extend(own.filter(|_| !matches!(later.from, IncludeSource::Module(_))));
         layers.params.push(Arc::new(params));
         let apply = &later.apply;
-        let outer = step.around.as_deref().cloned().unwrap_or_default().under(apply);
+        let outer = step.outer_keywords.as_deref().cloned().unwrap_or_default().under(apply);
         let rest = self.steps.split_off(at.min(self.steps.len()));
         self.add(&opened.items, &outer, &with(&layers, apply), &scopes);
         self.steps.extend(rest);
         block
     }
 
-    fn add(&mut self, items: &[Item], outer: &Inherited, layers: &Layers, scopes: &[Scope]) {
+    fn add(
+        &mut self,
+        items: &[TaskItem],
+        outer: &Inherited,
+        layers: &TaskVarLayers,
+        scopes: &[BlockScope],
+    ) {
         for item in items {
             match item {
-                Item::Task(task) => self.add_task(task, outer, layers, scopes),
-                Item::Block(block) => {
+                TaskItem::Task(task) => self.add_task(task, outer, layers, scopes),
+                TaskItem::Block(block) => {
                     let number = self.rescues.len();
                     self.rescues.push(!block.rescue.is_empty());
                     let inherited = outer.under(&block.inherited);
@@ -210,12 +222,12 @@ impl Program {
                         layers.params.push(Arc::new(layer(&block.params)));
                     }
                     for (section, items) in [
-                        (Section::Body, &block.body),
-                        (Section::Rescue, &block.rescue),
-                        (Section::Always, &block.always),
+                        (BlockSection::Body, &block.body),
+                        (BlockSection::Rescue, &block.rescue),
+                        (BlockSection::Always, &block.always),
                     ] {
                         let mut inner = scopes.to_vec();
-                        inner.push(Scope { block: number, section });
+                        inner.push(BlockScope { block: number, section });
                         self.add(items, &inherited, &layers, &inner);
                     }
                 }
@@ -223,16 +235,22 @@ impl Program {
         }
     }
 
-    fn add_task(&mut self, task: &Task, outer: &Inherited, layers: &Layers, scopes: &[Scope]) {
+    fn add_task(
+        &mut self,
+        task: &Task,
+        outer: &Inherited,
+        layers: &TaskVarLayers,
+        scopes: &[BlockScope],
+    ) {
         let step = Arc::new(TaskStep {
             inherited: outer.under(&task.inherited),
             layers: with(layers, &task.inherited),
             names: OnceLock::new(),
             task: task.clone(),
-            around: task.later.is_some().then(|| Box::new(outer.clone())),
+            outer_keywords: task.later.is_some().then(|| Box::new(outer.clone())),
             scopes: scopes.to_vec(),
         });
-        self.steps.push(Step::Task(Arc::clone(&step)));
+        self.steps.push(ProgramStep::Task(Arc::clone(&step)));
         if self.ahead
             && let Some(later) = &task.later
             && let Some(Ok(opened)) = &later.ahead
@@ -245,7 +263,7 @@ impl Program {
 }
 
 /// Returns `layers` extended with the variables of an inner block or task.
-fn with(layers: &Layers, inner: &Inherited) -> Layers {
+fn with(layers: &TaskVarLayers, inner: &Inherited) -> TaskVarLayers {
     let mut layers = layers.clone();
     if !inner.vars.is_empty() {
         layers.own.push(Arc::new(layer(&inner.vars)));
@@ -253,9 +271,9 @@ fn with(layers: &Layers, inner: &Inherited) -> Layers {
     layers
 }
 
-/// The failure state of one host, which determines its path through a [`Program`].
+/// The failure state of one host, which determines its path through a [`PlayProgram`].
 #[derive(Clone, Debug, Default)]
-pub struct Flow {
+pub struct HostFlow {
     entered: BTreeSet<usize>,
     /// The directories of roles that ended early.
     ended_roles: BTreeSet<String>,
@@ -267,14 +285,14 @@ pub struct Flow {
 
 /// The outcome of a task failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Caught {
+pub enum FailureOutcome {
     /// A block's `rescue` handles the failure, and the host continues there.
     Rescued,
     /// The failure is not rescued: the host has failed and runs only `always` sections.
     Nobody,
 }
 
-impl Flow {
+impl HostFlow {
     /// Marks the host as running the included `block`.
     pub fn enter(&mut self, block: usize) {
         self.entered.insert(block);
@@ -298,26 +316,26 @@ impl Flow {
     }
 
     /// Records that the task of `step` failed on this host.
-    pub fn fail(&mut self, program: &Program, step: &TaskStep) -> Caught {
+    pub fn fail(&mut self, program: &PlayProgram, step: &TaskStep) -> FailureOutcome {
         for scope in step.scopes.iter().rev() {
             match scope.section {
-                Section::Body => {
+                BlockSection::Body => {
                     self.body_failed.insert(scope.block);
                     if program.rescues.get(scope.block).copied().unwrap_or(false) {
-                        return Caught::Rescued;
+                        return FailureOutcome::Rescued;
                     }
                 }
-                Section::Rescue => {
+                BlockSection::Rescue => {
                     self.rescue_failed.insert(scope.block);
                 }
-                Section::Always => {
+                BlockSection::Always => {
                     self.always_failed.insert(scope.block);
                 }
-                Section::Included => {}
+                BlockSection::Included => {}
             }
         }
         self.dead = true;
-        Caught::Nobody
+        FailureOutcome::Nobody
     }
 
     /// Returns whether this host runs the task of `step`.
@@ -326,22 +344,22 @@ impl Flow {
             return false;
         }
         // The `always` of a failed block runs regardless of the state of the enclosing blocks.
-        let owed = step.scopes.iter().rposition(|scope| {
-            scope.section == Section::Always && self.body_failed.contains(&scope.block)
+        let pending_always = step.scopes.iter().rposition(|scope| {
+            scope.section == BlockSection::Always && self.body_failed.contains(&scope.block)
         });
-        let scopes = match owed {
+        let scopes = match pending_always {
             Some(start) => step.scopes.get(start..).unwrap_or_default(),
             None if self.dead => return false,
             None => &step.scopes,
         };
         scopes.iter().all(|scope| match scope.section {
-            Section::Body => !self.body_failed.contains(&scope.block),
-            Section::Rescue => {
+            BlockSection::Body => !self.body_failed.contains(&scope.block),
+            BlockSection::Rescue => {
                 self.body_failed.contains(&scope.block)
                     && !self.rescue_failed.contains(&scope.block)
             }
-            Section::Always => !self.always_failed.contains(&scope.block),
-            Section::Included => self.entered.contains(&scope.block),
+            BlockSection::Always => !self.always_failed.contains(&scope.block),
+            BlockSection::Included => self.entered.contains(&scope.block),
         })
     }
 }

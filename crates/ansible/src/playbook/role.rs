@@ -3,20 +3,20 @@
 
 use std::sync::Arc;
 
-use k3sup_rs_core::yaml::{Entry, Mark, Node};
+use k3sup_rs_core::yaml::{Entry, Node, SourcePosition};
 use serde_json::{Map, Value as Json, json};
 
 use super::inherited::Inherited;
 use super::keys;
-use super::place::{Layer, Place, Role, join};
+use super::location::{PlaybookRole, TaskLocation, VarLayer, join};
 use super::role_files::layer;
-use super::task::Reader;
-use super::types::{Block, Item, Task};
+use super::task::TaskParser;
+use super::types::{Block, Task, TaskItem};
 use super::value::{has_template, is_name};
 
 /// A reference to a role and the files to load from it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Wanted {
+pub(super) struct RoleReference {
     name: String,
     tasks: Option<String>,
     vars: Option<String>,
@@ -28,9 +28,9 @@ pub(super) struct Wanted {
     unchecked: bool,
 }
 
-impl Wanted {
+impl RoleReference {
     /// Builds the reference from the arguments of `import_role` or `include_role`.
-    pub(super) fn of(args: &Map<String, Json>) -> Self {
+    pub(super) fn from_args(args: &Map<String, Json>) -> Self {
         let text = |key: &str| args.get(key).and_then(Json::as_str).map(str::to_owned);
         let flag = |key: &str| match args.get(key) {
             Some(Json::Bool(value)) => Some(*value),
@@ -55,47 +55,47 @@ impl Wanted {
     }
 }
 
-impl std::fmt::Display for Wanted {
+impl std::fmt::Display for RoleReference {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "role {} {}", self.name, self.tasks.as_deref().unwrap_or("main"))
     }
 }
 
-impl Reader<'_> {
+impl TaskParser<'_> {
     /// Parses the roles of a play or the dependencies of a role.
-    pub(super) fn roles(&mut self, nodes: &[Node]) -> Vec<Item> {
+    pub(super) fn roles(&mut self, nodes: &[Node]) -> Vec<TaskItem> {
         nodes.iter().filter_map(|node| self.role_entry(node)).collect()
     }
 
     /// Parses a role entry: `- name`, or a mapping with keywords and parameters.
-    fn role_entry(&mut self, node: &Node) -> Option<Item> {
-        let mut wanted = Wanted { public: true, ..Wanted::default() };
+    fn role_entry(&mut self, node: &Node) -> Option<TaskItem> {
+        let mut reference = RoleReference { public: true, ..RoleReference::default() };
         let (mut inherited, mut params) = (Inherited::default(), Map::new());
         match node.as_str() {
-            Some(name) => name.trim().clone_into(&mut wanted.name),
+            Some(name) => name.trim().clone_into(&mut reference.name),
             None => {
                 for entry in self.notes.map(node, "a role") {
-                    self.role_keyword(entry, &mut wanted, &mut inherited, &mut params);
+                    self.role_keyword(entry, &mut reference, &mut inherited, &mut params);
                 }
             }
         }
-        if wanted.name.is_empty() {
+        if reference.name.is_empty() {
             self.notes.add(node.finding("the role has no name"));
             return None;
         }
         // The entry's variables are role variables that override those in the role's files.
         let vars = std::mem::take(&mut inherited.vars);
         let given =
-            format!("{wanted} {params:?} {vars:?} {:?} {:?}", inherited.when, inherited.tags);
-        if self.done.contains(&given) && !self.runs_again(&wanted) {
+            format!("{reference} {params:?} {vars:?} {:?} {:?}", inherited.when, inherited.tags);
+        if self.roles_run.contains(&given) && !self.allows_duplicates(&reference) {
             return None;
         }
-        self.done.push(given);
-        let maybe = self.maybe;
-        self.maybe |= !inherited.when.is_empty();
-        let item = self.role(&wanted, &node.mark);
-        self.maybe = maybe;
-        let Item::Block(mut block) = item? else { return None };
+        self.roles_run.push(given);
+        let maybe = self.is_conditional;
+        self.is_conditional |= !inherited.when.is_empty();
+        let item = self.role(&reference, &node.mark);
+        self.is_conditional = maybe;
+        let TaskItem::Block(mut block) = item? else { return None };
         block.inherited = inherited;
         block.params = params;
         if !vars.is_empty()
@@ -103,27 +103,27 @@ impl Reader<'_> {
         {
             let mut all = (*role.vars).clone();
             all.extend(layer(&vars));
-            let role = Role { vars: Arc::new(all), ..(**role).clone() };
+            let role = PlaybookRole { vars: Arc::new(all), ..(**role).clone() };
             block.role = Some(Arc::new(role));
         }
-        Some(Item::Block(block))
+        Some(TaskItem::Block(block))
     }
 
     fn role_keyword(
         &mut self,
         entry: &Entry,
-        wanted: &mut Wanted,
+        reference: &mut RoleReference,
         inherited: &mut Inherited,
         params: &mut Map<String, Json>,
     ) {
         match &*entry.key {
-            "role" => wanted.name = self.notes.text("role", &entry.value).text,
-            "name" if wanted.name.is_empty() => {
-                wanted.name = self.notes.text("name", &entry.value).text;
+            "role" => reference.name = self.notes.text("role", &entry.value).text,
+            "name" if reference.name.is_empty() => {
+                reference.name = self.notes.text("name", &entry.value).text;
             }
             // The download source is irrelevant, because the role is already installed.
-            "src" if wanted.name.is_empty() => {
-                wanted.name = self.notes.text("src", &entry.value).text;
+            "src" if reference.name.is_empty() => {
+                reference.name = self.notes.text("src", &entry.value).text;
             }
             "name" | "src" | "scm" | "version" => {}
             key if keys::INHERITED.contains(&key) => self.inherited(inherited, entry),
@@ -136,61 +136,66 @@ impl Reader<'_> {
     }
 
     /// Expands `import_role` to the role's tasks with the import's keywords.
-    pub(super) fn import_role(&mut self, task: Task) -> Option<Item> {
-        self.import_is_plain(&task);
-        let wanted = Wanted { public: true, ..Wanted::of(&task.args) };
-        let Item::Block(mut block) = self.role(&wanted, &task.mark)? else { return None };
+    pub(super) fn import_role(&mut self, task: Task) -> Option<TaskItem> {
+        self.reject_import_loop(&task);
+        let reference = RoleReference { public: true, ..RoleReference::from_args(&task.args) };
+        let TaskItem::Block(mut block) = self.role(&reference, &task.mark)? else { return None };
         block.inherited = task.inherited;
-        Some(Item::Block(block))
+        Some(TaskItem::Block(block))
     }
 
     /// Loads the tasks of a role as a block, and records its handlers and variables.
-    pub(super) fn role(&mut self, wanted: &Wanted, mark: &Mark) -> Option<Item> {
-        if !wanted.is_known() {
+    pub(super) fn role(
+        &mut self,
+        reference: &RoleReference,
+        mark: &SourcePosition,
+    ) -> Option<TaskItem> {
+        if !reference.is_known() {
             let message = "the name of a role must not be a template here";
             self.notes.add(mark.finding(message).hint("use include_role for a templated name"));
             return None;
         }
-        let Some(path) = self.role_path(&wanted.name) else {
-            let message = format!("there is no role `{}`", wanted.name);
+        let Some(path) = self.role_path(&reference.name) else {
+            let message = format!("there is no role `{}`", reference.name);
             let hint = "roles are searched for in roles/ next to the playbook and in roles_path";
             self.notes.add(mark.finding(message).hint(hint));
             return None;
         };
-        if self.within.contains(&wanted.to_string()) {
-            self.notes.add(mark.finding(format!("the role `{}` depends on itself", wanted.name)));
+        if self.within.contains(&reference.to_string()) {
+            self.notes
+                .add(mark.finding(format!("the role `{}` depends on itself", reference.name)));
             return None;
         }
-        self.within.push(wanted.to_string());
+        self.within.push(reference.to_string());
         let outer = Arc::clone(&self.place);
-        let block = self.role_at(wanted, &path, mark);
+        let block = self.role_at(reference, &path, mark);
         self.place = outer;
         self.within.pop();
-        Some(Item::Block(Box::new(block)))
+        Some(TaskItem::Block(Box::new(block)))
     }
 
-    fn role_at(&mut self, wanted: &Wanted, path: &str, mark: &Mark) -> Block {
+    fn role_at(&mut self, reference: &RoleReference, path: &str, mark: &SourcePosition) -> Block {
         let from = |name: &Option<String>| name.clone().unwrap_or_else(|| "main".to_owned());
-        let mut defaults = self.variables(path, "defaults", &from(&wanted.defaults), mark);
+        let mut defaults = self.variables(path, "defaults", &from(&reference.defaults), mark);
         let mut vars = self.variables(path, "vars", "main", mark);
-        if let Some(name) = wanted.vars.as_ref().filter(|name| *name != "main") {
+        if let Some(name) = reference.vars.as_ref().filter(|name| *name != "main") {
             vars = self.variables(path, "vars", name, mark);
         }
-        let mut role = Role {
+        let mut role = PlaybookRole {
             name: path.rsplit('/').next().unwrap_or_default().to_owned(),
-            full_name: wanted.name.clone(),
+            full_name: reference.name.clone(),
             path: path.to_owned(),
             defaults: Arc::new(defaults.clone()),
             vars: Arc::new(vars.clone()),
         };
         let meta = self.meta(path);
         let outer = Arc::clone(&self.place);
-        self.place = place_of(&outer, &role);
+        self.place = role_location(&outer, &role);
         let known = self.roles.len();
-        let mut body = self.roles(&meta.needs);
+        let mut body = self.roles(&meta.dependencies);
         // A role sees the variables of its dependencies, but its own take precedence.
         for needed in self.roles.get(known..).unwrap_or_default() {
-            let below = |own: &mut Layer, theirs: &Layer| {
+            let below = |own: &mut VarLayer, theirs: &VarLayer| {
                 let mut all = theirs.clone();
                 all.append(own);
                 *own = all;
@@ -199,29 +204,35 @@ impl Reader<'_> {
             below(&mut vars, &needed.vars);
         }
         (role.defaults, role.vars) = (Arc::new(defaults), Arc::new(vars));
-        if !wanted.public {
+        if !reference.public {
             self.roles.truncate(known);
         }
         let role = Arc::new(role);
-        self.place = place_of(&outer, &role);
-        if wanted.public {
+        self.place = role_location(&outer, &role);
+        if reference.public {
             self.roles.push(Arc::clone(&role));
         }
-        let handlers = self.tasks_of(path, "handlers", wanted.handlers.as_deref(), mark);
+        let handlers = self.tasks_of(path, "handlers", reference.handlers.as_deref(), mark);
         if !handlers.is_empty() {
-            let block = Block::of(mark.clone(), Inherited::default(), handlers);
+            let block = Block::with_body(mark.clone(), Inherited::default(), handlers);
             let block = Block { role: Some(Arc::clone(&role)), ..block };
-            self.handlers.push(Item::Block(Box::new(block)));
+            self.handlers.push(TaskItem::Block(Box::new(block)));
         }
-        if !wanted.unchecked {
-            body.extend(self.check_of_arguments(wanted, meta.specs.as_ref(), mark));
+        if !reference.unchecked {
+            body.extend(self.argument_validation_task(reference, meta.specs.as_ref(), mark));
         }
-        body.extend(self.tasks_of(path, "tasks", wanted.tasks.as_deref(), mark));
-        Block { role: Some(role), ..Block::of(mark.clone(), Inherited::default(), body) }
+        body.extend(self.tasks_of(path, "tasks", reference.tasks.as_deref(), mark));
+        Block { role: Some(role), ..Block::with_body(mark.clone(), Inherited::default(), body) }
     }
 
     /// Parses the tasks in a role's file. Only `main` is optional.
-    fn tasks_of(&mut self, path: &str, kind: &str, name: Option<&str>, mark: &Mark) -> Vec<Item> {
+    fn tasks_of(
+        &mut self,
+        path: &str,
+        kind: &str,
+        name: Option<&str>,
+        mark: &SourcePosition,
+    ) -> Vec<TaskItem> {
         let place = join(path, kind);
         if let Some(file) = self.role_file(&place, name.unwrap_or("main")) {
             return self.items_of(&file);
@@ -233,18 +244,18 @@ impl Reader<'_> {
     }
 
     /// Returns whether the role sets `allow_duplicates`.
-    fn runs_again(&mut self, wanted: &Wanted) -> bool {
-        self.role_path(&wanted.name).is_some_and(|path| self.meta(&path).again)
+    fn allows_duplicates(&mut self, reference: &RoleReference) -> bool {
+        self.role_path(&reference.name).is_some_and(|path| self.meta(&path).allow_duplicates)
     }
 
     /// Returns a task that validates the role's arguments, if the role has an argument spec.
-    fn check_of_arguments(
+    fn argument_validation_task(
         &mut self,
-        wanted: &Wanted,
+        reference: &RoleReference,
         specs: Option<&Node>,
-        mark: &Mark,
-    ) -> Option<Item> {
-        let entry = wanted.tasks.as_deref().unwrap_or("main");
+        mark: &SourcePosition,
+    ) -> Option<TaskItem> {
+        let entry = reference.tasks.as_deref().unwrap_or("main");
         let entry = entry.trim_end_matches(".yml").trim_end_matches(".yaml");
         let spec = specs?.get(entry)?.to_json();
         let options = spec.get("options").cloned().unwrap_or_else(|| json!({}));
@@ -263,13 +274,20 @@ impl Reader<'_> {
         let tags = vec!["always".to_owned()];
         let inherited = Inherited { tags, ..Inherited::default() };
         let place = Arc::clone(&self.place);
-        Some(Item::Task(Box::new(Task::plain(mark.clone(), name, module, args, inherited, place))))
+        Some(TaskItem::Task(Box::new(Task::plain(
+            mark.clone(),
+            name,
+            module,
+            args,
+            inherited,
+            place,
+        ))))
     }
 }
 
 /// Returns the location of the tasks of `role`, which is referenced from `outer`.
-fn place_of(outer: &Arc<Place>, role: &Role) -> Arc<Place> {
-    Arc::new(Place {
+fn role_location(outer: &Arc<TaskLocation>, role: &PlaybookRole) -> Arc<TaskLocation> {
+    Arc::new(TaskLocation {
         directory: join(&role.path, "tasks"),
         role: Some(Arc::new(role.clone())),
         from: Some(Arc::clone(outer)),

@@ -1,33 +1,33 @@
 //! Locates the directory of a role and reads its files.
 
-use k3sup_rs_core::yaml::{Mark, Node};
+use k3sup_rs_core::yaml::{Node, SourcePosition};
 use serde_json::{Map, Value as Json, json};
 
-use super::place::{Layer, directory, join};
+use super::location::{VarLayer, directory, join};
 use super::source::SourceFile;
-use super::task::Reader;
+use super::task::TaskParser;
 use crate::template::Var;
 
 /// The extensions of role files, in lookup order.
-const ENDINGS: [&str; 4] = ["", ".yml", ".yaml", ".json"];
+const EXTENSIONS: [&str; 4] = ["", ".yml", ".yaml", ".json"];
 
 /// The metadata of a role.
 #[derive(Default)]
-pub(super) struct Meta {
+pub(super) struct RoleMeta {
     /// The roles that run before this one (`dependencies`).
-    pub(super) needs: Vec<Node>,
+    pub(super) dependencies: Vec<Node>,
     /// Whether the role runs each time that it is listed (`allow_duplicates`).
-    pub(super) again: bool,
+    pub(super) allow_duplicates: bool,
     /// The role's `argument_specs`.
     pub(super) specs: Option<Node>,
 }
 
-impl Reader<'_> {
+impl TaskParser<'_> {
     /// Finds the directory of the role `name`.
     pub(super) fn role_path(&self, name: &str) -> Option<String> {
         let playbook = self.place.chain().last().map(|place| place.directory.clone());
         let playbook = playbook.unwrap_or_default();
-        let mut places = Vec::new();
+        let mut candidates = Vec::new();
         let collections = self.source.collections();
         let of_collection = |collection: &str, role: &str| -> Vec<String> {
             let inside =
@@ -38,33 +38,40 @@ impl Reader<'_> {
         if let [space, collection, role] = parts.as_slice()
             && !name.contains('/')
         {
-            places.extend(of_collection(&format!("{space}.{collection}"), &role.replace('.', "/")));
+            candidates
+                .extend(of_collection(&format!("{space}.{collection}"), &role.replace('.', "/")));
         }
         for collection in &self.collections {
-            places.extend(of_collection(collection, name));
+            candidates.extend(of_collection(collection, name));
         }
-        places.push(join(&join(&playbook, "roles"), name));
-        places.extend(self.source.roles().iter().map(|place| join(place, name)));
+        candidates.push(join(&join(&playbook, "roles"), name));
+        candidates.extend(self.source.roles().iter().map(|place| join(place, name)));
         let outer = self.place.roles();
-        places.extend(outer.iter().map(|role| join(&directory(&role.path), name)));
-        places.push(join(&playbook, name));
-        places.into_iter().find(|place| self.source.list(place).is_some())
+        candidates.extend(outer.iter().map(|role| join(&directory(&role.path), name)));
+        candidates.push(join(&playbook, name));
+        candidates.into_iter().find(|place| self.source.list(place).is_some())
     }
 
     /// Reads the file `name` in `directory`, trying each extension.
     pub(super) fn role_file(&mut self, directory: &str, name: &str) -> Option<SourceFile> {
-        for ending in ENDINGS {
+        for ending in EXTENSIONS {
             match self.source.read(&join(directory, &format!("{name}{ending}"))) {
                 Ok(Some(file)) => return Some(file),
                 Ok(None) => {}
-                Err(why) => self.notes.add(Mark::new(directory, 1, 1).finding(why)),
+                Err(why) => self.notes.add(SourcePosition::new(directory, 1, 1).finding(why)),
             }
         }
         None
     }
 
     /// Reads the variables in a role's file, or in all files of a directory of that name.
-    pub(super) fn variables(&mut self, path: &str, kind: &str, name: &str, mark: &Mark) -> Layer {
+    pub(super) fn variables(
+        &mut self,
+        path: &str,
+        kind: &str,
+        name: &str,
+        mark: &SourcePosition,
+    ) -> VarLayer {
         let place = join(path, kind);
         let below = join(&place, name);
         let mut files: Vec<SourceFile> = Vec::new();
@@ -77,7 +84,7 @@ impl Reader<'_> {
         if files.is_empty() && name != "main" {
             self.notes.add(mark.finding(format!("the role has no file `{kind}/{name}`")));
         }
-        let mut vars = Layer::new();
+        let mut vars = VarLayer::new();
         for file in files {
             match read_vars(&file) {
                 Ok(map) => vars.extend(layer(&map)),
@@ -88,8 +95,8 @@ impl Reader<'_> {
     }
 
     /// Reads the metadata of the role at `path`.
-    pub(super) fn meta(&mut self, path: &str) -> Meta {
-        let mut meta = Meta::default();
+    pub(super) fn meta(&mut self, path: &str) -> RoleMeta {
+        let mut meta = RoleMeta::default();
         let place = join(path, "meta");
         if let Some(file) = self.role_file(&place, "main") {
             let (document, findings) = k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);
@@ -97,9 +104,10 @@ impl Reader<'_> {
             let root = document.as_ref().map(k3sup_rs_core::yaml::Document::root);
             let get = |key: &str| root.and_then(|root| root.get(key));
             if let Some(needs) = get("dependencies").and_then(Node::as_seq) {
-                meta.needs = needs.to_vec();
+                meta.dependencies = needs.to_vec();
             }
-            meta.again = get("allow_duplicates").is_some_and(|node| node.to_json() == json!(true));
+            meta.allow_duplicates =
+                get("allow_duplicates").is_some_and(|node| node.to_json() == json!(true));
             meta.specs = get("argument_specs").cloned();
         }
         if let Some(file) = self.role_file(&place, "argument_specs") {
@@ -115,7 +123,7 @@ impl Reader<'_> {
 /// Parses the variables in a file.
 pub fn read_vars(
     file: &SourceFile,
-) -> Result<Map<String, Json>, Vec<k3sup_rs_core::yaml::Finding>> {
+) -> Result<Map<String, Json>, Vec<k3sup_rs_core::yaml::SourceDiagnostic>> {
     // As in Ansible, the last value of a duplicate key wins, because users cannot fix third-party
     // roles.
     let (document, mut findings) = k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);
@@ -129,6 +137,6 @@ pub fn read_vars(
 }
 
 /// Converts user-written variables to a layer of templates.
-pub fn layer(map: &Map<String, Json>) -> Layer {
+pub fn layer(map: &Map<String, Json>) -> VarLayer {
     map.iter().map(|(name, value)| (name.clone(), Var::Template(value.clone()))).collect()
 }

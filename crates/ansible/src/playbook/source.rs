@@ -1,6 +1,6 @@
 //! The source of the files that a playbook references.
 
-use super::place::Place;
+use super::location::TaskLocation;
 
 /// A file that a playbook references.
 #[derive(Clone, Debug, Default)]
@@ -14,7 +14,7 @@ pub struct SourceFile {
 }
 
 /// Provides files and directory listings to the playbook parser.
-pub trait Source {
+pub trait PlaybookSource {
     /// Reads `path` from the built-in playbooks, or from the directory that replaces them.
     fn file(&self, path: &str) -> Result<SourceFile, String>;
 
@@ -43,7 +43,7 @@ pub trait Source {
 
     /// Returns the source code of the external module `name` for tasks at `place`. The error
     /// explains why it was not found and what to install.
-    fn module(&self, name: &str, place: &Place) -> Result<String, String> {
+    fn module(&self, name: &str, place: &TaskLocation) -> Result<String, String> {
         let _ = place;
         Err(format!("`{name}` is not built in"))
     }

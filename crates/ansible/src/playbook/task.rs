@@ -6,12 +6,12 @@ use k3sup_rs_core::yaml::{Entry, Node};
 use serde_json::Map;
 
 use super::inherited::Inherited;
+use super::invocation::{ModuleDefaults, ModuleInvocation};
 use super::keys;
-use super::place::{Place, Role};
-use super::source::Source;
-use super::types::{Block, From, Item, Setting, Task};
-use super::uses::{ModuleDefaults, Use};
-use super::value::{Notes, has_template};
+use super::location::{PlaybookRole, TaskLocation};
+use super::source::PlaybookSource;
+use super::types::{Block, IncludeSource, Setting, Task, TaskItem};
+use super::value::{FindingCollector, has_template};
 
 /// The number of retries when `until` is set and `retries` is not (Ansible's default).
 const RETRIES_DEFAULT: u32 = 3;
@@ -20,11 +20,11 @@ const RETRIES_DEFAULT: u32 = 3;
 const POLL_SECONDS_DEFAULT: u32 = 15;
 
 /// Parses tasks, collecting findings and tracking the files being read.
-pub(super) struct Reader<'a> {
-    pub(super) notes: Notes,
-    pub(super) source: &'a dyn Source,
+pub(super) struct TaskParser<'a> {
+    pub(super) notes: FindingCollector,
+    pub(super) source: &'a dyn PlaybookSource,
     /// The location of the current file.
-    pub(super) place: Arc<Place>,
+    pub(super) place: Arc<TaskLocation>,
     /// The stack of files and roles being read.
     pub(super) within: Vec<String>,
     /// The default arguments of modules, innermost last.
@@ -32,19 +32,19 @@ pub(super) struct Reader<'a> {
     /// The collections whose roles can be referenced without a prefix.
     pub(super) collections: Vec<String>,
     /// The handlers of the roles loaded so far.
-    pub(super) handlers: Vec<Item>,
+    pub(super) handlers: Vec<TaskItem>,
     /// The roles whose variables are visible to the whole play.
-    pub(super) roles: Vec<Arc<Role>>,
+    pub(super) roles: Vec<Arc<PlaybookRole>>,
     /// The roles that the play has already run, with their parameters.
-    pub(super) done: Vec<String>,
+    pub(super) roles_run: Vec<String>,
     /// Whether the current tasks are conditional and may never be reached.
-    pub(super) maybe: bool,
+    pub(super) is_conditional: bool,
 }
 
-impl<'a> Reader<'a> {
-    pub(super) fn new(source: &'a dyn Source, place: Arc<Place>) -> Self {
+impl<'a> TaskParser<'a> {
+    pub(super) fn new(source: &'a dyn PlaybookSource, place: Arc<TaskLocation>) -> Self {
         Self {
-            notes: Notes::default(),
+            notes: FindingCollector::default(),
             source,
             place,
             within: Vec::new(),
@@ -52,13 +52,13 @@ impl<'a> Reader<'a> {
             collections: Vec::new(),
             handlers: Vec::new(),
             roles: Vec::new(),
-            done: Vec::new(),
-            maybe: false,
+            roles_run: Vec::new(),
+            is_conditional: false,
         }
     }
 
     /// Parses a list of tasks and blocks.
-    pub(super) fn items(&mut self, node: &Node, what: &str) -> Vec<Item> {
+    pub(super) fn items(&mut self, node: &Node, what: &str) -> Vec<TaskItem> {
         let nodes = self.notes.seq(node, &format!("`{what}`"));
         nodes.iter().filter_map(|node| self.item(node)).collect()
     }
@@ -73,28 +73,28 @@ impl<'a> Reader<'a> {
         }
     }
 
-    pub(super) fn item(&mut self, node: &Node) -> Option<Item> {
+    pub(super) fn item(&mut self, node: &Node) -> Option<TaskItem> {
         if node.as_map().is_none() {
             let kind = node.kind();
             self.notes.add(node.finding(format!("a task must be a mapping, found {kind}")));
             return None;
         }
         if node.get("block").is_some() {
-            return Some(Item::Block(Box::new(self.block(node))));
+            return Some(TaskItem::Block(Box::new(self.block(node))));
         }
         let task = self.task(node)?;
         match task.module.name {
             "import_tasks" => self.import_tasks(task),
             "import_role" => self.import_role(task),
-            _ => Some(Item::Task(Box::new(task))),
+            _ => Some(TaskItem::Task(Box::new(task))),
         }
     }
 
     fn block(&mut self, node: &Node) -> Block {
-        let maybe = self.maybe;
-        self.maybe |= node.get("when").is_some();
+        let maybe = self.is_conditional;
+        self.is_conditional |= node.get("when").is_some();
         let defaults = self.enter_defaults(node);
-        let mut block = Block::of(node.mark.clone(), Inherited::default(), Vec::new());
+        let mut block = Block::with_body(node.mark.clone(), Inherited::default(), Vec::new());
         for entry in self.notes.map(node, "a block") {
             match &*entry.key {
                 "name" if entry.value.is_null() => {}
@@ -118,7 +118,7 @@ impl<'a> Reader<'a> {
             }
         }
         self.module_defaults.truncate(defaults);
-        self.maybe = maybe;
+        self.is_conditional = maybe;
         block
     }
 
@@ -134,14 +134,14 @@ impl<'a> Reader<'a> {
 
     fn task(&mut self, node: &Node) -> Option<Task> {
         let entries = self.notes.map(node, "a task");
-        let used = self.used(node, entries)?;
+        let used = self.invocation(node, entries)?;
         let defaults = self.enter_defaults(node);
         let task = self.task_of(node, entries, &used);
         self.module_defaults.truncate(defaults);
         task
     }
 
-    fn task_of(&mut self, node: &Node, entries: &[Entry], used: &Use) -> Option<Task> {
+    fn task_of(&mut self, node: &Node, entries: &[Entry], used: &ModuleInvocation) -> Option<Task> {
         let module = self.module(used)?;
         let mut task = Task::plain(
             node.mark.clone(),
@@ -156,14 +156,14 @@ impl<'a> Reader<'a> {
         }
         if used.local && task.inherited.delegate_to.is_none() {
             let text = "localhost".to_owned();
-            task.inherited.delegate_to = Some(super::Text { text, mark: node.mark.clone() });
+            task.inherited.delegate_to = Some(super::SpannedText { text, mark: node.mark.clone() });
         }
         if !task.until.is_empty() && task.retries.is_none() {
             task.retries = Some(Setting::Is(RETRIES_DEFAULT));
         }
         if has_template(&used.name) {
             task.args.insert("file".to_owned(), used.name.clone().into());
-            task.later = Some(self.later(From::Module(Box::new(node.clone())), None));
+            task.later = Some(self.later(IncludeSource::Module(Box::new(node.clone())), None));
             return Some(task);
         }
         self.args(&mut task, used, node.entry("args"));
@@ -194,8 +194,8 @@ impl<'a> Reader<'a> {
             "retries" => task.retries = Some(self.notes.count(entry)),
             "delay" => task.delay = self.notes.count(entry),
             "until" => task.until = self.notes.expressions(entry),
-            "changed_when" => task.changed_when = self.judgement(entry),
-            "failed_when" => task.failed_when = self.judgement(entry),
+            "changed_when" => task.changed_when = self.result_conditions(entry),
+            "failed_when" => task.failed_when = self.result_conditions(entry),
             "async" => {
                 let poll = node.entry("poll").map(|poll| self.notes.count(poll));
                 let poll = poll.unwrap_or(Setting::Is(POLL_SECONDS_DEFAULT));
@@ -211,14 +211,14 @@ impl<'a> Reader<'a> {
     }
 
     /// Parses conditions on a result. An empty list is the same as no keyword.
-    fn judgement(&mut self, entry: &Entry) -> Option<Vec<super::Text>> {
+    fn result_conditions(&mut self, entry: &Entry) -> Option<Vec<super::SpannedText>> {
         Some(self.notes.expressions(entry)).filter(|texts| !texts.is_empty())
     }
 
     /// Parses a keyword that plays, blocks and tasks share.
     pub(super) fn inherited(&mut self, into: &mut Inherited, entry: &Entry) {
         let notes = &mut self.notes;
-        let text = |notes: &mut Notes| Some(notes.text(&entry.key, &entry.value));
+        let text = |notes: &mut FindingCollector| Some(notes.text(&entry.key, &entry.value));
         match &*entry.key {
             "when" => into.when = notes.expressions(entry),
             "vars" => into.vars = notes.vars(entry),

@@ -2,12 +2,12 @@ use std::collections::BTreeMap;
 
 use k3sup_rs_core::yaml::report;
 
-use super::program::{Caught, Flow, Program, Step, TaskStep};
+use super::program::{FailureOutcome, HostFlow, PlayProgram, ProgramStep, TaskStep};
 use super::*;
 
 struct Files(BTreeMap<&'static str, &'static str>);
 
-impl Source for Files {
+impl PlaybookSource for Files {
     fn file(&self, path: &str) -> Result<SourceFile, String> {
         self.read(path)?.ok_or_else(|| "no such file".to_owned())
     }
@@ -77,7 +77,7 @@ fn a_play_is_read_with_all_its_keywords() {
     assert_eq!((play.name.as_str(), play.hosts.text.as_str()), ("Servers", "servers:!server1"));
     assert_eq!(play.serial.len(), 2);
     assert_eq!(play.inherited.become_, Some(Setting::Is(true)));
-    let program = Program::of(play);
+    let program = PlayProgram::of(play);
     let tasks: Vec<_> = program.tasks().collect();
     assert_eq!(tasks[0].inherited.when.len(), 2);
     assert_eq!(tasks[0].inherited.become_, Some(Setting::Is(true)));
@@ -89,12 +89,12 @@ fn a_play_is_read_with_all_its_keywords() {
     assert_eq!(second.loop_.as_ref().unwrap().variable, "thing");
     assert_eq!((&second.retries, &second.delay), (&Some(Setting::Is(5)), &Setting::Is(1)));
     assert_eq!(second.changed_when.as_ref().unwrap()[0].text, "false");
-    let handlers = Program::handlers(play, &play.handlers);
+    let handlers = PlayProgram::handlers(play, &play.handlers);
     assert_eq!(handlers.tasks().next().unwrap().task.listen, ["a", "b"]);
 }
 
 #[test]
-fn what_is_wrong_is_found_with_its_place_all_at_once() {
+fn all_errors_are_reported_with_positions() {
     let error = read(
         "- hosts: all
   becom: yes
@@ -147,7 +147,7 @@ fn an_imported_file_is_a_block_with_the_keywords_of_the_import() {
         &[("a.yml", "- debug: {msg: 1}\n  when: y\n- debug: {msg: 2}\n")],
     )
     .unwrap();
-    let program = Program::of(&playbook.plays[0]);
+    let program = PlayProgram::of(&playbook.plays[0]);
     let when: Vec<Vec<&str>> = program
         .tasks()
         .map(|step| step.inherited.when.iter().map(|text| text.text.as_str()).collect())
@@ -167,12 +167,12 @@ fn files_that_import_each_other_are_refused() {
 
 /// Returns the names of all tasks of the first play, with their roles.
 fn names(playbook: &Playbook) -> Vec<String> {
-    let program = Program::ahead(&playbook.plays[0]);
+    let program = PlayProgram::ahead(&playbook.plays[0]);
     program.tasks().map(|step| step.full_name(&step.task.name)).collect()
 }
 
 #[test]
-fn a_role_brings_what_it_needs_its_handlers_and_its_variables() {
+fn roles_load_dependencies_handlers_and_variables() {
     let playbook = read_with(
         "- hosts: all
   roles:
@@ -199,14 +199,14 @@ fn a_role_brings_what_it_needs_its_handlers_and_its_variables() {
     let play = &playbook.plays[0];
     let role = play.roles.iter().find(|role| role.name == "web").unwrap();
     assert!(role.defaults.contains_key("port") && role.vars.contains_key("home"));
-    let handlers = Program::handlers(play, &play.handlers);
+    let handlers = PlayProgram::handlers(play, &play.handlers);
     let handler = handlers.tasks().next().unwrap();
     assert!(handler.answers("restart") && handler.answers("web : restart"));
     assert!(!handler.answers("base : restart"));
 }
 
 #[test]
-fn what_is_wrong_with_an_include_counts_for_who_comes_there() {
+fn errors_in_conditional_includes_are_deferred() {
     let files = [("a.yml", "- {name: x, nothing: }\n"), ("roles/r/tasks/main.yml", "- ping:\n")];
     let read = |tasks: &str| read_with(&format!("- hosts: all\n  tasks:\n{tasks}"), &files);
     let certain = read("    - include_tasks: a.yml\n").unwrap_err();
@@ -222,7 +222,7 @@ fn what_is_wrong_with_an_include_counts_for_who_comes_there() {
 }
 
 #[test]
-fn older_forms_mean_the_same() {
+fn legacy_task_syntax_is_supported() {
     let playbook = read(
         "- hosts: all
   module_defaults: {file: {mode: '0700'}}
@@ -235,7 +235,7 @@ fn older_forms_mean_the_same() {
 ",
     )
     .unwrap();
-    let program = Program::of(&playbook.plays[0]);
+    let program = PlayProgram::of(&playbook.plays[0]);
     let tasks: Vec<_> = program.tasks().map(|step| &step.task).collect();
     assert_eq!((&tasks[0].args["path"], &tasks[0].args["mode"]), (&"/a".into(), &"0700".into()));
     assert_eq!((tasks[1].module.name, &tasks[1].args["state"]), ("file", &"touch".into()));
@@ -249,17 +249,17 @@ fn older_forms_mean_the_same() {
 /// whether the host failed.
 fn walk(text: &str) -> (Vec<String>, bool) {
     let playbook = read(text).unwrap();
-    let program = Program::of(&playbook.plays[0]);
-    let mut flow = Flow::default();
+    let program = PlayProgram::of(&playbook.plays[0]);
+    let mut flow = HostFlow::default();
     let mut ran = Vec::new();
     for step in &program.steps {
-        let Step::Task(step) = step else { continue };
+        let ProgramStep::Task(step) = step else { continue };
         let step: &TaskStep = step;
         if flow.runs(step) {
             ran.push(step.task.name.clone());
             if step.task.name.starts_with("fail") {
                 let caught = flow.fail(&program, step);
-                assert_eq!(caught == Caught::Nobody, flow.is_dead());
+                assert_eq!(caught == FailureOutcome::Nobody, flow.is_dead());
             }
         }
     }

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use k3sup_rs_core::yaml::{Mark, Node};
+use k3sup_rs_core::yaml::{Node, SourcePosition};
 use serde_json::{Map, Value as Json};
 
 use super::inherited::Inherited;
-use super::place::{Place, Role};
-use super::uses::ModuleDefaults;
-use crate::modules::Spec;
+use super::invocation::ModuleDefaults;
+use super::location::{PlaybookRole, TaskLocation};
+use crate::modules::ModuleSpec;
 
 /// The delay between retries, in seconds (Ansible's default).
 const DELAY_SECONDS_DEFAULT: u32 = 5;
@@ -24,11 +24,11 @@ pub struct Playbook {
 
 /// A string from the playbook with its source position. It may be a template or an expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Text {
+pub struct SpannedText {
     /// The string as written.
     pub text: String,
     /// The source position.
-    pub mark: Mark,
+    pub mark: SourcePosition,
 }
 
 /// A keyword's value, or a template that is evaluated when the value is needed.
@@ -37,7 +37,7 @@ pub enum Setting<T> {
     /// A literal value.
     Is(T),
     /// A template.
-    Asked(Text),
+    Asked(SpannedText),
 }
 
 impl<T: Copy> Setting<T> {
@@ -54,13 +54,13 @@ impl<T: Copy> Setting<T> {
 #[derive(Clone, Debug)]
 pub struct Play {
     /// The source position.
-    pub mark: Mark,
+    pub mark: SourcePosition,
     /// The name, which defaults to the host pattern.
     pub name: String,
     /// The host pattern, for example `servers:!server1`.
-    pub hosts: Text,
+    pub hosts: SpannedText,
     /// The order of the hosts.
-    pub order: Order,
+    pub order: HostOrder,
     /// The batch sizes, each a number or a percentage of the play's hosts. The last size repeats.
     /// Empty means a single batch.
     pub serial: Vec<Setting<WaveSize>>,
@@ -75,27 +75,27 @@ pub struct Play {
     /// The play's variables. `vars_files` overrides them.
     pub vars: Map<String, Json>,
     /// The variable files. Each entry lists alternatives, of which the first existing file is used.
-    pub vars_files: Vec<Vec<Text>>,
+    pub vars_files: Vec<Vec<SpannedText>>,
     /// The variables that the user is prompted for.
-    pub prompts: Vec<Prompt>,
+    pub prompts: Vec<VarsPrompt>,
     /// The keywords that the tasks inherit.
     pub inherited: Inherited,
     /// The sections in order: `pre_tasks`, roles and `tasks`, and `post_tasks`. Handlers run after
     /// each.
-    pub sections: [Vec<Item>; 3],
+    pub sections: [Vec<TaskItem>; 3],
     /// The handlers, starting with those of roles.
-    pub handlers: Vec<Item>,
+    pub handlers: Vec<TaskItem>,
     /// The roles whose variables are visible to the whole play.
-    pub roles: Vec<Arc<Role>>,
+    pub roles: Vec<Arc<PlaybookRole>>,
     /// The location of the playbook.
-    pub place: Arc<Place>,
+    pub place: Arc<TaskLocation>,
 }
 
 /// A variable of `vars_prompt`.
 #[derive(Clone, Debug)]
-pub struct Prompt {
+pub struct VarsPrompt {
     /// The source position.
-    pub mark: Mark,
+    pub mark: SourcePosition,
     /// The variable name.
     pub name: String,
     /// The prompt text, which defaults to the name.
@@ -114,7 +114,7 @@ pub struct Prompt {
 
 /// The order of a play's hosts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Order {
+pub enum HostOrder {
     /// Inventory order.
     #[default]
     Inventory,
@@ -142,7 +142,7 @@ pub enum WaveSize {
 
 /// An entry of a task list: a task (possibly an include) or a block.
 #[derive(Clone, Debug)]
-pub enum Item {
+pub enum TaskItem {
     /// One task.
     Task(Box<Task>),
     /// A group of tasks with `rescue` and `always`. An imported file or role is also a block.
@@ -153,24 +153,28 @@ pub enum Item {
 #[derive(Clone, Debug)]
 pub struct Block {
     /// The source position.
-    pub mark: Mark,
+    pub mark: SourcePosition,
     /// The keywords that the tasks inherit.
     pub inherited: Inherited,
     /// The role, if this is the outermost block of one.
-    pub role: Option<Arc<Role>>,
+    pub role: Option<Arc<PlaybookRole>>,
     /// The role's parameters, which override facts.
     pub params: Map<String, Json>,
     /// The tasks.
-    pub body: Vec<Item>,
+    pub body: Vec<TaskItem>,
     /// The tasks that run if a task of the body fails. The host then does not count as failed.
-    pub rescue: Vec<Item>,
+    pub rescue: Vec<TaskItem>,
     /// The tasks that always run.
-    pub always: Vec<Item>,
+    pub always: Vec<TaskItem>,
 }
 
 impl Block {
     /// Creates a block that has only a `body`.
-    pub(super) fn of(mark: Mark, inherited: Inherited, body: Vec<Item>) -> Self {
+    pub(super) fn with_body(
+        mark: SourcePosition,
+        inherited: Inherited,
+        body: Vec<TaskItem>,
+    ) -> Self {
         Self {
             mark,
             inherited,
@@ -187,15 +191,15 @@ impl Block {
 #[derive(Clone, Debug)]
 pub struct Task {
     /// The source position.
-    pub mark: Mark,
+    pub mark: SourcePosition,
     /// The name, which may be a template. Defaults to the module name.
     pub name: String,
     /// The module.
-    pub module: &'static Spec,
+    pub module: &'static ModuleSpec,
     /// The unrendered arguments.
     pub args: Map<String, Json>,
     /// A template that supplies more arguments. [`Self::args`] takes precedence.
-    pub more_args: Option<Text>,
+    pub more_args: Option<SpannedText>,
     /// The keywords shared with blocks and plays.
     pub inherited: Inherited,
     /// The variable that receives the result.
@@ -211,29 +215,29 @@ pub struct Task {
     /// The delay between retries, in seconds.
     pub delay: Setting<u32>,
     /// The conditions that the result must meet, or the task is retried.
-    pub until: Vec<Text>,
+    pub until: Vec<SpannedText>,
     /// Conditions that override whether the task changed something.
-    pub changed_when: Option<Vec<Text>>,
+    pub changed_when: Option<Vec<SpannedText>>,
     /// Conditions that override whether the task failed.
-    pub failed_when: Option<Vec<Text>>,
+    pub failed_when: Option<Vec<SpannedText>>,
     /// The time limit of a background task (`async`) and its polling interval (`poll`), in seconds.
     /// 0 means never.
     pub background: Option<(Setting<u32>, Setting<u32>)>,
     /// The location of the task.
-    pub place: Arc<Place>,
+    pub place: Arc<TaskLocation>,
     /// The include that this task expands to when it is reached, if any.
-    pub later: Option<Arc<Later>>,
+    pub later: Option<Arc<DynamicInclude>>,
 }
 
 impl Task {
     /// Creates a task with default keywords.
     pub(super) fn plain(
-        mark: Mark,
+        mark: SourcePosition,
         name: String,
-        module: &'static Spec,
+        module: &'static ModuleSpec,
         args: Map<String, Json>,
         inherited: Inherited,
-        place: Arc<Place>,
+        place: Arc<TaskLocation>,
     ) -> Self {
         Self {
             mark,
@@ -260,14 +264,14 @@ impl Task {
 
 /// An include, whose tasks are loaded or selected when a host reaches it.
 #[derive(Clone, Debug)]
-pub struct Later {
+pub struct DynamicInclude {
     /// The source of the tasks.
-    pub from: From,
+    pub from: IncludeSource,
     /// The keywords that the included tasks inherit (`apply`).
     pub apply: Inherited,
     /// The tasks parsed in advance, if the name is not a template. An error affects only the hosts
     /// that reach the include.
-    pub ahead: Option<Result<Opened, String>>,
+    pub ahead: Option<Result<IncludedTasks, String>>,
     /// The `module_defaults` in effect at the include.
     pub(super) module_defaults: Vec<ModuleDefaults>,
     /// The collections whose roles can be referenced without a prefix.
@@ -276,7 +280,7 @@ pub struct Later {
 
 /// The source of the tasks of a dynamic include.
 #[derive(Clone, Debug, PartialEq)]
-pub enum From {
+pub enum IncludeSource {
     /// A task file.
     Tasks,
     /// A role.
@@ -285,15 +289,15 @@ pub enum From {
     Module(Box<Node>),
 }
 
-/// The content loaded for a [`Later`].
+/// The content loaded for a [`DynamicInclude`].
 #[derive(Clone, Debug, Default)]
-pub struct Opened {
+pub struct IncludedTasks {
     /// The tasks.
-    pub items: Vec<Item>,
+    pub items: Vec<TaskItem>,
     /// The handlers that come with the tasks.
-    pub handlers: Vec<Item>,
+    pub handlers: Vec<TaskItem>,
     /// The roles whose variables become visible to the play.
-    pub roles: Vec<Arc<Role>>,
+    pub roles: Vec<Arc<PlaybookRole>>,
     /// The dependency roles that a play runs only once, with their parameters.
     pub once: Vec<String>,
 }
@@ -310,11 +314,11 @@ pub struct Loop {
     /// The name of the 0-based index variable.
     pub index_variable: Option<String>,
     /// The label that the report shows instead of the item.
-    pub label: Option<Text>,
+    pub label: Option<SpannedText>,
     /// Whether to set `ansible_loop`.
     pub extended: bool,
     /// The pause between items, in seconds.
     pub pause: Option<Setting<u32>>,
     /// The conditions that end the loop after an item.
-    pub break_when: Vec<Text>,
+    pub break_when: Vec<SpannedText>,
 }

@@ -1,21 +1,21 @@
 //! Parses keyword values, reporting invalid ones as findings.
 
-use k3sup_rs_core::yaml::{Entry, Finding, Mark, Node, Value, did_you_mean};
+use k3sup_rs_core::yaml::{Entry, Node, SourceDiagnostic, SourcePosition, Value, did_you_mean};
 use serde_json::{Map, Value as Json};
 
-use super::types::{Setting, Text};
+use super::types::{Setting, SpannedText};
 use crate::template::{Engine, TemplateError};
 
 /// Collects findings. After an error, parsing continues with a harmless value, so that the user
 /// sees all errors at once.
 #[derive(Default)]
-pub(super) struct Notes {
-    pub(super) findings: Vec<Finding>,
+pub(super) struct FindingCollector {
+    pub(super) findings: Vec<SourceDiagnostic>,
     engine: Engine,
 }
 
-impl Notes {
-    pub(super) fn add(&mut self, finding: Finding) {
+impl FindingCollector {
+    pub(super) fn add(&mut self, finding: SourceDiagnostic) {
         self.findings.push(finding);
     }
 
@@ -38,13 +38,13 @@ impl Notes {
         }
     }
 
-    fn template(&mut self, text: &str, mark: &Mark) {
+    fn template(&mut self, text: &str, mark: &SourcePosition) {
         if let Err(error) = self.engine.check_text(text) {
             self.add(malformed("template", text, mark, &error));
         }
     }
 
-    fn condition(&mut self, text: &str, mark: &Mark) {
+    fn condition(&mut self, text: &str, mark: &SourcePosition) {
         if let Err(error) = self.engine.check_condition(text) {
             self.add(malformed("condition", text, mark, &error));
         }
@@ -127,7 +127,7 @@ impl Notes {
     }
 
     /// Parses a string. Numbers are converted to strings.
-    pub(super) fn text(&mut self, what: &str, node: &Node) -> Text {
+    pub(super) fn text(&mut self, what: &str, node: &Node) -> SpannedText {
         let text = match &node.value {
             Value::String(text) => text.clone(),
             Value::Int(value) => value.to_string(),
@@ -138,11 +138,11 @@ impl Notes {
             }
         };
         self.template(&text, &node.mark);
-        Text { text, mark: node.mark.clone() }
+        SpannedText { text, mark: node.mark.clone() }
     }
 
     /// Parses a string or a list of strings.
-    pub(super) fn texts(&mut self, entry: &Entry) -> Vec<Text> {
+    pub(super) fn texts(&mut self, entry: &Entry) -> Vec<SpannedText> {
         match &entry.value.value {
             Value::Seq(items) => items.iter().map(|item| self.text(&entry.key, item)).collect(),
             Value::Null => Vec::new(),
@@ -155,7 +155,7 @@ impl Notes {
         self.texts(entry).into_iter().map(|text| text.text).collect()
     }
 
-    /// Like [`Notes::texts`], but also splits the names at commas.
+    /// Like [`FindingCollector::texts`], but also splits the names at commas.
     pub(super) fn names(&mut self, entry: &Entry) -> Vec<String> {
         self.texts(entry)
             .iter()
@@ -166,13 +166,13 @@ impl Notes {
     }
 
     /// Parses an expression or a list of expressions. Booleans count as expressions.
-    pub(super) fn expressions(&mut self, entry: &Entry) -> Vec<Text> {
+    pub(super) fn expressions(&mut self, entry: &Entry) -> Vec<SpannedText> {
         let one = |notes: &mut Self, node: &Node| match &node.value {
-            Value::Bool(value) => Text { text: value.to_string(), mark: node.mark.clone() },
-            Value::String(text) => Text { text: text.clone(), mark: node.mark.clone() },
+            Value::Bool(value) => SpannedText { text: value.to_string(), mark: node.mark.clone() },
+            Value::String(text) => SpannedText { text: text.clone(), mark: node.mark.clone() },
             _ => notes.text(&entry.key, node),
         };
-        let texts: Vec<Text> = match &entry.value.value {
+        let texts: Vec<SpannedText> = match &entry.value.value {
             Value::Seq(items) => items.iter().map(|item| one(self, item)).collect(),
             Value::Null => Vec::new(),
             _ => vec![one(self, &entry.value)],
@@ -243,7 +243,12 @@ impl Notes {
 
 /// Builds the finding for a malformed template or condition, with the line number if the text has
 /// several lines.
-fn malformed(what: &str, text: &str, mark: &Mark, error: &TemplateError) -> Finding {
+fn malformed(
+    what: &str,
+    text: &str,
+    mark: &SourcePosition,
+    error: &TemplateError,
+) -> SourceDiagnostic {
     let line = error.line.filter(|_| text.trim_end().contains('\n'));
     let line = line.map(|line| format!(" (line {line} of the text)")).unwrap_or_default();
     mark.finding(format!("bad {what}: {error}{line}"))

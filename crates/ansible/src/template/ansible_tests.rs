@@ -12,9 +12,9 @@ use super::*;
 /// A fake control node with one file, one environment variable and one plugin. Its vault decrypts
 /// only `sealed`.
 #[derive(Debug)]
-struct Machine;
+struct FakeControlNode;
 
-impl Outside for Machine {
+impl LookupContext for FakeControlNode {
     fn open_vault(&self, encrypted: &str) -> Result<Secret, String> {
         if encrypted == "sealed" {
             Ok(Secret::new("open {{ port }}"))
@@ -28,9 +28,9 @@ impl Outside for Machine {
             .then(|| b"port={{ port }} {{ more }}\n".to_vec()))
     }
 
-    fn look(&self, path: &Path) -> Option<Entry> {
+    fn look(&self, path: &Path) -> Option<PathMetadata> {
         let is_there = path == Path::new("/play/templates/a.j2");
-        is_there.then_some(Entry {
+        is_there.then_some(PathMetadata {
             is_file: true,
             is_directory: false,
             is_link: false,
@@ -43,13 +43,13 @@ impl Outside for Machine {
         (name == "HOME").then(|| "/root".to_owned())
     }
 
-    fn has_plugin(&self, kind: Plugin, name: &str) -> bool {
-        kind == Plugin::Filter && name == "shout"
+    fn has_plugin(&self, kind: PluginKind, name: &str) -> bool {
+        kind == PluginKind::Filter && name == "shout"
     }
 
     fn plugin(
         &self,
-        _: Plugin,
+        _: PluginKind,
         _: &str,
         arguments: &[Json],
         _: &Map<String, Json>,
@@ -74,7 +74,7 @@ fn vars() -> Vars {
     let Json::Object(values) = values else { return Vars::new() };
     let layer: BTreeMap<String, Var> =
         values.into_iter().map(|(name, value)| (name, Var::Template(value))).collect();
-    Vars::for_host("web1").with(layer).with_outside(Some(Arc::new(Machine)))
+    Vars::for_host("web1").with(layer).with_outside(Some(Arc::new(FakeControlNode)))
 }
 
 #[track_caller]
@@ -91,7 +91,7 @@ fn check(cases: &[(&str, Json)]) {
 }
 
 #[test]
-fn what_is_missing_has_a_default_however_deep() {
+fn default_applies_to_nested_undefined_values() {
     check(&[
         ("nowhere.b.c | default('x')", json!("x")),
         ("dict['q']['r'] | default('x')", json!("x")),
@@ -123,7 +123,7 @@ fn python_in_templates() {
 }
 
 #[test]
-fn lookups_and_plugins_ask_outside() {
+fn lookups_and_plugins_use_the_control_node() {
     check(&[
         ("lookup('env', 'HOME')", json!("/root")),
         ("lookup('template', 'a.j2', template_vars={'more': 7})", json!("port=80 7\n")),
@@ -145,7 +145,7 @@ fn lookups_and_plugins_ask_outside() {
 }
 
 #[test]
-fn tags_of_yaml_count_where_the_value_is_used() {
+fn yaml_tags_apply_when_the_value_is_used() {
     let engine = Engine::new();
     let sealed = engine.evaluate(&json!("x {{ sealed }}"), &vars()).unwrap();
     assert_eq!((sealed.value, sealed.secret), (json!("x open 80"), true));
@@ -156,14 +156,14 @@ fn tags_of_yaml_count_where_the_value_is_used() {
 }
 
 #[test]
-fn a_templates_first_line_says_how_it_is_written() {
+fn jinja2_header_overrides_the_syntax() {
     let text = "#jinja2: variable_start_string: '[%', variable_end_string: '%]', trim_blocks: False\n{% if true %}\n[% port %] {{ x }}\n{% endif %}\n";
     let rendered = Engine::new().render(text, &vars()).unwrap().text;
     assert_eq!(rendered, "\n80 {{ x }}\n\n");
 }
 
 #[test]
-fn addresses_are_counted_as_in_ansible_utils() {
+fn address_filters_match_ansible_utils() {
     check(&[
         ("'10.0.0.1/24' | ansible.utils.ipaddr('network')", json!("10.0.0.0")),
         ("'10.0.0.0/24' | ansible.utils.ipaddr(-2)", json!("10.0.0.254/24")),

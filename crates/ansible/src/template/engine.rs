@@ -14,11 +14,11 @@ use serde_json::Value as Json;
 use super::condition::truth;
 use super::error::{ErrorKind, TemplateError};
 use super::file::{self, TemplateFile};
-use super::forgiving::{Wanted, backslashes_kept, forgiving};
 use super::header::{self, Syntax};
 use super::json::{from_json, mapping, to_json};
-use super::scope::{Run, Scope};
-use super::spelling::respelled;
+use super::lenient::{NeededRewrites, double_backslashes, rewrite_lenient};
+use super::scope::{RenderState, TemplateScope};
+use super::syntax_compat::rewrite_jinja_syntax;
 use super::trust::Trust;
 use super::vars::Vars;
 use super::{filters, interpolate, lookups, methods};
@@ -34,7 +34,7 @@ pub const OMIT: &str = "__omit_place_holder__7c1d1f6e";
 
 /// A rendered text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rendered {
+pub struct RenderedText {
     /// The text.
     pub text: String,
     /// Whether a secret was read during rendering, so that the text may contain it.
@@ -43,7 +43,7 @@ pub struct Rendered {
 
 /// An evaluated value.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Evaluated {
+pub struct EvaluatedValue {
     /// The value, with the types that the expressions produced.
     pub value: Json,
     /// Whether a secret was read during evaluation, so that the value may contain it.
@@ -92,7 +92,7 @@ impl Engine {
     }
 
     /// Renders `text`, a whole file or a fragment. A first line `#jinja2: …` overrides the syntax.
-    pub fn render(&self, text: &str, vars: &Vars) -> Result<Rendered, TemplateError> {
+    pub fn render(&self, text: &str, vars: &Vars) -> Result<RenderedText, TemplateError> {
         self.render_as(text, vars, Syntax::default())
     }
 
@@ -102,10 +102,10 @@ impl Engine {
         text: &str,
         vars: &Vars,
         mut syntax: Syntax,
-    ) -> Result<Rendered, TemplateError> {
+    ) -> Result<RenderedText, TemplateError> {
         let text = header::split(text, &mut syntax)?;
         let mut scope = self.scope(vars);
-        if !syntax.is_usual() {
+        if !syntax.is_default() {
             let mut env = Environment::clone(&scope.env);
             env.set_syntax(syntax.config(scope.env.syntax())?);
             scope.env = Arc::new(env);
@@ -114,7 +114,7 @@ impl Engine {
         if let Some(newline) = &syntax.newline {
             text = text.replace('\n', newline);
         }
-        finish(&scope, Rendered { text, secret: scope.run.is_secret() })
+        finish(&scope, RenderedText { text, secret: scope.run.is_secret() })
     }
 
     /// Renders a file of a playbook or role as Ansible does.
@@ -123,10 +123,10 @@ impl Engine {
         file: TemplateFile<'_>,
         vars: &Vars,
         syntax: Syntax,
-    ) -> Result<Rendered, TemplateError> {
+    ) -> Result<RenderedText, TemplateError> {
         let scope = self.scope(vars);
         let text = file::render(scope.clone(), file, syntax)?;
-        finish(&scope, Rendered { text, secret: scope.run.is_secret() })
+        finish(&scope, RenderedText { text, secret: scope.run.is_secret() })
     }
 
     /// Evaluates the templates in `terms` and runs the lookup `name`, which yields the items of a
@@ -136,7 +136,7 @@ impl Engine {
         name: &str,
         terms: &Json,
         vars: &Vars,
-    ) -> Result<Evaluated, TemplateError> {
+    ) -> Result<EvaluatedValue, TemplateError> {
         self.lookup_with_trust(name, terms, vars).map(|(evaluated, _)| evaluated)
     }
 
@@ -146,17 +146,17 @@ impl Engine {
         name: &str,
         terms: &Json,
         vars: &Vars,
-    ) -> Result<(Evaluated, Trust), TemplateError> {
+    ) -> Result<(EvaluatedValue, Trust), TemplateError> {
         let scope = self.scope(vars);
-        let items = scope.during("", || lookups::with(&scope, name, terms))?;
-        let evaluated = Evaluated { value: Json::Array(items), secret: scope.run.is_secret() };
+        let items = scope.with_current("", || lookups::with(&scope, name, terms))?;
+        let evaluated = EvaluatedValue { value: Json::Array(items), secret: scope.run.is_secret() };
         finish(&scope, (evaluated, scope.run.trust()))
     }
 
     /// Evaluates every template string in `value`. A string that is a single expression (`{{ x }}`)
     /// keeps the type of its result, also inside lists and mappings. A key whose value becomes
     /// [`OMIT`] is dropped. Keys are not templated.
-    pub fn evaluate(&self, value: &Json, vars: &Vars) -> Result<Evaluated, TemplateError> {
+    pub fn evaluate(&self, value: &Json, vars: &Vars) -> Result<EvaluatedValue, TemplateError> {
         self.evaluate_with_trust(value, vars).map(|(evaluated, _)| evaluated)
     }
 
@@ -166,7 +166,7 @@ impl Engine {
         &self,
         value: &Json,
         vars: &Vars,
-    ) -> Result<(Evaluated, Trust), TemplateError> {
+    ) -> Result<(EvaluatedValue, Trust), TemplateError> {
         let scope = self.scope(vars);
         let value = evaluate_json(&scope, value)?;
         Ok((evaluated(&scope, &value)?, scope.run.trust()))
@@ -174,7 +174,11 @@ impl Engine {
 
     /// Evaluates the expression that the template `text` produces, such as
     /// `hostvars['{{ name }}'].port`. Untrusted values appear in it only as literals.
-    pub(crate) fn interpolated(&self, text: &str, vars: &Vars) -> Result<Evaluated, TemplateError> {
+    pub(crate) fn interpolated(
+        &self,
+        text: &str,
+        vars: &Vars,
+    ) -> Result<EvaluatedValue, TemplateError> {
         let scope = self.scope(vars);
         evaluated(&scope, &interpolate::evaluate(&scope, text)?)
     }
@@ -203,8 +207,8 @@ impl Engine {
             return Ok(());
         }
         let check = |text: &str| self.env.template_from_str(text).map(drop);
-        let checked =
-            check(text).or_else(|error| check(&respelled(text, self.env.syntax()).ok_or(error)?));
+        let checked = check(text)
+            .or_else(|error| check(&rewrite_jinja_syntax(text, self.env.syntax()).ok_or(error)?));
         checked.map_err(|error| TemplateError::from_jinja(&error, false))
     }
 
@@ -217,17 +221,22 @@ impl Engine {
         checked.map_err(|error| TemplateError::from_jinja(&error, false))
     }
 
-    fn scope(&self, vars: &Vars) -> Scope {
-        Scope { env: Arc::clone(&self.env), vars: vars.clone(), run: Arc::new(Run::default()) }
+    fn scope(&self, vars: &Vars) -> TemplateScope {
+        TemplateScope {
+            env: Arc::clone(&self.env),
+            vars: vars.clone(),
+            run: Arc::new(RenderState::default()),
+        }
     }
 }
 
 /// Rewrites `text` for inclusion. An included template cannot be retried on its own, so the lenient
 /// rewrites are applied up front.
 pub(super) fn included(text: &str, syntax: &SyntaxConfig) -> String {
-    let wanted = Wanted { growing: true, passed: true, ..Wanted::default() };
-    let text = respelled(text, syntax).unwrap_or_else(|| text.to_owned());
-    forgiving(&text, false, wanted, syntax).unwrap_or(text)
+    let wanted =
+        NeededRewrites { growing: true, rewrite_passed_value: true, ..NeededRewrites::default() };
+    let text = rewrite_jinja_syntax(text, syntax).unwrap_or_else(|| text.to_owned());
+    rewrite_lenient(&text, false, wanted, syntax).unwrap_or(text)
 }
 
 /// Returns whether `name` lexically stays inside its lookup directory. The caller must check
@@ -249,18 +258,18 @@ pub(super) fn is_template(json: &Json) -> bool {
 }
 
 /// A value with a YAML tag.
-enum Tagged<'a> {
+enum TaggedValue<'a> {
     /// `!vault`: the encrypted text.
     Vault(&'a str),
     /// `!unsafe`: the value is never treated as a template.
     Unsafe(&'a Json),
 }
 
-fn tagged(map: &serde_json::Map<String, Json>) -> Option<Tagged<'_>> {
+fn tagged(map: &serde_json::Map<String, Json>) -> Option<TaggedValue<'_>> {
     let (key, value) = map.iter().next().filter(|_| map.len() == 1)?;
     match key.as_str() {
-        VAULT_KEY => value.as_str().map(Tagged::Vault),
-        UNSAFE_KEY => Some(Tagged::Unsafe(value)),
+        VAULT_KEY => value.as_str().map(TaggedValue::Vault),
+        UNSAFE_KEY => Some(TaggedValue::Unsafe(value)),
         _ => None,
     }
 }
@@ -270,10 +279,10 @@ fn has_template(text: &str) -> bool {
 }
 
 /// Evaluates the templates in `json`. An undefined part is an error.
-pub(super) fn evaluate_json(scope: &Scope, json: &Json) -> Result<Value, TemplateError> {
+pub(super) fn evaluate_json(scope: &TemplateScope, json: &Json) -> Result<Value, TemplateError> {
     match json {
         Json::String(text) if has_template(text) => {
-            let kept = backslashes_kept(text, scope.env.syntax());
+            let kept = double_backslashes(text, scope.env.syntax());
             let text = kept.as_deref().unwrap_or(text);
             match single_expression(text) {
                 Some(inner) if scope.env.compile_expression(inner).is_ok() => {
@@ -287,7 +296,7 @@ pub(super) fn evaluate_json(scope: &Scope, json: &Json) -> Result<Value, Templat
                         plain => from_json(&plain),
                     })
                 }
-                _ => tried_again(scope, text, false, render_value),
+                _ => retry_with_rewrites(scope, text, false, render_value),
             }
         }
         Json::Array(items) => {
@@ -302,11 +311,11 @@ pub(super) fn evaluate_json(scope: &Scope, json: &Json) -> Result<Value, Templat
         }
         Json::Object(map) => {
             match tagged(map) {
-                Some(Tagged::Unsafe(value)) => {
+                Some(TaggedValue::Unsafe(value)) => {
                     scope.run.mark_untrusted();
                     return Ok(from_json(value));
                 }
-                Some(Tagged::Vault(encrypted)) => {
+                Some(TaggedValue::Vault(encrypted)) => {
                     return evaluate_json(scope, &Json::String(scope.open_vault(encrypted)?));
                 }
                 None => {}
@@ -334,8 +343,11 @@ fn single_expression(text: &str) -> Option<&str> {
 }
 
 /// Evaluates `expression`. An undefined result is an error.
-pub(super) fn evaluate_expression(scope: &Scope, expression: &str) -> Result<Value, TemplateError> {
-    let value = tried_again(scope, expression, true, |scope, text| {
+pub(super) fn evaluate_expression(
+    scope: &TemplateScope,
+    expression: &str,
+) -> Result<Value, TemplateError> {
+    let value = retry_with_rewrites(scope, expression, true, |scope, text| {
         evaluate_once(scope, text, Value::from_object(scope.clone()))
     })?;
     if value.kind() == ValueKind::Undefined {
@@ -352,11 +364,11 @@ pub(super) fn evaluate_expression(scope: &Scope, expression: &str) -> Result<Val
 /// Evaluates `expression` with `names` overriding the variables of `scope`. Returns undefined if
 /// any part of it is undefined.
 pub(super) fn attempt(
-    scope: &Scope,
+    scope: &TemplateScope,
     expression: &str,
     names: &Value,
 ) -> Result<Value, TemplateError> {
-    let result = tried_again(scope, expression, true, |scope, text| {
+    let result = retry_with_rewrites(scope, expression, true, |scope, text| {
         evaluate_once(scope, text, scope.with_names(names))
     });
     match result {
@@ -369,17 +381,17 @@ pub(super) fn attempt(
 
 /// Runs `work` on `text`. If it fails because a project plugin is not loaded or a lenient rewrite
 /// is needed, retries with the plugin or the rewrite.
-fn tried_again<T>(
-    scope: &Scope,
+fn retry_with_rewrites<T>(
+    scope: &TemplateScope,
     text: &str,
     is_expression: bool,
-    work: impl Fn(&Scope, &str) -> Result<T, TemplateError>,
+    work: impl Fn(&TemplateScope, &str) -> Result<T, TemplateError>,
 ) -> Result<T, TemplateError> {
     let mut scope = Cow::Borrowed(scope);
     let mut named = None;
-    let mut forgiven: Option<(Wanted, String)> = None;
+    let mut rewritten: Option<(NeededRewrites, String)> = None;
     loop {
-        let error = match work(&scope, forgiven.as_ref().map_or(text, |(_, text)| text)) {
+        let error = match work(&scope, rewritten.as_ref().map_or(text, |(_, text)| text)) {
             Err(error) if scope.run.failure().is_none() => error,
             result => return result,
         };
@@ -387,31 +399,32 @@ fn tried_again<T>(
             scope.to_mut().env = Arc::new(env);
             continue;
         }
-        let says = |words: &str| error.message.contains(words);
-        let before = forgiven.map(|(wanted, _)| wanted);
+        let mentions = |words: &str| error.message.contains(words);
+        let before = rewritten.map(|(wanted, _)| wanted);
         let mut wanted = before.unwrap_or_default();
-        wanted.times |= says("- operator");
-        wanted.growing |= says(super::methods::IMMUTABLE);
+        wanted.times |= mentions("- operator");
+        wanted.growing |= mentions(super::methods::IMMUTABLE);
         let is_undefined = error.kind == ErrorKind::Undefined;
-        wanted.passed |= is_undefined && before.is_some();
-        let is_forgivable = is_undefined || says("% operator");
-        if before == Some(wanted) || (!is_forgivable && wanted == Wanted::default()) {
+        wanted.rewrite_passed_value |= is_undefined && before.is_some();
+        let is_retryable = is_undefined || mentions("% operator");
+        if before == Some(wanted) || (!is_retryable && wanted == NeededRewrites::default()) {
             // A propagated undefined value has lost its name, so prefer the earlier error.
-            return Err(named.filter(|_| is_undefined && !says("`")).unwrap_or(error));
+            return Err(named.filter(|_| is_undefined && !mentions("`")).unwrap_or(error));
         }
-        let again = forgiving(text, is_expression, wanted, scope.env.syntax()).or_else(|| {
-            wanted.passed = is_undefined;
-            forgiving(text, is_expression, wanted, scope.env.syntax())
-        });
+        let again =
+            rewrite_lenient(text, is_expression, wanted, scope.env.syntax()).or_else(|| {
+                wanted.rewrite_passed_value = is_undefined;
+                rewrite_lenient(text, is_expression, wanted, scope.env.syntax())
+            });
         let Some(again) = again else { return Err(error) };
         named = is_undefined.then_some(error);
-        forgiven = Some((wanted, again));
-        scope.run.begin_again();
+        rewritten = Some((wanted, again));
+        scope.run.clear_undefined_causes();
     }
 }
 
 /// Normalizes the line endings of `text` as Jinja does.
-pub(super) fn with_plain_ends(text: &str) -> Cow<'_, str> {
+pub(super) fn normalize_newlines(text: &str) -> Cow<'_, str> {
     if text.contains('\r') {
         text.replace("\r\n", "\n").replace('\r', "\n").into()
     } else {
@@ -419,30 +432,35 @@ pub(super) fn with_plain_ends(text: &str) -> Cow<'_, str> {
     }
 }
 
-fn evaluate_once(scope: &Scope, expression: &str, context: Value) -> Result<Value, TemplateError> {
-    let expression = &*with_plain_ends(expression);
+fn evaluate_once(
+    scope: &TemplateScope,
+    expression: &str,
+    context: Value,
+) -> Result<Value, TemplateError> {
+    let expression = &*normalize_newlines(expression);
     let explain = |error: &Error| scope.run.explain(error);
     let compiled = scope.env.compile_expression(expression).map_err(|error| explain(&error))?;
-    let value =
-        scope.during(expression, || compiled.eval(context)).map_err(|error| explain(&error))?;
+    let value = scope
+        .with_current(expression, || compiled.eval(context))
+        .map_err(|error| explain(&error))?;
     scope.run.failure().map_or(Ok(value), Err)
 }
 
-pub(super) fn render_text(scope: &Scope, text: &str) -> Result<String, TemplateError> {
-    tried_again(scope, text, false, render_once)
+pub(super) fn render_text(scope: &TemplateScope, text: &str) -> Result<String, TemplateError> {
+    retry_with_rewrites(scope, text, false, render_once)
 }
 
 thread_local! {
     /// The first values that this thread's current template prints.
-    static SHOWN: RefCell<Vec<Value>> = const { RefCell::new(Vec::new()) };
+    static PRINTED_VALUES: RefCell<Vec<Value>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Renders `text` to a value. If the output is a single value, it keeps its type:
 /// `{% if a %}{{ list }}{% endif %}`.
-fn render_value(scope: &Scope, text: &str) -> Result<Value, TemplateError> {
-    let outer = SHOWN.take();
+fn render_value(scope: &TemplateScope, text: &str) -> Result<Value, TemplateError> {
+    let outer = PRINTED_VALUES.take();
     let rendered = render_once(scope, without_end(text));
-    let shown = SHOWN.replace(outer);
+    let shown = PRINTED_VALUES.replace(outer);
     let rendered = with_ends(text, rendered?);
     if let [value] = shown.as_slice()
         && !matches!(value.kind(), ValueKind::String | ValueKind::None | ValueKind::Undefined)
@@ -468,20 +486,22 @@ pub fn with_ends(text: &str, mut rendered: String) -> String {
     rendered
 }
 
-fn render_once(scope: &Scope, text: &str) -> Result<String, TemplateError> {
-    let text = &*with_plain_ends(text);
+fn render_once(scope: &TemplateScope, text: &str) -> Result<String, TemplateError> {
+    let text = &*normalize_newlines(text);
     let explain = |error: &Error| scope.run.explain(error);
     let other;
     let template = match scope.env.template_from_str(text) {
         Ok(template) => template,
         Err(error) => {
-            other = respelled(text, scope.env.syntax()).ok_or_else(|| explain(&error))?;
+            other =
+                rewrite_jinja_syntax(text, scope.env.syntax()).ok_or_else(|| explain(&error))?;
             scope.env.template_from_str(&other).map_err(|error| explain(&error))?
         }
     };
     let mut output = LimitedOutput(Vec::new());
     let context = Value::from_object(scope.clone());
-    let result = scope.during(text, || template.render_captured_to(context, &mut output).map(drop));
+    let result =
+        scope.with_current(text, || template.render_captured_to(context, &mut output).map(drop));
     if let Err(error) = result {
         if output.is_full() {
             let message = format!("the output is longer than {OUTPUT_BYTES_MAX} bytes");
@@ -494,13 +514,13 @@ fn render_once(scope: &Scope, text: &str) -> Result<String, TemplateError> {
 }
 
 /// Converts the result of a finished run.
-fn evaluated(scope: &Scope, value: &Value) -> Result<Evaluated, TemplateError> {
+fn evaluated(scope: &TemplateScope, value: &Value) -> Result<EvaluatedValue, TemplateError> {
     let value = to_json(value).map_err(|error| scope.run.explain(&error))?;
-    finish(scope, Evaluated { value, secret: scope.run.is_secret() })
+    finish(scope, EvaluatedValue { value, secret: scope.run.is_secret() })
 }
 
 /// Returns `result`, unless a failure occurred that the template tried to suppress.
-fn finish<T>(scope: &Scope, result: T) -> Result<T, TemplateError> {
+fn finish<T>(scope: &TemplateScope, result: T) -> Result<T, TemplateError> {
     scope.run.failure().map_or(Ok(result), Err)
 }
 
@@ -515,8 +535,8 @@ impl LimitedOutput {
 
 impl io::Write for LimitedOutput {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = (OUTPUT_BYTES_MAX + 1).saturating_sub(self.0.len());
-        let taken = bytes.get(..room).unwrap_or(bytes);
+        let remaining = (OUTPUT_BYTES_MAX + 1).saturating_sub(self.0.len());
+        let taken = bytes.get(..remaining).unwrap_or(bytes);
         self.0.extend_from_slice(taken);
         if self.is_full() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(bytes.len()) }
     }
@@ -542,7 +562,7 @@ fn environment() -> Environment<'static> {
     env.set_unknown_method_callback(methods::call);
     // Ansible prints nothing for `None`.
     env.set_formatter(|out, state, value| {
-        SHOWN.with_borrow_mut(|shown| {
+        PRINTED_VALUES.with_borrow_mut(|shown| {
             if shown.len() < 2 && !value.is_none() {
                 shown.push(value.clone());
             }

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use minijinja::Environment;
 
-use super::engine::{included, render_text, with_ends, with_plain_ends, without_end};
+use super::engine::{included, normalize_newlines, render_text, with_ends, without_end};
 use super::error::TemplateError;
 use super::filters::dirname;
 use super::header::{self, Syntax};
 use super::lookups::{search_path, text_of_file};
-use super::scope::Scope;
+use super::scope::TemplateScope;
 use super::vars::Var;
 
 /// A template that was read from a file.
@@ -28,20 +28,21 @@ pub struct TemplateFile<'a> {
 
 /// Renders `file` as Ansible does.
 pub(super) fn render(
-    mut scope: Scope,
+    mut scope: TemplateScope,
     file: TemplateFile<'_>,
     mut syntax: Syntax,
 ) -> Result<String, TemplateError> {
     let body = header::split(file.text, &mut syntax)?;
-    let own = [("template_path", file.name), ("template_fullpath", file.path)];
-    let own = own.map(|(name, text)| (name.to_owned(), Var::Plain(text.into())));
-    scope.vars.push(BTreeMap::from(own));
+    let template_vars = [("template_path", file.name), ("template_fullpath", file.path)];
+    let template_vars =
+        template_vars.map(|(name, text)| (name.to_owned(), Var::Plain(text.into())));
+    scope.vars.push(BTreeMap::from(template_vars));
     let mut env = Environment::clone(&scope.env);
-    if !syntax.is_usual() {
-        scope.run.usual.get_or_init(|| Arc::clone(&scope.env));
+    if !syntax.is_default() {
+        scope.run.default_env.get_or_init(|| Arc::clone(&scope.env));
         env.set_syntax(syntax.config(scope.env.syntax())?);
     }
-    load_around(&mut env, scope.clone(), dirname(file.path));
+    set_search_loader(&mut env, scope.clone(), dirname(file.path));
     scope.env = Arc::new(env);
     let text = with_ends(body, render_text(&scope, without_end(body))?);
     Ok(match &syntax.newline {
@@ -51,7 +52,7 @@ pub(super) fn render(
 }
 
 /// Makes `env` load templates from the role, the playbook's directory and `directory`.
-fn load_around(env: &mut Environment<'static>, scope: Scope, directory: String) {
+fn set_search_loader(env: &mut Environment<'static>, scope: TemplateScope, directory: String) {
     let Some(outside) = scope.vars.outside().cloned() else { return };
     let syntax = env.syntax().clone();
     // Two roles may have templates with the same name.
@@ -68,6 +69,6 @@ fn load_around(env: &mut Environment<'static>, scope: Scope, directory: String) 
             return Ok(scope.env.get_template(name).ok().map(|other| other.source().to_owned()));
         };
         let text = text_of_file(&scope, &path)?;
-        Ok(Some(included(without_end(&with_plain_ends(&text)), &syntax)))
+        Ok(Some(included(without_end(&normalize_newlines(&text)), &syntax)))
     });
 }

@@ -54,27 +54,30 @@ impl Syntax {
     }
 
     /// Returns whether no option is overridden.
-    pub(super) fn is_usual(&self) -> bool {
+    pub(super) fn is_default(&self) -> bool {
         *self == Self::default()
     }
 
     /// Builds the engine's syntax configuration on top of `usual`.
-    pub(super) fn config(&self, usual: &SyntaxConfig) -> Result<SyntaxConfig, TemplateError> {
+    pub(super) fn config(&self, defaults: &SyntaxConfig) -> Result<SyntaxConfig, TemplateError> {
         type Pair = (Option<String>, Option<String>);
-        let pair = |own: &Pair, usual: (&str, &str)| {
-            let (start, end) = own.clone();
-            (start.unwrap_or_else(|| usual.0.to_owned()), end.unwrap_or_else(|| usual.1.to_owned()))
+        let pair = |overrides: &Pair, defaults: (&str, &str)| {
+            let (start, end) = overrides.clone();
+            (
+                start.unwrap_or_else(|| defaults.0.to_owned()),
+                end.unwrap_or_else(|| defaults.1.to_owned()),
+            )
         };
-        let block = pair(&self.block, usual.block_delimiters());
-        let variable = pair(&self.variable, usual.variable_delimiters());
-        let comment = pair(&self.comment, usual.comment_delimiters());
-        let built = usual
+        let block = pair(&self.block, defaults.block_delimiters());
+        let variable = pair(&self.variable, defaults.variable_delimiters());
+        let comment = pair(&self.comment, defaults.comment_delimiters());
+        let built = defaults
             .to_builder()
             .block_delimiters(block.0, block.1)
             .variable_delimiters(variable.0, variable.1)
             .comment_delimiters(comment.0, comment.1)
-            .trim_blocks(self.trim_blocks.unwrap_or_else(|| usual.trim_blocks()))
-            .lstrip_blocks(self.lstrip_blocks.unwrap_or_else(|| usual.lstrip_blocks()))
+            .trim_blocks(self.trim_blocks.unwrap_or_else(|| defaults.trim_blocks()))
+            .lstrip_blocks(self.lstrip_blocks.unwrap_or_else(|| defaults.lstrip_blocks()))
             .build();
         built.map_err(|error| TemplateError::from_jinja(&error, false))
     }

@@ -12,8 +12,8 @@ use serde_json::Value as Json;
 use super::engine::{evaluate_expression, render_text};
 use super::error::{ErrorKind, TemplateError};
 use super::json::to_json;
-use super::pieces::{Change, changed, pieces};
-use super::scope::Scope;
+use super::scope::TemplateScope;
+use super::tokens::{TextEdit, apply_edits, pieces};
 use super::trust::Trust;
 use super::vars::Var;
 
@@ -21,8 +21,8 @@ use super::vars::Var;
 const MARKER: char = '\u{f8ff}';
 
 /// Evaluates the expression that the template `text` produces.
-pub(super) fn evaluate(scope: &Scope, text: &str) -> Result<Value, TemplateError> {
-    let mut expression = Expression { scope: scope.clone(), source: String::new() };
+pub(super) fn evaluate(scope: &TemplateScope, text: &str) -> Result<Value, TemplateError> {
+    let mut expression = ExpressionBuilder { scope: scope.clone(), source: String::new() };
     if let Some((skeleton, operands)) = split(scope, text) {
         // `{% if %}` only selects among text that the author wrote, whatever its condition reads.
         for (index, part) in render_text(scope, &skeleton)?.split(MARKER).enumerate() {
@@ -43,7 +43,7 @@ pub(super) fn evaluate(scope: &Scope, text: &str) -> Result<Value, TemplateError
 
 /// Returns `text` with each `{{ … }}` replaced by a marker, and the replaced expressions. Returns
 /// `None` if `text` has statements other than `if`, which may define names or write output.
-fn split<'a>(scope: &Scope, text: &'a str) -> Option<(String, Vec<&'a str>)> {
+fn split<'a>(scope: &TemplateScope, text: &'a str) -> Option<(String, Vec<&'a str>)> {
     if text.contains(MARKER) {
         return None;
     }
@@ -58,21 +58,21 @@ fn split<'a>(scope: &Scope, text: &'a str) -> Option<(String, Vec<&'a str>)> {
             (_, Token::VariableEnd) => {
                 let marker = format!("'{MARKER}{}{MARKER}'", operands.len());
                 operands.push(text.get(start..piece.end)?);
-                changes.push(Change { start, end: piece.end, text: marker });
+                changes.push(TextEdit { start, end: piece.end, text: marker });
             }
             _ => {}
         }
     }
-    Some((changed(text, changes).unwrap_or_else(|| text.to_owned()), operands))
+    Some((apply_edits(text, changes).unwrap_or_else(|| text.to_owned()), operands))
 }
 
 /// An expression that is being assembled, and the variables that it is evaluated with.
-struct Expression {
-    scope: Scope,
+struct ExpressionBuilder {
+    scope: TemplateScope,
     source: String,
 }
 
-impl Expression {
+impl ExpressionBuilder {
     /// Appends `value`, the result of the template `origin`.
     fn push(&mut self, value: &Value, trust: Trust, origin: &str) -> Result<(), TemplateError> {
         let text = if value.is_none() { String::new() } else { value.to_string() };

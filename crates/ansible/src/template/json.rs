@@ -25,15 +25,15 @@ pub(super) fn mapping(pairs: Vec<(&str, Value)>) -> Value {
     let may_be_other = |key: &str| key.parse::<f64>().is_ok() || key.parse::<bool>().is_ok();
     let is_numbered = pairs.iter().any(|(key, _)| may_be_other(key));
     let map = Value::from_pairs(pairs);
-    if is_numbered { Value::from_object(Numbered(map)) } else { map }
+    if is_numbered { Value::from_object(ScalarKeyMapping(map)) } else { map }
 }
 
 /// A mapping with keys such as `80` or `true`. JSON stores them as strings, but they can also be
 /// looked up by their original type.
 #[derive(Debug)]
-struct Numbered(Value);
+struct ScalarKeyMapping(Value);
 
-impl Object for Numbered {
+impl Object for ScalarKeyMapping {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
         let key = key.as_str().map_or_else(|| key.to_string().to_lowercase(), str::to_owned);
         self.0.get_attr(&key).ok().filter(|item| !item.is_undefined())

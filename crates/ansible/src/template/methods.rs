@@ -3,8 +3,8 @@
 use minijinja::value::{Tuple, Value, ValueKind, from_args};
 use minijinja::{Error, ErrorKind, State};
 
-use super::changeable::CHANGING;
 use super::filters::{invalid, items_of, pairs_of, text_of};
+use super::mutation_rewrite::MUTATING_METHODS;
 
 /// The part of an error message by which the engine recognizes an attempt to mutate a value.
 /// `MiniJinja` has no error kind for it.
@@ -21,8 +21,8 @@ pub(super) fn call(
         && named.is_kwargs()
     {
         let by_name = |name| named.get_attr(name).ok().filter(|it| !it.is_undefined());
-        let by_place = [first.first().cloned().or(by_name("sep")), by_name("maxsplit")];
-        return call(state, value, method, &by_place.map(Value::from));
+        let positional = [first.first().cloned().or(by_name("sep")), by_name("maxsplit")];
+        return call(state, value, method, &positional.map(Value::from));
     }
     if let (Some(text), "find", [part, from]) = (value.as_str(), method, args) {
         let from = usize::try_from(from.clone())?;
@@ -84,8 +84,8 @@ fn text(text: &str, method: &str, args: &[Value]) -> Result<Value, Error> {
             triple(text.rsplit_once(separator).map_or(("", "", text), |(a, b)| (a, separator, b)))
         }
         "rsplit" => {
-            let (separator, most): (Option<&str>, Option<usize>) = from_args(args)?;
-            let pieces = most.map_or(usize::MAX, |most| most.saturating_add(1));
+            let (separator, max_splits): (Option<&str>, Option<usize>) = from_args(args)?;
+            let pieces = max_splits.map_or(usize::MAX, |max_splits| max_splits.saturating_add(1));
             let mut parts: Vec<Value> = match separator {
                 Some(separator) => text.rsplitn(pieces, separator).map(Value::from).collect(),
                 None => text.trim().rsplitn(pieces, char::is_whitespace).map(Value::from).collect(),
@@ -138,7 +138,7 @@ fn text(text: &str, method: &str, args: &[Value]) -> Result<Value, Error> {
 fn mapping(value: &Value, method: &str, args: &[Value]) -> Result<Value, Error> {
     match method {
         "copy" => Ok(Value::from_pairs(pairs_of(value)?)),
-        _ if CHANGING.contains(&method) => {
+        _ if MUTATING_METHODS.contains(&method) => {
             Err(invalid(format!("a mapping {IMMUTABLE}; use `| combine(…)`")))
         }
         "has_key" => {
@@ -163,7 +163,7 @@ fn list(value: &Value, method: &str, args: &[Value]) -> Result<Value, Error> {
             Ok(Value::from(items_of(value)?.iter().filter(|known| *known == item).count()))
         }
         "copy" => items_of(value).map(Value::from),
-        _ if CHANGING.contains(&method) => {
+        _ if MUTATING_METHODS.contains(&method) => {
             Err(invalid(format!("a list {IMMUTABLE} with `.{method}()`; use `+ […]` or a filter")))
         }
         _ => Err(Error::from(ErrorKind::UnknownMethod)),

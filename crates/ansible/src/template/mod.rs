@@ -6,42 +6,43 @@
 //! result records whether rendering read a secret.
 //!
 //! Templates access the control node (files, the environment, commands, vault passwords, the time)
-//! through an [`Outside`], which their variables carry.
+//! through an [`LookupContext`], which their variables carry.
 //!
 //! One difference from Ansible: a condition that is a string resembling a boolean is an error here,
 //! where Ansible reports that it must be a boolean.
 //!
 //! Does not depend on files, hosts or playbooks.
 
-mod changeable;
 mod condition;
 mod engine;
 mod error;
 mod file;
 mod filters;
-mod forgiving;
-mod growing;
 mod header;
 mod interpolate;
 mod json;
+mod lenient;
+mod lookup_context;
 mod lookups;
 mod methods;
-mod outside;
-mod pieces;
+mod mutable;
+mod mutation_rewrite;
 mod python;
 mod scope;
-mod spelling;
+mod syntax_compat;
+mod tokens;
 mod trust;
 mod vars;
 mod version;
 
 pub use engine::{
-    Engine, Evaluated, OMIT, OUTPUT_BYTES_MAX, Rendered, is_safe_name, with_ends, without_end,
+    Engine, EvaluatedValue, OMIT, OUTPUT_BYTES_MAX, RenderedText, is_safe_name, with_ends,
+    without_end,
 };
 pub use error::{ErrorKind, TemplateError};
 pub use file::TemplateFile;
 pub use header::Syntax;
-pub use outside::{Entry, Outside, Plugin, Request};
+pub use lookup_context::{LookupContext, PathMetadata, PluginKind, UrlLookupRequest};
 pub use python::{json_text, plain_text};
 pub use trust::{Trust, tagged_unsafe, unsafe_content, with_templates_disabled};
 pub use vars::{HostVars, OtherHosts, Var, Vars};

@@ -6,7 +6,7 @@ use serde_json::Value as Json;
 
 /// JSON formatting options.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Looks<'a> {
+pub(super) struct JsonStyle<'a> {
     /// The item separator and the key separator.
     pub(super) separators: Option<(&'a str, &'a str)>,
     /// Whether to escape non-ASCII characters.
@@ -19,7 +19,7 @@ pub(super) struct Looks<'a> {
 
 /// Serializes `value` like Python, with a space after each comma and colon.
 pub fn json_text(value: &Json) -> String {
-    json(value, Looks { ascii: true, ..Looks::default() })
+    json(value, JsonStyle { ascii: true, ..JsonStyle::default() })
 }
 
 /// Converts `value` to a string: strings unchanged, booleans as Python writes them, and everything
@@ -34,57 +34,57 @@ pub fn plain_text(value: &Json) -> String {
 }
 
 /// Serializes `value` like `json.dumps`, by default with a space after commas and colons.
-pub(super) fn json(value: &Json, looks: Looks<'_>) -> String {
+pub(super) fn json(value: &Json, style: JsonStyle<'_>) -> String {
     let mut out = String::new();
-    write(&mut out, value, looks, 0);
+    write(&mut out, value, style, 0);
     out
 }
 
-fn write(out: &mut String, value: &Json, looks: Looks<'_>, level: usize) {
+fn write(out: &mut String, value: &Json, style: JsonStyle<'_>, level: usize) {
     match value {
         Json::Array(items) if !items.is_empty() => {
             out.push('[');
             for (at, item) in items.iter().enumerate() {
-                separate(out, at, looks, level + 1);
-                write(out, item, looks, level + 1);
+                separate(out, at, style, level + 1);
+                write(out, item, style, level + 1);
             }
-            close(out, ']', looks, level);
+            close(out, ']', style, level);
         }
         Json::Object(map) if !map.is_empty() => {
             out.push('{');
             let mut entries: Vec<(&String, &Json)> = map.iter().collect();
-            if looks.sort_keys {
+            if style.sort_keys {
                 entries.sort_by_key(|(key, _)| *key);
             }
             for (at, (key, item)) in entries.into_iter().enumerate() {
-                separate(out, at, looks, level + 1);
-                string(out, key, looks.ascii);
-                out.push_str(looks.separators.map_or(": ", |(_, key)| key));
-                write(out, item, looks, level + 1);
+                separate(out, at, style, level + 1);
+                string(out, key, style.ascii);
+                out.push_str(style.separators.map_or(": ", |(_, key)| key));
+                write(out, item, style, level + 1);
             }
-            close(out, '}', looks, level);
+            close(out, '}', style, level);
         }
-        Json::String(text) => string(out, text, looks.ascii),
+        Json::String(text) => string(out, text, style.ascii),
         other => out.push_str(&other.to_string()),
     }
 }
 
-fn separate(out: &mut String, at: usize, looks: Looks<'_>, level: usize) {
+fn separate(out: &mut String, at: usize, style: JsonStyle<'_>, level: usize) {
     if at > 0 {
-        out.push_str(looks.separators.map_or(",", |(item, _)| item));
+        out.push_str(style.separators.map_or(",", |(item, _)| item));
     }
-    match looks.indent {
+    match style.indent {
         Some(indent) => {
             out.push('\n');
             out.extend(std::iter::repeat_n(' ', indent * level));
         }
-        None if at > 0 && looks.separators.is_none() => out.push(' '),
+        None if at > 0 && style.separators.is_none() => out.push(' '),
         None => {}
     }
 }
 
-fn close(out: &mut String, bracket: char, looks: Looks<'_>, level: usize) {
-    if let Some(indent) = looks.indent {
+fn close(out: &mut String, bracket: char, style: JsonStyle<'_>, level: usize) {
+    if let Some(indent) = style.indent {
         out.push('\n');
         out.extend(std::iter::repeat_n(' ', indent * level));
     }
@@ -116,14 +116,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_is_pythons() {
+    fn output_matches_python() {
         let value = json!({"b": [1, "ü😀"], "a": {}, "c": {"d": null}});
-        let plain = Looks { ascii: true, ..Looks::default() };
+        let plain = JsonStyle { ascii: true, ..JsonStyle::default() };
         assert_eq!(
             json(&value, plain),
             r#"{"b": [1, "\u00fc\ud83d\ude00"], "a": {}, "c": {"d": null}}"#
         );
-        let nice = Looks { ascii: false, sort_keys: true, indent: Some(2), separators: None };
+        let nice = JsonStyle { ascii: false, sort_keys: true, indent: Some(2), separators: None };
         assert_eq!(
             json(&value, nice),
             "{\n  \"a\": {},\n  \"b\": [\n    1,\n    \"ü😀\"\n  ],\n  \"c\": {\n    \"d\": null\n  }\n}"

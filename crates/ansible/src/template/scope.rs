@@ -15,8 +15,8 @@ use serde_json::Value as Json;
 use super::engine::{evaluate_json, is_template};
 use super::error::{ErrorKind, TemplateError};
 use super::json::from_json;
-use super::outside::Outside;
-use super::pieces::{Piece, pieces};
+use super::lookup_context::LookupContext;
+use super::tokens::{SpannedToken, pieces};
 use super::trust::Trust;
 use super::vars::{Var, Vars};
 
@@ -24,18 +24,18 @@ use super::vars::{Var, Vars};
 const NESTING_MAX: usize = 24;
 
 /// A host name and a variable name. The host name is empty outside a host context.
-type Key = (Arc<str>, String);
+type HostVarKey = (Arc<str>, String);
 
 /// The state of one render, shared by all its scopes.
 #[derive(Debug, Default)]
-pub(super) struct Run {
+pub(super) struct RenderState {
     /// If a file overrides the syntax, the environment with the default syntax, which variables
     /// still use.
-    pub(super) usual: std::sync::OnceLock<Arc<Environment<'static>>>,
+    pub(super) default_env: std::sync::OnceLock<Arc<Environment<'static>>>,
     secret: AtomicBool,
     untrusted: AtomicBool,
-    done: Mutex<HashMap<Key, Value>>,
-    active: Mutex<Vec<Key>>,
+    rendered: Mutex<HashMap<HostVarKey, Value>>,
+    active: Mutex<Vec<HostVarKey>>,
     failure: Mutex<Option<TemplateError>>,
     undefined: Mutex<Vec<String>>,
 }
@@ -44,27 +44,27 @@ thread_local! {
     /// The scopes that are rendering on this thread, each with its source text, innermost last. A
     /// macro sees only the names that it uses, so functions and filters reach the scope through
     /// this stack.
-    static OPEN: RefCell<Vec<(Scope, String)>> = const { RefCell::new(Vec::new()) };
+    static ACTIVE_SCOPES: RefCell<Vec<(TemplateScope, String)>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Returns the scope in which the current function or filter is called.
-pub(super) fn current() -> Result<Scope, Error> {
-    OPEN.with_borrow(|open| open.last().map(|(scope, _)| scope.clone())).ok_or_else(|| {
+pub(super) fn current() -> Result<TemplateScope, Error> {
+    ACTIVE_SCOPES.with_borrow(|open| open.last().map(|(scope, _)| scope.clone())).ok_or_else(|| {
         Error::new(minijinja::ErrorKind::InvalidOperation, "variables are not available here")
     })
 }
 
 /// Returns the current template's access to the control node.
-pub(super) fn outside() -> Result<Arc<dyn Outside>, Error> {
+pub(super) fn outside() -> Result<Arc<dyn LookupContext>, Error> {
     current()?.vars.outside().cloned().ok_or_else(|| {
         let why = "files, commands and the network are not available here";
         Error::new(minijinja::ErrorKind::InvalidOperation, why)
     })
 }
 
-impl Run {
+impl RenderState {
     /// Clears the recorded causes of undefined variables before the template is retried.
-    pub(super) fn begin_again(&self) {
+    pub(super) fn clear_undefined_causes(&self) {
         self.undefined.lock().clear();
     }
 
@@ -120,25 +120,25 @@ impl Run {
 
 /// The variables of one host, as a template looks them up.
 #[derive(Clone)]
-pub(super) struct Scope {
+pub(super) struct TemplateScope {
     pub(super) env: Arc<Environment<'static>>,
     pub(super) vars: Vars,
-    pub(super) run: Arc<Run>,
+    pub(super) run: Arc<RenderState>,
 }
 
 /// Prints only names, because values may be secret.
-impl std::fmt::Debug for Scope {
+impl std::fmt::Debug for TemplateScope {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_set().entries(self.vars.names()).finish()
     }
 }
 
-impl Scope {
+impl TemplateScope {
     /// Runs `work` with this scope as the current one for the functions and filters in `source`.
-    pub(super) fn during<T>(&self, source: &str, work: impl FnOnce() -> T) -> T {
-        OPEN.with_borrow_mut(|open| open.push((self.clone(), source.to_owned())));
+    pub(super) fn with_current<T>(&self, source: &str, work: impl FnOnce() -> T) -> T {
+        ACTIVE_SCOPES.with_borrow_mut(|open| open.push((self.clone(), source.to_owned())));
         let done = work();
-        OPEN.with_borrow_mut(Vec::pop);
+        ACTIVE_SCOPES.with_borrow_mut(Vec::pop);
         done
     }
 
@@ -161,8 +161,9 @@ impl Scope {
     /// Returns whether `text` is a complete string literal, without escapes, in the source being
     /// rendered.
     pub(super) fn is_literal_in_source(text: &str) -> bool {
-        let is_it = |piece: &Piece<'_>| matches!(piece.token, Token::Str(own) if own == text);
-        OPEN.with_borrow(|open| {
+        let is_it =
+            |piece: &SpannedToken<'_>| matches!(piece.token, Token::Str(own) if own == text);
+        ACTIVE_SCOPES.with_borrow(|open| {
             open.last().is_some_and(|(scope, source)| {
                 let has_it = |is_expression| {
                     pieces(source, is_expression, scope.env.syntax())
@@ -209,7 +210,7 @@ impl Scope {
                 format!("`{name}` is not known yet"),
             ))),
             (None, "hostvars") => {
-                self.vars.hosts().map(|_| Value::from_object(Hosts(self.clone())))
+                self.vars.hosts().map(|_| Value::from_object(HostVarsObject(self.clone())))
             }
             (None, "vars") => Some(Value::from_object(self.clone())),
             (None, _) => None,
@@ -221,24 +222,25 @@ impl Scope {
     fn render(&self, name: &str, json: &Json) -> Option<Value> {
         let host: Arc<str> = self.vars.host().unwrap_or_default().into();
         let key = (host, name.to_owned());
-        if let Some(value) = self.run.done.lock().get(&key) {
+        if let Some(value) = self.run.rendered.lock().get(&key) {
             return Some(value.clone());
         }
         if let Some(error) = self.enter(&key) {
-            return self.in_parts(name, json, &error).or_else(|| Some(self.run.fail(error)));
+            return self.render_by_key(name, json, &error).or_else(|| Some(self.run.fail(error)));
         }
-        let usual = self.run.usual.get().map(|env| Self { env: Arc::clone(env), ..self.clone() });
+        let usual =
+            self.run.default_env.get().map(|env| Self { env: Arc::clone(env), ..self.clone() });
         let result = evaluate_json(usual.as_ref().unwrap_or(self), json);
         self.run.active.lock().pop();
         match result {
             Ok(value) => {
-                self.run.done.lock().insert(key, value.clone());
+                self.run.rendered.lock().insert(key, value.clone());
                 Some(value)
             }
             Err(error) if error.kind == ErrorKind::Undefined => {
                 let message = format!("in variable `{name}`: {error}");
                 self.run.undefined.lock().push(message.clone());
-                self.in_parts(name, json, &TemplateError { message, ..error })
+                self.render_by_key(name, json, &TemplateError { message, ..error })
             }
             Err(error) if self.run.failure().is_some() => Some(self.run.fail(error)),
             Err(error) => Some(self.run.fail(TemplateError {
@@ -250,14 +252,14 @@ impl Scope {
 
     /// Returns the mapping `name` for rendering key by key, because `error` prevents rendering it
     /// as a whole.
-    fn in_parts(&self, name: &str, json: &Json, error: &TemplateError) -> Option<Value> {
+    fn render_by_key(&self, name: &str, json: &Json, error: &TemplateError) -> Option<Value> {
         let map = json
             .as_object()
             .filter(|map| !map.contains_key(k3sup_rs_core::yaml::VAULT_KEY))?
             .clone();
         let (env, vars, run) =
             (Arc::clone(&self.env), self.vars.clone(), Arc::downgrade(&self.run));
-        Some(Value::from_object(Parts {
+        Some(Value::from_object(LazyMapping {
             name: name.to_owned(),
             map,
             error: error.clone(),
@@ -267,16 +269,16 @@ impl Scope {
         }))
     }
 
-    fn enter(&self, key: &Key) -> Option<TemplateError> {
+    fn enter(&self, key: &HostVarKey) -> Option<TemplateError> {
         let mut active = self.run.active.lock();
         if let Some(start) = active.iter().position(|other| other == key) {
             let mut names: Vec<_> =
                 active.iter().skip(start).map(|(_, name)| name.as_str()).collect();
             names.push(&key.1);
-            let circle = names.join(" → ");
+            let cycle = names.join(" → ");
             return Some(TemplateError::new(
                 ErrorKind::Other,
-                format!("variable `{}` refers to itself: {circle}", key.1),
+                format!("variable `{}` refers to itself: {cycle}", key.1),
             ));
         }
         if active.len() >= NESTING_MAX {
@@ -292,7 +294,7 @@ impl Scope {
 
 /// A mapping whose values are rendered individually, since one may refer to another, or be
 /// undefined and unused.
-struct Parts {
+struct LazyMapping {
     name: String,
     map: serde_json::Map<String, Json>,
     /// The error from rendering the whole mapping.
@@ -300,20 +302,23 @@ struct Parts {
     env: Arc<Environment<'static>>,
     vars: Vars,
     /// A weak reference, because the render state caches values.
-    run: std::sync::Weak<Run>,
+    run: std::sync::Weak<RenderState>,
 }
 
 /// Prints only names, because values may be secret.
-impl std::fmt::Debug for Parts {
+impl std::fmt::Debug for LazyMapping {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_set().entries(self.map.keys()).finish()
     }
 }
 
-impl Object for Parts {
+impl Object for LazyMapping {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
-        let scope =
-            Scope { env: Arc::clone(&self.env), vars: self.vars.clone(), run: self.run.upgrade()? };
+        let scope = TemplateScope {
+            env: Arc::clone(&self.env),
+            vars: self.vars.clone(),
+            run: self.run.upgrade()?,
+        };
         scope.render(&format!("{}.{key}", self.name), self.map.get(&key.to_string())?)
     }
 
@@ -331,12 +336,12 @@ impl Object for Parts {
 
 /// A scope overlaid with a template's local names from `{% for %}` and `{% set %}`.
 #[derive(Debug)]
-struct Named {
+struct LocalsScope {
     names: Value,
-    scope: Arc<Scope>,
+    scope: Arc<TemplateScope>,
 }
 
-impl Object for Named {
+impl Object for LocalsScope {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
         // A local name shadows a variable even if it is undefined.
         let is_own = self.names.try_iter().ok()?.any(|name| name == *key);
@@ -344,14 +349,14 @@ impl Object for Named {
     }
 }
 
-impl Scope {
+impl TemplateScope {
     /// Returns a template context with `names` on top of this scope.
     pub(super) fn with_names(&self, names: &Value) -> Value {
-        Value::from_object(Named { names: names.clone(), scope: Arc::new(self.clone()) })
+        Value::from_object(LocalsScope { names: names.clone(), scope: Arc::new(self.clone()) })
     }
 }
 
-impl Object for Scope {
+impl Object for TemplateScope {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
         self.look_up(key.as_str()?)
     }
@@ -364,20 +369,20 @@ impl Object for Scope {
 }
 
 /// `hostvars`: each host's variables, rendered in that host's own scope.
-struct Hosts(Scope);
+struct HostVarsObject(TemplateScope);
 
 /// Prints only names, because values may be secret.
-impl std::fmt::Debug for Hosts {
+impl std::fmt::Debug for HostVarsObject {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_set().entries(self.0.vars.host_names()).finish()
     }
 }
 
-impl Object for Hosts {
+impl Object for HostVarsObject {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
-        let Scope { env, vars, run } = &self.0;
+        let TemplateScope { env, vars, run } = &self.0;
         let vars = vars.of_host(key.as_str()?)?;
-        Some(Value::from_object(Scope { env: Arc::clone(env), vars, run: Arc::clone(run) }))
+        Some(Value::from_object(TemplateScope { env: Arc::clone(env), vars, run: Arc::clone(run) }))
     }
 
     fn enumerate(self: &Arc<Self>) -> Enumerator {

@@ -150,7 +150,7 @@ fn ansible_filters_and_tests() {
 }
 
 #[test]
-fn errors_say_what_and_where() {
+fn errors_report_kind_and_line() {
     use ErrorKind::{NotYetKnown, Other, Syntax, Undefined};
     let cases = [
         ("{{ nowhere }}", Undefined, "nowhere"),
@@ -211,7 +211,7 @@ fn conditions() {
 }
 
 #[test]
-fn secrets_leave_a_mark_and_no_trace_in_errors() {
+fn secrets_mark_the_output_and_never_appear_in_errors() {
     let engine = Engine::new();
     let rendered = engine.render("t={{ token }}", &vars()).unwrap();
     assert_eq!((rendered.text.as_str(), rendered.secret), ("t=hunter2", true));
@@ -284,7 +284,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn no_text_makes_it_panic(text in "(\\{\\{|\\}\\}|\\{%|%\\}|[a-z .|()'\"\\[\\]+*0-9-]){0,40}") {
+    fn arbitrary_templates_do_not_panic(text in "(\\{\\{|\\}\\}|\\{%|%\\}|[a-z .|()'\"\\[\\]+*0-9-]){0,40}") {
         let _ = Engine::new().render(&text, &vars());
         let _ = Engine::new().condition(&text, &vars());
     }

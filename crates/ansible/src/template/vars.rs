@@ -7,7 +7,7 @@ use k3sup_rs_core::secret::Secret;
 use serde_json::Value as Json;
 
 use super::engine::is_template;
-use super::outside::Outside;
+use super::lookup_context::LookupContext;
 use super::trust::Trust;
 
 /// A variable.
@@ -99,7 +99,7 @@ pub struct Vars {
     layers: Vec<Arc<BTreeMap<String, Var>>>,
     hosts: Option<Arc<HostVars>>,
     others: Option<Arc<dyn OtherHosts>>,
-    outside: Option<Arc<dyn Outside>>,
+    outside: Option<Arc<dyn LookupContext>>,
 }
 
 impl Vars {
@@ -150,13 +150,13 @@ impl Vars {
     }
 
     /// Gives templates access to the control node.
-    pub fn with_outside(mut self, outside: Option<Arc<dyn Outside>>) -> Self {
+    pub fn with_outside(mut self, outside: Option<Arc<dyn LookupContext>>) -> Self {
         self.outside = outside;
         self
     }
 
     /// Returns the templates' access to the control node.
-    pub fn outside(&self) -> Option<&Arc<dyn Outside>> {
+    pub fn outside(&self) -> Option<&Arc<dyn LookupContext>> {
         self.outside.as_ref()
     }
 

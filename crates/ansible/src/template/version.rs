@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 /// A component of a loose version. Numbers compare numerically and sort after letters.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Part<'a> {
+enum VersionPart<'a> {
     Letters(&'a str),
     Number(u128),
 }
@@ -15,15 +15,15 @@ pub(super) fn compare_loose(left: &str, right: &str) -> Ordering {
     loose(left).cmp(&loose(right))
 }
 
-fn loose(text: &str) -> Vec<Part<'_>> {
+fn loose(text: &str) -> Vec<VersionPart<'_>> {
     let text = text.trim();
     parts(text.strip_prefix(['v', 'V']).unwrap_or(text))
 }
 
-fn parts(text: &str) -> Vec<Part<'_>> {
+fn parts(text: &str) -> Vec<VersionPart<'_>> {
     text.split(|c: char| !c.is_ascii_alphanumeric())
         .flat_map(runs)
-        .map(|run| run.parse().map_or(Part::Letters(run), Part::Number))
+        .map(|run| run.parse().map_or(VersionPart::Letters(run), VersionPart::Number))
         .collect()
 }
 
@@ -52,7 +52,7 @@ pub(super) fn compare_semantic(left: &str, right: &str) -> Ordering {
     })
 }
 
-fn semantic(text: &str) -> (Vec<Part<'_>>, Option<&str>) {
+fn semantic(text: &str) -> (Vec<VersionPart<'_>>, Option<&str>) {
     let text = text.trim();
     let text = text.strip_prefix(['v', 'V']).unwrap_or(text);
     let release = text.split('+').next().unwrap_or(text);
@@ -91,7 +91,7 @@ fn python(text: &str) -> (u128, Vec<u128>, Vec<(i8, u128)>) {
     let mut stages = Vec::new();
     let mut words = parts(rest).into_iter().peekable();
     while let Some(word) = words.next() {
-        let Part::Letters(word) = word else { continue };
+        let VersionPart::Letters(word) = word else { continue };
         let kind = match word {
             "dev" => -4,
             "a" | "alpha" => -3,
@@ -100,7 +100,7 @@ fn python(text: &str) -> (u128, Vec<u128>, Vec<(i8, u128)>) {
             _ => 1,
         };
         let number = match words.peek() {
-            Some(Part::Number(number)) => *number,
+            Some(VersionPart::Number(number)) => *number,
             _ => 0,
         };
         stages.push((kind, number));

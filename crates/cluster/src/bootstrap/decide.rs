@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use k3sup_rs_core::quorum::quorum;
 
 use super::{Action, BootstrapPlan, Observation, Step};
-use crate::apart::are_apart;
-use crate::safety::{Rule, SafetyFinding, node_of};
+use crate::safety::{SafetyFinding, SafetyRule, node_of};
+use crate::split_brain::are_apart;
 use crate::view::{ClusterView, Datastore, DiskView};
 
 /// Decides what each member of the store must do. `servers` lists all members in inventory order.
@@ -18,15 +18,18 @@ pub(super) fn decide_members(
     servers: &[Observation],
     trust_absent: bool,
 ) -> Result<BootstrapPlan, Vec<SafetyFinding>> {
-    let checks =
-        [one_cluster(servers).or_else(|| one_store(servers)), one_ca(servers), dqlite(servers)];
+    let checks = [
+        check_single_cluster(servers).or_else(|| check_single_store(servers)),
+        check_single_ca(servers),
+        dqlite(servers),
+    ];
     let refusals: Vec<SafetyFinding> = checks.into_iter().flatten().collect();
     if !refusals.is_empty() {
         return Err(refusals);
     }
     let mut plan = match cluster_id(servers) {
-        None => found(servers, trust_absent)?,
-        Some(id) => rebuild(servers, id)?,
+        None => plan_new_cluster(servers, trust_absent)?,
+        Some(id) => plan_existing_cluster(servers, id)?,
     };
     plan.warnings.extend(warnings(servers));
     Ok(plan)
@@ -47,35 +50,37 @@ fn cluster_id(servers: &[Observation]) -> Option<String> {
     servers.iter().find_map(cluster_of).map(str::to_owned)
 }
 
-fn one_cluster(servers: &[Observation]) -> Option<SafetyFinding> {
+fn check_single_cluster(servers: &[Observation]) -> Option<SafetyFinding> {
     let ids: BTreeSet<&str> = servers.iter().filter_map(cluster_of).collect();
     if ids.len() < 2 {
         return None;
     }
-    let of = |id: &str| names(servers.iter().filter(|server| cluster_of(server) == Some(id)));
-    let parts: Vec<String> = ids.iter().map(|id| format!("{} of cluster {id}", of(id))).collect();
+    let servers_in =
+        |id: &str| names(servers.iter().filter(|server| cluster_of(server) == Some(id)));
+    let parts: Vec<String> =
+        ids.iter().map(|id| format!("{} of cluster {id}", servers_in(id))).collect();
     let message = format!("servers hold data of different clusters: {}", parts.join(", "));
-    Some(SafetyFinding::new(Rule::TwoClusters, message).hint(
+    Some(SafetyFinding::new(SafetyRule::TwoClusters, message).hint(
         "nothing was changed; keep the cluster that has your data, and move the data \
              directory of the other servers aside (or `k3sup-rs reset --limit` them)",
     ))
 }
 
-fn one_store(servers: &[Observation]) -> Option<SafetyFinding> {
+fn check_single_store(servers: &[Observation]) -> Option<SafetyFinding> {
     let main = best_view(servers)?;
     let is_apart =
         |server: &&Observation| server.view.as_ref().is_some_and(|view| are_apart(view, main));
     let name = &servers.iter().find(is_apart)?.name;
     let others: Vec<&str> = main.members.iter().map(|member| node_of(&member.name)).collect();
     let message = format!("{name} runs a store separate from that of {}", others.join(", "));
-    Some(SafetyFinding::new(Rule::TwoClusters, message).hint(format!(
+    Some(SafetyFinding::new(SafetyRule::TwoClusters, message).hint(format!(
         "nothing was changed; use kubectl on each server to find which one has your data; \
              `k3sup-rs replace {name}` moves that server's data aside and joins it to the \
              others"
     )))
 }
 
-pub(super) fn one_ca(servers: &[Observation]) -> Option<SafetyFinding> {
+pub(super) fn check_single_ca(servers: &[Observation]) -> Option<SafetyFinding> {
     let hash = |server: &Observation| {
         let live = server.view.as_ref().map(|view| view.ca_hash.clone());
         live.filter(|hash| !hash.is_empty()).or_else(|| data(server)?.ca_hash.clone())
@@ -86,7 +91,7 @@ pub(super) fn one_ca(servers: &[Observation]) -> Option<SafetyFinding> {
     }
     let message = "servers of one cluster trust different CAs".to_owned();
     Some(
-        SafetyFinding::new(Rule::DifferentCa, message)
+        SafetyFinding::new(SafetyRule::DifferentCa, message)
             .hint("compare server/tls/server-ca.crt in the servers' data directories"),
     )
 }
@@ -97,15 +102,15 @@ pub(super) fn dqlite(servers: &[Observation]) -> Option<SafetyFinding> {
     let has = |server: &&Observation| {
         server.disk.as_ref().is_some_and(|disk| disk.datastore == Datastore::Dqlite)
     };
-    let found: Vec<&Observation> = servers.iter().filter(has).collect();
-    if found.is_empty() {
+    let with_dqlite: Vec<&Observation> = servers.iter().filter(has).collect();
+    if with_dqlite.is_empty() {
         return None;
     }
     let message = format!(
         "{} has data in Dqlite, which cannot be migrated to etcd and would be lost",
-        names(found.into_iter())
+        names(with_dqlite.into_iter())
     );
-    Some(SafetyFinding::new(Rule::UnsupportedData, message).hint(
+    Some(SafetyFinding::new(SafetyRule::UnsupportedData, message).hint(
         "nothing was changed; export the cluster's objects with kubectl, move server/db \
              aside in the data directory, run again, and apply the objects to the new cluster",
     ))
@@ -113,7 +118,10 @@ pub(super) fn dqlite(servers: &[Observation]) -> Option<SafetyFinding> {
 
 /// Plans a new cluster when no server has data: the first server initializes it, and the others
 /// join.
-fn found(servers: &[Observation], trust_absent: bool) -> Result<BootstrapPlan, Vec<SafetyFinding>> {
+fn plan_new_cluster(
+    servers: &[Observation],
+    trust_absent: bool,
+) -> Result<BootstrapPlan, Vec<SafetyFinding>> {
     let absent: Vec<&Observation> = servers.iter().filter(|server| !server.reachable).collect();
     if !absent.is_empty() && !trust_absent {
         let message = format!(
@@ -121,7 +129,7 @@ fn found(servers: &[Observation], trust_absent: bool) -> Result<BootstrapPlan, V
                  cluster's data",
             names(absent.iter().copied())
         );
-        return Err(vec![SafetyFinding::new(Rule::MayHaveData, message).hint(
+        return Err(vec![SafetyFinding::new(SafetyRule::MayHaveData, message).hint(
             "make it reachable, or remove it from the inventory if it was never part of \
                  the cluster",
         )]);
@@ -152,26 +160,29 @@ fn removed_from_elsewhere(servers: &[Observation]) -> Option<SafetyFinding> {
         "{} was removed from cluster {cluster}, to which no server in the inventory belongs",
         server.name
     );
-    Some(SafetyFinding::new(Rule::MayHaveData, message).hint(
+    Some(SafetyFinding::new(SafetyRule::MayHaveData, message).hint(
         "add that cluster's servers to the inventory, or `k3sup-rs reset --limit` this \
              server to create a new cluster",
     ))
 }
 
 /// Plans for an existing cluster: the servers with data start, then the others join.
-fn rebuild(servers: &[Observation], id: String) -> Result<BootstrapPlan, Vec<SafetyFinding>> {
+fn plan_existing_cluster(
+    servers: &[Observation],
+    id: String,
+) -> Result<BootstrapPlan, Vec<SafetyFinding>> {
     let view = best_view(servers);
-    if let Some(refusal) = view.and_then(|view| lost_for_good(servers, view)) {
+    if let Some(refusal) = view.and_then(|view| unrecoverable_quorum_loss(servers, view)) {
         return Err(vec![refusal]);
     }
     let actions: Vec<(&Observation, Action)> =
         servers.iter().map(|server| (server, action(server, view))).collect();
     let alive = |wanted: &str| {
-        let lives = |(server, action): &&(&Observation, Action)| {
+        let is_live = |(server, action): &&(&Observation, Action)| {
             matches!(action, Action::None | Action::Start | Action::Migrate)
                 && server.name != wanted
         };
-        actions.iter().find(lives).map(|(server, _)| server.name.clone())
+        actions.iter().find(is_live).map(|(server, _)| server.name.clone())
     };
     let step = |(server, action): &(&Observation, Action)| {
         let joins = matches!(action, Action::Join | Action::Rejoin);
@@ -179,7 +190,7 @@ fn rebuild(servers: &[Observation], id: String) -> Result<BootstrapPlan, Vec<Saf
             server: server.name.clone(),
             action: *action,
             via: if joins { alive(&server.name) } else { None },
-            remove: if joins { earlier_lives(server, view) } else { Vec::new() },
+            remove: if joins { previous_member_ids(server, view) } else { Vec::new() },
         }
     };
     let mut steps: Vec<Step> = actions.iter().map(step).collect();
@@ -190,7 +201,7 @@ fn rebuild(servers: &[Observation], id: String) -> Result<BootstrapPlan, Vec<Saf
 
 /// Returns the view of a server whose leader has a quorum, or else any view.
 fn best_view(servers: &[Observation]) -> Option<&ClusterView> {
-    crate::apart::best_view(servers.iter().filter_map(|server| server.view.as_ref()))
+    crate::split_brain::best_view(servers.iter().filter_map(|server| server.view.as_ref()))
 }
 
 fn action(server: &Observation, view: Option<&ClusterView>) -> Action {
@@ -219,7 +230,7 @@ fn action(server: &Observation, view: Option<&ClusterView>) -> Action {
 
 /// Returns the IDs of this server's previous members. The node removes them itself when it joins,
 /// through any server; they are listed here so that the plan shows the removal.
-fn earlier_lives(server: &Observation, view: Option<&ClusterView>) -> Vec<String> {
+fn previous_member_ids(server: &Observation, view: Option<&ClusterView>) -> Vec<String> {
     let members = view.map(|view| view.members.as_slice()).unwrap_or_default();
     let own = members.iter().filter(|member| node_of(&member.name) == server.node());
     own.map(|member| member.id.clone()).collect()
@@ -227,15 +238,15 @@ fn earlier_lives(server: &Observation, view: Option<&ClusterView>) -> Vec<String
 
 /// Detects a leaderless cluster that cannot regain its quorum, even if every server with data is
 /// started.
-fn lost_for_good(servers: &[Observation], view: &ClusterView) -> Option<SafetyFinding> {
+fn unrecoverable_quorum_loss(servers: &[Observation], view: &ClusterView) -> Option<SafetyFinding> {
     if view.leader_id.is_some() {
         return None;
     }
     let voters: Vec<_> = view.members.iter().filter(|member| member.voter).collect();
-    let back = |id: &str| {
+    let is_recoverable = |id: &str| {
         servers.iter().any(|server| data(server).is_some_and(|disk| disk.member_id == id))
     };
-    let left = voters.iter().filter(|member| member.healthy || back(&member.id)).count();
+    let left = voters.iter().filter(|member| member.healthy || is_recoverable(&member.id)).count();
     let needed = quorum(voters.len());
     if voters.is_empty() || left >= needed {
         return None;
@@ -244,7 +255,7 @@ fn lost_for_good(servers: &[Observation], view: &ClusterView) -> Option<SafetyFi
         "the cluster has {} voters and needs {needed} of them; only {left} can be recovered",
         voters.len()
     );
-    Some(SafetyFinding::new(Rule::QuorumLost, message).hint(
+    Some(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(
         "recover the disks of the missing servers; nothing was changed, and the remaining \
              data is intact",
     ))
@@ -258,25 +269,29 @@ fn warnings(servers: &[Observation]) -> Vec<SafetyFinding> {
             servers.len(),
             servers.len().saturating_sub(1)
         );
-        warnings.push(SafetyFinding::new(Rule::EvenServers, message).hint("use 1, 3 or 5 servers"));
+        warnings.push(
+            SafetyFinding::new(SafetyRule::EvenServers, message).hint("use 1, 3 or 5 servers"),
+        );
     }
     let absent: Vec<&Observation> = servers.iter().filter(|server| !server.reachable).collect();
     if !absent.is_empty() {
-        warnings.push(left_out(absent.into_iter()));
+        warnings.push(unreachable_warning(absent.into_iter()));
     }
     let members = best_view(servers).map(|view| view.members.as_slice()).unwrap_or_default();
     for member in members.iter().filter(|member| !member.name.is_empty()) {
         if !servers.iter().any(|server| server.node() == node_of(&member.name)) {
             let message = format!("member {} is not in the inventory and is kept", member.name);
-            warnings.push(SafetyFinding::new(Rule::UnknownMember, message));
+            warnings.push(SafetyFinding::new(SafetyRule::UnknownMember, message));
         }
     }
     warnings
 }
 
-pub(super) fn left_out<'a>(absent: impl Iterator<Item = &'a Observation>) -> SafetyFinding {
+pub(super) fn unreachable_warning<'a>(
+    absent: impl Iterator<Item = &'a Observation>,
+) -> SafetyFinding {
     let message = format!("{} cannot be reached and is left unchanged", names(absent));
-    SafetyFinding::new(Rule::LeftOut, message)
+    SafetyFinding::new(SafetyRule::LeftOut, message)
 }
 
 pub(super) fn names<'a>(servers: impl Iterator<Item = &'a Observation>) -> String {

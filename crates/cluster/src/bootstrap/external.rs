@@ -1,9 +1,9 @@
 //! The bootstrap decision for K3s servers with an external datastore. No server initializes a store
 //! or is a member; each server that is not running is configured and started.
 
-use super::decide::{data, dqlite, left_out, names, one_ca};
+use super::decide::{check_single_ca, data, dqlite, names, unreachable_warning};
 use super::{Action, BootstrapPlan, Observation, Step};
-use crate::safety::{Rule, SafetyFinding};
+use crate::safety::{SafetyFinding, SafetyRule};
 
 /// Decides what each server must do when all of them use one external datastore.
 ///
@@ -11,7 +11,7 @@ use crate::safety::{Rule, SafetyFinding};
 /// Fails if a server has a local store: K3s would keep using it and ignore the external one, and
 /// there is no migration between the two.
 pub fn decide_external(servers: &[Observation]) -> Result<BootstrapPlan, Vec<SafetyFinding>> {
-    let checks = [one_ca(servers), dqlite(servers), own_store(servers)];
+    let checks = [check_single_ca(servers), dqlite(servers), check_no_local_store(servers)];
     let refusals: Vec<SafetyFinding> = checks.into_iter().flatten().collect();
     if !refusals.is_empty() {
         return Err(refusals);
@@ -31,17 +31,18 @@ pub fn decide_external(servers: &[Observation]) -> Result<BootstrapPlan, Vec<Saf
     Ok(BootstrapPlan { cluster_id: None, steps, warnings: warnings(servers) })
 }
 
-fn own_store(servers: &[Observation]) -> Option<SafetyFinding> {
-    let found: Vec<&Observation> = servers.iter().filter(|server| data(server).is_some()).collect();
-    if found.is_empty() {
+fn check_no_local_store(servers: &[Observation]) -> Option<SafetyFinding> {
+    let with_data: Vec<&Observation> =
+        servers.iter().filter(|server| data(server).is_some()).collect();
+    if with_data.is_empty() {
         return None;
     }
     let message = format!(
         "{} has a local store, but `datastore_endpoint` names an external one: K3s would \
              keep using the local store, and there is no migration between them",
-        names(found.into_iter())
+        names(with_data.into_iter())
     );
-    Some(SafetyFinding::new(Rule::TwoDatastores, message).hint(
+    Some(SafetyFinding::new(SafetyRule::TwoDatastores, message).hint(
         "remove `datastore_endpoint` to keep the cluster, or `k3sup-rs reset` the servers \
              to create a new one on the external datastore",
     ))
@@ -51,12 +52,12 @@ fn warnings(servers: &[Observation]) -> Vec<SafetyFinding> {
     let mut warnings = Vec::new();
     if servers.len() == 1 {
         let message = "a single server cannot survive any failure";
-        let finding = SafetyFinding::new(Rule::SingleServer, message);
+        let finding = SafetyFinding::new(SafetyRule::SingleServer, message);
         warnings.push(finding.hint("use two or more servers with an external datastore"));
     }
     let absent: Vec<&Observation> = servers.iter().filter(|server| !server.reachable).collect();
     if !absent.is_empty() {
-        warnings.push(left_out(absent.into_iter()));
+        warnings.push(unreachable_warning(absent.into_iter()));
     }
     warnings
 }
@@ -76,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_does_not_run_is_set_up_and_nobody_founds() {
+    fn stopped_servers_join_and_none_initializes() {
         let gone = Observation { name: "s4".to_owned(), ..Observation::default() };
         let servers =
             [server("s1", Some(true)), server("s2", Some(false)), server("s3", None), gone];
@@ -85,15 +86,15 @@ mod tests {
         assert_eq!(actions, [Action::None, Action::Join, Action::Join, Action::Absent]);
         assert_eq!(plan.warnings.len(), 1);
         let alone = decide_external(&[server("s1", None)]).unwrap();
-        assert_eq!(alone.warnings[0].rule, Rule::SingleServer);
+        assert_eq!(alone.warnings[0].rule, SafetyRule::SingleServer);
     }
 
     #[test]
-    fn a_store_of_its_own_is_never_mixed_with_an_external_one() {
+    fn local_store_is_refused_with_an_external_datastore() {
         for (datastore, rule) in [
-            (Datastore::Etcd, Rule::TwoDatastores),
-            (Datastore::Sqlite, Rule::TwoDatastores),
-            (Datastore::Dqlite, Rule::UnsupportedData),
+            (Datastore::Etcd, SafetyRule::TwoDatastores),
+            (Datastore::Sqlite, SafetyRule::TwoDatastores),
+            (Datastore::Dqlite, SafetyRule::UnsupportedData),
         ] {
             let mut servers = [server("s1", None), server("s2", None)];
             servers[1].disk = Some(disk(datastore));

@@ -8,11 +8,11 @@
 
 mod decide;
 mod external;
+#[cfg(test)]
+mod simulation;
 mod split;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod world;
 
 pub use external::decide_external;
 use serde::{Deserialize, Serialize};

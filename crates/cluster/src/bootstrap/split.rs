@@ -2,9 +2,9 @@
 //! members, initialize the cluster and count toward the quorum. API servers have no data, so they
 //! only join and are never rebuilt.
 
-use super::decide::{decide_members, left_out, names};
+use super::decide::{decide_members, names, unreachable_warning};
 use super::{Action, BootstrapPlan, Observation, Step};
-use crate::safety::{Rule, SafetyFinding};
+use crate::safety::{SafetyFinding, SafetyRule};
 
 /// Decides what each server must do. `servers` lists all servers in inventory order. `trust_absent`
 /// means that the user confirms that the unreachable servers have no data.
@@ -23,16 +23,16 @@ pub fn decide(
     if members.is_empty() {
         let message = "no server runs the store: all of them run only the API";
         let hint = "set `server_role: etcd` on 1, 3 or 5 servers, or set no roles at all";
-        return Err(vec![SafetyFinding::new(Rule::QuorumLost, message).hint(hint)]);
+        return Err(vec![SafetyFinding::new(SafetyRule::QuorumLost, message).hint(hint)]);
     }
     let mut plan = decide_members(&members, trust_absent)?;
-    if let Some(refusal) = too_early(servers, &plan) {
+    if let Some(refusal) = check_server_order(servers, &plan) {
         return Err(vec![refusal]);
     }
-    let lives = |step: &&Step| {
+    let is_live = |step: &&Step| {
         matches!(step.action, Action::None | Action::Start | Action::Migrate | Action::Init)
     };
-    let via = plan.steps.iter().find(lives).map(|step| step.server.clone());
+    let via = plan.steps.iter().find(is_live).map(|step| step.server.clone());
     let others = || servers.iter().filter(|server| server.storeless);
     plan.steps.extend(others().map(|server| {
         let action = match &server.view {
@@ -45,14 +45,14 @@ pub fn decide(
     }));
     let absent: Vec<&Observation> = others().filter(|server| !server.reachable).collect();
     if !absent.is_empty() {
-        plan.warnings.push(left_out(absent.into_iter()));
+        plan.warnings.push(unreachable_warning(absent.into_iter()));
     }
     Ok(plan)
 }
 
 /// Refuses API-only servers listed before the initial server. Servers start in inventory order, and
 /// an API-only server can join only once a store exists.
-fn too_early(servers: &[Observation], plan: &BootstrapPlan) -> Option<SafetyFinding> {
+fn check_server_order(servers: &[Observation], plan: &BootstrapPlan) -> Option<SafetyFinding> {
     let founder = plan.steps.iter().find(|step| step.action == Action::Init)?;
     let before = servers.iter().take_while(|server| server.name != founder.server);
     let early: Vec<&Observation> = before.filter(|server| server.storeless).collect();
@@ -65,7 +65,7 @@ fn too_early(servers: &[Observation], plan: &BootstrapPlan) -> Option<SafetyFind
         founder.server
     );
     let hint = "list the servers that run the store first in the inventory";
-    Some(SafetyFinding::new(Rule::QuorumLost, message).hint(hint))
+    Some(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(hint))
 }
 
 #[cfg(test)]
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn members_found_the_cluster_and_the_others_join_it() {
+    fn members_initialize_the_cluster_and_api_servers_join() {
         let mut servers =
             [server("e1", false), server("e2", false), server("e3", false), server("c1", true)];
         let plan = decide(&servers, false).unwrap();
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_store_before_it_no_server_of_the_api_comes_up() {
+    fn api_server_needs_a_store_server_listed_before_it() {
         let early = decide(&[server("c1", true), server("e1", false)], false).unwrap_err();
         assert!(early[0].message.contains("c1 runs only the API but is listed before e1"));
         let none = decide(&[server("c1", true)], false).unwrap_err();

@@ -3,12 +3,12 @@
 
 use proptest::prelude::*;
 
-use super::world::World;
+use super::simulation::SimulatedCluster;
 use super::*;
-use crate::safety::Rule;
+use crate::safety::SafetyRule;
 
 /// Formats each step as `server: action`, in order.
-fn shown(plan: &BootstrapPlan) -> String {
+fn format_plan(plan: &BootstrapPlan) -> String {
     let step = |step: &Step| {
         let via = step.via.as_ref().map_or(String::new(), |via| format!(" via {via}"));
         let remove = if step.remove.is_empty() { "" } else { " (replaces a member)" };
@@ -17,30 +17,33 @@ fn shown(plan: &BootstrapPlan) -> String {
     plan.steps.iter().map(step).collect::<Vec<_>>().join("; ")
 }
 
-fn run(world: &mut World) -> BootstrapPlan {
+fn run(world: &mut SimulatedCluster) -> BootstrapPlan {
     let plan = decide(&world.observe(), false).unwrap();
     for step in &plan.steps {
-        assert!(world.carry_out(step), "{step:?} in {world:?}");
+        assert!(world.execute(step), "{step:?} in {world:?}");
     }
     plan
 }
 
 /// Returns a cluster of three running servers.
-fn cluster() -> World {
-    let mut world = World::new(3);
+fn cluster() -> SimulatedCluster {
+    let mut world = SimulatedCluster::new(3);
     run(&mut world);
     world
 }
 
 #[test]
-fn nothing_there_the_first_founds_and_the_others_join_it() {
-    let plan = decide(&World::new(3).observe(), false).unwrap();
-    assert_eq!(shown(&plan), "server1: Init; server2: Join via server1; server3: Join via server1");
+fn first_server_initializes_an_empty_cluster() {
+    let plan = decide(&SimulatedCluster::new(3).observe(), false).unwrap();
+    assert_eq!(
+        format_plan(&plan),
+        "server1: Init; server2: Join via server1; server3: Join via server1"
+    );
     assert_eq!(plan.cluster_id, None);
 }
 
 #[test]
-fn all_there_nothing_to_do() {
+fn running_cluster_needs_no_steps() {
     let plan = decide(&cluster().observe(), false).unwrap();
     assert!(plan.is_settled() && plan.warnings.is_empty(), "{plan:?}");
 }
@@ -48,9 +51,10 @@ fn all_there_nothing_to_do() {
 #[test]
 fn the_first_server_without_its_disk_joins_the_others() {
     let mut world = cluster();
-    *world.server("server1") = super::world::Server { reachable: true, ..Default::default() };
+    *world.server("server1") =
+        super::simulation::SimulatedServer { reachable: true, ..Default::default() };
     assert_eq!(
-        shown(&run(&mut world)),
+        format_plan(&run(&mut world)),
         "server2: None; server3: None; server1: Join via server2 (replaces a member)"
     );
     assert_eq!((world.founded, world.members.len()), (1, 1));
@@ -58,38 +62,38 @@ fn the_first_server_without_its_disk_joins_the_others() {
 }
 
 #[test]
-fn down_with_data_is_started_first() {
+fn stopped_servers_with_data_start_first() {
     let mut world = cluster();
     for name in ["server1", "server2", "server3"] {
         world.server(name).running = false;
     }
     world.server("server2").disk = None;
     assert_eq!(
-        shown(&run(&mut world)),
+        format_plan(&run(&mut world)),
         "server1: Start; server3: Start; server2: Join via server1"
     );
 }
 
 #[test]
-fn a_half_finished_run_goes_on() {
-    let mut world = World::new(3);
+fn interrupted_run_resumes() {
+    let mut world = SimulatedCluster::new(3);
     let plan = decide(&world.observe(), false).unwrap();
-    assert!(world.carry_out(&plan.steps[0]));
+    assert!(world.execute(&plan.steps[0]));
     assert_eq!(
-        shown(&decide(&world.observe(), false).unwrap()),
+        format_plan(&decide(&world.observe(), false).unwrap()),
         "server1: None; server2: Join via server1; server3: Join via server1"
     );
 }
 
 #[test]
 fn an_unreachable_server_may_hold_the_cluster() {
-    let mut world = World::new(3);
+    let mut world = SimulatedCluster::new(3);
     world.server("server2").reachable = false;
     let findings = decide(&world.observe(), false).unwrap_err();
-    assert_eq!(findings[0].rule, Rule::MayHaveData);
+    assert_eq!(findings[0].rule, SafetyRule::MayHaveData);
     assert!(findings[0].message.contains("server2"));
     let plan = decide(&world.observe(), true).unwrap();
-    assert_eq!(shown(&plan), "server1: Init; server2: Absent; server3: Join via server1");
+    assert_eq!(format_plan(&plan), "server1: Init; server2: Absent; server3: Join via server1");
 }
 
 #[test]
@@ -98,8 +102,8 @@ fn an_unreachable_member_is_left_as_it_is() {
     world.server("server3").reachable = false;
     world.server("server3").running = false;
     let plan = decide(&world.observe(), false).unwrap();
-    assert_eq!(shown(&plan), "server1: None; server2: None; server3: Absent");
-    assert_eq!(plan.warnings[0].rule, Rule::LeftOut);
+    assert_eq!(format_plan(&plan), "server1: None; server2: None; server3: Absent");
+    assert_eq!(plan.warnings[0].rule, SafetyRule::LeftOut);
 }
 
 #[test]
@@ -108,7 +112,7 @@ fn two_clusters_are_never_merged() {
     world.server("server3").disk = Some(("ff".into(), "fe".into()));
     world.server("server3").running = false;
     let findings = decide(&world.observe(), false).unwrap_err();
-    assert_eq!(findings[0].rule, Rule::TwoClusters);
+    assert_eq!(findings[0].rule, SafetyRule::TwoClusters);
     assert_eq!(
         findings[0].message,
         "servers hold data of different clusters: server1, server2 of cluster 1, server3 of cluster ff"
@@ -122,14 +126,14 @@ fn a_removed_member_sets_its_data_aside() {
     world.server("server3").running = false;
     world.members.values_mut().for_each(|members| members.retain(|id, _| *id != member));
     assert_eq!(
-        shown(&decide(&world.observe(), false).unwrap()),
+        format_plan(&decide(&world.observe(), false).unwrap()),
         "server1: None; server2: None; server3: Rejoin via server1"
     );
 }
 
 #[test]
-fn a_member_removed_from_a_cluster_elsewhere_does_not_found_another() {
-    let mut servers = World::new(3).observe();
+fn member_removed_from_an_unknown_cluster_is_refused() {
+    let mut servers = SimulatedCluster::new(3).observe();
     servers[0].disk =
         Some(DiskView { cluster_id: "ab".into(), removed: true, ..DiskView::default() });
     let findings = decide(&servers, false).unwrap_err();
@@ -146,13 +150,14 @@ fn a_member_removed_from_a_cluster_elsewhere_does_not_found_another() {
 }
 
 #[test]
-fn a_quorum_that_cannot_come_back_is_refused_with_the_arithmetic() {
+fn unrecoverable_quorum_is_refused_with_voter_counts() {
     let mut world = cluster();
     for name in ["server2", "server3"] {
-        *world.server(name) = super::world::Server { reachable: true, ..Default::default() };
+        *world.server(name) =
+            super::simulation::SimulatedServer { reachable: true, ..Default::default() };
     }
     let findings = decide(&world.observe(), false).unwrap_err();
-    assert_eq!(findings[0].rule, Rule::QuorumLost);
+    assert_eq!(findings[0].rule, SafetyRule::QuorumLost);
     assert!(findings[0].message.contains("3 voters and needs 2 of them; only 1"));
 }
 
@@ -161,33 +166,33 @@ fn different_cas_are_refused() {
     let mut servers = cluster().observe();
     servers[0].view.as_mut().unwrap().ca_hash = "a".into();
     servers[1].view.as_mut().unwrap().ca_hash = "b".into();
-    assert_eq!(decide(&servers, false).unwrap_err()[0].rule, Rule::DifferentCa);
+    assert_eq!(decide(&servers, false).unwrap_err()[0].rule, SafetyRule::DifferentCa);
 }
 
 #[test]
 fn an_even_number_of_servers_and_unknown_members_are_warned_about() {
-    let plan = decide(&World::new(2).observe(), false).unwrap();
-    assert_eq!(plan.warnings[0].rule, Rule::EvenServers);
+    let plan = decide(&SimulatedCluster::new(2).observe(), false).unwrap();
+    assert_eq!(plan.warnings[0].rule, SafetyRule::EvenServers);
     let mut world = cluster();
     world.servers.remove("server3");
     world.servers.remove("server2");
-    let rules: Vec<Rule> =
+    let rules: Vec<SafetyRule> =
         decide(&world.observe(), false).unwrap_err().iter().map(|finding| finding.rule).collect();
-    assert_eq!(rules, [Rule::QuorumLost]);
+    assert_eq!(rules, [SafetyRule::QuorumLost]);
 }
 
 proptest! {
     /// From any failure state that leaves a quorum of disks, a run that is interrupted after any
     /// number of steps and then repeated ends with all servers in one cluster.
     #[test]
-    fn whatever_happened_and_wherever_it_is_cut_off_it_ends_the_same(
+    fn converges_after_any_failure_or_interruption(
         count in 1_usize..6,
         founded in any::<bool>(),
         stopped in proptest::collection::vec(any::<bool>(), 5),
         wiped in proptest::collection::vec(any::<bool>(), 5),
         cuts in proptest::collection::vec((0_usize..6, any::<bool>()), 0..4),
     ) {
-        let mut world = World::new(count);
+        let mut world = SimulatedCluster::new(count);
         if founded {
             run(&mut world);
             // Lose at most as many disks as the cluster tolerates.
@@ -204,10 +209,10 @@ proptest! {
         for (cut, in_the_middle) in cuts {
             let plan = decide(&world.observe(), false).unwrap();
             for step in plan.steps.iter().take(cut) {
-                prop_assert!(world.carry_out(step));
+                prop_assert!(world.execute(step));
             }
             if let Some(step) = plan.steps.get(cut).filter(|_| in_the_middle) {
-                world.begin(step);
+                world.start_and_interrupt(step);
             }
         }
         run(&mut world);
@@ -220,17 +225,17 @@ proptest! {
 
 #[test]
 fn a_single_servers_sqlite_becomes_the_store_before_others_join() {
-    let mut servers = World::new(3).observe();
+    let mut servers = SimulatedCluster::new(3).observe();
     let disk =
         |datastore| Some(DiskView { cluster_id: "ab".into(), datastore, ..DiskView::default() });
     servers[1].disk = disk(crate::view::Datastore::Sqlite);
     assert_eq!(
-        shown(&decide(&servers, false).unwrap()),
+        format_plan(&decide(&servers, false).unwrap()),
         "server2: Migrate; server1: Join via server2; server3: Join via server2"
     );
     servers[1].disk = disk(crate::view::Datastore::Dqlite);
     let findings = decide(&servers, false).unwrap_err();
-    assert_eq!(findings[0].rule, Rule::UnsupportedData);
+    assert_eq!(findings[0].rule, SafetyRule::UnsupportedData);
     assert!(findings[0].message.starts_with("server2 has data in Dqlite"), "{}", findings[0]);
 }
 
@@ -248,7 +253,7 @@ fn a_node_may_have_another_name_than_its_host() {
 }
 
 #[test]
-fn a_founder_that_began_a_store_of_its_own_is_named() {
+fn split_brain_on_the_initial_server_is_reported() {
     let mut seen = cluster().observe();
     for server in &mut seen {
         let is_founder = server.name == "server1";
@@ -256,6 +261,6 @@ fn a_founder_that_began_a_store_of_its_own_is_named() {
         view.members.retain(|member| member.name.starts_with("server1") == is_founder);
     }
     let findings = decide(&seen, false).unwrap_err();
-    assert_eq!(findings[0].rule, Rule::TwoClusters);
+    assert_eq!(findings[0].rule, SafetyRule::TwoClusters);
     assert_eq!(findings[0].message, "server1 runs a store separate from that of server2, server3");
 }

@@ -1,8 +1,8 @@
 //! Checks when each host's certificates expire.
 
+use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
 use super::limits::{CA_DAYS, LEAF_DAYS};
-use super::scene::{HostSeen, Scene};
 use crate::layout::Distribution;
 use crate::view::CertificateView;
 
@@ -10,15 +10,15 @@ const DAY_S: u64 = 86_400;
 
 /// Returns, for each host, one finding per certificate that expires soon, or else one with the
 /// shortest remaining validity.
-pub(super) fn check(scene: &Scene) -> Vec<Finding> {
-    let of = |host: &HostSeen| -> Vec<Finding> {
+pub(super) fn check(scene: &ClusterFacts) -> Vec<Finding> {
+    let of = |host: &HostObservation| -> Vec<Finding> {
         let found = host_certificates(scene, host).into_iter();
         found.map(|found| found.on(&host.name)).collect()
     };
     scene.hosts.iter().flat_map(of).collect()
 }
 
-fn host_certificates(scene: &Scene, host: &HostSeen) -> Vec<Finding> {
+fn host_certificates(scene: &ClusterFacts, host: &HostObservation) -> Vec<Finding> {
     let own = &host.certificates;
     let certificates = match (&host.view, own.is_empty()) {
         (Some(view), true) => &view.certificates,
@@ -28,7 +28,7 @@ fn host_certificates(scene: &Scene, host: &HostSeen) -> Vec<Finding> {
         return Vec::new();
     };
     let findings: Vec<Finding> =
-        certificates.iter().filter_map(|one| ends(scene, host, one)).collect();
+        certificates.iter().filter_map(|one| check_expiry(scene, host, one)).collect();
     if findings.is_empty() {
         let days = first.saturating_sub(scene.now_unix_s) / DAY_S;
         return vec![Finding::good(Check::Certificates, format!("{days} days"))];
@@ -36,14 +36,18 @@ fn host_certificates(scene: &Scene, host: &HostSeen) -> Vec<Finding> {
     findings
 }
 
-fn ends(scene: &Scene, host: &HostSeen, one: &CertificateView) -> Option<Finding> {
+fn check_expiry(
+    scene: &ClusterFacts,
+    host: &HostObservation,
+    one: &CertificateView,
+) -> Option<Finding> {
     let is_ca = one.subject == one.issuer || one.file.ends_with("-ca.crt");
     let left_s = one.not_after_unix_s.checked_sub(scene.now_unix_s);
     let action = if is_ca { renew_ca(scene) } else { renew(scene, host) };
     let file = format!("{}/{}", host.data_dir, one.file);
     let Some(days) = left_s.map(|left| left / DAY_S) else {
-        let over = (scene.now_unix_s - one.not_after_unix_s) / DAY_S;
-        let message = format!("the certificate {file} expired {over} days ago");
+        let days_expired = (scene.now_unix_s - one.not_after_unix_s) / DAY_S;
+        let message = format!("the certificate {file} expired {days_expired} days ago");
         return Some(Finding::bad(Check::Certificates, "over", message).action(action));
     };
     if days >= if is_ca { CA_DAYS } else { LEAF_DAYS } {
@@ -55,7 +59,7 @@ fn ends(scene: &Scene, host: &HostSeen, one: &CertificateView) -> Option<Finding
 
 /// Returns the advice for renewing a leaf certificate. Leaves are reissued at startup when fewer
 /// than 120 days remain.
-fn renew(scene: &Scene, host: &HostSeen) -> String {
+fn renew(scene: &ClusterFacts, host: &HostObservation) -> String {
     match (host.is_lab(), host.service_name.as_str()) {
         (false, service) if !service.is_empty() => {
             format!(
@@ -71,7 +75,7 @@ fn renew(scene: &Scene, host: &HostSeen) -> String {
     }
 }
 
-fn renew_ca(scene: &Scene) -> String {
+fn renew_ca(scene: &ClusterFacts) -> String {
     match scene.distribution {
         Distribution::K3s => {
             "`k3s certificate rotate-ca` on a server; see K3s's documentation".to_owned()
@@ -106,18 +110,23 @@ mod tests {
         distribution: Distribution,
         certificates: Vec<CertificateView>,
     ) -> Vec<(Severity, String)> {
-        let host = HostSeen {
+        let host = HostObservation {
             name: "s1".to_owned(),
             data_dir: "/data".to_owned(),
             service_name: "k3sup".to_owned(),
             certificates,
-            ..HostSeen::default()
+            ..HostObservation::default()
         };
-        let scene = Scene { distribution, hosts: vec![host], now_unix_s: NOW, ..Scene::default() };
-        let told = |found: Finding| {
+        let scene = ClusterFacts {
+            distribution,
+            hosts: vec![host],
+            now_unix_s: NOW,
+            ..ClusterFacts::default()
+        };
+        let summarize = |found: Finding| {
             (found.severity, format!("{} {}", found.value, found.action.unwrap_or_default()))
         };
-        check(&scene).into_iter().map(told).collect()
+        check(&scene).into_iter().map(summarize).collect()
     }
 
     #[test]
@@ -139,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_to_do_depends_on_what_ends() {
+    fn advice_depends_on_the_certificate_kind() {
         let leaf = || vec![certificate("server/tls/serving.crt", 3)];
         let ca = || vec![certificate("server/tls/server-ca.crt", 3)];
         let action = |distribution, certificates| found(distribution, certificates).remove(0).1;
@@ -152,17 +161,17 @@ mod tests {
     }
 
     #[test]
-    fn all_that_end_are_named_and_the_nodes_own_word_does_where_the_disk_is_not_seen() {
-        let ends =
+    fn reports_all_expiring_certificates_and_falls_back_to_the_node_view() {
+        let expiring =
             vec![certificate("a.crt", 1), certificate("b.crt", 400), certificate("c.crt", -9)];
         let severities: Vec<Severity> =
-            found(Distribution::Embedded, ends).iter().map(|found| found.0).collect();
+            found(Distribution::Embedded, expiring).iter().map(|found| found.0).collect();
         assert_eq!(severities, [Warning, Bad]);
         assert!(found(Distribution::Embedded, Vec::new()).is_empty());
         let view =
             ClusterView { certificates: vec![certificate("a.crt", 200)], ..ClusterView::default() };
-        let host = HostSeen { view: Some(view), ..HostSeen::default() };
-        let scene = Scene { hosts: vec![host], now_unix_s: NOW, ..Scene::default() };
+        let host = HostObservation { view: Some(view), ..HostObservation::default() };
+        let scene = ClusterFacts { hosts: vec![host], now_unix_s: NOW, ..ClusterFacts::default() };
         assert_eq!(check(&scene)[0].value, "200 days");
     }
 }

@@ -1,12 +1,12 @@
 //! Checks the clock skew between hosts.
 
+use super::cluster_facts::ClusterFacts;
 use super::finding::{Check, Finding};
 use super::limits::{SKEW_REFUSED_MS, SKEW_WARNED_MS};
-use super::scene::Scene;
 
 /// Returns one finding for each host whose clock was read. The reference is the median, not the
 /// control node's clock, so one wrong clock does not make all others look wrong.
-pub(super) fn check(scene: &Scene) -> Vec<Finding> {
+pub(super) fn check(scene: &ClusterFacts) -> Vec<Finding> {
     let clocks = scene.hosts.iter().filter_map(|host| Some((host, host.clock?)));
     let mut sorted: Vec<i64> = clocks.clone().map(|(_, clock)| clock.ahead_ms).collect();
     sorted.sort_unstable();
@@ -16,23 +16,26 @@ pub(super) fn check(scene: &Scene) -> Vec<Finding> {
         return Vec::new();
     };
     let error = clocks.clone().map(|(_, clock)| clock.error_ms).max().unwrap_or(0);
-    clocks.map(|(host, clock)| judge(clock.ahead_ms - median, error).on(&host.name)).collect()
+    clocks
+        .map(|(host, clock)| classify_skew(clock.ahead_ms - median, error).on(&host.name))
+        .collect()
 }
 
-fn judge(off_ms: i64, error_ms: u64) -> Finding {
+fn classify_skew(off_ms: i64, error_ms: u64) -> Finding {
     let off = off_ms.unsigned_abs();
     // Do not count the measurement's round-trip uncertainty as skew.
-    let sure = off.saturating_sub(error_ms);
+    let certain_skew_ms = off.saturating_sub(error_ms);
     let sign = if off_ms < 0 { '-' } else { '+' };
     let value = format!("{sign}{}.{} s", off / 1000, off % 1000 / 100);
-    if sure <= SKEW_WARNED_MS {
+    if certain_skew_ms <= SKEW_WARNED_MS {
         return Finding::good(Check::Clock, value);
     }
-    let way = if off_ms < 0 { "behind" } else { "ahead of" };
-    let message = format!("its clock is {}.{} s {way} the median", off / 1000, off % 1000 / 100);
+    let direction = if off_ms < 0 { "behind" } else { "ahead of" };
+    let message =
+        format!("its clock is {}.{} s {direction} the median", off / 1000, off % 1000 / 100);
     let action =
         "synchronize it with a time server: `timedatectl set-ntp true`, or `chronyc makestep`";
-    if sure <= SKEW_REFUSED_MS {
+    if certain_skew_ms <= SKEW_REFUSED_MS {
         return Finding::warning(Check::Clock, value, message).action(action);
     }
     Finding::bad(Check::Clock, value, message).forceable().action(action)
@@ -43,16 +46,16 @@ mod tests {
     use super::*;
     use crate::checks::Severity;
     use crate::checks::Severity::{Bad, Good, Warning};
-    use crate::checks::scene::{ClockSeen, HostSeen};
+    use crate::checks::cluster_facts::{ClockOffset, HostObservation};
 
     fn severities(ahead_ms: &[i64], error_ms: u64) -> Vec<Severity> {
-        let host = |(number, ahead_ms): (usize, &i64)| HostSeen {
+        let host = |(number, ahead_ms): (usize, &i64)| HostObservation {
             name: format!("s{number}"),
-            clock: Some(ClockSeen { ahead_ms: *ahead_ms, error_ms }),
-            ..HostSeen::default()
+            clock: Some(ClockOffset { ahead_ms: *ahead_ms, error_ms }),
+            ..HostObservation::default()
         };
         let hosts = ahead_ms.iter().enumerate().map(host).collect();
-        let findings = check(&Scene { hosts, ..Scene::default() });
+        let findings = check(&ClusterFacts { hosts, ..ClusterFacts::default() });
         findings.into_iter().map(|finding| finding.severity).collect()
     }
 
@@ -75,16 +78,16 @@ mod tests {
     }
 
     #[test]
-    fn the_time_that_asking_took_is_not_held_against_a_clock() {
+    fn round_trip_time_does_not_count_as_skew() {
         assert_eq!(severities(&[0, 0, 31_000], 1_500), [Good, Good, Warning]);
-        let seen = ClockSeen::new(1_000_500, 1_000_000, 1_000_200);
-        assert_eq!(seen, ClockSeen { ahead_ms: 400, error_ms: 100 });
-        assert_eq!(ClockSeen::new(0, 5_000, 5_000).ahead_ms, -5_000);
+        let seen = ClockOffset::new(1_000_500, 1_000_000, 1_000_200);
+        assert_eq!(seen, ClockOffset { ahead_ms: 400, error_ms: 100 });
+        assert_eq!(ClockOffset::new(0, 5_000, 5_000).ahead_ms, -5_000);
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_its_size() {
-        let found = judge(-31_400, 0);
+    fn message_includes_the_skew() {
+        let found = classify_skew(-31_400, 0);
         assert_eq!(found.value, "-31.4 s");
         assert_eq!(found.message, "its clock is 31.4 s behind the median");
         assert!(found.stops(false) && !found.stops(true));

@@ -74,7 +74,7 @@ pub fn parse(text: &str) -> Counters {
             _ => {}
         }
     }
-    let get = |name: &str| single.get(name).map_or(0, |value| whole(*value));
+    let get = |name: &str| single.get(name).map_or(0, |value| round_to_u64(*value));
     counters.fsync.count = get("etcd_disk_wal_fsync_duration_seconds_count");
     counters.commit.count = get("etcd_disk_backend_commit_duration_seconds_count");
     counters.leader_changes = get("etcd_server_leader_changes_seen_total");
@@ -90,7 +90,7 @@ fn bucket(durations: &mut Durations, labels: &str, value: f64) {
     // The last bucket is unbounded: its count is the total count.
     let Some(bound) = bound.and_then(|(bound, _)| bound.parse::<f64>().ok()) else { return };
     if bound.is_finite() {
-        durations.buckets.push((whole(bound * 1e6), whole(value)));
+        durations.buckets.push((round_to_u64(bound * 1e6), round_to_u64(value)));
     }
 }
 
@@ -100,7 +100,7 @@ fn bucket(durations: &mut Durations, labels: &str, value: f64) {
     clippy::cast_sign_loss,
     reason = "a float-to-integer cast saturates"
 )]
-fn whole(value: f64) -> u64 {
+fn round_to_u64(value: f64) -> u64 {
     value.round() as u64
 }
 

@@ -1,14 +1,15 @@
 //! Checks the data on the servers' disks, the number of servers, and that their settings match.
 
+use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
-use super::scene::{HostSeen, Scene};
-use crate::safety::{Rule, SafetyFinding};
+use crate::safety::{SafetyFinding, SafetyRule};
 use crate::view::{Datastore, DiskView};
 
 /// Runs all checks of this module.
-pub(super) fn check(scene: &Scene) -> Vec<Finding> {
-    let looked_at = scene.servers().filter(|host| host.lost.is_none());
-    let mut findings: Vec<Finding> = looked_at.map(|host| old_data(scene, host)).collect();
+pub(super) fn check(scene: &ClusterFacts) -> Vec<Finding> {
+    let inspected = scene.servers().filter(|host| host.lost.is_none());
+    let mut findings: Vec<Finding> =
+        inspected.map(|host| check_existing_data(scene, host)).collect();
     findings.extend(scene.safety.iter().filter_map(safety));
     let has = |check: Check| findings.iter().any(|found| found.check == check);
     if !has(Check::Servers) {
@@ -25,11 +26,11 @@ pub(super) fn check(scene: &Scene) -> Vec<Finding> {
     findings
 }
 
-fn old_data(scene: &Scene, host: &HostSeen) -> Finding {
+fn check_existing_data(scene: &ClusterFacts, host: &HostObservation) -> Finding {
     let Some(disk) = &host.disk else {
         return Finding::good(Check::Data, "none").on(&host.name);
     };
-    let value = told(disk);
+    let value = describe_data(disk);
     let foreign = scene.ca_hash.as_ref().zip(disk.ca_hash.as_ref());
     let foreign = foreign.is_some_and(|(known, own)| known != own) && !disk.removed;
     if foreign {
@@ -47,7 +48,7 @@ fn old_data(scene: &Scene, host: &HostSeen) -> Finding {
     Finding::good(Check::Data, value).on(&host.name)
 }
 
-fn told(disk: &DiskView) -> String {
+fn describe_data(disk: &DiskView) -> String {
     match disk.datastore {
         Datastore::Sqlite => "SQLite".to_owned(),
         Datastore::Dqlite => "Dqlite".to_owned(),
@@ -60,18 +61,20 @@ fn told(disk: &DiskView) -> String {
 }
 
 /// Converts a bootstrap safety finding. Unreachable hosts are reported by another check.
-fn safety(said: &SafetyFinding) -> Option<Finding> {
-    let name = said.rule.name();
-    let found = match said.rule {
-        Rule::LeftOut => return None,
-        Rule::EvenServers | Rule::SingleServer => {
-            Finding::warning(Check::Servers, name, said.message.clone())
+fn safety(finding: &SafetyFinding) -> Option<Finding> {
+    let name = finding.rule.name();
+    let found = match finding.rule {
+        SafetyRule::LeftOut => return None,
+        SafetyRule::EvenServers | SafetyRule::SingleServer => {
+            Finding::warning(Check::Servers, name, finding.message.clone())
         }
-        Rule::QuorumLost => Finding::bad(Check::Quorum, name, said.message.clone()),
-        Rule::UnknownMember => Finding::warning(Check::Members, name, said.message.clone()),
-        _ => Finding::bad(Check::Data, name, said.message.clone()),
+        SafetyRule::QuorumLost => Finding::bad(Check::Quorum, name, finding.message.clone()),
+        SafetyRule::UnknownMember => {
+            Finding::warning(Check::Members, name, finding.message.clone())
+        }
+        _ => Finding::bad(Check::Data, name, finding.message.clone()),
     };
-    Some(match &said.hint {
+    Some(match &finding.hint {
         Some(hint) => found.action(hint.clone()),
         None => found,
     })
@@ -85,8 +88,13 @@ mod tests {
     use crate::checks::Severity;
     use crate::layout::Role;
 
-    fn server(name: &str, disk: Option<DiskView>) -> HostSeen {
-        HostSeen { name: name.to_owned(), role: Some(Role::Server), disk, ..HostSeen::default() }
+    fn server(name: &str, disk: Option<DiskView>) -> HostObservation {
+        HostObservation {
+            name: name.to_owned(),
+            role: Some(Role::Server),
+            disk,
+            ..HostObservation::default()
+        }
     }
 
     fn disk(cluster: &str, ca: &str) -> DiskView {
@@ -97,12 +105,12 @@ mod tests {
         }
     }
 
-    fn one(scene: &Scene, check: Check) -> Finding {
+    fn one(scene: &ClusterFacts, check: Check) -> Finding {
         super::check(scene).into_iter().find(|found| found.check == check).unwrap()
     }
 
     #[test]
-    fn data_is_told_by_what_it_is() {
+    fn data_is_described_by_its_kind() {
         let removed = DiskView { removed: true, ..disk("c1", "x") };
         let dqlite = DiskView { datastore: Datastore::Dqlite, ..DiskView::default() };
         for (disk, expected) in [
@@ -112,7 +120,7 @@ mod tests {
             (Some(removed), "removed member"),
             (Some(dqlite), "Dqlite"),
         ] {
-            let scene = Scene { hosts: vec![server("s1", disk)], ..Scene::default() };
+            let scene = ClusterFacts { hosts: vec![server("s1", disk)], ..ClusterFacts::default() };
             assert_eq!(one(&scene, Check::Data).value, expected);
         }
     }
@@ -120,7 +128,8 @@ mod tests {
     #[test]
     fn another_clusters_data_is_refused_and_cannot_be_forced() {
         let hosts = vec![server("s1", Some(disk("c1", "aa")))];
-        let mut scene = Scene { hosts, ca_hash: Some("aa".to_owned()), ..Scene::default() };
+        let mut scene =
+            ClusterFacts { hosts, ca_hash: Some("aa".to_owned()), ..ClusterFacts::default() };
         assert_eq!(one(&scene, Check::Data).severity, Severity::Good);
         scene.ca_hash = Some("bb".to_owned());
         let found = one(&scene, Check::Data);
@@ -136,17 +145,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_decided_for_the_cluster_has_its_place() {
+    fn safety_rules_map_to_checks() {
         let finding = |rule| SafetyFinding::new(rule, "words").hint("advice");
         for (rule, expected) in [
-            (Rule::EvenServers, Some((Check::Servers, Severity::Warning))),
-            (Rule::SingleServer, Some((Check::Servers, Severity::Warning))),
-            (Rule::UnknownMember, Some((Check::Members, Severity::Warning))),
-            (Rule::QuorumLost, Some((Check::Quorum, Severity::Bad))),
-            (Rule::TwoClusters, Some((Check::Data, Severity::Bad))),
-            (Rule::UnsupportedData, Some((Check::Data, Severity::Bad))),
-            (Rule::MayHaveData, Some((Check::Data, Severity::Bad))),
-            (Rule::LeftOut, None),
+            (SafetyRule::EvenServers, Some((Check::Servers, Severity::Warning))),
+            (SafetyRule::SingleServer, Some((Check::Servers, Severity::Warning))),
+            (SafetyRule::UnknownMember, Some((Check::Members, Severity::Warning))),
+            (SafetyRule::QuorumLost, Some((Check::Quorum, Severity::Bad))),
+            (SafetyRule::TwoClusters, Some((Check::Data, Severity::Bad))),
+            (SafetyRule::UnsupportedData, Some((Check::Data, Severity::Bad))),
+            (SafetyRule::MayHaveData, Some((Check::Data, Severity::Bad))),
+            (SafetyRule::LeftOut, None),
         ] {
             let found = safety(&finding(rule));
             assert_eq!(found.as_ref().map(|found| (found.check, found.severity)), expected);
@@ -157,7 +166,7 @@ mod tests {
     #[test]
     fn different_settings_are_wrong_input() {
         let hosts = vec![server("s1", None)];
-        let mut scene = Scene { hosts, ..Scene::default() };
+        let mut scene = ClusterFacts { hosts, ..ClusterFacts::default() };
         assert_eq!(one(&scene, Check::Settings).value, "equal");
         scene.differences = vec!["`service-cidr` must be equal on all servers: a on s1".to_owned()];
         let found = one(&scene, Check::Settings);

@@ -1,22 +1,22 @@
 //! Checks one host's disks: free space, writability and speed.
 
+use super::cluster_facts::{HostObservation, SpaceObservation};
 use super::finding::{Check, Finding};
 use super::limits::{
     DISK_FULL_PERCENT, DISK_LEFT_BYTES, DISK_LEFT_PERCENT, FSYNC_GOOD_US, FSYNC_REFUSED_US,
-    STORE_ROOM_BYTES,
+    STORE_HEADROOM_BYTES,
 };
-use super::scene::{HostSeen, SpaceSeen};
 use super::text::{mib, ms, percent, size};
 use crate::protocol::DiskSpeed;
 
 /// Runs all checks of this module.
-pub(super) fn check(host: &HostSeen) -> Vec<Finding> {
-    let mut findings = room(host);
-    findings.extend(host.disk_speed.as_ref().map(|speed| speed_of(host, speed)));
+pub(super) fn check(host: &HostObservation) -> Vec<Finding> {
+    let mut findings = check_space(host);
+    findings.extend(host.disk_speed.as_ref().map(|speed| check_speed(host, speed)));
     findings
 }
 
-fn room(host: &HostSeen) -> Vec<Finding> {
+fn check_space(host: &HostObservation) -> Vec<Finding> {
     let mut findings: Vec<Finding> = Vec::new();
     let mut last = None;
     for space in &host.spaces {
@@ -29,13 +29,13 @@ fn room(host: &HostSeen) -> Vec<Finding> {
     }
     let grows = host.spaces.iter().find(|space| space.grows);
     if let Some(space) = grows.filter(|_| findings.is_empty()) {
-        findings.push(filling(host, space));
+        findings.push(check_data_growth(host, space));
     }
     findings
 }
 
 /// Returns a finding if the path is not writable or lacks space.
-fn shortage(space: &SpaceSeen) -> Option<Finding> {
+fn shortage(space: &SpaceObservation) -> Option<Finding> {
     let path = &space.path;
     if let Some(why) = &space.not_writable {
         let message = format!("{why}; {path} cannot be written");
@@ -53,7 +53,7 @@ fn shortage(space: &SpaceSeen) -> Option<Finding> {
 }
 
 /// Checks the free space where the data directory grows.
-fn filling(host: &HostSeen, space: &SpaceSeen) -> Finding {
+fn check_data_growth(host: &HostObservation, space: &SpaceObservation) -> Finding {
     let left = percent(space.free_bytes, space.total_bytes);
     let value = format!("{} free", size(space.free_bytes));
     let action = format!(
@@ -61,11 +61,12 @@ fn filling(host: &HostSeen, space: &SpaceSeen) -> Finding {
         space.path
     );
     let is_small = space.free_bytes < DISK_LEFT_BYTES;
-    let message = if is_small && left < DISK_FULL_PERCENT && space.free_bytes < STORE_ROOM_BYTES {
+    let message = if is_small && left < DISK_FULL_PERCENT && space.free_bytes < STORE_HEADROOM_BYTES
+    {
         let message = format!("the disk under {} is full: {left}% free", space.path);
         return Finding::bad(Check::Disk, value, message).forceable().action(action);
-    } else if host.is_server() && space.free_bytes < STORE_ROOM_BYTES {
-        format!("{} may grow to {}", space.path, size(STORE_ROOM_BYTES))
+    } else if host.is_server() && space.free_bytes < STORE_HEADROOM_BYTES {
+        format!("{} may grow to {}", space.path, size(STORE_HEADROOM_BYTES))
     } else if is_small && left < DISK_LEFT_PERCENT {
         format!("the disk under {} is filling up: {left}% free", space.path)
     } else {
@@ -74,7 +75,7 @@ fn filling(host: &HostSeen, space: &SpaceSeen) -> Finding {
     Finding::warning(Check::Disk, value, message).action(action)
 }
 
-fn speed_of(host: &HostSeen, speed: &Result<DiskSpeed, String>) -> Finding {
+fn check_speed(host: &HostObservation, speed: &Result<DiskSpeed, String>) -> Finding {
     let speed = match speed {
         Ok(speed) => speed,
         Err(why) => return Finding::unknown(Check::DiskSpeed, why.clone()),
@@ -111,29 +112,29 @@ mod tests {
 
     const GIB: u64 = 1024 * MIB;
 
-    fn space(path: &str, needed_bytes: u64, free_bytes: u64) -> SpaceSeen {
+    fn space(path: &str, needed_bytes: u64, free_bytes: u64) -> SpaceObservation {
         let total_bytes = 100 * GIB;
-        SpaceSeen {
+        SpaceObservation {
             path: path.to_owned(),
             needed_bytes,
             free_bytes,
             total_bytes,
-            ..SpaceSeen::default()
+            ..SpaceObservation::default()
         }
     }
 
-    fn server(spaces: Vec<SpaceSeen>) -> HostSeen {
-        HostSeen {
+    fn server(spaces: Vec<SpaceObservation>) -> HostObservation {
+        HostObservation {
             role: Some(Role::Server),
             data_dir: "/var/lib/k3sup".to_owned(),
             spaces,
-            ..HostSeen::default()
+            ..HostObservation::default()
         }
     }
 
     #[test]
-    fn what_cannot_be_written_is_told_once_for_a_file_system() {
-        let read_only = |path: &str| SpaceSeen {
+    fn unwritable_file_system_is_reported_once() {
+        let read_only = |path: &str| SpaceObservation {
             not_writable: Some("/etc is on a read-only file system".to_owned()),
             ..space(path, 0, 40 * GIB)
         };
@@ -165,9 +166,16 @@ mod tests {
             (Role::Server, GIB, 100 * GIB, Severity::Bad),
             (Role::Agent, GIB, 100 * GIB, Severity::Bad),
         ] {
-            let seen =
-                SpaceSeen { grows: true, total_bytes: total, ..space("/var/lib/k3sup", 0, free) };
-            let host = HostSeen { role: Some(role), spaces: vec![seen], ..HostSeen::default() };
+            let seen = SpaceObservation {
+                grows: true,
+                total_bytes: total,
+                ..space("/var/lib/k3sup", 0, free)
+            };
+            let host = HostObservation {
+                role: Some(role),
+                spaces: vec![seen],
+                ..HostObservation::default()
+            };
             let findings = check(&host);
             assert_eq!(findings.len(), 1);
             assert_eq!(findings[0].severity, expected, "{role:?} {}", findings[0].message);

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
-use super::scene::{HostSeen, Scene};
 
 /// Returns one finding for each value that a host shares, or a passing finding if it shares none.
-pub(super) fn check(scene: &Scene) -> Vec<Finding> {
-    let address = |host: &HostSeen| host.node_ip.clone();
-    let machine = |host: &HostSeen| host.facts.as_ref().map(|facts| facts.machine_id.clone());
-    let hostname = |host: &HostSeen| host.facts.as_ref().map(|facts| facts.hostname.clone());
+pub(super) fn check(scene: &ClusterFacts) -> Vec<Finding> {
+    let address = |host: &HostObservation| host.node_ip.clone();
+    let machine =
+        |host: &HostObservation| host.facts.as_ref().map(|facts| facts.machine_id.clone());
+    let hostname = |host: &HostObservation| host.facts.as_ref().map(|facts| facts.hostname.clone());
     let mut findings = shared(scene, &address, |value, others| {
         let message = format!("its address {value} is also used by {others}");
         Finding::bad(Check::Identity, value, message).forceable().action(
@@ -40,13 +41,13 @@ pub(super) fn check(scene: &Scene) -> Vec<Finding> {
 
 /// Returns a finding for each host that shares a value with another host. Empty values are ignored.
 fn shared(
-    scene: &Scene,
-    what: &dyn Fn(&HostSeen) -> Option<String>,
-    say: impl Fn(&str, &str) -> Finding,
+    scene: &ClusterFacts,
+    value_of: &dyn Fn(&HostObservation) -> Option<String>,
+    make_finding: impl Fn(&str, &str) -> Finding,
 ) -> Vec<Finding> {
     let mut owners: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for host in &scene.hosts {
-        if let Some(value) = what(host).filter(|value| !value.is_empty()) {
+        if let Some(value) = value_of(host).filter(|value| !value.is_empty()) {
             owners.entry(value).or_default().push(&host.name);
         }
     }
@@ -54,7 +55,7 @@ fn shared(
     for (value, names) in owners.iter().filter(|(_, names)| names.len() > 1) {
         for name in names {
             let others: Vec<&str> = names.iter().filter(|other| *other != name).copied().collect();
-            findings.push(say(value, &others.join(", ")).on(name));
+            findings.push(make_finding(value, &others.join(", ")).on(name));
         }
     }
     findings
@@ -66,8 +67,8 @@ mod tests {
     use crate::checks::Severity;
     use crate::protocol::Facts;
 
-    fn host(name: &str, hostname: &str, machine_id: &str, address: &str) -> HostSeen {
-        HostSeen {
+    fn host(name: &str, hostname: &str, machine_id: &str, address: &str) -> HostObservation {
+        HostObservation {
             name: name.to_owned(),
             node_ip: Some(address.to_owned()),
             facts: Some(Facts {
@@ -75,26 +76,27 @@ mod tests {
                 machine_id: machine_id.to_owned(),
                 ..Facts::default()
             }),
-            ..HostSeen::default()
+            ..HostObservation::default()
         }
     }
 
-    fn told(hosts: Vec<HostSeen>) -> Vec<(String, Severity, String)> {
-        let findings = check(&Scene { hosts, ..Scene::default() });
-        let told = |found: Finding| (found.host.unwrap(), found.severity, found.message);
-        findings.into_iter().map(told).collect()
+    fn summarize(hosts: Vec<HostObservation>) -> Vec<(String, Severity, String)> {
+        let findings = check(&ClusterFacts { hosts, ..ClusterFacts::default() });
+        let summarize = |found: Finding| (found.host.unwrap(), found.severity, found.message);
+        findings.into_iter().map(summarize).collect()
     }
 
     #[test]
-    fn machines_of_their_own_are_fine_also_without_an_id() {
-        let found = told(vec![host("s1", "a", "", "10.0.0.1"), host("s2", "b", "", "10.0.0.2")]);
+    fn unique_machines_pass_even_without_an_id() {
+        let found =
+            summarize(vec![host("s1", "a", "", "10.0.0.1"), host("s2", "b", "", "10.0.0.2")]);
         assert!(found.iter().all(|(_, severity, _)| *severity == Severity::Good), "{found:?}");
         assert_eq!(found.len(), 2);
     }
 
     #[test]
-    fn what_is_shared_is_named_on_all_who_share_it() {
-        let found = told(vec![
+    fn shared_values_are_reported_on_every_affected_host() {
+        let found = summarize(vec![
             host("s1", "a", "id000001", "10.0.0.1"),
             host("s2", "a", "id000001", "10.0.0.1"),
             host("s3", "c", "id3", "10.0.0.3"),

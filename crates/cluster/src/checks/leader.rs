@@ -2,27 +2,27 @@
 
 use k3sup_rs_core::quorum::quorum;
 
+use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::counters::Counters;
 use super::finding::{Check, Finding, Severity};
 use super::limits::{
     COMMIT_GOOD_US, FSYNC_GOOD_US, FSYNC_REFUSED_US, LEADER_CHANGES_BAD,
     LEADER_CHANGES_WARNED_PER_HOUR, LEADER_WINDOW_S,
 };
-use super::scene::{HostSeen, Scene};
 use super::store::best_view;
-use super::symptoms::{SLOWING, Symptoms};
+use super::symptoms::{SLOWDOWN_CAUSES, Symptoms};
 use super::text::{ms, time};
 
 /// Checks the disk latency of running members, using their own metrics.
-pub(super) fn disks(scene: &Scene) -> Vec<Finding> {
-    let of = |host: &HostSeen| {
+pub(super) fn disks(scene: &ClusterFacts) -> Vec<Finding> {
+    let of = |host: &HostObservation| {
         let counters = host.counters.as_ref()?;
-        slow_log(host, counters).map(|found| found.on(&host.name))
+        check_write_latency(host, counters).map(|found| found.on(&host.name))
     };
     scene.servers().filter_map(of).collect()
 }
 
-fn slow_log(host: &HostSeen, counters: &Counters) -> Option<Finding> {
+fn check_write_latency(host: &HostObservation, counters: &Counters) -> Option<Finding> {
     let fsync = counters.fsync.p99_us().filter(|p99| *p99 > FSYNC_GOOD_US);
     let commit = counters.commit.p99_us().filter(|p99| *p99 > COMMIT_GOOD_US);
     let (what, p99_us, good_us) = match (fsync, commit) {
@@ -45,7 +45,7 @@ fn slow_log(host: &HostSeen, counters: &Counters) -> Option<Finding> {
 }
 
 /// Checks that there is a leader and that it is stable.
-pub(super) fn check(scene: &Scene, symptoms: &Symptoms<'_>) -> Vec<Finding> {
+pub(super) fn check(scene: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(missing(scene, symptoms));
     findings.extend(changes(scene, symptoms));
@@ -53,7 +53,7 @@ pub(super) fn check(scene: &Scene, symptoms: &Symptoms<'_>) -> Vec<Finding> {
 }
 
 /// Detects a healthy majority that has no leader.
-fn missing(scene: &Scene, symptoms: &Symptoms<'_>) -> Option<Finding> {
+fn missing(scene: &ClusterFacts, symptoms: &Symptoms<'_>) -> Option<Finding> {
     let view = best_view(scene).filter(|view| view.leader_id.is_none())?;
     let voters = view.members.iter().filter(|member| member.voter);
     let healthy = voters.clone().filter(|member| member.healthy).count();
@@ -65,9 +65,9 @@ fn missing(scene: &Scene, symptoms: &Symptoms<'_>) -> Option<Finding> {
     Some(Finding::bad(Check::Leader, "none", message).action(logs(scene)))
 }
 
-fn changes(scene: &Scene, symptoms: &Symptoms<'_>) -> Option<Finding> {
+fn changes(scene: &ClusterFacts, symptoms: &Symptoms<'_>) -> Option<Finding> {
     // The first leader that a member sees does not count as a change.
-    let seen = |host: &HostSeen| {
+    let seen = |host: &HostObservation| {
         let counters = host.counters.as_ref().filter(|counters| counters.started_unix_s > 0)?;
         let up_s = scene.now_unix_s.saturating_sub(counters.started_unix_s).max(1);
         Some((counters.leader_changes.saturating_sub(1), up_s))
@@ -99,13 +99,13 @@ fn rate(count: u64, up_s: u64) -> Severity {
 }
 
 /// Describes the observable reasons for servers to miss heartbeats.
-fn causes(scene: &Scene, symptoms: &Symptoms<'_>) -> String {
-    let of = |host: &HostSeen| {
-        let cause = symptoms.of(&host.name, SLOWING);
+fn causes(scene: &ClusterFacts, symptoms: &Symptoms<'_>) -> String {
+    let of = |host: &HostObservation| {
+        let cause = symptoms.causes_on(&host.name, SLOWDOWN_CAUSES);
         cause.map(|cause| format!("{}: {cause}", host.name))
     };
     let mut causes: Vec<String> = scene.servers().filter_map(of).collect();
-    let restarted = |host: &HostSeen| {
+    let restarted = |host: &HostObservation| {
         let counters = host.counters.as_ref().filter(|counters| counters.started_unix_s > 0)?;
         let up_s = scene.now_unix_s.saturating_sub(counters.started_unix_s);
         (up_s < LEADER_WINDOW_S)
@@ -118,7 +118,7 @@ fn causes(scene: &Scene, symptoms: &Symptoms<'_>) -> String {
     format!("likely because of {}", causes.join("; "))
 }
 
-fn logs(scene: &Scene) -> String {
+fn logs(scene: &ClusterFacts) -> String {
     let service =
         scene.servers().map(|host| host.service_name.as_str()).find(|name| !name.is_empty());
     format!(
@@ -136,26 +136,26 @@ mod tests {
 
     const NOW: u64 = 1_800_000_000;
 
-    fn server(name: &str, changes: u64, up_s: u64) -> HostSeen {
+    fn server(name: &str, changes: u64, up_s: u64) -> HostObservation {
         let counters = Counters {
             leader_changes: changes + 1,
             started_unix_s: NOW - up_s,
             ..Counters::default()
         };
-        HostSeen {
+        HostObservation {
             name: name.to_owned(),
             role: Some(Role::Server),
             counters: Some(counters),
-            ..HostSeen::default()
+            ..HostObservation::default()
         }
     }
 
-    fn scene(hosts: Vec<HostSeen>) -> Scene {
-        Scene { hosts, now_unix_s: NOW, ..Scene::default() }
+    fn scene(hosts: Vec<HostObservation>) -> ClusterFacts {
+        ClusterFacts { hosts, now_unix_s: NOW, ..ClusterFacts::default() }
     }
 
     #[test]
-    fn how_often_the_leader_changed_is_judged_by_the_time() {
+    fn leader_changes_are_rated_by_uptime() {
         for (changes, up_s, expected) in [
             (0, 60, Severity::Good),
             (2, 60, Severity::Good),
@@ -190,13 +190,16 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_without_a_leader_is_bad_and_a_lost_quorum_is_anothers_business() {
+    fn leaderless_majority_is_bad_and_lost_quorum_is_not_reported_here() {
         let of = |healthy: [bool; 3]| {
             let member = |healthy| MemberView { voter: true, healthy, ..MemberView::default() };
             let view =
                 ClusterView { members: healthy.map(member).to_vec(), ..ClusterView::default() };
-            let host =
-                HostSeen { role: Some(Role::Server), view: Some(view), ..HostSeen::default() };
+            let host = HostObservation {
+                role: Some(Role::Server),
+                view: Some(view),
+                ..HostObservation::default()
+            };
             check(&scene(vec![host]), &Symptoms(&[]))
         };
         assert_eq!(of([true, true, false])[0].value, "none");
@@ -204,11 +207,11 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_log_is_known_by_its_own_counters() {
+    fn slow_log_is_detected_from_metrics() {
         let of = |family: &str, under: &str, count: u64| {
             let text =
                 format!("{family}_bucket{{le=\"{under}\"}} {count}\n{family}_count {count}\n");
-            let host = HostSeen { counters: Some(parse(&text)), ..server("s1", 0, 60) };
+            let host = HostObservation { counters: Some(parse(&text)), ..server("s1", 0, 60) };
             disks(&scene(vec![host])).first().map(|found| found.severity)
         };
         let (fsync, commit) =

@@ -28,7 +28,7 @@ pub(super) const MEMORY_LEFT_BYTES: u64 = 100 * MIB;
 
 /// The free space that a server needs for its store to grow to the quota, in bytes (etcd's default
 /// quota).
-pub(super) const STORE_ROOM_BYTES: u64 = k3sup_rs_core::limits::QUOTA_BYTES_DEFAULT;
+pub(super) const STORE_HEADROOM_BYTES: u64 = k3sup_rs_core::limits::QUOTA_BYTES_DEFAULT;
 
 /// The percentage of free space below which a disk is filling up (the kubelet's default threshold).
 pub(super) const DISK_LEFT_PERCENT: u64 = 10;

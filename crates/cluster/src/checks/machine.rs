@@ -1,11 +1,11 @@
 //! Checks one host's operating system, CPUs, memory, ports and default route.
 
 use super::boot::{MEMORY_CONTROL_GROUP, is_raspberry_pi};
+use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
 use super::limits::{
     AGENT_MEMORY_BYTES, LOAD_PER_CPU_MILLI, MEMORY_LEFT_BYTES, SERVER_CPUS, SERVER_MEMORY_BYTES,
 };
-use super::scene::{HostSeen, Scene};
 use super::text::size;
 use crate::layout::{Distribution, Role};
 use crate::protocol::Facts;
@@ -15,7 +15,7 @@ use crate::rolling::skew::Version;
 const ARCHITECTURES: [&str; 2] = ["x86_64", "aarch64"];
 
 /// Runs all checks of this module.
-pub(super) fn check(scene: &Scene, host: &HostSeen) -> Vec<Finding> {
+pub(super) fn check(scene: &ClusterFacts, host: &HostObservation) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(facts) = &host.facts {
         findings.push(system(facts));
@@ -45,7 +45,7 @@ fn system(facts: &Facts) -> Finding {
     Finding::good(Check::System, value)
 }
 
-fn processors(host: &HostSeen, facts: &Facts) -> Finding {
+fn processors(host: &HostObservation, facts: &Facts) -> Finding {
     let load = host.vitals.map(|vitals| vitals.load_milli);
     let value = match load {
         Some(load) => format!("{}, load {}.{}", facts.cpus, load / 1000, load % 1000 / 100),
@@ -66,20 +66,20 @@ fn processors(host: &HostSeen, facts: &Facts) -> Finding {
 }
 
 /// Returns whether the load exceeds what the host's CPUs can handle.
-pub(super) fn is_overloaded(host: &HostSeen) -> bool {
+pub(super) fn is_overloaded(host: &HostObservation) -> bool {
     let (Some(facts), Some(vitals)) = (&host.facts, host.vitals) else { return false };
     vitals.load_milli > LOAD_PER_CPU_MILLI * u64::from(facts.cpus.max(1))
 }
 
-fn memory(host: &HostSeen, facts: &Facts) -> Finding {
+fn memory(host: &HostObservation, facts: &Facts) -> Finding {
     let left = host.vitals.map(|vitals| vitals.memory_available_bytes);
     let value = size(facts.memory_bytes);
-    let (wanted, said) = match host.role {
+    let (required_bytes, requirement) = match host.role {
         Some(Role::Server) => (SERVER_MEMORY_BYTES, "a server needs 2 GiB"),
         _ => (AGENT_MEMORY_BYTES, "an agent needs 512 MiB"),
     };
-    if facts.memory_bytes < wanted {
-        let message = format!("{said} of memory, but this host has {value}");
+    if facts.memory_bytes < required_bytes {
+        let message = format!("{requirement} of memory, but this host has {value}");
         return Finding::warning(Check::Memory, value, message)
             .action("give the machine more memory");
     }
@@ -92,7 +92,7 @@ fn memory(host: &HostSeen, facts: &Facts) -> Finding {
 }
 
 /// Checks the cgroups. Only real K3s runs kubelets, so the built-in node and lab hosts are skipped.
-fn control_groups(scene: &Scene, host: &HostSeen, facts: &Facts) -> Option<Finding> {
+fn control_groups(scene: &ClusterFacts, host: &HostObservation, facts: &Facts) -> Option<Finding> {
     let found = facts.cgroups.filter(|_| scene.distribution == Distribution::K3s)?;
     if host.is_lab() {
         return None;
@@ -114,8 +114,8 @@ fn control_groups(scene: &Scene, host: &HostSeen, facts: &Facts) -> Option<Findi
     // A new host gets the cluster's version. The warning comes one minor version before it matters.
     let newest = || scene.hosts.iter().filter_map(|host| host.k3s_version).max();
     let version = host.k3s_version.or_else(newest);
-    let is_far_off = version.is_some() && version < Version::parse("1.34.0");
-    if found.version == 1 && !is_far_off {
+    let is_old_version = version.is_some() && version < Version::parse("1.34.0");
+    if found.version == 1 && !is_old_version {
         let message = "it uses cgroup v1, on which Kubernetes 1.35 and later does not start";
         return Some(Finding::warning(Check::ControlGroups, value, message).action(
             "boot it with `systemd.unified_cgroup_hierarchy=1` on the kernel command \
@@ -125,7 +125,7 @@ fn control_groups(scene: &Scene, host: &HostSeen, facts: &Facts) -> Option<Findi
     Some(Finding::good(Check::ControlGroups, value))
 }
 
-fn route(scene: &Scene, facts: &Facts) -> Finding {
+fn route(scene: &ClusterFacts, facts: &Facts) -> Finding {
     if facts.default_address.is_some() {
         let interface = facts.default_interface.as_deref().unwrap_or("yes");
         return Finding::good(Check::Route, interface);
@@ -140,7 +140,7 @@ fn route(scene: &Scene, facts: &Facts) -> Finding {
     }
 }
 
-fn ports(host: &HostSeen) -> Vec<Finding> {
+fn ports(host: &HostObservation) -> Vec<Finding> {
     let Some(ports) = &host.ports else { return Vec::new() };
     let mut findings: Vec<Finding> = Vec::new();
     for seen in ports {
@@ -166,11 +166,11 @@ fn ports(host: &HostSeen) -> Vec<Finding> {
 mod tests {
     use super::*;
     use crate::checks::Severity;
+    use crate::checks::cluster_facts::PortObservation;
     use crate::checks::limits::MIB;
-    use crate::checks::scene::PortSeen;
     use crate::protocol::{Cgroups, Vitals};
 
-    fn host() -> HostSeen {
+    fn host() -> HostObservation {
         let facts = Facts {
             os_id: "debian".to_owned(),
             os_version: "12".to_owned(),
@@ -182,33 +182,41 @@ mod tests {
             default_interface: Some("eth0".to_owned()),
             ..Facts::default()
         };
-        HostSeen { role: Some(Role::Server), facts: Some(facts), ..HostSeen::default() }
+        HostObservation {
+            role: Some(Role::Server),
+            facts: Some(facts),
+            ..HostObservation::default()
+        }
     }
 
-    fn with(change: impl FnOnce(&mut Facts)) -> HostSeen {
+    fn with(change: impl FnOnce(&mut Facts)) -> HostObservation {
         let mut host = host();
         change(host.facts.as_mut().unwrap());
         host
     }
 
     /// Returns the severity, value and message of the finding for one check.
-    fn of(scene: &Scene, host: &HostSeen, wanted: Check) -> (Severity, String, String) {
+    fn finding_for(
+        scene: &ClusterFacts,
+        host: &HostObservation,
+        wanted: Check,
+    ) -> (Severity, String, String) {
         let found = check(scene, host).into_iter().find(|finding| finding.check == wanted).unwrap();
         (found.severity, found.value, found.message)
     }
 
     #[test]
-    fn a_fine_machine_has_nothing_but_good_news() {
-        let findings = check(&Scene::default(), &host());
+    fn healthy_machine_passes_all_checks() {
+        let findings = check(&ClusterFacts::default(), &host());
         assert!(findings.iter().all(|finding| finding.severity == Severity::Good), "{findings:?}");
         let values: Vec<&str> = findings.iter().map(|finding| finding.value.as_str()).collect();
         assert_eq!(values, ["debian 12 x86_64", "2", "2.0 GiB", "eth0"]);
     }
 
     #[test]
-    fn machines_are_judged_by_what_their_role_wants() {
-        let scene = Scene::default();
-        let severity = |host: &HostSeen, check| of(&scene, host, check).0;
+    fn requirements_depend_on_the_role() {
+        let scene = ClusterFacts::default();
+        let severity = |host: &HostObservation, check| finding_for(&scene, host, check).0;
         for (host, check, expected) in [
             (with(|facts| facts.cpus = 1), Check::Processors, Severity::Warning),
             (with(|facts| facts.memory_bytes = 1799 * MIB), Check::Memory, Severity::Warning),
@@ -236,9 +244,9 @@ mod tests {
         agent.role = Some(Role::Agent);
         assert_eq!(severity(&agent, Check::Processors), Severity::Good);
         assert_eq!(severity(&agent, Check::Memory), Severity::Good);
-        let k3s = Scene { distribution: Distribution::K3s, ..Scene::default() };
+        let k3s = ClusterFacts { distribution: Distribution::K3s, ..ClusterFacts::default() };
         let unrouted = with(|facts| facts.default_address = None);
-        assert_eq!(of(&k3s, &unrouted, Check::Route).0, Severity::Bad);
+        assert_eq!(finding_for(&k3s, &unrouted, Check::Route).0, Severity::Bad);
     }
 
     #[test]
@@ -249,7 +257,7 @@ mod tests {
                 model.clone_into(&mut facts.model);
             })
         };
-        let k3s = Scene { distribution: Distribution::K3s, ..Scene::default() };
+        let k3s = ClusterFacts { distribution: Distribution::K3s, ..ClusterFacts::default() };
         let pi = "Raspberry Pi 4 Model B Rev 1.2";
         let off = with(2, false, pi);
         let found = check(&k3s, &off);
@@ -259,39 +267,44 @@ mod tests {
         let other = check(&k3s, &with(2, false, ""));
         let other = other.iter().find(|found| found.check == Check::ControlGroups).unwrap();
         assert!(!other.fixable, "its boot loader is not known: {other:?}");
-        let severity = |host: &HostSeen| of(&k3s, host, Check::ControlGroups).0;
+        let severity = |host: &HostObservation| finding_for(&k3s, host, Check::ControlGroups).0;
         assert_eq!(severity(&with(2, true, pi)), Severity::Good);
         assert_eq!(severity(&with(1, true, "")), Severity::Warning);
-        let own = check(&Scene::default(), &off);
+        let own = check(&ClusterFacts::default(), &off);
         assert!(own.iter().all(|found| found.check != Check::ControlGroups), "no kubelets there");
     }
 
     #[test]
-    fn load_and_memory_that_is_gone_are_pointed_out() {
+    fn high_load_and_low_memory_are_reported() {
         let mut host = host();
         let vitals = |load_milli, memory_available_bytes| {
             Some(Vitals { load_milli, memory_available_bytes, ..Vitals::default() })
         };
         host.vitals = vitals(4000, 1024 * MIB);
-        assert_eq!(of(&Scene::default(), &host, Check::Processors).0, Severity::Good);
+        assert_eq!(
+            finding_for(&ClusterFacts::default(), &host, Check::Processors).0,
+            Severity::Good
+        );
         host.vitals = vitals(4100, 99 * MIB);
-        let found = of(&Scene::default(), &host, Check::Processors);
+        let found = finding_for(&ClusterFacts::default(), &host, Check::Processors);
         assert_eq!(found.1, "2, load 4.1");
         assert_eq!(found.0, Severity::Warning);
-        let found = of(&Scene::default(), &host, Check::Memory);
+        let found = finding_for(&ClusterFacts::default(), &host, Check::Memory);
         assert_eq!(found.2, "only 99 MiB of memory are left");
     }
 
     #[test]
     fn a_taken_port_is_named_once() {
         let mut host = host();
-        let seen =
-            |port, taken_by: Option<&str>| PortSeen { port, taken_by: taken_by.map(Into::into) };
+        let seen = |port, taken_by: Option<&str>| PortObservation {
+            port,
+            taken_by: taken_by.map(Into::into),
+        };
         host.ports = Some(vec![seen(2379, None), seen(2379, None), seen(2380, None)]);
-        assert_eq!(of(&Scene::default(), &host, Check::Ports).1, "2 free");
+        assert_eq!(finding_for(&ClusterFacts::default(), &host, Check::Ports).1, "2 free");
         let nginx = Some("nginx (pid 8)");
         host.ports = Some(vec![seen(2379, nginx), seen(2379, nginx), seen(2380, None)]);
-        let found = check(&Scene::default(), &host);
+        let found = check(&ClusterFacts::default(), &host);
         let found: Vec<&Finding> =
             found.iter().filter(|found| found.check == Check::Ports).collect();
         assert_eq!(found.len(), 1);
@@ -304,8 +317,8 @@ mod tests {
         let severity = |version: &str| {
             let v1 = Some(Cgroups { version: 1, memory: true });
             let k3s_version = Version::parse(version);
-            let host = HostSeen { k3s_version, ..with(|facts| facts.cgroups = v1) };
-            let scene = Scene { distribution: Distribution::K3s, ..Scene::default() };
+            let host = HostObservation { k3s_version, ..with(|facts| facts.cgroups = v1) };
+            let scene = ClusterFacts { distribution: Distribution::K3s, ..ClusterFacts::default() };
             control_groups(&scene, &host, host.facts.as_ref().unwrap()).unwrap().severity
         };
         assert_eq!(severity("v1.21.3+k3s1"), Severity::Good);

@@ -6,6 +6,7 @@
 pub mod boot;
 mod certificates;
 mod clock;
+mod cluster_facts;
 pub mod counters;
 mod data;
 mod disks;
@@ -16,25 +17,26 @@ mod limits;
 mod machine;
 mod network;
 mod nodes;
-mod scene;
 mod snapshots;
 mod store;
 mod symptoms;
 mod text;
 
+pub use cluster_facts::{
+    ClockOffset, ClusterFacts, HostObservation, PortObservation, ProbeObservation, SpaceObservation,
+};
 pub use finding::{Check, Finding, Severity, exit_code, refusal};
-pub use network::{Need, Wiring};
-pub use scene::{ClockSeen, HostSeen, PortSeen, ProbeSeen, Scene, SpaceSeen};
+pub use network::{NetworkTopology, RequiredPort};
 
 /// Returns the problems that prevent a cluster from working, now or later.
-pub fn preflight(scene: &Scene) -> Vec<Finding> {
+pub fn preflight(scene: &ClusterFacts) -> Vec<Finding> {
     let mut findings = common(scene);
     findings.extend(data::check(scene));
     sorted(scene, findings)
 }
 
 /// Returns the problems of a running cluster, with their likely causes.
-pub fn doctor(scene: &Scene) -> Vec<Finding> {
+pub fn doctor(scene: &ClusterFacts) -> Vec<Finding> {
     let mut findings = common(scene);
     findings.extend(data::check(scene));
     findings.extend(certificates::check(scene));
@@ -52,11 +54,11 @@ pub fn doctor(scene: &Scene) -> Vec<Finding> {
 }
 
 /// Runs the checks shared by `preflight` and `doctor`.
-fn common(scene: &Scene) -> Vec<Finding> {
+fn common(scene: &ClusterFacts) -> Vec<Finding> {
     let mut findings = Vec::new();
     for host in &scene.hosts {
         if let Some(why) = &host.lost {
-            findings.push(lost(scene, host, why).on(&host.name));
+            findings.push(unreachable_finding(scene, host, why).on(&host.name));
             continue;
         }
         let own = [machine::check(scene, host), disks::check(host), network::check(host)];
@@ -68,24 +70,24 @@ fn common(scene: &Scene) -> Vec<Finding> {
     findings
 }
 
-fn lost(scene: &Scene, host: &HostSeen, why: &str) -> Finding {
+fn unreachable_finding(scene: &ClusterFacts, host: &HostObservation, why: &str) -> Finding {
     Finding::bad(Check::Reach, "no", format!("it cannot be reached: {why}"))
-        .action(reach(scene, host))
+        .action(unreachable_host_action(scene, host))
 }
 
 /// Returns the recommended action for an unreachable host.
-fn reach(scene: &Scene, host: &HostSeen) -> String {
+fn unreachable_host_action(scene: &ClusterFacts, host: &HostObservation) -> String {
     host.lost_hint.clone().unwrap_or_else(|| {
         format!("start the machine, or fix the connection to it; then {}", scene.command("up"))
     })
 }
 
 /// Sorts findings by host in inventory order, with cluster-wide findings first, and then by check.
-fn sorted(scene: &Scene, mut findings: Vec<Finding>) -> Vec<Finding> {
-    let place = |found: &Finding| {
+fn sorted(scene: &ClusterFacts, mut findings: Vec<Finding>) -> Vec<Finding> {
+    let host_index = |found: &Finding| {
         let name = found.host.as_ref()?;
         scene.hosts.iter().position(|host| host.name == *name)
     };
-    findings.sort_by_key(|found| (place(found), found.check));
+    findings.sort_by_key(|found| (host_index(found), found.check));
     findings
 }

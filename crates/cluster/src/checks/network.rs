@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use k3sup_rs_core::limits::{CLIENT_PORT, KUBELET_PORT, PEER_PORT, VXLAN_PORT};
 
+use super::cluster_facts::{HostObservation, ProbeObservation};
 use super::finding::{Check, Finding};
 use super::limits::RTT_WARNED_US;
-use super::scene::{HostSeen, ProbeSeen};
 use super::text::ms;
 use crate::layout::{Distribution, Role};
-use crate::protocol::Reached;
+use crate::protocol::ProbeOutcome;
 
 /// A port that other hosts must be able to reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Need {
+pub struct RequiredPort {
     /// The port.
     pub port: u16,
     /// Whether the port is UDP rather than TCP.
@@ -22,17 +22,17 @@ pub struct Need {
 
 /// The cluster properties that determine the required ports.
 #[derive(Clone, Copy, Debug)]
-pub struct Wiring {
+pub struct NetworkTopology {
     /// The distribution that is provisioned.
     pub distribution: Distribution,
     /// Whether the cluster uses an external datastore.
     pub external: bool,
 }
 
-impl Wiring {
+impl NetworkTopology {
     /// Returns the ports that a host with role `from` must reach on a host with role `to`, whose
     /// supervisor port is `supervisor`. See "Networking" in the K3s requirements.
-    pub fn needs(self, from: Role, to: Role, supervisor: u16) -> Vec<Need> {
+    pub fn needs(self, from: Role, to: Role, supervisor: u16) -> Vec<RequiredPort> {
         let mut ports = Vec::new();
         if to == Role::Server {
             ports.push((supervisor, false));
@@ -51,16 +51,16 @@ impl Wiring {
                 ports.push((KUBELET_PORT, false));
             }
         }
-        ports.into_iter().map(|(port, udp)| Need { port, udp }).collect()
+        ports.into_iter().map(|(port, udp)| RequiredPort { port, udp }).collect()
     }
 }
 
 /// Checks the network from the point of view of `host`.
-pub(super) fn check(host: &HostSeen) -> Vec<Finding> {
+pub(super) fn check(host: &HostObservation) -> Vec<Finding> {
     if host.probes.is_empty() {
         return Vec::new();
     }
-    let mut findings = unreached(host);
+    let mut findings = failed_probe_findings(host);
     if findings.is_empty() {
         let count = host.probes.len();
         let tried = host.probes.iter().filter(|probe| !is_unknown(probe)).count();
@@ -71,13 +71,13 @@ pub(super) fn check(host: &HostSeen) -> Vec<Finding> {
 }
 
 /// Returns whether the probe could not be attempted, which says nothing about the network.
-fn is_unknown(probe: &ProbeSeen) -> bool {
-    matches!(probe.reached, Reached::Failed(_)) && probe.udp
+fn is_unknown(probe: &ProbeObservation) -> bool {
+    matches!(probe.reached, ProbeOutcome::Failed(_)) && probe.udp
 }
 
 /// Returns one finding for each target host and kind of failure, listing the ports.
-fn unreached(host: &HostSeen) -> Vec<Finding> {
-    let mut failed: BTreeMap<(&str, String), Vec<&ProbeSeen>> = BTreeMap::new();
+fn failed_probe_findings(host: &HostObservation) -> Vec<Finding> {
+    let mut failed: BTreeMap<(&str, String), Vec<&ProbeObservation>> = BTreeMap::new();
     for probe in &host.probes {
         if let Some(how) = failure(probe) {
             failed.entry((&probe.to, how)).or_default().push(probe);
@@ -85,7 +85,7 @@ fn unreached(host: &HostSeen) -> Vec<Finding> {
     }
     let reached = host.probes.iter().filter(|probe| failure(probe).is_none()).count();
     let value = format!("{reached}/{}", host.probes.len());
-    let finding = |((to, how), probes): (&(&str, String), &Vec<&ProbeSeen>)| {
+    let finding = |((to, how), probes): (&(&str, String), &Vec<&ProbeObservation>)| {
         let ports: Vec<String> = probes.iter().map(|probe| port(probe)).collect();
         let address = probes.first().map(|probe| probe.address.as_str()).unwrap_or_default();
         let message =
@@ -101,32 +101,32 @@ fn unreached(host: &HostSeen) -> Vec<Finding> {
     failed.iter().map(finding).collect()
 }
 
-fn port(probe: &ProbeSeen) -> String {
+fn port(probe: &ProbeObservation) -> String {
     if probe.udp { format!("{}/udp", probe.port) } else { probe.port.to_string() }
 }
 
-fn failure(probe: &ProbeSeen) -> Option<String> {
+fn failure(probe: &ProbeObservation) -> Option<String> {
     match &probe.reached {
-        Reached::Yes { .. } => None,
-        Reached::Refused => Some(
+        ProbeOutcome::Yes { .. } => None,
+        ProbeOutcome::Refused => Some(
             "the connection is refused although the port is listening: something rejects it"
                 .to_owned(),
         ),
-        Reached::Stranger => Some(
+        ProbeOutcome::Stranger => Some(
             "an unexpected peer responds: another machine with the same address, or a proxy"
                 .to_owned(),
         ),
-        Reached::TimedOut => Some("no response: packets are being dropped".to_owned()),
-        Reached::Failed(_) if is_unknown(probe) => None,
-        Reached::Failed(why) => Some(why.clone()),
+        ProbeOutcome::TimedOut => Some("no response: packets are being dropped".to_owned()),
+        ProbeOutcome::Failed(_) if is_unknown(probe) => None,
+        ProbeOutcome::Failed(why) => Some(why.clone()),
     }
 }
 
 /// Takes the shortest TCP round trip to each other host, and returns the longest of those.
-pub(super) fn longest_rtt_us(host: &HostSeen) -> Option<(&str, u64)> {
+pub(super) fn longest_rtt_us(host: &HostObservation) -> Option<(&str, u64)> {
     let mut shortest: BTreeMap<&str, u64> = BTreeMap::new();
     for probe in host.probes.iter().filter(|probe| !probe.udp) {
-        if let Reached::Yes { rtt_us } = probe.reached {
+        if let ProbeOutcome::Yes { rtt_us } = probe.reached {
             let best = shortest.entry(&probe.to).or_insert(rtt_us);
             *best = rtt_us.min(*best);
         }
@@ -134,7 +134,7 @@ pub(super) fn longest_rtt_us(host: &HostSeen) -> Option<(&str, u64)> {
     shortest.into_iter().max_by_key(|(_, rtt)| *rtt)
 }
 
-fn round_trips(host: &HostSeen) -> Option<Finding> {
+fn round_trips(host: &HostObservation) -> Option<Finding> {
     let (to, rtt_us) = longest_rtt_us(host).filter(|_| host.is_server())?;
     let value = ms(rtt_us);
     if rtt_us <= RTT_WARNED_US {

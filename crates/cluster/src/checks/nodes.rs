@@ -1,40 +1,44 @@
 //! Checks whether each host's node is running and ready, and if not, why.
 
+use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
-use super::scene::{HostSeen, Scene};
-use super::symptoms::{STOPPING, Symptoms, because};
+use super::symptoms::{OUTAGE_CAUSES, Symptoms, because};
 use crate::k3s::diagnose::diagnose;
 use crate::k3s::log::failure_message;
 use crate::layout::{Distribution, Role};
 
 /// Returns one finding for each reachable host that should run a node.
-pub(super) fn check(scene: &Scene, symptoms: &Symptoms<'_>) -> Vec<Finding> {
-    let has_node = |host: &&HostSeen| {
+pub(super) fn check(scene: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Finding> {
+    let has_node = |host: &&HostObservation| {
         matches!(host.role, Some(Role::Server | Role::Agent)) && host.lost.is_none()
     };
     let hosts = scene.hosts.iter().filter(has_node);
     hosts.map(|host| node(scene, host, symptoms).on(&host.name)).collect()
 }
 
-fn node(scene: &Scene, host: &HostSeen, symptoms: &Symptoms<'_>) -> Finding {
+fn node(scene: &ClusterFacts, host: &HostObservation, symptoms: &Symptoms<'_>) -> Finding {
     match &host.view {
         Some(view) if view.ready => Finding::good(Check::Node, "ready"),
         Some(view) => {
             let reason = view.not_ready_reason.as_deref().unwrap_or("no reason given");
-            let cause = symptoms.of(&host.name, STOPPING);
+            let cause = symptoms.causes_on(&host.name, OUTAGE_CAUSES);
             let message = format!("its node is not ready: {reason}{}", because(cause.as_deref()));
-            Finding::bad(Check::Node, "not ready", message).action(look_and_mend(scene, host))
+            Finding::bad(Check::Node, "not ready", message)
+                .action(troubleshooting_action(scene, host))
         }
         None => {
-            let (value, message) = stopped(host, symptoms);
-            Finding::bad(Check::Node, value, message).action(look_and_mend(scene, host))
+            let (value, message) = describe_unresponsive(host, symptoms);
+            Finding::bad(Check::Node, value, message).action(troubleshooting_action(scene, host))
         }
     }
 }
 
 /// Explains why the node on `host` does not respond. Returns the service state as a short label and
 /// as a message.
-pub(super) fn stopped(host: &HostSeen, symptoms: &Symptoms<'_>) -> (&'static str, String) {
+pub(super) fn describe_unresponsive(
+    host: &HostObservation,
+    symptoms: &Symptoms<'_>,
+) -> (&'static str, String) {
     let service = host.service.clone().unwrap_or_default();
     let (value, what) = if service.active {
         ("silent", "its service is running but does not respond")
@@ -47,7 +51,7 @@ pub(super) fn stopped(host: &HostSeen, symptoms: &Symptoms<'_>) -> (&'static str
     } else {
         ("absent", "it has no node service")
     };
-    let cause = symptoms.of(&host.name, STOPPING);
+    let cause = symptoms.causes_on(&host.name, OUTAGE_CAUSES);
     let logged = if host.logs_full_store() {
         "; its log says that the store has reached its quota".to_owned()
     } else {
@@ -56,13 +60,13 @@ pub(super) fn stopped(host: &HostSeen, symptoms: &Symptoms<'_>) -> (&'static str
     (value, format!("{what}{}{logged}", because(cause.as_deref())))
 }
 
-fn last_failure(host: &HostSeen) -> Option<&str> {
+fn last_failure(host: &HostObservation) -> Option<&str> {
     failure_message(host.last_words.as_deref()?)
 }
 
 /// Returns the commands that show the node's log and start the node, or the remedy if the log names
 /// a known cause.
-pub(super) fn look_and_mend(scene: &Scene, host: &HostSeen) -> String {
+pub(super) fn troubleshooting_action(scene: &ClusterFacts, host: &HostObservation) -> String {
     if host.logs_full_store() {
         return super::store::defrag_action(scene);
     }
@@ -87,18 +91,21 @@ mod tests {
     use crate::protocol::ServiceFacts;
     use crate::view::ClusterView;
 
-    fn host() -> HostSeen {
-        HostSeen {
+    fn host() -> HostObservation {
+        HostObservation {
             name: "s1".to_owned(),
             role: Some(Role::Server),
             service_name: "k3sup".to_owned(),
-            ..HostSeen::default()
+            ..HostObservation::default()
         }
     }
 
-    fn found(host: HostSeen, symptoms: &[Finding]) -> Vec<Finding> {
-        let scene =
-            Scene { hosts: vec![host], inventory: "inv.yaml".to_owned(), ..Scene::default() };
+    fn found(host: HostObservation, symptoms: &[Finding]) -> Vec<Finding> {
+        let scene = ClusterFacts {
+            hosts: vec![host],
+            inventory: "inv.yaml".to_owned(),
+            ..ClusterFacts::default()
+        };
         check(&scene, &Symptoms(symptoms))
     }
 
@@ -109,14 +116,14 @@ mod tests {
             not_ready_reason: reason.map(str::to_owned),
             ..ClusterView::default()
         };
-        let ready = HostSeen { view: Some(view(true, None)), ..host() };
+        let ready = HostObservation { view: Some(view(true, None)), ..host() };
         assert_eq!(found(ready, &[])[0].severity, Severity::Good);
-        let waits = HostSeen { view: Some(view(false, Some("no leader"))), ..host() };
+        let waits = HostObservation { view: Some(view(false, Some("no leader"))), ..host() };
         assert_eq!(found(waits, &[])[0].message, "its node is not ready: no leader");
     }
 
     #[test]
-    fn a_silent_node_is_told_by_its_service_its_log_and_what_else_is_wrong() {
+    fn unresponsive_node_is_explained_by_service_log_and_other_findings() {
         let service = |change: fn(&mut ServiceFacts)| {
             let mut facts = ServiceFacts { exists: true, ..ServiceFacts::default() };
             change(&mut facts);
@@ -129,11 +136,11 @@ mod tests {
             (service(|facts| facts.starting = true), "its service is starting"),
             (service(|facts| facts.active = true), "its service is running but does not respond"),
         ] {
-            let found = found(HostSeen { service, ..host() }, &[]).remove(0);
+            let found = found(HostObservation { service, ..host() }, &[]).remove(0);
             assert!(found.message.starts_with(expected), "{}", found.message);
             assert_eq!(found.severity, Severity::Bad);
         }
-        let silent = HostSeen {
+        let silent = HostObservation {
             service: service(|facts| facts.failed = true),
             last_words: Some("one\nerror: cannot bind\nstopping\n".to_owned()),
             ..host()
@@ -153,8 +160,10 @@ mod tests {
     }
 
     #[test]
-    fn who_has_no_node_or_is_away_is_not_asked_for_one() {
-        assert!(found(HostSeen { role: Some(Role::LoadBalancer), ..host() }, &[]).is_empty());
-        assert!(found(HostSeen { lost: Some("down".to_owned()), ..host() }, &[]).is_empty());
+    fn load_balancers_and_unreachable_hosts_are_skipped() {
+        assert!(
+            found(HostObservation { role: Some(Role::LoadBalancer), ..host() }, &[]).is_empty()
+        );
+        assert!(found(HostObservation { lost: Some("down".to_owned()), ..host() }, &[]).is_empty());
     }
 }

@@ -1,34 +1,34 @@
 //! Checks that each server has a good snapshot in the expected location.
 
+use super::cluster_facts::ClusterFacts;
 use super::finding::{Check, Finding};
-use super::scene::Scene;
 use super::store::best_view;
 use super::text::time;
-use crate::snapshots::SnapshotStanding;
+use crate::snapshots::ServerSnapshotStatus;
 
 /// Evaluates built-in servers by their own reports, and K3s servers by the snapshots found on them.
-pub(super) fn check(scene: &Scene) -> Vec<Finding> {
+pub(super) fn check(scene: &ClusterFacts) -> Vec<Finding> {
     let reported = best_view(scene).into_iter().flat_map(|view| &view.snapshots);
     let found = scene.servers().filter_map(|host| host.snapshots.as_ref());
-    reported.chain(found).flat_map(|standing| judge(scene, standing)).collect()
+    reported.chain(found).flat_map(|status| check_server(scene, status)).collect()
 }
 
-fn judge(scene: &Scene, standing: &SnapshotStanding) -> Vec<Finding> {
+fn check_server(scene: &ClusterFacts, status: &ServerSnapshotStatus) -> Vec<Finding> {
     let age = |taken: u64| time(scene.now_unix_s.saturating_sub(taken));
-    let local = standing.last_unix_s.map_or_else(|| "none".to_owned(), age);
-    let value = match standing.uploaded_unix_s {
+    let local = status.last_unix_s.map_or_else(|| "none".to_owned(), age);
+    let value = match status.uploaded_unix_s {
         Some(uploaded) => format!("{local}, in S3 {}", age(uploaded)),
         None => local,
     };
     let bad = |warning: String| {
-        let message = warning.trim_start_matches(&format!("{}: ", standing.node)).to_owned();
+        let message = warning.trim_start_matches(&format!("{}: ", status.node)).to_owned();
         Finding::bad(Check::Snapshots, value.clone(), message)
             .action(scene.command("snapshot save --all"))
     };
     // A failure to list S3 does not prove that a snapshot is missing there.
-    let certain = SnapshotStanding { s3_error: None, ..standing.clone() };
+    let certain = ServerSnapshotStatus { s3_error: None, ..status.clone() };
     let mut findings: Vec<Finding> = certain.warnings().into_iter().map(bad).collect();
-    if let Some(why) = &standing.s3_error {
+    if let Some(why) = &status.s3_error {
         let message = format!("the snapshots in S3 cannot be listed: {why}");
         let found = Finding::warning(Check::Snapshots, value.clone(), message);
         findings.push(
@@ -38,28 +38,33 @@ fn judge(scene: &Scene, standing: &SnapshotStanding) -> Vec<Finding> {
     if findings.is_empty() {
         findings.push(Finding::good(Check::Snapshots, value));
     }
-    findings.into_iter().map(|found| found.on(&standing.node)).collect()
+    findings.into_iter().map(|found| found.on(&status.node)).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checks::{HostSeen, Severity};
+    use crate::checks::{HostObservation, Severity};
     use crate::layout::Role;
     use crate::view::ClusterView;
 
     #[test]
     fn a_backup_that_is_not_where_it_should_be_is_bad() {
-        let standing = |node: &str, not_in_s3: Option<&str>| SnapshotStanding {
+        let status = |node: &str, not_in_s3: Option<&str>| ServerSnapshotStatus {
             node: node.to_owned(),
             last_unix_s: Some(940),
             not_in_s3: not_in_s3.map(str::to_owned),
-            ..SnapshotStanding::default()
+            ..ServerSnapshotStatus::default()
         };
-        let snapshots = vec![standing("s1", None), standing("s2", Some("S3 refuses"))];
+        let snapshots = vec![status("s1", None), status("s2", Some("S3 refuses"))];
         let view = ClusterView { snapshots, ..ClusterView::default() };
-        let server = HostSeen { role: Some(Role::Server), view: Some(view), ..HostSeen::default() };
-        let scene = Scene { hosts: vec![server], now_unix_s: 1000, ..Scene::default() };
+        let server = HostObservation {
+            role: Some(Role::Server),
+            view: Some(view),
+            ..HostObservation::default()
+        };
+        let scene =
+            ClusterFacts { hosts: vec![server], now_unix_s: 1000, ..ClusterFacts::default() };
         let found = check(&scene);
         assert_eq!(found[0], Finding::good(Check::Snapshots, time(60)).on("s1"));
         assert_eq!((found[1].severity, found[1].host.as_deref()), (Severity::Bad, Some("s2")));

@@ -2,26 +2,26 @@
 
 use k3sup_rs_core::quorum::{quorum, survives};
 
+use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding, Severity};
 use super::limits::{LAG_BAD, LAG_WARNED, LEARNER_AGE_S, QUOTA_BAD_PERCENT, QUOTA_WARNED_PERCENT};
-use super::nodes::stopped;
-use super::scene::{HostSeen, Scene};
-use super::symptoms::{SLOWING, Symptoms, because};
+use super::nodes::describe_unresponsive;
+use super::symptoms::{SLOWDOWN_CAUSES, Symptoms, because};
 use super::text::{percent, size, time};
 use crate::safety::node_of;
 use crate::view::{ClusterView, MemberView};
 
 /// Runs all checks of this module.
-pub(super) fn check(scene: &Scene, symptoms: &Symptoms<'_>) -> Vec<Finding> {
+pub(super) fn check(scene: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     match best_view(scene) {
-        None => findings.push(silence(scene)),
+        None => findings.push(no_response_finding(scene)),
         // With an external datastore there are no members.
         Some(view) if view.members.is_empty() => {}
         Some(view) => {
             findings.push(voters(scene, view));
             let members = view.members.iter();
-            findings.extend(members.flat_map(|member| judge(scene, view, member, symptoms)));
+            findings.extend(members.flat_map(|member| check_member(scene, view, member, symptoms)));
         }
     }
     findings.extend(alarms(scene));
@@ -30,18 +30,18 @@ pub(super) fn check(scene: &Scene, symptoms: &Symptoms<'_>) -> Vec<Finding> {
 }
 
 /// Returns the view of a responding server, preferring one that sees a leader.
-pub(super) fn best_view(scene: &Scene) -> Option<&ClusterView> {
-    crate::apart::best_view(scene.servers().filter_map(|host| host.view.as_ref()))
+pub(super) fn best_view(scene: &ClusterFacts) -> Option<&ClusterView> {
+    crate::split_brain::best_view(scene.servers().filter_map(|host| host.view.as_ref()))
 }
 
 /// Returns the finding for a cluster in which no server responds.
-fn silence(scene: &Scene) -> Finding {
+fn no_response_finding(scene: &ClusterFacts) -> Finding {
     if scene.servers().all(|host| host.disk.is_none() && host.lost.is_none()) {
         let why = "no server has data: there is no cluster yet";
         return Finding::unknown(Check::Quorum, why).action(scene.command("up"));
     }
     let message = "no server responds: nothing can be read or written";
-    let action = if scene.servers().any(HostSeen::logs_full_store) {
+    let action = if scene.servers().any(HostObservation::logs_full_store) {
         defrag_action(scene)
     } else if scene.servers().filter(|host| host.is_running()).count() * 2 > scene.servers().count()
     {
@@ -55,11 +55,11 @@ fn silence(scene: &Scene) -> Finding {
 }
 
 /// Returns the recommended action for a full store.
-pub(super) fn defrag_action(scene: &Scene) -> String {
+pub(super) fn defrag_action(scene: &ClusterFacts) -> String {
     format!("compact, defragment and clear the alarm: {}", scene.command("defrag"))
 }
 
-fn voters(scene: &Scene, view: &ClusterView) -> Finding {
+fn voters(scene: &ClusterFacts, view: &ClusterView) -> Finding {
     let voters = view.members.iter().filter(|member| member.voter);
     let healthy = voters.clone().filter(|member| member.healthy).count();
     let voters = voters.count();
@@ -81,8 +81,8 @@ fn voters(scene: &Scene, view: &ClusterView) -> Finding {
     }
 }
 
-fn judge(
-    scene: &Scene,
+fn check_member(
+    scene: &ClusterFacts,
     view: &ClusterView,
     member: &MemberView,
     symptoms: &Symptoms<'_>,
@@ -94,24 +94,25 @@ fn judge(
         findings.push(if member.healthy {
             Finding::good(Check::Members, "healthy")
         } else {
-            down(scene, member, host, symptoms)
+            member_down_finding(scene, member, host, symptoms)
         });
     } else {
         findings.push(learner(scene, view, member, symptoms));
     }
-    findings.extend(member.lag.filter(|_| member.healthy).map(|lag| behind(node, lag, symptoms)));
-    let place = |found: Finding| if host.is_some() { found.on(node) } else { found };
-    findings.into_iter().map(place).collect()
+    findings
+        .extend(member.lag.filter(|_| member.healthy).map(|lag| check_lag(node, lag, symptoms)));
+    let assign_host = |found: Finding| if host.is_some() { found.on(node) } else { found };
+    findings.into_iter().map(assign_host).collect()
 }
 
 fn name_of(member: &MemberView) -> &str {
     if member.name.is_empty() { &member.id } else { &member.name }
 }
 
-fn down(
-    scene: &Scene,
+fn member_down_finding(
+    scene: &ClusterFacts,
     member: &MemberView,
-    host: Option<&HostSeen>,
+    host: Option<&HostObservation>,
     symptoms: &Symptoms<'_>,
 ) -> Finding {
     let name = name_of(member);
@@ -123,18 +124,20 @@ fn down(
                 member.hex_id().unwrap_or("ID")
             ),
         ),
-        Some(host @ HostSeen { lost: Some(why), .. }) => {
-            (format!("its host cannot be reached: {why}"), super::reach(scene, host))
-        }
-        Some(host) if host.view.is_none() => {
-            (stopped(host, symptoms).1, super::nodes::look_and_mend(scene, host))
-        }
+        Some(host @ HostObservation { lost: Some(why), .. }) => (
+            format!("its host cannot be reached: {why}"),
+            super::unreachable_host_action(scene, host),
+        ),
+        Some(host) if host.view.is_none() => (
+            describe_unresponsive(host, symptoms).1,
+            super::nodes::troubleshooting_action(scene, host),
+        ),
         Some(host) => {
-            let cause = symptoms.of(&host.name, SLOWING);
+            let cause = symptoms.causes_on(&host.name, SLOWDOWN_CAUSES);
             let cause = cause.unwrap_or_else(|| {
                 "its node responds locally, but the other members cannot reach it".to_owned()
             });
-            (cause, super::nodes::look_and_mend(scene, host))
+            (cause, super::nodes::troubleshooting_action(scene, host))
         }
     };
     let message = format!("its member {name} is down: {cause}");
@@ -142,7 +145,7 @@ fn down(
 }
 
 fn learner(
-    scene: &Scene,
+    scene: &ClusterFacts,
     view: &ClusterView,
     member: &MemberView,
     symptoms: &Symptoms<'_>,
@@ -162,7 +165,7 @@ fn learner(
         return Finding::bad(Check::Learners, "stuck", message).action(action);
     }
     if age_s.is_some_and(|age| age > LEARNER_AGE_S) {
-        let cause = symptoms.of(node, SLOWING);
+        let cause = symptoms.causes_on(node, SLOWDOWN_CAUSES);
         let message = format!(
             "its member {name} is still a learner, {} entries behind, {} after its node \
                  registered{}",
@@ -175,12 +178,12 @@ fn learner(
     Finding::good(Check::Learners, "catching up")
 }
 
-fn behind(node: &str, lag: u64, symptoms: &Symptoms<'_>) -> Finding {
+fn check_lag(node: &str, lag: u64, symptoms: &Symptoms<'_>) -> Finding {
     let value = lag.to_string();
     if lag < LAG_WARNED {
         return Finding::good(Check::Lag, value);
     }
-    let cause = symptoms.of(node, SLOWING);
+    let cause = symptoms.causes_on(node, SLOWDOWN_CAUSES);
     let message = format!("its member is {lag} entries behind{}", because(cause.as_deref()));
     let found = if lag < LAG_BAD {
         Finding::warning(Check::Lag, value, message)
@@ -191,7 +194,7 @@ fn behind(node: &str, lag: u64, symptoms: &Symptoms<'_>) -> Finding {
 }
 
 /// Reports each alarm once, however many servers report it.
-fn alarms(scene: &Scene) -> Vec<Finding> {
+fn alarms(scene: &ClusterFacts) -> Vec<Finding> {
     let mut alarms: Vec<&str> = scene
         .servers()
         .filter_map(|host| host.view.as_ref())
@@ -217,7 +220,7 @@ fn alarms(scene: &Scene) -> Vec<Finding> {
     };
     let mut found: Vec<Finding> = alarms.iter().map(finding).collect();
     // A K3s that keeps crashing reports no alarms, but its log has the error.
-    if best_view(scene).is_none() && scene.servers().any(HostSeen::logs_full_store) {
+    if best_view(scene).is_none() && scene.servers().any(HostObservation::logs_full_store) {
         let message = "the store has reached its quota and refuses all writes (`database space \
                        exceeded` in the servers' logs)";
         found.push(Finding::bad(Check::Alarms, "NOSPACE", message).action(defrag_action(scene)));
@@ -228,7 +231,7 @@ fn alarms(scene: &Scene) -> Vec<Finding> {
     found
 }
 
-fn quota(scene: &Scene, host: &HostSeen) -> Option<Finding> {
+fn quota(scene: &ClusterFacts, host: &HostObservation) -> Option<Finding> {
     let counters = host.counters.as_ref().filter(|counters| counters.quota_bytes > 0)?;
     let share = percent(counters.store_bytes, counters.quota_bytes);
     let value = format!("{share}% of {}", size(counters.quota_bytes));

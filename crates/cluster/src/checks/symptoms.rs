@@ -3,7 +3,7 @@
 use super::finding::{Check, Finding, Severity};
 
 /// The checks whose failure can slow a member down or cause leader loss.
-pub(super) const SLOWING: &[Check] = &[
+pub(super) const SLOWDOWN_CAUSES: &[Check] = &[
     Check::Reach,
     Check::Disk,
     Check::DiskSpeed,
@@ -14,7 +14,7 @@ pub(super) const SLOWING: &[Check] = &[
 ];
 
 /// The checks whose failure can keep a node from running.
-pub(super) const STOPPING: &[Check] =
+pub(super) const OUTAGE_CAUSES: &[Check] =
     &[Check::Certificates, Check::Disk, Check::Ports, Check::Clock, Check::Network, Check::Memory];
 
 /// Findings that may be causes.
@@ -23,7 +23,7 @@ pub(super) struct Symptoms<'a>(pub(super) &'a [Finding]);
 impl Symptoms<'_> {
     /// Joins the messages of the problems that `checks` found on `host`. Returns `None` if there
     /// are none.
-    pub(super) fn of(&self, host: &str, checks: &[Check]) -> Option<String> {
+    pub(super) fn causes_on(&self, host: &str, checks: &[Check]) -> Option<String> {
         let counts = |found: &&Finding| {
             found.severity >= Severity::Warning
                 && checks.contains(&found.check)

@@ -36,7 +36,7 @@ const STORE_FULL: Diagnosis = Diagnosis {
 
 /// Log patterns and the diagnosis that any of them implies. Patterns for root causes come before
 /// those for symptoms.
-const TABLE: &[(&[&str], Diagnosis)] = &[
+const KNOWN_FAILURES: &[(&[&str], Diagnosis)] = &[
     (
         &["token CA hash does not match the Cluster CA certificate hash"],
         Diagnosis {
@@ -274,18 +274,18 @@ pub fn diagnose(log: &str) -> Option<Diagnosis> {
     if is_store_full(log) {
         return Some(STORE_FULL);
     }
-    let says = |text: &&str| lines.iter().any(|line| line.contains(*text));
-    TABLE.iter().find(|(texts, _)| texts.iter().any(says)).map(|(_, found)| *found)
+    let log_contains = |text: &&str| lines.iter().any(|line| line.contains(*text));
+    KNOWN_FAILURES.iter().find(|(texts, _)| texts.iter().any(log_contains)).map(|(_, found)| *found)
 }
 
 /// Returns the log lines worth showing: those that name a cause, and the `last` final ones.
-pub fn telling_lines(log: &str, last: usize) -> String {
+pub fn log_excerpt(log: &str, last: usize) -> String {
     let lines = relevant_lines(log);
     let tail = lines.len().saturating_sub(last);
-    let telling = |line: &&str| names_cause(line);
+    let is_cause = |line: &&str| names_cause(line);
     let mut kept: Vec<&str> = Vec::new();
     for line in
-        lines.iter().take(tail).copied().filter(telling).chain(lines.iter().skip(tail).copied())
+        lines.iter().take(tail).copied().filter(is_cause).chain(lines.iter().skip(tail).copied())
     {
         // A unit in a restart loop repeats the same line.
         if kept.last() != Some(&line) {
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn harmless_lines_are_no_cause() {
+    fn harmless_lines_are_not_diagnosed() {
         assert_eq!(diagnose("msg=\"Unknown flag --x found in config.yaml, skipping\""), None);
         assert_eq!(diagnose("level=info msg=\"NOSPACE disarmed successfully\""), None);
     }
@@ -404,9 +404,9 @@ mod tests {
     fn a_crash_or_a_shutdown_shows_its_cause_and_not_its_trace() {
         let trace = "main.run(0x1)\n\t/go/src/io/io.go:35 +0x5b\n".repeat(20);
         let log = format!("a\npanic: boom\n\ngoroutine 1 [running]:\n{trace}b");
-        assert_eq!(telling_lines(&log, 1), "panic: boom\nb");
+        assert_eq!(log_excerpt(&log, 1), "panic: boom\nb");
         let cause = "level=error msg=\"Shutdown request received: kubelet exited\"";
-        assert_eq!(telling_lines(&format!("{cause}\na\nb"), 1), format!("{cause}\nb"));
+        assert_eq!(log_excerpt(&format!("{cause}\na\nb"), 1), format!("{cause}\nb"));
     }
 
     #[test]
@@ -416,8 +416,8 @@ mod tests {
     }
 
     #[test]
-    fn the_telling_lines_are_kept_however_long_ago_they_were() {
+    fn excerpt_keeps_old_fatal_lines() {
         let log = "a\nlevel=fatal msg=x\nlevel=fatal msg=x\nb\nc\nd";
-        assert_eq!(telling_lines(log, 2), "level=fatal msg=x\nc\nd");
+        assert_eq!(log_excerpt(log, 2), "level=fatal msg=x\nc\nd");
     }
 }

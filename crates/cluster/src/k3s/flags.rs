@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value as Json};
 
-use crate::layout::{Duties, Role};
+use crate::layout::{Role, ServerComponents};
 
 /// Settings of servers and agents (k3s `pkg/cli/cmds/agent.go`).
 const NODE: &[&str] = &[
@@ -130,7 +130,7 @@ const SERVER: &[&str] = &[
 ];
 
 /// Settings that k3sup-rs manages itself, each with a hint on what to do instead.
-const OWN: &[(&str, &str)] = &[
+const MANAGED_SETTINGS: &[(&str, &str)] = &[
     ("node-name", "a node is named after its host in the inventory"),
     (
         "with-node-id",
@@ -201,22 +201,22 @@ pub fn of_server_role(role: &str) -> Option<&'static [&'static str]> {
 }
 
 /// Returns the components that a server with this `config` runs.
-pub fn duties(config: &Map<String, Json>) -> Duties {
+pub fn duties(config: &Map<String, Json>) -> ServerComponents {
     let is_set = |key: &str| match config.get(key) {
         Some(Json::String(text)) => text.eq_ignore_ascii_case("true"),
         value => value == Some(&Json::Bool(true)),
     };
-    Duties { store: !is_set("disable-etcd"), api: !is_set("disable-apiserver") }
+    ServerComponents { store: !is_set("disable-etcd"), api: !is_set("disable-apiserver") }
 }
 
 /// Validates the `config` of a host with `role`. Returns one message per problem.
 pub fn check(role: Role, config: &Map<String, Json>) -> Vec<String> {
-    config.keys().filter_map(|key| wrong(role, key)).collect()
+    config.keys().filter_map(|key| check_key(role, key)).collect()
 }
 
-fn wrong(role: Role, key: &str) -> Option<String> {
+fn check_key(role: Role, key: &str) -> Option<String> {
     let name = key.strip_suffix('+').unwrap_or(key);
-    if let Some((_, instead)) = OWN.iter().find(|(own, _)| *own == name) {
+    if let Some((_, instead)) = MANAGED_SETTINGS.iter().find(|(own, _)| *own == name) {
         return Some(format!("`{name}` cannot be set in `config`: {instead}"));
     }
     // Server settings are omitted from an agent's file, so that one `config` works for all hosts.
@@ -227,7 +227,7 @@ fn wrong(role: Role, key: &str) -> Option<String> {
 /// Returns a warning if `name` is not a K3s setting that this program knows, with the closest known name.
 pub fn unknown_setting_warning(name: &str) -> Option<String> {
     let known = || NODE.iter().chain(SERVER).chain(AGENT).copied();
-    if known().chain(OWN.iter().map(|(own, _)| *own)).any(|known| known == name) {
+    if known().chain(MANAGED_SETTINGS.iter().map(|(own, _)| *own)).any(|known| known == name) {
         return None;
     }
     let suggestion = k3sup_rs_core::yaml::did_you_mean(name, known())
@@ -264,19 +264,20 @@ pub fn differences(servers: &[(&str, &Map<String, Json>)]) -> Vec<String> {
         Some(format!("`{what}` must be equal on all servers: {}", parts.join("; ")))
     };
     let component = differs(&format!("disable: {COMMON_COMPONENT}"), &|config| {
-        let disabled = words(said(config, "disable"));
+        let disabled = list_items(setting_value(config, "disable"));
         let is_off = disabled.iter().any(|word| word == COMMON_COMPONENT);
         let word = if is_off { "set" } else { "not set" };
         word.to_owned()
     });
-    let common =
-        COMMON.iter().filter_map(|key| differs(key, &|config| canonical(said(config, key))));
+    let common = COMMON
+        .iter()
+        .filter_map(|key| differs(key, &|config| canonical(setting_value(config, key))));
     common.chain(component).collect()
 }
 
 /// Returns the value of a setting, which may be written as `key+` to append to the values from
 /// other files.
-fn said<'a>(config: &'a Map<String, Json>, key: &str) -> Option<&'a Json> {
+fn setting_value<'a>(config: &'a Map<String, Json>, key: &str) -> Option<&'a Json> {
     config.get(key).or_else(|| config.get(&format!("{key}+")))
 }
 
@@ -285,21 +286,21 @@ fn canonical(value: Option<&Json>) -> String {
     if value.is_none_or(Json::is_null) {
         return "not set".to_owned();
     }
-    let mut words = words(value);
-    words.sort();
-    words.join(",")
+    let mut items = list_items(value);
+    items.sort();
+    items.join(",")
 }
 
 /// Returns the items of a list or of a comma-separated string.
-fn words(value: Option<&Json>) -> Vec<String> {
+fn list_items(value: Option<&Json>) -> Vec<String> {
     match value {
         None | Some(Json::Null) => Vec::new(),
-        Some(Json::Array(items)) => items.iter().flat_map(words_of).collect(),
-        Some(other) => words_of(other),
+        Some(Json::Array(items)) => items.iter().flat_map(split_commas).collect(),
+        Some(other) => split_commas(other),
     }
 }
 
-fn words_of(value: &Json) -> Vec<String> {
+fn split_commas(value: &Json) -> Vec<String> {
     let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     text.split(',').map(|word| word.trim().to_owned()).collect()
 }
@@ -318,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn what_k3s_would_skip_or_die_of_is_named() {
+    fn managed_and_misplaced_settings_are_reported() {
         for (role, config, expected) in [
             (Role::Server, json!({ "flannel-backend": "none", "tls-san+": ["x"] }), ""),
             (Role::Agent, json!({ "node-label": ["a=b"], "flannel-backend": "none" }), ""),
@@ -361,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_gets_only_what_it_knows() {
+    fn agent_gets_only_agent_settings() {
         let config = map(json!({ "node-label": ["a=b"], "tls-san": ["x"], "etcd-arg+": ["y"] }));
         assert_eq!(of_role(Role::Agent, &config), map(json!({ "node-label": ["a=b"] })));
         let profiled = map(json!({ "enable-pprof": true, "airgap-extra-registry": ["r"] }));
@@ -370,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn what_servers_must_share_is_compared() {
+    fn shared_server_settings_are_compared() {
         let one = map(json!({ "disable": ["traefik", "servicelb"], "cluster-dns": ["a", "b"] }));
         let same = map(json!({ "disable": "servicelb,traefik", "cluster-dns": "b,a" }));
         let other = map(json!({ "disable": ["traefik"], "node-label": ["x"] }));
@@ -385,14 +386,14 @@ mod tests {
     }
 
     #[test]
-    fn what_a_server_does_follows_from_its_settings() {
+    fn server_components_follow_from_settings() {
         for (role, store, api) in
             [("all", true, true), ("etcd", true, false), ("control-plane", false, true)]
         {
             let keys = of_server_role(role).unwrap().iter();
             let config = keys.map(|key| ((*key).to_owned(), Json::Bool(true))).collect();
             assert_eq!(check(Role::Server, &config), Vec::<String>::new());
-            assert_eq!(duties(&config), Duties { store, api }, "{role}");
+            assert_eq!(duties(&config), ServerComponents { store, api }, "{role}");
         }
         assert_eq!(of_server_role("master"), None);
     }
@@ -407,7 +408,7 @@ mod tests {
     #[test]
     fn no_setting_is_listed_twice() {
         let mut all: Vec<&str> = NODE.iter().chain(SERVER).chain(AGENT).copied().collect();
-        all.extend(OWN.iter().map(|(name, _)| *name));
+        all.extend(MANAGED_SETTINGS.iter().map(|(name, _)| *name));
         let count = all.len();
         all.sort_unstable();
         all.dedup();

@@ -6,12 +6,12 @@ mod tests;
 
 use k3sup_rs_core::quorum::{quorum, survives};
 
-use super::safety::{Rule, SafetyFinding, node_of};
+use super::safety::{SafetyFinding, SafetyRule, node_of};
 use super::view::{ClusterView, MemberView};
 
 /// The impact of removing a node from the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Leaving {
+pub struct RemovalImpact {
     /// The name of the server's member. `None` for an agent, or for a server that is no longer a
     /// member.
     pub member: Option<String>,
@@ -30,14 +30,14 @@ pub struct Leaving {
 /// # Errors
 /// Fails if the removal would lose quorum, or there is no quorum. The finding gives the voter
 /// counts and an alternative.
-pub fn leave(view: &ClusterView, node: &str) -> Result<Leaving, SafetyFinding> {
+pub fn removal_impact(view: &ClusterView, node: &str) -> Result<RemovalImpact, SafetyFinding> {
     let own: Vec<&MemberView> =
         view.members.iter().filter(|member| node_of(&member.name) == node).collect();
     let voters: Vec<&MemberView> = view.members.iter().filter(|member| member.voter).collect();
-    let stay = || voters.iter().filter(|member| node_of(&member.name) != node);
-    let left = stay().count();
-    let up = stay().filter(|member| member.healthy).count();
-    let leaving = Leaving {
+    let remaining_voters = || voters.iter().filter(|member| node_of(&member.name) != node);
+    let left = remaining_voters().count();
+    let up = remaining_voters().filter(|member| member.healthy).count();
+    let leaving = RemovalImpact {
         member: own.first().map(|member| member.name.clone()),
         healthy: own.iter().any(|member| member.healthy),
         node: view.nodes.iter().any(|seen| seen.name == node),
@@ -49,7 +49,7 @@ pub fn leave(view: &ClusterView, node: &str) -> Result<Leaving, SafetyFinding> {
     }
     if left == 0 {
         let message = format!("{node} is the only server: the cluster would end");
-        return Err(SafetyFinding::new(Rule::QuorumLost, message).hint(
+        return Err(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(
             "`k3sup-rs reset` removes a cluster; to move it to another host, add that \
                  host as a server, run `k3sup-rs up`, and then remove this one",
         ));
@@ -60,20 +60,22 @@ pub fn leave(view: &ClusterView, node: &str) -> Result<Leaving, SafetyFinding> {
                  the membership cannot change",
             voters.len()
         );
-        return Err(SafetyFinding::new(Rule::QuorumLost, message).hint(
+        return Err(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(
             "bring a server back (`k3sup-rs up`); if too many are permanently lost, use \
                  `k3sup-rs recover`",
         ));
     }
     let needed = quorum(left);
     if up < needed {
-        let down: Vec<&str> =
-            stay().filter(|member| !member.healthy).map(|member| node_of(&member.name)).collect();
+        let down: Vec<&str> = remaining_voters()
+            .filter(|member| !member.healthy)
+            .map(|member| node_of(&member.name))
+            .collect();
         let message = format!(
             "without {node}, {up} of {left} voters are left and {needed} are needed: {} is down",
             down.join(", ")
         );
-        return Err(SafetyFinding::new(Rule::QuorumRisk, message).hint(format!(
+        return Err(SafetyFinding::new(SafetyRule::QuorumRisk, message).hint(format!(
             "bring {} back (`k3sup-rs up`), or replace that one first",
             down.join(", ")
         )));
@@ -83,6 +85,6 @@ pub fn leave(view: &ClusterView, node: &str) -> Result<Leaving, SafetyFinding> {
 
 /// Returns whether the new host's member should be added before the old one is removed. If the old
 /// one is healthy, this order never reduces the number of voters.
-pub const fn adds_first(leaving: &Leaving) -> bool {
+pub const fn adds_first(leaving: &RemovalImpact) -> bool {
     leaving.member.is_some() && leaving.healthy
 }

@@ -30,24 +30,24 @@ fn view(up: &[bool]) -> ClusterView {
 }
 
 #[test]
-fn a_dead_server_of_three_leaves_and_a_live_one_beside_it_does_not() {
+fn with_one_of_three_down_only_that_server_can_be_removed() {
     let two_of_three = view(&[true, true, false]);
-    let leaving = leave(&two_of_three, "server3").unwrap();
+    let leaving = removal_impact(&two_of_three, "server3").unwrap();
     assert_eq!((leaving.voters_left, leaving.survives, leaving.healthy), (2, 0, false));
     assert_eq!(
-        leave(&two_of_three, "server1").unwrap_err().to_string(),
+        removal_impact(&two_of_three, "server1").unwrap_err().to_string(),
         "quorum-risk: without server1, 1 of 2 voters are left and 2 are needed: server3 is down"
     );
-    let leaving = leave(&view(&[true, true, true]), "server2").unwrap();
+    let leaving = removal_impact(&view(&[true, true, true]), "server2").unwrap();
     assert_eq!(leaving.member.as_deref(), Some("server2-0123abcd"));
     assert!(adds_first(&leaving));
 }
 
 #[test]
-fn the_last_server_and_one_without_a_quorum_stay() {
-    let only = leave(&view(&[true]), "server1").unwrap_err();
+fn removal_is_refused_for_the_last_server_or_without_quorum() {
+    let only = removal_impact(&view(&[true]), "server1").unwrap_err();
     assert_eq!(only.to_string(), "quorum-lost: server1 is the only server: the cluster would end");
-    let lost = leave(&view(&[true, false]), "server2").unwrap_err();
+    let lost = removal_impact(&view(&[true, false]), "server2").unwrap_err();
     assert_eq!(
         lost.to_string(),
         "quorum-lost: the cluster has no leader: 1 of 2 voters other than server2 \
@@ -56,12 +56,12 @@ fn the_last_server_and_one_without_a_quorum_stay() {
 }
 
 #[test]
-fn who_does_not_vote_leaves_whenever_it_likes() {
+fn non_voters_can_always_be_removed() {
     let mut cluster = view(&[true, false, false]);
     cluster.nodes.push(NodeView { name: "agent1".to_owned(), ..NodeView::default() });
-    let leaving = leave(&cluster, "agent1").unwrap();
+    let leaving = removal_impact(&cluster, "agent1").unwrap();
     assert!(leaving.member.is_none() && leaving.node);
-    assert_eq!(leave(&cluster, "stranger").map(|leaving| leaving.node), Ok(false));
+    assert_eq!(removal_impact(&cluster, "stranger").map(|leaving| leaving.node), Ok(false));
 }
 
 /// The steps of a replacement, as in the playbook.
@@ -75,13 +75,13 @@ enum Step {
 
 /// The simulated servers and members during a replacement.
 #[derive(Clone, Debug)]
-struct Sim {
+struct ReplacementSimulation {
     /// For each server: whether it is running, whether it has data, and its member ID.
     servers: Vec<(bool, bool, Option<u32>)>,
     next: u32,
 }
 
-impl Sim {
+impl ReplacementSimulation {
     fn view(&self) -> ClusterView {
         let mut members = Vec::new();
         for (at, (runs, _, member)) in self.servers.iter().enumerate() {
@@ -132,14 +132,14 @@ proptest! {
     ) {
         let at = which % count;
         let name = format!("server{}", at + 1);
-        let mut sim = Sim {
+        let mut sim = ReplacementSimulation {
             servers: (0..count).map(|at| (true, true, u32::try_from(at).ok())).collect(),
             next: 100,
         };
         sim.servers[at].0 = !dead;
         let steps = [Step::Remove, Step::Stop, Step::SetAside, Step::Join];
         for prefix in prefixes.into_iter().chain([steps.len()]) {
-            prop_assert!(leave(&sim.view(), &name).is_ok(), "refused when run again: {sim:?}");
+            prop_assert!(removal_impact(&sim.view(), &name).is_ok(), "refused when run again: {sim:?}");
             for step in steps.iter().take(prefix) {
                 sim.step(*step, at);
                 prop_assert!(sim.view().leader_id.is_some(), "no quorum after {step:?}: {sim:?}");
@@ -154,7 +154,7 @@ proptest! {
     fn leaving_never_costs_quorum(up in prop::collection::vec(any::<bool>(), 1..8), who in 0_usize..8) {
         let cluster = view(&up);
         let name = format!("server{}", who + 1);
-        if let Ok(leaving) = leave(&cluster, &name) {
+        if let Ok(leaving) = removal_impact(&cluster, &name) {
             let left: Vec<bool> =
                 up.iter().enumerate().filter(|(at, _)| *at != who).map(|(_, up)| *up).collect();
             if leaving.member.is_some() {

@@ -3,18 +3,18 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::http::HttpAnswer;
-use super::machine::Machine;
-use super::measure::Measured;
+use super::http::HostHttpResponse;
+use super::machine::MachineFacts;
+use super::measure::MeasureResult;
 #[cfg(doc)]
 use super::{Change, Read};
-use crate::k3s::installed::Installed;
+use crate::k3s::installed::K3sInstallation;
 use crate::snapshots::SnapshotView;
 use crate::view::{ClusterView, DiskView};
 
 /// The result of one [`Read`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Observed {
+pub enum ReadResult {
     /// The result of [`Read::Facts`].
     Facts(Box<Facts>),
     /// The result of [`Read::Path`]; `None` if the path does not exist.
@@ -35,8 +35,8 @@ pub enum Observed {
     Reachable(bool),
     /// The result of [`Read::Idle`]: whether the host became idle in time.
     Idle(bool),
-    /// The result of [`Read::Listener`]; `None` if the port is free.
-    Listener(Option<Listener>),
+    /// The result of [`Read::PortListener`]; `None` if the port is free.
+    Listener(Option<PortListener>),
     /// The result of [`Read::Space`].
     Space {
         /// Bytes free for an ordinary user.
@@ -63,11 +63,11 @@ pub enum Observed {
     /// The result of [`Read::StoreHash`]: the revision and the hash.
     StoreHash(i64, u32),
     /// The result of [`Read::Measure`].
-    Measured(Measured),
+    Measured(MeasureResult),
     /// The result of [`Read::Tree`], by path; `None` if the path does not exist.
     Tree(Option<Vec<(String, PathFacts)>>),
     /// The result of [`Read::Http`].
-    Http(HttpAnswer),
+    Http(HostHttpResponse),
 }
 
 /// Operating system, hardware, addresses and clock of a host.
@@ -76,7 +76,7 @@ pub struct Facts {
     /// The kernel's host name.
     pub hostname: String,
     /// All K3s installations, whichever tool installed them.
-    pub k3s: Vec<Installed>,
+    pub k3s: Vec<K3sInstallation>,
     /// `/etc/machine-id`.
     pub machine_id: String,
     /// `ID` of `/etc/os-release`, for example `debian`.
@@ -123,7 +123,7 @@ pub struct Facts {
     /// SHA-256 of the executor's own binary, hex.
     pub executor_sha256: String,
     /// Additional facts that only playbooks use.
-    pub machine: Machine,
+    pub machine: MachineFacts,
 }
 
 /// The cgroup support of a host.
@@ -266,7 +266,7 @@ pub struct UserFacts {
 
 /// The process that listens on a port.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Listener {
+pub struct PortListener {
     /// The PID, if it is visible.
     pub pid: Option<u32>,
     /// The command name, if it is visible.
@@ -275,13 +275,13 @@ pub struct Listener {
 
 /// The result of one successful [`Change`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Done {
+pub enum ChangeResult {
     /// The change succeeded and has no further result.
     Ok,
     /// The result of [`Change::Run`].
     Output(Output),
     /// The result of [`Change::Http`].
-    Http(HttpAnswer),
+    Http(HostHttpResponse),
     /// The result of [`Change::PutFile`] with a backup: the path of the backup.
     Kept(String),
     /// The result of [`Change::SaveK3sSnapshot`].

@@ -33,12 +33,12 @@ pub struct HttpRequest {
     /// The timeout for the response, and between two chunks of it, in milliseconds.
     pub timeout_ms: u64,
     /// The file to save the response body to. If `None`, the body is returned.
-    pub save: Option<Save>,
+    pub save: Option<DownloadTarget>,
 }
 
 /// The destination file for a response body.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Save {
+pub struct DownloadTarget {
     /// Absolute path. For a directory, the file name comes from the server or the URL.
     pub path: String,
     /// Algorithm and hash in hex that the body must have.
@@ -57,7 +57,7 @@ pub struct Save {
 
 /// An HTTP response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HttpAnswer {
+pub struct HostHttpResponse {
     /// The status code; -1 if there was no response.
     pub status: i32,
     /// The reason phrase, or the error if there was no response.

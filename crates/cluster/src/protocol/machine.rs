@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The machine, its users' environment and its network.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Machine {
+pub struct MachineFacts {
     /// The environment of the executor's user.
     pub env: Vec<(String, String)>,
     /// The full OS version, for systems whose os-release omits the minor version, such as Debian's
@@ -39,13 +39,13 @@ pub struct Machine {
     /// The UID of the executor's user. The following fields give the user's GID, home, shell and
     /// full name.
     pub uid: u32,
-    /// See [`Machine::uid`].
+    /// See [`MachineFacts::uid`].
     pub gid: u32,
-    /// See [`Machine::uid`].
+    /// See [`MachineFacts::uid`].
     pub home: String,
-    /// See [`Machine::uid`].
+    /// See [`MachineFacts::uid`].
     pub shell: String,
-    /// See [`Machine::uid`].
+    /// See [`MachineFacts::uid`].
     pub gecos: String,
     /// Whether AppArmor is enabled.
     pub apparmor: bool,

@@ -13,7 +13,7 @@ const SOURCES: [&[u8]; 14] = [
     include_bytes!("store.rs"),
     include_bytes!("../layout.rs"),
     include_bytes!("../snapshots/mod.rs"),
-    include_bytes!("../snapshots/standing.rs"),
+    include_bytes!("../snapshots/status.rs"),
     include_bytes!("../view.rs"),
     include_bytes!("../k3s/installed/mod.rs"),
 ];

@@ -5,15 +5,15 @@ use serde::{Deserialize, Serialize};
 
 use super::store::{StoreEndpoint, StoreStatus};
 use crate::layout::K3sNode;
-use crate::snapshots::SnapshotStanding;
+use crate::snapshots::ServerSnapshotStatus;
 use crate::view::CertificateView;
 
 /// A measurement request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Measure {
-    /// Clock, load and memory now: [`Measured::Vitals`].
+pub enum MeasureRequest {
+    /// Clock, load and memory now: [`MeasureResult::Vitals`].
     Vitals,
-    /// The latency of a small write with fdatasync, as in etcd's log: [`Measured::DiskSpeed`]. A
+    /// The latency of a small write with fdatasync, as in etcd's log: [`MeasureResult::DiskSpeed`]. A
     /// temporary file is written in the directory and then removed.
     DiskSpeed {
         /// Absolute path. If it does not exist, its nearest existing parent is used.
@@ -24,40 +24,40 @@ pub enum Measure {
         timeout_ms: u64,
     },
     /// Listen on ports briefly, so that probes from other hosts get a response. Returns
-    /// [`Measured::Listening`] immediately. Listeners from an earlier such request are closed.
+    /// [`MeasureResult::Listening`] immediately. Listeners from an earlier such request are closed.
     Listen {
         /// The endpoints to listen on.
-        doors: Vec<Door>,
+        doors: Vec<ProbeEndpoint>,
         /// The text sent to each client that connects.
         greeting: String,
-        /// The time to listen, in milliseconds. [`Measure::StopListening`] or the end of the
+        /// The time to listen, in milliseconds. [`MeasureRequest::StopListening`] or the end of the
         /// session closes the listeners earlier.
         for_ms: u64,
     },
-    /// Close the listeners of [`Measure::Listen`]: [`Measured::Stopped`].
+    /// Close the listeners of [`MeasureRequest::Listen`]: [`MeasureResult::Stopped`].
     StopListening,
-    /// Try to reach a port: [`Measured::Probe`].
+    /// Try to reach a port: [`MeasureResult::Probe`].
     Probe {
         /// The endpoint to probe.
-        door: Door,
+        door: ProbeEndpoint,
         /// The greeting expected from our own listener. If `None`, any response is enough.
         greeting: Option<String>,
         /// The timeout in milliseconds.
         timeout_ms: u64,
     },
-    /// The certificates under a node's data directory: [`Measured::Certificates`].
+    /// The certificates under a node's data directory: [`MeasureResult::Certificates`].
     Certificates {
         /// The node's data directory.
         data_dir: String,
     },
-    /// The node's metrics in the Prometheus text format: [`Measured::Metrics`].
+    /// The node's metrics in the Prometheus text format: [`MeasureResult::Metrics`].
     Metrics(MetricsSource),
-    /// The size, quota and alarms of the host's member of the store: [`Measured::Store`].
+    /// The size, quota and alarms of the host's member of the store: [`MeasureResult::Store`].
     Store(StoreEndpoint),
     /// The newest snapshots of the host's K3s server, on its disk and in S3:
-    /// [`Measured::Snapshots`].
+    /// [`MeasureResult::Snapshots`].
     K3sSnapshots(K3sNode),
-    /// The lines of a node's log that can explain a failure: [`Measured::Log`].
+    /// The lines of a node's log that can explain a failure: [`MeasureResult::Log`].
     NodeLog {
         /// The unit's name without `.service`.
         service: String,
@@ -68,7 +68,7 @@ pub enum Measure {
 
 /// An address and port.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Door {
+pub struct ProbeEndpoint {
     /// IP address.
     pub address: String,
     /// Port.
@@ -94,28 +94,28 @@ pub enum MetricsSource {
     },
 }
 
-/// The result of a [`Measure`].
+/// The result of a [`MeasureRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Measured {
-    /// The result of [`Measure::Vitals`].
+pub enum MeasureResult {
+    /// The result of [`MeasureRequest::Vitals`].
     Vitals(Vitals),
-    /// The result of [`Measure::DiskSpeed`].
+    /// The result of [`MeasureRequest::DiskSpeed`].
     DiskSpeed(DiskSpeed),
-    /// The result of [`Measure::Listen`]: one entry per endpoint, in order.
-    Listening(Vec<Opened>),
-    /// The result of [`Measure::StopListening`].
+    /// The result of [`MeasureRequest::Listen`]: one entry per endpoint, in order.
+    Listening(Vec<ListenOutcome>),
+    /// The result of [`MeasureRequest::StopListening`].
     Stopped,
-    /// The result of [`Measure::Probe`].
-    Probe(Reached),
-    /// The result of [`Measure::Certificates`].
+    /// The result of [`MeasureRequest::Probe`].
+    Probe(ProbeOutcome),
+    /// The result of [`MeasureRequest::Certificates`].
     Certificates(Vec<CertificateView>),
-    /// The result of [`Measure::Metrics`]; `None` if nothing responds.
+    /// The result of [`MeasureRequest::Metrics`]; `None` if nothing responds.
     Metrics(Option<String>),
-    /// The result of [`Measure::Store`].
+    /// The result of [`MeasureRequest::Store`].
     Store(StoreStatus),
-    /// The result of [`Measure::K3sSnapshots`]; `None` on a server without an etcd member.
-    Snapshots(Option<Box<SnapshotStanding>>),
-    /// The result of [`Measure::NodeLog`].
+    /// The result of [`MeasureRequest::K3sSnapshots`]; `None` on a server without an etcd member.
+    Snapshots(Option<Box<ServerSnapshotStatus>>),
+    /// The result of [`MeasureRequest::NodeLog`].
     Log(String),
 }
 
@@ -147,7 +147,7 @@ pub struct DiskSpeed {
 
 /// The result of opening a listener.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Opened {
+pub enum ListenOutcome {
     /// The listener is open.
     Open,
     /// Another process is already listening on the port.
@@ -158,7 +158,7 @@ pub enum Opened {
 
 /// The outcome of a port probe.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reached {
+pub enum ProbeOutcome {
     /// The endpoint responded.
     Yes {
         /// The shortest of several round trips, in microseconds.

@@ -9,7 +9,7 @@ use crate::fence::Fence;
 use crate::view::DiskView;
 
 /// The placeholder ID of the cluster from before the restore.
-const BEFORE: &str = "before";
+const PRE_RESTORE_CLUSTER: &str = "before";
 
 /// Identifies the cluster that the data of `server` belongs to: the pre-restore cluster, or the
 /// restore that created it. `restored` is the record of the last completed restore. With neither a
@@ -26,14 +26,14 @@ pub fn cluster_of_k3s(
     let name = &disk.member_name;
     // A store whose member has no name yet was not created by a restore.
     if name.is_empty() || known.past.contains(name) {
-        return BEFORE.to_owned();
+        return PRE_RESTORE_CLUSTER.to_owned();
     }
     // The server was reset, or joined the one that was. An unfinished reset counts as the old
     // cluster.
     let is_first = known.first == server;
     match &disk.restore_id {
         Some(id) => id.clone(),
-        None if is_first && fence.is_some() => BEFORE.to_owned(),
+        None if is_first && fence.is_some() => PRE_RESTORE_CLUSTER.to_owned(),
         None => known.restore_id.clone(),
     }
 }
@@ -68,21 +68,25 @@ mod tests {
     fn a_members_name_tells_old_data_from_new() {
         let fence = fence();
         let of = |disk: &DiskView| cluster_of_k3s(server(disk), disk, Some(&fence), None);
-        assert_eq!(of(&disk("s2-00000002", None)), BEFORE);
-        assert_eq!(of(&disk("s1-00000001", Some("3-r"))), BEFORE, "created by an earlier restore");
-        assert_eq!(of(&disk("", None)), BEFORE);
+        assert_eq!(of(&disk("s2-00000002", None)), PRE_RESTORE_CLUSTER);
+        assert_eq!(
+            of(&disk("s1-00000001", Some("3-r"))),
+            PRE_RESTORE_CLUSTER,
+            "created by an earlier restore"
+        );
+        assert_eq!(of(&disk("", None)), PRE_RESTORE_CLUSTER);
         assert_eq!(of(&disk("s1-000000aa", Some("7-r"))), "7-r");
         assert_eq!(of(&disk("s2-000000bb", None)), "7-r", "it joined");
-        assert_eq!(of(&disk("s1-000000aa", None)), BEFORE, "an unfinished reset");
+        assert_eq!(of(&disk("s1-000000aa", None)), PRE_RESTORE_CLUSTER, "an unfinished reset");
         let after_its_host = disk("ip-10-0-0-1-000000aa", None);
-        assert_eq!(cluster_of_k3s("s1", &after_its_host, Some(&fence), None), BEFORE);
+        assert_eq!(cluster_of_k3s("s1", &after_its_host, Some(&fence), None), PRE_RESTORE_CLUSTER);
     }
 
     #[test]
-    fn when_it_is_over_what_stayed_of_it_tells() {
+    fn finished_restore_is_identified_by_its_record() {
         let fence = fence();
         let of = |disk: &DiskView| cluster_of_k3s(server(disk), disk, None, Some(&fence));
-        assert_eq!(of(&disk("s2-00000002", None)), BEFORE);
+        assert_eq!(of(&disk("s2-00000002", None)), PRE_RESTORE_CLUSTER);
         assert_eq!(of(&disk("s2-000000bb", None)), "7-r");
         assert_eq!(
             of(&disk("s1-000000cc", None)),

@@ -18,14 +18,14 @@ mod tests;
 pub use k3s::cluster_of_k3s;
 pub use k3sup_rs_core::member::LogEnd;
 use serde::{Deserialize, Serialize};
-pub use steps::{next, together};
+pub use steps::{next, next_batch};
 
-use super::fence::{Fence, Operation, Stage};
+use super::fence::{Fence, FenceOperation, FenceStage};
 use super::view::DiskView;
 
 /// The observed state of a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Seen {
+pub struct RestoreServerState {
     /// The server name.
     pub name: String,
     /// Whether the server was reachable. If not, the remaining fields are empty.
@@ -42,7 +42,7 @@ pub struct Seen {
     pub aside: bool,
 }
 
-impl Seen {
+impl RestoreServerState {
     /// Returns the ID of the cluster that the server's data belongs to.
     pub fn cluster(&self) -> Option<&str> {
         self.disk.as_ref().map(|disk| disk.cluster_id.as_str()).filter(|id| !id.is_empty())
@@ -51,11 +51,11 @@ impl Seen {
 
 /// The restore, recovery or rollback to perform.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Intent {
+pub struct RestoreIntent {
     /// The operation's ID; see [`Fence::restore_id`].
     pub id: String,
     /// The kind of operation.
-    pub operation: Operation,
+    pub operation: FenceOperation,
     /// The server that is reset.
     pub first: String,
     /// The new cluster, if it already exists. For a rollback, the cluster to roll back.
@@ -67,7 +67,7 @@ pub struct Intent {
 /// One step on one server, or on all.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "step", content = "server")]
-pub enum Step {
+pub enum RestoreStep {
     /// Close the server's fence.
     Fence(String),
     /// Stop the server's node.
@@ -88,7 +88,7 @@ pub enum Step {
     Finish(String),
 }
 
-impl Step {
+impl RestoreStep {
     /// Returns whether the step can run before anything is stopped.
     pub fn is_harmless(&self) -> bool {
         matches!(self, Self::Fence(_))
@@ -110,13 +110,13 @@ impl Step {
     }
 
     /// Describes the step for the user.
-    pub fn words(&self, intent: &Intent) -> String {
+    pub fn describe(&self, intent: &RestoreIntent) -> String {
         match self {
             Self::Fence(server) => {
                 format!("{server}: fence it, so that it cannot restart on its own")
             }
             Self::Stop(server) => format!("{server}: stop the node"),
-            Self::Reset(server) if intent.operation == Operation::Recover => {
+            Self::Reset(server) if intent.operation == FenceOperation::Recover => {
                 format!("{server}: make it the only member of a new cluster, with its own data")
             }
             Self::Reset(server) => {
@@ -138,7 +138,7 @@ impl Step {
 
 /// The reason that the operation cannot continue.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Halt {
+pub enum RestoreBlocker {
     /// A participating server is unreachable.
     #[error("{} cannot be reached", .0.join(", "))]
     Unreachable(Vec<String>),
@@ -154,15 +154,15 @@ pub enum Halt {
 
 /// Returns the work left by an interrupted run or by a server that came back after the restore.
 /// `now` is used to build an ID if the operation has none yet.
-pub fn unfinished(seen: &[Seen], now: &str) -> Option<Intent> {
-    let own = |fence: &&Fence| fence.operation != Operation::Superseded;
+pub fn unfinished(seen: &[RestoreServerState], now: &str) -> Option<RestoreIntent> {
+    let own = |fence: &&Fence| fence.operation != FenceOperation::Superseded;
     let fences = seen.iter().filter_map(|host| host.fence.as_ref());
     if let Some(fence) = fences
         .filter(own)
-        .max_by_key(|fence| (fence.since_unix_s, fence.operation == Operation::Rollback))
+        .max_by_key(|fence| (fence.since_unix_s, fence.operation == FenceOperation::Rollback))
     {
         let undone = (!fence.cluster.is_empty()).then(|| fence.cluster.clone());
-        return Some(Intent {
+        return Some(RestoreIntent {
             id: fence.restore_id.clone(),
             operation: fence.operation,
             first: fence.first.clone(),
@@ -170,20 +170,20 @@ pub fn unfinished(seen: &[Seen], now: &str) -> Option<Intent> {
             servers: fence.servers.clone(),
         });
     }
-    late(seen, now)
+    rejoin_superseded_servers(seen, now)
 }
 
 /// Plans the rejoin of servers whose data belongs to a superseded cluster.
-fn late(seen: &[Seen], now: &str) -> Option<Intent> {
+fn rejoin_superseded_servers(seen: &[RestoreServerState], now: &str) -> Option<RestoreIntent> {
     let old: Vec<&str> = seen
         .iter()
         .filter_map(|host| host.disk.as_ref())
         .flat_map(|disk| disk.supersedes.iter().map(String::as_str))
         .collect();
-    let home = seen.iter().find(|host| {
+    let current_server = seen.iter().find(|host| {
         host.fence.is_none() && host.ready && host.cluster().is_some_and(|id| !old.contains(&id))
     })?;
-    let is_late = |host: &&Seen| {
+    let is_late = |host: &&RestoreServerState| {
         let superseded = host.fence.is_some();
         superseded || host.cluster().is_some_and(|id| old.contains(&id))
     };
@@ -191,25 +191,26 @@ fn late(seen: &[Seen], now: &str) -> Option<Intent> {
     if servers.is_empty() {
         return None;
     }
-    Some(Intent {
+    Some(RestoreIntent {
         id: format!("{now}-late"),
-        operation: Operation::Restore,
-        first: home.name.clone(),
-        cluster: home.cluster().map(str::to_owned),
+        operation: FenceOperation::Restore,
+        first: current_server.name.clone(),
+        cluster: current_server.cluster().map(str::to_owned),
         servers,
     })
 }
 
 /// Returns the rollback of a complete or partial restore.
-pub fn undo(intent: Intent, seen: &[Seen]) -> Intent {
-    let cluster = intent.cluster.or_else(|| steps::made(&intent.id, &intent.first, seen));
-    Intent { operation: Operation::Rollback, cluster, ..intent }
+pub fn undo(intent: RestoreIntent, seen: &[RestoreServerState]) -> RestoreIntent {
+    let cluster =
+        intent.cluster.or_else(|| steps::created_cluster(&intent.id, &intent.first, seen));
+    RestoreIntent { operation: FenceOperation::Rollback, cluster, ..intent }
 }
 
 /// Builds the fence for an intent.
-pub fn fence_of(intent: &Intent, stage: Stage, before: &Fence) -> Fence {
+pub fn fence_of(intent: &RestoreIntent, stage: FenceStage, before: &Fence) -> Fence {
     let cluster =
-        if intent.operation == Operation::Rollback { intent.cluster.clone() } else { None };
+        if intent.operation == FenceOperation::Rollback { intent.cluster.clone() } else { None };
     Fence {
         restore_id: intent.id.clone(),
         operation: intent.operation,

@@ -2,154 +2,175 @@
 
 use std::mem::discriminant;
 
-use super::{Halt, Intent, Seen, Step};
-use crate::fence::{Fence, Operation};
+use super::{RestoreBlocker, RestoreIntent, RestoreServerState, RestoreStep};
+use crate::fence::{Fence, FenceOperation};
 
 /// Returns all remaining steps in order, based on the current observations. An empty list means
 /// that the operation is complete.
 ///
 /// # Errors
 /// Fails if a participating server is unreachable or fenced by another run.
-pub fn next(intent: &Intent, seen: &[Seen]) -> Result<Vec<Step>, Halt> {
-    let hosts: Vec<&Seen> = intent
+pub fn next(
+    intent: &RestoreIntent,
+    seen: &[RestoreServerState],
+) -> Result<Vec<RestoreStep>, RestoreBlocker> {
+    let hosts: Vec<&RestoreServerState> = intent
         .servers
         .iter()
         .filter_map(|name| seen.iter().find(|host| host.name == *name))
         .collect();
-    let gone: Vec<String> =
+    let unreachable: Vec<String> =
         hosts.iter().filter(|host| !host.reachable).map(|host| host.name.clone()).collect();
-    if !gone.is_empty() {
-        return Err(Halt::Unreachable(gone));
+    if !unreachable.is_empty() {
+        return Err(RestoreBlocker::Unreachable(unreachable));
     }
     for host in &hosts {
         if let Some(fence) = &host.fence
             && fence.restore_id != intent.id
-            && fence.operation != Operation::Superseded
+            && fence.operation != FenceOperation::Superseded
         {
             let (server, id) = (host.name.clone(), fence.restore_id.clone());
-            return Err(Halt::OtherFence { server, id });
+            return Err(RestoreBlocker::OtherFence { server, id });
         }
     }
     Ok(match intent.operation {
-        Operation::Rollback => back(intent, &hosts),
-        _ => forth(intent, &hosts, seen),
+        FenceOperation::Rollback => rollback_steps(intent, &hosts),
+        _ => restore_steps(intent, &hosts, seen),
     })
 }
 
 /// Returns the steps that run concurrently: the first, and the following ones of the same kind.
 /// Each affects a different server and is independent of the others, so a run may be interrupted
 /// after any subset.
-pub fn together(steps: &[Step]) -> &[Step] {
+pub fn next_batch(steps: &[RestoreStep]) -> &[RestoreStep] {
     steps.chunk_by(|one, next| discriminant(one) == discriminant(next)).next().unwrap_or_default()
 }
 
 /// Returns the cluster that this restore created, if it exists.
-pub(super) fn made(id: &str, first: &str, seen: &[Seen]) -> Option<String> {
+pub(super) fn created_cluster(
+    id: &str,
+    first: &str,
+    seen: &[RestoreServerState],
+) -> Option<String> {
     let disk = seen.iter().find(|host| host.name == first)?.disk.as_ref()?;
     (disk.restore_id.as_deref() == Some(id)).then(|| disk.cluster_id.clone())
 }
 
-fn is_ours(intent: &Intent, fence: &Fence) -> bool {
+fn is_ours(intent: &RestoreIntent, fence: &Fence) -> bool {
     fence.restore_id == intent.id && fence.operation == intent.operation
 }
 
-fn is_closed(intent: &Intent, host: &Seen) -> bool {
+fn is_closed(intent: &RestoreIntent, host: &RestoreServerState) -> bool {
     host.fence.as_ref().is_some_and(|fence| is_ours(intent, fence) && fence.is_closed())
 }
 
-fn is_open(intent: &Intent, host: &Seen) -> bool {
+fn is_open(intent: &RestoreIntent, host: &RestoreServerState) -> bool {
     host.fence.as_ref().is_some_and(|fence| is_ours(intent, fence) && fence.is_open())
 }
 
 /// Returns whether the join step still has to run, even if all nodes are running: a node that was
 /// started manually in the meantime still has the settings of the reset.
-fn is_unjoined(intent: &Intent, hosts: &[&Seen]) -> bool {
+fn needs_join(intent: &RestoreIntent, hosts: &[&RestoreServerState]) -> bool {
     let first = hosts.iter().find(|host| host.name == intent.first);
     let fence = first.and_then(|first| first.fence.as_ref());
     fence.is_some_and(|fence| is_ours(intent, fence) && !fence.joined)
 }
 
-fn forth(intent: &Intent, hosts: &[&Seen], seen: &[Seen]) -> Vec<Step> {
-    let target = intent.cluster.clone().or_else(|| made(&intent.id, &intent.first, seen));
-    let is_home = |host: &Seen| target.is_some() && host.cluster() == target.as_deref();
+fn restore_steps(
+    intent: &RestoreIntent,
+    hosts: &[&RestoreServerState],
+    seen: &[RestoreServerState],
+) -> Vec<RestoreStep> {
+    let target =
+        intent.cluster.clone().or_else(|| created_cluster(&intent.id, &intent.first, seen));
+    let is_in_target =
+        |host: &RestoreServerState| target.is_some() && host.cluster() == target.as_deref();
     // A server must not run if it has another cluster's data, or if the new cluster does not exist
     // yet.
-    let foreign = |host: &&&Seen| match &target {
+    let foreign = |host: &&&RestoreServerState| match &target {
         None => true,
-        Some(_) => !is_home(host) && host.cluster().is_some(),
+        Some(_) => !is_in_target(host) && host.cluster().is_some(),
     };
-    let mut steps = barrier(intent, hosts.iter().filter(foreign).copied());
+    let mut steps = fence_and_stop(intent, hosts.iter().filter(foreign).copied());
     if target.is_none() {
-        steps.push(Step::Reset(intent.first.clone()));
+        steps.push(RestoreStep::Reset(intent.first.clone()));
     }
     let others = || hosts.iter().filter(|host| host.name != intent.first);
-    for host in others().filter(|host| host.cluster().is_some() && !is_home(host)) {
-        steps.push(Step::SetAside(host.name.clone()));
+    for host in others().filter(|host| host.cluster().is_some() && !is_in_target(host)) {
+        steps.push(RestoreStep::SetAside(host.name.clone()));
     }
     let first = hosts.iter().find(|host| host.name == intent.first);
     if let Some(first) = first {
-        if !(is_home(first) && (first.fence.is_none() || is_open(intent, first))) {
-            steps.push(Step::Open(first.name.clone()));
+        if !(is_in_target(first) && (first.fence.is_none() || is_open(intent, first))) {
+            steps.push(RestoreStep::Open(first.name.clone()));
         }
-        if !(is_home(first) && first.running && first.ready) {
-            steps.push(Step::Start(first.name.clone()));
+        if !(is_in_target(first) && first.running && first.ready) {
+            steps.push(RestoreStep::Start(first.name.clone()));
         }
     }
     for host in others() {
         let may_start = (host.fence.is_none() && !foreign(&host)) || is_open(intent, host);
-        if !may_start || (host.cluster().is_some() && !is_home(host)) {
-            steps.push(Step::Open(host.name.clone()));
+        if !may_start || (host.cluster().is_some() && !is_in_target(host)) {
+            steps.push(RestoreStep::Open(host.name.clone()));
         }
     }
-    let is_up = |host: &&Seen| is_home(host) && host.running && host.ready;
-    if !steps.is_empty() || !hosts.iter().all(is_up) || is_unjoined(intent, hosts) {
-        steps.push(Step::Join);
+    let is_up = |host: &&RestoreServerState| is_in_target(host) && host.running && host.ready;
+    if !steps.is_empty() || !hosts.iter().all(is_up) || needs_join(intent, hosts) {
+        steps.push(RestoreStep::Join);
     }
     finish(&mut steps, hosts);
     steps
 }
 
-fn back(intent: &Intent, hosts: &[&Seen]) -> Vec<Step> {
-    let undone = |host: &&&Seen| {
+fn rollback_steps(intent: &RestoreIntent, hosts: &[&RestoreServerState]) -> Vec<RestoreStep> {
+    let undone = |host: &&&RestoreServerState| {
         host.aside || (intent.cluster.is_some() && host.cluster() == intent.cluster.as_deref())
     };
     let any = hosts.iter().any(|host| undone(&host));
     let mut steps = Vec::new();
     if any {
-        steps = barrier(intent, hosts.iter().copied());
+        steps = fence_and_stop(intent, hosts.iter().copied());
         for host in hosts.iter().filter(undone) {
-            steps.push(Step::BringBack(host.name.clone()));
+            steps.push(RestoreStep::BringBack(host.name.clone()));
         }
     }
     for host in hosts {
         if any || host.fence.as_ref().is_some_and(|fence| !fence.is_open()) {
-            steps.push(Step::Open(host.name.clone()));
+            steps.push(RestoreStep::Open(host.name.clone()));
         }
     }
     // Hosts that were empty before are empty again, so there is nothing to start on them.
-    let has_data = |host: &&Seen| host.aside || host.cluster().is_some() && !undone(&host);
+    let has_data =
+        |host: &&RestoreServerState| host.aside || host.cluster().is_some() && !undone(&host);
     let all_up = !any && hosts.iter().all(|host| host.running && host.ready);
-    if hosts.iter().any(has_data) && (!all_up || is_unjoined(intent, hosts)) {
-        steps.push(Step::Join);
+    if hosts.iter().any(has_data) && (!all_up || needs_join(intent, hosts)) {
+        steps.push(RestoreStep::Join);
     }
     finish(&mut steps, hosts);
     steps
 }
 
 /// Returns the steps that fence all `hosts` and then stop all of them.
-fn barrier<'a>(intent: &Intent, hosts: impl Iterator<Item = &'a Seen> + Clone) -> Vec<Step> {
+fn fence_and_stop<'a>(
+    intent: &RestoreIntent,
+    hosts: impl Iterator<Item = &'a RestoreServerState> + Clone,
+) -> Vec<RestoreStep> {
     let open = hosts.clone().filter(|host| !is_closed(intent, host));
-    let mut steps: Vec<Step> = open.map(|host| Step::Fence(host.name.clone())).collect();
+    let mut steps: Vec<RestoreStep> =
+        open.map(|host| RestoreStep::Fence(host.name.clone())).collect();
     // A node that is running behind a closed fence has not been stopped yet.
-    steps.extend(hosts.filter(|host| host.running).map(|host| Step::Stop(host.name.clone())));
+    steps
+        .extend(hosts.filter(|host| host.running).map(|host| RestoreStep::Stop(host.name.clone())));
     steps
 }
 
-fn finish(steps: &mut Vec<Step>, hosts: &[&Seen]) {
-    let fenced = |host: &&&Seen| {
+fn finish(steps: &mut Vec<RestoreStep>, hosts: &[&RestoreServerState]) {
+    let fenced = |host: &&&RestoreServerState| {
         host.fence.is_some()
-            || steps.iter().any(|step| matches!(step, Step::Fence(name) if *name == host.name))
+            || steps
+                .iter()
+                .any(|step| matches!(step, RestoreStep::Fence(name) if *name == host.name))
     };
     let names: Vec<String> = hosts.iter().filter(fenced).map(|host| host.name.clone()).collect();
-    steps.extend(names.into_iter().map(Step::Finish));
+    steps.extend(names.into_iter().map(RestoreStep::Finish));
 }

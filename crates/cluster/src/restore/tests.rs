@@ -18,16 +18,16 @@ struct Server {
     aside: Vec<DiskView>,
     running: bool,
     /// Whether the server's configuration initializes a cluster.
-    founds: bool,
+    initializes_cluster: bool,
 }
 
 #[derive(Clone, Debug)]
-struct World {
+struct RestoreModel {
     servers: BTreeMap<String, Server>,
     made: u64,
 }
 
-impl World {
+impl RestoreModel {
     /// Creates a model in which `data` marks the servers with data and `running` those whose node
     /// runs.
     fn new(data: &[bool], running: &[bool]) -> Self {
@@ -40,8 +40,8 @@ impl World {
         Self { servers: pairs.map(|(n, (has, runs))| server(n, *has, *runs)).collect(), made: 0 }
     }
 
-    fn see(&self) -> Vec<Seen> {
-        let see = |(name, server): (&String, &Server)| Seen {
+    fn observe(&self) -> Vec<RestoreServerState> {
+        let observe = |(name, server): (&String, &Server)| RestoreServerState {
             name: name.clone(),
             reachable: true,
             fence: server.fence.clone(),
@@ -50,7 +50,7 @@ impl World {
             ready: server.running,
             aside: !server.aside.is_empty(),
         };
-        self.servers.iter().map(see).collect()
+        self.servers.iter().map(observe).collect()
     }
 
     fn server(&mut self, name: &str) -> &mut Server {
@@ -70,13 +70,14 @@ impl World {
             server.data.is_some() && !server.fence.as_ref().is_some_and(Fence::is_closed);
     }
 
-    fn carry_out(&mut self, intent: &Intent, step: &Step) {
+    fn execute(&mut self, intent: &RestoreIntent, step: &RestoreStep) {
         match step {
-            Step::Fence(name) => {
-                self.server(name).fence = Some(fence_of(intent, Stage::Closed, &Fence::default()));
+            RestoreStep::Fence(name) => {
+                self.server(name).fence =
+                    Some(fence_of(intent, FenceStage::Closed, &Fence::default()));
             }
-            Step::Stop(name) => self.server(name).running = false,
-            Step::Reset(name) => {
+            RestoreStep::Stop(name) => self.server(name).running = false,
+            RestoreStep::Reset(name) => {
                 self.made += 1;
                 let cluster_id = format!("new{}", self.made);
                 self.stopped_and_fenced();
@@ -84,31 +85,32 @@ impl World {
                 let server = self.server(name);
                 let new = DiskView { cluster_id, restore_id, ..DiskView::default() };
                 let old = server.data.replace(new);
-                server.founds = true;
+                server.initializes_cluster = true;
                 server.aside.extend(old);
             }
-            Step::SetAside(name) => {
+            RestoreStep::SetAside(name) => {
                 let server = self.server(name);
                 assert!(!server.running, "the node is still running");
                 let old = server.data.take();
                 server.aside.extend(old);
             }
-            Step::BringBack(name) => {
+            RestoreStep::BringBack(name) => {
                 self.stopped_and_fenced();
                 let server = self.server(name);
                 server.data = server.aside.pop();
             }
-            Step::Open(name) => {
-                self.server(name).fence = Some(fence_of(intent, Stage::Open, &Fence::default()));
+            RestoreStep::Open(name) => {
+                self.server(name).fence =
+                    Some(fence_of(intent, FenceStage::Open, &Fence::default()));
             }
-            Step::Start(name) => self.reboot(name),
-            Step::Join => {
+            RestoreStep::Start(name) => self.reboot(name),
+            RestoreStep::Join => {
                 self.join();
                 if let Some(fence) = &mut self.server(&intent.first).fence {
                     fence.joined = true;
                 }
             }
-            Step::Finish(name) => self.server(name).fence = None,
+            RestoreStep::Finish(name) => self.server(name).fence = None,
         }
     }
 
@@ -129,7 +131,7 @@ impl World {
             let new = DiskView { cluster_id: cluster.clone(), ..DiskView::default() };
             server.data.get_or_insert(new);
             server.running = true;
-            server.founds = false;
+            server.initializes_cluster = false;
         }
     }
 
@@ -157,7 +159,7 @@ impl World {
 
 /// An interrupted run.
 #[derive(Clone, Debug)]
-struct Cut {
+struct InterruptedRun {
     /// The number of steps that run before the interruption.
     steps: usize,
     /// The completion order of concurrent steps: lower numbers finish first.
@@ -166,26 +168,26 @@ struct Cut {
     reboots: Vec<bool>,
 }
 
-impl Cut {
+impl InterruptedRun {
     /// Returns a run that is not interrupted.
     fn none() -> Self {
         Self { steps: 200, order: vec![0; 5], reboots: Vec::new() }
     }
 
     /// Executes the steps, calling `after` after each one.
-    fn run(&self, world: &mut World, intent: &Intent, after: impl Fn(&World)) {
+    fn run(&self, world: &mut RestoreModel, intent: &RestoreIntent, after: impl Fn(&RestoreModel)) {
         let mut left = self.steps;
         while left > 0 {
-            let steps = next(intent, &world.see()).unwrap();
+            let steps = next(intent, &world.observe()).unwrap();
             if steps.is_empty() {
                 return;
             }
-            let mut now: Vec<_> = self.order.iter().zip(together(&steps)).collect();
+            let mut now: Vec<_> = self.order.iter().zip(next_batch(&steps)).collect();
             now.sort_by_key(|(turn, _)| **turn);
             now.truncate(left);
             left -= now.len();
             for (_, step) in now {
-                world.carry_out(intent, step);
+                world.execute(intent, step);
                 after(world);
             }
         }
@@ -193,12 +195,17 @@ impl Cut {
 }
 
 /// Runs the operation to completion, with these interruptions.
-fn drive(world: &mut World, before: &World, first: &Intent, cuts: &[Cut]) {
-    for cut in cuts.iter().chain([&Cut::none()]) {
+fn drive(
+    world: &mut RestoreModel,
+    before: &RestoreModel,
+    first: &RestoreIntent,
+    cuts: &[InterruptedRun],
+) {
+    for cut in cuts.iter().chain([&InterruptedRun::none()]) {
         // A run after a crash resumes from the hosts' state, or else repeats the request.
-        let mut intent = unfinished(&world.see(), "9").unwrap_or_else(|| first.clone());
-        if first.operation == Operation::Rollback {
-            intent = undo(intent, &world.see());
+        let mut intent = unfinished(&world.observe(), "9").unwrap_or_else(|| first.clone());
+        if first.operation == FenceOperation::Rollback {
+            intent = undo(intent, &world.observe());
         }
         cut.run(world, &intent, |world| world.check(before));
         let names: Vec<String> = world.servers.keys().cloned().collect();
@@ -211,8 +218,8 @@ fn drive(world: &mut World, before: &World, first: &Intent, cuts: &[Cut]) {
     }
 }
 
-fn intent(operation: Operation, servers: usize, first: usize) -> Intent {
-    Intent {
+fn intent(operation: FenceOperation, servers: usize, first: usize) -> RestoreIntent {
+    RestoreIntent {
         id: "1-x".into(),
         operation,
         first: format!("s{first}"),
@@ -221,15 +228,13 @@ fn intent(operation: Operation, servers: usize, first: usize) -> Intent {
     }
 }
 
-fn cut(steps_max: usize) -> impl Strategy<Value = Cut> {
-    (0..steps_max, any::<[u8; 5]>(), any::<[bool; 5]>()).prop_map(|(steps, order, reboots)| Cut {
-        steps,
-        order: order.into(),
-        reboots: reboots.into(),
+fn cut(steps_max: usize) -> impl Strategy<Value = InterruptedRun> {
+    (0..steps_max, any::<[u8; 5]>(), any::<[bool; 5]>()).prop_map(|(steps, order, reboots)| {
+        InterruptedRun { steps, order: order.into(), reboots: reboots.into() }
     })
 }
 
-fn cuts() -> impl Strategy<Value = Vec<Cut>> {
+fn cuts() -> impl Strategy<Value = Vec<InterruptedRun>> {
     prop::collection::vec(cut(25), 0..6)
 }
 
@@ -237,42 +242,42 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 4000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn cut_off_anywhere_and_run_again_it_ends_in_one_new_cluster(
+    fn interrupted_restore_converges_to_one_new_cluster(
         data in prop::collection::vec(any::<bool>(), 1..6),
         running in prop::collection::vec(any::<bool>(), 5),
         first in 0_usize..5,
         cuts in cuts(),
     ) {
-        let before = World::new(&data, &running);
+        let before = RestoreModel::new(&data, &running);
         let mut world = before.clone();
-        let intent = intent(Operation::Restore, data.len(), first % data.len());
+        let intent = intent(FenceOperation::Restore, data.len(), first % data.len());
         drive(&mut world, &before, &intent, &cuts);
         // Repeating a completed operation under the same ID does nothing.
-        prop_assert_eq!(next(&intent, &world.see()), Ok(Vec::new()));
+        prop_assert_eq!(next(&intent, &world.observe()), Ok(Vec::new()));
         prop_assert!(world.servers.values().all(|server| server.running && server.fence.is_none()));
         let ids: Vec<_> = world.servers.values().filter_map(|s| s.data.clone()).map(|d| d.cluster_id).collect();
         prop_assert!(ids.iter().all(|id| id == "new1"), "{ids:?}");
-        prop_assert!(!world.servers.values().any(|server| server.founds), "{world:?}");
+        prop_assert!(!world.servers.values().any(|server| server.initializes_cluster), "{world:?}");
     }
 
     #[test]
-    fn from_anywhere_the_way_back_ends_where_it_began(
+    fn rollback_from_any_step_restores_the_original_state(
         data in prop::collection::vec(any::<bool>(), 1..6),
         running in prop::collection::vec(any::<bool>(), 5),
         done in cut(40),
         cuts in cuts(),
     ) {
-        let before = World::new(&data, &running);
+        let before = RestoreModel::new(&data, &running);
         let mut world = before.clone();
-        let forth = intent(Operation::Restore, data.len(), 0);
-        done.run(&mut world, &forth, |_| {});
-        let back = undo(forth, &world.see());
+        let restore = intent(FenceOperation::Restore, data.len(), 0);
+        done.run(&mut world, &restore, |_| {});
+        let back = undo(restore, &world.observe());
         // The rollback marker must be on the hosts before anything is undone.
         drive(&mut world, &before, &back, &cuts);
-        prop_assert_eq!(next(&back, &world.see()), Ok(Vec::new()));
+        prop_assert_eq!(next(&back, &world.observe()), Ok(Vec::new()));
         let empty = !before.servers.values().any(|server| server.data.is_some());
         for (name, server) in &world.servers {
-            prop_assert!(empty || !server.founds, "{world:?}");
+            prop_assert!(empty || !server.initializes_cluster, "{world:?}");
             let was = before.servers[name].data.is_some();
             prop_assert!(server.fence.is_none());
             if was {
@@ -284,26 +289,26 @@ proptest! {
 
 #[test]
 fn nothing_changes_before_all_are_fenced_and_stopped() {
-    let world = World::new(&[true, true, true], &[true, true, false]);
-    let steps = next(&intent(Operation::Restore, 3, 1), &world.see()).unwrap();
-    let reset = steps.iter().position(|step| matches!(step, Step::Reset(_))).unwrap();
+    let world = RestoreModel::new(&[true, true, true], &[true, true, false]);
+    let steps = next(&intent(FenceOperation::Restore, 3, 1), &world.observe()).unwrap();
+    let reset = steps.iter().position(|step| matches!(step, RestoreStep::Reset(_))).unwrap();
     let (before, after) = steps.split_at(reset);
-    let fences = before.iter().filter(|step| matches!(step, Step::Fence(_))).count();
-    let stops = before.iter().filter(|step| matches!(step, Step::Stop(_))).count();
+    let fences = before.iter().filter(|step| matches!(step, RestoreStep::Fence(_))).count();
+    let stops = before.iter().filter(|step| matches!(step, RestoreStep::Stop(_))).count();
     assert_eq!((fences, stops, before.len()), (3, 2, 5));
-    assert_eq!(after.iter().filter(|step| matches!(step, Step::SetAside(_))).count(), 2);
-    assert!(matches!(after.last(), Some(Step::Finish(_))));
+    assert_eq!(after.iter().filter(|step| matches!(step, RestoreStep::SetAside(_))).count(), 2);
+    assert!(matches!(after.last(), Some(RestoreStep::Finish(_))));
 }
 
 #[test]
 fn steps_of_one_kind_are_done_together() {
-    let mut world = World::new(&[true; 3], &[true; 3]);
-    let intent = intent(Operation::Restore, 3, 0);
+    let mut world = RestoreModel::new(&[true; 3], &[true; 3]);
+    let intent = intent(FenceOperation::Restore, 3, 0);
     let mut sizes = Vec::new();
-    while let now @ [_, ..] = together(&next(&intent, &world.see()).unwrap()) {
+    while let now @ [_, ..] = next_batch(&next(&intent, &world.observe()).unwrap()) {
         sizes.push(now.len());
         for step in now {
-            world.carry_out(&intent, step);
+            world.execute(&intent, step);
         }
     }
     // Fence, stop, reset, set aside, open, start, open, join, finish.
@@ -312,15 +317,15 @@ fn steps_of_one_kind_are_done_together() {
 
 #[test]
 fn an_unreachable_server_stops_it_before_anything() {
-    let mut seen = World::new(&[true, true, true], &[true; 3]).see();
-    seen[2] = Seen { name: "s2".into(), ..Seen::default() };
-    let halt = next(&intent(Operation::Restore, 3, 0), &seen).unwrap_err();
-    assert_eq!(halt, Halt::Unreachable(vec!["s2".into()]));
+    let mut seen = RestoreModel::new(&[true, true, true], &[true; 3]).observe();
+    seen[2] = RestoreServerState { name: "s2".into(), ..RestoreServerState::default() };
+    let halt = next(&intent(FenceOperation::Restore, 3, 0), &seen).unwrap_err();
+    assert_eq!(halt, RestoreBlocker::Unreachable(vec!["s2".into()]));
 }
 
 #[test]
-fn a_server_that_comes_back_late_is_taken_in() {
-    let mut seen = World::new(&[true, true, true], &[true; 3]).see();
+fn server_that_missed_the_restore_rejoins() {
+    let mut seen = RestoreModel::new(&[true, true, true], &[true; 3]).observe();
     for host in &mut seen[..2] {
         let disk = host.disk.as_mut().unwrap();
         (disk.cluster_id, disk.supersedes) = ("new".into(), vec![OLD.into()]);
@@ -328,7 +333,7 @@ fn a_server_that_comes_back_late_is_taken_in() {
     seen[2].running = false;
     seen[2].ready = false;
     seen[2].fence = Some(Fence {
-        operation: Operation::Superseded,
+        operation: FenceOperation::Superseded,
         restore_id: "5-superseded".into(),
         ..Fence::default()
     });
@@ -336,7 +341,12 @@ fn a_server_that_comes_back_late_is_taken_in() {
     assert_eq!(intent.servers, ["s2"]);
     let steps = next(&intent, &seen).unwrap();
     let s2 = || "s2".to_owned();
-    let expected =
-        [Step::Fence(s2()), Step::SetAside(s2()), Step::Open(s2()), Step::Join, Step::Finish(s2())];
+    let expected = [
+        RestoreStep::Fence(s2()),
+        RestoreStep::SetAside(s2()),
+        RestoreStep::Open(s2()),
+        RestoreStep::Join,
+        RestoreStep::Finish(s2()),
+    ];
     assert_eq!(steps, expected);
 }

@@ -10,7 +10,7 @@ mod version;
 
 use k3sup_rs_core::quorum::quorum;
 
-use super::safety::{Rule, SafetyFinding, node_of};
+use super::safety::{SafetyFinding, SafetyRule, node_of};
 use super::view::{ClusterView, MemberView};
 
 /// The maximum lag, in log entries, at which a member counts as caught up. While clients write, a
@@ -39,7 +39,7 @@ pub fn feasible(view: Option<&ClusterView>, servers: &[String]) -> Result<(), Sa
         let message = "the cluster has no leader that a quorum follows";
         let hint = "`k3sup-rs up` starts the servers that are down; `k3sup-rs status` shows which \
              are missing";
-        return Err(SafetyFinding::new(Rule::QuorumLost, message).hint(hint));
+        return Err(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(hint));
     }
     let voters: Vec<&MemberView> = view.members.iter().filter(|member| member.voter).collect();
     let ours = |member: &MemberView| servers.iter().any(|name| name == node_of(&member.name));
@@ -59,7 +59,7 @@ pub fn feasible(view: Option<&ClusterView>, servers: &[String]) -> Result<(), Sa
         voters.len(),
         down.join(", ")
     );
-    Err(SafetyFinding::new(Rule::QuorumRisk, message).hint(
+    Err(SafetyFinding::new(SafetyRule::QuorumRisk, message).hint(
         "bring it back (`k3sup-rs up`), or `k3sup-rs replace` or `remove` it, and run this again",
     ))
 }
@@ -69,16 +69,16 @@ pub fn feasible(view: Option<&ClusterView>, servers: &[String]) -> Result<(), Sa
 ///
 /// # Errors
 /// Returns the unmet condition.
-pub fn spare(view: Option<&ClusterView>, node: &str) -> Result<(), String> {
+pub fn check_can_stop(view: Option<&ClusterView>, node: &str) -> Result<(), String> {
     let Some(view) = view.filter(|view| !view.members.is_empty()) else { return Ok(()) };
-    settled(view)?;
+    check_stable(view)?;
     let voters = view.members.iter().filter(|member| member.voter).count();
     if voters < 2 {
         return Ok(());
     }
     let others =
         || view.members.iter().filter(|member| member.voter && node_of(&member.name) != node);
-    let missing: Vec<String> = others().filter_map(|member| complaint(member).err()).collect();
+    let missing: Vec<String> = others().filter_map(|member| check_voter(member).err()).collect();
     let good = others().count() - missing.len();
     let needed = needed_without_one(voters);
     if good >= needed {
@@ -104,9 +104,9 @@ pub fn caught_up(view: Option<&ClusterView>, node: &str) -> Result<(), String> {
     if view.members.is_empty() {
         return Ok(());
     }
-    settled(view)?;
+    check_stable(view)?;
     match member_of(view, node) {
-        Some(member) => complaint(member),
+        Some(member) => check_voter(member),
         None if runs_api_alone(view, node) => Ok(()),
         None => Err(format!("no member of the cluster belongs to {node}")),
     }
@@ -120,7 +120,7 @@ fn runs_api_alone(view: &ClusterView, node: &str) -> bool {
 }
 
 /// Returns whether `node` is the leader and another healthy voter can take over.
-pub fn hands_over(view: Option<&ClusterView>, node: &str) -> bool {
+pub fn should_transfer_leadership(view: Option<&ClusterView>, node: &str) -> bool {
     let Some(view) = view else { return false };
     let others = view
         .members
@@ -130,7 +130,7 @@ pub fn hands_over(view: Option<&ClusterView>, node: &str) -> bool {
 }
 
 /// Checks that there is a leader and no learner.
-fn settled(view: &ClusterView) -> Result<(), String> {
+fn check_stable(view: &ClusterView) -> Result<(), String> {
     if view.leader_id.is_none() {
         return Err("the cluster has no leader".to_owned());
     }
@@ -144,7 +144,7 @@ fn settled(view: &ClusterView) -> Result<(), String> {
 }
 
 /// Checks that a voter is healthy and caught up.
-fn complaint(member: &MemberView) -> Result<(), String> {
+fn check_voter(member: &MemberView) -> Result<(), String> {
     let name = node_of(&member.name);
     match member.lag {
         _ if !member.healthy => Err(format!("{name} does not answer")),

@@ -3,14 +3,14 @@
 //! The rules are the Kubernetes version skew policy and etcd's supported upgrade paths.
 
 pub use super::version::{Version, is_newer};
-use crate::safety::{Rule, SafetyFinding};
+use crate::safety::{SafetyFinding, SafetyRule};
 
 /// The maximum number of minor versions that a kubelet may be behind the API servers.
 const KUBELET_MINORS: i64 = 3;
 
 /// The kind of datastore, as far as it affects version rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Store {
+pub enum SkewDatastore {
     /// The store of the built-in node.
     Own,
     /// The embedded etcd of K3s.
@@ -33,19 +33,19 @@ pub struct NodeVersion {
 }
 
 /// A `NodeVersion` with its versions parsed.
-struct Step<'a> {
-    said: &'a NodeVersion,
+struct ParsedNodeVersion<'a> {
+    source: &'a NodeVersion,
     now: Option<Version>,
     to: Option<Version>,
 }
 
-impl Step<'_> {
+impl ParsedNodeVersion<'_> {
     fn changes(&self) -> bool {
         self.to.is_some() && self.to != self.now
     }
 
     /// Returns the version that the node runs after the change.
-    fn then(&self) -> Option<Version> {
+    fn final_version(&self) -> Option<Version> {
         self.to.or(self.now)
     }
 }
@@ -57,22 +57,27 @@ impl Step<'_> {
 /// # Errors
 /// Fails if a change is not allowed. The finding names the nodes, the versions, the reason and the
 /// intermediate version to use.
-pub fn judge(store: Store, nodes: &[NodeVersion]) -> Result<(), SafetyFinding> {
+pub fn check_version_skew(
+    store: SkewDatastore,
+    nodes: &[NodeVersion],
+) -> Result<(), SafetyFinding> {
     let read = |text: &Option<String>| text.as_deref().and_then(Version::parse);
-    let steps: Vec<Step<'_>> =
-        nodes.iter().map(|said| Step { said, now: read(&said.now), to: read(&said.to) }).collect();
-    let gate = Gate { store, steps: &steps };
+    let steps: Vec<ParsedNodeVersion<'_>> = nodes
+        .iter()
+        .map(|source| ParsedNodeVersion { source, now: read(&source.now), to: read(&source.to) })
+        .collect();
+    let gate = SkewChecker { store, steps: &steps };
     for step in steps.iter().filter(|step| step.changes()) {
         let Some(to) = step.to else { continue };
-        gate.back(step, to)?;
-        if step.said.is_server {
-            gate.far(step, to)?;
-            gate.etcd(step, to)?;
+        gate.check_downgrade(step, to)?;
+        if step.source.is_server {
+            gate.check_minor_skew(step, to)?;
+            gate.check_etcd_upgrade(step, to)?;
         } else {
-            gate.agent(step, to)?;
+            gate.check_agent(step, to)?;
         }
     }
-    gate.left_behind()
+    gate.check_kubelet_skew()
 }
 
 /// Returns the reason that K3s `to` cannot use the etcd data of K3s `from`, or `None` if there is
@@ -95,40 +100,45 @@ pub fn takeover_refusal(from: &str, to: &str) -> Option<String> {
         .or_else(|| is_older.then(|| format!("{to} is older and may be unable to read it")))
 }
 
-struct Gate<'a> {
-    store: Store,
-    steps: &'a [Step<'a>],
+struct SkewChecker<'a> {
+    store: SkewDatastore,
+    steps: &'a [ParsedNodeVersion<'a>],
 }
 
-impl Gate<'_> {
-    fn servers(&self) -> impl Iterator<Item = &Step<'_>> {
-        self.steps.iter().filter(|step| step.said.is_server)
+impl SkewChecker<'_> {
+    fn servers(&self) -> impl Iterator<Item = &ParsedNodeVersion<'_>> {
+        self.steps.iter().filter(|step| step.source.is_server)
     }
 
     /// Refuses a downgrade to an older minor version or an older etcd.
-    fn back(&self, step: &Step<'_>, to: Version) -> Result<(), SafetyFinding> {
-        let is_server = step.said.is_server;
+    fn check_downgrade(
+        &self,
+        step: &ParsedNodeVersion<'_>,
+        to: Version,
+    ) -> Result<(), SafetyFinding> {
+        let is_server = step.source.is_server;
         let oldest = || self.servers().filter_map(|server| server.now).min();
         // A new server must not be older than the oldest existing one. Agents are checked
         // separately.
         let Some(now) = step.now.or_else(|| oldest().filter(|_| is_server)) else { return Ok(()) };
         let is_older = |from: Version| {
-            let has_etcd = self.store == Store::Etcd && is_server;
+            let has_etcd = self.store == SkewDatastore::Etcd && is_server;
             to.line() < from.line() || (has_etcd && to.etcd().minor < from.etcd().minor)
         };
         if !is_older(now) {
             return Ok(());
         }
-        let who = self.running(|other| match (step.now, other.now) {
+        let who = self.describe_versions(|other| match (step.now, other.now) {
             (Some(_), Some(from)) => other.to == step.to && is_older(from),
-            (None, Some(from)) => other.said.is_server && is_older(from),
+            (None, Some(from)) => other.source.is_server && is_older(from),
             _ => false,
         });
-        let to = step.said.to.as_deref().unwrap_or_default();
-        let etcd = store_refusal(&now.to_string(), to).filter(|_| self.store == Store::Etcd);
+        let to = step.source.to.as_deref().unwrap_or_default();
+        let etcd =
+            store_refusal(&now.to_string(), to).filter(|_| self.store == SkewDatastore::Etcd);
         let why = etcd.map(|why| format!(" ({why})")).unwrap_or_default();
         let stay = match self.store {
-            Store::Own => "",
+            SkewDatastore::Own => "",
             _ => "name the version that runs, or a newer one (`k3s_version`); ",
         };
         Err(finding(format!("{who}, and {to} is older: downgrades are not supported{why}"))
@@ -137,102 +147,117 @@ impl Gate<'_> {
 
     /// Checks that API servers stay within one minor version of each other, even during the rolling
     /// change.
-    fn far(&self, step: &Step<'_>, to: Version) -> Result<(), SafetyFinding> {
+    fn check_minor_skew(
+        &self,
+        step: &ParsedNodeVersion<'_>,
+        to: Version,
+    ) -> Result<(), SafetyFinding> {
         let is_far = |from: Version| from.minors_to(to).is_none_or(|minors| minors > 1);
         let behind =
             self.servers().filter_map(|server| server.now).filter(|now| is_far(*now)).min();
         let Some(lowest) = behind else { return Ok(()) };
-        let who = self.running(|other| other.said.is_server && other.now.is_some_and(is_far));
-        let to = step.said.to.as_deref().unwrap_or_default();
+        let who =
+            self.describe_versions(|other| other.source.is_server && other.now.is_some_and(is_far));
+        let to = step.source.to.as_deref().unwrap_or_default();
         let message = format!("{who}, and {to} is more than one minor ahead");
-        Err(finding(message).hint(self.next(lowest)))
+        Err(finding(message).hint(self.intermediate_version_hint(lowest)))
     }
 
     /// Checks that all servers run an etcd patch release from which the next minor version can
     /// safely upgrade.
-    fn etcd(&self, step: &Step<'_>, to: Version) -> Result<(), SafetyFinding> {
-        if self.store != Store::Etcd {
+    fn check_etcd_upgrade(
+        &self,
+        step: &ParsedNodeVersion<'_>,
+        to: Version,
+    ) -> Result<(), SafetyFinding> {
+        if self.store != SkewDatastore::Etcd {
             return Ok(());
         }
         let is_early = |from: Version| {
             let has = from.etcd();
-            has.minor < to.etcd().minor && !has.hands_over
+            has.minor < to.etcd().minor && !has.is_upgradable
         };
         let early =
             self.servers().filter_map(|server| server.now).filter(|now| is_early(*now)).min();
         let Some(lowest) = early else { return Ok(()) };
-        let who = self.running(|other| other.said.is_server && other.now.is_some_and(is_early));
+        let who = self
+            .describe_versions(|other| other.source.is_server && other.now.is_some_and(is_early));
         let message = format!(
             "{who}, and {} has etcd 3.{}, which cannot safely upgrade from their etcd \
                  3.{}: removed members may reappear and break the quorum",
-            step.said.to.as_deref().unwrap_or_default(),
+            step.source.to.as_deref().unwrap_or_default(),
             to.etcd().minor,
             lowest.etcd().minor,
         );
-        Err(finding(message).hint(self.next(lowest)))
+        Err(finding(message).hint(self.intermediate_version_hint(lowest)))
     }
 
     /// Checks that an agent is not newer than the servers.
-    fn agent(&self, step: &Step<'_>, to: Version) -> Result<(), SafetyFinding> {
-        let is_newer =
-            |server: &Step<'_>| server.then().is_some_and(|then| then.line() < to.line());
+    fn check_agent(&self, step: &ParsedNodeVersion<'_>, to: Version) -> Result<(), SafetyFinding> {
+        let is_newer = |server: &ParsedNodeVersion<'_>| {
+            server.final_version().is_some_and(|then| then.line() < to.line())
+        };
         let Some(server) = self.servers().find(|server| is_newer(server)) else { return Ok(()) };
-        let has = server.said.to.as_ref().or(server.said.now.as_ref()).map_or("", String::as_str);
-        let (agent, to) = (&step.said.node, step.said.to.as_deref().unwrap_or_default());
+        let has =
+            server.source.to.as_ref().or(server.source.now.as_ref()).map_or("", String::as_str);
+        let (agent, to) = (&step.source.node, step.source.to.as_deref().unwrap_or_default());
         let message = format!(
             "{agent} would get {to}, and {} has {has}: agents must not be newer than servers",
-            server.said.node
+            server.source.node
         );
         Err(finding(message).hint(format!("upgrade the servers first, or give {agent} {has}")))
     }
 
     /// Checks that no kubelet ends up too far behind the servers.
-    fn left_behind(&self) -> Result<(), SafetyFinding> {
-        if self.store == Store::Own {
+    fn check_kubelet_skew(&self) -> Result<(), SafetyFinding> {
+        if self.store == SkewDatastore::Own {
             return Ok(());
         }
         let moving = self.servers().filter(|server| server.changes());
         let Some(newest) = moving.max_by_key(|server| server.to) else { return Ok(()) };
-        let is_left = |agent: &Step<'_>| {
-            let minors = agent.then().zip(newest.to).and_then(|(then, to)| then.minors_to(to));
-            !agent.said.is_server && minors.is_some_and(|minors| minors > KUBELET_MINORS)
+        let is_left = |agent: &ParsedNodeVersion<'_>| {
+            let minors =
+                agent.final_version().zip(newest.to).and_then(|(then, to)| then.minors_to(to));
+            !agent.source.is_server && minors.is_some_and(|minors| minors > KUBELET_MINORS)
         };
         if !self.steps.iter().any(is_left) {
             return Ok(());
         }
-        let to = newest.said.to.as_deref().unwrap_or_default();
-        let now = newest.said.now.as_deref().unwrap_or(to);
+        let to = newest.source.to.as_deref().unwrap_or_default();
+        let now = newest.source.now.as_deref().unwrap_or(to);
         let message = format!(
             "{}, and servers with {to} would be more than {KUBELET_MINORS} minors ahead",
-            self.running(is_left)
+            self.describe_versions(is_left)
         );
         Err(finding(message).hint(format!("upgrade the agents first: `--limit agents --to {now}`")))
     }
 
     /// Formats the current versions, as in "server1, server2 run v1.30.4+k3s1; server3 runs
     /// v1.31.0+k3s1".
-    fn running(&self, which: impl Fn(&Step<'_>) -> bool) -> String {
+    fn describe_versions(&self, which: impl Fn(&ParsedNodeVersion<'_>) -> bool) -> String {
         let mut groups: Vec<(&str, Vec<&str>)> = Vec::new();
         for step in self.steps.iter().filter(|step| which(step)) {
-            let version = step.said.now.as_deref().unwrap_or_default();
+            let version = step.source.now.as_deref().unwrap_or_default();
             match groups.iter_mut().find(|(known, _)| *known == version) {
-                Some((_, nodes)) => nodes.push(&step.said.node),
-                None => groups.push((version, vec![&step.said.node])),
+                Some((_, nodes)) => nodes.push(&step.source.node),
+                None => groups.push((version, vec![&step.source.node])),
             }
         }
-        let words = groups.iter().map(|(version, nodes)| {
+        let descriptions = groups.iter().map(|(version, nodes)| {
             let verb = if nodes.len() == 1 { "runs" } else { "run" };
             format!("{} {verb} {version}", nodes.join(", "))
         });
-        words.collect::<Vec<_>>().join("; ")
+        descriptions.collect::<Vec<_>>().join("; ")
     }
 
     /// Returns a hint that names the intermediate version to upgrade to from `now`.
-    fn next(&self, now: Version) -> String {
+    fn intermediate_version_hint(&self, now: Version) -> String {
         let (major, minor) = now.line();
-        match (self.store, now.bridge()) {
-            (Store::Own, _) => format!("upgrade to {major}.{} first, then to the next", minor + 1),
-            (Store::Etcd, Some(bridge)) => {
+        match (self.store, now.intermediate_release()) {
+            (SkewDatastore::Own, _) => {
+                format!("upgrade to {major}.{} first, then to the next", minor + 1)
+            }
+            (SkewDatastore::Etcd, Some(bridge)) => {
                 format!(
                     "upgrade to {bridge} first: `k3sup-rs upgrade --to {bridge}`, then continue"
                 )
@@ -249,7 +274,7 @@ impl Gate<'_> {
 }
 
 fn finding(message: String) -> SafetyFinding {
-    SafetyFinding::new(Rule::VersionSkew, message)
+    SafetyFinding::new(SafetyRule::VersionSkew, message)
 }
 
 #[cfg(test)]
@@ -266,13 +291,13 @@ mod tests {
     }
 
     /// Returns the message and the hint of the refusal.
-    fn refused(store: Store, nodes: &[NodeVersion]) -> (String, String) {
-        let finding = judge(store, nodes).unwrap_err();
+    fn refused(store: SkewDatastore, nodes: &[NodeVersion]) -> (String, String) {
+        let finding = check_version_skew(store, nodes).unwrap_err();
         (finding.message, finding.hint.unwrap())
     }
 
     #[test]
-    fn each_step_of_a_server_has_one_answer() {
+    fn server_version_changes_are_allowed_or_refused() {
         let ok = "";
         for (now, to, expected) in [
             ("v1.36.3+k3s1", "v1.36.3+k3s1", ok),
@@ -299,11 +324,11 @@ mod tests {
             ("own build", "v1.36.3+k3s1", ok),
             ("v1.36.3+k3s1", "own build", ok),
         ] {
-            let judged = judge(Store::Etcd, &[server("server1", now, to)]);
-            let told = judged.err().and_then(|finding| finding.hint).unwrap_or_default();
+            let judged = check_version_skew(SkewDatastore::Etcd, &[server("server1", now, to)]);
+            let hint = judged.err().and_then(|finding| finding.hint).unwrap_or_default();
             let is_right =
-                if expected.is_empty() { told.is_empty() } else { told.contains(expected) };
-            assert!(is_right, "{now} -> {to}: {told:?} instead of {expected:?}");
+                if expected.is_empty() { hint.is_empty() } else { hint.contains(expected) };
+            assert!(is_right, "{now} -> {to}: {hint:?} instead of {expected:?}");
         }
     }
 
@@ -315,7 +340,7 @@ mod tests {
             server("server2", "v1.33.5+k3s1", to),
             server("server3", "v1.33.7+k3s3", to),
         ];
-        let (why, next) = refused(Store::Etcd, &nodes);
+        let (why, next) = refused(SkewDatastore::Etcd, &nodes);
         assert_eq!(
             why,
             "server1, server2 run v1.33.5+k3s1, and v1.34.9+k3s1 has etcd 3.6, which \
@@ -326,8 +351,13 @@ mod tests {
             next,
             "upgrade to v1.33.7+k3s3 first: `k3sup-rs upgrade --to v1.33.7+k3s3`, then continue"
         );
-        assert_eq!(judge(Store::Other, &nodes), Ok(()), "an external datastore has no such etcd");
-        let (why, _) = refused(Store::Etcd, &[server("server1", "v1.33.11+k3s1", "v1.33.10+k3s1")]);
+        assert_eq!(
+            check_version_skew(SkewDatastore::Other, &nodes),
+            Ok(()),
+            "an external datastore has no such etcd"
+        );
+        let (why, _) =
+            refused(SkewDatastore::Etcd, &[server("server1", "v1.33.11+k3s1", "v1.33.10+k3s1")]);
         assert_eq!(
             why,
             "server1 runs v1.33.11+k3s1, and v1.33.10+k3s1 is older: downgrades are not \
@@ -337,30 +367,36 @@ mod tests {
     }
 
     #[test]
-    fn who_stays_behind_counts_too() {
+    fn unchanged_servers_are_checked_too() {
         // Only the first server is upgraded, and the other has the old etcd.
         let one = [
             server("server1", "v1.33.7+k3s3", "v1.34.9+k3s1"),
             server("server2", "v1.33.5+k3s1", ""),
         ];
-        assert!(refused(Store::Etcd, &one).0.starts_with("server2 runs v1.33.5+k3s1, and"));
+        assert!(refused(SkewDatastore::Etcd, &one).0.starts_with("server2 runs v1.33.5+k3s1, and"));
         // A half-finished upgrade can be completed.
         let half = [
             server("server1", "v1.36.3+k3s1", ""),
             server("server2", "v1.35.6+k3s1", "v1.36.3+k3s1"),
         ];
-        assert_eq!(judge(Store::Etcd, &half), Ok(()));
+        assert_eq!(check_version_skew(SkewDatastore::Etcd, &half), Ok(()));
     }
 
     #[test]
     fn a_new_server_is_no_older_and_a_new_agent_no_newer() {
         let there = server("server1", "v1.34.9+k3s1", "");
         let with = |node: NodeVersion| [there.clone(), node];
-        assert_eq!(judge(Store::Etcd, &with(server("server2", "", "v1.34.9+k3s1"))), Ok(()));
-        let (why, _) = refused(Store::Etcd, &with(server("server2", "", "v1.33.10+k3s1")));
+        assert_eq!(
+            check_version_skew(SkewDatastore::Etcd, &with(server("server2", "", "v1.34.9+k3s1"))),
+            Ok(())
+        );
+        let (why, _) = refused(SkewDatastore::Etcd, &with(server("server2", "", "v1.33.10+k3s1")));
         assert!(why.starts_with("server1 runs v1.34.9+k3s1, and v1.33.10+k3s1 is older"), "{why}");
-        assert_eq!(judge(Store::Etcd, &with(agent("agent1", "", "v1.33.10+k3s1"))), Ok(()));
-        let (why, next) = refused(Store::Etcd, &with(agent("agent1", "", "v1.35.6+k3s1")));
+        assert_eq!(
+            check_version_skew(SkewDatastore::Etcd, &with(agent("agent1", "", "v1.33.10+k3s1"))),
+            Ok(())
+        );
+        let (why, next) = refused(SkewDatastore::Etcd, &with(agent("agent1", "", "v1.35.6+k3s1")));
         assert_eq!(
             why,
             "agent1 would get v1.35.6+k3s1, and server1 has v1.34.9+k3s1: agents must not \
@@ -377,13 +413,13 @@ mod tests {
                 agent("agent1", agent_now, agent_to),
             ]
         };
-        assert_eq!(judge(Store::Etcd, &with("v1.33.5+k3s1", "")), Ok(()));
+        assert_eq!(check_version_skew(SkewDatastore::Etcd, &with("v1.33.5+k3s1", "")), Ok(()));
         assert_eq!(
-            judge(Store::Etcd, &with("v1.32.5+k3s1", "v1.36.3+k3s1")),
+            check_version_skew(SkewDatastore::Etcd, &with("v1.32.5+k3s1", "v1.36.3+k3s1")),
             Ok(()),
             "the agent is upgraded too"
         );
-        let (why, next) = refused(Store::Etcd, &with("v1.32.5+k3s1", ""));
+        let (why, next) = refused(SkewDatastore::Etcd, &with("v1.32.5+k3s1", ""));
         assert!(
             why.starts_with("agent1 runs v1.32.5+k3s1, and servers with v1.36.3+k3s1"),
             "{why}"
@@ -392,8 +428,10 @@ mod tests {
     }
 
     #[test]
-    fn this_programs_own_nodes_go_one_minor_at_a_time() {
-        let own = |now: &str, to: &str| judge(Store::Own, &[server("server1", now, to)]);
+    fn built_in_nodes_upgrade_one_minor_at_a_time() {
+        let own = |now: &str, to: &str| {
+            check_version_skew(SkewDatastore::Own, &[server("server1", now, to)])
+        };
         assert_eq!(own("0.1.3", "0.1.1"), Ok(()), "a patch downgrade is allowed");
         assert_eq!(own("0.1.3", "0.2.0"), Ok(()));
         let far = own("0.1.3", "0.3.0").unwrap_err();

@@ -35,7 +35,7 @@ fn names(count: usize) -> Vec<String> {
 }
 
 #[test]
-fn who_is_down_comes_first_and_who_leads_last() {
+fn down_servers_go_first_and_the_leader_last() {
     let mut servers = names(5);
     order(Some(&view(&[true, true, true, false, true])), &mut servers);
     assert_eq!(servers, ["server4", "server2", "server3", "server5", "server1"]);
@@ -54,31 +54,34 @@ fn a_server_that_runs_the_api_alone_has_no_member_to_wait_for() {
     three.nodes = vec![node("api1", &["control-plane"]), node("lost", &["control-plane", "etcd"])];
     assert_eq!(caught_up(Some(&three), "api1"), Ok(()));
     assert!(caught_up(Some(&three), "lost").unwrap_err().contains("no member"));
-    assert_eq!(spare(Some(&three), "api1"), Ok(()), "no voter is stopped");
+    assert_eq!(check_can_stop(Some(&three), "api1"), Ok(()), "no voter is stopped");
 }
 
 #[test]
 fn a_server_stops_only_when_the_others_are_enough() {
     let three = view(&[true, true, true]);
-    assert_eq!(spare(Some(&three), "server1"), Ok(()));
+    assert_eq!(check_can_stop(Some(&three), "server1"), Ok(()));
     assert_eq!(
-        spare(Some(&view(&[true, true, false])), "server1").unwrap_err(),
+        check_can_stop(Some(&view(&[true, true, false])), "server1").unwrap_err(),
         "without server1, 1 of 3 voters are left and 2 are needed: server3 does not answer"
     );
     let mut behind = three.clone();
     behind.members[1].lag = Some(LAG_ENTRIES_MAX + 1);
     assert_eq!(
-        spare(Some(&behind), "server1").unwrap_err(),
+        check_can_stop(Some(&behind), "server1").unwrap_err(),
         "without server1, 1 of 3 voters are left and 2 are needed: server2 is 1001 entries behind"
     );
     let mut learner = three.clone();
     learner.members.push(member(4, false, true, 0));
-    assert_eq!(spare(Some(&learner), "server1").unwrap_err(), "server4 does not vote yet");
+    assert_eq!(check_can_stop(Some(&learner), "server1").unwrap_err(), "server4 does not vote yet");
     let headless = ClusterView { leader_id: None, ..three };
-    assert_eq!(spare(Some(&headless), "server1").unwrap_err(), "the cluster has no leader");
-    assert_eq!(spare(None, "server1"), Ok(()), "an unresponsive server may always stop");
-    assert_eq!(spare(Some(&view(&[true])), "server1"), Ok(()));
-    assert_eq!(spare(Some(&view(&[true, true])), "server2"), Ok(()));
+    assert_eq!(
+        check_can_stop(Some(&headless), "server1").unwrap_err(),
+        "the cluster has no leader"
+    );
+    assert_eq!(check_can_stop(None, "server1"), Ok(()), "an unresponsive server may always stop");
+    assert_eq!(check_can_stop(Some(&view(&[true])), "server1"), Ok(()));
+    assert_eq!(check_can_stop(Some(&view(&[true, true])), "server2"), Ok(()));
 }
 
 #[test]
@@ -99,7 +102,7 @@ fn a_server_is_back_when_it_votes_and_has_caught_up() {
 }
 
 #[test]
-fn what_cannot_be_done_is_refused_before_the_first() {
+fn infeasible_change_is_refused_up_front() {
     let two_of_three = view(&[true, true, false]);
     let finding = feasible(Some(&two_of_three), &names(2)).unwrap_err();
     assert_eq!(
@@ -110,26 +113,26 @@ fn what_cannot_be_done_is_refused_before_the_first() {
     let only_it = vec!["server3".to_owned()];
     assert_eq!(feasible(Some(&two_of_three), &only_it), Ok(()), "no healthy server is stopped");
     let lost = feasible(Some(&view(&[true, false, false])), &names(3)).unwrap_err();
-    assert_eq!(lost.rule, Rule::QuorumLost);
+    assert_eq!(lost.rule, SafetyRule::QuorumLost);
     assert_eq!(feasible(Some(&view(&[true])), &names(1)), Ok(()));
     assert_eq!(feasible(None, &names(3)), Ok(()));
 }
 
 #[test]
-fn only_a_leader_with_an_heir_hands_over() {
-    assert!(hands_over(Some(&view(&[true, true, true])), "server1"));
-    assert!(!hands_over(Some(&view(&[true, true, true])), "server2"));
-    assert!(!hands_over(Some(&view(&[true])), "server1"));
-    assert!(!hands_over(None, "server1"));
+fn leadership_transfer_needs_a_healthy_target() {
+    assert!(should_transfer_leadership(Some(&view(&[true, true, true])), "server1"));
+    assert!(!should_transfer_leadership(Some(&view(&[true, true, true])), "server2"));
+    assert!(!should_transfer_leadership(Some(&view(&[true])), "server1"));
+    assert!(!should_transfer_leadership(None, "server1"));
 }
 
 /// A simulated cluster during a rolling restart.
 #[derive(Clone, Debug)]
-struct Sim {
+struct RollingSimulation {
     view: ClusterView,
 }
 
-impl Sim {
+impl RollingSimulation {
     fn healthy(&self) -> usize {
         self.view.members.iter().filter(|member| member.voter && member.healthy).count()
     }
@@ -138,13 +141,14 @@ impl Sim {
         let own = self.view.members.iter_mut().find(|member| node_of(&member.name) == node);
         own.expect("a member").healthy = up;
         let quorate = self.healthy() >= quorum(self.view.members.len());
-        let stands =
+        let current_leader =
             self.view.leader_id.clone().filter(|id| {
                 self.view.members.iter().any(|member| member.id == *id && member.healthy)
             });
-        let heir = self.view.members.iter().find(|member| member.healthy);
-        self.view.leader_id =
-            stands.or_else(|| heir.map(|heir| heir.id.clone())).filter(|_| quorate);
+        let successor = self.view.members.iter().find(|member| member.healthy);
+        self.view.leader_id = current_leader
+            .or_else(|| successor.map(|successor| successor.id.clone()))
+            .filter(|_| quorate);
     }
 }
 
@@ -161,7 +165,7 @@ proptest! {
         accident in prop::option::of((0_usize..30, 0_usize..7)),
     ) {
         let up: Vec<bool> = (0..count).map(|at| !down[at] || at < quorum(count)).collect();
-        let mut sim = Sim { view: view(&up) };
+        let mut sim = RollingSimulation { view: view(&up) };
         let mut steps = 0;
         for (run, prefix) in prefixes.iter().enumerate() {
             let last = run + 1 == prefixes.len();
@@ -183,7 +187,7 @@ proptest! {
                 let had_quorum = sim.view.leader_id.is_some();
                 let seen = own.then_some(&sim.view);
                 // The check blocks: the failed server either recovers on its own or the run ends.
-                if spare(seen, &node).is_err() {
+                if check_can_stop(seen, &node).is_err() {
                     return Ok(());
                 }
                 sim.set(&node, false);

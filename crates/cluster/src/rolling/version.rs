@@ -30,20 +30,20 @@ impl Version {
     }
 
     /// Returns the etcd version embedded in this K3s release.
-    pub(super) fn etcd(self) -> Etcd {
+    pub(super) fn etcd(self) -> EtcdVersion {
         let older = ETCD.iter().take_while(|(since, _)| *since <= self);
-        older.last().map_or(Etcd { minor: 0, hands_over: true }, |(_, etcd)| *etcd)
+        older.last().map_or(EtcdVersion { minor: 0, is_upgradable: true }, |(_, etcd)| *etcd)
     }
 
     /// Returns the intermediate K3s release to install if this release's etcd is too old to upgrade
     /// to the next etcd minor version.
-    pub(super) fn bridge(self) -> Option<Self> {
+    pub(super) fn intermediate_release(self) -> Option<Self> {
         let etcd = self.etcd();
         let near = |line: (u64, u64)| line <= (self.0, self.1 + 1);
-        let fits = |(since, other): &&(Self, Etcd)| {
-            *since > self && near(since.line()) && other.minor == etcd.minor && other.hands_over
+        let fits = |(since, other): &&(Self, EtcdVersion)| {
+            *since > self && near(since.line()) && other.minor == etcd.minor && other.is_upgradable
         };
-        ETCD.iter().rfind(fits).map(|(since, _)| *since).filter(|_| !etcd.hands_over)
+        ETCD.iter().rfind(fits).map(|(since, _)| *since).filter(|_| !etcd.is_upgradable)
     }
 }
 
@@ -56,24 +56,24 @@ impl fmt::Display for Version {
 
 /// An etcd 3.x version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Etcd {
+pub(super) struct EtcdVersion {
     /// The minor version.
     pub(super) minor: u64,
     /// Whether the next minor version can safely upgrade from this one: 3.6 needs 3.5.26 or later,
     /// and 3.7 needs 3.6.11 or later. With earlier releases, removed members may reappear and the
     /// cluster loses its quorum.
-    pub(super) hands_over: bool,
+    pub(super) is_upgradable: bool,
 }
 
-const fn since(minor: u64, patch: u64, etcd: u64, hands_over: bool) -> (Version, Etcd) {
+const fn since(minor: u64, patch: u64, etcd: u64, is_upgradable: bool) -> (Version, EtcdVersion) {
     // In both release lines, the first release with etcd 3.5.26 was `+k3s3`.
-    let build = if etcd == 5 && hands_over { 3 } else { 1 };
-    (Version(1, minor, patch, build), Etcd { minor: etcd, hands_over })
+    let build = if etcd == 5 && is_upgradable { 3 } else { 1 };
+    (Version(1, minor, patch, build), EtcdVersion { minor: etcd, is_upgradable })
 }
 
 /// The first K3s release with each etcd version, according to the tables in the K3s release notes
 /// and later changes.
-const ETCD: [(Version, Etcd); 14] = [
+const ETCD: [(Version, EtcdVersion); 14] = [
     since(0, 0, 4, true),
     since(22, 0, 5, false),
     since(32, 11, 5, true),
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn each_k3s_has_its_etcd() {
-        for (version, minor, hands_over) in [
+        for (version, minor, is_upgradable) in [
             ("v1.21.2+k3s1", 4, true),
             ("v1.31.4+k3s1", 5, false),
             ("v1.32.11+k3s1", 5, false),
@@ -123,12 +123,12 @@ mod tests {
             ("v1.37.0+k3s1", 7, true),
         ] {
             let etcd = Version::parse(version).unwrap().etcd();
-            assert_eq!(etcd, Etcd { minor, hands_over }, "{version}");
+            assert_eq!(etcd, EtcdVersion { minor, is_upgradable }, "{version}");
         }
     }
 
     #[test]
-    fn the_way_to_the_next_etcd_is_as_short_as_can_be() {
+    fn intermediate_release_minimizes_upgrade_steps() {
         for (from, over) in [
             ("v1.31.4+k3s1", Some("v1.32.11+k3s3")),
             ("v1.32.5+k3s1", Some("v1.33.7+k3s3")),
@@ -138,7 +138,7 @@ mod tests {
             ("v1.30.4+k3s1", None),
             ("v1.33.10+k3s1", None),
         ] {
-            let bridge = Version::parse(from).unwrap().bridge();
+            let bridge = Version::parse(from).unwrap().intermediate_release();
             assert_eq!(bridge.map(|version| version.to_string()).as_deref(), over, "{from}");
         }
     }

@@ -6,12 +6,12 @@ pub mod endpoint;
 mod name;
 mod retention;
 pub mod schedule;
-mod standing;
+mod status;
 
 pub use name::{SAFETY_BASE, SnapshotName, check_base, check_file_name, is_safety};
 pub use retention::expired;
 use serde::{Deserialize, Serialize};
-pub use standing::SnapshotStanding;
+pub use status::ServerSnapshotStatus;
 
 /// The format of a snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,33 +72,33 @@ pub struct SnapshotView {
 impl SnapshotView {
     /// Returns whether the metadata recorded at creation or last verification still applies to this
     /// file, judging by name and size.
-    pub fn is_still(&self, noted: &Self) -> bool {
-        self.name == noted.name && self.bytes == noted.bytes && self.bytes > 0
+    pub fn matches_record(&self, recorded: &Self) -> bool {
+        self.name == recorded.name && self.bytes == recorded.bytes && self.bytes > 0
     }
 
     /// Fills in missing fields from the recorded metadata.
-    pub fn complete(&mut self, noted: Self) {
+    pub fn complete(&mut self, recorded: Self) {
         if self.cluster_id.is_empty() {
-            self.cluster_id = noted.cluster_id;
-            self.format = noted.format;
+            self.cluster_id = recorded.cluster_id;
+            self.format = recorded.format;
         }
         if self.revision == 0 {
-            self.revision = noted.revision;
+            self.revision = recorded.revision;
         }
         if self.node.is_empty() {
-            self.node = noted.node;
+            self.node = recorded.node;
         }
-        if noted.created_unix_s > 0 {
-            self.created_unix_s = noted.created_unix_s;
+        if recorded.created_unix_s > 0 {
+            self.created_unix_s = recorded.created_unix_s;
         }
-        self.sha256 = self.sha256.take().or(noted.sha256);
-        self.token_hash = self.token_hash.take().or(noted.token_hash);
+        self.sha256 = self.sha256.take().or(recorded.sha256);
+        self.token_hash = self.token_hash.take().or(recorded.token_hash);
         if self.bootstrap_keys.is_empty() {
-            self.bootstrap_keys = noted.bootstrap_keys;
+            self.bootstrap_keys = recorded.bootstrap_keys;
         }
-        self.k3s = self.k3s.take().or(noted.k3s);
-        self.keys = self.keys.or(noted.keys);
-        self.verified_unix_s = self.verified_unix_s.or(noted.verified_unix_s);
-        self.problem = self.problem.take().or(noted.problem);
+        self.k3s = self.k3s.take().or(recorded.k3s);
+        self.keys = self.keys.or(recorded.keys);
+        self.verified_unix_s = self.verified_unix_s.or(recorded.verified_unix_s);
+        self.problem = self.problem.take().or(recorded.problem);
     }
 }

@@ -106,21 +106,21 @@ mod tests {
     }
 
     #[test]
-    fn a_longer_base_is_another() {
+    fn longer_base_does_not_match() {
         let extra = SnapshotName::new("etcd-snapshot-extra", "s1", 1, false);
         assert!(!extra.is_of("etcd-snapshot", "s1"));
         assert!(extra.is_of("etcd-snapshot-extra", "s1") && extra.is_of_node("s1"));
     }
 
     #[test]
-    fn other_files_have_no_snapshots_name() {
+    fn other_file_names_do_not_parse() {
         for name in ["", "a", "a-", "a-x", "-1", "a-1.part", "a-+1", "a-99999999999999999999"] {
             assert_eq!(SnapshotName::parse(name), None, "{name}");
         }
     }
 
     #[test]
-    fn a_name_leads_nowhere_else() {
+    fn paths_and_hidden_names_are_rejected() {
         for bad in ["", "a/b", "..", ".hidden", "-x", "a b", "a\nb", "ä"] {
             assert!(check_file_name(bad).is_err(), "{bad:?}");
         }

@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_stay_and_nobody_elses_go() {
+    fn keeps_the_newest_and_ignores_other_nodes() {
         let names = [
             "etcd-snapshot-s1-30",
             "etcd-snapshot-s1-9.zip",
@@ -54,7 +54,7 @@ mod tests {
         /// However similar the server and base names are, exactly `keep` snapshots remain, and only
         /// this server's are deleted.
         #[test]
-        fn one_server_never_eats_anothers(
+        fn retention_never_deletes_another_servers_snapshots(
             taken in proptest::collection::btree_set((0..3usize, 0..3usize, 0..50u64), 0..60),
             keep in 1..6usize,
         ) {

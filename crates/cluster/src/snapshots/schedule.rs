@@ -1,8 +1,8 @@
 //! Parses and validates recurring schedules.
 //!
 //! Built-in servers accept the usual five-field cron syntax. K3s and Kubernetes use robfig/cron,
-//! which accepts less, and K3s silently takes no snapshots if it rejects a schedule. [`k3s_takes`]
-//! and [`cron_job_takes`] are therefore checked before any host is changed.
+//! which accepts less, and K3s silently takes no snapshots if it rejects a schedule. [`check_k3s_schedule`]
+//! and [`check_cron_job_schedule`] are therefore checked before any host is changed.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -17,20 +17,20 @@ use croner::parser::CronParser;
 const ZONES: [&str; 2] = ["CRON_TZ=", "TZ="];
 
 /// The descriptors that robfig/cron accepts besides `@every`, in lower case only.
-const WORDS: [&str; 7] =
+const DESCRIPTORS: [&str; 7] =
     ["@yearly", "@annually", "@monthly", "@weekly", "@daily", "@midnight", "@hourly"];
 
 /// A schedule.
 #[derive(Clone, Debug)]
 pub struct Schedule {
     text: String,
-    times: Times,
+    times: Recurrence,
     /// The time zone, if it differs from the server's.
     zone: Option<Tz>,
 }
 
 #[derive(Clone, Debug)]
-enum Times {
+enum Recurrence {
     Cron(Box<Cron>),
     Every(TimeDelta),
 }
@@ -52,7 +52,7 @@ impl Schedule {
         let times = if let Some(span) = rest.strip_prefix("@every ") {
             let span = duration(span.trim()).map_err(|why| wrong(&why))?;
             let span = span.max(Duration::from_secs(1));
-            Times::Every(TimeDelta::from_std(span).map_err(|why| wrong(&why))?)
+            Recurrence::Every(TimeDelta::from_std(span).map_err(|why| wrong(&why))?)
         } else {
             let fields = rest.split_whitespace().count();
             if fields != 5 && !rest.starts_with('@') {
@@ -61,7 +61,7 @@ impl Schedule {
             let rest = without_empty_parts(rest);
             // `5/20` means every 20 minutes starting at minute 5, as in K3s.
             let parser = CronParser::builder().sloppy_ranges(true).build();
-            Times::Cron(Box::new(parser.parse(&rest).map_err(|error| wrong(&error))?))
+            Recurrence::Cron(Box::new(parser.parse(&rest).map_err(|error| wrong(&error))?))
         };
         Ok(Self { text: text.trim().to_owned(), times, zone })
     }
@@ -69,8 +69,8 @@ impl Schedule {
     /// Returns the first scheduled time after `now`, if there is one.
     pub fn next<Z: TimeZone>(&self, now: &DateTime<Z>) -> Option<DateTime<Z>> {
         let cron = match &self.times {
-            Times::Every(span) => return now.clone().checked_add_signed(*span),
-            Times::Cron(cron) => cron,
+            Recurrence::Every(span) => return now.clone().checked_add_signed(*span),
+            Recurrence::Cron(cron) => cron,
         };
         match &self.zone {
             None => cron.find_next_occurrence(now, false).ok(),
@@ -102,9 +102,9 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 ///
 /// # Errors
 /// Fails if K3s would take no snapshots. The message gives the reason and a replacement.
-pub fn k3s_takes(text: &str) -> Result<(), String> {
+pub fn check_k3s_schedule(text: &str) -> Result<(), String> {
     let (_, rest) = split_zone(text);
-    robfig_takes(rest)
+    check_robfig_schedule(rest)
         .map_err(|why| format!("K3s would take no snapshots with the schedule `{text}`: {why}"))?;
     Schedule::parse(text).map(drop)
 }
@@ -113,13 +113,13 @@ pub fn k3s_takes(text: &str) -> Result<(), String> {
 ///
 /// # Errors
 /// Fails if the API server would reject it. The message gives the reason and a replacement.
-pub fn cron_job_takes(text: &str) -> Result<(), String> {
+pub fn check_cron_job_schedule(text: &str) -> Result<(), String> {
     let refused = |why: String| format!("Kubernetes refuses the schedule `{text}`: {why}");
     let (zone, rest) = split_zone(text);
     if zone.is_some() {
         return Err(refused(format!("a CronJob schedule cannot have a time zone; write `{rest}`")));
     }
-    robfig_takes(rest).map_err(refused)?;
+    check_robfig_schedule(rest).map_err(refused)?;
     Schedule::parse(text).map(drop)
 }
 
@@ -142,7 +142,7 @@ fn without_empty_parts(text: &str) -> String {
 }
 
 /// A cron field: its smallest and largest values, and the names of its values.
-struct Field {
+struct CronField {
     name: &'static str,
     from: u32,
     to: u32,
@@ -154,53 +154,53 @@ struct Field {
 const MONTHS: &[&str] =
     &["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 const DAYS: &[&str] = &["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
-const FIELDS: [Field; 5] = [
-    Field { name: "minute", from: 0, to: 59, also: None, names: &[] },
-    Field { name: "hour", from: 0, to: 23, also: None, names: &[] },
-    Field { name: "day of the month", from: 1, to: 31, also: None, names: &[] },
-    Field { name: "month", from: 1, to: 12, also: None, names: MONTHS },
-    Field { name: "day of the week", from: 0, to: 6, also: Some(7), names: DAYS },
+const FIELDS: [CronField; 5] = [
+    CronField { name: "minute", from: 0, to: 59, also: None, names: &[] },
+    CronField { name: "hour", from: 0, to: 23, also: None, names: &[] },
+    CronField { name: "day of the month", from: 1, to: 31, also: None, names: &[] },
+    CronField { name: "month", from: 1, to: 12, also: None, names: MONTHS },
+    CronField { name: "day of the week", from: 0, to: 6, also: Some(7), names: DAYS },
 ];
 
 /// Checks that robfig/cron's standard parser accepts a schedule.
-fn robfig_takes(text: &str) -> Result<(), String> {
+fn check_robfig_schedule(text: &str) -> Result<(), String> {
     if text.starts_with('@') {
-        let known = WORDS.contains(&text) || text.starts_with("@every ");
+        let known = DESCRIPTORS.contains(&text) || text.starts_with("@every ");
         return if known {
             Ok(())
         } else {
-            Err(format!("the supported descriptors are {}", WORDS.join(", ")))
+            Err(format!("the supported descriptors are {}", DESCRIPTORS.join(", ")))
         };
     }
-    let said: Vec<&str> = text.split_whitespace().collect();
-    if said.len() != FIELDS.len() {
-        return Err(format!("cron has five fields, this has {}", said.len()));
+    let written: Vec<&str> = text.split_whitespace().collect();
+    if written.len() != FIELDS.len() {
+        return Err(format!("cron has five fields, this has {}", written.len()));
     }
     let mut why = None;
-    let mut right = Vec::new();
-    for (field, said) in FIELDS.iter().zip(said) {
-        let (field_why, instead) = field.judge(said)?;
-        right.push(if field_why.is_some() { instead } else { said.to_owned() });
+    let mut corrected = Vec::new();
+    for (field, written) in FIELDS.iter().zip(written) {
+        let (field_why, instead) = field.check(written)?;
+        corrected.push(if field_why.is_some() { instead } else { written.to_owned() });
         why = why.or(field_why);
     }
-    why.map_or(Ok(()), |why| Err(format!("{why}; write `{}`", right.join(" "))))
+    why.map_or(Ok(()), |why| Err(format!("{why}; write `{}`", corrected.join(" "))))
 }
 
 /// An inclusive range of values with a step.
 #[derive(Clone, Copy)]
-struct Range {
+struct CronRange {
     first: u32,
     last: u32,
     step: u32,
 }
 
-impl Field {
+impl CronField {
     /// Returns the reason that robfig/cron rejects the field, if any, and an equivalent field that
     /// it accepts.
-    fn judge(&self, said: &str) -> Result<(Option<String>, String), String> {
+    fn check(&self, written: &str) -> Result<(Option<String>, String), String> {
         let mut why = None;
         let mut values = BTreeSet::new();
-        for part in said.split(',').filter(|part| !part.is_empty()) {
+        for part in written.split(',').filter(|part| !part.is_empty()) {
             let range = self.range(part).ok_or_else(|| {
                 format!(
                     "`{part}` is not a supported {}: only numbers, names, ranges and \
@@ -213,13 +213,13 @@ impl Field {
             } else if range.first > range.last {
                 why = why.or_else(|| Some(format!("the range `{part}` ends before it starts")));
             }
-            values.extend(self.unrolled(range));
+            values.extend(self.expand(range));
         }
         Ok((why, ranges(&values)))
     }
 
     /// Parses `*`, a value or a range, each with an optional step.
-    fn range(&self, part: &str) -> Option<Range> {
+    fn range(&self, part: &str) -> Option<CronRange> {
         let (range, step) = match part.split_once('/') {
             Some((range, step)) => (range, Some(number(step).filter(|step| *step > 0)?)),
             None => (part, None),
@@ -232,13 +232,13 @@ impl Field {
                 (value, if step.is_some() { self.to.max(value) } else { value })
             }
         };
-        Some(Range { first, last, step: step.unwrap_or(1) })
+        Some(CronRange { first, last, step: step.unwrap_or(1) })
     }
 
     fn value(&self, text: &str) -> Option<u32> {
         let named = self.names.iter().position(|name| name.eq_ignore_ascii_case(text));
-        if let Some(place) = named {
-            return u32::try_from(place).ok().map(|place| place + self.from);
+        if let Some(index) = named {
+            return u32::try_from(index).ok().map(|index| index + self.from);
         }
         let is_known =
             |value: &u32| (self.from..=self.to).contains(value) || self.also == Some(*value);
@@ -246,7 +246,7 @@ impl Field {
     }
 
     /// Expands a range, which may wrap around, into the field's values.
-    fn unrolled(&self, Range { first, last, step }: Range) -> Vec<u32> {
+    fn expand(&self, CronRange { first, last, step }: CronRange) -> Vec<u32> {
         let count = self.to - self.from + 1;
         let end = if first > last { last + count } else { last };
         let steps = usize::try_from(step).unwrap_or(1);
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn spans_words_and_other_time_zones_say_when() {
+    fn next_time_handles_intervals_descriptors_and_zones() {
         for (schedule, expected) in [
             ("@every 6h", "07-01T18:30"),
             ("@midnight", "07-02T00:00"),
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn what_k3s_would_be_silent_about_is_refused_with_the_right_words() {
+    fn schedules_that_k3s_ignores_are_refused_with_a_replacement() {
         for good in [
             "0 */12 * * *",
             "30 3 * JAN-mar 1-5",
@@ -341,9 +341,9 @@ mod tests {
             "@midnight",
             "CRON_TZ=Europe/Berlin 0 3 * * *",
         ] {
-            assert_eq!(k3s_takes(good), Ok(()), "{good}");
+            assert_eq!(check_k3s_schedule(good), Ok(()), "{good}");
         }
-        for (bad, right) in [
+        for (bad, corrected) in [
             ("0 3 * * 7", "0 3 * * 0"),
             ("0 3 * * 1-7", "0 3 * * 0-6"),
             ("0 3 * * MON-SUN", "0 3 * * 0-6"),
@@ -351,10 +351,10 @@ mod tests {
             ("0 22-3 * * *", "0 0-3,22-23 * * *"),
             ("0 22-3/2 * * *", "0 0,2,22 * * *"),
         ] {
-            let why = k3s_takes(bad).unwrap_err();
-            assert!(why.ends_with(&format!("; write `{right}`")), "{bad}: {why}");
-            assert_eq!(k3s_takes(right), Ok(()), "{right}");
-            assert!(cron_job_takes(bad).is_err(), "{bad}");
+            let why = check_k3s_schedule(bad).unwrap_err();
+            assert!(why.ends_with(&format!("; write `{corrected}`")), "{bad}: {why}");
+            assert_eq!(check_k3s_schedule(corrected), Ok(()), "{corrected}");
+            assert!(check_cron_job_schedule(bad).is_err(), "{bad}");
         }
         let bad = [
             "0 3 L * *",
@@ -366,15 +366,15 @@ mod tests {
             "61 * * * *",
         ];
         for bad in bad {
-            assert!(k3s_takes(bad).is_err(), "{bad}");
+            assert!(check_k3s_schedule(bad).is_err(), "{bad}");
         }
     }
 
     #[test]
     fn a_job_of_kubernetes_has_no_time_zone_in_its_schedule() {
-        assert_eq!(cron_job_takes("17 * * * *"), Ok(()));
+        assert_eq!(check_cron_job_schedule("17 * * * *"), Ok(()));
         assert_eq!(
-            cron_job_takes("CRON_TZ=Europe/Berlin 0 3 * * *").unwrap_err(),
+            check_cron_job_schedule("CRON_TZ=Europe/Berlin 0 3 * * *").unwrap_err(),
             "Kubernetes refuses the schedule `CRON_TZ=Europe/Berlin 0 3 * * *`: a CronJob \
                  schedule cannot have a time zone; write `0 3 * * *`"
         );

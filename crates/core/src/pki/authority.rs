@@ -33,7 +33,7 @@ pub struct KeyPairPem {
 
 /// The permitted use of a leaf certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub enum CertificatePurpose {
     /// Server authentication.
     Server,
     /// Client authentication.
@@ -44,7 +44,7 @@ pub enum Purpose {
 
 /// The contents of a leaf certificate.
 #[derive(Clone, Debug)]
-pub struct Leaf {
+pub struct LeafSpec {
     /// Subject's common name.
     pub common_name: String,
     /// Subject's organisations: K3s's groups, for example `system:masters`.
@@ -52,7 +52,7 @@ pub struct Leaf {
     /// The host names and addresses that the certificate is valid for.
     pub sans: Vec<String>,
     /// The permitted use.
-    pub purpose: Purpose,
+    pub purpose: CertificatePurpose,
 }
 
 /// A CA with its key.
@@ -89,7 +89,7 @@ impl Authority {
     }
 
     /// Generates a key and issues a certificate for it.
-    pub fn issue(&self, leaf: &Leaf) -> Result<KeyPairPem, PkiError> {
+    pub fn issue(&self, leaf: &LeafSpec) -> Result<KeyPairPem, PkiError> {
         let key = KeyPair::generate()?;
         let certificate = self.sign(leaf, &key)?;
         Ok(KeyPairPem { certificate, key: Secret::new(key.serialize_pem()) })
@@ -97,11 +97,15 @@ impl Authority {
 
     /// Issues a certificate for a key that was generated elsewhere. `public_key` is PEM
     /// (`BEGIN PUBLIC KEY`). The contents of the certificate come only from `leaf`.
-    pub fn issue_for_public_key(&self, leaf: &Leaf, public_key: &str) -> Result<String, PkiError> {
+    pub fn issue_for_public_key(
+        &self,
+        leaf: &LeafSpec,
+        public_key: &str,
+    ) -> Result<String, PkiError> {
         self.sign(leaf, &SubjectPublicKeyInfo::from_pem(public_key)?)
     }
 
-    fn sign(&self, leaf: &Leaf, key: &impl PublicKeyData) -> Result<String, PkiError> {
+    fn sign(&self, leaf: &LeafSpec, key: &impl PublicKeyData) -> Result<String, PkiError> {
         let now = now()?;
         let mut params = CertificateParams::default();
         params.distinguished_name = subject(&leaf.common_name, leaf.organization.as_deref());
@@ -112,9 +116,9 @@ impl Authority {
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = match leaf.purpose {
-            Purpose::Server => vec![ExtendedKeyUsagePurpose::ServerAuth],
-            Purpose::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
-            Purpose::Peer => {
+            CertificatePurpose::Server => vec![ExtendedKeyUsagePurpose::ServerAuth],
+            CertificatePurpose::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
+            CertificatePurpose::Peer => {
                 vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
             }
         };

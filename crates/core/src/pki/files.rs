@@ -17,35 +17,35 @@ pub(crate) const DIRECTORY_MODE: u32 = 0o700;
 pub fn private_directory(path: &Path) -> io::Result<()> {
     let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.is_dir();
     let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
-    named(path, DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path))?;
+    with_path(path, DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path))?;
     // Sync the parents, so that the new directories survive a power loss.
-    for above in missing.into_iter().filter_map(Path::parent) {
-        let above = if above.as_os_str().is_empty() { Path::new(".") } else { above };
+    for parent in missing.into_iter().filter_map(Path::parent) {
+        let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
         // A parent that this user cannot read was not created here.
-        if let Ok(directory) = File::open(above) {
-            named(above, directory.sync_all())?;
+        if let Ok(directory) = File::open(parent) {
+            with_path(parent, directory.sync_all())?;
         }
     }
-    narrow(path, DIRECTORY_MODE)
+    restrict_permissions(path, DIRECTORY_MODE)
 }
 
 /// Restricts the permissions of `path` to `mode` if group or others have more. Fails if that is not
 /// possible, for example because another user owns the file: a key that others can read must not be
 /// used.
-pub fn narrow(path: &Path, mode: u32) -> io::Result<()> {
-    let found = named(path, fs::metadata(path))?.mode() & 0o777;
+pub fn restrict_permissions(path: &Path, mode: u32) -> io::Result<()> {
+    let found = with_path(path, fs::metadata(path))?.mode() & 0o777;
     let for_others = found & !mode & 0o077;
     if for_others == 0 {
         return Ok(());
     }
-    named(path, fs::set_permissions(path, Permissions::from_mode(found & mode)))
+    with_path(path, fs::set_permissions(path, Permissions::from_mode(found & mode)))
 }
 
 /// Writes a file atomically: temporary file with `mode` in the same directory, fsync, rename, fsync
 /// of the directory. A file that is already up to date is not rewritten, so that a node can start
 /// on a full disk.
 pub fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    if is_as_wanted(path, content, mode) {
+    if is_up_to_date(path, content, mode) {
         return Ok(());
     }
     let parent = path.parent().unwrap_or(Path::new("."));
@@ -54,7 +54,7 @@ pub fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     // Remove a leftover from a crashed process with the same PID.
     match fs::remove_file(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return named(&temporary, Err(error));
+            return with_path(&temporary, Err(error));
         }
         _ => {}
     }
@@ -70,10 +70,10 @@ pub fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
         // Report the original error, not a cleanup failure.
         let _ = fs::remove_file(&temporary);
     }
-    named(path, written)
+    with_path(path, written)
 }
 
-fn is_as_wanted(path: &Path, content: &[u8], mode: u32) -> bool {
+fn is_up_to_date(path: &Path, content: &[u8], mode: u32) -> bool {
     let same = |found: &fs::Metadata| {
         found.is_file()
             && found.len() == content.len() as u64
@@ -92,13 +92,13 @@ pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
 pub fn read_private(path: &Path) -> io::Result<Option<String>> {
     match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        other => named(path, other.map(drop))?,
+        other => with_path(path, other.map(drop))?,
     }
-    narrow(path, FILE_MODE)?;
-    named(path, fs::read_to_string(path)).map(Some)
+    restrict_permissions(path, FILE_MODE)?;
+    with_path(path, fs::read_to_string(path)).map(Some)
 }
 
 /// Prefixes an error with the path.
-fn named<T>(path: &Path, result: io::Result<T>) -> io::Result<T> {
+fn with_path<T>(path: &Path, result: io::Result<T>) -> io::Result<T> {
     result.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
 }

@@ -22,7 +22,7 @@ pub struct CertificateView {
 
 /// The parsed fields of a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Facts {
+pub struct CertificateInfo {
     /// Subject's common name.
     pub common_name: String,
     /// Subject's organisation.
@@ -35,7 +35,7 @@ pub struct Facts {
     pub not_after_unix_s: u64,
 }
 
-impl Facts {
+impl CertificateInfo {
     /// Parses the first certificate in a PEM string.
     pub fn from_pem(pem: &str) -> Result<Self, PkiError> {
         Self::from_der(&first_der(pem)?)

@@ -18,9 +18,9 @@ mod trust;
 #[cfg(test)]
 mod tests;
 
-pub use authority::{Authority, KeyPairPem, Leaf, Purpose};
+pub use authority::{Authority, CertificatePurpose, KeyPairPem, LeafSpec};
 pub use token::{Token, TokenError};
-pub use tree::{Tree, TreeError};
+pub use tree::{TlsDirectory, TlsDirectoryError};
 
 /// An error from creating or reading a certificate.
 #[derive(Debug, thiserror::Error)]

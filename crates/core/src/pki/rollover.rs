@@ -3,17 +3,17 @@
 //! `next/` holds the upcoming CAs, and `previous/` the certificates (without keys) of the old ones.
 //! Their presence encodes the stage. With only `next`, both sets are trusted and the old one signs.
 //! With only `previous`, both are trusted and the new one signs. Both together indicate a crash
-//! during the switch, which [`Tree::finish_exchange`] completes. All three steps are atomic.
+//! during the switch, which [`TlsDirectory::finish_exchange`] completes. All three steps are atomic.
 
 use std::path::Path;
 use std::{fs, io};
 
 use super::files;
-use super::tree::{Authorities, CLIENT_CA, PEER_CA, SERVER_CA, Tree, TreeError};
+use super::tree::{Authorities, CLIENT_CA, PEER_CA, SERVER_CA, TlsDirectory, TlsDirectoryError};
 
 /// The PEM bundles of the trusted CAs, with the signing CA first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Believed {
+pub struct TrustedCas {
     /// The CAs for server certificates.
     pub server: String,
     /// The CAs for client certificates.
@@ -22,15 +22,15 @@ pub struct Believed {
     pub peer: String,
 }
 
-impl Tree {
+impl TlsDirectory {
     /// Returns the upcoming CAs.
-    pub fn next(&self) -> Result<Option<Authorities>, TreeError> {
-        self.beside("next").authorities()
+    pub fn next(&self) -> Result<Option<Authorities>, TlsDirectoryError> {
+        self.subtree("next").authorities()
     }
 
     /// Returns the certificates of the previous CAs: server, client and peer.
     pub fn previous(&self) -> io::Result<Option<[String; 3]>> {
-        let tree = self.beside("previous");
+        let tree = self.subtree("previous");
         if !tree.root().exists() {
             return Ok(None);
         }
@@ -39,74 +39,74 @@ impl Tree {
     }
 
     /// Stores the upcoming CAs: the given ones, or newly generated ones.
-    pub fn prepare_next(&self, given: Option<&Authorities>) -> Result<(), TreeError> {
-        let half = self.beside("next.tmp");
-        remove(half.root())?;
+    pub fn prepare_next(&self, given: Option<&Authorities>) -> Result<(), TlsDirectoryError> {
+        let staging = self.subtree("next.tmp");
+        remove(staging.root())?;
         match given {
-            Some(authorities) => half.write_authorities(authorities)?,
-            None => half.create_authorities().map(drop)?,
+            Some(authorities) => staging.write_authorities(authorities)?,
+            None => staging.create_authorities().map(drop)?,
         }
-        fs::rename(half.root(), self.beside("next").root())?;
+        fs::rename(staging.root(), self.subtree("next").root())?;
         Ok(sync(self.root())?)
     }
 
     /// Makes the upcoming CAs the signing CAs.
-    pub fn exchange(&self, current: &Authorities) -> Result<(), TreeError> {
-        let half = self.beside("previous.tmp");
-        remove(half.root())?;
-        half.prepare()?;
+    pub fn exchange(&self, current: &Authorities) -> Result<(), TlsDirectoryError> {
+        let staging = self.subtree("previous.tmp");
+        remove(staging.root())?;
+        staging.prepare()?;
         let pairs =
             [(SERVER_CA, &current.server), (CLIENT_CA, &current.client), (PEER_CA, &current.peer)];
         for (name, authority) in pairs {
             let pem = authority.certificate().as_bytes();
-            files::write_private(&half.certificate_path(name), pem)?;
+            files::write_private(&staging.certificate_path(name), pem)?;
         }
-        fs::rename(half.root(), self.beside("previous").root())?;
+        fs::rename(staging.root(), self.subtree("previous").root())?;
         sync(self.root())?;
         self.finish_exchange().map(drop)
     }
 
     /// Completes a switch that a crash interrupted. Returns whether there was one.
-    pub fn finish_exchange(&self) -> Result<bool, TreeError> {
-        if !self.beside("previous").root().exists() {
+    pub fn finish_exchange(&self) -> Result<bool, TlsDirectoryError> {
+        if !self.subtree("previous").root().exists() {
             return Ok(false);
         }
         let Some(next) = self.next()? else { return Ok(false) };
         self.write_authorities(&next)?;
-        remove(self.beside("next").root())?;
+        remove(self.subtree("next").root())?;
         Ok(true)
     }
 
     /// Deletes the previous CAs.
     pub fn forget_previous(&self) -> io::Result<()> {
-        let gone = self.beside("previous.gone");
+        let gone = self.subtree("previous.gone");
         remove(gone.root())?;
-        fs::rename(self.beside("previous").root(), gone.root())?;
+        fs::rename(self.subtree("previous").root(), gone.root())?;
         sync(self.root())?;
         remove(gone.root())
     }
 
     /// Returns the CAs that this server trusts while `current` are the signing CAs.
-    pub fn believed(&self, current: &Authorities) -> Result<Believed, TreeError> {
-        let mut believed = Believed {
+    pub fn trusted_cas(&self, current: &Authorities) -> Result<TrustedCas, TlsDirectoryError> {
+        let mut trusted = TrustedCas {
             server: current.server.certificate().to_owned(),
             client: current.client.certificate().to_owned(),
             peer: current.peer.certificate().to_owned(),
         };
         if let Some(next) = self.next()? {
-            believed.server.push_str(next.server.certificate());
-            believed.client.push_str(next.client.certificate());
-            believed.peer.push_str(next.peer.certificate());
+            trusted.server.push_str(next.server.certificate());
+            trusted.client.push_str(next.client.certificate());
+            trusted.peer.push_str(next.peer.certificate());
         }
         if let Some([server, client, peer]) = self.previous()? {
-            believed.server.push_str(&server);
-            believed.client.push_str(&client);
-            believed.peer.push_str(&peer);
+            trusted.server.push_str(&server);
+            trusted.client.push_str(&client);
+            trusted.peer.push_str(&peer);
         }
-        Ok(believed)
+        Ok(trusted)
     }
 
-    fn beside(&self, name: &str) -> Self {
+    fn subtree(&self, name: &str) -> Self {
         Self::at(self.root().join(name))
     }
 }
@@ -129,12 +129,12 @@ mod tests {
     use crate::pki::token::ca_hash;
 
     #[test]
-    fn the_files_say_how_far_it_is_and_a_crash_in_the_exchange_is_mended() {
+    fn rollover_stages_and_crash_recovery() {
         let dir = tempfile::tempdir().unwrap();
-        let tree = Tree::new(dir.path());
+        let tree = TlsDirectory::new(dir.path());
         let old = tree.create_authorities().unwrap();
-        let count = |tree: &Tree, current: &Authorities| {
-            tree.believed(current).unwrap().server.matches("BEGIN CERTIFICATE").count()
+        let count = |tree: &TlsDirectory, current: &Authorities| {
+            tree.trusted_cas(current).unwrap().server.matches("BEGIN CERTIFICATE").count()
         };
         assert_eq!(count(&tree, &old), 1);
         assert!(!tree.finish_exchange().unwrap());
@@ -149,7 +149,7 @@ mod tests {
         let now = tree.authorities().unwrap().unwrap();
         assert_eq!(ca_hash(now.server.certificate()), ca_hash(next.server.certificate()));
         assert!(tree.next().unwrap().is_none());
-        let believed = tree.believed(&now).unwrap();
+        let believed = tree.trusted_cas(&now).unwrap();
         assert!(believed.peer.starts_with(now.peer.certificate()));
         assert!(believed.peer.ends_with(old.peer.certificate()));
         tree.forget_previous().unwrap();

@@ -36,7 +36,7 @@ pub fn successor(kind: &str, old: &KeyPairPem) -> Result<Option<KeyPairPem>, Pki
         root.signed_by(&root_key, &old_issuer)?.pem(),
         old_root,
     ];
-    let key = Secret::new([written(&key)?.expose(), written(&root_key)?.expose()].concat());
+    let key = Secret::new([to_sec1_pem(&key)?.expose(), to_sec1_pem(&root_key)?.expose()].concat());
     Ok(Some(KeyPairPem { certificate: certificates.concat(), key }))
 }
 
@@ -61,7 +61,7 @@ fn read_key(pem: &Secret) -> Result<KeyPair, PkiError> {
 }
 
 /// Encodes a key in SEC 1 format, as K3s does.
-fn written(key: &KeyPair) -> Result<Secret, PkiError> {
+fn to_sec1_pem(key: &KeyPair) -> Result<Secret, PkiError> {
     let key = SecretKey::from_pkcs8_der(key.serialized_der()).map_err(unreadable)?;
     Ok(Secret::new(key.to_sec1_pem(LineEnding::LF).map_err(unreadable)?.as_str()))
 }
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ca_below_another_ones_root_has_none() {
+    fn externally_managed_ca_has_no_successor() {
         let first = Authority::create("company").unwrap();
         let mut theirs = successor("server", first.pair()).unwrap().unwrap();
         let key = blocks(theirs.key.expose(), "PRIVATE KEY").next().unwrap();

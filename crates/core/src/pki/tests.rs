@@ -1,16 +1,16 @@
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 
-use super::inspect::Facts;
+use super::inspect::CertificateInfo;
 use super::token::{Token, TokenError, ca_hash, generate_password};
-use super::tree::{Owner, Tree, member_id_of, member_name_for};
+use super::tree::{LeafIdentity, TlsDirectory, member_id_of, member_name_for};
 use super::*;
 use crate::secret::Secret;
 
 const HASH: &str = "2cf24dba5fb0a30e26e83b2ac5b9e29e1b161e5c1fa7425e73043362938b9824";
 
-fn owner() -> Owner {
-    Owner {
+fn owner() -> LeafIdentity {
+    LeafIdentity {
         node_name: "server1".into(),
         member_name: "server1-0123abcd".into(),
         member_id: 0xfeed,
@@ -20,7 +20,7 @@ fn owner() -> Owner {
 }
 
 #[test]
-fn tokens_are_taken_apart_as_k3s_does() {
+fn tokens_are_parsed_as_in_k3s() {
     let full = Token::parse(&format!("K10{HASH}::server:s3cret\n")).unwrap();
     assert_eq!(full.ca_hash.as_deref(), Some(HASH));
     assert_eq!((full.user.as_str(), full.password.expose()), ("server", "s3cret"));
@@ -80,7 +80,7 @@ fn every_file_is_private_whatever_was_there() {
         std::fs::Permissions::from_mode(0o755),
     )
     .unwrap();
-    let tree = Tree::new(directory.path());
+    let tree = TlsDirectory::new(directory.path());
     let authorities = tree.create_authorities().unwrap();
     tree.leaves(&authorities, &owner()).unwrap();
 
@@ -108,7 +108,7 @@ fn every_file_is_private_whatever_was_there() {
 #[test]
 fn leaves_stay_until_something_about_them_changes() {
     let directory = tempfile::tempdir().unwrap();
-    let tree = Tree::new(directory.path());
+    let tree = TlsDirectory::new(directory.path());
     assert!(tree.authorities().unwrap().is_none());
     let authorities = tree.create_authorities().unwrap();
     let first = tree.leaves(&authorities, &owner()).unwrap();
@@ -121,28 +121,28 @@ fn leaves_stay_until_something_about_them_changes() {
     let changed = tree.leaves(&read, &renamed).unwrap();
     assert_ne!(first.serving.certificate, changed.serving.certificate);
     assert_eq!(first.peer.certificate, changed.peer.certificate);
-    let facts = Facts::from_pem(&changed.serving.certificate).unwrap();
+    let facts = CertificateInfo::from_pem(&changed.serving.certificate).unwrap();
     assert_eq!(facts.sans, ["127.0.0.1", "::1", "lb.example", "server1"]);
 }
 
 #[test]
-fn a_peer_certificate_proves_the_members_number() {
+fn peer_certificate_contains_the_member_id() {
     let directory = tempfile::tempdir().unwrap();
-    let tree = Tree::new(directory.path());
+    let tree = TlsDirectory::new(directory.path());
     let authorities = tree.create_authorities().unwrap();
     let leaves = tree.leaves(&authorities, &owner()).unwrap();
-    let facts = Facts::from_pem(&leaves.peer.certificate).unwrap();
+    let facts = CertificateInfo::from_pem(&leaves.peer.certificate).unwrap();
     assert_eq!(facts.common_name, "server1-0123abcd");
     assert_eq!(member_id_of(&facts), Some(0xfeed));
     assert_eq!(member_name_for(0xfeed), "000000000000feed.member.k3sup");
-    let serving = Facts::from_pem(&leaves.serving.certificate).unwrap();
+    let serving = CertificateInfo::from_pem(&leaves.serving.certificate).unwrap();
     assert_eq!(member_id_of(&serving), None);
 }
 
 #[test]
-fn half_a_pair_is_told_and_not_replaced() {
+fn incomplete_key_pair_is_reported_and_not_replaced() {
     let directory = tempfile::tempdir().unwrap();
-    let tree = Tree::new(directory.path());
+    let tree = TlsDirectory::new(directory.path());
     tree.create_authorities().unwrap();
     std::fs::remove_file(tree.root().join("etcd/peer-ca.key")).unwrap();
     let error = tree.authorities().unwrap_err().to_string();
@@ -152,7 +152,7 @@ fn half_a_pair_is_told_and_not_replaced() {
 #[test]
 fn tls_configurations_can_be_built_from_the_tree() {
     let directory = tempfile::tempdir().unwrap();
-    let tree = Tree::new(directory.path());
+    let tree = TlsDirectory::new(directory.path());
     let authorities = tree.create_authorities().unwrap();
     let leaves = tree.leaves(&authorities, &owner()).unwrap();
     let ca = authorities.client.certificate();
@@ -165,9 +165,9 @@ fn tls_configurations_can_be_built_from_the_tree() {
 }
 
 #[test]
-fn a_certificate_that_is_replaced_is_shown_by_what_was_built_before() {
+fn existing_config_presents_a_replaced_certificate() {
     let directory = tempfile::tempdir().unwrap();
-    let tree = Tree::new(directory.path());
+    let tree = TlsDirectory::new(directory.path());
     let authorities = tree.create_authorities().unwrap();
     let first = tree.leaves(&authorities, &owner()).unwrap();
     let mut renamed = owner();
@@ -175,9 +175,9 @@ fn a_certificate_that_is_replaced_is_shown_by_what_was_built_before() {
     let second = tree.leaves(&authorities, &renamed).unwrap();
 
     let ca = authorities.client.certificate();
-    let shown = tls::Shown::new(&first.serving).unwrap();
+    let presented = tls::ReloadableCert::new(&first.serving).unwrap();
     let auth = tls::ClientAuth::Optional;
-    let server = tls::server_showing(Arc::clone(&shown), ca, auth, &[]).unwrap();
+    let server = tls::server_with_reloadable_cert(Arc::clone(&presented), ca, auth, &[]).unwrap();
     let client = tls::client(authorities.server.certificate(), None, &[]).unwrap();
     let seen = |server: &Arc<rustls::ServerConfig>| {
         let name = "server1".try_into().unwrap();
@@ -198,12 +198,12 @@ fn a_certificate_that_is_replaced_is_shown_by_what_was_built_before() {
     };
     let der = |pem: &str| tls::certificates(pem).unwrap()[0].to_vec();
     assert_eq!(seen(&server), der(&first.serving.certificate));
-    shown.replace(&second.serving).unwrap();
+    presented.replace(&second.serving).unwrap();
     assert_eq!(seen(&server), der(&second.serving.certificate));
 }
 
 /// Returns a self-signed certificate for `name`, marked as a CA like those from openssl.
-fn own(name: &str, not_after: i32) -> KeyPairPem {
+fn self_signed(name: &str, not_after: i32) -> KeyPairPem {
     let key = rcgen::KeyPair::generate().unwrap();
     let mut params = rcgen::CertificateParams::new(vec![name.to_owned()]).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -213,11 +213,12 @@ fn own(name: &str, not_after: i32) -> KeyPairPem {
 }
 
 #[test]
-fn a_servers_own_certificate_is_believed_when_it_is_named() {
-    let greeted = |shown: &KeyPairPem, believed: &str, name: &'static str| {
-        let shown = tls::Shown::new(shown).unwrap();
-        let server = tls::server_speaking(rustls::DEFAULT_VERSIONS, shown, None, &[]).unwrap();
-        let client = tls::client(believed, None, &[]).unwrap();
+fn pinned_self_signed_certificate_is_trusted() {
+    let handshake = |presented: &KeyPairPem, trusted: &str, name: &'static str| {
+        let presented = tls::ReloadableCert::new(presented).unwrap();
+        let server =
+            tls::server_with_versions(rustls::DEFAULT_VERSIONS, presented, None, &[]).unwrap();
+        let client = tls::client(trusted, None, &[]).unwrap();
         let name = name.try_into().unwrap();
         let mut client = rustls::ClientConnection::new(client, name).unwrap();
         let mut server = rustls::ServerConnection::new(server).unwrap();
@@ -230,18 +231,18 @@ fn a_servers_own_certificate_is_believed_when_it_is_named() {
         client.read_tls(&mut bytes.as_slice()).unwrap();
         client.process_new_packets().map(drop).map_err(|error| error.to_string())
     };
-    let minio = own("minio.lab", 2100);
-    assert_eq!(greeted(&minio, &minio.certificate, "minio.lab"), Ok(()));
-    let refused = greeted(&minio, &minio.certificate, "other.lab").unwrap_err();
+    let minio = self_signed("minio.lab", 2100);
+    assert_eq!(handshake(&minio, &minio.certificate, "minio.lab"), Ok(()));
+    let refused = handshake(&minio, &minio.certificate, "other.lab").unwrap_err();
     assert!(refused.contains("not valid for name"), "{refused}");
-    assert!(greeted(&minio, &own("minio.lab", 2100).certificate, "minio.lab").is_err());
-    let old = own("minio.lab", 2020);
-    let refused = greeted(&old, &old.certificate, "minio.lab").unwrap_err();
+    assert!(handshake(&minio, &self_signed("minio.lab", 2100).certificate, "minio.lab").is_err());
+    let old = self_signed("minio.lab", 2020);
+    let refused = handshake(&old, &old.certificate, "minio.lab").unwrap_err();
     assert!(refused.contains("xpired"), "{refused}");
 }
 
 #[test]
-fn a_file_that_is_as_it_should_be_is_left_alone() {
+fn up_to_date_file_is_not_rewritten() {
     use std::os::unix::fs::{MetadataExt, PermissionsExt};
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("file");

@@ -12,8 +12,8 @@ use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig, SignatureScheme, SupportedProtocolVersion};
 
-pub use super::trust::Roots;
-use super::trust::{Anybody, CheckClients, CheckServers};
+pub use super::trust::TrustRoots;
+use super::trust::{AcceptAnyServerCert, ReloadableClientVerifier, ReloadableServerVerifier};
 use super::{KeyPairPem, PkiError};
 
 /// HTTP/2 and HTTP/1.1, in this order.
@@ -31,9 +31,9 @@ pub enum ClientAuth {
 /// The certificate and key that connections present. They can be replaced while in use: new
 /// connections then present the new certificate.
 #[derive(Debug)]
-pub struct Shown(ArcSwap<CertifiedKey>);
+pub struct ReloadableCert(ArcSwap<CertifiedKey>);
 
-impl Shown {
+impl ReloadableCert {
     /// Creates a resolver that presents `pair`.
     pub fn new(pair: &KeyPairPem) -> Result<Arc<Self>, PkiError> {
         Ok(Arc::new(Self(ArcSwap::from_pointee(certified(pair)?))))
@@ -46,13 +46,13 @@ impl Shown {
     }
 }
 
-impl ResolvesServerCert for Shown {
+impl ResolvesServerCert for ReloadableCert {
     fn resolve(&self, _client_hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.0.load_full())
     }
 }
 
-impl ResolvesClientCert for Shown {
+impl ResolvesClientCert for ReloadableCert {
     fn resolve(
         &self,
         _root_hint_subjects: &[&[u8]],
@@ -74,47 +74,47 @@ pub fn server(
     auth: ClientAuth,
     alpn: &[&[u8]],
 ) -> Result<Arc<ServerConfig>, PkiError> {
-    server_showing(Shown::new(pair)?, client_ca, auth, alpn)
+    server_with_reloadable_cert(ReloadableCert::new(pair)?, client_ca, auth, alpn)
 }
 
 /// Like [`server`], with a replaceable certificate.
-pub fn server_showing(
-    shown: Arc<Shown>,
+pub fn server_with_reloadable_cert(
+    certificate: Arc<ReloadableCert>,
     client_ca: &str,
     auth: ClientAuth,
     alpn: &[&[u8]],
 ) -> Result<Arc<ServerConfig>, PkiError> {
-    server_believing(shown, Roots::new(client_ca)?, auth, alpn)
+    server_with_roots(certificate, TrustRoots::new(client_ca)?, auth, alpn)
 }
 
-/// Like [`server_showing`], with replaceable CAs as well. Session resumption is disabled, because a
+/// Like [`server_with_reloadable_cert`], with replaceable CAs as well. Session resumption is disabled, because a
 /// resumed session is not verified again.
-pub fn server_believing(
-    shown: Arc<Shown>,
-    roots: Arc<Roots>,
+pub fn server_with_roots(
+    certificate: Arc<ReloadableCert>,
+    roots: Arc<TrustRoots>,
     auth: ClientAuth,
     alpn: &[&[u8]],
 ) -> Result<Arc<ServerConfig>, PkiError> {
-    server_speaking(rustls::DEFAULT_VERSIONS, shown, Some((roots, auth)), alpn)
+    server_with_versions(rustls::DEFAULT_VERSIONS, certificate, Some((roots, auth)), alpn)
 }
 
-/// Like [`server_believing`], restricted to these TLS versions. If `believed` is `None`, no client
+/// Like [`server_with_roots`], restricted to these TLS versions. If `believed` is `None`, no client
 /// certificate is requested.
-pub fn server_speaking(
+pub fn server_with_versions(
     versions: &[&'static SupportedProtocolVersion],
-    shown: Arc<Shown>,
-    believed: Option<(Arc<Roots>, ClientAuth)>,
+    certificate: Arc<ReloadableCert>,
+    client_trust: Option<(Arc<TrustRoots>, ClientAuth)>,
     alpn: &[&[u8]],
 ) -> Result<Arc<ServerConfig>, PkiError> {
     let builder =
         ServerConfig::builder_with_provider(provider()).with_protocol_versions(versions)?;
-    let builder = match believed {
+    let builder = match client_trust {
         Some((roots, auth)) => {
-            builder.with_client_cert_verifier(Arc::new(CheckClients { roots, auth }))
+            builder.with_client_cert_verifier(Arc::new(ReloadableClientVerifier { roots, auth }))
         }
         None => builder.with_no_client_auth(),
     };
-    let mut config = builder.with_cert_resolver(shown);
+    let mut config = builder.with_cert_resolver(certificate);
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
@@ -128,47 +128,47 @@ pub fn client(
     pair: Option<&KeyPairPem>,
     alpn: &[&[u8]],
 ) -> Result<Arc<ClientConfig>, PkiError> {
-    client_showing(server_ca, pair.map(Shown::new).transpose()?, alpn)
+    client_with_reloadable_cert(server_ca, pair.map(ReloadableCert::new).transpose()?, alpn)
 }
 
 /// Like [`client`], with a replaceable certificate.
-pub fn client_showing(
+pub fn client_with_reloadable_cert(
     server_ca: &str,
-    shown: Option<Arc<Shown>>,
+    certificate: Option<Arc<ReloadableCert>>,
     alpn: &[&[u8]],
 ) -> Result<Arc<ClientConfig>, PkiError> {
-    client_believing(Roots::new(server_ca)?, shown, alpn)
+    client_with_roots(TrustRoots::new(server_ca)?, certificate, alpn)
 }
 
-/// Like [`client_showing`], with replaceable CAs as well.
-pub fn client_believing(
-    roots: Arc<Roots>,
-    shown: Option<Arc<Shown>>,
+/// Like [`client_with_reloadable_cert`], with replaceable CAs as well.
+pub fn client_with_roots(
+    roots: Arc<TrustRoots>,
+    certificate: Option<Arc<ReloadableCert>>,
     alpn: &[&[u8]],
 ) -> Result<Arc<ClientConfig>, PkiError> {
-    client_checking(Arc::new(CheckServers(roots)), shown, alpn)
+    client_with_verifier(Arc::new(ReloadableServerVerifier(roots)), certificate, alpn)
 }
 
-/// Like [`client_believing`], but without verifying the server. Only for users who explicitly
+/// Like [`client_with_roots`], but without verifying the server. Only for users who explicitly
 /// request that.
-pub fn client_believing_anybody(
-    shown: Option<Arc<Shown>>,
+pub fn client_without_verification(
+    certificate: Option<Arc<ReloadableCert>>,
     alpn: &[&[u8]],
 ) -> Result<Arc<ClientConfig>, PkiError> {
-    client_checking(Arc::new(Anybody(provider())), shown, alpn)
+    client_with_verifier(Arc::new(AcceptAnyServerCert(provider())), certificate, alpn)
 }
 
-fn client_checking(
+fn client_with_verifier(
     verifier: Arc<dyn ServerCertVerifier>,
-    shown: Option<Arc<Shown>>,
+    certificate: Option<Arc<ReloadableCert>>,
     alpn: &[&[u8]],
 ) -> Result<Arc<ClientConfig>, PkiError> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(verifier);
-    let mut config = match shown {
-        Some(shown) => builder.with_client_cert_resolver(shown),
+    let mut config = match certificate {
+        Some(certificate) => builder.with_client_cert_resolver(certificate),
         None => builder.with_no_client_auth(),
     };
     config.resumption = Resumption::disabled();
@@ -183,7 +183,7 @@ pub fn client_without_trust() -> Result<Arc<ClientConfig>, PkiError> {
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anybody(provider())))
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyServerCert(provider())))
         .with_no_client_auth();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))

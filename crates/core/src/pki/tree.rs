@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::authority::{Authority, KeyPairPem, Leaf, Purpose};
-use super::inspect::Facts;
+use super::authority::{Authority, CertificatePurpose, KeyPairPem, LeafSpec};
+use super::inspect::CertificateInfo;
 use super::{PkiError, files};
 use crate::member::MemberId;
 use crate::pki::inspect::CertificateView;
@@ -37,7 +37,7 @@ pub fn member_name_for(id: MemberId) -> String {
 }
 
 /// Returns the member ID that a peer certificate proves.
-pub fn member_id_of(facts: &Facts) -> Option<MemberId> {
+pub fn member_id_of(facts: &CertificateInfo) -> Option<MemberId> {
     facts.sans.iter().find_map(|name| {
         let digits = name.strip_suffix(MEMBER_DOMAIN)?;
         MemberId::from_str_radix(digits, 16).ok().filter(|id| *id != 0)
@@ -46,7 +46,7 @@ pub fn member_id_of(facts: &Facts) -> Option<MemberId> {
 
 /// An error from reading or writing the certificate directory.
 #[derive(Debug, thiserror::Error)]
-pub enum TreeError {
+pub enum TlsDirectoryError {
     /// A file system error. The message includes the path.
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -79,7 +79,7 @@ pub struct Authorities {
 
 /// The identity for which leaf certificates are issued.
 #[derive(Clone, Debug)]
-pub struct Owner {
+pub struct LeafIdentity {
     /// The node's name.
     pub node_name: String,
     /// The member's name.
@@ -94,7 +94,7 @@ pub struct Owner {
 
 /// The leaf certificates of a server.
 #[derive(Clone, Debug)]
-pub struct Leaves {
+pub struct LeafCertificates {
     /// The serving certificate for the client API and the supervisor.
     pub serving: KeyPairPem,
     /// The server and client certificate for connections between members.
@@ -107,7 +107,7 @@ pub struct Leaves {
 
 /// The certificate files of one data directory.
 #[derive(Clone, Debug)]
-pub struct Tree {
+pub struct TlsDirectory {
     root: PathBuf,
 }
 
@@ -119,7 +119,7 @@ const PEER: &str = "etcd/peer-server-client";
 const ADMIN: &str = "client-admin";
 const SUPERVISOR: &str = "client-supervisor";
 
-impl Tree {
+impl TlsDirectory {
     /// Returns the tree under `data_dir` without accessing the disk.
     pub fn new(data_dir: &Path) -> Self {
         Self { root: data_dir.join("server/tls") }
@@ -141,7 +141,7 @@ impl Tree {
     }
 
     /// Returns the path of the bundle of all trusted server CAs. During a rollover it holds two.
-    pub fn believed_path(&self) -> PathBuf {
+    pub fn ca_bundle_path(&self) -> PathBuf {
         self.root.join("server-ca-bundle.crt")
     }
 
@@ -160,16 +160,19 @@ impl Tree {
     }
 
     /// Reads the CAs from disk. Returns `None` if there are none at all.
-    pub fn authorities(&self) -> Result<Option<Authorities>, TreeError> {
+    pub fn authorities(&self) -> Result<Option<Authorities>, TlsDirectoryError> {
         let found = [SERVER_CA, CLIENT_CA, PEER_CA]
             .map(|name| self.certificate_path(name).exists() || self.key_path(name).exists());
         if !found.contains(&true) {
             return Ok(None);
         }
         let read = |name| {
-            let pair = self.read(name)?.ok_or_else(|| TreeError::Missing(self.key_path(name)))?;
-            Authority::from_pem(pair)
-                .map_err(|source| TreeError::Content { path: self.certificate_path(name), source })
+            let pair =
+                self.read(name)?.ok_or_else(|| TlsDirectoryError::Missing(self.key_path(name)))?;
+            Authority::from_pem(pair).map_err(|source| TlsDirectoryError::Content {
+                path: self.certificate_path(name),
+                source,
+            })
         };
         Ok(Some(Authorities {
             server: read(SERVER_CA)?,
@@ -179,7 +182,7 @@ impl Tree {
     }
 
     /// Generates new CAs and writes them.
-    pub fn create_authorities(&self) -> Result<Authorities, TreeError> {
+    pub fn create_authorities(&self) -> Result<Authorities, TlsDirectoryError> {
         let authorities = Authorities {
             server: Authority::create("k3sup-server-ca")?,
             client: Authority::create("k3sup-client-ca")?,
@@ -190,7 +193,7 @@ impl Tree {
     }
 
     /// Writes CAs, either newly generated or received from the cluster being joined.
-    pub fn write_authorities(&self, authorities: &Authorities) -> Result<(), TreeError> {
+    pub fn write_authorities(&self, authorities: &Authorities) -> Result<(), TlsDirectoryError> {
         self.prepare()?;
         self.write(CLIENT_CA, authorities.client.pair())?;
         self.write(PEER_CA, authorities.peer.pair())?;
@@ -199,7 +202,11 @@ impl Tree {
 
     /// Returns the leaves of `owner`. A leaf on disk is reused unless it is about to expire, was
     /// issued by another CA or has other names; otherwise a new one is issued.
-    pub fn leaves(&self, authorities: &Authorities, owner: &Owner) -> Result<Leaves, TreeError> {
+    pub fn leaves(
+        &self,
+        authorities: &Authorities,
+        owner: &LeafIdentity,
+    ) -> Result<LeafCertificates, TlsDirectoryError> {
         self.make_leaves(authorities, owner, false)
     }
 
@@ -207,32 +214,33 @@ impl Tree {
     pub fn new_leaves(
         &self,
         authorities: &Authorities,
-        owner: &Owner,
-    ) -> Result<Leaves, TreeError> {
+        owner: &LeafIdentity,
+    ) -> Result<LeafCertificates, TlsDirectoryError> {
         self.make_leaves(authorities, owner, true)
     }
 
     fn make_leaves(
         &self,
         authorities: &Authorities,
-        owner: &Owner,
+        owner: &LeafIdentity,
         all: bool,
-    ) -> Result<Leaves, TreeError> {
+    ) -> Result<LeafCertificates, TlsDirectoryError> {
         self.prepare()?;
         let mut peer_sans = owner.peer_addresses.clone();
         peer_sans.push(member_name_for(owner.member_id));
-        let leaf = |common_name: &str, group: Option<&str>, sans: &[String], purpose| Leaf {
+        let leaf = |common_name: &str, group: Option<&str>, sans: &[String], purpose| LeafSpec {
             common_name: common_name.to_owned(),
             organization: group.map(str::to_owned),
             sans: sans.to_vec(),
             purpose,
         };
-        let serving = leaf(&owner.node_name, None, &owner.sans, Purpose::Server);
-        let peer = leaf(&owner.member_name, None, &peer_sans, Purpose::Peer);
-        let admin = leaf("system:admin", Some(ADMIN_GROUP), &[], Purpose::Client);
-        let asking = format!("system:server:{}", owner.node_name);
-        let supervisor = leaf(&asking, Some(SERVER_GROUP), &[], Purpose::Client);
-        let leaves = Leaves {
+        let serving = leaf(&owner.node_name, None, &owner.sans, CertificatePurpose::Server);
+        let peer = leaf(&owner.member_name, None, &peer_sans, CertificatePurpose::Peer);
+        let admin = leaf("system:admin", Some(ADMIN_GROUP), &[], CertificatePurpose::Client);
+        let supervisor_name = format!("system:server:{}", owner.node_name);
+        let supervisor =
+            leaf(&supervisor_name, Some(SERVER_GROUP), &[], CertificatePurpose::Client);
+        let leaves = LeafCertificates {
             serving: self.ensure(SERVING, &authorities.server, &serving, all)?,
             peer: self.ensure(PEER, &authorities.peer, &peer, all)?,
             admin: self.ensure(ADMIN, &authorities.client, &admin, all)?,
@@ -263,12 +271,12 @@ impl Tree {
         &self,
         name: &str,
         authority: &Authority,
-        leaf: &Leaf,
-        anew: bool,
-    ) -> Result<KeyPairPem, TreeError> {
-        if !anew
+        leaf: &LeafSpec,
+        force: bool,
+    ) -> Result<KeyPairPem, TlsDirectoryError> {
+        if !force
             && let Some(pair) = self.read(name)?
-            && fits(&pair, authority, leaf)
+            && is_reusable(&pair, authority, leaf)
         {
             return Ok(pair);
         }
@@ -293,12 +301,12 @@ impl Tree {
         Ok(())
     }
 
-    fn facts(&self, name: &str) -> Option<Facts> {
+    fn facts(&self, name: &str) -> Option<CertificateInfo> {
         let pem = std::fs::read_to_string(self.certificate_path(name)).ok()?;
-        Facts::from_pem(&pem).ok()
+        CertificateInfo::from_pem(&pem).ok()
     }
 
-    fn read(&self, name: &str) -> Result<Option<KeyPairPem>, TreeError> {
+    fn read(&self, name: &str) -> Result<Option<KeyPairPem>, TlsDirectoryError> {
         let certificate = files::read_private(&self.certificate_path(name))?;
         let key = files::read_private(&self.key_path(name))?;
         Ok(certificate
@@ -308,7 +316,7 @@ impl Tree {
 
     /// Writes the key first, so that an interrupted write never leaves a certificate without its
     /// key.
-    fn write(&self, name: &str, pair: &KeyPairPem) -> Result<(), TreeError> {
+    fn write(&self, name: &str, pair: &KeyPairPem) -> Result<(), TlsDirectoryError> {
         files::write_private(&self.key_path(name), pair.key.expose().as_bytes())?;
         files::write_private(&self.certificate_path(name), pair.certificate.as_bytes())?;
         Ok(())
@@ -325,10 +333,11 @@ impl Tree {
 
 /// Returns whether a pair on disk matches `leaf`, was issued by `authority` and is not about to
 /// expire.
-fn fits(pair: &KeyPairPem, authority: &Authority, leaf: &Leaf) -> bool {
-    let (Ok(facts), Ok(issuer)) =
-        (Facts::from_pem(&pair.certificate), Facts::from_pem(authority.certificate()))
-    else {
+fn is_reusable(pair: &KeyPairPem, authority: &Authority, leaf: &LeafSpec) -> bool {
+    let (Ok(facts), Ok(issuer)) = (
+        CertificateInfo::from_pem(&pair.certificate),
+        CertificateInfo::from_pem(authority.certificate()),
+    ) else {
         return false;
     };
     let mut sans = leaf.sans.clone();
@@ -339,11 +348,11 @@ fn fits(pair: &KeyPairPem, authority: &Authority, leaf: &Leaf) -> bool {
         && facts.sans == sans
         && facts.days_left(unix_now()) >= RENEW_DAYS
         && super::authority::public_key(&pair.key)
-            .is_ok_and(|key| facts_key(&pair.certificate, &key))
+            .is_ok_and(|key| has_public_key(&pair.certificate, &key))
 }
 
 /// Returns whether the certificate is for this public key (PEM).
-fn facts_key(certificate: &str, public_key: &str) -> bool {
+fn has_public_key(certificate: &str, public_key: &str) -> bool {
     let (Ok(der), Ok((_, key))) = (
         super::inspect::first_der(certificate),
         x509_parser::pem::parse_x509_pem(public_key.as_bytes()),

@@ -26,23 +26,23 @@ use super::tls::{ClientAuth, certificates, provider};
 /// The CAs that connections trust. They can be replaced while in use: new connections are then
 /// verified with the new CAs.
 #[derive(Debug)]
-pub struct Roots {
-    servers: ArcSwap<Servers>,
-    clients: ArcSwap<Clients>,
+pub struct TrustRoots {
+    servers: ArcSwap<ServerTrust>,
+    clients: ArcSwap<ClientTrust>,
 }
 
 /// The trusted servers: those with a CA-signed certificate, and those whose own certificate is
 /// pinned.
 #[derive(Debug)]
-struct Servers {
+struct ServerTrust {
     signed: Arc<WebPkiServerVerifier>,
-    named: Vec<CertificateDer<'static>>,
+    pinned: Vec<CertificateDer<'static>>,
 }
 
 #[derive(Debug)]
-struct Clients(Arc<dyn ClientCertVerifier>);
+struct ClientTrust(Arc<dyn ClientCertVerifier>);
 
-impl Roots {
+impl TrustRoots {
     /// Trusts certificates signed by any of the CAs in `pem`.
     pub fn new(pem: &str) -> Result<Arc<Self>, PkiError> {
         let (servers, clients) = verifiers(roots(pem)?, certificates(pem)?)?;
@@ -53,7 +53,7 @@ impl Roots {
     }
 
     /// Trusts certificates signed by any CA in the system trust store.
-    pub fn of_this_host() -> Result<Arc<Self>, PkiError> {
+    pub fn from_system_store() -> Result<Arc<Self>, PkiError> {
         let found = rustls_native_certs::load_native_certs().certs;
         let mut store = RootCertStore::empty();
         store.add_parsable_certificates(found.clone());
@@ -75,23 +75,23 @@ impl Roots {
 
 fn verifiers(
     roots: RootCertStore,
-    named: Vec<CertificateDer<'static>>,
-) -> Result<(Servers, Clients), PkiError> {
+    pinned: Vec<CertificateDer<'static>>,
+) -> Result<(ServerTrust, ClientTrust), PkiError> {
     let roots = Arc::new(roots);
     let signed =
         WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), provider()).build()?;
     let clients = WebPkiClientVerifier::builder_with_provider(roots, provider()).build()?;
-    Ok((Servers { signed, named }, Clients(clients)))
+    Ok((ServerTrust { signed, pinned }, ClientTrust(clients)))
 }
 
 /// Verifies clients against the current roots.
 #[derive(Debug)]
-pub(super) struct CheckClients {
-    pub(super) roots: Arc<Roots>,
+pub(super) struct ReloadableClientVerifier {
+    pub(super) roots: Arc<TrustRoots>,
     pub(super) auth: ClientAuth,
 }
 
-impl ClientCertVerifier for CheckClients {
+impl ClientCertVerifier for ReloadableClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
         self.auth == ClientAuth::Required
     }
@@ -135,9 +135,9 @@ impl ClientCertVerifier for CheckClients {
 
 /// Verifies servers against the current roots.
 #[derive(Debug)]
-pub(super) struct CheckServers(pub(super) Arc<Roots>);
+pub(super) struct ReloadableServerVerifier(pub(super) Arc<TrustRoots>);
 
-impl ServerCertVerifier for CheckServers {
+impl ServerCertVerifier for ReloadableServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -156,9 +156,9 @@ impl ServerCertVerifier for CheckServers {
         );
         match signed {
             Err(Error::InvalidCertificate(CertificateError::Other(_)))
-                if servers.named.contains(end_entity) =>
+                if servers.pinned.contains(end_entity) =>
             {
-                check_named(end_entity, server_name, now)
+                check_pinned(end_entity, server_name, now)
             }
             signed => signed,
         }
@@ -189,7 +189,7 @@ impl ServerCertVerifier for CheckServers {
 
 /// Checks the name and validity period of a pinned certificate. The handshake signature proves that
 /// the server holds its key.
-fn check_named(
+fn check_pinned(
     certificate: &CertificateDer<'_>,
     server_name: &ServerName<'_>,
     now: UnixTime,
@@ -220,9 +220,9 @@ fn roots(pem: &str) -> Result<RootCertStore, PkiError> {
 
 /// Accepts any certificate, but still verifies that the peer holds its key.
 #[derive(Debug)]
-pub(super) struct Anybody(pub(super) Arc<CryptoProvider>);
+pub(super) struct AcceptAnyServerCert(pub(super) Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyServerCert {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,

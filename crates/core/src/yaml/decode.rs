@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_path_to_error::{Path, Segment};
 
-use super::finding::{Finding, did_you_mean};
+use super::finding::{SourceDiagnostic, did_you_mean};
 use super::node::{Entry, Node, Value};
 
 /// Serializes `value` as YAML with a trailing newline.
@@ -18,7 +18,7 @@ impl Node {
     ///
     /// An error points at the unknown key (with a "did you mean" hint) or at the invalid value. It
     /// never includes the value, which may be a secret.
-    pub fn decode<T: DeserializeOwned>(&self) -> Result<T, Finding> {
+    pub fn decode<T: DeserializeOwned>(&self) -> Result<T, SourceDiagnostic> {
         serde_path_to_error::deserialize(self.to_serde_yaml()).map_err(|error| {
             let message = error.inner().to_string();
             self.explain(error.path(), &message)
@@ -43,7 +43,7 @@ impl Node {
         }
     }
 
-    fn explain(&self, path: &Path, message: &str) -> Finding {
+    fn explain(&self, path: &Path, message: &str) -> SourceDiagnostic {
         let (node, key) = self.follow(path);
         if let Some((field, expected)) = unknown_field(message) {
             // The path ends at the unknown key itself or at the mapping that holds it.

@@ -9,7 +9,7 @@ use serde_json::Value as Json;
 
 /// The formatting options of the output.
 #[derive(Clone, Copy, Debug)]
-pub struct Looks {
+pub struct YamlDumpOptions {
     /// The number of spaces per indentation level.
     pub indent: i32,
     /// The width at which long strings are folded; unlimited if negative.
@@ -27,7 +27,7 @@ pub struct Looks {
     pub explicit_end: bool,
 }
 
-impl Default for Looks {
+impl Default for YamlDumpOptions {
     fn default() -> Self {
         Self {
             indent: 2,
@@ -42,49 +42,53 @@ impl Default for Looks {
 }
 
 /// Serializes `value` as a YAML document.
-pub fn dump(value: &Json, looks: Looks) -> Result<String, String> {
+pub fn dump(value: &Json, options: YamlDumpOptions) -> Result<String, String> {
     let mut bytes = Vec::new();
-    write(value, looks, &mut bytes).map_err(|error| error.to_string())?;
+    write(value, options, &mut bytes).map_err(|error| error.to_string())?;
     String::from_utf8(bytes).map_err(|error| error.to_string())
 }
 
-fn write(value: &Json, looks: Looks, bytes: &mut Vec<u8>) -> libyaml_safer::Result<()> {
+fn write(value: &Json, options: YamlDumpOptions, bytes: &mut Vec<u8>) -> libyaml_safer::Result<()> {
     let mut emitter = Emitter::new();
     emitter.set_output_string(bytes);
-    emitter.set_indent(looks.indent);
-    emitter.set_width(looks.width);
-    emitter.set_unicode(looks.unicode);
+    emitter.set_indent(options.indent);
+    emitter.set_width(options.width);
+    emitter.set_unicode(options.unicode);
     emitter.emit(Event::stream_start(Encoding::Utf8))?;
-    emitter.emit(Event::document_start(None, &[], !looks.explicit_start))?;
-    node(&mut emitter, value, looks)?;
-    emitter.emit(Event::document_end(!looks.explicit_end))?;
+    emitter.emit(Event::document_start(None, &[], !options.explicit_start))?;
+    node(&mut emitter, value, options)?;
+    emitter.emit(Event::document_end(!options.explicit_end))?;
     emitter.emit(Event::stream_end())?;
     emitter.flush()
 }
 
 /// Emits a value recursively. The caller must bound its depth.
-fn node(emitter: &mut Emitter<'_>, value: &Json, looks: Looks) -> libyaml_safer::Result<()> {
+fn node(
+    emitter: &mut Emitter<'_>,
+    value: &Json,
+    options: YamlDumpOptions,
+) -> libyaml_safer::Result<()> {
     match value {
         Json::Array(items) => {
-            let flow = looks.flow.unwrap_or_else(|| items.iter().all(is_plain_scalar));
+            let flow = options.flow.unwrap_or_else(|| items.iter().all(is_plain_scalar));
             let style = if flow { SequenceStyle::Flow } else { SequenceStyle::Block };
             emitter.emit(Event::sequence_start(None, None, true, style))?;
             for item in items {
-                node(emitter, item, looks)?;
+                node(emitter, item, options)?;
             }
             emitter.emit(Event::sequence_end())
         }
         Json::Object(map) => {
-            let flow = looks.flow.unwrap_or_else(|| map.values().all(is_plain_scalar));
+            let flow = options.flow.unwrap_or_else(|| map.values().all(is_plain_scalar));
             let style = if flow { MappingStyle::Flow } else { MappingStyle::Block };
             emitter.emit(Event::mapping_start(None, None, true, style))?;
             let mut entries: Vec<(&String, &Json)> = map.iter().collect();
-            if looks.sort_keys {
+            if options.sort_keys {
                 entries.sort_by_key(|(key, _)| *key);
             }
             for (key, item) in entries {
                 text(emitter, key)?;
-                node(emitter, item, looks)?;
+                node(emitter, item, options)?;
             }
             emitter.emit(Event::mapping_end())
         }
@@ -110,13 +114,13 @@ fn scalar(emitter: &mut Emitter<'_>, text: &str) -> libyaml_safer::Result<()> {
 }
 
 fn text(emitter: &mut Emitter<'_>, text: &str) -> libyaml_safer::Result<()> {
-    let plain = !reads_as_something_else(text);
+    let plain = !needs_quotes(text);
     emitter.emit(Event::scalar(None, None, text, plain, true, ScalarStyle::Any))
 }
 
 /// Returns whether YAML 1.1 would read the unquoted text as a non-string, such as `no`, `12:30` or
 /// `2024-01-01`.
-fn reads_as_something_else(text: &str) -> bool {
+fn needs_quotes(text: &str) -> bool {
     /// PyYAML's patterns, in its order: booleans, null, floats, integers, timestamps and special
     /// keys.
     static PATTERN: LazyLock<Option<Regex>> = LazyLock::new(|| {
@@ -149,25 +153,26 @@ mod tests {
     fn texts_that_look_like_something_else_get_quotes() {
         for text in ["no", "12:30", "0755", "1.5", "", "~", "2024-01-01", "=", "<<", "1_000", "- a"]
         {
-            let dumped = dump(&json!({"k": text}), Looks::default()).unwrap();
+            let dumped = dump(&json!({"k": text}), YamlDumpOptions::default()).unwrap();
             assert_eq!(dumped, format!("{{k: '{text}'}}\n"));
         }
         for text in ["none", "a b", "7e10", "v1.2", "10.0.0.1", "08"] {
-            let dumped = dump(&json!({"k": text}), Looks::default()).unwrap();
+            let dumped = dump(&json!({"k": text}), YamlDumpOptions::default()).unwrap();
             assert_eq!(dumped, format!("{{k: {text}}}\n"));
         }
     }
 
     #[test]
-    fn the_looks_are_ansibles() {
+    fn output_matches_ansible() {
         let value = json!({"b": [1, {"c": null}], "a": "two\nlines\n", "e": {}, "f": 1e30});
-        let nice = Looks { indent: 4, flow: Some(false), ..Looks::default() };
+        let nice = YamlDumpOptions { indent: 4, flow: Some(false), ..YamlDumpOptions::default() };
         assert_eq!(
             dump(&value, nice).unwrap(),
             "a: 'two\n\n    lines\n\n    '\nb:\n- 1\n-   c: null\ne: {}\nf: 1.0e+30\n"
         );
         assert_eq!(
-            dump(&value, Looks { sort_keys: false, ..Looks::default() }).unwrap(),
+            dump(&value, YamlDumpOptions { sort_keys: false, ..YamlDumpOptions::default() })
+                .unwrap(),
             "b:\n- 1\n- {c: null}\na: 'two\n\n  lines\n\n  '\ne: {}\nf: 1.0e+30\n"
         );
     }

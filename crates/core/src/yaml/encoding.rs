@@ -3,12 +3,12 @@
 
 use std::borrow::Cow;
 
-use super::finding::{Finding, Mark};
+use super::finding::{SourceDiagnostic, SourcePosition};
 
 /// Decodes `bytes` as UTF-8, or as UTF-16 if there is a byte order mark. Invalid UTF-8 is tolerated
 /// in comments, where it has no effect. Elsewhere it is rejected, because the intended characters
 /// cannot be known.
-pub fn decode<'a>(file_name: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, Finding> {
+pub fn decode<'a>(file_name: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, SourceDiagnostic> {
     match bytes {
         [0xef, 0xbb, 0xbf, rest @ ..] => utf8(file_name, rest),
         [0xff, 0xfe, rest @ ..] => utf16(file_name, rest, u16::from_le_bytes),
@@ -17,17 +17,23 @@ pub fn decode<'a>(file_name: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, Find
     }
 }
 
-fn utf16<'a>(file: &str, bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Cow<'a, str>, Finding> {
+fn utf16<'a>(
+    file: &str,
+    bytes: &[u8],
+    unit: fn([u8; 2]) -> u16,
+) -> Result<Cow<'a, str>, SourceDiagnostic> {
     let (pairs, rest) = bytes.as_chunks();
     let text: Result<String, _> =
         char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect();
     match text {
         Ok(text) if rest.is_empty() => Ok(Cow::Owned(text)),
-        _ => Err(Mark::new(file, 1, 1).finding("not UTF-16, despite its byte order mark")),
+        _ => {
+            Err(SourcePosition::new(file, 1, 1).finding("not UTF-16, despite its byte order mark"))
+        }
     }
 }
 
-fn utf8<'a>(file_name: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, Finding> {
+fn utf8<'a>(file_name: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, SourceDiagnostic> {
     if let Ok(text) = std::str::from_utf8(bytes) {
         return Ok(Cow::Borrowed(text));
     }
@@ -40,7 +46,7 @@ fn utf8<'a>(file_name: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, Finding> {
                 let good = std::str::from_utf8(good).unwrap_or_default();
                 if !is_in_comment(good) {
                     let column = good.chars().count() + 1;
-                    return Err(Mark::new(file_name, index + 1, column)
+                    return Err(SourcePosition::new(file_name, index + 1, column)
                         .finding("not UTF-8 text")
                         .hint("save the file as UTF-8"));
                 }
@@ -62,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_and_widths_are_understood() {
+    fn byte_order_marks_and_utf16_are_decoded() {
         let text = "web: {hosts: {ü: }}\n";
         let units: Vec<u16> = text.encode_utf16().collect();
         let little: Vec<u8> = units.iter().flat_map(|unit| unit.to_le_bytes()).collect();

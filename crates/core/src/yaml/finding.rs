@@ -8,7 +8,7 @@ pub(super) const DUPLICATE_KEY: &str = "duplicate key";
 
 /// A position in a named file. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Mark {
+pub struct SourcePosition {
     /// The file name, as the user gave it.
     pub file: Arc<str>,
     /// The 1-based line.
@@ -17,7 +17,7 @@ pub struct Mark {
     pub column: usize,
 }
 
-impl Mark {
+impl SourcePosition {
     /// Creates the position `line`:`column` (both 1-based) in `file`.
     pub fn new(file: impl Into<Arc<str>>, line: usize, column: usize) -> Self {
         Self { file: file.into(), line, column }
@@ -25,32 +25,32 @@ impl Mark {
 
     /// Creates a finding at this position. Control characters in the message, which may quote a
     /// file, are escaped.
-    pub fn finding(&self, message: impl Into<String>) -> Finding {
+    pub fn finding(&self, message: impl Into<String>) -> SourceDiagnostic {
         let message: String = message.into();
-        Finding {
+        SourceDiagnostic {
             file: Arc::clone(&self.file),
             line: self.line,
             column: self.column,
-            message: visible(message),
+            message: escape_control_chars(message),
             hint: None,
         }
     }
 }
 
-impl fmt::Display for Mark {
+impl fmt::Display for SourcePosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}:{}", self.file, self.line, self.column)
     }
 }
 
-impl fmt::Debug for Mark {
+impl fmt::Debug for SourcePosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
 /// Escapes the control characters in `text`, so that a file cannot control the terminal.
-fn visible(text: String) -> String {
+fn escape_control_chars(text: String) -> String {
     if !text.contains(char::is_control) {
         return text;
     }
@@ -62,7 +62,7 @@ fn visible(text: String) -> String {
 /// An error or warning at a position in a file. Never contains a secret.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 #[error("{file}:{line}:{column}: {message}")]
-pub struct Finding {
+pub struct SourceDiagnostic {
     /// The file name, as the user gave it.
     pub file: Arc<str>,
     /// The 1-based line.
@@ -75,7 +75,7 @@ pub struct Finding {
     pub hint: Option<String>,
 }
 
-impl Finding {
+impl SourceDiagnostic {
     /// Returns whether this finding reports a repeated key in a mapping.
     pub fn is_duplicate_key(&self) -> bool {
         self.message.starts_with(DUPLICATE_KEY)
@@ -88,13 +88,13 @@ impl Finding {
     }
 
     /// Returns the position of the finding.
-    pub fn mark(&self) -> Mark {
-        Mark::new(Arc::clone(&self.file), self.line, self.column)
+    pub fn mark(&self) -> SourcePosition {
+        SourcePosition::new(Arc::clone(&self.file), self.line, self.column)
     }
 }
 
 /// Formats the findings one per line, sorted by file and line, each with its hint in parentheses.
-pub fn report(findings: &[Finding]) -> String {
+pub fn report(findings: &[SourceDiagnostic]) -> String {
     let mut sorted: Vec<_> = findings.iter().collect();
     sorted.sort();
     sorted.dedup();

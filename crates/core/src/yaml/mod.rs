@@ -21,9 +21,9 @@ mod parse;
 mod scalar;
 
 pub use decode::to_text;
-pub use dump::{Looks, dump};
+pub use dump::{YamlDumpOptions, dump};
 pub use encoding::decode;
-pub use finding::{Finding, Mark, did_you_mean, report};
+pub use finding::{SourceDiagnostic, SourcePosition, did_you_mean, report};
 pub use node::{Entry, Node, UNSAFE_KEY, VAULT_KEY, Value};
 pub use parse::{DEPTH_MAX, Document, parse, parse_bytes, parse_bytes_partial, parse_partial};
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::finding::{Finding, Mark};
+use super::finding::{SourceDiagnostic, SourcePosition};
 
 /// The only key of the mapping that represents a `!vault` string; its value is the ciphertext.
 /// Ansible uses the same key in its JSON.
@@ -17,7 +17,7 @@ pub struct Node {
     /// The value.
     pub value: Value,
     /// The position at which the value starts.
-    pub mark: Mark,
+    pub mark: SourcePosition,
 }
 
 /// The value of a node.
@@ -45,7 +45,7 @@ pub struct Entry {
     /// The key as written; `1` and `yes` stay the strings `1` and `yes`.
     pub key: Arc<str>,
     /// The position of the key.
-    pub key_mark: Mark,
+    pub key_mark: SourcePosition,
     /// The value.
     pub value: Node,
 }
@@ -105,7 +105,7 @@ impl Node {
 
     /// Returns the entries of a mapping, or none for null. For any other value, fails with a
     /// finding that `what` must be a mapping.
-    pub fn expect_map(&self, what: &str) -> Result<&[Entry], Finding> {
+    pub fn expect_map(&self, what: &str) -> Result<&[Entry], SourceDiagnostic> {
         match &self.value {
             Value::Map(entries) => Ok(entries),
             Value::Null => Ok(&[]),
@@ -114,7 +114,7 @@ impl Node {
     }
 
     /// Creates a finding at this node.
-    pub fn finding(&self, message: impl Into<String>) -> Finding {
+    pub fn finding(&self, message: impl Into<String>) -> SourceDiagnostic {
         self.mark.finding(message)
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use saphyr_parser::{Event, Parser, ScalarStyle, Span, Tag};
 
 use super::encoding::decode;
-use super::finding::{DUPLICATE_KEY, Finding, Mark};
+use super::finding::{DUPLICATE_KEY, SourceDiagnostic, SourcePosition};
 use super::node::{Entry, Node, UNSAFE_KEY, VAULT_KEY, Value};
 use super::scalar;
 use crate::limits::YAML_BYTES_MAX;
@@ -43,13 +43,16 @@ impl Document {
 
 /// Parses `bytes`, the content of `file_name` (used only in findings). Invalid encodings are
 /// rejected.
-pub fn parse_bytes(file_name: &str, bytes: &[u8]) -> Result<Document, Vec<Finding>> {
+pub fn parse_bytes(file_name: &str, bytes: &[u8]) -> Result<Document, Vec<SourceDiagnostic>> {
     parse(file_name, &decode(file_name, bytes).map_err(|finding| vec![finding])?)
 }
 
 /// Like [`parse_bytes`], for callers that continue in order to find more errors; see
 /// [`parse_partial`].
-pub fn parse_bytes_partial(file_name: &str, bytes: &[u8]) -> (Option<Document>, Vec<Finding>) {
+pub fn parse_bytes_partial(
+    file_name: &str,
+    bytes: &[u8],
+) -> (Option<Document>, Vec<SourceDiagnostic>) {
     match decode(file_name, bytes) {
         Ok(text) => parse_partial(file_name, &text),
         Err(finding) => (None, vec![finding]),
@@ -60,7 +63,7 @@ pub fn parse_bytes_partial(file_name: &str, bytes: &[u8]) -> (Option<Document>, 
 ///
 /// All duplicate keys are reported together. The first syntax error or exceeded limit ends the
 /// parse.
-pub fn parse(file_name: &str, text: &str) -> Result<Document, Vec<Finding>> {
+pub fn parse(file_name: &str, text: &str) -> Result<Document, Vec<SourceDiagnostic>> {
     match parse_partial(file_name, text) {
         (Some(document), findings) if findings.is_empty() => Ok(document),
         (_, findings) => Err(findings),
@@ -70,9 +73,9 @@ pub fn parse(file_name: &str, text: &str) -> Result<Document, Vec<Finding>> {
 /// Like [`parse`], but also returns the document if it has duplicate keys, keeping both values, so
 /// that the caller can look for more errors. If there are findings, the document must not be used
 /// for anything else.
-pub fn parse_partial(file_name: &str, text: &str) -> (Option<Document>, Vec<Finding>) {
+pub fn parse_partial(file_name: &str, text: &str) -> (Option<Document>, Vec<SourceDiagnostic>) {
     let file: Arc<str> = file_name.into();
-    let start = Mark { file: Arc::clone(&file), line: 1, column: 1 };
+    let start = SourcePosition { file: Arc::clone(&file), line: 1, column: 1 };
     if text.len() > YAML_BYTES_MAX {
         let message = format!(
             "the file has {} bytes, which exceeds the limit of {YAML_BYTES_MAX}",
@@ -96,15 +99,15 @@ pub fn parse_partial(file_name: &str, text: &str) -> (Option<Document>, Vec<Find
     (Some(Document { root }), builder.findings)
 }
 
-fn syntax_finding(file: &Arc<str>, error: &saphyr_parser::ScanError) -> Finding {
+fn syntax_finding(file: &Arc<str>, error: &saphyr_parser::ScanError) -> SourceDiagnostic {
     let at = error.marker();
-    Mark { file: Arc::clone(file), line: at.line().max(1), column: at.col() + 1 }
+    SourcePosition { file: Arc::clone(file), line: at.line().max(1), column: at.col() + 1 }
         .finding(error.info().to_owned())
 }
 
 /// A list or mapping that is not complete yet.
 struct Frame {
-    mark: Mark,
+    mark: SourcePosition,
     anchor: usize,
     /// Whether the collection is tagged `!unsafe`, which disables templating for its strings.
     is_unsafe: bool,
@@ -120,7 +123,7 @@ enum FrameKind {
 struct MapFrame {
     entries: Vec<Entry>,
     seen: HashMap<Arc<str>, usize>,
-    key: Option<(Arc<str>, Mark)>,
+    key: Option<(Arc<str>, SourcePosition)>,
     merged: Vec<Node>,
 }
 
@@ -135,19 +138,19 @@ struct Builder {
     copied: usize,
     root: Option<Node>,
     documents: usize,
-    findings: Vec<Finding>,
+    findings: Vec<SourceDiagnostic>,
 }
 
 impl Builder {
-    fn mark(&self, span: &Span) -> Mark {
-        Mark {
+    fn mark(&self, span: &Span) -> SourcePosition {
+        SourcePosition {
             file: Arc::clone(&self.file),
             line: span.start.line().max(1),
             column: span.start.col() + 1,
         }
     }
 
-    fn event(&mut self, event: Event<'_>, span: Span) -> Result<(), Finding> {
+    fn event(&mut self, event: Event<'_>, span: Span) -> Result<(), SourceDiagnostic> {
         let mark = self.mark(&span);
         match event {
             Event::DocumentStart(_) => {
@@ -187,7 +190,12 @@ impl Builder {
         }
     }
 
-    fn key(&mut self, text: &str, plain: bool, mark: Mark) -> Result<(), Finding> {
+    fn key(
+        &mut self,
+        text: &str,
+        plain: bool,
+        mark: SourcePosition,
+    ) -> Result<(), SourceDiagnostic> {
         let key: Arc<str> = text.into();
         let Some(Frame { kind: FrameKind::Map(map), .. }) = self.stack.last_mut() else {
             return Err(mark.finding("a key outside a mapping"));
@@ -203,7 +211,7 @@ impl Builder {
         Ok(())
     }
 
-    fn push(&mut self, frame: Frame) -> Result<(), Finding> {
+    fn push(&mut self, frame: Frame) -> Result<(), SourceDiagnostic> {
         if self.awaits_key() {
             return Err(frame
                 .mark
@@ -217,7 +225,7 @@ impl Builder {
         Ok(())
     }
 
-    fn pop(&mut self) -> Result<(), Finding> {
+    fn pop(&mut self) -> Result<(), SourceDiagnostic> {
         let Some(Frame { mark, anchor, is_unsafe, kind }) = self.stack.pop() else {
             return Ok(());
         };
@@ -226,13 +234,13 @@ impl Builder {
             FrameKind::Map(map) => Value::Map(merge(map)?),
         };
         if is_unsafe {
-            value = marked(UNSAFE_KEY, value, &mark);
+            value = tagged(UNSAFE_KEY, value, &mark);
         }
         self.complete(Node { value, mark }, anchor)
     }
 
     /// Attaches a finished node to its parent.
-    fn complete(&mut self, node: Node, anchor: usize) -> Result<(), Finding> {
+    fn complete(&mut self, node: Node, anchor: usize) -> Result<(), SourceDiagnostic> {
         if anchor > 0 {
             self.charge(&node)?;
             self.anchors.insert(anchor, node.clone());
@@ -251,7 +259,7 @@ impl Builder {
         Ok(())
     }
 
-    fn alias(&mut self, id: usize, mark: &Mark) -> Result<(), Finding> {
+    fn alias(&mut self, id: usize, mark: &SourcePosition) -> Result<(), SourceDiagnostic> {
         if self.awaits_key() {
             return Err(mark.finding("an alias can not be a key"));
         }
@@ -268,7 +276,7 @@ impl Builder {
     }
 
     /// Counts a copy of `node` against the limit for anchors and aliases.
-    fn charge(&mut self, node: &Node) -> Result<(), Finding> {
+    fn charge(&mut self, node: &Node) -> Result<(), SourceDiagnostic> {
         self.copied += weight(node);
         if self.copied > COPY_WEIGHT_MAX {
             return Err(node.finding("anchors and aliases repeat too much"));
@@ -277,16 +285,21 @@ impl Builder {
     }
 }
 
-fn scalar_value(text: &str, plain: bool, tag: Option<&Tag>, mark: &Mark) -> Result<Value, Finding> {
+fn scalar_value(
+    text: &str,
+    plain: bool,
+    tag: Option<&Tag>,
+    mark: &SourcePosition,
+) -> Result<Value, SourceDiagnostic> {
     let Some(tag) = tag else {
         return Ok(if plain { scalar::resolve(text) } else { Value::String(text.to_owned()) });
     };
     let resolved = scalar::resolve(text);
     match (tag.is_yaml_core_schema(), tag.suffix.as_str(), &resolved) {
         (true, "str", _) | (false, "", _) => Ok(Value::String(text.to_owned())),
-        (false, "unsafe", _) => Ok(marked(UNSAFE_KEY, Value::String(text.to_owned()), mark)),
+        (false, "unsafe", _) => Ok(tagged(UNSAFE_KEY, Value::String(text.to_owned()), mark)),
         (false, "vault" | "vault-encrypted", _) => {
-            Ok(marked(VAULT_KEY, Value::String(text.to_owned()), mark))
+            Ok(tagged(VAULT_KEY, Value::String(text.to_owned()), mark))
         }
         (true, "bool", Value::Bool(_))
         | (true, "int", Value::Int(_))
@@ -300,7 +313,11 @@ fn scalar_value(text: &str, plain: bool, tag: Option<&Tag>, mark: &Mark) -> Resu
 }
 
 /// Validates the tag of a list or mapping, and returns whether it is `!unsafe`.
-fn collection_tag(tag: Option<&Tag>, suffix: &str, mark: &Mark) -> Result<bool, Finding> {
+fn collection_tag(
+    tag: Option<&Tag>,
+    suffix: &str,
+    mark: &SourcePosition,
+) -> Result<bool, SourceDiagnostic> {
     match tag {
         None => Ok(false),
         Some(tag) if tag.is_yaml_core_schema() && tag.suffix == suffix => Ok(false),
@@ -309,19 +326,19 @@ fn collection_tag(tag: Option<&Tag>, suffix: &str, mark: &Mark) -> Result<bool, 
     }
 }
 
-fn unknown_tag(tag: &Tag, mark: &Mark) -> Finding {
+fn unknown_tag(tag: &Tag, mark: &SourcePosition) -> SourceDiagnostic {
     mark.finding(format!("the tag `{tag}` is not supported"))
 }
 
 /// Represents a tagged `value` as a single-key mapping.
-fn marked(key: &str, value: Value, mark: &Mark) -> Value {
+fn tagged(key: &str, value: Value, mark: &SourcePosition) -> Value {
     let value = Node { value, mark: mark.clone() };
     Value::Map(vec![Entry { key: key.into(), key_mark: mark.clone(), value }])
 }
 
 /// Returns the entries followed by those merged with `<<`. The mapping's own keys take precedence,
 /// then earlier merges.
-fn merge(map: MapFrame) -> Result<Vec<Entry>, Finding> {
+fn merge(map: MapFrame) -> Result<Vec<Entry>, SourceDiagnostic> {
     let MapFrame { mut entries, mut seen, merged, .. } = map;
     let sources = merged.into_iter().flat_map(|node| match node.value {
         Value::Seq(items) => items,

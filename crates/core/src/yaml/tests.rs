@@ -16,7 +16,7 @@ fn refused(text: &str) -> String {
 }
 
 #[test]
-fn every_key_and_value_knows_its_place() {
+fn keys_and_values_have_positions() {
     let root = root("a: 1\nb:\n  - x\n  - c: {d: e}\n");
     let b = root.entry("b").unwrap();
     assert_eq!(b.key_mark.to_string(), "t.yml:2:1");
@@ -54,7 +54,10 @@ fn scalars_mean_what_they_mean_to_ansible() {
         ("99999999999999999999", Value::String("99999999999999999999".into())),
         ("y", Value::String("y".into())),
         ("!!str 12", Value::String("12".into())),
-        ("-", Value::Seq(vec![Node { value: Value::Null, mark: Mark::new("t.yml", 1, 5) }])),
+        (
+            "-",
+            Value::Seq(vec![Node { value: Value::Null, mark: SourcePosition::new("t.yml", 1, 5) }]),
+        ),
     ];
     for (text, expected) in cases {
         let text = if text == "-" { "x:\n- ".to_owned() } else { format!("x: {text}") };
@@ -67,7 +70,7 @@ fn scalars_mean_what_they_mean_to_ansible() {
 }
 
 #[test]
-fn what_silently_means_something_else_is_refused() {
+fn misleading_input_is_refused() {
     let cases = [
         (
             "a: 1\nb: 2\na: 3\nb: 4\n",
@@ -122,7 +125,7 @@ fn merge_keys_do_not_override() {
 }
 
 #[test]
-fn tags_of_ansible_say_what_a_value_is() {
+fn ansible_tags_become_marker_mappings() {
     let text =
         "a: !vault |\n  $ANSIBLE_VAULT;1.1;AES256\n  3132\nb: !unsafe '{{ x }}'\nc: !unsafe [1]\n";
     assert_eq!(

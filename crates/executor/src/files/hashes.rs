@@ -13,7 +13,7 @@ use std::time::Duration;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_core::digest::Sha256;
 
-use super::look::hash_file;
+use super::inspect::hash_file;
 use super::{failed, make_private_directory, replace_private, unix_ms};
 
 /// The minimum file size for caching. Hashing a smaller file is faster than writing a cache entry.
@@ -28,64 +28,65 @@ const AGE_MIN: Duration = Duration::from_secs(2);
 
 /// An on-disk cache of file hashes. The default value caches nothing.
 #[derive(Clone, Debug, Default)]
-pub struct Hashes {
+pub struct HashCache {
     directory: Option<PathBuf>,
     /// The hash of the running program, which cannot be modified while it runs.
-    own: Option<String>,
+    executor_sha256: Option<String>,
 }
 
-impl Hashes {
+impl HashCache {
     /// Creates a cache in `directory`, which must be writable only by this user and those who can
     /// become this user.
-    pub fn kept_in(directory: Option<PathBuf>) -> Self {
-        Self { directory, own: None }
+    pub fn in_directory(directory: Option<PathBuf>) -> Self {
+        Self { directory, executor_sha256: None }
     }
 
     /// Creates the cache for a pushed executor whose hash was verified as `sha256`. Entries are
     /// stored in the executor's directory, which we own and which is removed with it.
-    pub(crate) fn of_executor(sha256: &str) -> Self {
+    pub(crate) fn for_executor(sha256: &str) -> Self {
         let directory = std::env::current_exe().ok().and_then(|path| Some(path.parent()?.into()));
-        Self { directory, own: Some(sha256.to_owned()) }
+        Self { directory, executor_sha256: Some(sha256.to_owned()) }
     }
 
     /// Returns the hex-encoded SHA-256 of a file's content.
-    pub fn of(&self, path: &Path) -> HostResult<String> {
-        self.of_when(path, unix_ms())
+    pub fn hash(&self, path: &Path) -> HostResult<String> {
+        self.hash_at(path, unix_ms())
     }
 
-    fn of_when(&self, path: &Path, now_unix_ms: u64) -> HostResult<String> {
-        let found = fs::metadata(path).map_err(failed("read", path))?;
-        if let Some(known) = self.known(path, &found) {
+    fn hash_at(&self, path: &Path, now_unix_ms: u64) -> HostResult<String> {
+        let metadata = fs::metadata(path).map_err(failed("read", path))?;
+        if let Some(known) = self.cached(path, &metadata) {
             return Ok(known);
         }
         let sha256 = hash_file(path)?;
-        let changed = Duration::from_secs(found.ctime().unsigned_abs());
+        let changed = Duration::from_secs(metadata.ctime().unsigned_abs());
         if changed + AGE_MIN < Duration::from_millis(now_unix_ms) {
-            self.remember(path, &found, &sha256);
+            self.remember(path, &metadata, &sha256);
         }
         Ok(sha256)
     }
 
     /// Caches the hash of the file at `path`, whose metadata is `found`.
-    pub(super) fn remember(&self, path: &Path, found: &Metadata, sha256: &str) {
-        let Some((directory, (note, stamp))) = self.directory.as_ref().zip(self.note(path, found))
+    pub(super) fn remember(&self, path: &Path, metadata: &Metadata, sha256: &str) {
+        let Some((directory, (note, stamp))) =
+            self.directory.as_ref().zip(self.entry_for(path, metadata))
         else {
             return;
         };
-        let kept = make_private_directory(directory)
+        let stored = make_private_directory(directory)
             .and_then(|()| replace_private(&note, format!("{stamp}{sha256}").as_bytes()));
-        if let Err(error) = kept {
+        if let Err(error) = stored {
             tracing::debug!(%error, "cannot cache a file hash");
         }
     }
 
     /// Returns the cached hash of `path`, if the entry still matches the metadata `found`.
-    pub fn known(&self, path: &Path, found: &Metadata) -> Option<String> {
-        let is_same = |own: Metadata| (own.dev(), own.ino()) == (found.dev(), found.ino());
-        if self.own.is_some() && fs::metadata("/proc/self/exe").is_ok_and(is_same) {
-            return self.own.clone();
+    pub fn cached(&self, path: &Path, metadata: &Metadata) -> Option<String> {
+        let is_same = |own: Metadata| (own.dev(), own.ino()) == (metadata.dev(), metadata.ino());
+        if self.executor_sha256.is_some() && fs::metadata("/proc/self/exe").is_ok_and(is_same) {
+            return self.executor_sha256.clone();
         }
-        let (note, stamp) = self.note(path, found)?;
+        let (note, stamp) = self.entry_for(path, metadata)?;
         let text = fs::read_to_string(note).ok()?;
         let sha256 = text.strip_prefix(&stamp)?;
         hex::decode(sha256).is_ok_and(|bytes| bytes.len() == 32).then(|| sha256.to_owned())
@@ -93,17 +94,18 @@ impl Hashes {
 
     /// Returns the path and expected prefix of the cache entry for a program or archive. Other
     /// files are not cached: a memory-mapped database can change without its timestamps changing.
-    fn note(&self, path: &Path, found: &Metadata) -> Option<(PathBuf, String)> {
+    fn entry_for(&self, path: &Path, metadata: &Metadata) -> Option<(PathBuf, String)> {
         let is_archive = path.extension().is_some_and(|end| ARCHIVES.iter().any(|it| end == *it));
-        if found.len() < BYTES_MIN || (found.mode() & 0o111 == 0 && !is_archive) {
+        if metadata.len() < BYTES_MIN || (metadata.mode() & 0o111 == 0 && !is_archive) {
             return None;
         }
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
         let name = hex::encode(Sha256::digest(path.canonicalize().ok()?.as_os_str().as_bytes()));
         let note = self.directory.as_ref()?.join(format!("k3sup-rs-hash-{}", name.get(..16)?));
-        let place = (found.dev(), found.ino(), found.len());
-        let times = (found.mtime(), found.mtime_nsec(), found.ctime(), found.ctime_nsec());
-        Some((note, format!("{} {place:?} {times:?} ", boot.trim_end())))
+        let identity = (metadata.dev(), metadata.ino(), metadata.len());
+        let times =
+            (metadata.mtime(), metadata.mtime_nsec(), metadata.ctime(), metadata.ctime_nsec());
+        Some((note, format!("{} {identity:?} {times:?} ", boot.trim_end())))
     }
 }
 
@@ -123,61 +125,61 @@ mod tests {
         (path, file)
     }
 
-    fn known(hashes: &Hashes, path: &Path) -> Option<String> {
-        hashes.known(path, &fs::metadata(path).unwrap())
+    fn known(hashes: &HashCache, path: &Path) -> Option<String> {
+        hashes.cached(path, &fs::metadata(path).unwrap())
     }
 
     #[test]
-    fn a_program_is_hashed_again_when_it_was_written_to_whatever_its_date_says() {
+    fn modified_program_is_rehashed_despite_same_mtime() {
         let dir = tempfile::tempdir().unwrap();
-        let hashes = Hashes::kept_in(Some(dir.path().join("notes")));
+        let hashes = HashCache::in_directory(Some(dir.path().join("notes")));
         let (path, program) = file(dir.path(), BYTES_MIN, 0o755);
-        let before = hashes.of_when(&path, LATER).unwrap();
+        let before = hashes.hash_at(&path, LATER).unwrap();
         assert_eq!(known(&hashes, &path), Some(hash_file(&path).unwrap()));
 
-        let found = program.metadata().unwrap();
-        let changed = |found: &Metadata| (found.ctime(), found.ctime_nsec());
-        while changed(&program.metadata().unwrap()) == changed(&found) {
+        let metadata = program.metadata().unwrap();
+        let changed = |metadata: &Metadata| (metadata.ctime(), metadata.ctime_nsec());
+        while changed(&program.metadata().unwrap()) == changed(&metadata) {
             program.write_all_at(b"x", 7).unwrap();
-            program.set_modified(found.modified().unwrap()).unwrap();
+            program.set_modified(metadata.modified().unwrap()).unwrap();
         }
         assert_eq!(known(&hashes, &path), None);
-        assert_ne!(hashes.of_when(&path, LATER).unwrap(), before);
+        assert_ne!(hashes.hash_at(&path, LATER).unwrap(), before);
     }
 
     #[test]
     fn an_image_archive_is_hashed_once() {
         let dir = tempfile::tempdir().unwrap();
-        let hashes = Hashes::kept_in(Some(dir.path().join("notes")));
+        let hashes = HashCache::in_directory(Some(dir.path().join("notes")));
         let archive = dir.path().join("images.tar.zst");
         fs::rename(file(dir.path(), BYTES_MIN, 0o644).0, &archive).unwrap();
-        let sha256 = hashes.of_when(&archive, LATER).unwrap();
+        let sha256 = hashes.hash_at(&archive, LATER).unwrap();
         assert_eq!(known(&hashes, &archive), Some(sha256));
     }
 
     #[test]
-    fn a_damaged_note_counts_for_nothing() {
+    fn corrupt_cache_entry_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
-        let hashes = Hashes::kept_in(Some(dir.path().to_owned()));
+        let hashes = HashCache::in_directory(Some(dir.path().to_owned()));
         let (path, program) = file(dir.path(), BYTES_MIN, 0o755);
-        let right = hashes.of_when(&path, LATER).unwrap();
-        let (note, stamp) = hashes.note(&path, &program.metadata().unwrap()).unwrap();
+        let right = hashes.hash_at(&path, LATER).unwrap();
+        let (note, stamp) = hashes.entry_for(&path, &program.metadata().unwrap()).unwrap();
         for damaged in [String::new(), stamp.clone(), format!("{stamp}{}", &right[2..])] {
             fs::write(&note, damaged).unwrap();
-            assert_eq!(hashes.of_when(&path, LATER).unwrap(), right);
+            assert_eq!(hashes.hash_at(&path, LATER).unwrap(), right);
         }
     }
 
     #[test]
-    fn nothing_is_remembered_of_what_is_new_or_small_or_no_program() {
+    fn new_small_and_non_executable_files_are_not_cached() {
         let dir = tempfile::tempdir().unwrap();
-        let hashes = Hashes::kept_in(Some(dir.path().join("notes")));
+        let hashes = HashCache::in_directory(Some(dir.path().join("notes")));
         let now = unix_ms();
         for (bytes, mode, when) in
             [(BYTES_MIN, 0o755, now), (BYTES_MIN - 1, 0o755, LATER), (BYTES_MIN, 0o644, LATER)]
         {
             let (path, _) = file(dir.path(), bytes, mode);
-            assert_eq!(hashes.of_when(&path, when).unwrap(), hash_file(&path).unwrap());
+            assert_eq!(hashes.hash_at(&path, when).unwrap(), hash_file(&path).unwrap());
             assert_eq!(known(&hashes, &path), None, "{}", path.display());
         }
     }

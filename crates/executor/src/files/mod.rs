@@ -3,10 +3,10 @@
 //! All functions in this module block. Paths must be absolute and free of `..`, so that a plan
 //! shows exactly which paths are touched.
 
-mod grow;
 mod hashes;
-mod look;
+mod inspect;
 mod put;
+mod upload;
 
 #[cfg(test)]
 mod tests;
@@ -19,16 +19,16 @@ use std::os::unix::fs::{
 use std::path::{Component, Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-pub use grow::PART_ENDING;
-pub(crate) use grow::{Grown, receive};
-pub use hashes::Hashes;
+pub use hashes::HashCache;
+pub(crate) use inspect::{
+    Digester, content, digest, glob, hash_file, names, part, space, stat, stat_with_cache, tree,
+};
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{HostError, HostErrorKind};
-pub(crate) use look::{
-    Digester, content, digest, glob, hash_file, names, part, space, stat, stat_by, tree,
-};
 pub(crate) use put::put;
 use rustix::fs::{AtFlags, CWD, Gid, RenameFlags, Timespec, Timestamps, Uid};
+pub use upload::PART_SUFFIX;
+pub(crate) use upload::{PartialFile, receive};
 
 use crate::users;
 
@@ -58,7 +58,7 @@ impl Owner {
 
     /// Returns only the IDs that differ from `current`. This avoids a redundant `chown`, which an
     /// unprivileged user may not be allowed to make.
-    fn beyond(self, current: &fs::Metadata) -> Self {
+    fn differing_from(self, current: &fs::Metadata) -> Self {
         Self {
             user: self.user.filter(|user| *user != current.uid()),
             group: self.group.filter(|group| *group != current.gid()),
@@ -77,10 +77,10 @@ impl Owner {
 /// Returns `path` if it is absolute and contains neither `..` nor NUL.
 pub fn absolute(path: &str) -> HostResult<&Path> {
     let parts = Path::new(path);
-    let fine = parts.is_absolute()
+    let is_valid = parts.is_absolute()
         && !path.contains('\0')
         && !parts.components().any(|part| part == Component::ParentDir);
-    if fine {
+    if is_valid {
         return Ok(parts);
     }
     Err(HostError::other(format!("{path:?} is not an absolute path without `..`")))
@@ -99,7 +99,7 @@ fn failed<'a>(what: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> HostEr
 /// Returns the metadata of `path` without following symlinks, or `None` if it does not exist.
 fn lstat(path: &Path) -> HostResult<Option<fs::Metadata>> {
     match fs::symlink_metadata(path) {
-        Ok(found) => Ok(Some(found)),
+        Ok(metadata) => Ok(Some(metadata)),
         // `ENOTDIR` also means that the path does not exist: one of its parents is a file.
         Err(error)
             if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) =>
@@ -129,8 +129,8 @@ fn sync_directory(directory: &Path) -> HostResult<()> {
 pub(crate) fn temporary_beside(path: &Path) -> HostResult<PathBuf> {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or("file");
     // A file name is limited to 255 bytes, and the prefix and suffix add 24.
-    let kept: String = name.chars().take(50).collect();
-    Ok(parent(path)?.join(format!(".{kept}.k3sup-{:016x}", rand::random::<u64>())))
+    let short_name: String = name.chars().take(50).collect();
+    Ok(parent(path)?.join(format!(".{short_name}.k3sup-{:016x}", rand::random::<u64>())))
 }
 
 /// Creates a new file that only this user can read from the moment it exists.
@@ -178,7 +178,7 @@ pub fn make_private_directory(path: &Path) -> HostResult<()> {
 pub(crate) fn make_directory(path: &str, mode: u32, owner: Owner) -> HostResult<()> {
     let path = absolute(path)?;
     match fs::metadata(path) {
-        Ok(found) if found.is_dir() => {}
+        Ok(metadata) if metadata.is_dir() => {}
         Ok(_) => {
             return Err(HostError::other(format!(
                 "{} exists but is not a directory",
@@ -190,7 +190,7 @@ pub(crate) fn make_directory(path: &str, mode: u32, owner: Owner) -> HostResult<
         }
         Err(error) => return Err(HostError::io("create directory", path.display(), &error)),
     }
-    correct(path, Some(mode), owner)?;
+    apply_mode_and_owner(path, Some(mode), owner)?;
     sync_directory(parent(path).unwrap_or(path))
 }
 
@@ -206,7 +206,7 @@ fn make_with_parents(path: &Path, mode: u32, owner: Owner) -> HostResult<()> {
                 return Err(HostError::io("create directory", directory.display(), &error));
             }
         }
-        correct(directory, Some(mode), owner)?;
+        apply_mode_and_owner(directory, Some(mode), owner)?;
         sync_directory(parent(directory).unwrap_or(directory))?;
     }
     Ok(())
@@ -215,30 +215,30 @@ fn make_with_parents(path: &Path, mode: u32, owner: Owner) -> HostResult<()> {
 /// Sets the mode and owner of an existing path. For a symbolic link, only the owner can be set.
 pub(crate) fn set_attributes(path: &str, mode: Option<u32>, owner: Owner) -> HostResult<()> {
     let path = absolute(path)?;
-    let Some(found) = lstat(path)? else {
+    let Some(metadata) = lstat(path)? else {
         let missing = io::Error::from(io::ErrorKind::NotFound);
         return Err(HostError::io("set the attributes of", path.display(), &missing));
     };
-    if found.is_symlink() && mode.is_some() {
+    if metadata.is_symlink() && mode.is_some() {
         let message =
             format!("{} is a symbolic link, which has no mode of its own", path.display());
         return Err(HostError::other(message).hint("specify the link's target instead"));
     }
-    correct(path, mode, owner)
+    apply_mode_and_owner(path, mode, owner)
 }
 
 /// Sets the owner and then the mode, because the kernel clears the setuid and setgid bits when the
 /// owner changes.
-fn correct(path: &Path, mode: Option<u32>, owner: Owner) -> HostResult<()> {
-    let found = fs::symlink_metadata(path).map_err(failed("stat", path))?;
-    let owner = owner.beyond(&found);
+fn apply_mode_and_owner(path: &Path, mode: Option<u32>, owner: Owner) -> HostResult<()> {
+    let metadata = fs::symlink_metadata(path).map_err(failed("stat", path))?;
+    let owner = owner.differing_from(&metadata);
     if !owner.is_empty() {
         let (user, group) = owner.ids();
         rustix::fs::chownat(CWD, path, user, group, AtFlags::SYMLINK_NOFOLLOW)
             .map_err(|error| HostError::io("set the owner of", path.display(), &error.into()))?;
     }
     if let Some(mode) = mode
-        && (found.mode() & MODE_BITS != mode & MODE_BITS || !owner.is_empty())
+        && (metadata.mode() & MODE_BITS != mode & MODE_BITS || !owner.is_empty())
     {
         fs::set_permissions(path, fs::Permissions::from_mode(mode & MODE_BITS))
             .map_err(failed("set the mode of", path))?;
@@ -250,7 +250,7 @@ fn correct(path: &Path, mode: Option<u32>, owner: Owner) -> HostResult<()> {
 /// is left untouched.
 pub(crate) fn link(path: &str, target: &str) -> HostResult<()> {
     let path = absolute(path)?;
-    if lstat(path)?.is_some_and(|found| !found.is_symlink()) {
+    if lstat(path)?.is_some_and(|metadata| !metadata.is_symlink()) {
         let message = format!("{} exists but is not a symbolic link", path.display());
         return Err(HostError::other(message).hint("move or remove it first"));
     }
@@ -267,7 +267,7 @@ pub(crate) fn link(path: &str, target: &str) -> HostResult<()> {
 /// Creates `path` as a hard link to `target`, replacing an existing file or link.
 pub(crate) fn hard_link(path: &str, target: &str) -> HostResult<()> {
     let (path, target) = (absolute(path)?, absolute(target)?);
-    if lstat(path)?.is_some_and(|found| found.is_dir()) {
+    if lstat(path)?.is_some_and(|metadata| metadata.is_dir()) {
         return Err(HostError::other(format!("{} is a directory", path.display())));
     }
     let temporary = temporary_beside(path)?;
@@ -309,8 +309,8 @@ pub(crate) fn remove(path: &str) -> HostResult<()> {
         let message = format!("refusing to remove {}: it belongs to the system", path.display());
         return Err(HostError::other(message));
     }
-    let Some(found) = lstat(path)? else { return Ok(()) };
-    let removed = if found.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+    let Some(metadata) = lstat(path)? else { return Ok(()) };
+    let removed = if metadata.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
     match removed {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(HostError::io("remove", path.display(), &error))

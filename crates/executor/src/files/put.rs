@@ -7,14 +7,14 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, FileContent, HostError};
+use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec, FileContent, HostError};
 use k3sup_rs_core::digest::Sha256;
 use time::OffsetDateTime;
 use time::macros::format_description;
 
-use super::grow::{Grown, PART_ENDING};
+use super::upload::{PART_SUFFIX, PartialFile};
 use super::{
-    Hashes, MODE_BITS, Owner, absolute, create_private, failed, lstat, parent, sync_directory,
+    HashCache, MODE_BITS, Owner, absolute, create_private, failed, lstat, parent, sync_directory,
     temporary_beside,
 };
 use crate::commands;
@@ -30,9 +30,9 @@ const VALIDATE_TIMEOUT_MS: u64 = 60_000;
 /// destination.
 pub(crate) async fn put(
     change: Change,
-    grown: &mut Option<Grown>,
-    hashes: &Hashes,
-) -> HostResult<Done> {
+    partial: &mut Option<PartialFile>,
+    hashes: &HashCache,
+) -> HostResult<ChangeResult> {
     let Change::PutFile { path, content, mode, owner, group, backup, validate } = change else {
         return Err(HostError::other("expected a `PutFile` change"));
     };
@@ -44,28 +44,28 @@ pub(crate) async fn put(
     };
     let temporary = blocking({
         let (path, hashes) = (path.clone(), hashes.clone());
-        let grown = grown.take_if(|grown| grown.is_for(&path));
-        move || write(&path, &content, grown, &hashes, mode, owner)
+        let partial = partial.take_if(|partial| partial.is_for(&path));
+        move || write(&path, &content, partial, &hashes, mode, owner)
     })
     .await?;
     check(&validate, &temporary.path, &shown).await?;
     let is_new = temporary.is_new;
     let hashes = hashes.clone();
-    let kept = blocking(move || {
+    let backup_path = blocking(move || {
         let path = absolute(&path)?;
-        let kept = place(temporary, path, backup)?;
+        let backup_path = move_into_place(temporary, path, backup)?;
         // With whole-second timestamps, a change by the next task could go undetected.
         let found = lstat(path)?.filter(|found| found.ctime_nsec() != 0);
         if let Some((sha256, found)) = sha256.zip(found) {
             hashes.remember(path, &found, &sha256);
         }
-        Ok(kept)
+        Ok(backup_path)
     })
     .await?;
     if is_new && Path::new(SELINUX).exists() {
         label(shown).await;
     }
-    Ok(kept.map_or(Done::Ok, |path| Done::Kept(path.display().to_string())))
+    Ok(backup_path.map_or(ChangeResult::Ok, |path| ChangeResult::Kept(path.display().to_string())))
 }
 
 /// Applies the SELinux policy's label for `path` to a new file, which was created with its
@@ -90,23 +90,25 @@ async fn check(validate: &[String], temporary: &Path, path: &str) -> HostResult<
     if output.status == 0 && !output.timed_out {
         return Ok(());
     }
-    let said = [&output.stderr, &output.stdout].map(|text| String::from_utf8_lossy(text));
-    let said = said.map(|text| text.trim().replace(&*name, path)).join("\n");
-    let why = if output.timed_out { "timed out" } else { said.trim() };
+    let validator_output =
+        [&output.stderr, &output.stdout].map(|text| String::from_utf8_lossy(text));
+    let validator_output =
+        validator_output.map(|text| text.trim().replace(&*name, path)).join("\n");
+    let why = if output.timed_out { "timed out" } else { validator_output.trim() };
     let command = validate.join(" ").replace("%s", path);
     Err(HostError::other(format!("`{command}` rejected the new content of {path}: {why}"))
         .hint("the old file is still in place"))
 }
 
 /// A temporary file that is removed on drop unless it was moved into place.
-struct Temporary {
+struct TemporaryFile {
     path: PathBuf,
     /// Whether the destination does not exist yet.
     is_new: bool,
     placed: bool,
 }
 
-impl Drop for Temporary {
+impl Drop for TemporaryFile {
     fn drop(&mut self) {
         if !self.placed {
             // The write failure has already been reported, so ignore a failure to clean up.
@@ -119,11 +121,11 @@ impl Drop for Temporary {
 fn write(
     path: &str,
     content: &FileContent,
-    grown: Option<Grown>,
-    hashes: &Hashes,
+    partial: Option<PartialFile>,
+    hashes: &HashCache,
     mode: u32,
     owner: Owner,
-) -> HostResult<Temporary> {
+) -> HostResult<TemporaryFile> {
     let path = absolute(path)?;
     let before = lstat(path)?;
     if before.as_ref().is_some_and(fs::Metadata::is_dir) {
@@ -138,19 +140,19 @@ fn write(
     let name = temporary_beside(path)?;
     let (file, mut temporary) = match content {
         FileContent::CopyOf { path: from, sha256 } if is_part_of(from, path) => {
-            take(absolute(from)?, sha256, grown, name)?
+            take_upload(absolute(from)?, sha256, partial, name)?
         }
         _ => {
             let mut file = create_private(&name).map_err(failed("write", path))?;
-            let temporary = Temporary { path: name, placed: false, is_new: false };
+            let temporary = TemporaryFile { path: name, placed: false, is_new: false };
             fill(&mut file, content, hashes, path)?;
             (file, temporary)
         }
     };
     temporary.is_new = before.is_none();
-    own(&file, before.as_ref(), owner, path)?;
+    set_owner(&file, before.as_ref(), owner, path)?;
     if before.is_some_and(|before| before.is_file()) {
-        keep_label(&file, path);
+        copy_selinux_label(&file, path);
     }
     file.set_permissions(fs::Permissions::from_mode(mode & MODE_BITS))
         .map_err(failed("set the mode of", path))?;
@@ -160,38 +162,42 @@ fn write(
 
 /// Returns whether `from` is the partial file that was uploaded for `path`.
 fn is_part_of(from: &str, path: &Path) -> bool {
-    path.to_str().and_then(|path| from.strip_prefix(path)) == Some(PART_ENDING)
+    path.to_str().and_then(|path| from.strip_prefix(path)) == Some(PART_SUFFIX)
 }
 
 /// Renames the uploaded file `from` to the temporary `name` instead of copying it. Verifies that it
 /// is the file we wrote, because anyone with write access to the directory could have replaced it.
-fn take(
+fn take_upload(
     from: &Path,
     sha256: &str,
-    grown: Option<Grown>,
+    partial: Option<PartialFile>,
     name: PathBuf,
-) -> HostResult<(File, Temporary)> {
+) -> HostResult<(File, TemporaryFile)> {
     fs::rename(from, &name).map_err(failed("take", from))?;
-    let temporary = Temporary { path: name, placed: false, is_new: false };
+    let temporary = TemporaryFile { path: name, placed: false, is_new: false };
     let found = fs::symlink_metadata(&temporary.path).map_err(failed("take", from))?;
-    let Some((hasher, file)) = grown.and_then(|grown| grown.finish(&found)) else {
+    let Some((hasher, file)) = partial.and_then(|partial| partial.finish(&found)) else {
         let message = format!("{} is not the file that was uploaded", from.display());
         return Err(HostError::other(message).hint("run again to restart the upload"));
     };
-    verified(hasher, sha256, from)?;
+    verify_checksum(hasher, sha256, from)?;
     Ok((file, temporary))
 }
 
 /// Renames the finished file into place and returns the path of the backup, if one was made.
-fn place(mut temporary: Temporary, path: &Path, backup: bool) -> HostResult<Option<PathBuf>> {
-    let is_kept = backup && lstat(path)?.is_some_and(|before| before.is_file());
-    let kept = is_kept.then(|| keep(path)).transpose()?;
+fn move_into_place(
+    mut temporary: TemporaryFile,
+    path: &Path,
+    backup: bool,
+) -> HostResult<Option<PathBuf>> {
+    let needs_backup = backup && lstat(path)?.is_some_and(|before| before.is_file());
+    let backup_path = needs_backup.then(|| make_backup(path)).transpose()?;
     fs::rename(&temporary.path, path).map_err(failed("write", path))?;
     temporary.placed = true;
-    sync_directory(parent(path)?).map(|()| kept)
+    sync_directory(parent(path)?).map(|()| backup_path)
 }
 
-fn fill(file: &mut File, content: &FileContent, hashes: &Hashes, path: &Path) -> HostResult<()> {
+fn fill(file: &mut File, content: &FileContent, hashes: &HashCache, path: &Path) -> HostResult<()> {
     match content {
         FileContent::Bytes(bytes) => file.write_all(bytes).map_err(failed("write", path)),
         FileContent::Secret(text) => {
@@ -206,10 +212,16 @@ fn fill(file: &mut File, content: &FileContent, hashes: &Hashes, path: &Path) ->
     }
 }
 
-fn copy(to: &mut File, from: &Path, sha256: &str, hashes: &Hashes, path: &Path) -> HostResult<()> {
+fn copy(
+    to: &mut File,
+    from: &Path,
+    sha256: &str,
+    hashes: &HashCache,
+    path: &Path,
+) -> HostResult<()> {
     let mut source = File::open(from).map_err(failed("copy from", from))?;
     let is_known = |source: &File| {
-        let known = source.metadata().ok().and_then(|found| hashes.known(from, &found));
+        let known = source.metadata().ok().and_then(|found| hashes.cached(from, &found));
         known.is_some_and(|known| known.eq_ignore_ascii_case(sha256))
     };
     if is_known(&source) {
@@ -228,7 +240,7 @@ fn copy(to: &mut File, from: &Path, sha256: &str, hashes: &Hashes, path: &Path) 
         hasher.update(bytes);
         to.write_all(bytes).map_err(failed("write", path))
     })?;
-    verified(hasher, sha256, from)
+    verify_checksum(hasher, sha256, from)
 }
 
 fn each_chunk(
@@ -244,26 +256,31 @@ fn each_chunk(
     }
 }
 
-fn verified(hasher: Sha256, sha256: &str, from: &Path) -> HostResult<()> {
-    let found = hex::encode(hasher.finalize());
-    if found.eq_ignore_ascii_case(sha256) {
+fn verify_checksum(hasher: Sha256, sha256: &str, from: &Path) -> HostResult<()> {
+    let actual = hex::encode(hasher.finalize());
+    if actual.eq_ignore_ascii_case(sha256) {
         return Ok(());
     }
     let from = from.display();
     Err(HostError::other(format!(
-        "checksum mismatch for {from}: its SHA-256 is {found}, expected {sha256}"
+        "checksum mismatch for {from}: its SHA-256 is {actual}, expected {sha256}"
     ))
     .hint("run again to restart the upload"))
 }
 
 /// Sets the requested owner, falling back to the owner of the file being replaced.
-fn own(file: &File, before: Option<&fs::Metadata>, asked: Owner, path: &Path) -> HostResult<()> {
+fn set_owner(
+    file: &File,
+    before: Option<&fs::Metadata>,
+    requested: Owner,
+    path: &Path,
+) -> HostResult<()> {
     let wanted = Owner {
-        user: asked.user.or(before.map(fs::Metadata::uid)),
-        group: asked.group.or(before.map(fs::Metadata::gid)),
+        user: requested.user.or(before.map(fs::Metadata::uid)),
+        group: requested.group.or(before.map(fs::Metadata::gid)),
     };
     let current = file.metadata().map_err(failed("stat", path))?;
-    let wanted = wanted.beyond(&current);
+    let wanted = wanted.differing_from(&current);
     if wanted.is_empty() {
         return Ok(());
     }
@@ -275,7 +292,7 @@ fn own(file: &File, before: Option<&fs::Metadata>, asked: Owner, path: &Path) ->
 /// Copies the SELinux label of `old` to `file`. With its directory's label, a program could get
 /// fewer or more privileges than intended. Without SELinux there is no label, and a user who cannot
 /// set labels gets the directory's.
-fn keep_label(file: &File, old: &Path) {
+fn copy_selinux_label(file: &File, old: &Path) {
     const NAME: &str = "security.selinux";
     let mut label = [0; 1024];
     let length = rustix::fs::getxattr(old, NAME, &mut label).unwrap_or(0);
@@ -286,16 +303,16 @@ fn keep_label(file: &File, old: &Path) {
 
 /// Backs up the old file under a timestamped name in the same directory. The backup is a hard link,
 /// so the original path never disappears.
-fn keep(path: &Path) -> HostResult<PathBuf> {
+fn make_backup(path: &Path) -> HostResult<PathBuf> {
     let format = format_description!("[year]-[month]-[day]T[hour][minute][second]Z");
     let date = OffsetDateTime::now_utc().format(&format).unwrap_or_default();
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     for attempt in 0..100 {
         let suffix = if attempt == 0 { String::new() } else { format!(".{attempt}") };
-        let kept = path.with_file_name(format!("{name}.{date}{suffix}~"));
-        match fs::hard_link(path, &kept) {
+        let backup_path = path.with_file_name(format!("{name}.{date}{suffix}~"));
+        match fs::hard_link(path, &backup_path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            other => return other.map(|()| kept).map_err(failed("back up", path)),
+            other => return other.map(|()| backup_path).map_err(failed("back up", path)),
         }
     }
     Err(HostError::other(format!("too many backups of {} already exist", path.display())))

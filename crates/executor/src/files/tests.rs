@@ -10,7 +10,7 @@ fn text(path: &Path) -> String {
     path.to_str().unwrap().to_owned()
 }
 
-fn put_of(path: &Path, content: FileContent, mode: u32) -> Change {
+fn put_change(path: &Path, content: FileContent, mode: u32) -> Change {
     let path = text(path);
     let (owner, group, validate) = (None, None, Vec::new());
     Change::PutFile { path, content, mode, owner, group, backup: false, validate }
@@ -30,16 +30,16 @@ fn names_in(path: &Path) -> Vec<String> {
 
 /// Writes a file without a prior partial upload.
 async fn put(change: Change) -> HostResult<()> {
-    super::put(change, &mut None, &Hashes::default()).await.map(drop)
+    super::put(change, &mut None, &HashCache::default()).await.map(drop)
 }
 
 #[tokio::test]
-async fn a_file_is_put_with_its_mode_and_nothing_is_left_beside_it() {
+async fn put_sets_the_mode_and_leaves_no_temporary_file() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("config.yaml");
-    put(put_of(&path, bytes("a: 1\n"), 0o640)).await.unwrap();
+    put(put_change(&path, bytes("a: 1\n"), 0o640)).await.unwrap();
     assert_eq!((fs::read_to_string(&path).unwrap().as_str(), mode(&path)), ("a: 1\n", 0o640));
-    put(put_of(&path, FileContent::Secret(SecretText("s3cret".into())), 0o600)).await.unwrap();
+    put(put_change(&path, FileContent::Secret(SecretText("s3cret".into())), 0o600)).await.unwrap();
     assert_eq!((fs::read_to_string(&path).unwrap().as_str(), mode(&path)), ("s3cret", 0o600));
     assert_eq!(names_in(dir.path()), ["config.yaml"]);
 }
@@ -50,7 +50,7 @@ async fn a_running_program_can_be_replaced_and_the_old_file_kept() {
     let path = dir.path().join("binary");
     fs::write(&path, "old").unwrap();
     let open = File::open(&path).unwrap();
-    let mut change = put_of(&path, bytes("new"), 0o755);
+    let mut change = put_change(&path, bytes("new"), 0o755);
     if let Change::PutFile { backup, .. } = &mut change {
         *backup = true;
     }
@@ -58,9 +58,9 @@ async fn a_running_program_can_be_replaced_and_the_old_file_kept() {
     put(change).await.unwrap();
     assert_eq!(fs::read_to_string(&path).unwrap(), "new");
     assert_eq!(io::read_to_string(open).unwrap(), "old");
-    let kept = names_in(dir.path());
-    assert_eq!(kept.len(), 3, "{kept:?}");
-    assert!(kept.iter().filter(|name| name.ends_with('~')).count() == 2, "{kept:?}");
+    let names = names_in(dir.path());
+    assert_eq!(names.len(), 3, "{names:?}");
+    assert!(names.iter().filter(|name| name.ends_with('~')).count() == 2, "{names:?}");
 }
 
 #[tokio::test]
@@ -73,7 +73,7 @@ async fn a_file_that_is_replaced_keeps_its_selinux_label() {
     std::fs::write(&path, "old").unwrap();
     rustix::fs::setxattr(&path, NAME, LABEL, rustix::fs::XattrFlags::empty())
         .expect("setting a label needs root and a file system with extended attributes");
-    put(put_of(&path, FileContent::Bytes("new".into()), 0o755)).await.unwrap();
+    put(put_change(&path, FileContent::Bytes("new".into()), 0o755)).await.unwrap();
     let mut label = [0; 128];
     let length = rustix::fs::getxattr(&path, NAME, &mut label).unwrap();
     assert_eq!(&label[..length], LABEL);
@@ -81,24 +81,24 @@ async fn a_file_that_is_replaced_keeps_its_selinux_label() {
 }
 
 #[tokio::test]
-async fn a_file_that_its_reader_refuses_does_not_replace_the_old_one() {
+async fn failed_validation_keeps_the_old_file() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("haproxy.cfg");
     fs::write(&path, "old").unwrap();
-    let ask = |content: &str, command: &[&str]| {
-        let mut change = put_of(&path, bytes(content), 0o644);
+    let put_validated = |content: &str, command: &[&str]| {
+        let mut change = put_change(&path, bytes(content), 0o644);
         if let Change::PutFile { validate, .. } = &mut change {
             *validate = command.iter().map(ToString::to_string).collect();
         }
         put(change)
     };
-    let error = ask("bad", &["grep", "good", "%s"]).await.unwrap_err();
+    let error = put_validated("bad", &["grep", "good", "%s"]).await.unwrap_err();
     assert!(error.message.contains("`grep good ") && error.hint.is_some(), "{error}");
-    let error = ask("bad", &["ls", "--", "/no/such/file", "%s"]).await.unwrap_err();
+    let error = put_validated("bad", &["ls", "--", "/no/such/file", "%s"]).await.unwrap_err();
     assert!(error.message.contains("/no/such/file"), "{error}");
     assert!(!error.message.contains(".k3sup-"), "{error}");
     assert_eq!(fs::read_to_string(&path).unwrap(), "old");
-    ask("good", &["grep", "good", "%s"]).await.unwrap();
+    put_validated("good", &["grep", "good", "%s"]).await.unwrap();
     assert_eq!(fs::read_to_string(&path).unwrap(), "good");
     assert_eq!(names_in(dir.path()), ["haproxy.cfg"]);
 }
@@ -110,55 +110,56 @@ async fn a_copy_is_verified_and_a_wrong_one_leaves_the_old_file() {
     fs::write(&from, "content").unwrap();
     fs::write(&to, "old").unwrap();
     let copy = |sha256: String| FileContent::CopyOf { path: text(&from), sha256 };
-    let error = put(put_of(&to, copy("00".repeat(32)), 0o755)).await.unwrap_err();
+    let error = put(put_change(&to, copy("00".repeat(32)), 0o755)).await.unwrap_err();
     assert!(error.message.contains("SHA-256"), "{error}");
     assert_eq!(fs::read_to_string(&to).unwrap(), "old");
-    put(put_of(&to, copy(hex::encode(Sha256::digest("content"))), 0o755)).await.unwrap();
+    put(put_change(&to, copy(hex::encode(Sha256::digest("content"))), 0o755)).await.unwrap();
     assert_eq!(fs::read_to_string(&to).unwrap(), "content");
     assert_eq!(names_in(dir.path()), ["from", "to"]);
 }
 
 #[tokio::test]
-async fn the_hash_of_a_program_goes_with_its_copies() {
+async fn hash_of_a_copied_program_is_cached() {
     let dir = tempfile::tempdir().unwrap();
-    let hashes = Hashes::kept_in(Some(dir.path().join("notes")));
+    let hashes = HashCache::in_directory(Some(dir.path().join("notes")));
     let program = vec![7; 5 << 20];
     let sha256 = hex::encode(Sha256::digest(&program));
     let [first, second, third] = ["first", "second", "third"].map(|name| dir.path().join(name));
     fs::write(&first, &program).unwrap();
     let copy = async |from: &Path, to: &Path, sha256: &str| {
         let content = FileContent::CopyOf { path: text(from), sha256: sha256.to_owned() };
-        super::put(put_of(to, content, 0o755), &mut None, &hashes).await
+        super::put(put_change(to, content, 0o755), &mut None, &hashes).await
     };
     copy(&first, &second, &sha256).await.unwrap();
     assert!(copy(&second, &third, &"00".repeat(32)).await.is_err());
     copy(&second, &third, &sha256).await.unwrap();
     assert!(fs::read(&third).unwrap() == program);
-    assert_eq!(hashes.known(&third, &fs::metadata(&third).unwrap()), Some(sha256));
+    assert_eq!(hashes.cached(&third, &fs::metadata(&third).unwrap()), Some(sha256));
 }
 
 #[tokio::test]
-async fn what_cannot_be_put_says_why() {
+async fn put_errors_name_their_cause() {
     let dir = tempfile::tempdir().unwrap();
     let missing = dir.path().join("no/such/dir/file");
-    let error = put(put_of(&missing, bytes("x"), 0o600)).await.unwrap_err();
+    let error = put(put_change(&missing, bytes("x"), 0o600)).await.unwrap_err();
     assert_eq!(error.kind, HostErrorKind::NotFound);
     assert!(error.message.contains("no/such/dir") && error.hint.is_some(), "{error}");
-    let error = put(put_of(dir.path(), bytes("x"), 0o600)).await.unwrap_err();
+    let error = put(put_change(dir.path(), bytes("x"), 0o600)).await.unwrap_err();
     assert!(error.message.contains("is a directory"), "{error}");
     for path in ["relative", "/a/../b", "/nul\0"] {
-        let error = put(put_of(Path::new(path), bytes("x"), 0o600)).await.unwrap_err();
+        let error = put(put_change(Path::new(path), bytes("x"), 0o600)).await.unwrap_err();
         assert!(error.message.contains("absolute path"), "{error}");
     }
     // Nobody can create files in `/proc`, not even root.
-    let error = put(put_of(Path::new("/proc/k3sup-test"), bytes("x"), 0o600)).await.unwrap_err();
+    let error =
+        put(put_change(Path::new("/proc/k3sup-test"), bytes("x"), 0o600)).await.unwrap_err();
     assert!(error.message.contains("/proc/k3sup-test"), "{error}");
 }
 
 /// A tmpfs, unmounted when dropped. Needs root.
-struct Mount(tempfile::TempDir);
+struct TmpfsMount(tempfile::TempDir);
 
-impl Mount {
+impl TmpfsMount {
     fn new(options: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let status = std::process::Command::new("mount")
@@ -174,7 +175,7 @@ impl Mount {
     }
 }
 
-impl Drop for Mount {
+impl Drop for TmpfsMount {
     fn drop(&mut self) {
         let _ = std::process::Command::new("umount").arg(self.0.path()).status();
     }
@@ -183,11 +184,11 @@ impl Drop for Mount {
 #[tokio::test]
 #[ignore = "needs root: run `cargo xtask test`"]
 async fn a_full_disk_is_named_and_the_old_file_stays() {
-    let mount = Mount::new("size=64k");
+    let mount = TmpfsMount::new("size=64k");
     let path = mount.0.path().join("file");
-    put(put_of(&path, bytes("old"), 0o600)).await.unwrap();
+    put(put_change(&path, bytes("old"), 0o600)).await.unwrap();
     let big = FileContent::Bytes(Bytes::from(vec![7; 1 << 20]));
-    let error = put(put_of(&path, big, 0o600)).await.unwrap_err();
+    let error = put(put_change(&path, big, 0o600)).await.unwrap_err();
     assert_eq!(error.kind, HostErrorKind::DiskFull);
     assert!(error.message.contains(&text(&path)), "{error}");
     assert_eq!(fs::read_to_string(&path).unwrap(), "old");
@@ -197,56 +198,68 @@ async fn a_full_disk_is_named_and_the_old_file_stays() {
 #[tokio::test]
 #[ignore = "needs root: run `cargo xtask test`"]
 async fn a_read_only_file_system_is_named() {
-    let mount = Mount::new("ro");
+    let mount = TmpfsMount::new("ro");
     let path = mount.0.path().join("file");
-    let error = put(put_of(&path, bytes("x"), 0o600)).await.unwrap_err();
+    let error = put(put_change(&path, bytes("x"), 0o600)).await.unwrap_err();
     assert_eq!(error.kind, HostErrorKind::ReadOnly);
     let error = make_directory(&text(&path), 0o755, Owner::default()).unwrap_err();
     assert_eq!(error.kind, HostErrorKind::ReadOnly);
 }
 
-async fn grow(so_far: Option<Grown>, part: &str, offset: u64, bytes: &str) -> HostResult<Grown> {
+async fn upload_part(
+    so_far: Option<PartialFile>,
+    part: &str,
+    offset: u64,
+    bytes: &str,
+) -> HostResult<PartialFile> {
     let length = u32::try_from(bytes.len()).unwrap();
     let mut input = bytes.as_bytes();
-    let grown = receive(Grown::at(so_far, part.to_owned(), offset).await, &mut input, length).await;
+    let grown =
+        receive(PartialFile::open_at(so_far, part.to_owned(), offset).await, &mut input, length)
+            .await;
     assert!(input.is_empty(), "the input is consumed even if the write fails");
     grown
 }
 
 #[tokio::test]
-async fn a_part_that_belongs_elsewhere_is_refused_and_taken_off() {
+async fn mismatched_part_is_rejected_and_consumed() {
     let dir = tempfile::tempdir().unwrap();
-    let part = format!("{}{PART_ENDING}", text(&dir.path().join("long")));
-    let refused = |grown: HostResult<Grown>| grown.err().unwrap().to_string();
-    assert!(refused(grow(None, &part, 3, "two").await).contains("at offset 3"));
-    let other = grow(None, &format!("{part}x"), 0, "one").await.unwrap();
+    let part = format!("{}{PART_SUFFIX}", text(&dir.path().join("long")));
+    let refused = |grown: HostResult<PartialFile>| grown.err().unwrap().to_string();
+    assert!(refused(upload_part(None, &part, 3, "two").await).contains("at offset 3"));
+    let other = upload_part(None, &format!("{part}x"), 0, "one").await.unwrap();
     assert!(
-        refused(grow(Some(other), &part, 3, "two").await).contains("cannot continue the upload")
+        refused(upload_part(Some(other), &part, 3, "two").await)
+            .contains("cannot continue the upload")
     );
-    let nowhere = format!("{}/no/such{PART_ENDING}", text(dir.path()));
-    assert!(grow(None, &nowhere, 0, "one").await.is_err());
+    let nowhere = format!("{}/no/such{PART_SUFFIX}", text(dir.path()));
+    assert!(upload_part(None, &nowhere, 0, "one").await.is_err());
 }
 
 #[tokio::test]
-async fn a_file_that_grew_beside_its_place_takes_it_without_a_copy() {
+async fn uploaded_file_is_renamed_into_place() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("long");
-    let part = format!("{}{PART_ENDING}", text(&path));
+    let part = format!("{}{PART_SUFFIX}", text(&path));
     let sha256 = hex::encode(Sha256::digest("onetwo"));
     let grown = || FileContent::CopyOf { path: part.clone(), sha256: sha256.clone() };
-    let mut so_far = Some(grow(None, &part, 0, "one").await.unwrap());
-    so_far = Some(grow(so_far, &part, 3, "two").await.unwrap());
+    let mut so_far = Some(upload_part(None, &part, 0, "one").await.unwrap());
+    so_far = Some(upload_part(so_far, &part, 3, "two").await.unwrap());
     let inode = fs::metadata(&part).unwrap().ino();
-    super::put(put_of(&path, grown(), 0o640), &mut so_far, &Hashes::default()).await.unwrap();
+    super::put(put_change(&path, grown(), 0o640), &mut so_far, &HashCache::default())
+        .await
+        .unwrap();
     assert!(so_far.is_none());
     assert_eq!(fs::metadata(&path).unwrap().ino(), inode);
     assert_eq!((fs::read_to_string(&path).unwrap().as_str(), mode(&path)), ("onetwo", 0o640));
     assert_eq!(names_in(dir.path()), ["long"]);
 
     // A corrupt or substituted upload leaves the destination unchanged and no other file behind.
-    let mut so_far = Some(grow(None, &part, 0, "other").await.unwrap());
+    let mut so_far = Some(upload_part(None, &part, 0, "other").await.unwrap());
     assert!(
-        super::put(put_of(&path, grown(), 0o640), &mut so_far, &Hashes::default()).await.is_err()
+        super::put(put_change(&path, grown(), 0o640), &mut so_far, &HashCache::default())
+            .await
+            .is_err()
     );
     fs::write(dir.path().join("elsewhere"), "onetwo").unwrap();
     let elsewhere = || dir.path().join("elsewhere");
@@ -256,17 +269,17 @@ async fn a_file_that_grew_beside_its_place_takes_it_without_a_copy() {
         &|| fs::write(&part, "onetwo").unwrap(),
     ];
     for exchange in exchanges {
-        so_far = Some(grow(None, &part, 0, "onetwo").await.unwrap());
+        so_far = Some(upload_part(None, &part, 0, "onetwo").await.unwrap());
         fs::remove_file(&part).unwrap();
         exchange();
         assert!(
-            super::put(put_of(&path, grown(), 0o640), &mut so_far, &Hashes::default())
+            super::put(put_change(&path, grown(), 0o640), &mut so_far, &HashCache::default())
                 .await
                 .is_err()
         );
         exchange();
         assert!(
-            put(put_of(&path, grown(), 0o640)).await.is_err(),
+            put(put_change(&path, grown(), 0o640)).await.is_err(),
             "a partial file from another session is rejected"
         );
     }
@@ -320,7 +333,7 @@ fn links_replace_links_only() {
 }
 
 #[test]
-fn removal_takes_all_below_but_follows_no_link_and_spares_the_system() {
+fn remove_is_recursive_but_spares_link_targets_and_system_paths() {
     let dir = tempfile::tempdir().unwrap();
     let (tree, outside) = (dir.path().join("tree"), dir.path().join("outside"));
     fs::create_dir_all(tree.join("deep")).unwrap();
@@ -349,7 +362,7 @@ fn a_move_never_replaces() {
 }
 
 #[test]
-fn looking_tells_kind_mode_hash_and_target() {
+fn stat_reports_kind_mode_hash_and_target() {
     let dir = tempfile::tempdir().unwrap();
     let (file, link_path) = (dir.path().join("file"), dir.path().join("link"));
     fs::write(&file, "content").unwrap();
@@ -376,6 +389,6 @@ fn reading_stops_at_the_limit() {
     let below = dir.path().join("not/yet/there");
     assert!(matches!(
         space(&text(&below)).unwrap(),
-        k3sup_rs_cluster::protocol::Observed::Space { total_bytes: 1.., .. }
+        k3sup_rs_cluster::protocol::ReadResult::Space { total_bytes: 1.., .. }
     ));
 }

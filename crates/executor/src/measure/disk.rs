@@ -49,10 +49,10 @@ fn times(mut file: &File, writes_max: u32, timeout: Duration) -> std::io::Result
     let end = Instant::now() + timeout;
     let mut times = Vec::new();
     for _ in 0..writes_max {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         file.write_all(&block)?;
         file.sync_data()?;
-        times.push(begun.elapsed());
+        times.push(started_at.elapsed());
         if Instant::now() >= end {
             break;
         }
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_measured_where_the_directory_would_be_and_nothing_stays() {
+    fn missing_directory_is_measured_at_its_ancestor_and_cleaned_up() {
         let dir = tempfile::tempdir().unwrap();
         let wanted = dir.path().join("not/there/yet");
         let speed = speed(wanted.to_str().unwrap(), 20, 60_000).unwrap();
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn one_write_is_made_however_short_the_time() {
+    fn at_least_one_write_is_measured() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(speed(dir.path().to_str().unwrap(), 20, 0).unwrap().writes, 1);
     }

@@ -2,14 +2,14 @@
 //! listeners.
 
 mod disk;
-mod doors;
+mod listeners;
 mod probe;
 mod vitals;
 
-pub(crate) use doors::Doors;
 use k3sup_rs_cluster::k3s::log;
 use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_cluster::protocol::{Measure, Measured};
+use k3sup_rs_cluster::protocol::{MeasureRequest, MeasureResult};
+pub(crate) use listeners::ProbeListeners;
 
 use crate::serve::blocking;
 use crate::{Host, NodeAdmin};
@@ -20,35 +20,35 @@ const BUILT_IN_LOG_LINES: u32 = 20;
 
 /// Performs one measurement on `host`.
 pub(crate) async fn measure(
-    what: Measure,
+    what: MeasureRequest,
     host: &Host,
     node: &dyn NodeAdmin,
-) -> HostResult<Measured> {
-    let doors = &host.doors;
+) -> HostResult<MeasureResult> {
+    let listeners = &host.listeners;
     Ok(match what {
-        Measure::Vitals => Measured::Vitals(blocking(|| Ok(vitals::read())).await?),
-        Measure::DiskSpeed { directory, writes_max, timeout_ms } => {
+        MeasureRequest::Vitals => MeasureResult::Vitals(blocking(|| Ok(vitals::read())).await?),
+        MeasureRequest::DiskSpeed { directory, writes_max, timeout_ms } => {
             let work = move || disk::speed(&directory, writes_max, timeout_ms);
-            Measured::DiskSpeed(blocking(work).await?)
+            MeasureResult::DiskSpeed(blocking(work).await?)
         }
-        Measure::Listen { doors: wanted, greeting, for_ms } => {
-            Measured::Listening(doors.open(&wanted, &greeting, for_ms).await)
+        MeasureRequest::Listen { doors: wanted, greeting, for_ms } => {
+            MeasureResult::Listening(listeners.open(&wanted, &greeting, for_ms).await)
         }
-        Measure::StopListening => {
-            doors.close().await;
-            Measured::Stopped
+        MeasureRequest::StopListening => {
+            listeners.close().await;
+            MeasureResult::Stopped
         }
-        Measure::Probe { door, greeting, timeout_ms } => {
-            Measured::Probe(probe::probe(&door, greeting.as_deref(), timeout_ms).await)
+        MeasureRequest::Probe { door, greeting, timeout_ms } => {
+            MeasureResult::Probe(probe::probe(&door, greeting.as_deref(), timeout_ms).await)
         }
-        Measure::Certificates { .. }
-        | Measure::Metrics(_)
-        | Measure::Store(_)
-        | Measure::K3sSnapshots(_) => node.measure(host, what).await?,
-        Measure::NodeLog { service, is_k3s } => {
+        MeasureRequest::Certificates { .. }
+        | MeasureRequest::Metrics(_)
+        | MeasureRequest::Store(_)
+        | MeasureRequest::K3sSnapshots(_) => node.measure(host, what).await?,
+        MeasureRequest::NodeLog { service, is_k3s } => {
             let lines = if is_k3s { log::SEARCHED_LINES } else { BUILT_IN_LOG_LINES };
             let text = host.manager.log(&service, lines).await?;
-            Measured::Log(log::relevant_lines(&text).join("\n"))
+            MeasureResult::Log(log::relevant_lines(&text).join("\n"))
         }
     })
 }

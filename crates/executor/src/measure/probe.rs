@@ -5,66 +5,70 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::protocol::{Door, Reached};
+use k3sup_rs_cluster::protocol::{ProbeEndpoint, ProbeOutcome};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-use super::doors::socket_address;
+use super::listeners::socket_address;
 
 /// The number of connections to time. The fastest is reported, because the others may have waited
 /// for a CPU.
 const TRIES: usize = 3;
 
 /// The time to wait for a reply before resending a datagram, which may have been lost.
-const DATAGRAM_TIME: Duration = Duration::from_millis(300);
+const DATAGRAM_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Probes `door`. If `greeting` is given, the listener must respond with it.
-pub(super) async fn probe(door: &Door, greeting: Option<&str>, timeout_ms: u64) -> Reached {
-    let at = match socket_address(door) {
+pub(super) async fn probe(
+    endpoint: &ProbeEndpoint,
+    greeting: Option<&str>,
+    timeout_ms: u64,
+) -> ProbeOutcome {
+    let at = match socket_address(endpoint) {
         Ok(at) => at,
-        Err(error) => return Reached::Failed(error.to_string()),
+        Err(error) => return ProbeOutcome::Failed(error.to_string()),
     };
     let limit = Duration::from_millis(timeout_ms);
     let work = async {
-        if door.udp {
-            datagrams(at, greeting.unwrap_or_default()).await
+        if endpoint.udp {
+            probe_udp(at, greeting.unwrap_or_default()).await
         } else {
-            connections(at, greeting).await
+            probe_tcp(at, greeting).await
         }
     };
     match timeout(limit, work).await {
         Ok(Ok(reached)) => reached,
-        Ok(Err(error)) => told(&error),
-        Err(_) => Reached::TimedOut,
+        Ok(Err(error)) => classify_error(&error),
+        Err(_) => ProbeOutcome::TimedOut,
     }
 }
 
-fn told(error: &std::io::Error) -> Reached {
+fn classify_error(error: &std::io::Error) -> ProbeOutcome {
     match error.kind() {
-        ErrorKind::ConnectionRefused => Reached::Refused,
-        ErrorKind::TimedOut => Reached::TimedOut,
-        _ => Reached::Failed(error.to_string()),
+        ErrorKind::ConnectionRefused => ProbeOutcome::Refused,
+        ErrorKind::TimedOut => ProbeOutcome::TimedOut,
+        _ => ProbeOutcome::Failed(error.to_string()),
     }
 }
 
-async fn connections(at: SocketAddr, greeting: Option<&str>) -> std::io::Result<Reached> {
+async fn probe_tcp(at: SocketAddr, greeting: Option<&str>) -> std::io::Result<ProbeOutcome> {
     let mut best = u64::MAX;
     for _ in 0..TRIES {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut stream = TcpStream::connect(at).await?;
-        best = best.min(micros(begun));
+        best = best.min(micros(started_at));
         let Some(expected) = greeting else { continue };
-        let mut said = vec![0; expected.len()];
-        let read = stream.read_exact(&mut said).await;
-        if read.is_err() || said != expected.as_bytes() {
-            return Ok(Reached::Stranger);
+        let mut received = vec![0; expected.len()];
+        let read = stream.read_exact(&mut received).await;
+        if read.is_err() || received != expected.as_bytes() {
+            return Ok(ProbeOutcome::Stranger);
         }
     }
-    Ok(Reached::Yes { rtt_us: best })
+    Ok(ProbeOutcome::Yes { rtt_us: best })
 }
 
-async fn datagrams(at: SocketAddr, greeting: &str) -> std::io::Result<Reached> {
+async fn probe_udp(at: SocketAddr, greeting: &str) -> std::io::Result<ProbeOutcome> {
     let any = if at.is_ipv4() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED)
     } else {
@@ -72,34 +76,34 @@ async fn datagrams(at: SocketAddr, greeting: &str) -> std::io::Result<Reached> {
     };
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(at).await?;
-    let mut said = vec![0; 512];
+    let mut received = vec![0; 512];
     // The caller's timeout ends this loop.
     loop {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         socket.send(greeting.as_bytes()).await?;
-        if let Ok(length) = timeout(DATAGRAM_TIME, socket.recv(&mut said)).await {
-            let rtt_us = micros(begun);
-            let is_ours = said.get(..length?) == Some(greeting.as_bytes());
-            return Ok(if is_ours { Reached::Yes { rtt_us } } else { Reached::Stranger });
+        if let Ok(length) = timeout(DATAGRAM_TIMEOUT, socket.recv(&mut received)).await {
+            let rtt_us = micros(started_at);
+            let is_ours = received.get(..length?) == Some(greeting.as_bytes());
+            return Ok(if is_ours { ProbeOutcome::Yes { rtt_us } } else { ProbeOutcome::Stranger });
         }
     }
 }
 
-fn micros(begun: Instant) -> u64 {
-    u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX)
+fn micros(started_at: Instant) -> u64 {
+    u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::Opened;
+    use k3sup_rs_cluster::protocol::ListenOutcome;
 
     use super::*;
-    use crate::measure::Doors;
+    use crate::measure::ProbeListeners;
 
     const LIMIT_MS: u64 = 20_000;
 
-    fn door(port: u16, udp: bool) -> Door {
-        Door { address: "127.0.0.1".to_owned(), port, udp }
+    fn endpoint(port: u16, udp: bool) -> ProbeEndpoint {
+        ProbeEndpoint { address: "127.0.0.1".to_owned(), port, udp }
     }
 
     /// Returns a port that was free a moment ago.
@@ -114,50 +118,53 @@ mod tests {
     #[tokio::test]
     async fn a_listener_is_reached_and_known_by_its_greeting_until_it_stops() {
         for udp in [false, true] {
-            let doors = Doors::default();
-            let door = door(free_port(udp), udp);
+            let listeners = ProbeListeners::default();
+            let door = endpoint(free_port(udp), udp);
             let wanted = std::slice::from_ref(&door);
-            assert_eq!(doors.open(wanted, "hello s1", 60_000).await, [Opened::Open]);
+            assert_eq!(listeners.open(wanted, "hello s1", 60_000).await, [ListenOutcome::Open]);
             let reached = probe(&door, Some("hello s1"), LIMIT_MS).await;
-            assert!(matches!(reached, Reached::Yes { .. }), "{reached:?}");
+            assert!(matches!(reached, ProbeOutcome::Yes { .. }), "{reached:?}");
             // Another session finds the port in use.
-            assert_eq!(Doors::default().open(wanted, "x", 60_000).await, [Opened::Taken]);
-            doors.close().await;
-            assert_eq!(probe(&door, Some("hello s1"), LIMIT_MS).await, Reached::Refused);
+            assert_eq!(
+                ProbeListeners::default().open(wanted, "x", 60_000).await,
+                [ListenOutcome::Taken]
+            );
+            listeners.close().await;
+            assert_eq!(probe(&door, Some("hello s1"), LIMIT_MS).await, ProbeOutcome::Refused);
             // The port can be reused immediately.
-            assert_eq!(doors.open(wanted, "again", 60_000).await, [Opened::Open]);
+            assert_eq!(listeners.open(wanted, "again", 60_000).await, [ListenOutcome::Open]);
         }
     }
 
     #[tokio::test]
-    async fn who_says_something_else_is_a_stranger() {
-        let doors = Doors::default();
-        let door = door(free_port(false), false);
-        doors.open(std::slice::from_ref(&door), "hello s1", 60_000).await;
-        assert_eq!(probe(&door, Some("hello s2"), LIMIT_MS).await, Reached::Stranger);
+    async fn wrong_greeting_is_detected() {
+        let listeners = ProbeListeners::default();
+        let door = endpoint(free_port(false), false);
+        listeners.open(std::slice::from_ref(&door), "hello s1", 60_000).await;
+        assert_eq!(probe(&door, Some("hello s2"), LIMIT_MS).await, ProbeOutcome::Stranger);
         // Without an expected greeting, any listener counts as reached.
         let reached = probe(&door, None, LIMIT_MS).await;
-        assert!(matches!(reached, Reached::Yes { .. }), "{reached:?}");
+        assert!(matches!(reached, ProbeOutcome::Yes { .. }), "{reached:?}");
     }
 
     #[tokio::test]
-    async fn listeners_end_by_themselves() {
-        let doors = Doors::default();
-        let door = door(free_port(false), false);
-        doors.open(std::slice::from_ref(&door), "hello", 1).await;
-        while probe(&door, None, LIMIT_MS).await != Reached::Refused {
+    async fn listeners_expire() {
+        let listeners = ProbeListeners::default();
+        let door = endpoint(free_port(false), false);
+        listeners.open(std::slice::from_ref(&door), "hello", 1).await;
+        while probe(&door, None, LIMIT_MS).await != ProbeOutcome::Refused {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
 
     #[tokio::test]
-    async fn what_does_not_answer_or_is_no_address_is_said_so() {
+    async fn timeouts_and_invalid_addresses_are_reported() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let silent = door(listener.local_addr().unwrap().port(), false);
-        assert_eq!(probe(&silent, Some("hello"), 200).await, Reached::TimedOut);
-        let nowhere = Door { address: "localhost".to_owned(), port: 1, udp: false };
-        assert!(matches!(probe(&nowhere, None, LIMIT_MS).await, Reached::Failed(_)));
-        let opened = Doors::default().open(&[nowhere], "x", 1_000).await;
-        assert!(matches!(opened.as_slice(), [Opened::Failed(_)]), "{opened:?}");
+        let silent = endpoint(listener.local_addr().unwrap().port(), false);
+        assert_eq!(probe(&silent, Some("hello"), 200).await, ProbeOutcome::TimedOut);
+        let nowhere = ProbeEndpoint { address: "localhost".to_owned(), port: 1, udp: false };
+        assert!(matches!(probe(&nowhere, None, LIMIT_MS).await, ProbeOutcome::Failed(_)));
+        let opened = ProbeListeners::default().open(&[nowhere], "x", 1_000).await;
+        assert!(matches!(opened.as_slice(), [ListenOutcome::Failed(_)]), "{opened:?}");
     }
 }

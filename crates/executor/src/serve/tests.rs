@@ -1,7 +1,7 @@
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use k3sup_rs_cluster::protocol::{
-    CommandSpec, FileContent, LockHolder, Measure, Measured, ServiceAction,
+    CommandSpec, FileContent, LockHolder, MeasureRequest, MeasureResult, ServiceAction,
 };
 use k3sup_rs_core::limits::HOST_FRAME_BYTES_MAX;
 use tokio::io::DuplexStream;
@@ -9,17 +9,17 @@ use tokio::task::JoinHandle;
 
 use super::*;
 
-struct Caller {
+struct TestClient {
     stream: DuplexStream,
     server: JoinHandle<std::io::Result<()>>,
 }
 
-impl Caller {
+impl TestClient {
     /// Starts an executor at the other end of a pipe.
     fn new() -> Self {
         let (near, far) = tokio::io::duplex(1 << 16);
         let server = tokio::spawn(async move {
-            let host = Host { lab_root: None, manager: Manager::None, ..Host::detect(None) };
+            let host = Host { lab_root: None, manager: ServiceManager::None, ..Host::detect(None) };
             let (input, output) = tokio::io::split(far);
             serve(&host, &NoNode, input, output).await
         });
@@ -28,26 +28,26 @@ impl Caller {
 
     async fn greeted() -> Self {
         let mut caller = Self::new();
-        let welcome = caller.ask(Request::Hello { protocol: PROTOCOL_VERSION }).await;
+        let welcome = caller.request(Request::Hello { protocol: PROTOCOL_VERSION }).await;
         assert!(matches!(welcome, Some(Response::Welcome { protocol: PROTOCOL_VERSION, .. })));
         caller
     }
 
-    async fn ask(&mut self, request: Request) -> Option<Response> {
+    async fn request(&mut self, request: Request) -> Option<Response> {
         let body = frame::encode(&request).unwrap();
         frame::write(&mut self.stream, &body).await.unwrap();
         frame::read(&mut self.stream).await.unwrap()
     }
 
-    async fn change(&mut self, changes: Vec<Change>) -> Vec<Result<Done, HostError>> {
-        match self.ask(Request::Change(changes)).await {
+    async fn change(&mut self, changes: Vec<Change>) -> Vec<Result<ChangeResult, HostError>> {
+        match self.request(Request::Change(changes)).await {
             Some(Response::Changed(results)) => results,
             other => panic!("{other:?}"),
         }
     }
 
-    async fn read(&mut self, reads: Vec<Read>) -> Vec<Result<Observed, HostError>> {
-        match self.ask(Request::Read(reads)).await {
+    async fn read(&mut self, reads: Vec<Read>) -> Vec<Result<ReadResult, HostError>> {
+        match self.request(Request::Read(reads)).await {
             Some(Response::Read(results)) => results,
             other => panic!("{other:?}"),
         }
@@ -60,8 +60,8 @@ fn command(argv: &[&str]) -> CommandSpec {
 }
 
 #[tokio::test]
-async fn reads_are_answered_in_order_whatever_they_take() {
-    let mut caller = Caller::greeted().await;
+async fn read_results_keep_the_request_order() {
+    let mut caller = TestClient::greeted().await;
     let reads = vec![
         Read::Command(command(&["sh", "-c", "sleep 0.3; echo slow"])),
         Read::Path { path: "/".to_owned(), follow: true, hash: false },
@@ -75,13 +75,13 @@ async fn reads_are_answered_in_order_whatever_they_take() {
     let [slow, path, user, facts, file, service, names] = answers.as_slice() else {
         panic!("{answers:?}")
     };
-    assert!(matches!(slow, Ok(Observed::Output(output)) if output.stdout == "slow\n"));
-    assert!(matches!(path, Ok(Observed::Path(Some(_)))));
-    assert!(matches!(user, Ok(Observed::User(Some(_)))));
-    assert!(matches!(facts, Ok(Observed::Facts(_))));
+    assert!(matches!(slow, Ok(ReadResult::Output(output)) if output.stdout == "slow\n"));
+    assert!(matches!(path, Ok(ReadResult::Path(Some(_)))));
+    assert!(matches!(user, Ok(ReadResult::User(Some(_)))));
+    assert!(matches!(facts, Ok(ReadResult::Facts(_))));
     assert!(file.is_err());
-    assert!(matches!(service, Ok(Observed::Service(facts)) if !facts.exists));
-    assert!(matches!(names, Ok(Observed::Names(None))));
+    assert!(matches!(service, Ok(ReadResult::Service(facts)) if !facts.exists));
+    assert!(matches!(names, Ok(ReadResult::Names(None))));
 }
 
 #[tokio::test]
@@ -97,11 +97,11 @@ async fn changes_stop_at_the_first_that_fails() {
         backup: false,
         validate: Vec::new(),
     };
-    let mut caller = Caller::greeted().await;
+    let mut caller = TestClient::greeted().await;
     let results =
         caller.change(vec![put(path("one")), put(path("no/dir/two")), put(path("three"))]).await;
     assert_eq!(results.len(), 2);
-    assert_eq!(results[0], Ok(Done::Ok));
+    assert_eq!(results[0], Ok(ChangeResult::Ok));
     assert_eq!(results[1].as_ref().unwrap_err().kind, HostErrorKind::NotFound);
     assert!(dir.path().join("one").exists() && !dir.path().join("three").exists());
 }
@@ -117,7 +117,7 @@ async fn a_lost_lock_stops_every_change() {
         steal,
     };
     let run = || Change::Run(command(&["true"]));
-    let (mut ada, mut bob) = (Caller::greeted().await, Caller::greeted().await);
+    let (mut ada, mut bob) = (TestClient::greeted().await, TestClient::greeted().await);
     assert!(ada.change(vec![lock("ada", false), run()]).await.iter().all(Result::is_ok));
     let refused = bob.change(vec![lock("bob", false), run()]).await;
     assert_eq!(refused.len(), 1);
@@ -125,14 +125,14 @@ async fn a_lost_lock_stops_every_change() {
     let lost = ada.change(vec![run()]).await;
     assert_eq!(lost[0].as_ref().unwrap_err().kind, HostErrorKind::Locked);
     let unlock = Change::Unlock { path: path.clone(), id: "bob".to_owned() };
-    assert_eq!(bob.change(vec![unlock]).await, [Ok(Done::Ok)]);
+    assert_eq!(bob.change(vec![unlock]).await, [Ok(ChangeResult::Ok)]);
     assert_eq!(bob.change(vec![run()]).await.len(), 1);
 }
 
 #[tokio::test]
-async fn another_protocol_is_told_ours_and_left() {
-    let mut caller = Caller::new();
-    let answer = caller.ask(Request::Hello { protocol: PROTOCOL_VERSION + 1 }).await;
+async fn protocol_mismatch_returns_our_version_and_ends_the_session() {
+    let mut caller = TestClient::new();
+    let answer = caller.request(Request::Hello { protocol: PROTOCOL_VERSION + 1 }).await;
     assert!(matches!(answer, Some(Response::Welcome { protocol: PROTOCOL_VERSION, .. })));
     caller.server.await.unwrap().unwrap();
 }
@@ -141,17 +141,17 @@ async fn another_protocol_is_told_ours_and_left() {
 async fn nothing_is_done_before_the_greeting() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("made").to_str().unwrap().to_owned();
-    let mut caller = Caller::new();
+    let mut caller = TestClient::new();
     let change =
         Change::MakeDirectory { path: path.clone(), mode: 0o700, owner: None, group: None };
-    let answer = caller.ask(Request::Change(vec![change])).await;
+    let answer = caller.request(Request::Change(vec![change])).await;
     assert!(matches!(answer, Some(Response::Welcome { .. })));
     assert!(!std::path::Path::new(&path).exists());
 }
 
 #[tokio::test]
-async fn an_answer_longer_than_a_frame_is_said_and_the_session_goes_on() {
-    let mut caller = Caller::greeted().await;
+async fn oversized_response_is_reported_and_the_session_continues() {
+    let mut caller = TestClient::greeted().await;
     // Twenty of these exceed a frame, but one does not.
     let bytes = (HOST_FRAME_BYTES_MAX / 16).to_string();
     let big = || Read::Command(command(&["head", "-c", &bytes, "/dev/zero"]));
@@ -165,7 +165,7 @@ async fn an_answer_longer_than_a_frame_is_said_and_the_session_goes_on() {
 
 #[tokio::test]
 async fn noise_ends_the_session_with_an_error() {
-    let mut caller = Caller::greeted().await;
+    let mut caller = TestClient::greeted().await;
     frame::write(&mut caller.stream, &[0xff; 40]).await.unwrap();
     assert!(caller.server.await.unwrap().is_err());
 }
@@ -174,15 +174,19 @@ async fn noise_ends_the_session_with_an_error() {
 struct NoNode;
 
 impl NodeAdmin for NoNode {
-    fn read(&self, read: Read) -> BoxFuture<'_, HostResult<Observed>> {
+    fn read(&self, read: Read) -> BoxFuture<'_, HostResult<ReadResult>> {
         panic!("unexpected {read:?}")
     }
 
-    fn measure<'a>(&self, _: &'a Host, what: Measure) -> BoxFuture<'a, HostResult<Measured>> {
+    fn measure<'a>(
+        &self,
+        _: &'a Host,
+        what: MeasureRequest,
+    ) -> BoxFuture<'a, HostResult<MeasureResult>> {
         panic!("unexpected {what:?}")
     }
 
-    fn change<'a>(&self, _: &'a Host, change: Change) -> BoxFuture<'a, HostResult<Done>> {
+    fn change<'a>(&self, _: &'a Host, change: Change) -> BoxFuture<'a, HostResult<ChangeResult>> {
         panic!("unexpected {change:?}")
     }
 

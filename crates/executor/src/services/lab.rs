@@ -7,12 +7,12 @@ use std::time::Duration;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{HostError, HostErrorKind, ServiceAction, ServiceFacts};
 
-use super::ASK_TIMEOUT_MS;
+use super::QUERY_TIMEOUT_MS;
 use crate::lab::{Request, Response, call};
 
 pub(super) async fn facts(root: &Path, name: &str) -> HostResult<ServiceFacts> {
     let request = Request::Status { name: name.to_owned() };
-    let response = ask(root, request, ASK_TIMEOUT_MS)
+    let response = call_supervisor(root, request, QUERY_TIMEOUT_MS)
         .await
         .map_err(|error| HostError::io("query the supervisor for service", name, &error))?;
     Ok(response.service.unwrap_or_default())
@@ -36,22 +36,22 @@ pub(super) async fn act(
         ServiceAction::Disable => Request::Disable { name: name.clone() },
         ServiceAction::Reload => Request::ReloadService { name: name.clone() },
     };
-    let see = format!("see its log at {}", log.display());
-    match ask(root, request, timeout_ms).await {
+    let log_hint = format!("see its log at {}", log.display());
+    match call_supervisor(root, request, timeout_ms).await {
         Ok(Response { error: None, .. }) => Ok(()),
         Ok(Response { error: Some(reason), .. }) => {
-            Err(HostError::new(HostErrorKind::Service, message(&reason)).hint(see))
+            Err(HostError::new(HostErrorKind::Service, message(&reason)).hint(log_hint))
         }
         Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-            Err(HostError::new(HostErrorKind::Timeout, message("timed out")).hint(see))
+            Err(HostError::new(HostErrorKind::Timeout, message("timed out")).hint(log_hint))
         }
         Err(error) => {
-            Err(HostError::new(HostErrorKind::Service, message(&error.to_string())).hint(see))
+            Err(HostError::new(HostErrorKind::Service, message(&error.to_string())).hint(log_hint))
         }
     }
 }
 
-async fn ask(root: &Path, request: Request, timeout_ms: u64) -> io::Result<Response> {
+async fn call_supervisor(root: &Path, request: Request, timeout_ms: u64) -> io::Result<Response> {
     let root = root.to_owned();
     let limit = Duration::from_millis(timeout_ms);
     tokio::task::spawn_blocking(move || call(&root, &request, limit))

@@ -15,11 +15,11 @@ use k3sup_rs_cluster::protocol::{
 use crate::commands;
 
 /// The timeout for a service manager query, in milliseconds.
-const ASK_TIMEOUT_MS: u64 = 30_000;
+const QUERY_TIMEOUT_MS: u64 = 30_000;
 
 /// The service manager of a host.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Manager {
+pub(crate) enum ServiceManager {
     /// systemd.
     Systemd,
     /// OpenRC.
@@ -30,7 +30,7 @@ pub(crate) enum Manager {
     None,
 }
 
-impl Manager {
+impl ServiceManager {
     /// Detects the service manager that is running, as opposed to one that is merely installed.
     pub(crate) fn detect(lab_root: Option<&Path>) -> Self {
         match lab_root {
@@ -108,17 +108,17 @@ impl Manager {
 /// Validates a name against systemd's grammar for unit names (systemd.unit(5)), excluding slashes
 /// and backslashes. A valid name cannot be an option or a path.
 fn check_name(name: &str) -> HostResult<()> {
-    let fine = (1..=200).contains(&name.len())
+    let is_valid = (1..=200).contains(&name.len())
         && !name.starts_with(['-', '.'])
         && name.chars().all(|c| c.is_ascii_alphanumeric() || ":_.@-".contains(c));
-    if fine {
+    if is_valid {
         return Ok(());
     }
     Err(HostError::other(format!("{name:?} is not a valid service name")))
 }
 
-async fn ask(argv: &[&str]) -> HostResult<Output> {
-    run(argv, ASK_TIMEOUT_MS).await
+async fn query(argv: &[&str]) -> HostResult<Output> {
+    run(argv, QUERY_TIMEOUT_MS).await
 }
 
 async fn run(argv: &[&str], timeout_ms: u64) -> HostResult<Output> {
@@ -127,19 +127,24 @@ async fn run(argv: &[&str], timeout_ms: u64) -> HostResult<Output> {
 }
 
 /// Converts the outcome of a service manager command into a result.
-fn judge(name: &str, action: ServiceAction, output: &Output, see: &str) -> HostResult<()> {
+fn check_action_result(
+    name: &str,
+    action: ServiceAction,
+    output: &Output,
+    log_hint: &str,
+) -> HostResult<()> {
     let what = action.verb();
     if output.timed_out {
         let message = format!("cannot {what} service {name}: timed out");
-        return Err(HostError::new(HostErrorKind::Timeout, message).hint(see));
+        return Err(HostError::new(HostErrorKind::Timeout, message).hint(log_hint));
     }
     if output.status == 0 {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    let said = said.trim().lines().next().unwrap_or("no reason given");
-    let message = format!("cannot {what} service {name}: {said}");
-    Err(HostError::new(HostErrorKind::Service, message).hint(see))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let stderr = stderr.trim().lines().next().unwrap_or("no reason given");
+    let message = format!("cannot {what} service {name}: {stderr}");
+    Err(HostError::new(HostErrorKind::Service, message).hint(log_hint))
 }
 
 /// Returns the last lines of a text file, or an empty string if it does not exist.
@@ -194,7 +199,7 @@ mod tests {
 
     #[tokio::test]
     async fn without_a_manager_a_start_is_refused() {
-        let error = Manager::None.act("x", ServiceAction::Start, 1).await.unwrap_err();
+        let error = ServiceManager::None.act("x", ServiceAction::Start, 1).await.unwrap_err();
         assert_eq!(error.kind, HostErrorKind::Service);
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{ServiceAction, ServiceFacts};
 
-use super::{ask, judge, run};
+use super::{check_action_result, query, run};
 
 /// The runlevel whose services start at boot.
 const RUNLEVEL: &str = "default";
@@ -16,7 +16,7 @@ pub(super) async fn facts(name: &str) -> HostResult<ServiceFacts> {
     if !Path::new("/etc/init.d").join(name).exists() {
         return Ok(ServiceFacts::default());
     }
-    let status = ask(&["rc-service", "--nocolor", name, "status"]).await?.status;
+    let status = query(&["rc-service", "--nocolor", name, "status"]).await?.status;
     let pid_file = std::fs::read_to_string(format!("/run/{name}.pid")).ok();
     Ok(ServiceFacts {
         exists: true,
@@ -46,5 +46,10 @@ pub(super) async fn act(name: &str, action: ServiceAction, timeout_ms: u64) -> H
         }
     };
     let output = run(argv, timeout_ms).await?;
-    judge(name, action, &output, &format!("see /var/log/{name}.log on the host for details"))
+    check_action_result(
+        name,
+        action,
+        &output,
+        &format!("see /var/log/{name}.log on the host for details"),
+    )
 }

@@ -7,7 +7,7 @@ use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{HostError, HostErrorKind, ServiceAction, ServiceFacts};
 
 use super::sources::{SOURCES, fingerprint};
-use super::{ask, judge, run};
+use super::{check_action_result, query, run};
 use crate::files::unix_ms;
 
 /// The unit properties to query (systemctl(1), `show`).
@@ -16,7 +16,7 @@ const PROPERTIES: &str =
 
 /// The file that holds the fingerprint of systemd's inputs at our last reload. Its directory is
 /// cleared on boot.
-const LAST_READ: &str = "/run/k3sup-rs-units";
+const FINGERPRINT_FILE: &str = "/run/k3sup-rs-units";
 
 /// The suffixes of unit types other than services (systemd.unit(5)).
 const KINDS: &[&str] = &[
@@ -43,10 +43,10 @@ fn unit_of(name: &str) -> String {
 pub(super) async fn facts(name: &str) -> HostResult<ServiceFacts> {
     let unit = unit_of(name);
     let properties = format!("--property={PROPERTIES}");
-    let output = ask(&["systemctl", "show", "--no-pager", &properties, "--", &unit]).await?;
+    let output = query(&["systemctl", "show", "--no-pager", &properties, "--", &unit]).await?;
     if output.status != 0 {
-        let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-        let message = format!("cannot query systemd for {unit}: {said}");
+        let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+        let message = format!("cannot query systemd for {unit}: {stderr}");
         return Err(HostError::new(HostErrorKind::Service, message));
     }
     let uptime = std::fs::read_to_string("/proc/uptime").unwrap_or_default();
@@ -81,21 +81,21 @@ fn parse(text: &str, boot_unix_ms: u64) -> ServiceFacts {
 
 pub(super) async fn act(name: &str, action: ServiceAction, timeout_ms: u64) -> HostResult<()> {
     let unit = unit_of(name);
-    let see = format!("run `journalctl -u {name}` on the host to see its log");
+    let log_hint = format!("run `journalctl -u {name}` on the host to see its log");
     if matches!(action, ServiceAction::Enable | ServiceAction::Disable) {
         // These actions only change files, so a single reload afterwards covers both them and a new
         // unit.
         let argv = ["systemctl", action.verb(), "--no-ask-password", "--no-reload", "--", &unit];
-        judge(name, action, &run(&argv, timeout_ms).await?, &see)?;
+        check_action_result(name, action, &run(&argv, timeout_ms).await?, &log_hint)?;
         return reload().await;
     }
     let state = ["systemctl", "show", "--property=NeedDaemonReload,LoadState", "--", &unit];
-    if is_stale(&String::from_utf8_lossy(&ask(&state).await?.stdout)) {
+    if is_stale(&String::from_utf8_lossy(&query(&state).await?.stdout)) {
         reload().await?;
     }
     let output =
         run(&["systemctl", action.verb(), "--no-ask-password", "--", &unit], timeout_ms).await?;
-    judge(name, action, &output, &see)
+    check_action_result(name, action, &output, &log_hint)
 }
 
 /// Returns whether systemd must reload before using the unit. A unit that changed since the last
@@ -119,7 +119,7 @@ async fn sources() -> Option<String> {
 }
 
 pub(super) async fn reload_if_changed() -> HostResult<()> {
-    match std::fs::read_to_string(LAST_READ) {
+    match std::fs::read_to_string(FINGERPRINT_FILE) {
         Ok(last) if sources().await.as_ref() == Some(&last) => Ok(()),
         _ => reload().await,
     }
@@ -127,14 +127,14 @@ pub(super) async fn reload_if_changed() -> HostResult<()> {
 
 async fn reload() -> HostResult<()> {
     let read = sources().await;
-    let output = ask(&["systemctl", "daemon-reload"]).await?;
+    let output = query(&["systemctl", "daemon-reload"]).await?;
     if output.status == 0 {
         // If this write fails, the next run simply reloads again.
-        let _ = std::fs::write(LAST_READ, read.unwrap_or_default());
+        let _ = std::fs::write(FINGERPRINT_FILE, read.unwrap_or_default());
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    let message = format!("systemd cannot reload its units: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    let message = format!("systemd cannot reload its units: {stderr}");
     Err(HostError::new(HostErrorKind::Service, message))
 }
 
@@ -143,7 +143,7 @@ pub(super) async fn log(name: &str, lines: u32) -> HostResult<String> {
     // Newest first, so that the limit on a command's output cuts off the oldest lines.
     let argv =
         ["journalctl", "--no-pager", "--quiet", "--reverse", "--output=short-iso", &unit, &lines];
-    let output = ask(&argv).await?;
+    let output = query(&argv).await?;
     Ok(String::from_utf8_lossy(&output.stdout).lines().rev().collect::<Vec<_>>().join("\n"))
 }
 
@@ -168,14 +168,14 @@ mod tests {
     }
 
     #[test]
-    fn units_are_read_anew_when_what_systemd_knows_is_not_what_is_there() {
+    fn changed_or_unloadable_unit_is_stale() {
         assert!(!is_stale("LoadState=loaded\nNeedDaemonReload=no\n"));
         assert!(is_stale("LoadState=loaded\nNeedDaemonReload=yes\n"));
         assert!(is_stale("LoadState=error\nNeedDaemonReload=no\n"));
     }
 
     #[test]
-    fn an_unknown_or_failed_unit_is_told_apart() {
+    fn unknown_and_failed_units_are_distinguished() {
         let unknown = "LoadState=not-found\nActiveState=inactive\nUnitFileState=\nMainPID=0\n";
         assert_eq!(parse(unknown, 0), ServiceFacts::default());
         let failed = parse("LoadState=loaded\nActiveState=failed\n", 0);

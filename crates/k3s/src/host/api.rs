@@ -55,7 +55,8 @@ async fn request(
 ) -> Result<Json, String> {
     // A node without its binary counts as not installed, even if it is still running. The kubectl
     // fallback reports that.
-    let endpoint = Endpoint::of(&node.kubeconfig).filter(|_| Path::new(&node.binary).exists());
+    let endpoint = ApiServerClient::from_kubeconfig(&node.kubeconfig)
+        .filter(|_| Path::new(&node.binary).exists());
     let direct = match endpoint {
         Some(endpoint) => endpoint.send(method.clone(), path, body).await?,
         None => None,
@@ -82,15 +83,15 @@ async fn through_kubectl(
 }
 
 /// The API server that a kubeconfig names, and a client with its credentials.
-struct Endpoint {
+struct ApiServerClient {
     client: Client,
     url: String,
 }
 
-impl Endpoint {
+impl ApiServerClient {
     /// Reads a kubeconfig as K3s writes it: one cluster, and one user with a client certificate.
     /// The administrator's kubeconfig has the PEM data inline, while the kubelet's refers to files.
-    fn of(kubeconfig: &str) -> Option<Self> {
+    fn from_kubeconfig(kubeconfig: &str) -> Option<Self> {
         let text = std::fs::read_to_string(kubeconfig).ok()?;
         let config = k3sup_rs_core::yaml::parse(kubeconfig, &text).ok()?.root().to_json();
         let only = |list: &str, key: &str| match config.get(list)?.as_array()?.as_slice() {

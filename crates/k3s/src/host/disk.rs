@@ -49,7 +49,7 @@ pub fn disk(data_dir: &str) -> HostResult<Option<DiskView>> {
         removed: db.join("etcd/tombstone").exists(),
         ca_hash,
         datastore,
-        restore_id: mark(data_dir),
+        restore_id: read_restore_id(data_dir),
         ..DiskView::default()
     }))
 }
@@ -65,9 +65,9 @@ pub(super) fn kubelet_start(data_dir: &str) -> Option<u64> {
 
 /// Returns the ID of the restore that last reset the store, if k3sup-rs performed one. An
 /// unreadable marker counts as missing, so the store is reset again.
-fn mark(data_dir: &str) -> Option<String> {
+fn read_restore_id(data_dir: &str) -> Option<String> {
     let text = fs::read(Path::new(data_dir).join(K3S_MARK)).ok()?;
-    serde_json::from_slice::<K3sMark>(&text).ok().map(|mark| mark.restore_id)
+    serde_json::from_slice::<K3sMark>(&text).ok().map(|read_restore_id| read_restore_id.restore_id)
 }
 
 /// Returns the hash of the cluster's CA as it appears in a K3s token (`pkg/clientaccess/token.go`):
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_of_data_is_told_apart() {
+    fn each_datastore_kind_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path();
         let seen = || disk(root.to_str().unwrap()).unwrap();

@@ -30,7 +30,7 @@ use serde_json::Value as Json;
 pub use store::tls_files as store_tls_files;
 
 /// The timeout for one API request, in milliseconds. It allows for a slow process start.
-const ASK_TIMEOUT_MS: u64 = 30_000;
+const REQUEST_TIMEOUT_MS: u64 = 30_000;
 
 /// The interval between readiness checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -45,18 +45,18 @@ const REMOVAL_TIME: Duration = Duration::from_secs(90);
 const REPORT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
 /// The number of nodes per page. With its image list, a node is up to 30 KiB.
-const PAGE: usize = 20;
+const PAGE_SIZE: usize = 20;
 
 /// Returns the cluster as the host's node sees it, or `None` if the node does not respond.
 pub async fn view(node: &K3sNode) -> HostResult<Option<Box<ClusterView>>> {
-    Ok(look(node).await.ok().map(Box::new))
+    Ok(fetch_view(node).await.ok().map(Box::new))
 }
 
 /// Waits until the host's node is ready. On timeout, returns the reason that it is not ready.
 pub async fn ready(node: &K3sNode, timeout_ms: u64) -> Result<(), String> {
     let end = Instant::now() + Duration::from_millis(timeout_ms);
     loop {
-        let reason = match look(node).await {
+        let reason = match fetch_view(node).await {
             Ok(view) if view.ready => return Ok(()),
             Ok(view) => view.not_ready_reason.unwrap_or_else(|| "no reason given".into()),
             Err(reason) => reason,
@@ -87,16 +87,16 @@ pub async fn store_hash(data_dir: &str, revision: i64) -> HostResult<(i64, u32)>
     store::hash(data_dir, revision).await.map_err(failed)
 }
 
-async fn look(node: &K3sNode) -> Result<ClusterView, String> {
+async fn fetch_view(node: &K3sNode) -> Result<ClusterView, String> {
     let nodes = if node.is_server {
         all_nodes(node).await
     } else {
-        raw(node, &format!("/api/v1/nodes/{}", node.name)).await.map(|own| vec![own])
+        api_get(node, &format!("/api/v1/nodes/{}", node.name)).await.map(|own| vec![own])
     };
     // An etcd-only server starts before any API server exists.
     let no_api = nodes.is_err() && !node.duties.api;
     let nodes = if no_api { Vec::new() } else { nodes? };
-    let mut seen = view::Seen {
+    let mut seen = view::K3sResponses {
         nodes,
         ca_hash: disk::ca_hash(&node.data_dir),
         no_api,
@@ -107,7 +107,7 @@ async fn look(node: &K3sNode) -> Result<ClusterView, String> {
         // K3s releases before 2022 deny this endpoint to administrators, so fall back to the store.
         // Node annotations are no alternative: they also list members that existed only in a
         // snapshot.
-        seen.members = match raw(node, "/db/info").await {
+        seen.members = match api_get(node, "/db/info").await {
             Ok(info) => Some(info),
             Err(_) => store::members(&node.data_dir).await.ok(),
         };
@@ -119,20 +119,21 @@ async fn look(node: &K3sNode) -> Result<ClusterView, String> {
 
 /// The time at which this executor last stopped or restarted a K3s service, in seconds since the
 /// Unix epoch.
-static ENDED: AtomicU64 = AtomicU64::new(0);
+static LAST_STOP_UNIX_S: AtomicU64 = AtomicU64::new(0);
 
 /// Records that `action` is about to be applied to the service `name`.
-pub fn note(name: &str, action: ServiceAction) {
+pub fn record_service_action(name: &str, action: ServiceAction) {
     let is_k3s = name == "k3s" || name.starts_with("k3s-");
     if is_k3s && matches!(action, ServiceAction::Stop | ServiceAction::Restart) {
-        ENDED.store(k3sup_rs_executor::files::unix_ms() / 1000, Ordering::Relaxed);
+        LAST_STOP_UNIX_S.store(k3sup_rs_executor::files::unix_ms() / 1000, Ordering::Relaxed);
     }
 }
 
 /// Returns the earliest possible start time of the current kubelet. With OpenRC, and with the agent
 /// units of older installers, a restart returns before it is visible on disk.
 fn kubelet_start(data_dir: &str) -> Option<u64> {
-    disk::kubelet_start(data_dir).map(|written| written.max(ENDED.load(Ordering::Relaxed)))
+    disk::kubelet_start(data_dir)
+        .map(|written| written.max(LAST_STOP_UNIX_S.load(Ordering::Relaxed)))
 }
 
 /// Returns whether `unix_s` is within the last [`REPORT_INTERVAL`] by the host's clock. Returns
@@ -146,7 +147,7 @@ async fn all_nodes(node: &K3sNode) -> Result<Vec<Json>, String> {
     let mut nodes = Vec::new();
     let mut after = String::new();
     loop {
-        let mut page = raw(node, &format!("/api/v1/nodes?limit={PAGE}{after}")).await?;
+        let mut page = api_get(node, &format!("/api/v1/nodes?limit={PAGE_SIZE}{after}")).await?;
         if let Some(items) = page.get_mut("items").and_then(Json::as_array_mut) {
             nodes.append(items);
         }
@@ -159,7 +160,7 @@ async fn all_nodes(node: &K3sNode) -> Result<Vec<Json>, String> {
 }
 
 /// Sends a GET request to the API server on this host.
-async fn raw(node: &K3sNode, path: &str) -> Result<Json, String> {
+async fn api_get(node: &K3sNode, path: &str) -> Result<Json, String> {
     api::get(node, path).await
 }
 
@@ -188,25 +189,26 @@ async fn kubectl_with_input(
         "--cache-dir=/dev/null",
     ];
     let argv = first.iter().chain(args).map(ToString::to_string).collect();
-    let spec = CommandSpec { argv, stdin, timeout_ms: ASK_TIMEOUT_MS, ..CommandSpec::default() };
+    let spec =
+        CommandSpec { argv, stdin, timeout_ms: REQUEST_TIMEOUT_MS, ..CommandSpec::default() };
     let output = commands::run(&spec).await.map_err(|error| error.message)?;
     if output.status == 0 && !output.timed_out && !output.truncated {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    let said = said.trim().lines().next_back().unwrap_or_default();
-    Err(match (output.timed_out, output.truncated, said) {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let stderr = stderr.trim().lines().next_back().unwrap_or_default();
+    Err(match (output.timed_out, output.truncated, stderr) {
         (true, ..) => "the request to the API server timed out".to_owned(),
         (_, true, _) => "the response from the API server is too large".to_owned(),
         (.., "") => format!("kubectl exited with status {}", output.status),
-        (.., said) => said.to_owned(),
+        (.., stderr) => stderr.to_owned(),
     })
 }
 
 /// Retries an idempotent `kubectl` command until it succeeds. If the removed member was the leader,
 /// the API is unavailable until a new leader is elected.
-async fn insist(node: &K3sNode, args: &[&str]) -> Result<(), String> {
-    within(REMOVAL_TIME, || async { kubectl(node, args).await.map(|_| true) }).await.map(drop)
+async fn kubectl_with_retry(node: &K3sNode, args: &[&str]) -> Result<(), String> {
+    poll_until(REMOVAL_TIME, || async { kubectl(node, args).await.map(|_| true) }).await.map(drop)
 }
 
 /// Removes the named member and its node. K3s removes a member when its node is deleted. A missing
@@ -220,20 +222,22 @@ pub async fn remove(node: &K3sNode, member: &str) -> HostResult<()> {
     };
     // A K3s finalizer holds the node until its member is removed.
     let delete = ["delete", "node", name, "--ignore-not-found", "--wait=false"];
-    insist(node, &delete).await.map_err(failed)?;
+    kubectl_with_retry(node, &delete).await.map_err(failed)?;
     // Newer K3s releases delete this secret with the node. A reinstalled node has a different
     // password.
     let secret = format!("{name}.node-password.k3s");
     let forget = ["-n", "kube-system", "delete", "secret", &secret, "--ignore-not-found"];
-    insist(node, &forget).await.map_err(failed)?;
-    let gone = within(REMOVAL_TIME, || async { Ok(number_of(node, member).await?.is_none()) });
+    kubectl_with_retry(node, &forget).await.map_err(failed)?;
+    let gone =
+        poll_until(REMOVAL_TIME, || async { Ok(find_member_id(node, member).await?.is_none()) });
     if !gone.await.map_err(failed)? {
         remove_from_store(node, member).await.map_err(failed)?;
     }
     // Wait for the deletion: a node that rejoined earlier would be deleted while running.
     let is_named =
         |found: &Json| found.pointer("/metadata/name").and_then(Json::as_str) == Some(name);
-    let gone = within(REMOVAL_TIME, || async { Ok(!all_nodes(node).await?.iter().any(is_named)) });
+    let gone =
+        poll_until(REMOVAL_TIME, || async { Ok(!all_nodes(node).await?.iter().any(is_named)) });
     if gone.await.map_err(failed)? {
         return Ok(());
     }
@@ -243,7 +247,7 @@ pub async fn remove(node: &K3sNode, member: &str) -> HostResult<()> {
 
 /// Removes a member directly from the store, if it exists.
 async fn remove_from_store(node: &K3sNode, member: &str) -> Result<(), String> {
-    let Some(number) = number_of(node, member).await? else { return Ok(()) };
+    let Some(number) = find_member_id(node, member).await? else { return Ok(()) };
     let by_hand =
         "you can also run `etcdctl member remove` with the certificates in server/tls/etcd";
     store::remove(&node.data_dir, number).await.map_err(|why| format!("{why}; {by_hand}"))
@@ -251,13 +255,13 @@ async fn remove_from_store(node: &K3sNode, member: &str) -> Result<(), String> {
 
 /// Polls `is_so` until it returns `true` or `time` elapses, and returns the last result. Errors
 /// count as `false`, except on the last attempt.
-async fn within<F>(time: Duration, is_so: impl Fn() -> F) -> Result<bool, String>
+async fn poll_until<F>(time: Duration, condition: impl Fn() -> F) -> Result<bool, String>
 where
     F: Future<Output = Result<bool, String>>,
 {
     let end = Instant::now() + time;
     loop {
-        match is_so().await {
+        match condition().await {
             Ok(true) => return Ok(true),
             answer if Instant::now() > end => return answer,
             _ => tokio::time::sleep(POLL_INTERVAL).await,
@@ -266,10 +270,10 @@ where
 }
 
 /// Returns the ID of the member named `member`, or `None` if there is no such member.
-async fn number_of(node: &K3sNode, member: &str) -> Result<Option<u64>, String> {
-    let Ok(info) = raw(node, "/db/info").await else {
+async fn find_member_id(node: &K3sNode, member: &str) -> Result<Option<u64>, String> {
+    let Ok(info) = api_get(node, "/db/info").await else {
         // Old K3s releases do not serve this endpoint, so query the store.
-        return store::number(&node.data_dir, member).await;
+        return store::member_id(&node.data_dir, member).await;
     };
     let members = info.get("members").and_then(Json::as_array);
     let found = members
@@ -284,12 +288,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_restart_counts_before_the_disk_tells_of_it() {
+    fn restart_counts_before_it_is_visible_on_disk() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("agent")).unwrap();
         let file = std::fs::File::create(dir.path().join("agent/kubelet.kubeconfig")).unwrap();
         file.set_modified(UNIX_EPOCH).unwrap();
-        note("k3s-agent", ServiceAction::Restart);
+        record_service_action("k3s-agent", ServiceAction::Restart);
         assert!(kubelet_start(dir.path().to_str().unwrap()).is_some_and(is_recent));
     }
 }

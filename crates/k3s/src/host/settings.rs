@@ -2,15 +2,15 @@
 
 use std::path::Path;
 
-use k3sup_rs_cluster::k3s::installed::{Files, Installed, find};
+use k3sup_rs_cluster::k3s::installed::{Files, K3sInstallation, find};
 use k3sup_rs_cluster::layout::K3sNode;
 use k3sup_rs_cluster::protocol::HostError;
 use k3sup_rs_cluster::protocol::error::HostResult;
-use k3sup_rs_executor::installed_k3s::Disk;
+use k3sup_rs_executor::installed_k3s::HostFiles;
 
 /// Returns the installation of `node` with all effective settings: flags, environment,
 /// configuration file and all drop-ins. Blocks the thread.
-pub(super) fn effective(lab_root: Option<&Path>, node: &K3sNode) -> HostResult<Installed> {
+pub(super) fn effective(lab_root: Option<&Path>, node: &K3sNode) -> HostResult<K3sInstallation> {
     let root = lab_root.map(|root| root.to_string_lossy().into_owned()).unwrap_or_default();
     let mut servers = find(&WithOwnDropIns, root.trim_end_matches('/'), &node.name);
     servers.retain(|installed| installed.is_server);
@@ -24,13 +24,13 @@ struct WithOwnDropIns;
 
 impl Files for WithOwnDropIns {
     fn text(&self, path: &str) -> Option<String> {
-        let text = Disk.text(path)?;
+        let text = HostFiles.text(path)?;
         let lines = text.split_inclusive('\n').skip_while(|line| line.starts_with('#'));
         Some(lines.collect())
     }
 
     fn names(&self, directory: &str) -> Vec<String> {
-        Disk.names(directory)
+        HostFiles.names(directory)
     }
 }
 

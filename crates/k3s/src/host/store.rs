@@ -13,7 +13,7 @@ use k3sup_rs_store::rpc::pb::etcdserverpb::{
 };
 use serde_json::{Value as Json, json};
 
-use super::view::{Health, Member};
+use super::view::{Member, MemberStatus};
 
 /// The timeout for a request to one member.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -40,20 +40,21 @@ fn client(data_dir: &str, endpoint: &str) -> Result<Client, String> {
 
 /// Returns the health of each member, keyed by `id`. Without certificates (the local member is not
 /// running yet), only checks that the port is reachable.
-pub(super) async fn health(data_dir: &str, members: &[Member]) -> BTreeMap<String, Health> {
-    let ask = members.iter().map(|member| health_of(data_dir.to_owned(), member.clone()).boxed());
-    let asked: Vec<_> = ask.collect();
-    futures::future::join_all(asked).await.into_iter().collect()
+pub(super) async fn health(data_dir: &str, members: &[Member]) -> BTreeMap<String, MemberStatus> {
+    let checks =
+        members.iter().map(|member| health_of(data_dir.to_owned(), member.clone()).boxed());
+    let pending: Vec<_> = checks.collect();
+    futures::future::join_all(pending).await.into_iter().collect()
 }
 
-async fn health_of(data_dir: String, member: Member) -> (String, Health) {
+async fn health_of(data_dir: String, member: Member) -> (String, MemberStatus) {
     let endpoint = member.client_urls.first().map_or("", String::as_str);
     let health = match client(&data_dir, endpoint) {
         Ok(client) => match status(client).await {
-            Ok(status) => Health::of(&status),
-            Err(_) => Health::default(),
+            Ok(status) => MemberStatus::from_status(&status),
+            Err(_) => MemberStatus::default(),
         },
-        Err(_) => Health::reachable(reaches(endpoint).await),
+        Err(_) => MemberStatus::reachable(is_reachable(endpoint).await),
     };
     (member.id, health)
 }
@@ -61,13 +62,13 @@ async fn health_of(data_dir: String, member: Member) -> (String, Health) {
 async fn status(client: Client) -> Result<StatusResponse, String> {
     let mut maintenance = client.maintenance;
     match tokio::time::timeout(TIMEOUT, maintenance.status(StatusRequest {})).await {
-        Ok(Ok(answer)) => Ok(answer.into_inner()),
+        Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(status.message().to_owned()),
         Err(_) => Err("the request timed out".to_owned()),
     }
 }
 
-async fn reaches(endpoint: &str) -> bool {
+async fn is_reachable(endpoint: &str) -> bool {
     let address = endpoint.split("://").nth(1).unwrap_or_default().trim_end_matches('/');
     let Some((host, port)) = address.rsplit_once(':') else { return false };
     let Ok(port) = port.parse() else { return false };
@@ -78,9 +79,9 @@ async fn reaches(endpoint: &str) -> bool {
 pub(super) async fn members(data_dir: &str) -> Result<Json, String> {
     let mut cluster = client(data_dir, LOCAL)?.cluster;
     let list = cluster.member_list(MemberListRequest { linearizable: false });
-    let late = |_| "the request to the store timed out".to_owned();
-    let answer = tokio::time::timeout(TIMEOUT, list).await.map_err(late)?;
-    let members = answer.map_err(|status| status.message().to_owned())?.into_inner().members;
+    let timed_out = |_| "the request to the store timed out".to_owned();
+    let response = tokio::time::timeout(TIMEOUT, list).await.map_err(timed_out)?;
+    let members = response.map_err(|status| status.message().to_owned())?.into_inner().members;
     let member = |member: &StoreMember| {
         json!({
             "ID": member.id,
@@ -96,7 +97,7 @@ pub(super) async fn members(data_dir: &str) -> Result<Json, String> {
 /// Returns the hash of all keys at `revision`, or at the latest revision if `revision` is 0.
 pub(super) async fn hash(data_dir: &str, revision: i64) -> Result<(i64, u32), String> {
     match client(data_dir, LOCAL)?.hash_at(revision).await {
-        Some(answer) => answer.map_err(|status| status.message().to_owned()),
+        Some(response) => response.map_err(|status| status.message().to_owned()),
         None => Err("the request to the store timed out".to_owned()),
     }
 }
@@ -110,23 +111,23 @@ pub(super) async fn bootstrap_keys(data_dir: &str) -> Result<Vec<String>, String
         keys_only: true,
         ..RangeRequest::default()
     };
-    let late = |_| "the request to the store timed out".to_owned();
-    let answer = tokio::time::timeout(TIMEOUT, kv.range(request)).await.map_err(late)?;
-    let pairs = answer.map_err(|status| status.message().to_owned())?.into_inner().kvs;
+    let timed_out = |_| "the request to the store timed out".to_owned();
+    let response = tokio::time::timeout(TIMEOUT, kv.range(request)).await.map_err(timed_out)?;
+    let pairs = response.map_err(|status| status.message().to_owned())?.into_inner().kvs;
     let name = |key: &[u8]| String::from_utf8_lossy(key).trim_start_matches(BOOTSTRAP).to_owned();
     Ok(pairs.iter().map(|pair| name(&pair.key)).collect())
 }
 
 /// Returns the ID of the member named `name`.
-pub(super) async fn number(data_dir: &str, name: &str) -> Result<Option<u64>, String> {
+pub(super) async fn member_id(data_dir: &str, name: &str) -> Result<Option<u64>, String> {
     let mut cluster = client(data_dir, LOCAL)?.cluster;
     let request = MemberListRequest { linearizable: true };
-    let answer = tokio::time::timeout(TIMEOUT, cluster.member_list(request))
+    let response = tokio::time::timeout(TIMEOUT, cluster.member_list(request))
         .await
         .map_err(|_| "the request to the store timed out".to_owned())?
         .map_err(|status| status.message().to_owned())?
         .into_inner();
-    Ok(answer.members.iter().find(|member| member.name == name).map(|member| member.id))
+    Ok(response.members.iter().find(|member| member.name == name).map(|member| member.id))
 }
 
 /// Removes the member with this ID.
@@ -143,25 +144,25 @@ pub(super) async fn remove(data_dir: &str, id: u64) -> Result<(), String> {
 pub(super) async fn hand_over(data_dir: &str) -> Result<(), String> {
     let client = client(data_dir, LOCAL)?;
     let (mut cluster, mut maintenance) = (client.cluster.clone(), client.maintenance.clone());
-    let own = status(client).await?;
-    let id = own.header.map(|header| header.member_id).unwrap_or_default();
-    if own.leader != id {
+    let local_status = status(client).await?;
+    let id = local_status.header.map(|header| header.member_id).unwrap_or_default();
+    if local_status.leader != id {
         return Ok(());
     }
-    let late = |_| "the request to the store timed out".to_owned();
+    let timed_out = |_| "the request to the store timed out".to_owned();
     let list = cluster.member_list(MemberListRequest { linearizable: false });
-    let list = tokio::time::timeout(TIMEOUT, list).await.map_err(late)?;
+    let list = tokio::time::timeout(TIMEOUT, list).await.map_err(timed_out)?;
     let members = list.map_err(|status| status.message().to_owned())?.into_inner().members;
-    let mut last = "there is no other voting member".to_owned();
+    let mut last_error = "there is no other voting member".to_owned();
     // If a member is down, the store rejects the transfer or it never completes, so try the next
     // member.
-    for heir in members.iter().filter(|member| member.id != id && !member.is_learner) {
-        let moved = maintenance.move_leader(MoveLeaderRequest { target_id: heir.id });
+    for transfer_target in members.iter().filter(|member| member.id != id && !member.is_learner) {
+        let moved = maintenance.move_leader(MoveLeaderRequest { target_id: transfer_target.id });
         match tokio::time::timeout(TIMEOUT, moved).await {
             Ok(Ok(_)) => return Ok(()),
-            Ok(Err(status)) => status.message().clone_into(&mut last),
-            Err(_) => "the request to the store timed out".clone_into(&mut last),
+            Ok(Err(status)) => status.message().clone_into(&mut last_error),
+            Err(_) => "the request to the store timed out".clone_into(&mut last_error),
         }
     }
-    Err(last)
+    Err(last_error)
 }

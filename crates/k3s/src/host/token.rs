@@ -28,14 +28,14 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time that `k3s token rotate` waits for the change to reach all store members
 /// (`pkg/cli/token/token.go`).
-const SETTLING: Duration = Duration::from_secs(1);
+const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 
 /// Handles [`k3sup_rs_cluster::protocol::Read::K3sTokenHash`]. Reads the hash from the store or, if this
 /// server has no etcd, derives it from the token on disk.
 pub async fn hash(data_dir: &str) -> HostResult<String> {
-    let there = |path: &str| Path::new(data_dir).join(path).exists();
-    if !there("server/db/etcd/member") || !there("server/tls/etcd/client.crt") {
-        return Ok(short_hash(&kept(data_dir)?));
+    let exists = |path: &str| Path::new(data_dir).join(path).exists();
+    if !exists("server/db/etcd/member") || !exists("server/tls/etcd/client.crt") {
+        return Ok(short_hash(&stored_password(data_dir)?));
     }
     let failed =
         |why| HostError::other(format!("cannot read the token hash from the store: {why}"));
@@ -59,7 +59,7 @@ pub async fn hash(data_dir: &str) -> HostResult<String> {
 /// Applies [`k3sup_rs_cluster::protocol::Change::RotateK3sToken`].
 pub async fn rotate(data_dir: &str, supervisor: &str, new: &Secret) -> HostResult<()> {
     put(data_dir, supervisor, new).await?;
-    tokio::time::sleep(SETTLING).await;
+    tokio::time::sleep(PROPAGATION_DELAY).await;
     if hash(data_dir).await? == short_hash(new) {
         return Ok(());
     }
@@ -74,11 +74,12 @@ async fn put(data_dir: &str, supervisor: &str, new: &Secret) -> HostResult<()> {
         .map_err(|error| HostError::io("read", ca.display(), &error))?;
     let config = tls::client(&ca, None, &[]).map_err(|error| failed(chain(&error)))?;
     let body = Zeroizing::new(serde_json::json!({ "newToken": new.expose() }).to_string());
-    let authorization = basic(SERVER_USER, &kept(data_dir)?);
+    let authorization = basic(SERVER_USER, &stored_password(data_dir)?);
     let connector = Connector::tls(config, TIMEOUT);
-    let asked = connector.ask(supervisor, "PUT", PATH, Some(&authorization), body.as_bytes()).await;
-    let answer = asked.map_err(|error| failed(format!("{supervisor}: {}", chain(&error))))?;
-    match answer.status {
+    let result =
+        connector.ask(supervisor, "PUT", PATH, Some(&authorization), body.as_bytes()).await;
+    let response = result.map_err(|error| failed(format!("{supervisor}: {}", chain(&error))))?;
+    match response.status {
         200 => Ok(()),
         // K3s authenticates with the token that it was started with, but a rotation writes the
         // token file first.
@@ -91,20 +92,20 @@ async fn put(data_dir: &str, supervisor: &str, new: &Secret) -> HostResult<()> {
             "the running K3s may be older than the installed binary; `k3sup-rs restart` \
                  starts the newer one",
         )),
-        status => Err(failed(format!("status {status}: {}", said(&answer.text())))
+        status => Err(failed(format!("status {status}: {}", error_message(&response.text())))
             .hint("restart K3s on this server, then run the command again")),
     }
 }
 
 /// Extracts the message from a K3s error response, which is a Kubernetes `Status` or plain text.
-fn said(text: &str) -> String {
+fn error_message(text: &str) -> String {
     let status: Option<serde_json::Value> = serde_json::from_str(text).ok();
     let message = status.and_then(|status| Some(status.get("message")?.as_str()?.to_owned()));
     message.unwrap_or_else(|| text.lines().next().unwrap_or_default().to_owned())
 }
 
 /// Reads the token password that K3s stores on disk.
-fn kept(data_dir: &str) -> HostResult<Secret> {
+fn stored_password(data_dir: &str) -> HostResult<Secret> {
     let path = Path::new(data_dir).join("server/token");
     let text = std::fs::read_to_string(&path).map(Zeroizing::new);
     let text = text.map_err(|error| HostError::io("read", path.display(), &error))?;
@@ -118,13 +119,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_k3s_says_is_told_in_its_words() {
-        assert_eq!(said(r#"{"kind":"Status","message":"no leader","code":500}"#), "no leader");
-        assert_eq!(said("not found\nmore"), "not found");
+    fn error_message_is_extracted_from_the_response() {
+        assert_eq!(
+            error_message(r#"{"kind":"Status","message":"no leader","code":500}"#),
+            "no leader"
+        );
+        assert_eq!(error_message("not found\nmore"), "not found");
     }
 
     #[tokio::test]
-    async fn without_a_store_the_disk_tells_which_token_it_is() {
+    async fn hash_comes_from_disk_without_a_store() {
         let dir = tempfile::tempdir().unwrap();
         let data_dir = dir.path().to_str().unwrap();
         assert!(hash(data_dir).await.unwrap_err().message.contains("server/token"));

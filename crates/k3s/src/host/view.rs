@@ -24,13 +24,13 @@ const SOME_LEADER: &str = "unknown";
 
 /// The responses from which the cluster view is built.
 #[derive(Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct K3sResponses {
     /// Node objects.
     pub(super) nodes: Vec<Json>,
     /// The response to `/db/info`.
     pub(super) members: Option<Json>,
     /// The health of each member, by name.
-    pub(super) health: BTreeMap<String, Health>,
+    pub(super) health: BTreeMap<String, MemberStatus>,
     /// The CA's hash.
     pub(super) ca_hash: Option<String>,
     /// Whether no API server responds and this server does not run one. Readiness then depends on
@@ -54,13 +54,13 @@ pub(super) struct Member {
     pub(super) client_urls: Vec<String>,
     pub(super) is_learner: bool,
     /// The etcd member ID, if the source of the member list provides it.
-    number: Option<u64>,
+    etcd_id: Option<u64>,
 }
 
 /// The health and Raft status of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Health {
-    pub(super) answers: bool,
+pub(super) struct MemberStatus {
+    pub(super) responds: bool,
     id: u64,
     leader: u64,
     term: u64,
@@ -73,15 +73,15 @@ pub(super) struct Health {
     errors: Vec<String>,
 }
 
-impl Health {
+impl MemberStatus {
     /// Returns the health of a member for which only reachability is known.
     pub(super) fn reachable(answers: bool) -> Self {
-        Self { answers, ..Self::default() }
+        Self { responds: answers, ..Self::default() }
     }
 
-    pub(super) fn of(status: &StatusResponse) -> Self {
+    pub(super) fn from_status(status: &StatusResponse) -> Self {
         Self {
-            answers: true,
+            responds: true,
             id: status.header.as_ref().map_or(0, |header| header.member_id),
             leader: status.leader,
             term: status.raft_term,
@@ -96,12 +96,13 @@ impl Health {
 }
 
 /// Returns the members that the server reports, falling back to the nodes' annotations.
-pub(super) fn members(seen: &Seen) -> Vec<Member> {
-    let told = seen.members.as_ref().and_then(|info| info.get("members")).and_then(Json::as_array);
-    if let Some(told) = told {
-        return told.iter().map(|entry| member(entry, &seen.nodes)).collect();
+pub(super) fn members(seen: &K3sResponses) -> Vec<Member> {
+    let reported =
+        seen.members.as_ref().and_then(|info| info.get("members")).and_then(Json::as_array);
+    if let Some(reported) = reported {
+        return reported.iter().map(|entry| member(entry, &seen.nodes)).collect();
     }
-    seen.nodes.iter().filter_map(annotated).collect()
+    seen.nodes.iter().filter_map(member_from_annotations).collect()
 }
 
 /// Returns the node that owns the member `id`. Uses the nodes' annotations, and falls back to the
@@ -118,7 +119,7 @@ pub(super) fn owner<'a>(id: &'a str, nodes: &'a [Json]) -> Option<&'a str> {
 }
 
 /// Returns the member name `<node>-<8 hex>` for `node`, with the suffix of `id`.
-fn named(id: &str, node: &str) -> String {
+fn member_name_for(id: &str, node: &str) -> String {
     let suffix = id.strip_prefix(node_of(id)).unwrap_or_default();
     format!("{node}{suffix}")
 }
@@ -131,43 +132,45 @@ fn member(entry: &Json, nodes: &[Json]) -> Member {
     let id = text(entry, "/name");
     Member {
         id: id.to_owned(),
-        name: owner(id, nodes).map_or_else(|| id.to_owned(), |node| named(id, node)),
+        name: owner(id, nodes).map_or_else(|| id.to_owned(), |node| member_name_for(id, node)),
         peer_urls: texts("peerURLs"),
         client_urls: texts("clientURLs"),
         is_learner: entry.get("isLearner").and_then(Json::as_bool).unwrap_or(false),
-        number: entry.get("ID").and_then(Json::as_u64),
+        etcd_id: entry.get("ID").and_then(Json::as_u64),
     }
 }
 
-fn annotated(node: &Json) -> Option<Member> {
+fn member_from_annotations(node: &Json) -> Option<Member> {
     let annotations = node.pointer("/metadata/annotations")?;
     let id = annotations.get(MEMBER_ANNOTATION)?.as_str()?;
     let address = annotations.get(ADDRESS_ANNOTATION).and_then(Json::as_str).unwrap_or_default();
     let address = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
     Some(Member {
         id: id.to_owned(),
-        name: named(id, text(node, "/metadata/name")),
+        name: member_name_for(id, text(node, "/metadata/name")),
         peer_urls: vec![format!("https://{address}:2380")],
         client_urls: vec![format!("https://{address}:2379")],
         is_learner: condition(node, "EtcdIsVoter").is_some_and(|(status, _)| status == "False"),
-        number: None,
+        etcd_id: None,
     })
 }
 
 /// Builds the cluster view as `node` sees it.
-pub(super) fn view(node: &K3sNode, seen: &Seen) -> ClusterView {
+pub(super) fn view(node: &K3sNode, seen: &K3sResponses) -> ClusterView {
     let name = node.name.as_str();
     let members = members(seen);
     let own = seen.nodes.iter().find(|node| text(node, "/metadata/name") == name);
-    let own_member = own.and_then(annotated).map(|member| member.id);
+    let own_member = own.and_then(member_from_annotations).map(|member| member.id);
     let own_member = own_member.or_else(|| {
         let found = members.iter().find(|member| node_of(&member.name) == name);
         found.map(|member| member.id.clone())
     });
     let reason = match (node.has_kubelet, own) {
-        _ if seen.no_api => members_own(seen, own_member.as_deref()),
+        _ if seen.no_api => etcd_only_not_ready(seen, own_member.as_deref()),
         (true, None) => Some(format!("the cluster has no node {name}")),
-        (true, Some(own)) => not_ready(own).or_else(|| not_heard(own, seen.kubelet_start?)),
+        (true, Some(own)) => {
+            not_ready(own).or_else(|| stale_status_reason(own, seen.kubelet_start?))
+        }
         (false, _) => None,
     };
     let learns = |member: &&Member| Some(&member.id) == own_member.as_ref() && member.is_learner;
@@ -176,14 +179,14 @@ pub(super) fn view(node: &K3sNode, seen: &Seen) -> ClusterView {
     let highest = seen.health.values().map(|health| health.index).max().unwrap_or(0);
     let view = |member: &Member| {
         let health = seen.health.get(&member.id).cloned().unwrap_or_default();
-        let number = member.number.or(Some(health.id).filter(|id| *id != 0));
+        let number = member.etcd_id.or(Some(health.id).filter(|id| *id != 0));
         MemberView {
             id: member.id.clone(),
             name: member.name.clone(),
             peer_urls: member.peer_urls.clone(),
             client_urls: member.client_urls.clone(),
             voter: !member.is_learner,
-            healthy: health.answers,
+            healthy: health.responds,
             lag: (health.index > 0).then(|| highest.saturating_sub(health.applied)),
             db_bytes: health.db_bytes,
             version: health.version,
@@ -210,19 +213,19 @@ pub(super) fn view(node: &K3sNode, seen: &Seen) -> ClusterView {
 }
 
 /// Returns why the member `own` of an etcd-only server is not serving, or `None` if it is.
-fn members_own(seen: &Seen, own: Option<&str>) -> Option<String> {
+fn etcd_only_not_ready(seen: &K3sResponses, own: Option<&str>) -> Option<String> {
     let health = own.and_then(|own| seen.health.get(own));
     match health {
         None => Some("it has no etcd member yet".to_owned()),
-        Some(health) if !health.answers => Some("its etcd member does not respond".to_owned()),
+        Some(health) if !health.responds => Some("its etcd member does not respond".to_owned()),
         Some(_) => None,
     }
 }
 
 /// Returns the deduplicated alarms of all members. etcd formats them as
 /// `memberID:<number> alarm:NOSPACE`.
-fn alarms(seen: &Seen) -> Vec<String> {
-    let told = seen.health.values().flat_map(|health| &health.errors);
+fn alarms(seen: &K3sResponses) -> Vec<String> {
+    let reported = seen.health.values().flat_map(|health| &health.errors);
     let alarm = |text: &String| {
         let word = |key: &str| text.split_whitespace().find_map(|word| word.strip_prefix(key));
         let id = word("memberID:").and_then(|id| id.parse::<u64>().ok()).unwrap_or(0);
@@ -230,11 +233,11 @@ fn alarms(seen: &Seen) -> Vec<String> {
         let id = name.map_or_else(|| format!("{id:x}"), |(name, _)| name.clone());
         Some(format!("{} on member {id}", word("alarm:")?))
     };
-    let alarms: std::collections::BTreeSet<String> = told.filter_map(alarm).collect();
+    let alarms: std::collections::BTreeSet<String> = reported.filter_map(alarm).collect();
     alarms.into_iter().collect()
 }
 
-fn leader(seen: &Seen) -> Option<String> {
+fn leader(seen: &K3sResponses) -> Option<String> {
     let leader = seen.health.values().map(|health| health.leader).find(|leader| *leader != 0)?;
     let found = seen.health.iter().find(|(_, health)| health.id == leader)?;
     Some(found.0.clone())
@@ -256,7 +259,7 @@ fn not_ready(node: &Json) -> Option<String> {
 /// Returns a reason if the node's `Ready` condition predates its kubelet's `start`. A node stays
 /// `Ready` for a while after its kubelet stops, and the new kubelet first reports that it is not
 /// ready.
-fn not_heard(node: &Json, start: u64) -> Option<String> {
+fn stale_status_reason(node: &Json, start: u64) -> Option<String> {
     let is_old = heartbeat(node) < start;
     is_old.then(|| "its kubelet has not reported the node's status since it started".to_owned())
 }
@@ -322,7 +325,7 @@ mod tests {
 
     use super::*;
 
-    fn asked() -> K3sNode {
+    fn local_node() -> K3sNode {
         Layout::new(Distribution::K3s, Role::Server, None).k3s_node(Role::Server, "s1")
     }
 
@@ -351,8 +354,8 @@ mod tests {
         })
     }
 
-    fn seen(nodes: Vec<Json>, members: Option<Json>) -> Seen {
-        Seen { nodes, members, ca_hash: Some("ab".repeat(32)), ..Seen::default() }
+    fn seen(nodes: Vec<Json>, members: Option<Json>) -> K3sResponses {
+        K3sResponses { nodes, members, ca_hash: Some("ab".repeat(32)), ..K3sResponses::default() }
     }
 
     #[test]
@@ -368,7 +371,7 @@ mod tests {
             (vec![node("s1", "Unknown", Some("True"))], None, Some("kubelet says so")),
             (vec![node("s2", "True", None)], None, Some("has no node s1")),
         ] {
-            let view = view(&asked(), &seen(nodes, members));
+            let view = view(&local_node(), &seen(nodes, members));
             match expected {
                 None => assert!(view.ready, "{view:?}"),
                 Some(why) => {
@@ -379,12 +382,12 @@ mod tests {
     }
 
     #[test]
-    fn a_member_called_after_its_host_belongs_to_the_node_that_says_so() {
+    fn member_named_after_its_host_is_matched_by_annotation() {
         let mut host = node("s1", "True", None);
         host["metadata"]["annotations"][MEMBER_ANNOTATION] = json!("ip-10-0-0-1-0123abcd");
         let info = json!({ "members": [{ "name": "ip-10-0-0-1-0123abcd" }, { "name": "s2-4567cdef" },
             { "name": "s1-89abcdef" }] });
-        let view = view(&asked(), &seen(vec![host.clone()], Some(info)));
+        let view = view(&local_node(), &seen(vec![host.clone()], Some(info)));
         let names: Vec<_> = view.members.iter().map(|member| member.name.as_str()).collect();
         assert_eq!(names, ["s1-0123abcd", "s2-4567cdef", "s1-89abcdef"]);
         assert_eq!(
@@ -398,53 +401,56 @@ mod tests {
     }
 
     #[test]
-    fn what_was_said_before_the_kubelets_start_does_not_count() {
-        let told = unix("2026-01-01T00:00:10Z");
+    fn status_older_than_the_kubelet_is_ignored() {
+        let reported = unix("2026-01-01T00:00:10Z");
         let ready = |kubelet_start| {
             let nodes = vec![node("s1", "True", None)];
-            view(&asked(), &Seen { kubelet_start, ..seen(nodes, None) }).ready
+            view(&local_node(), &K3sResponses { kubelet_start, ..seen(nodes, None) }).ready
         };
-        assert!(ready(None) && ready(Some(told)), "ready as soon as the new kubelet reports it");
-        assert!(!ready(Some(told + 1)));
+        assert!(
+            ready(None) && ready(Some(reported)),
+            "ready as soon as the new kubelet reports it"
+        );
+        assert!(!ready(Some(reported + 1)));
     }
 
     #[test]
     fn a_server_without_a_kubelet_is_ready_as_a_voter() {
-        let asked = K3sNode { has_kubelet: false, ..asked() };
+        let local_node = K3sNode { has_kubelet: false, ..local_node() };
         let info =
             |learner| json!({ "members": [{ "name": "s1-0123abcd", "isLearner": learner }] });
-        let ready = |info| view(&asked, &seen(Vec::new(), Some(info))).ready;
+        let ready = |info| view(&local_node, &seen(Vec::new(), Some(info))).ready;
         assert!(ready(info(false)) && !ready(info(true)));
     }
 
     #[test]
-    fn a_server_of_the_store_alone_is_ready_before_there_is_an_api() {
+    fn etcd_only_server_is_ready_without_an_api() {
         let info = json!({ "members": [{ "name": "s1-0123abcd", "clientURLs": [] }] });
-        let mut seen = Seen { no_api: true, ..seen(Vec::new(), Some(info)) };
-        assert!(!view(&asked(), &seen).ready, "its member does not respond yet");
-        let leads = Health { answers: true, id: 7, leader: 7, ..Health::default() };
+        let mut seen = K3sResponses { no_api: true, ..seen(Vec::new(), Some(info)) };
+        assert!(!view(&local_node(), &seen).ready, "its member does not respond yet");
+        let leads = MemberStatus { responds: true, id: 7, leader: 7, ..MemberStatus::default() };
         seen.health.insert("s1-0123abcd".to_owned(), leads);
-        let view = view(&asked(), &seen);
+        let view = view(&local_node(), &seen);
         assert!(view.ready, "{view:?}");
         assert_eq!(view.leader_id.as_deref(), Some("s1-0123abcd"));
     }
 
     #[test]
-    fn nodes_and_members_are_told_in_full() {
+    fn view_includes_node_and_member_details() {
         let info = json!({ "members": [{ "ID": 7, "name": "s1-0123abcd", "peerURLs": ["https://10.0.0.1:2380"],
             "clientURLs": ["https://10.0.0.1:2379"] }] });
         let mut seen = seen(vec![node("s1", "True", None)], Some(info));
-        let health = Health {
-            answers: true,
+        let health = MemberStatus {
+            responds: true,
             id: 7,
             leader: 7,
             index: 9,
             applied: 8,
             revision: 5,
-            ..Health::default()
+            ..MemberStatus::default()
         };
         seen.health.insert("s1-0123abcd".to_owned(), health);
-        let view = view(&asked(), &seen);
+        let view = view(&local_node(), &seen);
         assert_eq!(
             (view.cluster_id.as_str(), view.member_id.as_str()),
             ("abababababababab", "s1-0123abcd")
@@ -465,18 +471,18 @@ mod tests {
     }
 
     #[test]
-    fn alarms_are_told_once_by_the_members_name() {
+    fn alarms_are_deduplicated_and_name_the_member() {
         let mut seen = seen(vec![node("s1", "True", None)], None);
         let errors =
             vec!["memberID:7 alarm:NOSPACE ".to_owned(), "etcdserver: no leader".to_owned()];
-        let health = Health { answers: true, id: 7, errors, ..Health::default() };
-        seen.health.insert("s2-0123abcd".to_owned(), Health { id: 9, ..health.clone() });
+        let health = MemberStatus { responds: true, id: 7, errors, ..MemberStatus::default() };
+        seen.health.insert("s2-0123abcd".to_owned(), MemberStatus { id: 9, ..health.clone() });
         seen.health.insert("s1-0123abcd".to_owned(), health);
-        assert_eq!(view(&asked(), &seen).alarms, ["NOSPACE on member s1-0123abcd"]);
+        assert_eq!(view(&local_node(), &seen).alarms, ["NOSPACE on member s1-0123abcd"]);
     }
 
     #[test]
-    fn without_the_servers_word_the_nodes_annotations_name_the_members() {
+    fn members_fall_back_to_node_annotations() {
         let members = members(&seen(vec![node("s1", "True", Some("False")), json!({})], None));
         assert_eq!(members.len(), 1);
         assert_eq!(members[0].client_urls, ["https://10.0.0.1:2379"]);

@@ -53,7 +53,7 @@ struct Snapshot {
 
 /// The positions of the last entry and the last snapshot in a segment.
 #[derive(Clone, Copy, Debug, Default)]
-struct Told {
+struct SegmentEnd {
     entry: Option<LogEnd>,
     snapshot: Option<LogEnd>,
 }
@@ -62,18 +62,18 @@ struct Told {
 /// log. Blocks the thread.
 pub(super) fn log_end(data_dir: &Path) -> io::Result<Option<LogEnd>> {
     let Some(segments) = segments(&data_dir.join(SEGMENTS))? else { return Ok(None) };
-    let mut told = Told::default();
+    let mut positions = SegmentEnd::default();
     for segment in segments.iter().rev() {
-        let found = read(File::open(segment)?)?;
-        told.entry = found.entry;
-        told.snapshot = told.snapshot.max(found.snapshot);
-        if told.entry.is_some() {
+        let segment_end = read(File::open(segment)?)?;
+        positions.entry = segment_end.entry;
+        positions.snapshot = positions.snapshot.max(segment_end.snapshot);
+        if positions.entry.is_some() {
             break;
         }
     }
     // A member that received a snapshot has no entries before that snapshot.
     let by_index = |end: &LogEnd| end.index;
-    let end = told.entry.into_iter().chain(told.snapshot).max_by_key(by_index);
+    let end = positions.entry.into_iter().chain(positions.snapshot).max_by_key(by_index);
     Ok(Some(end.unwrap_or_default()))
 }
 
@@ -95,10 +95,10 @@ fn segments(dir: &Path) -> io::Result<Option<Vec<PathBuf>>> {
     Ok((!segments.is_empty()).then_some(segments))
 }
 
-fn read(file: File) -> io::Result<Told> {
+fn read(file: File) -> io::Result<SegmentEnd> {
     let mut left = file.metadata()?.len();
     let mut file = BufReader::new(file);
-    let mut told = Told::default();
+    let mut positions = SegmentEnd::default();
     let mut crc = 0;
     while let Some(record) = next(&mut file, &mut left)? {
         if record.kind == CRC {
@@ -112,16 +112,16 @@ fn read(file: File) -> io::Result<Told> {
         match record.kind {
             ENTRY => {
                 let Ok(entry) = Entry::decode(record.data.as_slice()) else { break };
-                told.entry = Some(LogEnd { term: entry.term, index: entry.index });
+                positions.entry = Some(LogEnd { term: entry.term, index: entry.index });
             }
             SNAPSHOT => {
                 let Ok(snapshot) = Snapshot::decode(record.data.as_slice()) else { break };
-                told.snapshot = Some(LogEnd { term: snapshot.term, index: snapshot.index });
+                positions.snapshot = Some(LogEnd { term: snapshot.term, index: snapshot.index });
             }
             _ => {}
         }
     }
-    Ok(told)
+    Ok(positions)
 }
 
 /// Reads the next record. Returns `None` at the end of the segment or at a truncated record.
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_whole_entry_of_the_last_segment_that_has_one_counts() {
+    fn log_end_is_the_last_complete_entry() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path();
         assert_eq!(end(root), None);

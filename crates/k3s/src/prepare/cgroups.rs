@@ -5,10 +5,10 @@
 
 use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::layout::Layout;
-use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
+use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};
 use k3sup_rs_cluster::rolling::skew::Version;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_distribution::settings::said;
+use k3sup_rs_distribution::settings::eval_host_var;
 use k3sup_rs_distribution::{RunHost, RunState};
 
 use super::ReleasePlanner;
@@ -40,7 +40,11 @@ impl ReleasePlanner<'_> {
             let Some(layout) = self.cgroup_v1_upgrade(*host) else { return false };
             let mut settings = installed_settings(self.run, host.name, layout);
             if applies_settings {
-                settings.extend(said(self.run.engine(), host.inventory_vars, INVENTORY_SETTINGS));
+                settings.extend(eval_host_var(
+                    self.run.engine(),
+                    host.inventory_vars,
+                    INVENTORY_SETTINGS,
+                ));
             }
             !settings.iter().any(|text| accepts_cgroup_v1(text))
         };
@@ -96,7 +100,7 @@ fn installed_settings(run: &dyn RunState, host: &str, layout: &Layout) -> Vec<St
         .flatten()
         .cloned()
         .collect();
-    if let Some(Observed::Output(found)) = run.observed(host, &settings_search(layout)) {
+    if let Some(ReadResult::Output(found)) = run.observed(host, &settings_search(layout)) {
         settings.push(String::from_utf8_lossy(&found.stdout).into_owned());
     }
     settings

@@ -15,7 +15,7 @@ use rustls::RootCertStore;
 use tokio::time::timeout;
 
 /// The timeout for connecting, and for each chunk of a response.
-const STEP_TIME: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The maximum number of redirects.
 const REDIRECTS_MAX: usize = 5;
@@ -63,12 +63,12 @@ fn failed(url: &str, reason: impl ToString) -> DownloadError {
 }
 
 /// Downloads and caches K3s releases.
-pub(super) struct Downloads {
+pub(super) struct ReleaseDownloader {
     client: Client,
     cache: PathBuf,
 }
 
-impl Downloads {
+impl ReleaseDownloader {
     /// Creates a downloader that trusts the system's root certificates, which `SSL_CERT_FILE` can
     /// override.
     pub(super) fn new() -> Result<Self, DownloadError> {
@@ -100,12 +100,15 @@ impl Downloads {
 
     /// Resolves a channel to a version, which is the last path segment of its redirect target.
     pub(super) async fn channel(&self, url: &str) -> Result<String, DownloadError> {
-        let answer = self.ask(url).await?;
-        let location = location(&answer).ok_or_else(|| {
-            failed(url, format!("the channel does not redirect to a release ({})", answer.status()))
+        let response = self.request(url).await?;
+        let location = location(&response).ok_or_else(|| {
+            failed(
+                url,
+                format!("the channel does not redirect to a release ({})", response.status()),
+            )
         })?;
         let version = location.rsplit('/').next().unwrap_or_default().replace("%2B", "+");
-        if version.starts_with('v') && is_plain(&version) {
+        if version.starts_with('v') && is_safe_version(&version) {
             return Ok(version);
         }
         Err(failed(url, format!("the channel redirects to {location}, which is not a version")))
@@ -121,7 +124,7 @@ impl Downloads {
         sums_url: &str,
         check: bool,
     ) -> Result<Option<PathBuf>, DownloadError> {
-        if !is_plain(version) {
+        if !is_safe_version(version) {
             return Err(DownloadError::Setup(format!("{version:?} is not a valid K3s version")));
         }
         let dir = self.cache.join(version);
@@ -164,8 +167,9 @@ impl Downloads {
             }
             Ok(bytes)
         };
-        let bytes =
-            timeout(STEP_TIME, read).await.map_err(|_| failed(url, "the request timed out"))??;
+        let bytes = timeout(STEP_TIMEOUT, read)
+            .await
+            .map_err(|_| failed(url, "the request timed out"))??;
         let text = String::from_utf8_lossy(&bytes);
         let of_file = |line: &str| {
             let (sum, name) = line.split_once(char::is_whitespace)?;
@@ -186,7 +190,7 @@ impl Downloads {
         let mut response = self.follow(url).await?;
         let mut hasher = Sha256::default();
         loop {
-            let chunk = timeout(STEP_TIME, response.chunk()).await;
+            let chunk = timeout(STEP_TIMEOUT, response.chunk()).await;
             let chunk = chunk.map_err(|_| failed(url, "the download stalled"))?;
             let Some(bytes) = chunk.map_err(|error| failed(url, root_cause(&error)))? else {
                 return Ok(hex::encode(hasher.finalize()));
@@ -201,14 +205,14 @@ impl Downloads {
     async fn follow(&self, url: &str) -> Result<Response, DownloadError> {
         let mut at = url.to_owned();
         for _ in 0..=REDIRECTS_MAX {
-            let answer = self.ask(&at).await?;
-            match location(&answer) {
+            let response = self.request(&at).await?;
+            match location(&response) {
                 Some(next) => at = next,
-                None if answer.status() == StatusCode::OK => return Ok(answer),
+                None if response.status() == StatusCode::OK => return Ok(response),
                 None => {
                     return Err(failed(
                         &at,
-                        format!("the server responded with {}", answer.status()),
+                        format!("the server responded with {}", response.status()),
                     ));
                 }
             }
@@ -217,12 +221,12 @@ impl Downloads {
     }
 
     /// Sends one request. Every redirect target passes through here, so none can use plain HTTP.
-    async fn ask(&self, url: &str) -> Result<Response, DownloadError> {
+    async fn request(&self, url: &str) -> Result<Response, DownloadError> {
         let uri: Uri = url.parse().map_err(|error| failed(url, error))?;
         if uri.scheme_str() != Some("https") || uri.host().is_none() {
             return Err(failed(url, "only https:// URLs are supported"));
         }
-        timeout(STEP_TIME, self.client.get(url).send())
+        timeout(STEP_TIMEOUT, self.client.get(url).send())
             .await
             .map_err(|_| failed(url, "the request timed out"))?
             .map_err(|error| failed(url, root_cause(&error)))
@@ -230,15 +234,15 @@ impl Downloads {
 }
 
 /// Returns the target of a redirect.
-fn location(answer: &Response) -> Option<String> {
-    if !answer.status().is_redirection() {
+fn location(response: &Response) -> Option<String> {
+    if !response.status().is_redirection() {
         return None;
     }
-    answer.headers().get(header::LOCATION)?.to_str().ok().map(str::to_owned)
+    response.headers().get(header::LOCATION)?.to_str().ok().map(str::to_owned)
 }
 
 /// Returns whether a version is safe to use as a directory name and in a URL.
-fn is_plain(version: &str) -> bool {
+fn is_safe_version(version: &str) -> bool {
     !version.is_empty()
         && !version.contains("..")
         && version.chars().all(|c| c.is_ascii_alphanumeric() || "+-._".contains(c))

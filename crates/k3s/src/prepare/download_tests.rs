@@ -23,8 +23,8 @@ type Site = BTreeMap<String, Result<Vec<u8>, String>>;
 
 struct Server {
     base: String,
-    asked: Arc<AtomicUsize>,
-    downloads: Downloads,
+    request_count: Arc<AtomicUsize>,
+    downloads: ReleaseDownloader,
     dir: tempfile::TempDir,
 }
 
@@ -43,13 +43,18 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let base = format!("https://{}", listener.local_addr().unwrap());
         let site = Arc::new(site(&base));
-        let asked = Arc::new(AtomicUsize::new(0));
-        tokio::spawn(serve(listener, TlsAcceptor::from(Arc::new(config)), site, asked.clone()));
+        let request_count = Arc::new(AtomicUsize::new(0));
+        tokio::spawn(serve(
+            listener,
+            TlsAcceptor::from(Arc::new(config)),
+            site,
+            request_count.clone(),
+        ));
         let mut roots = RootCertStore::empty();
         roots.add(certificate).unwrap();
         let dir = tempfile::tempdir().unwrap();
-        let downloads = Downloads::with(roots, dir.path().join("cache")).unwrap();
-        Self { base, asked, downloads, dir }
+        let downloads = ReleaseDownloader::with(roots, dir.path().join("cache")).unwrap();
+        Self { base, request_count, downloads, dir }
     }
 
     async fn release(&self, check: bool) -> Result<Option<PathBuf>, DownloadError> {
@@ -59,12 +64,17 @@ impl Server {
     }
 }
 
-async fn serve(listener: TcpListener, tls: TlsAcceptor, site: Arc<Site>, asked: Arc<AtomicUsize>) {
+async fn serve(
+    listener: TcpListener,
+    tls: TlsAcceptor,
+    site: Arc<Site>,
+    request_count: Arc<AtomicUsize>,
+) {
     while let Ok((stream, _)) = listener.accept().await {
         let Ok(stream) = tls.accept(stream).await else { continue };
-        let (site, asked) = (site.clone(), asked.clone());
+        let (site, request_count) = (site.clone(), request_count.clone());
         let answer = service_fn(move |request: Request<Incoming>| {
-            asked.fetch_add(1, Ordering::Relaxed);
+            request_count.fetch_add(1, Ordering::Relaxed);
             let response = match site.get(request.uri().path()) {
                 Some(Ok(body)) => Response::new(Full::new(Bytes::from(body.clone()))),
                 Some(Err(to)) => Response::builder()
@@ -103,17 +113,21 @@ async fn a_release_is_downloaded_once_and_only_when_its_checksum_is_right() {
     let body: Vec<u8> = (0..300_000_u32).map(|n| n.to_le_bytes()[0]).collect();
     let server = Server::new(|base| release_of(base, &body, &body)).await;
     assert_eq!(server.release(true).await.unwrap(), None, "check mode downloads nothing");
-    assert_eq!(server.asked.load(Ordering::Relaxed), 0);
+    assert_eq!(server.request_count.load(Ordering::Relaxed), 0);
     let path = server.release(false).await.unwrap().unwrap();
     assert_eq!(std::fs::read(&path).unwrap(), body);
     assert!(path.ends_with("cache/v1.36.3+k3s1/k3s"));
-    let asked = server.asked.load(Ordering::Relaxed);
+    let request_count = server.request_count.load(Ordering::Relaxed);
     assert_eq!(server.release(false).await.unwrap(), Some(path));
-    assert_eq!(server.asked.load(Ordering::Relaxed), asked, "the second call uses the cache");
+    assert_eq!(
+        server.request_count.load(Ordering::Relaxed),
+        request_count,
+        "the second call uses the cache"
+    );
 }
 
 #[tokio::test]
-async fn what_is_not_in_the_list_is_not_kept() {
+async fn checksum_mismatch_discards_the_download() {
     let server = Server::new(|base| release_of(base, b"changed on the way", b"as released")).await;
     let error = server.release(false).await.unwrap_err();
     assert!(matches!(error, DownloadError::Checksum { .. }), "{error}");
@@ -122,7 +136,7 @@ async fn what_is_not_in_the_list_is_not_kept() {
 }
 
 #[tokio::test]
-async fn a_channel_leads_to_a_version() {
+async fn channel_resolves_to_a_version() {
     let server = Server::new(|base| release_of(base, b"", b"")).await;
     let of = |name: &str| format!("{}/{name}", server.base);
     assert_eq!(server.downloads.channel(&of("stable")).await.unwrap(), "v1.36.3+k3s1");
@@ -135,9 +149,10 @@ async fn a_channel_leads_to_a_version() {
 }
 
 #[tokio::test]
-async fn nobody_else_is_trusted_and_nothing_goes_in_the_clear() {
+async fn untrusted_certificates_and_plain_http_are_rejected() {
     let server = Server::new(|base| release_of(base, b"", b"")).await;
-    let stranger = Downloads::with(RootCertStore::empty(), server.dir.path().to_owned()).unwrap();
+    let stranger =
+        ReleaseDownloader::with(RootCertStore::empty(), server.dir.path().to_owned()).unwrap();
     assert!(stranger.channel(&format!("{}/stable", server.base)).await.is_err());
     let error = server.downloads.channel("http://127.0.0.1:1/stable").await.unwrap_err();
     assert!(error.to_string().contains("only https"), "{error}");

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use k3sup_rs_ansible::inventory::is_secret_name;
 use k3sup_rs_ansible::template::Var;
-use k3sup_rs_cluster::k3s::installed::{Installed, Settings};
+use k3sup_rs_cluster::k3s::installed::{K3sInstallation, Settings};
 use serde_json::json;
 
 /// The settings that are never compared: the run decides how a node finds and joins its cluster,
 /// and cluster secrets stay where they are.
-const LEFT: [&str; 10] = [
+const IGNORED_SETTINGS: [&str; 10] = [
     "agent-token",
     "cluster-init",
     "datastore-cafile",
@@ -23,40 +23,40 @@ const LEFT: [&str; 10] = [
 ];
 
 /// Returns the external datastore endpoint that an installation uses, if any.
-pub(super) fn endpoint(installed: &Installed) -> Option<&str> {
+pub(super) fn endpoint(installed: &K3sInstallation) -> Option<&str> {
     let endpoint = installed.setting("datastore-endpoint")?;
     (!endpoint.starts_with("sqlite")).then_some(endpoint)
 }
 
 /// Returns a host's `k3s_kept`, `k3s_settings`, `k3s_server_url`, `k3s_has_agent_token`,
 /// `k3s_command` and `k3s_environment` variables.
-pub(super) fn vars(kept: Option<&Installed>) -> BTreeMap<String, Var> {
-    let Some(kept) = kept else {
+pub(super) fn vars(adopted: Option<&K3sInstallation>) -> BTreeMap<String, Var> {
+    let Some(adopted) = adopted else {
         return BTreeMap::from([("k3s_kept".to_owned(), Var::Plain(false.into()))]);
     };
     let is_secret = |name: &String| is_secret_name(name) || name == "vpn-auth";
-    let settings: Settings = kept
+    let settings: Settings = adopted
         .settings
         .iter()
-        .filter(|(name, _)| !LEFT.contains(&name.as_str()))
+        .filter(|(name, _)| !IGNORED_SETTINGS.contains(&name.as_str()))
         .map(|(name, values)| (name.clone(), values.clone()))
         .collect();
     let secret = settings.keys().any(is_secret);
     let file = |(path, text): &(String, String)| json!({ "file": path, "text": text });
-    let mut command = file(&kept.command);
+    let mut command = file(&adopted.command);
     if let Some(command) = command.as_object_mut() {
-        command.insert("flags".to_owned(), json!(kept.flags));
+        command.insert("flags".to_owned(), json!(adopted.flags));
     }
     let flags_secret =
-        kept.flags.iter().any(|name| is_secret(name) || name == "datastore-endpoint");
+        adopted.flags.iter().any(|name| is_secret(name) || name == "datastore-endpoint");
     let has_agent_token =
-        kept.setting("agent-token").or(kept.setting("agent-token-file")).is_some();
+        adopted.setting("agent-token").or(adopted.setting("agent-token-file")).is_some();
     BTreeMap::from([
         ("k3s_has_agent_token".to_owned(), Var::Plain(has_agent_token.into())),
         ("k3s_kept".to_owned(), Var::Plain(true.into())),
-        ("k3s_server_url".to_owned(), Var::data(json!(kept.setting("server")), false)),
+        ("k3s_server_url".to_owned(), Var::data(json!(adopted.setting("server")), false)),
         ("k3s_settings".to_owned(), Var::data(json!(settings), secret)),
         ("k3s_command".to_owned(), Var::data(command, flags_secret)),
-        ("k3s_environment".to_owned(), Var::data(file(&kept.environment), true)),
+        ("k3s_environment".to_owned(), Var::data(file(&adopted.environment), true)),
     ])
 }

@@ -13,31 +13,31 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_cluster::k3s::flags;
-use k3sup_rs_cluster::layout::{Distribution, Role, kept};
+use k3sup_rs_cluster::layout::{Distribution, Role, external_installation};
 use k3sup_rs_cluster::protocol::Facts;
 use k3sup_rs_cluster::snapshots::endpoint;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::{HostPreparation, Preparation, RunState};
 use serde_json::{Map, Value as Json, json};
-pub use source::{Named, k3s_named, k3s_newest};
-use source::{Said, Sources};
+use source::{K3sSourceResolver, SourceSettings};
+pub use source::{PinnedK3s, k3s_named, k3s_newest};
 pub use supervisor::k3s_supervisor;
-use versions::Choice;
+use versions::VersionChoice;
 pub use versions::planned_versions;
 
-use crate::node::said_role;
+use crate::node::configured_role;
 
 const K3S: Distribution = Distribution::K3s;
 
 /// The inventory's K3s settings for a host.
-struct Host {
+struct K3sHostSettings {
     name: String,
     role: Role,
     config: Map<String, Json>,
     secret: bool,
     endpoint: String,
     architecture: String,
-    said: Said,
+    source_settings: SourceSettings,
     /// The TLS files of the external datastore, keyed by variable name. An unset file is an empty
     /// string.
     datastore: Json,
@@ -60,8 +60,9 @@ impl<'a> ReleasePlanner<'a> {
     }
 
     /// Returns whether the cluster's data is in an external datastore.
-    fn uses_external_datastore(&self, hosts: &[Host]) -> bool {
-        let has_endpoint = |host: &Host| host.role == Role::Server && !host.endpoint.is_empty();
+    fn uses_external_datastore(&self, hosts: &[K3sHostSettings]) -> bool {
+        let has_endpoint =
+            |host: &K3sHostSettings| host.role == Role::Server && !host.endpoint.is_empty();
         hosts.iter().any(has_endpoint) || self.has_datastore()
     }
 
@@ -84,11 +85,11 @@ impl<'a> ReleasePlanner<'a> {
             has_external_datastore: external,
             hosts: Vec::new(),
         };
-        let mut sources = Sources::new(self.run.is_check_mode());
+        let mut sources = K3sSourceResolver::new(self.run.is_check_mode());
         // A run that does not install K3s needs no binary.
         let choices = if installs {
             let choices = self.choose_k3s(&hosts, &mut sources).await?;
-            self.judge_k3s(&hosts, &choices, external)?;
+            self.check_k3s_version_changes(&hosts, &choices, external)?;
             choices
         } else {
             Vec::new()
@@ -96,7 +97,7 @@ impl<'a> ReleasePlanner<'a> {
         let mut choices = choices.into_iter();
         for host in hosts {
             let mut config = flags::of_role(host.role, &host.config);
-            endpoint::settle(&mut config);
+            endpoint::normalize_s3_endpoint(&mut config);
             let config = Json::Object(config);
             let mut vars =
                 BTreeMap::from([("k3s_config".to_owned(), Var::data(config, host.secret))]);
@@ -108,9 +109,13 @@ impl<'a> ReleasePlanner<'a> {
             vars.insert("k3s_unknown_settings".to_owned(), Var::Plain(json!(unknown)));
             vars.insert("k3s_new_settings".to_owned(), Var::Plain(json!(host.new_settings)));
             if let Some(choice) = choices.next() {
-                let source = sources.resolve(&host.said, &host.architecture, &choice).await?;
+                let source =
+                    sources.resolve(&host.source_settings, &host.architecture, &choice).await?;
                 let is_empty = |key: &str| source.get(key).is_none_or(|value| value == "");
-                if !matches!(choice, Choice::Stays(_)) && is_empty("binary") && is_empty("url") {
+                if !matches!(choice, VersionChoice::Keep(_))
+                    && is_empty("binary")
+                    && is_empty("url")
+                {
                     self.run.warn(format!("{}: a run would download K3s first", host.name));
                 }
                 vars.insert("k3s_source".to_owned(), Var::Plain(source));
@@ -130,13 +135,14 @@ impl<'a> ReleasePlanner<'a> {
     fn has_datastore(&self) -> bool {
         let hosts = self.run.hosts_with_vars().into_iter();
         hosts.filter(|(host, _)| host.role == Some(Role::Server)).any(|(_, vars)| {
-            let said = value(self.run.engine(), &vars, "datastore_endpoint | default('')");
+            let evaluated = value(self.run.engine(), &vars, "datastore_endpoint | default('')");
             // A value that depends on the host's facts is evaluated once the host responds.
-            said.is_ok_and(|(endpoint, _)| endpoint.as_str().is_some_and(|text| !text.is_empty()))
+            evaluated
+                .is_ok_and(|(endpoint, _)| endpoint.as_str().is_some_and(|text| !text.is_empty()))
         })
     }
 
-    fn k3s_hosts(&self) -> Result<Vec<Host>, Failure> {
+    fn k3s_hosts(&self) -> Result<Vec<K3sHostSettings>, Failure> {
         let engine = self.run.engine();
         let mut hosts = Vec::new();
         for (host, vars) in self.run.hosts_with_vars() {
@@ -151,7 +157,7 @@ impl<'a> ReleasePlanner<'a> {
                 return Err(bad("`config` must be a mapping of K3s's settings".to_owned()));
             };
             if role == Role::Server {
-                let server_role = said_role(engine, &vars);
+                let server_role = configured_role(engine, &vars);
                 let own = flags::of_server_role(&server_role).ok_or_else(|| {
                     bad(format!(
                         "`server_role` must be `all`, `etcd` or `control-plane`, found \
@@ -162,16 +168,16 @@ impl<'a> ReleasePlanner<'a> {
             }
             let (endpoint, _) =
                 value(engine, &vars, "datastore_endpoint | default('')").map_err(bad)?;
-            let installed = kept(K3S, role, facts);
+            let installed = external_installation(K3S, role, facts);
             let endpoint = match endpoint.as_str() {
-                Some(said) if !said.is_empty() => said,
+                Some(eval_var) if !eval_var.is_empty() => eval_var,
                 _ => installed.and_then(installed::endpoint).unwrap_or_default(),
             };
-            let said = |name: &str| {
+            let eval_var = |name: &str| {
                 let expression = format!("{name} | default(none)");
                 value(engine, &vars, &expression).map(|(value, _)| value)
             };
-            hosts.push(Host {
+            hosts.push(K3sHostSettings {
                 name: host.name.to_owned(),
                 role,
                 new_settings: new_settings(role, &config, facts),
@@ -184,11 +190,11 @@ impl<'a> ReleasePlanner<'a> {
                 installed: installed::vars(installed),
                 architecture: facts.architecture.clone(),
                 datastore: source::files(
-                    &said,
+                    &eval_var,
                     &["datastore_cafile", "datastore_certfile", "datastore_keyfile"],
                 )
                 .map_err(bad)?,
-                said: Said::of(said).map_err(bad)?,
+                source_settings: SourceSettings::from_vars(eval_var).map_err(bad)?,
             });
         }
         Ok(hosts)
@@ -214,7 +220,7 @@ fn value(engine: &Engine, vars: &Vars, expression: &str) -> Result<(Json, bool),
 }
 
 /// Returns the settings that must be equal on all servers but differ.
-fn differences(hosts: &[Host]) -> Vec<String> {
+fn differences(hosts: &[K3sHostSettings]) -> Vec<String> {
     let servers = || hosts.iter().filter(|host| host.role == Role::Server);
     let configs: Vec<(&str, &Map<String, Json>)> =
         servers().map(|host| (host.name.as_str(), &host.config)).collect();
@@ -234,7 +240,7 @@ fn refused(findings: &[String]) -> Failure {
 }
 
 /// Validates each host's settings and reports all problems at once.
-fn check(hosts: &[Host]) -> Result<(), Failure> {
+fn check(hosts: &[K3sHostSettings]) -> Result<(), Failure> {
     let mut findings: Vec<String> = Vec::new();
     for host in hosts {
         let own = flags::check(host.role, &host.config);
@@ -272,15 +278,15 @@ fn endpoint_problem(endpoint: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn host(name: &str, config: &Json, endpoint: &str) -> Host {
-        Host {
+    fn host(name: &str, config: &Json, endpoint: &str) -> K3sHostSettings {
+        K3sHostSettings {
             name: name.to_owned(),
             role: Role::Server,
             config: config.as_object().unwrap().clone(),
             secret: false,
             endpoint: endpoint.to_owned(),
             architecture: "x86_64".to_owned(),
-            said: Said::default(),
+            source_settings: SourceSettings::default(),
             datastore: Json::Null,
             installed: BTreeMap::new(),
             new_settings: Vec::new(),
@@ -289,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_is_wrong_is_said_at_once_and_no_password_with_it() {
+    fn all_problems_are_reported_at_once_without_passwords() {
         let hosts = [
             host("s1", &json!({ "cluster-init": true }), "mysql://u:hunter2@tcp(db)/k"),
             host("s2", &json!({ "service-cidr": "10.9.0.0/16" }), "etcd"),

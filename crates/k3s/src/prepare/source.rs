@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use serde_json::{Value as Json, json};
 
-use super::download::{DownloadError, Downloads};
+use super::download::{DownloadError, ReleaseDownloader};
 use super::elf;
-use super::versions::Choice;
+use super::versions::VersionChoice;
 
 /// The default for `k3s_artifact_url`.
 const ARTIFACT_URL: &str = "https://github.com/k3s-io/k3s/releases/download";
@@ -23,7 +23,7 @@ const CHANNEL_DEFAULT: &str = "stable";
 
 /// The inventory variables that select the K3s source.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Said {
+pub(super) struct SourceSettings {
     /// A file, or a mapping from architecture to file.
     binary: Json,
     /// A directory whose files are named as in K3s releases.
@@ -37,10 +37,10 @@ pub(super) struct Said {
     channel_url: Option<String>,
 }
 
-impl Said {
+impl SourceSettings {
     /// Reads the settings using `look`, which returns a variable's value, or null if it is unset.
-    pub(super) fn of(look: impl Fn(&str) -> Result<Json, String>) -> Result<Self, String> {
-        let text = |name: &str| match look(name)? {
+    pub(super) fn from_vars(lookup: impl Fn(&str) -> Result<Json, String>) -> Result<Self, String> {
+        let text = |name: &str| match lookup(name)? {
             Json::Null => Ok(None),
             Json::String(text) if !text.is_empty() => Ok(Some(text)),
             _ => Err(format!("`{name}` must be a string")),
@@ -50,37 +50,37 @@ impl Said {
             Some("hosts") => true,
             Some(_) => return Err("`k3s_download` must be `control` or `hosts`".to_owned()),
         };
-        let said = Self {
-            binary: look("k3s_binary")?,
+        let settings = Self {
+            binary: lookup("k3s_binary")?,
             bin_dir: text("k3s_bin_dir")?,
-            images: look("k3s_airgap_images")?,
+            images: lookup("k3s_airgap_images")?,
             version: text("k3s_version")?,
             channel: text("k3s_channel")?,
             on_hosts,
             artifact_url: text("k3s_artifact_url")?,
             channel_url: text("k3s_channel_url")?,
         };
-        let files = [!said.binary.is_null(), said.bin_dir.is_some()];
-        let releases = [said.version.is_some(), said.channel.is_some()];
+        let files = [!settings.binary.is_null(), settings.bin_dir.is_some()];
+        let releases = [settings.version.is_some(), settings.channel.is_some()];
         let given = files.iter().chain(&releases).filter(|given| **given).count();
         // A directory may be combined with a version, which then describes its content.
-        if given > 1 && !(given == 2 && said.bin_dir.is_some() && said.version.is_some()) {
+        if given > 1 && !(given == 2 && settings.bin_dir.is_some() && settings.version.is_some()) {
             return Err(
                 "set only one of `k3s_binary`, `k3s_bin_dir`, `k3s_version` and `k3s_channel`"
                     .to_owned(),
             );
         }
-        if said.on_hosts && said.version.is_none() {
+        if settings.on_hosts && settings.version.is_none() {
             return Err("`k3s_download: hosts` needs `k3s_version`".to_owned());
         }
-        Ok(said)
+        Ok(settings)
     }
 }
 
 /// The K3s that the inventory pins for a host. A channel pins nothing: it only selects the version
 /// for a new cluster and the target of `upgrade`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Named {
+pub enum PinnedK3s {
     /// A file on the control node, with its version if known.
     File(Option<String>),
     /// A release.
@@ -90,7 +90,7 @@ pub enum Named {
 }
 
 /// An architecture as it appears in K3s release file names.
-struct Release {
+struct ReleaseArchitecture {
     /// As in `sha256sum-amd64.txt`.
     name: &'static str,
     /// As in `k3s-arm64`.
@@ -98,44 +98,48 @@ struct Release {
 }
 
 /// Maps a `uname -m` name to a release architecture, like `setup_verify_arch` in K3s's installer.
-fn release(architecture: &str) -> Result<Release, String> {
+fn release(architecture: &str) -> Result<ReleaseArchitecture, String> {
     let (name, suffix) = match architecture {
         "x86_64" | "amd64" => ("amd64", ""),
         "aarch64" | "arm64" => ("arm64", "-arm64"),
         other if other.starts_with("arm") => ("arm", "-armhf"),
         _ => return Err(format!("there is no K3s for {architecture}")),
     };
-    Ok(Release { name, suffix })
+    Ok(ReleaseArchitecture { name, suffix })
 }
 
 /// Resolves K3s sources for hosts, caching lookups that several hosts share.
-pub(super) struct Sources {
-    downloads: Option<Downloads>,
+pub(super) struct K3sSourceResolver {
+    downloads: Option<ReleaseDownloader>,
     check: bool,
     channels: BTreeMap<String, String>,
     /// The versions detected in files on the control node.
     files: BTreeMap<PathBuf, Option<String>>,
 }
 
-impl Sources {
+impl K3sSourceResolver {
     /// Creates a resolver. In check mode, no binary is downloaded.
     pub(super) fn new(check: bool) -> Self {
         Self { downloads: None, check, channels: BTreeMap::new(), files: BTreeMap::new() }
     }
 
     /// Returns the K3s that `said` pins for a host of `architecture`.
-    pub(super) fn named(&mut self, said: &Said, architecture: &str) -> Result<Named, Failure> {
+    pub(super) fn pinned(
+        &mut self,
+        settings: &SourceSettings,
+        architecture: &str,
+    ) -> Result<PinnedK3s, Failure> {
         let bad = |why: String| Failure::new(ExitCode::BadInput, why);
         let file = format!("k3s{}", release(architecture).map_err(bad)?.suffix);
-        let local = local(said, architecture, &file).map_err(bad)?;
-        Ok(match (local, &said.version) {
-            (None, None) => Named::Nothing,
-            (None, Some(version)) => Named::Release(version.clone()),
-            (Some(_), Some(version)) => Named::File(Some(version.clone())),
+        let local = local(settings, architecture, &file).map_err(bad)?;
+        Ok(match (local, &settings.version) {
+            (None, None) => PinnedK3s::Nothing,
+            (None, Some(version)) => PinnedK3s::Release(version.clone()),
+            (Some(_), Some(version)) => PinnedK3s::File(Some(version.clone())),
             (Some(path), None) => {
-                let says =
+                let detect_version =
                     |path: &PathBuf| k3sup_rs_core::version::of_k3s(&std::fs::read(path).ok()?);
-                Named::File(self.files.entry(path).or_insert_with_key(says).clone())
+                PinnedK3s::File(self.files.entry(path).or_insert_with_key(detect_version).clone())
             }
         })
     }
@@ -143,13 +147,13 @@ impl Sources {
     /// Returns the value of `k3s_source` for a host of `architecture`.
     pub(super) async fn resolve(
         &mut self,
-        said: &Said,
+        settings: &SourceSettings,
         architecture: &str,
-        choice: &Choice,
+        choice: &VersionChoice,
     ) -> Result<Json, Failure> {
         let bad = |why: String| Failure::new(ExitCode::BadInput, why);
         let release = release(architecture).map_err(bad)?;
-        let mut source = json!({ "binary": "", "images": images(said, &release).map_err(bad)?,
+        let mut source = json!({ "binary": "", "images": images(settings, &release).map_err(bad)?,
             "url": "", "sums_url": "", "file": "", "version": choice.version() });
         let file = format!("k3s{}", release.suffix);
         let mut set = |key: &str, value: Json| {
@@ -158,13 +162,13 @@ impl Sources {
             }
         };
         let version = match choice {
-            Choice::Stays(_) => return Ok(source),
-            Choice::File(_) => None,
-            Choice::Release(version) => Some(version),
+            VersionChoice::Keep(_) => return Ok(source),
+            VersionChoice::File(_) => None,
+            VersionChoice::Release(version) => Some(version),
         };
         let Some(version) = version else {
-            let path = local(said, architecture, &file).map_err(bad)?.unwrap_or_default();
-            fits(&path, architecture).map_err(|why| {
+            let path = local(settings, architecture, &file).map_err(bad)?.unwrap_or_default();
+            check_architecture(&path, architecture).map_err(|why| {
                 bad(format!("{}: {why}", path.display())).hint(
                     "specify a binary for each architecture: `k3s_binary: {x86_64: …, \
                          aarch64: …}`",
@@ -173,11 +177,11 @@ impl Sources {
             set("binary", path.to_string_lossy().into());
             return Ok(source);
         };
-        let base = said.artifact_url.as_deref().unwrap_or(ARTIFACT_URL).trim_end_matches('/');
+        let base = settings.artifact_url.as_deref().unwrap_or(ARTIFACT_URL).trim_end_matches('/');
         let folder = format!("{base}/{}", version.replace('+', "%2B"));
         let url = format!("{folder}/{file}");
         let sums_url = format!("{folder}/sha256sum-{}.txt", release.name);
-        if said.on_hosts {
+        if settings.on_hosts {
             set("url", url.into());
             set("sums_url", sums_url.into());
             set("file", file.into());
@@ -195,9 +199,12 @@ impl Sources {
     }
 
     /// Returns the version that the channel in `said` currently resolves to.
-    pub(super) async fn version_of(&mut self, said: &Said) -> Result<String, Failure> {
-        let base = said.channel_url.as_deref().unwrap_or(CHANNEL_URL).trim_end_matches('/');
-        let url = format!("{base}/{}", said.channel.as_deref().unwrap_or(CHANNEL_DEFAULT));
+    pub(super) async fn version_of(
+        &mut self,
+        settings: &SourceSettings,
+    ) -> Result<String, Failure> {
+        let base = settings.channel_url.as_deref().unwrap_or(CHANNEL_URL).trim_end_matches('/');
+        let url = format!("{base}/{}", settings.channel.as_deref().unwrap_or(CHANNEL_DEFAULT));
         if let Some(version) = self.channels.get(&url) {
             return Ok(version.clone());
         }
@@ -206,10 +213,10 @@ impl Sources {
         Ok(version)
     }
 
-    fn downloads(&mut self) -> Result<&Downloads, DownloadError> {
+    fn downloads(&mut self) -> Result<&ReleaseDownloader, DownloadError> {
         let downloads = match self.downloads.take() {
             Some(downloads) => downloads,
-            None => Downloads::new()?,
+            None => ReleaseDownloader::new()?,
         };
         Ok(self.downloads.insert(downloads))
     }
@@ -221,20 +228,22 @@ impl Sources {
 /// # Errors
 /// Returns an error if the variables are invalid or a file does not exist.
 pub fn k3s_named(
-    look: impl Fn(&str) -> Result<Json, String>,
+    lookup: impl Fn(&str) -> Result<Json, String>,
     architecture: &str,
-) -> Result<Named, Failure> {
-    let said = Said::of(look).map_err(|why| Failure::new(ExitCode::BadInput, why))?;
-    Sources::new(true).named(&said, architecture)
+) -> Result<PinnedK3s, Failure> {
+    let settings =
+        SourceSettings::from_vars(lookup).map_err(|why| Failure::new(ExitCode::BadInput, why))?;
+    K3sSourceResolver::new(true).pinned(&settings, architecture)
 }
 
 /// Returns the release that an inventory's channel currently resolves to.
 ///
 /// # Errors
 /// Returns an error if the variables are invalid or the channel cannot be resolved.
-pub async fn k3s_newest(look: impl Fn(&str) -> Result<Json, String>) -> Result<String, Failure> {
-    let said = Said::of(look).map_err(|why| Failure::new(ExitCode::BadInput, why))?;
-    Sources::new(true).version_of(&said).await
+pub async fn k3s_newest(lookup: impl Fn(&str) -> Result<Json, String>) -> Result<String, Failure> {
+    let settings =
+        SourceSettings::from_vars(lookup).map_err(|why| Failure::new(ExitCode::BadInput, why))?;
+    K3sSourceResolver::new(true).version_of(&settings).await
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "`map_err` passes the error by value")]
@@ -246,8 +255,12 @@ fn failed(error: DownloadError) -> Failure {
 }
 
 /// Returns the local binary that the inventory specifies, if any.
-fn local(said: &Said, architecture: &str, file: &str) -> Result<Option<PathBuf>, String> {
-    let path = match (&said.binary, &said.bin_dir) {
+fn local(
+    settings: &SourceSettings,
+    architecture: &str,
+    file: &str,
+) -> Result<Option<PathBuf>, String> {
+    let path = match (&settings.binary, &settings.bin_dir) {
         (Json::String(path), _) => expanded(path),
         (Json::Object(by), _) => {
             let Some(Json::String(path)) = by_architecture(by, architecture) else {
@@ -270,8 +283,8 @@ fn by_architecture<'a>(by: &'a serde_json::Map<String, Json>, name: &str) -> Opt
 }
 
 /// Returns the image archives: those that are listed, or else the one in the binary directory.
-fn images(said: &Said, release: &Release) -> Result<Vec<String>, String> {
-    let listed = match &said.images {
+fn images(settings: &SourceSettings, release: &ReleaseArchitecture) -> Result<Vec<String>, String> {
+    let listed = match &settings.images {
         Json::Object(by) => by_architecture(by, release.name).unwrap_or(&Json::Null),
         other => other,
     };
@@ -284,7 +297,7 @@ fn images(said: &Said, release: &Release) -> Result<Vec<String>, String> {
         }
         _ => return Err("`k3s_airgap_images` must be paths, or paths by architecture".to_owned()),
     };
-    if let (Json::Null, Some(dir)) = (&said.images, &said.bin_dir) {
+    if let (Json::Null, Some(dir)) = (&settings.images, &settings.bin_dir) {
         let name = format!("k3s-airgap-images-{}.tar", release.name);
         let endings = [".zst", ".gz", ""];
         let found = endings.map(|ending| expanded(dir).join(format!("{name}{ending}")));
@@ -299,12 +312,12 @@ fn images(said: &Said, release: &Release) -> Result<Vec<String>, String> {
 /// Returns the absolute paths in the variables `names`, keyed by variable name. An unset variable
 /// yields an empty string.
 pub(super) fn files(
-    look: &impl Fn(&str) -> Result<Json, String>,
+    lookup: &impl Fn(&str) -> Result<Json, String>,
     names: &[&str],
 ) -> Result<Json, String> {
     let mut found = serde_json::Map::new();
     for name in names {
-        let path = match look(name)? {
+        let path = match lookup(name)? {
             Json::Null => String::new(),
             Json::String(path) => {
                 let path = expanded(&path);
@@ -330,7 +343,7 @@ fn expanded(path: &str) -> PathBuf {
 }
 
 /// Checks that the program at `path` runs on `architecture`.
-fn fits(path: &Path, architecture: &str) -> Result<(), String> {
+fn check_architecture(path: &Path, architecture: &str) -> Result<(), String> {
     let mut header = Vec::new();
     let read = std::fs::File::open(path)
         .and_then(|file| file.take(elf::HEADER_BYTES as u64).read_to_end(&mut header));
@@ -342,18 +355,18 @@ fn fits(path: &Path, architecture: &str) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn said(vars: &Json) -> Result<Said, String> {
-        Said::of(|name| Ok(vars.get(name).cloned().unwrap_or_default()))
+    fn settings(vars: &Json) -> Result<SourceSettings, String> {
+        SourceSettings::from_vars(|name| Ok(vars.get(name).cloned().unwrap_or_default()))
     }
 
     async fn resolved(vars: &Json, architecture: &str) -> Result<Json, String> {
-        let said = said(vars)?;
-        let mut sources = Sources::new(false);
-        let named = sources.named(&said, architecture).map_err(|failure| failure.message)?;
+        let said = settings(vars)?;
+        let mut sources = K3sSourceResolver::new(false);
+        let named = sources.pinned(&said, architecture).map_err(|failure| failure.message)?;
         let choice = match named {
-            Named::File(version) => Choice::File(version),
-            Named::Release(version) => Choice::Release(version),
-            Named::Nothing => Choice::Stays(None),
+            PinnedK3s::File(version) => VersionChoice::File(version),
+            PinnedK3s::Release(version) => VersionChoice::Release(version),
+            PinnedK3s::Nothing => VersionChoice::Keep(None),
         };
         let found = sources.resolve(&said, architecture, &choice).await;
         found.map_err(|failure| failure.message)
@@ -400,7 +413,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn hosts_that_download_are_told_from_where() {
+    async fn downloading_hosts_get_the_release_urls() {
         let vars = json!({ "k3s_version": "v1.36.3+k3s1", "k3s_download": "hosts" });
         let source = resolved(&vars, "aarch64").await.unwrap();
         assert_eq!(source["url"], format!("{ARTIFACT_URL}/v1.36.3%2Bk3s1/k3s-arm64"));
@@ -412,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_meant_is_refused() {
+    fn conflicting_or_invalid_settings_are_rejected() {
         for vars in [
             json!({ "k3s_binary": "a", "k3s_version": "v1" }),
             json!({ "k3s_version": "v1", "k3s_channel": "stable" }),
@@ -420,8 +433,8 @@ mod tests {
             json!({ "k3s_download": "elsewhere", "k3s_version": "v1" }),
             json!({ "k3s_version": 1.3 }),
         ] {
-            assert!(said(&vars).is_err(), "{vars}");
+            assert!(settings(&vars).is_err(), "{vars}");
         }
-        assert!(said(&json!({ "k3s_bin_dir": "a", "k3s_version": "v1" })).is_ok());
+        assert!(settings(&json!({ "k3s_bin_dir": "a", "k3s_version": "v1" })).is_ok());
     }
 }

@@ -4,7 +4,7 @@ use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::Facts;
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
-use k3sup_rs_distribution::settings::{said, server_port, server_url};
+use k3sup_rs_distribution::settings::{eval_host_var, server_port, server_url};
 
 /// Returns the supervisor's `address:port` if it is not the node's address with the inventory's port.
 ///
@@ -14,13 +14,14 @@ use k3sup_rs_distribution::settings::{said, server_port, server_url};
 pub fn k3s_supervisor(engine: &Engine, vars: &Vars, facts: &Facts) -> Option<String> {
     let installed = facts.k3s.iter().find(|installed| installed.role() == Role::Server);
     let setting = |name: &str| {
-        said(engine, vars, &format!("(config | default({{}}))['{name}']"))
+        eval_host_var(engine, vars, &format!("(config | default({{}}))['{name}']"))
             .or_else(|| Some(installed?.setting(name)?.to_owned()))
     };
     let port = |name: &str| setting(name)?.parse::<u16>().ok().filter(|port| *port != 0);
     let port = port("supervisor-port").or_else(|| port("https-listen-port"));
     let port = port.unwrap_or(SUPERVISOR_PORT);
-    let node_ip = said(engine, vars, "node_ip").or_else(|| facts.default_address.clone())?;
+    let node_ip =
+        eval_host_var(engine, vars, "node_ip").or_else(|| facts.default_address.clone())?;
     let address = match setting("bind-address") {
         Some(bind) if ![node_ip.as_str(), "0.0.0.0", "::"].contains(&bind.as_str()) => {
             if bind.contains(':') { "::1" } else { "127.0.0.1" }

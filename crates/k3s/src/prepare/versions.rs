@@ -4,16 +4,16 @@
 
 use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
+use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};
 use k3sup_rs_cluster::rolling::skew;
-use k3sup_rs_cluster::rolling::skew::{NodeVersion, Store, Version, is_newer};
+use k3sup_rs_cluster::rolling::skew::{NodeVersion, SkewDatastore, Version, is_newer};
 use k3sup_rs_cluster::view::{Datastore, DiskView, NodeView};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::{NodeReads as _, RunHost, RunState};
 use serde_json::Value as Json;
 
-use super::source::{Named, Sources};
-use super::{Host, ReleasePlanner};
+use super::source::{K3sSourceResolver, PinnedK3s};
+use super::{K3sHostSettings, ReleasePlanner};
 use crate::K3sReads;
 
 /// The timeout for `k3s --version`, in milliseconds.
@@ -21,20 +21,20 @@ const VERSION_MS: u64 = 30_000;
 
 /// The action to take on a host's K3s.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Choice {
+pub(super) enum VersionChoice {
     /// Keep the installed version.
-    Stays(Option<String>),
+    Keep(Option<String>),
     /// Install the file that the inventory specifies.
     File(Option<String>),
     /// Install this release.
     Release(String),
 }
 
-impl Choice {
+impl VersionChoice {
     /// Returns the version that the host ends up with.
     pub(super) fn version(&self) -> Option<&str> {
         match self {
-            Self::Stays(version) | Self::File(version) => version.as_deref(),
+            Self::Keep(version) | Self::File(version) => version.as_deref(),
             Self::Release(version) => Some(version),
         }
     }
@@ -42,7 +42,7 @@ impl Choice {
 
 /// The K3s versions that a host and its cluster report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Found {
+struct ObservedVersions {
     /// The version of the installed binary.
     program: Option<String>,
     /// The node's version according to the cluster.
@@ -51,29 +51,33 @@ struct Found {
     is_member: bool,
 }
 
-impl Found {
+impl ObservedVersions {
     /// Returns the version that a cluster member runs, or ran last.
-    fn runs(&self) -> Option<&str> {
+    fn current(&self) -> Option<&str> {
         self.program.as_deref().or(self.node.as_deref()).filter(|_| self.is_member)
     }
 
     /// Chooses the action for this host. `shared` is the version of the other servers. Returns
     /// `None` if nothing determines the version.
-    fn choose(&self, named: Named, shared: Option<&str>) -> Option<Choice> {
+    fn choose(&self, named: PinnedK3s, shared: Option<&str>) -> Option<VersionChoice> {
         let wanted = match named {
             // A file is compared by content, because a custom build may keep the same version
             // string.
-            Named::File(version) => return Some(Choice::File(version)),
-            Named::Release(version) => version,
-            Named::Nothing => self.runs().or(shared)?.to_owned(),
+            PinnedK3s::File(version) => return Some(VersionChoice::File(version)),
+            PinnedK3s::Release(version) => version,
+            PinnedK3s::Nothing => self.current().or(shared)?.to_owned(),
         };
-        let is_there = self.program.as_ref() == Some(&wanted);
-        Some(if is_there { Choice::Stays(Some(wanted)) } else { Choice::Release(wanted) })
+        let is_installed = self.program.as_ref() == Some(&wanted);
+        Some(if is_installed {
+            VersionChoice::Keep(Some(wanted))
+        } else {
+            VersionChoice::Release(wanted)
+        })
     }
 }
 
 /// Returns the read that queries the version of the binary at `place`.
-fn question(layout: &Layout) -> Read {
+fn version_read(layout: &Layout) -> Read {
     let argv = vec![layout.binary.clone(), "--version".to_owned()];
     Read::Command(CommandSpec { argv, timeout_ms: VERSION_MS, ..CommandSpec::default() })
 }
@@ -85,11 +89,11 @@ fn question(layout: &Layout) -> Read {
 /// Returns an error if the settings are invalid or no K3s binary is available.
 pub async fn planned_versions(
     run: &mut dyn RunState,
-) -> Result<(Store, Vec<NodeVersion>), Failure> {
+) -> Result<(SkewDatastore, Vec<NodeVersion>), Failure> {
     let mut planner = ReleasePlanner::new(run);
     let hosts = planner.k3s_hosts()?;
     let external = planner.uses_external_datastore(&hosts);
-    let choices = planner.choose_k3s(&hosts, &mut Sources::new(true)).await?;
+    let choices = planner.choose_k3s(&hosts, &mut K3sSourceResolver::new(true)).await?;
     Ok((planner.k3s_store(external), planner.node_versions(&hosts, &choices)))
 }
 
@@ -101,31 +105,33 @@ impl ReleasePlanner<'_> {
     /// Chooses the K3s action for each of `hosts`.
     pub(super) async fn choose_k3s(
         &mut self,
-        hosts: &[Host],
-        sources: &mut Sources,
-    ) -> Result<Vec<Choice>, Failure> {
-        self.look_at_versions().await;
-        let found: Vec<Found> = hosts.iter().map(|host| self.found(&host.name)).collect();
+        hosts: &[K3sHostSettings],
+        sources: &mut K3sSourceResolver,
+    ) -> Result<Vec<VersionChoice>, Failure> {
+        self.read_versions().await;
+        let found: Vec<ObservedVersions> =
+            hosts.iter().map(|host| self.observed_versions(&host.name)).collect();
         let servers = hosts.iter().zip(&found).filter(|(host, _)| host.role == Role::Server);
         // During a partial upgrade, a new node gets the oldest version, which is compatible with
         // all servers.
-        let shared =
-            servers.filter_map(|(_, found)| found.runs()).min_by_key(|text| Version::parse(text));
+        let shared = servers
+            .filter_map(|(_, found)| found.current())
+            .min_by_key(|text| Version::parse(text));
         let mut choices = Vec::new();
         for (host, found) in hosts.iter().zip(&found) {
             if self.run.host(&host.name).is_some_and(|host| host.is_read_only) {
-                choices.push(Choice::Stays(found.runs().map(str::to_owned)));
+                choices.push(VersionChoice::Keep(found.current().map(str::to_owned)));
                 continue;
             }
             if found.is_member && found.program.is_some() && self.keeps_k3s(&host.name) {
-                choices.push(Choice::Stays(found.program.clone()));
+                choices.push(VersionChoice::Keep(found.program.clone()));
                 continue;
             }
-            let named = sources.named(&host.said, &host.architecture)?;
+            let named = sources.pinned(&host.source_settings, &host.architecture)?;
             let choice = match found.choose(named, shared) {
                 Some(choice) => choice,
-                None if self.has_k3s_data() => return Err(unknown()),
-                None => Choice::Release(sources.version_of(&host.said).await?),
+                None if self.has_k3s_data() => return Err(unknown_version_failure()),
+                None => VersionChoice::Release(sources.version_of(&host.source_settings).await?),
             };
             choices.push(choice);
         }
@@ -145,10 +151,10 @@ impl ReleasePlanner<'_> {
     ///
     /// # Errors
     /// Returns an error, before anything is changed, if a version change is not allowed.
-    pub(super) fn judge_k3s(
+    pub(super) fn check_k3s_version_changes(
         &self,
-        hosts: &[Host],
-        choices: &[Choice],
+        hosts: &[K3sHostSettings],
+        choices: &[VersionChoice],
         external: bool,
     ) -> Result<(), Failure> {
         // The versions that a restore installs were checked before the cluster was stopped.
@@ -156,7 +162,7 @@ impl ReleasePlanner<'_> {
             return Ok(());
         }
         let versions = self.node_versions(hosts, choices);
-        if let Err(finding) = skew::judge(self.k3s_store(external), &versions) {
+        if let Err(finding) = skew::check_version_skew(self.k3s_store(external), &versions) {
             return self.run.refuse_run(finding);
         }
         for node in &versions {
@@ -173,11 +179,15 @@ impl ReleasePlanner<'_> {
     }
 
     /// Returns all known nodes with their current and target versions.
-    fn node_versions(&self, hosts: &[Host], choices: &[Choice]) -> Vec<NodeVersion> {
+    fn node_versions(
+        &self,
+        hosts: &[K3sHostSettings],
+        choices: &[VersionChoice],
+    ) -> Vec<NodeVersion> {
         let chosen = hosts.iter().zip(choices).map(|(host, choice)| NodeVersion {
             node: host.name.clone(),
             is_server: host.role == Role::Server,
-            now: self.found(&host.name).runs().map(str::to_owned),
+            now: self.observed_versions(&host.name).current().map(str::to_owned),
             to: choice.version().map(str::to_owned),
         });
         let nodes = self.run.cluster_view().map(|view| view.nodes.as_slice()).unwrap_or_default();
@@ -194,7 +204,7 @@ impl ReleasePlanner<'_> {
 
     /// Reads node versions from the cluster, and queries a host's binary if the cluster reports
     /// none.
-    async fn look_at_versions(&mut self) {
+    async fn read_versions(&mut self) {
         let state_reads = |host: RunHost<'_>| {
             node_reads(host).map(|reads| vec![reads.disk(), reads.cluster()]).unwrap_or_default()
         };
@@ -202,7 +212,7 @@ impl ReleasePlanner<'_> {
         self.run.read_hosts(reads).await;
         let version_reads = |host: RunHost<'_>| {
             let layout = host.layout.filter(|_| self.running(host.name).is_none());
-            layout.map(question).into_iter().collect()
+            layout.map(version_read).into_iter().collect()
         };
         let reads = self.run.hosts().into_iter().map(version_reads).collect();
         self.run.read_hosts(reads).await;
@@ -228,21 +238,22 @@ impl ReleasePlanner<'_> {
 
     /// Returns the version that the cluster member on the host `name` runs, or ran last.
     pub(super) fn current_k3s(&self, name: &str) -> Option<String> {
-        self.found(name).runs().map(str::to_owned)
+        self.observed_versions(name).current().map(str::to_owned)
     }
 
-    fn found(&self, name: &str) -> Found {
+    fn observed_versions(&self, name: &str) -> ObservedVersions {
         let Some(host) = self.run.host(name) else {
-            return Found::default();
+            return ObservedVersions::default();
         };
-        let asked = host.layout.and_then(|layout| self.run.observed(name, &question(layout)));
-        let said = match asked {
-            Some(Observed::Output(output)) => k3sup_rs_core::version::of_k3s(&output.stdout),
+        let observed =
+            host.layout.and_then(|layout| self.run.observed(name, &version_read(layout)));
+        let binary_version = match observed {
+            Some(ReadResult::Output(output)) => k3sup_rs_core::version::of_k3s(&output.stdout),
             _ => None,
         };
         let node = self.node_of(name);
-        Found {
-            program: self.running(name).map(str::to_owned).or(said),
+        ObservedVersions {
+            program: self.running(name).map(str::to_owned).or(binary_version),
             node: node.map(|node| node.version.clone()).filter(|version| !version.is_empty()),
             // An agent has no data that shows its membership, and no server can confirm it while
             // all are down.
@@ -254,7 +265,7 @@ impl ReleasePlanner<'_> {
 
     fn k3s_disk(&self, host: RunHost<'_>) -> Option<&DiskView> {
         match self.run.observed(host.name, &node_reads(host)?.disk()) {
-            Some(Observed::Disk(disk)) => disk.as_ref(),
+            Some(ReadResult::Disk(disk)) => disk.as_ref(),
             _ => None,
         }
     }
@@ -264,17 +275,17 @@ impl ReleasePlanner<'_> {
     }
 
     /// Returns the type of the cluster's datastore.
-    fn k3s_store(&self, external: bool) -> Store {
+    fn k3s_store(&self, external: bool) -> SkewDatastore {
         let mut disks =
             self.run.hosts().into_iter().filter_map(|host| self.k3s_disk(host)).peekable();
         let is_other =
             disks.peek().is_some() && disks.all(|disk| disk.datastore != Datastore::Etcd);
-        if external || is_other { Store::Other } else { Store::Etcd }
+        if external || is_other { SkewDatastore::Other } else { SkewDatastore::Etcd }
     }
 }
 
 /// Builds the error for servers that have data but no detectable K3s version.
-fn unknown() -> Failure {
+fn unknown_version_failure() -> Failure {
     let message =
         "the servers have cluster data, but no K3s binary remains from which to read its version";
     Failure::new(ExitCode::Refused, message).hint(
@@ -288,24 +299,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_runs_stays_and_a_new_node_gets_what_the_others_have() {
+    fn running_nodes_keep_their_version_and_new_nodes_match() {
         let found = |program: &str, node: &str| {
             let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-            Found { program: text(program), node: text(node), is_member: !node.is_empty() }
+            ObservedVersions {
+                program: text(program),
+                node: text(node),
+                is_member: !node.is_empty(),
+            }
         };
-        let stays = |version: &str| Some(Choice::Stays(Some(version.to_owned())));
-        let comes = |version: &str| Some(Choice::Release(version.to_owned()));
-        let named = |version: &str| Named::Release(version.to_owned());
+        let stays = |version: &str| Some(VersionChoice::Keep(Some(version.to_owned())));
+        let comes = |version: &str| Some(VersionChoice::Release(version.to_owned()));
+        let named = |version: &str| PinnedK3s::Release(version.to_owned());
         for (found, named, expected) in [
-            (found("v1.34.1+k3s1", "v1.34.1+k3s1"), Named::Nothing, stays("v1.34.1+k3s1")),
+            (found("v1.34.1+k3s1", "v1.34.1+k3s1"), PinnedK3s::Nothing, stays("v1.34.1+k3s1")),
             // The upgrade is half done, so the binary's version wins.
-            (found("v1.35.6+k3s1", "v1.34.1+k3s1"), Named::Nothing, stays("v1.35.6+k3s1")),
+            (found("v1.35.6+k3s1", "v1.34.1+k3s1"), PinnedK3s::Nothing, stays("v1.35.6+k3s1")),
             // The host was reinstalled.
-            (found("", "v1.34.1+k3s1"), Named::Nothing, comes("v1.34.1+k3s1")),
-            (found("", ""), Named::Nothing, comes("v1.33.5+k3s1")),
+            (found("", "v1.34.1+k3s1"), PinnedK3s::Nothing, comes("v1.34.1+k3s1")),
+            (found("", ""), PinnedK3s::Nothing, comes("v1.33.5+k3s1")),
             // A binary left over from another cluster is ignored.
-            (found("v1.28.4+k3s1", ""), Named::Nothing, comes("v1.33.5+k3s1")),
-            (found("v1.33.5+k3s1", ""), Named::Nothing, stays("v1.33.5+k3s1")),
+            (found("v1.28.4+k3s1", ""), PinnedK3s::Nothing, comes("v1.33.5+k3s1")),
+            (found("v1.33.5+k3s1", ""), PinnedK3s::Nothing, stays("v1.33.5+k3s1")),
             (found("v1.34.1+k3s1", "v1.34.1+k3s1"), named("v1.35.6+k3s1"), comes("v1.35.6+k3s1")),
             (found("v1.34.1+k3s1", "v1.34.1+k3s1"), named("v1.34.1+k3s1"), stays("v1.34.1+k3s1")),
         ] {
@@ -315,8 +330,8 @@ mod tests {
                 "{found:?} {named:?}"
             );
         }
-        assert_eq!(found("", "").choose(Named::Nothing, None), None, "a new cluster");
-        let file = found("v1.34.1+k3s1", "v1.34.1+k3s1").choose(Named::File(None), None);
-        assert_eq!(file, Some(Choice::File(None)));
+        assert_eq!(found("", "").choose(PinnedK3s::Nothing, None), None, "a new cluster");
+        let file = found("v1.34.1+k3s1", "v1.34.1+k3s1").choose(PinnedK3s::File(None), None);
+        assert_eq!(file, Some(VersionChoice::File(None)));
     }
 }

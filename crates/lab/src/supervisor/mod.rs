@@ -42,7 +42,7 @@ impl Supervisor {
         for entry in entries.flatten() {
             let name = entry.file_name();
             if let Some(name) = name.to_str().and_then(|name| name.strip_suffix(".service")) {
-                self.service(name).await.begin();
+                self.service(name).await.request_start();
             }
         }
     }
@@ -56,17 +56,17 @@ impl Supervisor {
         loop {
             let (stream, _) = listener.accept().await.map_err(LabError::io(&socket))?;
             let supervisor = Arc::clone(&self);
-            tokio::spawn(async move { supervisor.converse(stream).await });
+            tokio::spawn(async move { supervisor.handle_connection(stream).await });
         }
     }
 
     /// Handles one request per line until the client disconnects.
-    async fn converse(&self, stream: UnixStream) {
+    async fn handle_connection(&self, stream: UnixStream) {
         let (reader, mut writer) = stream.into_split();
         let mut lines = BufReader::new(reader).lines();
         while let Ok(Some(line)) = lines.next_line().await {
             let response = match serde_json::from_str(&line) {
-                Ok(request) => self.answer(request).await,
+                Ok(request) => self.handle_request(request).await,
                 Err(error) => Response { error: Some(error.to_string()), service: None },
             };
             let mut text = serde_json::to_string(&response).unwrap_or_default();
@@ -77,12 +77,12 @@ impl Supervisor {
         }
     }
 
-    async fn answer(&self, request: Request) -> Response {
-        let (name, done) = match request {
+    async fn handle_request(&self, request: Request) -> Response {
+        let (name, result) = match request {
             Request::Status { name } => (name, Ok(())),
             Request::Start { name } => {
-                let done = self.service(&name).await.start().await;
-                (name, done)
+                let result = self.service(&name).await.start().await;
+                (name, result)
             }
             Request::Stop { name } => {
                 self.service(&name).await.stop().await;
@@ -91,25 +91,25 @@ impl Supervisor {
             Request::Restart { name } => {
                 let service = self.service(&name).await;
                 service.stop().await;
-                let done = service.start().await;
-                (name, done)
+                let result = service.start().await;
+                (name, result)
             }
             Request::ReloadService { name } => {
-                let done = self.service(&name).await.reload(&self.paths.unit(&name)).await;
-                (name, done)
+                let result = self.service(&name).await.reload(&self.paths.unit(&name)).await;
+                (name, result)
             }
             Request::Enable { name } => {
-                let done = self.enable(&name).map_err(|error| error.to_string());
-                (name, done)
+                let result = self.enable(&name).map_err(|error| error.to_string());
+                (name, result)
             }
             Request::Disable { name } => {
-                let done = remove_if_there(&self.paths.wants(&name));
-                (name, done.map_err(|error| error.to_string()))
+                let result = remove_if_exists(&self.paths.wants(&name));
+                (name, result.map_err(|error| error.to_string()))
             }
             Request::Reload => return Response::default(),
         };
         let facts = self.facts(&name).await;
-        Response { error: done.err(), service: Some(facts) }
+        Response { error: result.err(), service: Some(facts) }
     }
 
     fn enable(&self, name: &str) -> Result<(), LabError> {
@@ -117,7 +117,7 @@ impl Supervisor {
         if let Some(dir) = link.parent() {
             private_dir(dir)?;
         }
-        remove_if_there(&link)?;
+        remove_if_exists(&link)?;
         std::os::unix::fs::symlink(self.paths.unit(name), &link).map_err(LabError::io(&link))
     }
 
@@ -144,7 +144,7 @@ impl Supervisor {
     }
 }
 
-fn remove_if_there(path: &Path) -> Result<(), LabError> {
+fn remove_if_exists(path: &Path) -> Result<(), LabError> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(LabError::io(path)(error))

@@ -14,13 +14,13 @@ use tokio::process::{Child, Command};
 use tokio::sync::watch;
 
 use crate::paths::HostPaths;
-use crate::process::{Process, end_group};
-use crate::unit::{Restart, Unit};
+use crate::process::{ProcessHandle, kill_group};
+use crate::unit::{RestartPolicy, Unit};
 use crate::{LabError, unit};
 
 /// The lifecycle phase of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-enum Phase {
+enum ServicePhase {
     #[default]
     Inactive,
     Starting,
@@ -32,8 +32,8 @@ enum Phase {
 
 /// The service state that the task publishes.
 #[derive(Clone, Debug, Default)]
-struct State {
-    phase: Phase,
+struct SupervisedState {
+    phase: ServicePhase,
     pid: Option<u32>,
     active_since_unix_ms: Option<u64>,
     /// The number of failed starts. `reason` describes the latest one.
@@ -44,20 +44,25 @@ struct State {
 /// The handle of a service. Its task runs until the handle is dropped.
 pub(super) struct Service {
     wanted: watch::Sender<bool>,
-    state: watch::Receiver<State>,
+    state: watch::Receiver<SupervisedState>,
 }
 
 impl Service {
     pub(super) fn new(name: &str, paths: HostPaths) -> Self {
-        let (wanted, wanted_seen) = watch::channel(false);
-        let (state_told, state) = watch::channel(State::default());
-        let task = Task { name: name.to_owned(), paths, wanted: wanted_seen, state: state_told };
+        let (wanted, wanted_receiver) = watch::channel(false);
+        let (state_sender, state) = watch::channel(SupervisedState::default());
+        let task = ServiceTask {
+            name: name.to_owned(),
+            paths,
+            wanted: wanted_receiver,
+            state: state_sender,
+        };
         tokio::spawn(task.run());
         Self { wanted, state }
     }
 
     /// Requests that the service run, without waiting.
-    pub(super) fn begin(&self) {
+    pub(super) fn request_start(&self) {
         self.wanted.send_replace(true);
     }
 
@@ -67,10 +72,10 @@ impl Service {
         let failures = state.borrow_and_update().failures;
         self.wanted.send_replace(true);
         let settled = state
-            .wait_for(|state| state.phase == Phase::Active || state.failures > failures)
+            .wait_for(|state| state.phase == ServicePhase::Active || state.failures > failures)
             .await
             .map_err(|_| "the supervisor is stopping".to_owned())?;
-        if settled.phase == Phase::Active { Ok(()) } else { Err(settled.reason.clone()) }
+        if settled.phase == ServicePhase::Active { Ok(()) } else { Err(settled.reason.clone()) }
     }
 
     /// Requests that the service stop, and waits until it has exited.
@@ -78,8 +83,9 @@ impl Service {
         self.wanted.send_replace(false);
         let mut state = self.state.clone();
         // An error means that the task has ended, and its process with it.
-        let _ =
-            state.wait_for(|state| matches!(state.phase, Phase::Inactive | Phase::Failed)).await;
+        let _ = state
+            .wait_for(|state| matches!(state.phase, ServicePhase::Inactive | ServicePhase::Failed))
+            .await;
     }
 
     /// Runs the `ExecReload` command of the unit file at `path`.
@@ -105,9 +111,9 @@ impl Service {
         let state = self.state.borrow();
         ServiceFacts {
             exists: true,
-            active: state.phase == Phase::Active,
-            starting: matches!(state.phase, Phase::Starting | Phase::Waiting),
-            failed: state.phase == Phase::Failed,
+            active: state.phase == ServicePhase::Active,
+            starting: matches!(state.phase, ServicePhase::Starting | ServicePhase::Waiting),
+            failed: state.phase == ServicePhase::Failed,
             enabled: false,
             pid: state.pid,
             active_since_unix_ms: state.active_since_unix_ms,
@@ -115,35 +121,37 @@ impl Service {
     }
 }
 
-struct Task {
+struct ServiceTask {
     name: String,
     paths: HostPaths,
     wanted: watch::Receiver<bool>,
-    state: watch::Sender<State>,
+    state: watch::Sender<SupervisedState>,
 }
 
 /// The outcome of one run of the process.
-enum End {
+enum RunOutcome {
     /// The process was stopped on request.
     Stopped,
     /// The process exited by itself or could not be started.
-    Died { reason: String, again: Option<Duration> },
+    Exited { reason: String, again: Option<Duration> },
 }
 
-impl Task {
+impl ServiceTask {
     async fn run(mut self) {
         while self.wanted.wait_for(|wanted| *wanted).await.is_ok() {
-            match self.live().await {
-                End::Stopped => self.tell(|state| state.phase = Phase::Inactive),
-                End::Died { reason, again: Some(delay) } => {
-                    self.failed(Phase::Waiting, reason);
+            match self.run_once().await {
+                RunOutcome::Stopped => {
+                    self.update_state(|state| state.phase = ServicePhase::Inactive)
+                }
+                RunOutcome::Exited { reason, again: Some(delay) } => {
+                    self.record_failure(ServicePhase::Waiting, reason);
                     // A stop request cuts the restart delay short.
-                    if tokio::time::timeout(delay, unwanted(&mut self.wanted)).await.is_ok() {
-                        self.tell(|state| state.phase = Phase::Inactive);
+                    if tokio::time::timeout(delay, stop_requested(&mut self.wanted)).await.is_ok() {
+                        self.update_state(|state| state.phase = ServicePhase::Inactive);
                     }
                 }
-                End::Died { reason, again: None } => {
-                    self.failed(Phase::Failed, reason);
+                RunOutcome::Exited { reason, again: None } => {
+                    self.record_failure(ServicePhase::Failed, reason);
                     if self.wanted.changed().await.is_err() {
                         return;
                     }
@@ -152,18 +160,18 @@ impl Task {
         }
     }
 
-    fn tell(&self, change: impl FnOnce(&mut State)) {
+    fn update_state(&self, change: impl FnOnce(&mut SupervisedState)) {
         self.state.send_modify(|state| {
             change(state);
-            if state.phase == Phase::Inactive || state.phase == Phase::Failed {
+            if state.phase == ServicePhase::Inactive || state.phase == ServicePhase::Failed {
                 state.pid = None;
                 state.active_since_unix_ms = None;
             }
         });
     }
 
-    fn failed(&self, phase: Phase, reason: String) {
-        self.tell(|state| {
+    fn record_failure(&self, phase: ServicePhase, reason: String) {
+        self.update_state(|state| {
             state.phase = phase;
             state.pid = None;
             state.active_since_unix_ms = None;
@@ -173,26 +181,27 @@ impl Task {
     }
 
     /// Runs the process once, from start to exit.
-    async fn live(&mut self) -> End {
-        let cannot = |error: LabError| End::Died { reason: error.to_string(), again: None };
+    async fn run_once(&mut self) -> RunOutcome {
+        let start_failure =
+            |error: LabError| RunOutcome::Exited { reason: error.to_string(), again: None };
         let unit = match unit::read(&self.paths.unit(&self.name)) {
             Ok(unit) => unit,
-            Err(error) => return cannot(error),
+            Err(error) => return start_failure(error),
         };
         let (mut child, notify) = match self.spawn(&unit) {
             Ok(started) => started,
-            Err(error) => return cannot(error),
+            Err(error) => return start_failure(error),
         };
         let pid = child.id();
-        self.tell(|state| {
-            state.phase = if unit.notify { Phase::Starting } else { Phase::Active };
+        self.update_state(|state| {
+            state.phase = if unit.notify { ServicePhase::Starting } else { ServicePhase::Active };
             state.pid = pid;
             state.active_since_unix_ms = (!unit.notify).then(now_unix_ms);
         });
         let end = self.watch(&mut child, &notify, &unit).await;
         // Kill anything left in the process group, as systemd does with a cgroup.
         if let Some(pid) = pid {
-            end_group(pid);
+            kill_group(pid);
         }
         let _ = std::fs::remove_file(self.paths.service_pid_file(&self.name));
         end
@@ -229,28 +238,28 @@ impl Task {
             .process_group(0)
             .spawn()
             .map_err(LabError::io(program.as_ref()))?;
-        if let Some(process) = child.id().and_then(Process::of) {
+        if let Some(process) = child.id().and_then(ProcessHandle::from_pid) {
             process.write(&self.paths.service_pid_file(&self.name))?;
         }
         Ok((child, notify))
     }
 
     /// Monitors the process until it exits by itself or is stopped on request.
-    async fn watch(&mut self, child: &mut Child, notify: &UnixDatagram, unit: &Unit) -> End {
+    async fn watch(&mut self, child: &mut Child, notify: &UnixDatagram, unit: &Unit) -> RunOutcome {
         let mut message = [0_u8; 4096];
         loop {
             let received = tokio::select! {
-                status = child.wait() => return died(status, unit),
+                status = child.wait() => return exit_outcome(status, unit),
                 received = notify.recv(&mut message) => received,
-                () = unwanted(&mut self.wanted) => {
+                () = stop_requested(&mut self.wanted) => {
                     terminate(child, unit.stop_timeout).await;
-                    return End::Stopped;
+                    return RunOutcome::Stopped;
                 }
             };
             let text = received.ok().and_then(|length| message.get(..length)).unwrap_or_default();
             if text.split(|byte| *byte == b'\n').any(|line| line == b"READY=1") {
-                self.tell(|state| {
-                    state.phase = Phase::Active;
+                self.update_state(|state| {
+                    state.phase = ServicePhase::Active;
                     state.active_since_unix_ms = Some(now_unix_ms());
                 });
             }
@@ -259,26 +268,26 @@ impl Task {
 }
 
 /// Completes when a stop is requested or the supervisor shuts down.
-async fn unwanted(wanted: &mut watch::Receiver<bool>) {
+async fn stop_requested(wanted: &mut watch::Receiver<bool>) {
     let _ = wanted.wait_for(|wanted| !wanted).await;
 }
 
-fn died(status: std::io::Result<ExitStatus>, unit: &Unit) -> End {
+fn exit_outcome(status: std::io::Result<ExitStatus>, unit: &Unit) -> RunOutcome {
     let (reason, success) = match status {
         Ok(status) => (format!("{} ended: {status}", unit.argv.join(" ")), status.success()),
         Err(error) => (format!("{}: {error}", unit.argv.join(" ")), false),
     };
     let again = match unit.restart {
-        Restart::Always => true,
-        Restart::OnFailure => !success,
-        Restart::No => false,
+        RestartPolicy::Always => true,
+        RestartPolicy::OnFailure => !success,
+        RestartPolicy::No => false,
     };
-    End::Died { reason, again: again.then_some(unit.restart_delay) }
+    RunOutcome::Exited { reason, again: again.then_some(unit.restart_delay) }
 }
 
 /// Sends SIGTERM, followed by SIGKILL if the process is still running after `limit`.
 async fn terminate(child: &mut Child, limit: Duration) {
-    if let Some(process) = child.id().and_then(Process::of) {
+    if let Some(process) = child.id().and_then(ProcessHandle::from_pid) {
         process.signal(Signal::TERM);
     }
     if tokio::time::timeout(limit, child.wait()).await.is_err() {

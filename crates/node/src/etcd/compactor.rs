@@ -21,15 +21,15 @@ const PERIOD_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// The revisions sampled during the last period, from which the compaction target is chosen.
 #[derive(Debug, Default)]
-struct History(VecDeque<(Instant, Revision)>);
+struct RevisionHistory(VecDeque<(Instant, Revision)>);
 
-impl History {
+impl RevisionHistory {
     /// Records the current revision, and returns the newest one that is at least `period` old.
-    fn note(&mut self, now: Instant, revision: Revision, period: Duration) -> Option<Revision> {
+    fn record(&mut self, now: Instant, revision: Revision, period: Duration) -> Option<Revision> {
         self.0.push_back((now, revision));
         let mut due = None;
-        while let Some((noted, revision)) = self.0.front()
-            && now.duration_since(*noted) >= period
+        while let Some((recorded_at, revision)) = self.0.front()
+            && now.duration_since(*recorded_at) >= period
         {
             due = Some(*revision);
             self.0.pop_front();
@@ -39,7 +39,7 @@ impl History {
 }
 
 /// Returns the interval between checks.
-fn pace(retention: Retention) -> Duration {
+fn check_interval(retention: Retention) -> Duration {
     match retention {
         Retention::Revisions(_) => REVISION_INTERVAL,
         Retention::Period(period) => (period.min(PERIOD_INTERVAL_MAX)) / 10,
@@ -47,26 +47,30 @@ fn pace(retention: Retention) -> Duration {
 }
 
 /// Compacts periodically until the future is dropped.
-pub(crate) async fn keep(retention: Retention, state: Arc<State>, consensus: Arc<dyn Consensus>) {
-    let mut history = History::default();
+pub(crate) async fn run_auto_compaction(
+    retention: Retention,
+    state: Arc<State>,
+    consensus: Arc<dyn Consensus>,
+) {
+    let mut history = RevisionHistory::default();
     let mut compacted = 0;
     loop {
-        tokio::time::sleep(pace(retention)).await;
+        tokio::time::sleep(check_interval(retention)).await;
         let revision = state.revision();
-        let wanted = match retention {
+        let target = match retention {
             Retention::Revisions(kept) => Some(revision - kept),
-            Retention::Period(period) => history.note(Instant::now(), revision, period),
+            Retention::Period(period) => history.record(Instant::now(), revision, period),
         };
         let is_leader = consensus.status().borrow().is_leader();
-        let Some(wanted) = wanted.filter(|wanted| *wanted > compacted && is_leader) else {
+        let Some(target) = target.filter(|target| *target > compacted && is_leader) else {
             continue;
         };
-        match consensus.propose(Command::Compact { revision: wanted }).await {
+        match consensus.propose(Command::Compact { revision: target }).await {
             Ok(_) => {
-                compacted = wanted;
-                tracing::info!(revision = wanted, "completed auto compaction");
+                compacted = target;
+                tracing::info!(revision = target, "completed auto compaction");
             }
-            Err(error) => tracing::warn!(%error, revision = wanted, "failed auto compaction"),
+            Err(error) => tracing::warn!(%error, revision = target, "failed auto compaction"),
         }
     }
 }
@@ -77,14 +81,14 @@ mod tests {
 
     #[test]
     fn what_is_older_than_the_period_is_compacted_once() {
-        let mut history = History::default();
-        let begin = Instant::now();
-        let at = |seconds| begin + Duration::from_secs(seconds);
+        let mut history = RevisionHistory::default();
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
         let period = Duration::from_secs(10);
-        assert_eq!(history.note(at(0), 5, period), None);
-        assert_eq!(history.note(at(6), 7, period), None);
-        assert_eq!(history.note(at(12), 9, period), Some(5));
-        assert_eq!(history.note(at(13), 9, period), None);
-        assert_eq!(history.note(at(30), 11, period), Some(9));
+        assert_eq!(history.record(at(0), 5, period), None);
+        assert_eq!(history.record(at(6), 7, period), None);
+        assert_eq!(history.record(at(12), 9, period), Some(5));
+        assert_eq!(history.record(at(13), 9, period), None);
+        assert_eq!(history.record(at(30), 11, period), Some(9));
     }
 }

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::limits::QUOTA_BYTES_DEFAULT;
-use k3sup_rs_store::rpc::{Access, Limits, Login};
+use k3sup_rs_store::rpc::{HttpAccess, Limits, LoginSettings};
 
 use super::duration;
-use super::source::Values;
+use super::source::FlagValues;
 use super::tokens::AuthToken;
-use super::urls::{Url, texts};
+use super::urls::{MemberUrl, texts};
 use crate::node::config::etcd::EtcdArgs;
 
 /// etcd's default peer URL.
@@ -26,11 +26,11 @@ pub struct Config {
     /// The data directory.
     pub data_dir: PathBuf,
     /// The URLs to listen on for peers.
-    pub listen_peers: Vec<Url>,
+    pub listen_peers: Vec<MemberUrl>,
     /// The URLs to listen on for clients.
-    pub listen_clients: Vec<Url>,
+    pub listen_clients: Vec<MemberUrl>,
     /// The URLs to listen on for metrics requests.
-    pub listen_metrics: Vec<Url>,
+    pub listen_metrics: Vec<MemberUrl>,
     /// The advertised peer URLs.
     pub peer_urls: Vec<String>,
     /// The advertised client URLs.
@@ -46,15 +46,15 @@ pub struct Config {
     /// The amount of history to keep.
     pub retention: Option<Retention>,
     /// The user authentication settings.
-    pub login: Login,
+    pub login: LoginSettings,
     /// The kind of token that authenticated users receive.
     pub auth_token: AuthToken,
     /// The access rules for plain HTTP.
-    pub access: Access,
+    pub access: HttpAccess,
     /// The TLS settings for clients.
-    pub client_security: Security,
+    pub client_security: EtcdTlsSettings,
     /// The TLS settings for peers.
-    pub peer_security: Security,
+    pub peer_security: EtcdTlsSettings,
     /// Whether to become the only member.
     pub force_new_cluster: bool,
     /// The logging settings.
@@ -72,7 +72,7 @@ pub enum Retention {
 
 /// TLS files and settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Security {
+pub struct EtcdTlsSettings {
     /// The server certificate.
     pub cert: Option<PathBuf>,
     /// The key of the server certificate.
@@ -90,12 +90,12 @@ pub struct Security {
     /// The allowed common names. If empty, any name is allowed.
     pub allowed_cn: Vec<String>,
     /// The enabled TLS versions.
-    pub versions: Versions,
+    pub versions: EtcdTlsVersions,
 }
 
 /// The enabled TLS versions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Versions {
+pub enum EtcdTlsVersions {
     /// 1.2 and 1.3.
     #[default]
     Both,
@@ -105,7 +105,7 @@ pub enum Versions {
     Tls13,
 }
 
-impl Security {
+impl EtcdTlsSettings {
     /// Returns whether a certificate is configured or will be generated.
     pub fn is_set(&self) -> bool {
         self.cert.is_some() || self.auto
@@ -128,11 +128,11 @@ impl Config {
     ///
     /// # Errors
     /// Fails if a value is invalid. The message names the flag and where it was set.
-    pub fn new(values: &Values) -> Result<Self, Failure> {
+    pub fn new(values: &FlagValues) -> Result<Self, Failure> {
         let name = values.text("name").to_owned();
         let urls = |flag: &str| {
             let texts = values.list(flag);
-            let urls = Url::parse_all(&texts).map_err(|why| values.bad(flag, why))?;
+            let urls = MemberUrl::parse_all(&texts).map_err(|why| values.bad(flag, why))?;
             for url in &urls {
                 if flag.starts_with("listen-") {
                     url.bind().map_err(|why| values.bad(flag, why))?;
@@ -166,12 +166,12 @@ impl Config {
                 }
             },
             cluster_token: values.text("initial-cluster-token").to_owned(),
-            etcd: times(values)?,
+            etcd: timing_and_limits(values)?,
             retention: retention(values)?,
             login: login(values)?,
             auth_token: AuthToken::parse(values.text("auth-token"))
                 .map_err(|why| values.bad("auth-token", why))?,
-            access: Access {
+            access: HttpAccess {
                 cors: values.list("cors").into_iter().collect(),
                 host_whitelist: values.list("host-whitelist").into_iter().collect(),
             },
@@ -185,7 +185,7 @@ impl Config {
         Ok(config)
     }
 
-    fn check(&self, values: &Values) -> Result<(), Failure> {
+    fn check(&self, values: &FlagValues) -> Result<(), Failure> {
         if self.listen_clients.is_empty() || self.listen_peers.is_empty() {
             return Err(Failure::new(ExitCode::BadInput, "there is nothing to listen on"));
         }
@@ -217,7 +217,7 @@ impl Config {
 
 /// Returns the members of a new cluster; by default only this one.
 fn initial(
-    values: &Values,
+    values: &FlagValues,
     name: &str,
     peer_urls: &[String],
 ) -> Result<BTreeMap<String, Vec<String>>, Failure> {
@@ -231,7 +231,7 @@ fn initial(
         let (name, url) = part
             .split_once('=')
             .ok_or_else(|| values.bad(flag, format!("`{part}` is not name=URL")))?;
-        let url = Url::parse(url).map_err(|why| values.bad(flag, why))?;
+        let url = MemberUrl::parse(url).map_err(|why| values.bad(flag, why))?;
         let taken = members.values().any(|urls| urls.contains(&url.text));
         if taken {
             return Err(values.bad(flag, format!("{} is listed twice", url.text)));
@@ -263,7 +263,7 @@ fn initial(
     Ok(members)
 }
 
-fn times(values: &Values) -> Result<EtcdArgs, Failure> {
+fn timing_and_limits(values: &FlagValues) -> Result<EtcdArgs, Failure> {
     let millis = |flag: &str| values.number(flag).map(Duration::from_millis);
     let interval = "watch-progress-notify-interval";
     let progress_notify_interval =
@@ -282,7 +282,7 @@ fn times(values: &Values) -> Result<EtcdArgs, Failure> {
     })
 }
 
-fn limits(values: &Values) -> Result<Limits, Failure> {
+fn limits(values: &FlagValues) -> Result<Limits, Failure> {
     let mut limits = Limits::default();
     let mut set = |flag: &str, set: fn(&mut Limits, u64) -> Result<(), String>| {
         // An unset flag keeps our own default.
@@ -301,7 +301,7 @@ fn limits(values: &Values) -> Result<Limits, Failure> {
 }
 
 /// Parses the quota. 0 means etcd's default, and a negative number means unlimited.
-fn quota(values: &Values) -> Result<u64, Failure> {
+fn quota(values: &FlagValues) -> Result<u64, Failure> {
     let flag = "quota-backend-bytes";
     let text = values.text(flag);
     match text.parse::<i64>() {
@@ -311,7 +311,7 @@ fn quota(values: &Values) -> Result<u64, Failure> {
     }
 }
 
-fn login(values: &Values) -> Result<Login, Failure> {
+fn login(values: &FlagValues) -> Result<LoginSettings, Failure> {
     let cost = values.number("bcrypt-cost")?;
     let bcrypt_cost = u32::try_from(cost).ok().filter(|cost| (4..=31).contains(cost));
     let bcrypt_cost = bcrypt_cost
@@ -321,10 +321,10 @@ fn login(values: &Values) -> Result<Login, Failure> {
         return Err(values.bad("auth-token-ttl", "must be above 0"));
     }
     let by_certificate = values.flag("client-cert-auth")?;
-    Ok(Login { token_ttl: Duration::from_secs(seconds), bcrypt_cost, by_certificate })
+    Ok(LoginSettings { token_ttl: Duration::from_secs(seconds), bcrypt_cost, by_certificate })
 }
 
-fn retention(values: &Values) -> Result<Option<Retention>, Failure> {
+fn retention(values: &FlagValues) -> Result<Option<Retention>, Failure> {
     let flag = "auto-compaction-retention";
     let text = values.text(flag);
     let number = text.parse::<i64>();
@@ -349,7 +349,7 @@ fn retention(values: &Values) -> Result<Option<Retention>, Failure> {
     }
 }
 
-fn security(values: &Values, prefix: &str) -> Result<Security, Failure> {
+fn security(values: &FlagValues, prefix: &str) -> Result<EtcdTlsSettings, Failure> {
     let path = |name: &str| values.path(&format!("{prefix}{name}"));
     let flag = |name: &str| values.flag(&format!("{prefix}{name}"));
     let (cert, key) = (path("cert-file"), path("key-file"));
@@ -357,7 +357,7 @@ fn security(values: &Values, prefix: &str) -> Result<Security, Failure> {
         let why = "KeyFile and CertFile must both be present";
         return Err(values.bad(&format!("{prefix}cert-file"), why));
     }
-    let found = Security {
+    let settings = EtcdTlsSettings {
         client_cert: path("client-cert-file").or_else(|| cert.clone()),
         client_key: path("client-key-file").or_else(|| key.clone()),
         auto: flag("auto-tls")? && cert.is_none(),
@@ -372,19 +372,19 @@ fn security(values: &Values, prefix: &str) -> Result<Security, Failure> {
         },
         versions: versions(values)?,
     };
-    if found.client_cert_auth && found.trusted_ca.is_none() {
+    if settings.client_cert_auth && settings.trusted_ca.is_none() {
         let why = format!("needs --{prefix}trusted-ca-file");
         return Err(values.bad(&format!("{prefix}client-cert-auth"), why));
     }
-    Ok(found)
+    Ok(settings)
 }
 
-fn versions(values: &Values) -> Result<Versions, Failure> {
+fn versions(values: &FlagValues) -> Result<EtcdTlsVersions, Failure> {
     let (min, max) = (values.text("tls-min-version"), values.text("tls-max-version"));
     match (min, max) {
-        ("" | "TLS1.2", "" | "TLS1.3") => Ok(Versions::Both),
-        ("" | "TLS1.2", "TLS1.2") => Ok(Versions::Tls12),
-        ("TLS1.3", "" | "TLS1.3") => Ok(Versions::Tls13),
+        ("" | "TLS1.2", "" | "TLS1.3") => Ok(EtcdTlsVersions::Both),
+        ("" | "TLS1.2", "TLS1.2") => Ok(EtcdTlsVersions::Tls12),
+        ("TLS1.3", "" | "TLS1.3") => Ok(EtcdTlsVersions::Tls13),
         _ => Err(values.bad(
             "tls-min-version",
             format!("`{min}` to `{max}` is not a valid range within TLS1.2 to TLS1.3"),
@@ -392,7 +392,7 @@ fn versions(values: &Values) -> Result<Versions, Failure> {
     }
 }
 
-fn log(values: &Values) -> Result<LogConfig, Failure> {
+fn log(values: &FlagValues) -> Result<LogConfig, Failure> {
     let level = match values.text("log-level") {
         "debug" => "debug",
         "info" => "info",

@@ -16,14 +16,14 @@ const FORMAT: u32 = 1;
 
 /// The staging directory, inside the data directory, in which a member's data is built before it is
 /// moved into place.
-pub(crate) const PART: &str = "member.part";
+pub(crate) const STAGING_DIR: &str = "member.part";
 
 /// The name of the identity file.
 const IDENTITY: &str = "identity.json";
 
 /// The identity of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Identity {
+pub(crate) struct EtcdMemberIdentity {
     /// Format of this file.
     pub(crate) format: u32,
     /// The cluster ID.
@@ -40,7 +40,7 @@ pub(crate) struct Identity {
     pub(crate) removed: bool,
 }
 
-impl Identity {
+impl EtcdMemberIdentity {
     /// Creates a member of a new cluster with the voters `initial`, or of an existing cluster if
     /// `initial` is empty.
     pub(crate) fn new(cluster: ClusterId, member: MemberId, initial: Vec<MemberRecord>) -> Self {
@@ -70,7 +70,7 @@ impl DataDir {
     }
 
     /// Returns the directory of generated certificates.
-    pub(crate) fn made(&self, side: &str) -> PathBuf {
+    pub(crate) fn generated_certs_dir(&self, side: &str) -> PathBuf {
         self.0.join("fixtures").join(side)
     }
 
@@ -82,16 +82,20 @@ impl DataDir {
     ///
     /// # Errors
     /// Fails if the data belongs to another program or cannot be read.
-    pub(crate) fn read(&self) -> Result<Option<Identity>, Failure> {
+    pub(crate) fn read(&self) -> Result<Option<EtcdMemberIdentity>, Failure> {
         let path = self.identity();
         let bad = |why: String| Failure::new(ExitCode::Error, format!("{}: {why}", path.display()));
         let text = match std::fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return if self.is_etcds() { Err(self.foreign()) } else { Ok(None) };
+                return if self.has_upstream_etcd_data() {
+                    Err(self.foreign_data_error())
+                } else {
+                    Ok(None)
+                };
             }
             other => other.map_err(|error| bad(error.to_string()))?,
         };
-        let identity: Identity =
+        let identity: EtcdMemberIdentity =
             serde_json::from_slice(&text).map_err(|error| bad(error.to_string()))?;
         if identity.format > FORMAT {
             return Err(bad(format!(
@@ -103,23 +107,23 @@ impl DataDir {
     }
 
     /// Writes the member's identity.
-    pub(crate) fn write(&self, identity: &Identity) -> io::Result<()> {
+    pub(crate) fn write(&self, identity: &EtcdMemberIdentity) -> io::Result<()> {
         files::private_directory(&self.member())?;
         Self::write_into(&self.member(), identity)
     }
 
     /// Writes an identity into a directory that will become [`Self::member`].
-    pub(crate) fn write_into(member: &Path, identity: &Identity) -> io::Result<()> {
+    pub(crate) fn write_into(member: &Path, identity: &EtcdMemberIdentity) -> io::Result<()> {
         let text = serde_json::to_vec_pretty(identity).map_err(io::Error::other)?;
         files::write_private(&member.join(IDENTITY), &text)
     }
 
     /// Returns whether the directory contains data written by upstream etcd.
-    fn is_etcds(&self) -> bool {
+    fn has_upstream_etcd_data(&self) -> bool {
         self.member().join("snap/db").exists()
     }
 
-    fn foreign(&self) -> Failure {
+    fn foreign_data_error(&self) -> Failure {
         let message =
             format!("{} holds data of etcd itself, which has another format", self.0.display());
         Failure::new(ExitCode::Refused, message).hint(

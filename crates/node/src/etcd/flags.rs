@@ -3,12 +3,12 @@
 //! The names, defaults and meanings are etcd's (`server/etcdmain/help.go`,
 //! `server/embed/config.go`).
 
-use super::flags::Kind::{Bool, List, Text};
-use super::flags::Use::{Idle, Refused, Served};
+use super::flags::EtcdFlagKind::{Bool, List, Text};
+use super::flags::EtcdFlagSupport::{Idle, Refused, Served};
 
 /// The syntax of a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum EtcdFlagKind {
     /// The flag takes a value.
     Text,
     /// The flag takes a value, which a configuration file may give as a list.
@@ -19,7 +19,7 @@ pub enum Kind {
 
 /// The support level of a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Use {
+pub enum EtcdFlagSupport {
     /// The flag is implemented.
     Served,
     /// The flag is ignored with a warning, because it tunes a feature that this store lacks or
@@ -32,13 +32,13 @@ pub enum Use {
 
 /// A flag.
 #[derive(Clone, Copy, Debug)]
-pub struct Flag {
+pub struct EtcdFlag {
     /// Name without dashes.
     pub name: &'static str,
     /// The flag's syntax.
-    pub kind: Kind,
+    pub kind: EtcdFlagKind,
     /// The support level.
-    pub used: Use,
+    pub used: EtcdFlagSupport,
     /// etcd's default.
     pub default: &'static str,
     /// The heading under which the flag is listed.
@@ -50,7 +50,7 @@ pub struct Flag {
 macro_rules! flags {
     ($($group:literal { $($name:literal $kind:ident $used:ident $default:literal $help:literal;)* })*) => {
         /// All flags, as `--help` shows them.
-        pub const FLAGS: &[Flag] = &[$($(Flag {
+        pub const FLAGS: &[EtcdFlag] = &[$($(EtcdFlag {
             name: $name,
             kind: $kind,
             used: $used,
@@ -205,12 +205,12 @@ flags! {
 }
 
 /// Looks up a flag by name. etcd's `experimental-` prefix is ignored.
-pub fn find(name: &str) -> Option<&'static Flag> {
+pub fn find(name: &str) -> Option<&'static EtcdFlag> {
     let plain = name.strip_prefix("experimental-").unwrap_or(name);
     FLAGS.iter().find(|flag| flag.name == plain)
 }
 
-impl Flag {
+impl EtcdFlag {
     /// Returns the flag's environment variable: `ETCD_` followed by the name in upper case.
     pub fn variable(&self) -> String {
         format!("ETCD_{}", self.name.to_ascii_uppercase().replace('-', "_"))

@@ -13,7 +13,7 @@ pub(crate) fn member(peer_urls: &[String], cluster_token: &str) -> MemberId {
         hash.update(url);
     }
     hash.update(cluster_token);
-    number(hash)
+    id_from_hash(hash)
 }
 
 /// Returns the ID of a new cluster.
@@ -24,10 +24,13 @@ pub(crate) fn cluster(members: &[MemberId]) -> ClusterId {
     for id in sorted {
         hash.update(id.to_be_bytes());
     }
-    number(hash)
+    id_from_hash(hash)
 }
 
 /// Returns the first eight bytes of the hash as a big-endian integer.
-fn number(hash: Sha1) -> u64 {
-    hash.finalize().iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte))
+fn id_from_hash(hash: Sha1) -> u64 {
+    hash.finalize()
+        .iter()
+        .take(8)
+        .fold(0, |id_from_hash, byte| id_from_hash << 8 | u64::from(*byte))
 }

@@ -29,7 +29,7 @@ pub fn set_up(config: &LogConfig) -> Result<(), Failure> {
     let filter = EnvFilter::new(format!("warn,openraft=error,k3sup_rs={level}"));
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .event_format(Lines { json: config.json })
+        .event_format(ZapFormatter { json: config.json })
         .with_writer(writer(&config.outputs)?);
     builder.try_init().map_err(|error| Failure::new(ExitCode::Error, error.to_string()))
 }
@@ -57,11 +57,11 @@ fn one_writer(output: &str) -> Result<BoxMakeWriter, Failure> {
 }
 
 /// Writes an event as one line.
-struct Lines {
+struct ZapFormatter {
     json: bool,
 }
 
-impl<S, N> FormatEvent<S, N> for Lines
+impl<S, N> FormatEvent<S, N> for ZapFormatter
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -72,7 +72,7 @@ where
         mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
-        let mut fields = Fields::default();
+        let mut fields = EventFields::default();
         event.record(&mut fields);
         let level = match *event.metadata().level() {
             Level::ERROR => "error",
@@ -103,12 +103,12 @@ where
 
 /// An event's message and its other fields.
 #[derive(Default)]
-struct Fields {
+struct EventFields {
     message: String,
     others: Map<String, Json>,
 }
 
-impl Fields {
+impl EventFields {
     fn put(&mut self, field: &Field, value: Json) {
         if field.name() == "message" {
             self.message = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
@@ -118,7 +118,7 @@ impl Fields {
     }
 }
 
-impl Visit for Fields {
+impl Visit for EventFields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         self.put(field, format!("{value:?}").into());
     }

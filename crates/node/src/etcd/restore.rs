@@ -11,14 +11,14 @@ use k3sup_rs_store::store::state::State;
 use k3sup_rs_store::store::types::{Command, Revision};
 
 use super::config::Config;
-use super::data::{DataDir, PART};
-use super::server::begin;
+use super::data::{DataDir, STAGING_DIR};
+use super::server::new_cluster_identity;
 use crate::node::database::HashCheck;
 use crate::node::snapshots::load::load;
 
 /// The options of a restore.
 #[derive(Clone, Debug)]
-pub struct Restore {
+pub struct EtcdRestoreOptions {
     /// The snapshot, from etcd, K3s or k3sup-rs.
     pub snapshot: PathBuf,
     /// Whether to verify the snapshot's trailing hash.
@@ -31,7 +31,7 @@ pub struct Restore {
     pub compact: bool,
 }
 
-impl Restore {
+impl EtcdRestoreOptions {
     /// Creates the data directory of the member that `config` describes, and returns the revision.
     /// All members in `config` must be restored from the same snapshot; they form a new cluster
     /// when started. Blocks on disk I/O.
@@ -42,13 +42,13 @@ impl Restore {
         check_empty(&config.data_dir)?;
         let loaded = load(&self.snapshot, self.check)?;
         loaded.state.bump_revision(self.bump);
-        let identity = begin(config);
-        let mut changes = foreign(&loaded.state);
+        let identity = new_cluster_identity(config);
+        let mut changes = delete_system_records(&loaded.state);
         if self.compact {
             changes.push(Command::Compact { revision: loaded.state.revision() });
         }
         let data = DataDir::new(&config.data_dir);
-        let part = config.data_dir.join(PART);
+        let part = config.data_dir.join(STAGING_DIR);
         let write = || {
             files::private_directory(&config.data_dir)?;
             let members = &identity.initial;
@@ -67,14 +67,14 @@ impl Restore {
 /// removed.
 fn check_empty(dir: &Path) -> Result<(), Failure> {
     let is_part = |entry: std::io::Result<std::fs::DirEntry>| {
-        entry.is_ok_and(|entry| entry.file_name() == PART)
+        entry.is_ok_and(|entry| entry.file_name() == STAGING_DIR)
     };
     let is_empty = match std::fs::read_dir(dir) {
         Ok(mut entries) => entries.all(is_part),
         Err(error) => error.kind() == std::io::ErrorKind::NotFound,
     };
     if is_empty {
-        return remove_dir_all(&dir.join(PART))
+        return remove_dir_all(&dir.join(STAGING_DIR))
             .map_err(|error| Failure::new(ExitCode::Error, format!("{}: {error}", dir.display())));
     }
     let message = format!("data-dir \"{}\" not empty or could not be read", dir.display());
@@ -83,7 +83,7 @@ fn check_empty(dir: &Path) -> Result<(), Failure> {
 
 /// Returns the commands that delete the system records of a server cluster, which do not apply to a
 /// stand-alone member.
-fn foreign(state: &State) -> Vec<Command> {
+fn delete_system_records(state: &State) -> Vec<Command> {
     let records = state.system_prefix("").into_iter();
     records.map(|(key, _)| Command::SystemPut { key, value: None, expect: None }).collect()
 }

@@ -10,11 +10,13 @@ use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_core::fs::remove_dir_all;
 use k3sup_rs_core::pki::files;
 use k3sup_rs_store::raft::api::Consensus;
-use k3sup_rs_store::raft::reset::Source;
-use k3sup_rs_store::raft::{About, PeerTls, RaftNode, RaftOptions, Timing, reset, who_is_there};
+use k3sup_rs_store::raft::reset::ResetSource;
+use k3sup_rs_store::raft::{
+    ClusterInfo, PeerTls, RaftNode, RaftOptions, Timing, fetch_cluster_info, reset,
+};
 use k3sup_rs_store::rpc;
 use k3sup_rs_store::rpc::metrics::Metrics;
-use k3sup_rs_store::rpc::{Entrance, Offer, Tokens, member};
+use k3sup_rs_store::rpc::{ApiScope, ClientListener, TokenProvider, member};
 use k3sup_rs_store::store::state::State;
 use k3sup_rs_store::store::types::{ClusterId, MemberId, MemberRecord};
 use rand::seq::IndexedRandom as _;
@@ -24,9 +26,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::config::Config;
-use super::data::{DataDir, Identity, PART};
-use super::security::Armed;
-use super::urls::Url;
+use super::data::{DataDir, EtcdMemberIdentity, STAGING_DIR};
+use super::security::LoadedTls;
+use super::urls::MemberUrl;
 use super::{compactor, ids};
 use crate::node::disk::{self, StoreDisk};
 use crate::node::host::check_ports;
@@ -42,7 +44,7 @@ const JOIN_ROUNDS: u32 = 30;
 pub struct Server {
     config: Config,
     data: DataDir,
-    identity: Identity,
+    identity: EtcdMemberIdentity,
     state: Arc<State>,
     consensus: Arc<dyn Consensus>,
     stop: CancellationToken,
@@ -57,39 +59,52 @@ impl Server {
     /// Fails if the member cannot start. Messages match etcd's where it has an equivalent.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Self, Failure>> {
         // Boxed so that the future is compiled in this crate rather than in the caller's.
-        Box::pin(Self::begin(config))
+        Box::pin(Self::start_inner(config))
     }
 
-    async fn begin(config: Config) -> Result<Self, Failure> {
+    async fn start_inner(config: Config) -> Result<Self, Failure> {
         let tokens = config.auth_token.open()?;
         let data = DataDir::new(&config.data_dir);
-        files::private_directory(&config.data_dir).map_err(|error| broken(&error))?;
+        files::private_directory(&config.data_dir).map_err(|error| startup_failure(&error))?;
         let addresses = [&config.listen_peers, &config.listen_clients, &config.listen_metrics];
-        let addresses: Result<Vec<_>, _> = addresses.into_iter().flatten().map(Url::bind).collect();
-        check_ports(&addresses.map_err(bad)?)?;
-        let clients =
-            Armed::open(&config.client_security, &config.listen_clients, &data.made("client"))?;
-        let peers = Armed::open(&config.peer_security, &config.listen_peers, &data.made("peer"))?;
+        let addresses: Result<Vec<_>, _> =
+            addresses.into_iter().flatten().map(MemberUrl::bind).collect();
+        check_ports(&addresses.map_err(bad_input)?)?;
+        let clients = LoadedTls::open(
+            &config.client_security,
+            &config.listen_clients,
+            &data.generated_certs_dir("client"),
+        )?;
+        let peers = LoadedTls::open(
+            &config.peer_security,
+            &config.listen_peers,
+            &data.generated_certs_dir("peer"),
+        )?;
         let peering = match &peers {
-            Some(peers) if config.peers_speak_tls() => Some(peers.peering()?),
+            Some(peers) if config.peers_speak_tls() => Some(peers.peer_tls()?),
             _ => None,
         };
-        let client_tls = clients.as_ref().map(Armed::server).transpose()?;
+        let client_tls = clients.as_ref().map(LoadedTls::server).transpose()?;
 
-        let identity = find_self(&config, &data, peering.as_ref()).await?;
+        let identity = resolve_identity(&config, &data, peering.as_ref()).await?;
         if config.force_new_cluster {
-            force_new_cluster(&config, &data, &identity).map_err(|error| broken(&error))?;
+            force_new_cluster(&config, &data, &identity)
+                .map_err(|error| startup_failure(&error))?;
         }
         let state = Arc::new(State::new());
-        let metrics = Arc::new(Metrics::new().map_err(|error| broken(&error))?);
+        let metrics = Arc::new(Metrics::new().map_err(|error| startup_failure(&error))?);
         let options = options(&config, &data, &identity, peering)?;
         let observers = disk::observers(&metrics, options.member.id);
-        let options =
-            RaftOptions { observers: observers.map_err(|error| broken(&error))?, ..options };
+        let options = RaftOptions {
+            observers: observers.map_err(|error| startup_failure(&error))?,
+            ..options
+        };
         let raft = RaftNode::start(options, Arc::clone(&state)).await;
-        let raft = Arc::new(raft.map_err(|error| broken(&error))?);
+        let raft = Arc::new(raft.map_err(|error| startup_failure(&error))?);
         if !identity.initial.is_empty() {
-            raft.initialize_with(&identity.initial).await.map_err(|error| broken(&error))?;
+            raft.initialize_with(&identity.initial)
+                .await
+                .map_err(|error| startup_failure(&error))?;
         }
         let disk = Arc::new(StoreDisk {
             dir: data.member(),
@@ -107,13 +122,13 @@ impl Server {
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
         };
-        server.open(client_tls, disk, metrics, tokens).await?;
-        for armed in [clients, peers].into_iter().flatten() {
-            server.keep(armed.watch());
+        server.serve_clients(client_tls, disk, metrics, tokens).await?;
+        for loaded_tls in [clients, peers].into_iter().flatten() {
+            server.spawn_until_stopped(loaded_tls.watch());
         }
         if let Some(retention) = server.config.retention {
             let (state, consensus) = (server.state.clone(), server.consensus.clone());
-            server.keep(compactor::keep(retention, state, consensus));
+            server.spawn_until_stopped(compactor::run_auto_compaction(retention, state, consensus));
         }
         Ok(server)
     }
@@ -128,10 +143,10 @@ impl Server {
             let status = self.consensus.status().borrow().clone();
             // A pending voter serves nothing yet. A permanent learner serves the requests that
             // learners support.
-            let has_place = !status.voters_to_be.contains(&status.id);
+            let is_settled = !status.voters_to_be.contains(&status.id);
             let own = self.state.member(self.identity.member);
             let is_published = own.is_some_and(|own| own.client_urls == self.config.client_urls);
-            if status.leader.is_some() && has_place && is_published {
+            if status.leader.is_some() && is_settled && is_published {
                 break;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -176,8 +191,8 @@ impl Server {
     fn check_alive(&self) -> Result<(), Failure> {
         let status = self.consensus.status().borrow().clone();
         if status.removed {
-            let identity = Identity { removed: true, ..self.identity.clone() };
-            self.data.write(&identity).map_err(|error| broken(&error))?;
+            let identity = EtcdMemberIdentity { removed: true, ..self.identity.clone() };
+            self.data.write(&identity).map_err(|error| startup_failure(&error))?;
             return Err(removed());
         }
         match status.failed {
@@ -186,7 +201,7 @@ impl Server {
         }
     }
 
-    fn keep(&self, work: impl Future<Output = ()> + Send + 'static) {
+    fn spawn_until_stopped(&self, work: impl Future<Output = ()> + Send + 'static) {
         let stop = self.stop.clone();
         self.tasks.spawn(async move {
             stop.run_until_cancelled(work).await;
@@ -194,12 +209,12 @@ impl Server {
     }
 
     /// Starts serving the client API.
-    async fn open(
+    async fn serve_clients(
         &self,
         tls: Option<Arc<ServerConfig>>,
         disk: Arc<StoreDisk>,
         metrics: Arc<Metrics>,
-        tokens: Tokens,
+        tokens: TokenProvider,
     ) -> Result<(), Failure> {
         let member = member::Member::new(
             Arc::clone(&self.consensus),
@@ -218,48 +233,48 @@ impl Server {
             .with_access(self.config.access.clone())
             .with_login(self.config.login)
             .with_tokens(tokens);
-        let mut entrances = Vec::new();
+        let mut listeners = Vec::new();
         for (urls, offer) in [
-            (&self.config.listen_clients, Offer::Everything),
-            (&self.config.listen_metrics, Offer::Observation),
+            (&self.config.listen_clients, ApiScope::Everything),
+            (&self.config.listen_metrics, ApiScope::Observation),
         ] {
             for url in urls {
-                let address = url.bind().map_err(bad)?;
+                let address = url.bind().map_err(bad_input)?;
                 let listener = TcpListener::bind(address).await.map_err(|error| {
                     Failure::new(ExitCode::Error, format!("cannot listen on {address}: {error}"))
                 })?;
                 let tls = if url.tls { tls.clone() } else { None };
-                entrances.push(Entrance { listener, tls, offer });
+                listeners.push(ClientListener { listener, tls, offer });
             }
         }
-        self.tasks.spawn(rpc::serve(entrances, member, self.stop.clone()));
+        self.tasks.spawn(rpc::serve(listeners, member, self.stop.clone()));
         Ok(())
     }
 }
 
 /// Determines the member's identity from its data, or else from its configuration and its peers.
-async fn find_self(
+async fn resolve_identity(
     config: &Config,
     data: &DataDir,
     tls: Option<&PeerTls>,
-) -> Result<Identity, Failure> {
+) -> Result<EtcdMemberIdentity, Failure> {
     if let Some(identity) = data.read()? {
         return if identity.removed { Err(removed()) } else { Ok(identity) };
     }
     let identity = if config.joins {
         join(config, tls).await?
     } else {
-        let identity = begin(config);
+        let identity = new_cluster_identity(config);
         check_not_bootstrapped(config, identity.member, tls).await?;
         identity
     };
-    data.write(&identity).map_err(|error| broken(&error))?;
+    data.write(&identity).map_err(|error| startup_failure(&error))?;
     Ok(identity)
 }
 
 /// Returns the identity of a member of a new cluster. The IDs are derived from the configuration,
 /// which is the same on all members.
-pub(super) fn begin(config: &Config) -> Identity {
+pub(super) fn new_cluster_identity(config: &Config) -> EtcdMemberIdentity {
     let record = |(name, urls): (&String, &Vec<String>)| MemberRecord {
         id: ids::member(urls, &config.cluster_token),
         name: name.clone(),
@@ -269,7 +284,7 @@ pub(super) fn begin(config: &Config) -> Identity {
     let initial: Vec<MemberRecord> = config.initial.iter().map(record).collect();
     let members: Vec<MemberId> = initial.iter().map(|member| member.id).collect();
     let member = ids::member(&config.peer_urls, &config.cluster_token);
-    Identity::new(ids::cluster(&members), member, initial)
+    EtcdMemberIdentity::new(ids::cluster(&members), member, initial)
 }
 
 /// Prevents a member that lost its data from bootstrapping its cluster a second time.
@@ -278,8 +293,8 @@ async fn check_not_bootstrapped(
     member: MemberId,
     tls: Option<&PeerTls>,
 ) -> Result<(), Failure> {
-    for about in ask(&others(config), tls).await {
-        let own = about.members.iter().find(|known| known.id == member);
+    for info in query_peers(&other_peer_urls(config), tls).await {
+        let own = info.members.iter().find(|known| known.id == member);
         if own.is_some_and(|own| !own.client_urls.is_empty()) {
             return Err(Failure::new(
                 ExitCode::Refused,
@@ -296,19 +311,19 @@ async fn check_not_bootstrapped(
 
 /// Returns the identity of a member that was added to a cluster, by looking up its URLs at its
 /// peers.
-async fn join(config: &Config, tls: Option<&PeerTls>) -> Result<Identity, Failure> {
-    let others = others(config);
+async fn join(config: &Config, tls: Option<&PeerTls>) -> Result<EtcdMemberIdentity, Failure> {
+    let others = other_peer_urls(config);
     if others.is_empty() {
-        return Err(bad("--initial-cluster lists no other member to join".to_owned()));
+        return Err(bad_input("--initial-cluster lists no other member to join".to_owned()));
     }
     for _ in 0..JOIN_ROUNDS {
-        let answers = ask(&others, tls).await;
-        let Some(about) = answers.choose(&mut rand::rng()) else {
+        let responses = query_peers(&others, tls).await;
+        let Some(info) = responses.choose(&mut rand::rng()) else {
             tracing::warn!("no peer responds yet");
             tokio::time::sleep(Duration::from_secs(1)).await;
             continue;
         };
-        return fit(config, about);
+        return match_identity(config, info);
     }
     let urls: Vec<&str> = others.iter().map(|url| url.text.as_str()).collect();
     Err(Failure::new(
@@ -318,13 +333,13 @@ async fn join(config: &Config, tls: Option<&PeerTls>) -> Result<Identity, Failur
 }
 
 /// Finds this member in the member list that a peer reported.
-fn fit(config: &Config, about: &About) -> Result<Identity, Failure> {
+fn match_identity(config: &Config, info: &ClusterInfo) -> Result<EtcdMemberIdentity, Failure> {
     let refuse =
         |why: String| Failure::new(ExitCode::Refused, format!("error validating peerURLs: {why}"));
-    if about.members.len() != config.initial.len() {
+    if info.members.len() != config.initial.len() {
         return Err(refuse(format!(
             "member count is unequal: the cluster has {}, --initial-cluster {}",
-            about.members.len(),
+            info.members.len(),
             config.initial.len()
         ))
         .hint("etcdctl member add prints the ETCD_INITIAL_CLUSTER to give"));
@@ -335,7 +350,7 @@ fn fit(config: &Config, about: &About) -> Result<Identity, Failure> {
         urls
     };
     let find = |urls: &Vec<String>| {
-        about.members.iter().find(|member| sorted(&member.peer_urls) == sorted(urls))
+        info.members.iter().find(|member| sorted(&member.peer_urls) == sorted(urls))
     };
     if let Some((name, urls)) = config.initial.iter().find(|(_, urls)| find(urls).is_none()) {
         return Err(refuse(format!(
@@ -350,36 +365,36 @@ fn fit(config: &Config, about: &About) -> Result<Identity, Failure> {
             format!("member {:x} has already been bootstrapped", own.id),
         ));
     }
-    Ok(Identity::new(about.cluster, own.id, Vec::new()))
+    Ok(EtcdMemberIdentity::new(info.cluster, own.id, Vec::new()))
 }
 
 /// Returns the peer URLs of the other members.
-fn others(config: &Config) -> Vec<Url> {
+fn other_peer_urls(config: &Config) -> Vec<MemberUrl> {
     let urls = config.initial.iter().filter(|(name, _)| **name != config.name);
-    urls.flat_map(|(_, urls)| urls).filter_map(|url| Url::parse(url).ok()).collect()
+    urls.flat_map(|(_, urls)| urls).filter_map(|url| MemberUrl::parse(url).ok()).collect()
 }
 
 /// Fetches the cluster information from each peer that responds.
-async fn ask(peers: &[Url], tls: Option<&PeerTls>) -> Vec<About> {
-    let asked =
-        peers.iter().map(|url| async move { who_is_there(&url.authority(), tls).await.ok() });
-    futures::future::join_all(asked).await.into_iter().flatten().collect()
+async fn query_peers(peers: &[MemberUrl], tls: Option<&PeerTls>) -> Vec<ClusterInfo> {
+    let requests =
+        peers.iter().map(|url| async move { fetch_cluster_info(&url.authority(), tls).await.ok() });
+    futures::future::join_all(requests).await.into_iter().flatten().collect()
 }
 
 fn options(
     config: &Config,
     data: &DataDir,
-    identity: &Identity,
+    identity: &EtcdMemberIdentity,
     tls: Option<PeerTls>,
 ) -> Result<RaftOptions, Failure> {
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    let listen: Result<Vec<_>, _> = config.listen_peers.iter().map(Url::bind).collect();
+    let listen: Result<Vec<_>, _> = config.listen_peers.iter().map(MemberUrl::bind).collect();
     Ok(RaftOptions {
         cluster: identity.cluster,
         supersedes: Vec::new(),
         member: record(config, identity.member),
         dir: data.member(),
-        listen: listen.map_err(bad)?,
+        listen: listen.map_err(bad_input)?,
         tls,
         timing: Timing {
             heartbeat_ms: millis(config.etcd.heartbeat_interval),
@@ -401,19 +416,23 @@ fn record(config: &Config, id: MemberId) -> MemberRecord {
 
 /// Makes this member the only one, preserving its state. The previous data directory is kept as a
 /// backup.
-fn force_new_cluster(config: &Config, data: &DataDir, identity: &Identity) -> io::Result<()> {
+fn force_new_cluster(
+    config: &Config,
+    data: &DataDir,
+    identity: &EtcdMemberIdentity,
+) -> io::Result<()> {
     let cluster: ClusterId = identity.cluster;
-    let loaded = reset::load(Source::Data(&data.member(), cluster))?;
-    let made = config.data_dir.join(PART);
-    remove_dir_all(&made)?;
+    let loaded = reset::load(ResetSource::Data(&data.member(), cluster))?;
+    let staging = config.data_dir.join(STAGING_DIR);
+    remove_dir_all(&staging)?;
     let own = [record(config, identity.member)];
-    reset::write(&loaded, &made, cluster, &own, identity.member, Vec::new())?;
+    reset::write(&loaded, &staging, cluster, &own, identity.member, Vec::new())?;
     let text = std::fs::read(data.member().join("identity.json"))?;
-    files::write_private(&made.join("identity.json"), &text)?;
-    let aside = config.data_dir.join(format!("member.before-{}", unix_now()));
-    std::fs::rename(data.member(), &aside)?;
-    std::fs::rename(&made, data.member())?;
-    tracing::warn!(kept = %aside.display(), "forced a new cluster with only this member");
+    files::write_private(&staging.join("identity.json"), &text)?;
+    let backup = config.data_dir.join(format!("member.before-{}", unix_now()));
+    std::fs::rename(data.member(), &backup)?;
+    std::fs::rename(&staging, data.member())?;
+    tracing::warn!(kept = %backup.display(), "forced a new cluster with only this member");
     Ok(())
 }
 
@@ -423,11 +442,11 @@ fn removed() -> Failure {
     )
 }
 
-fn bad(why: String) -> Failure {
+fn bad_input(why: String) -> Failure {
     Failure::new(ExitCode::BadInput, why)
 }
 
 /// Converts a startup error and its causes into a `Failure`.
-fn broken(error: &dyn std::error::Error) -> Failure {
+fn startup_failure(error: &dyn std::error::Error) -> Failure {
     Failure::new(ExitCode::Error, chain(error))
 }

@@ -9,11 +9,11 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml;
 use k3sup_rs_core::yaml::{Node, Value};
 
-use super::flags::{FLAGS, Flag, Kind, Use, find};
+use super::flags::{EtcdFlag, EtcdFlagKind, EtcdFlagSupport, FLAGS, find};
 
 /// The source of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum FlagOrigin {
     /// The command line.
     Line,
     /// This environment variable.
@@ -24,22 +24,22 @@ pub enum Origin {
 
 /// A value and its source.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Given {
+pub struct SourcedFlagValue {
     /// The value.
     pub text: String,
     /// The source of the value.
-    pub origin: Origin,
+    pub origin: FlagOrigin,
 }
 
 /// The values that were set, by flag.
 #[derive(Clone, Debug, Default)]
-pub struct Values {
-    given: BTreeMap<&'static str, Given>,
+pub struct FlagValues {
+    given: BTreeMap<&'static str, SourcedFlagValue>,
     /// Warnings for the user who started the member.
     pub warnings: Vec<String>,
 }
 
-impl Values {
+impl FlagValues {
     /// Returns the value of a flag, or etcd's default if it is unset.
     pub fn text(&self, name: &str) -> &str {
         let default = || find(name).map_or("", |flag| flag.default);
@@ -53,12 +53,12 @@ impl Values {
 
     /// Creates an error about a flag's value, including its source.
     pub fn bad(&self, name: &str, why: impl fmt::Display) -> Failure {
-        let place = match self.given.get(name).map(|given| &given.origin) {
-            Some(Origin::Variable(variable)) => format!("{variable}: "),
-            Some(Origin::File(place)) => format!("{place}: "),
+        let location = match self.given.get(name).map(|given| &given.origin) {
+            Some(FlagOrigin::Variable(variable)) => format!("{variable}: "),
+            Some(FlagOrigin::File(location)) => format!("{location}: "),
             _ => String::new(),
         };
-        Failure::new(ExitCode::BadInput, format!("{place}--{name}: {why}"))
+        Failure::new(ExitCode::BadInput, format!("{location}--{name}: {why}"))
     }
 
     /// Returns a boolean flag.
@@ -90,22 +90,22 @@ impl Values {
         Some(self.text(name)).filter(|text| !text.is_empty()).map(PathBuf::from)
     }
 
-    fn put(&mut self, flag: &'static Flag, text: String, origin: Origin) {
-        self.given.insert(flag.name, Given { text, origin });
+    fn put(&mut self, flag: &'static EtcdFlag, text: String, origin: FlagOrigin) {
+        self.given.insert(flag.name, SourcedFlagValue { text, origin });
     }
 
     /// Rejects unsupported flags, and warns about those that have no effect.
-    fn judge(mut self) -> Result<Self, Failure> {
+    fn check_support(mut self) -> Result<Self, Failure> {
         for (name, given) in &self.given {
             let Some(flag) = find(name) else { continue };
             let is_default = given.text == flag.default
                 || boolean(&given.text).is_some_and(|given| boolean(flag.default) == Some(given));
             match flag.used {
-                Use::Refused if !is_default && !given.text.is_empty() => {
+                EtcdFlagSupport::Refused if !is_default && !given.text.is_empty() => {
                     let why = format!("`{}` is not supported. {}", given.text, flag.help);
                     return Err(self.bad(name, why));
                 }
-                Use::Idle if !is_default => {
+                EtcdFlagSupport::Idle if !is_default => {
                     self.warnings.push(format!("--{name} has no effect: {}", flag.help));
                 }
                 _ => {}
@@ -132,7 +132,7 @@ fn boolean(text: &str) -> Option<bool> {
 pub fn gather(
     arguments: &[String],
     variables: impl Iterator<Item = (String, String)>,
-) -> Result<Values, Failure> {
+) -> Result<FlagValues, Failure> {
     let line = command_line(arguments)?;
     let variables: BTreeMap<String, String> =
         variables.filter(|(name, _)| name.starts_with("ETCD_")).collect();
@@ -140,9 +140,9 @@ pub fn gather(
         variables.get("ETCD_CONFIG_FILE").filter(|path| !path.is_empty()).map(PathBuf::from)
     });
     if let Some(file) = file {
-        return from_file(&file)?.judge();
+        return from_file(&file)?.check_support();
     }
-    let mut values = Values::default();
+    let mut values = FlagValues::default();
     for (variable, text) in variables {
         let flag = FLAGS.iter().find(|flag| flag.variable() == variable);
         let earlier = || {
@@ -150,18 +150,18 @@ pub fn gather(
             FLAGS.iter().find(move |flag| flag.variable() == plain)
         };
         match flag.or_else(earlier) {
-            Some(flag) => values.put(flag, text, Origin::Variable(variable)),
+            Some(flag) => values.put(flag, text, FlagOrigin::Variable(variable)),
             None => values.warnings.push(format!("unrecognized environment variable {variable}")),
         }
     }
     values.given.extend(line.given);
     values.warnings.extend(line.warnings);
-    values.judge()
+    values.check_support()
 }
 
 /// Parses flags as Go does: with one dash or two, as `--flag value` or `--flag=value`.
-fn command_line(arguments: &[String]) -> Result<Values, Failure> {
-    let mut values = Values::default();
+fn command_line(arguments: &[String]) -> Result<FlagValues, Failure> {
+    let mut values = FlagValues::default();
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         let bare = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-'));
@@ -187,12 +187,14 @@ fn command_line(arguments: &[String]) -> Result<Values, Failure> {
         };
         let text = match (value, flag.kind) {
             (Some(value), _) => value,
-            (None, Kind::Bool) => "true".to_owned(),
-            (None, Kind::Text | Kind::List) => rest.next().cloned().ok_or_else(|| {
-                Failure::new(ExitCode::BadInput, format!("flag needs an argument: -{name}"))
-            })?,
+            (None, EtcdFlagKind::Bool) => "true".to_owned(),
+            (None, EtcdFlagKind::Text | EtcdFlagKind::List) => {
+                rest.next().cloned().ok_or_else(|| {
+                    Failure::new(ExitCode::BadInput, format!("flag needs an argument: -{name}"))
+                })?
+            }
         };
-        values.put(flag, text, Origin::Line);
+        values.put(flag, text, FlagOrigin::Line);
     }
     Ok(values)
 }
@@ -218,16 +220,16 @@ const DURATIONS: [&str; 4] = [
     "watch-progress-notify-interval",
 ];
 
-fn from_file(path: &Path) -> Result<Values, Failure> {
+fn from_file(path: &Path) -> Result<FlagValues, Failure> {
     let bad = |message: String| Failure::new(ExitCode::BadInput, message);
     let bytes = std::fs::read(path).map_err(|error| bad(format!("{}: {error}", path.display())))?;
     let document = yaml::parse_bytes(&path.display().to_string(), &bytes)
         .map_err(|findings| bad(yaml::report(&findings)))?;
-    let found = |finding: yaml::Finding| bad(yaml::report(&[finding]));
-    let mut values = Values::default();
-    for entry in document.root().expect_map("the configuration").map_err(found)? {
+    let to_failure = |finding: yaml::SourceDiagnostic| bad(yaml::report(&[finding]));
+    let mut values = FlagValues::default();
+    for entry in document.root().expect_map("the configuration").map_err(to_failure)? {
         if let Some((_, prefix)) = SECTIONS.iter().find(|(section, _)| *section == &*entry.key) {
-            for inner in entry.value.expect_map(&entry.key).map_err(found)? {
+            for inner in entry.value.expect_map(&entry.key).map_err(to_failure)? {
                 let name = match (&*inner.key, *prefix) {
                     // These keys have different names in etcd's file than on its command line.
                     ("client-cert-auth", "peer-") => "peer-client-cert-auth".to_owned(),
@@ -235,16 +237,20 @@ fn from_file(path: &Path) -> Result<Values, Failure> {
                     ("allowed-hostname", "peer-") => "peer-cert-allowed-hostname".to_owned(),
                     (key, prefix) => format!("{prefix}{key}"),
                 };
-                take(&mut values, &name, &inner.value).map_err(found)?;
+                set_from_file(&mut values, &name, &inner.value).map_err(to_failure)?;
             }
             continue;
         }
-        take(&mut values, &entry.key, &entry.value).map_err(found)?;
+        set_from_file(&mut values, &entry.key, &entry.value).map_err(to_failure)?;
     }
     Ok(values)
 }
 
-fn take(values: &mut Values, name: &str, node: &Node) -> Result<(), yaml::Finding> {
+fn set_from_file(
+    values: &mut FlagValues,
+    name: &str,
+    node: &Node,
+) -> Result<(), yaml::SourceDiagnostic> {
     let Some(flag) = find(name) else {
         let near = yaml::did_you_mean(name, FLAGS.iter().map(|flag| flag.name));
         let hint = near.map_or_else(String::new, |near| format!("; did you mean `{near}`?"));
@@ -259,7 +265,7 @@ fn take(values: &mut Values, name: &str, node: &Node) -> Result<(), yaml::Findin
         Value::Int(value) if DURATIONS.contains(&flag.name) => format!("{value}ns"),
         Value::Int(value) => value.to_string(),
         Value::Float(value) => value.to_string(),
-        Value::Seq(items) if flag.kind == Kind::List => {
+        Value::Seq(items) if flag.kind == EtcdFlagKind::List => {
             let texts = items.iter().map(|item| {
                 item.as_str()
                     .ok_or_else(|| item.finding(format!("`{name}` must be a list of strings")))
@@ -272,6 +278,6 @@ fn take(values: &mut Values, name: &str, node: &Node) -> Result<(), yaml::Findin
             );
         }
     };
-    values.put(flag, text, Origin::File(node.mark.to_string()));
+    values.put(flag, text, FlagOrigin::File(node.mark.to_string()));
     Ok(())
 }

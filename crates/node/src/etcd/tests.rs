@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use k3sup_rs_core::error::Failure;
 
-use super::config::{Config, Retention, Versions};
-use super::source::{Values, gather};
+use super::config::{Config, EtcdTlsVersions, Retention};
+use super::source::{FlagValues, gather};
 use super::{flags, ids};
 
-fn values(arguments: &[&str], variables: &[(&str, &str)]) -> Result<Values, Failure> {
+fn values(arguments: &[&str], variables: &[(&str, &str)]) -> Result<FlagValues, Failure> {
     let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
     let variables = variables.iter().map(|(name, text)| (name.to_string(), text.to_string()));
     gather(&arguments, variables)
@@ -20,7 +20,7 @@ fn config(arguments: &[&str]) -> Result<Config, String> {
 }
 
 #[test]
-fn numbers_are_those_of_etcd() {
+fn ids_match_etcd() {
     // The IDs of an etcd started without flags.
     let member = ids::member(&["http://localhost:2380".to_owned()], "etcd-cluster");
     assert_eq!(member, 0x8e9e_05c5_2164_694d);
@@ -28,7 +28,7 @@ fn numbers_are_those_of_etcd() {
 }
 
 #[test]
-fn without_flags_it_is_what_etcd_is() {
+fn defaults_match_etcd() {
     let config = config(&[]).unwrap();
     assert_eq!(config.name, "default");
     assert_eq!(config.data_dir.to_str(), Some("default.etcd"));
@@ -62,7 +62,7 @@ fn one_dash_or_two_with_or_without_an_equals_sign() {
 }
 
 #[test]
-fn what_is_not_known_is_refused_or_warned_about() {
+fn unknown_flags_are_refused_or_warned_about() {
     let refused = |arguments: &[&str]| values(arguments, &[]).unwrap_err().to_string();
     assert_eq!(
         refused(&["--nmae", "x"]),
@@ -94,7 +94,7 @@ fn what_is_not_known_is_refused_or_warned_about() {
 }
 
 #[test]
-fn a_file_stands_alone_and_has_places() {
+fn config_file_replaces_flags_and_errors_have_positions() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("etcd.yaml");
     let text = "name: filed\nlisten-client-urls: http://127.0.0.1:1, http://127.0.0.2:2\n\
@@ -129,7 +129,7 @@ fn a_file_stands_alone_and_has_places() {
 }
 
 #[test]
-fn a_quota_below_zero_is_none() {
+fn negative_quota_is_unlimited() {
     let quota = |text: &str| config(&["--quota-backend-bytes", text]).map(|c| c.etcd.quota_bytes);
     assert_eq!(quota("0"), Ok(k3sup_rs_core::limits::QUOTA_BYTES_DEFAULT));
     assert_eq!(quota("-1"), Ok(u64::MAX));
@@ -214,14 +214,14 @@ fn retention_is_hours_a_duration_or_revisions() {
 #[test]
 fn versions_of_tls_can_be_narrowed() {
     let versions = |arguments: &[&str]| config(arguments).unwrap().client_security.versions;
-    assert_eq!(versions(&[]), Versions::Both);
-    assert_eq!(versions(&["--tls-min-version=TLS1.3"]), Versions::Tls13);
-    assert_eq!(versions(&["--tls-max-version=TLS1.2"]), Versions::Tls12);
+    assert_eq!(versions(&[]), EtcdTlsVersions::Both);
+    assert_eq!(versions(&["--tls-min-version=TLS1.3"]), EtcdTlsVersions::Tls13);
+    assert_eq!(versions(&["--tls-max-version=TLS1.2"]), EtcdTlsVersions::Tls12);
     assert!(config(&["--tls-min-version=TLS1.1"]).is_err());
 }
 
 #[test]
-fn flags_are_there_once() {
+fn flag_names_are_unique() {
     let mut names: Vec<&str> = flags::FLAGS.iter().map(|flag| flag.name).collect();
     names.sort_unstable();
     let count = names.len();
@@ -262,7 +262,7 @@ fn options_of_tokens_are_read_as_etcd_reads_them() {
 }
 
 #[test]
-fn limits_are_set_and_beyond_what_is_served_refused() {
+fn limits_are_applied_and_validated() {
     let given = config(&[
         "--max-txn-ops=500",
         "--max-request-bytes=8388608",

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_store::rpc::Tokens;
+use k3sup_rs_store::rpc::TokenProvider;
 use k3sup_rs_store::rpc::jwt::{Jwt, JwtOptions, Method};
 
 use super::duration;
@@ -53,10 +53,10 @@ impl AuthToken {
     }
 
     /// Creates the token provider, reading any keys.
-    pub(super) fn open(&self) -> Result<Tokens, Failure> {
+    pub(super) fn open(&self) -> Result<TokenProvider, Failure> {
         let (options, unknown) = match self {
-            Self::Simple => return Ok(Tokens::Simple),
-            Self::Nothing => return Ok(Tokens::None),
+            Self::Simple => return Ok(TokenProvider::Simple),
+            Self::Nothing => return Ok(TokenProvider::None),
             Self::Jwt(options, unknown) => (options, unknown),
         };
         if !unknown.is_empty() {
@@ -69,7 +69,7 @@ impl AuthToken {
                 "tokens are only verified: without priv-key, users cannot log in on this member"
             );
         }
-        Ok(Tokens::Signed(Arc::new(jwt)))
+        Ok(TokenProvider::Signed(Arc::new(jwt)))
     }
 }
 

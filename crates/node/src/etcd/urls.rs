@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// A URL of a member.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Url {
+pub struct MemberUrl {
     /// The URL as it was given.
     pub text: String,
     /// Whether the scheme is https.
@@ -16,7 +16,7 @@ pub struct Url {
     pub port: u16,
 }
 
-impl Url {
+impl MemberUrl {
     /// Parses a URL.
     ///
     /// # Errors
@@ -83,6 +83,6 @@ impl Url {
 }
 
 /// Returns the URLs as strings.
-pub(crate) fn texts(urls: &[Url]) -> Vec<String> {
+pub(crate) fn texts(urls: &[MemberUrl]) -> Vec<String> {
     urls.iter().map(|url| url.text.clone()).collect()
 }

@@ -5,26 +5,30 @@
 use k3sup_rs_core::secret::Secret;
 
 use super::config::ServerConfig;
-use super::context::Context;
-use super::join::plain;
-use super::records::Settings;
+use super::context::ServerContext;
+use super::join::token_password;
+use super::records::ClusterSettingsRecord;
 use super::secrets;
 
 /// Publishes this server's configured agent token to the cluster if it changed, then writes the
 /// file.
-pub(super) async fn tell(context: &Context, config: &ServerConfig) -> Result<(), String> {
-    let wanted = config.agent_token.as_ref().map(plain);
+pub(super) async fn sync_agent_token(
+    context: &ServerContext,
+    config: &ServerConfig,
+) -> Result<(), String> {
+    let wanted = config.agent_token.as_ref().map(token_password);
     let last = context.keys.agent_token().map_err(|error| error.to_string())?;
     if last != wanted {
         replace(context, wanted.as_ref()).await?;
     }
-    context.keys.keep_agent_token(wanted.as_ref()).map_err(|error| error.to_string())
+    context.keys.store_agent_token(wanted.as_ref()).map_err(|error| error.to_string())
 }
 
-async fn replace(context: &Context, wanted: Option<&Secret>) -> Result<(), String> {
+async fn replace(context: &ServerContext, wanted: Option<&Secret>) -> Result<(), String> {
     context.consensus.read_barrier().await.map_err(|error| error.to_string())?;
-    let seen = context.records.settings().ok_or("the cluster has not written its settings yet")?;
-    let same = match (&seen.agent_secret, wanted) {
+    let current =
+        context.records.settings().ok_or("the cluster has not written its settings yet")?;
+    let same = match (&current.agent_secret, wanted) {
         (Some(hash), Some(secret)) => secrets::matches(hash, secret),
         (None, None) => true,
         _ => false,
@@ -33,8 +37,8 @@ async fn replace(context: &Context, wanted: Option<&Secret>) -> Result<(), Strin
         return Ok(());
     }
     let agent_secret = wanted.map(secrets::hash).transpose().map_err(|error| error.to_string())?;
-    let settings = Settings { agent_secret, ..seen.clone() };
-    let replaced = context.records.replace_settings(&settings, &seen).await;
+    let settings = ClusterSettingsRecord { agent_secret, ..current.clone() };
+    let replaced = context.records.replace_settings(&settings, &current).await;
     replaced.map_err(|error| error.to_string())?;
     tracing::warn!("the agent token was replaced");
     Ok(())

@@ -3,13 +3,13 @@
 use k3sup_rs_core::pki::{Token, TokenError};
 
 use super::config::ServerConfig;
-use super::identity::{Identity, Phase};
+use super::identity::{MemberPhase, NodeMemberIdentity};
 
 /// The way in which a server starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Start {
+pub enum ServerStartMode {
     /// Resume as the member recorded in the data directory.
-    Resume(Identity),
+    Resume(NodeMemberIdentity),
     /// Create a new cluster.
     Bootstrap {
         /// Whether neither `cluster-init` nor `server` was set. The resulting single-node cluster
@@ -55,10 +55,10 @@ pub enum StartRefusal {
 /// Decides how to start. As in K3s, existing data overrides `cluster-init`, `server` and `token`,
 /// except when rejoining after a removal.
 pub fn decide(
-    identity: Option<Identity>,
+    identity: Option<NodeMemberIdentity>,
     removed: bool,
     config: &ServerConfig,
-) -> Result<Start, StartRefusal> {
+) -> Result<ServerStartMode, StartRefusal> {
     let joins = config.node.server.is_some();
     let token = || {
         let text = config.node.token.as_ref().ok_or(StartRefusal::NoToken)?;
@@ -67,32 +67,32 @@ pub fn decide(
         if token.ca_hash.is_none() { Err(TokenError::NoHash.into()) } else { Ok(token) }
     };
     match identity {
-        Some(identity) if !removed => Ok(Start::Resume(identity)),
-        Some(_) if joins => token().map(Start::Rejoin),
+        Some(identity) if !removed => Ok(ServerStartMode::Resume(identity)),
+        Some(_) if joins => token().map(ServerStartMode::Rejoin),
         Some(_) => Err(StartRefusal::Tombstone),
         None if joins && config.cluster_init => Err(StartRefusal::Both),
-        None if joins => token().map(Start::Join),
+        None if joins => token().map(ServerStartMode::Join),
         None => {
             if let Some(text) = &config.node.token
                 && Token::parse(text.expose())?.ca_hash.is_some()
             {
                 return Err(StartRefusal::Pinned);
             }
-            Ok(Start::Bootstrap { implicit: !config.cluster_init })
+            Ok(ServerStartMode::Bootstrap { implicit: !config.cluster_init })
         }
     }
 }
 
 /// Returns whether the member still has to initialize its new cluster.
-pub fn initializes(identity: &Identity) -> bool {
-    identity.phase == Phase::Bootstrapping
+pub fn initializes(identity: &NodeMemberIdentity) -> bool {
+    identity.phase == MemberPhase::Bootstrapping
 }
 
 #[cfg(test)]
 mod tests {
     use std::path::Path;
 
-    use super::super::config::Values;
+    use super::super::config::ConfigValues;
     use super::*;
 
     type Given<'a> = &'a [(&'static str, &'static str)];
@@ -103,16 +103,16 @@ mod tests {
     fn config(given: &[(&'static str, &str)]) -> ServerConfig {
         let mut values = vec![("node-name", vec!["s1"]), ("node-ip", vec!["127.9.0.1"])];
         values.extend(given.iter().map(|(name, text)| (*name, vec![*text])));
-        let values = Values::from_command_line(values);
+        let values = ConfigValues::from_command_line(values);
         ServerConfig::from_values(&values, Path::new("/x/config.yaml")).unwrap()
     }
 
-    fn identity() -> Identity {
-        Identity {
+    fn identity() -> NodeMemberIdentity {
+        NodeMemberIdentity {
             cluster_id: 1,
             member_id: 2,
             member_name: "s1-00000001".into(),
-            phase: Phase::Member,
+            phase: MemberPhase::Member,
             supersedes: Vec::new(),
             restore_id: None,
         }
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn data_on_disk_decides() {
-        let here = identity();
+        let on_disk = identity();
         for given in [
             &[][..],
             &[("cluster-init", "true")],
@@ -128,8 +128,8 @@ mod tests {
             &[("server", "https://x:1"), ("cluster-init", "true")],
             &[("token", FULL)],
         ] {
-            let start = decide(Some(here.clone()), false, &config(given));
-            assert_eq!(start, Ok(Start::Resume(here.clone())), "{given:?}");
+            let start = decide(Some(on_disk.clone()), false, &config(given));
+            assert_eq!(start, Ok(ServerStartMode::Resume(on_disk.clone())), "{given:?}");
         }
     }
 
@@ -137,14 +137,14 @@ mod tests {
     fn without_data_the_configuration_decides() {
         let server = ("server", "https://x:1");
         let full = Token::parse(FULL).unwrap();
-        let cases: &[(Given<'_>, Result<Start, StartRefusal>)] = &[
-            (&[], Ok(Start::Bootstrap { implicit: true })),
-            (&[("cluster-init", "true")], Ok(Start::Bootstrap { implicit: false })),
-            (&[("token", "short")], Ok(Start::Bootstrap { implicit: true })),
+        let cases: &[(Given<'_>, Result<ServerStartMode, StartRefusal>)] = &[
+            (&[], Ok(ServerStartMode::Bootstrap { implicit: true })),
+            (&[("cluster-init", "true")], Ok(ServerStartMode::Bootstrap { implicit: false })),
+            (&[("token", "short")], Ok(ServerStartMode::Bootstrap { implicit: true })),
             (&[("cluster-init", "true"), ("token", FULL)], Err(StartRefusal::Pinned)),
             (&[server], Err(StartRefusal::NoToken)),
             (&[server, ("token", "short")], Err(TokenError::NoHash.into())),
-            (&[server, ("token", FULL)], Ok(Start::Join(full))),
+            (&[server, ("token", FULL)], Ok(ServerStartMode::Join(full))),
             (&[server, ("cluster-init", "true")], Err(StartRefusal::Both)),
         ];
         for (given, expected) in cases {
@@ -153,12 +153,12 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_member_joins_again_or_says_what_to_do() {
+    fn removed_member_rejoins_or_reports_the_tombstone() {
         let refused = decide(Some(identity()), true, &config(&[])).unwrap_err();
         assert!(refused.to_string().contains("tombstone file has been detected but --server"));
         assert!(refused.to_string().contains("${datadir}/server/db"));
         let given = [("server", "https://x:1"), ("token", FULL)];
         let start = decide(Some(identity()), true, &config(&given));
-        assert_eq!(start, Ok(Start::Rejoin(Token::parse(FULL).unwrap())));
+        assert_eq!(start, Ok(ServerStartMode::Rejoin(Token::parse(FULL).unwrap())));
     }
 }

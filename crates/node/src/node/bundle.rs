@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use k3sup_rs_core::fs::remove_file;
 use k3sup_rs_core::limits::CLIENT_PORT;
 use k3sup_rs_core::pki::token::{AGENT_USER, SERVER_USER};
-use k3sup_rs_core::pki::tree::Leaves;
+use k3sup_rs_core::pki::tree::LeafCertificates;
 use k3sup_rs_core::pki::{Token, files};
 use k3sup_rs_core::secret::Secret;
 use serde_json::json;
@@ -43,15 +43,15 @@ pub fn forget_agent_token(data: &DataDir) -> io::Result<()> {
 pub fn write(
     config: &ServerConfig,
     data: &DataDir,
-    believed: &str,
-    leaves: &Leaves,
+    ca_bundle: &str,
+    leaves: &LeafCertificates,
 ) -> io::Result<()> {
     link(Path::new("token"), &data.path().join("server/node-token"))?;
-    files::write_private(&data.tree().believed_path(), believed.as_bytes())?;
+    files::write_private(&data.tree().ca_bundle_path(), ca_bundle.as_bytes())?;
     files::private_directory(&data.credentials())?;
     files::write_private(
         &data.credentials().join("etcdctl.env"),
-        variables(config, data).as_bytes(),
+        etcdctl_env(config, data).as_bytes(),
     )?;
     if let Some(parent) = config.bundle_path.parent()
         && !parent.exists()
@@ -60,13 +60,13 @@ pub fn write(
     }
     files::write(
         &config.bundle_path,
-        kubeconfig(config, believed, leaves).as_bytes(),
+        kubeconfig(config, ca_bundle, leaves).as_bytes(),
         config.bundle_mode,
     )
 }
 
 /// Returns the content of `etcdctl.env`, which configures etcdctl when sourced.
-fn variables(config: &ServerConfig, data: &DataDir) -> String {
+fn etcdctl_env(config: &ServerConfig, data: &DataDir) -> String {
     let tree = data.tree();
     let (certificate, key) = tree.admin_paths();
     let endpoint = config.listen(CLIENT_PORT).first().map(ToString::to_string).unwrap_or_default();
@@ -77,14 +77,14 @@ fn variables(config: &ServerConfig, data: &DataDir) -> String {
     format!(
         "export ETCDCTL_API=3\nexport ETCDCTL_ENDPOINTS=https://{endpoint}\n\
          export ETCDCTL_CACERT={}\nexport ETCDCTL_CERT={}\nexport ETCDCTL_KEY={}\n",
-        quoted(&tree.believed_path()),
+        quoted(&tree.ca_bundle_path()),
         quoted(&certificate),
         quoted(&key)
     )
 }
 
 /// Returns the kubeconfig as JSON, which is also valid YAML.
-fn kubeconfig(config: &ServerConfig, ca: &str, leaves: &Leaves) -> String {
+fn kubeconfig(config: &ServerConfig, ca: &str, leaves: &LeafCertificates) -> String {
     let data = |pem: &str| STANDARD.encode(pem);
     let endpoints: Vec<String> = vec![config.url(CLIENT_PORT)];
     let document = json!({

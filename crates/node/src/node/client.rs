@@ -9,18 +9,18 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use k3sup_rs_cluster::view::{ClusterView, DiskView};
-use k3sup_rs_core::pki::{KeyPairPem, PkiError, Tree, files, tls};
+use k3sup_rs_core::pki::{KeyPairPem, PkiError, TlsDirectory, files, tls};
 use k3sup_rs_core::secret::Secret;
 
-use super::http::{Answer, Connector, HttpError};
+use super::http::{Connector, HttpError, SupervisorResponse};
 use super::identity::DataDir;
-use super::keys::Standing;
+use super::keys::CaRolloverStatus;
 use super::snapshots::api::SnapshotRequest;
-use super::supervisor::rotation::{CaStep, Stage, TokenRotate};
-use super::wire::Sent;
+use super::supervisor::rotation::{CaRolloverStage, CaStep, TokenRotate};
+use super::wire::WireSecret;
 
 /// The timeout for one request.
-const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The interval at which readiness is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -69,24 +69,24 @@ pub async fn cluster_view(
     data_dir: &Path,
     supervisor: &str,
 ) -> Result<Option<ClusterView>, ClientError> {
-    let Some(door) = Door::open(data_dir, supervisor)? else { return Ok(None) };
-    let answer = match door.ask("GET", "/v1-k3sup/status", &[]).await {
+    let Some(client) = LocalNodeClient::open(data_dir, supervisor)? else { return Ok(None) };
+    let response = match client.request("GET", "/v1-k3sup/status", &[]).await {
         Err(HttpError::Connect(_)) => return Ok(None),
-        other => other.map_err(|source| door.failed(source))?,
+        other => other.map_err(|source| client.http_error(source))?,
     };
-    let answer = door.accepted(answer)?;
-    answer.json().map(Some).map_err(|source| door.failed(source))
+    let response = client.check_status(response)?;
+    response.json().map(Some).map_err(|source| client.http_error(source))
 }
 
 /// Fetches the local server's metrics from its client API at `authority` (`address:port`). Returns
 /// `None` if nothing responds.
 pub async fn metrics(data_dir: &Path, authority: &str) -> Result<Option<String>, ClientError> {
-    let Some(door) = Door::open(data_dir, authority)? else { return Ok(None) };
-    let answer = match door.ask("GET", "/metrics", &[]).await {
+    let Some(client) = LocalNodeClient::open(data_dir, authority)? else { return Ok(None) };
+    let response = match client.request("GET", "/metrics", &[]).await {
         Err(HttpError::Connect(_)) => return Ok(None),
-        other => other.map_err(|source| door.failed(source))?,
+        other => other.map_err(|source| client.http_error(source))?,
     };
-    door.accepted(answer).map(|answer| Some(answer.text()))
+    client.check_status(response).map(|response| Some(response.text()))
 }
 
 /// Waits until the local node is ready. After `timeout`, returns the reason that it is not.
@@ -138,14 +138,14 @@ pub async fn snapshot(
     request: &SnapshotRequest,
     timeout: Duration,
 ) -> Result<serde_json::Value, ClientError> {
-    let Some(door) = Door::open_for(data_dir, supervisor, timeout)? else {
+    let Some(client) = LocalNodeClient::open_with_timeout(data_dir, supervisor, timeout)? else {
         let missing = io::Error::new(io::ErrorKind::NotFound, "no server was ever started there");
         return Err(ClientError::Credentials(missing));
     };
     let body = serde_json::to_vec(request).map_err(io::Error::other)?;
-    let answer = door.ask("POST", "/db/snapshot", &body).await;
-    let answer = door.accepted(answer.map_err(|source| door.failed(source))?)?;
-    answer.json().map_err(|source| door.failed(source))
+    let response = client.request("POST", "/db/snapshot", &body).await;
+    let response = client.check_status(response.map_err(|source| client.http_error(source))?)?;
+    response.json().map_err(|source| client.http_error(source))
 }
 
 /// Reissues all certificates of the local node.
@@ -160,7 +160,7 @@ pub async fn rotate_token(
     supervisor: &str,
     token: &Secret,
 ) -> Result<(), ClientError> {
-    let request = TokenRotate { new_token: Sent(token.clone()) };
+    let request = TokenRotate { new_token: WireSecret(token.clone()) };
     let body = serde_json::to_value(&request).map_err(io::Error::other)?;
     send("PUT", data_dir, supervisor, "/v1-k3sup/token", &body).await.map(drop)
 }
@@ -169,18 +169,18 @@ pub async fn rotate_token(
 pub async fn roll_ca(
     data_dir: &Path,
     supervisor: &str,
-    stage: Stage,
-) -> Result<Standing, ClientError> {
+    stage: CaRolloverStage,
+) -> Result<CaRolloverStatus, ClientError> {
     let body = serde_json::to_value(CaStep { stage }).map_err(io::Error::other)?;
-    let answer = send("POST", data_dir, supervisor, "/v1-k3sup/ca", &body).await?;
+    let response = send("POST", data_dir, supervisor, "/v1-k3sup/ca", &body).await?;
     let failed = |source| ClientError::Http { supervisor: supervisor.to_owned(), source };
-    answer.json().map_err(failed)
+    response.json().map_err(failed)
 }
 
 /// Reads the trusted server CAs. A data directory from an older version has a single CA instead of
 /// a bundle.
-fn believed(tree: &Tree) -> io::Result<Option<String>> {
-    match files::read_private(&tree.believed_path())? {
+fn read_trusted_cas(tree: &TlsDirectory) -> io::Result<Option<String>> {
+    match files::read_private(&tree.ca_bundle_path())? {
         Some(bundle) => Ok(Some(bundle)),
         None => files::read_private(&tree.server_ca_path()),
     }
@@ -201,32 +201,32 @@ async fn send(
     supervisor: &str,
     path: &str,
     body: &serde_json::Value,
-) -> Result<Answer, ClientError> {
-    let Some(door) = Door::open(data_dir, supervisor)? else {
+) -> Result<SupervisorResponse, ClientError> {
+    let Some(client) = LocalNodeClient::open(data_dir, supervisor)? else {
         let missing = io::Error::new(io::ErrorKind::NotFound, "no node was ever started there");
         return Err(ClientError::Credentials(missing));
     };
     let body = zeroize::Zeroizing::new(body.to_string());
-    let answer = door.ask(method, path, body.as_bytes()).await;
-    door.accepted(answer.map_err(|source| door.failed(source))?)
+    let response = client.request(method, path, body.as_bytes()).await;
+    client.check_status(response.map_err(|source| client.http_error(source))?)
 }
 
 /// An authenticated client for the local node.
-struct Door {
+struct LocalNodeClient {
     connector: Connector,
     supervisor: String,
     bearer: Option<Secret>,
 }
 
-impl Door {
+impl LocalNodeClient {
     /// Creates a client. Returns `None` if the data directory has neither server nor agent
     /// credentials.
     fn open(data_dir: &Path, supervisor: &str) -> Result<Option<Self>, ClientError> {
-        Self::open_for(data_dir, supervisor, ASK_TIMEOUT)
+        Self::open_with_timeout(data_dir, supervisor, REQUEST_TIMEOUT)
     }
 
     /// Like `open`, with a custom request timeout.
-    fn open_for(
+    fn open_with_timeout(
         data_dir: &Path,
         supervisor: &str,
         timeout: Duration,
@@ -237,7 +237,7 @@ impl Door {
         let supervisor = supervisor.to_owned();
         if let Some(certificate) = files::read_private(&certificate)?
             && let Some(key) = files::read_private(&key)?
-            && let Some(ca) = believed(&tree)?
+            && let Some(ca) = read_trusted_cas(&tree)?
         {
             let pair = KeyPairPem { certificate, key: Secret::new(key) };
             let connector = Connector::tls(tls::client(&ca, Some(&pair), &[])?, timeout);
@@ -251,23 +251,31 @@ impl Door {
         }))
     }
 
-    async fn ask(&self, method: &str, path: &str, body: &[u8]) -> Result<Answer, HttpError> {
+    async fn request(
+        &self,
+        method: &str,
+        path: &str,
+        body: &[u8],
+    ) -> Result<SupervisorResponse, HttpError> {
         let authorization = self.bearer.as_ref().map(super::http::bearer);
         self.connector.ask(&self.supervisor, method, path, authorization.as_ref(), body).await
     }
 
-    fn accepted(&self, answer: Answer) -> Result<Answer, ClientError> {
-        if answer.status < 300 {
-            return Ok(answer);
+    fn check_status(
+        &self,
+        response: SupervisorResponse,
+    ) -> Result<SupervisorResponse, ClientError> {
+        if response.status < 300 {
+            return Ok(response);
         }
         Err(ClientError::Refused {
             supervisor: self.supervisor.clone(),
-            status: answer.status,
-            message: answer.text(),
+            status: response.status,
+            message: response.text(),
         })
     }
 
-    fn failed(&self, source: HttpError) -> ClientError {
+    fn http_error(&self, source: HttpError) -> ClientError {
         ClientError::Http { supervisor: self.supervisor.clone(), source }
     }
 }

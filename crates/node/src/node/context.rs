@@ -12,11 +12,11 @@ use tokio::time::timeout;
 
 use super::disk::StoreDisk;
 use super::http::Connector;
-use super::identity::Identity;
-use super::keys::Keys;
-use super::records::{Records, unix_now};
-use super::secrets::Guard;
-use super::snapshots::keeper::Keeper;
+use super::identity::NodeMemberIdentity;
+use super::keys::ServerKeys;
+use super::records::{SystemRecords, unix_now};
+use super::secrets::AuthThrottle;
+use super::snapshots::manager::SnapshotManager;
 
 /// The interval at which a server records the heartbeats that it received, and at which an agent
 /// sends one.
@@ -32,9 +32,9 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 const FORGET_SECONDS: u64 = 3600;
 
 /// The components of a running server.
-pub struct Context {
+pub struct ServerContext {
     /// The member's identity.
-    pub identity: Identity,
+    pub identity: NodeMemberIdentity,
     /// The node's name.
     pub node_name: String,
     /// The flags and values that a joining server must share with this one.
@@ -46,37 +46,37 @@ pub struct Context {
     /// The store's on-disk data.
     pub disk: Arc<StoreDisk>,
     /// The node, heartbeat and settings records in the state.
-    pub records: Records,
+    pub records: SystemRecords,
     /// The CAs, which sign certificates and are given to joining servers, and the server's own
     /// certificates.
-    pub keys: Arc<Keys>,
+    pub keys: Arc<ServerKeys>,
     /// The client for other servers' supervisors.
     pub peers: Connector,
     /// Rate-limits attempts to guess secrets.
-    pub guard: Guard,
+    pub guard: AuthThrottle,
     /// The snapshot manager, if this server has one.
-    pub snapshots: Option<Arc<Keeper>>,
-    heard: Mutex<BTreeMap<String, u64>>,
+    pub snapshots: Option<Arc<SnapshotManager>>,
+    last_seen: Mutex<BTreeMap<String, u64>>,
 }
 
-impl Context {
+impl ServerContext {
     /// Assembles a server's context.
     pub fn new(
-        identity: Identity,
+        identity: NodeMemberIdentity,
         node_name: String,
         consensus: Arc<dyn Consensus>,
         disk: Arc<StoreDisk>,
-        keys: Arc<Keys>,
+        keys: Arc<ServerKeys>,
     ) -> Result<Self, k3sup_rs_core::pki::PkiError> {
         let state = Arc::clone(&disk.state);
-        let config = keys.asking()?;
+        let config = keys.client_tls()?;
         Ok(Self {
-            records: Records::new(Arc::clone(&consensus), Arc::clone(&state)),
+            records: SystemRecords::new(Arc::clone(&consensus), Arc::clone(&state)),
             peers: Connector::tls(config, PEER_TIMEOUT),
-            guard: Guard::default(),
+            guard: AuthThrottle::default(),
             critical: Vec::new(),
             snapshots: None,
-            heard: Mutex::default(),
+            last_seen: Mutex::default(),
             identity,
             node_name,
             consensus,
@@ -87,36 +87,36 @@ impl Context {
     }
 
     /// Adds the snapshot manager.
-    pub fn with_snapshots(self, keeper: Arc<Keeper>) -> Self {
+    pub fn with_snapshots(self, keeper: Arc<SnapshotManager>) -> Self {
         Self { snapshots: Some(keeper), ..self }
     }
 
     /// Records a heartbeat from a node.
-    pub fn heard_of(&self, name: &str) {
-        self.heard.lock().insert(name.to_owned(), unix_now());
+    pub fn record_heartbeat(&self, name: &str) {
+        self.last_seen.lock().insert(name.to_owned(), unix_now());
     }
 
     /// Forgets a node that was deleted.
     pub fn forget(&self, name: &str) {
-        self.heard.lock().remove(name);
+        self.last_seen.lock().remove(name);
     }
 
     /// Records this server's own heartbeat, and returns all recent heartbeats that it received.
-    pub fn take_pulse(&self) -> BTreeMap<String, u64> {
+    pub fn collect_heartbeats(&self) -> BTreeMap<String, u64> {
         let now = unix_now();
-        let mut heard = self.heard.lock();
-        heard.insert(self.node_name.clone(), now);
-        heard.retain(|_, time| now.saturating_sub(*time) < FORGET_SECONDS);
-        heard.clone()
+        let mut last_seen = self.last_seen.lock();
+        last_seen.insert(self.node_name.clone(), now);
+        last_seen.retain(|_, time| now.saturating_sub(*time) < FORGET_SECONDS);
+        last_seen.clone()
     }
 
     /// Merges the heartbeats recorded by all servers, including this one before its restart, so
     /// that agents do not appear dead until their next heartbeat.
-    pub fn remember(&self) {
+    pub fn load_heartbeats(&self) {
         let known = self.records.heartbeats();
-        let mut heard = self.heard.lock();
+        let mut last_seen = self.last_seen.lock();
         for (name, time) in known {
-            let latest = heard.entry(name).or_insert(time);
+            let latest = last_seen.entry(name).or_insert(time);
             *latest = time.max(*latest);
         }
     }
@@ -137,7 +137,7 @@ impl Context {
     /// and has caught up. The error gives the reason.
     pub async fn ready(&self) -> Result<(), String> {
         let status = self.consensus.status().borrow().clone();
-        standing(&status)?;
+        check_raft_status(&status)?;
         match timeout(READY_TIMEOUT, self.consensus.read_barrier()).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(format!("etcdserver: {error}")),
@@ -147,7 +147,7 @@ impl Context {
 }
 
 /// Checks the member's local Raft status for reasons that it is not ready.
-fn standing(status: &RaftStatus) -> Result<(), String> {
+fn check_raft_status(status: &RaftStatus) -> Result<(), String> {
     if status.removed {
         return Err("this server was removed from the cluster".to_owned());
     }

@@ -5,57 +5,57 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::BoxFuture;
-use k3sup_rs_core::pki::tree::{Leaves, Owner};
-use k3sup_rs_core::pki::{Token, Tree};
+use k3sup_rs_core::pki::tree::{LeafCertificates, LeafIdentity};
+use k3sup_rs_core::pki::{TlsDirectory, Token};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_store::raft::CheckpointHandle;
-use k3sup_rs_store::raft::api::{Applied, Consensus, ConsensusError, LeaseView, RaftStatus};
+use k3sup_rs_store::raft::api::{AppliedCommand, Consensus, ConsensusError, LeaseView, RaftStatus};
 use k3sup_rs_store::store::state::State;
 use k3sup_rs_store::store::types::{Command, LeaseId, MemberId, MemberRecord};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::config::{ServerConfig, SnapshotConfig, Values};
-use super::context::Context;
+use super::config::{ConfigValues, ServerConfig, SnapshotConfig};
+use super::context::ServerContext;
 use super::disk::StoreDisk;
-use super::identity::{DataDir, Identity, Phase};
-use super::keys::Keys;
-use super::records::Settings;
+use super::identity::{DataDir, MemberPhase, NodeMemberIdentity};
+use super::keys::ServerKeys;
+use super::records::ClusterSettingsRecord;
 use super::secrets;
-use super::snapshots::keeper::Keeper;
+use super::snapshots::manager::SnapshotManager;
 
 /// A fake consensus for a single member.
-pub(crate) struct Alone {
+pub(crate) struct SingleMemberConsensus {
     state: Arc<State>,
     index: AtomicU64,
     removed: Mutex<Vec<MemberId>>,
     status: watch::Sender<RaftStatus>,
 }
 
-impl Alone {
-    fn apply(&self, command: Command) -> Applied {
+impl SingleMemberConsensus {
+    fn apply(&self, command: Command) -> AppliedCommand {
         let index = self.index.fetch_add(1, Ordering::SeqCst) + 1;
-        Applied { index, term: 1, outcome: self.state.apply(index, 1, command) }
+        AppliedCommand { index, term: 1, outcome: self.state.apply(index, 1, command) }
     }
 }
 
-type Answer<'a, T> = BoxFuture<'a, Result<T, ConsensusError>>;
+type ConsensusFuture<'a, T> = BoxFuture<'a, Result<T, ConsensusError>>;
 
-impl Consensus for Alone {
-    fn propose(&self, command: Command) -> Answer<'_, Applied> {
+impl Consensus for SingleMemberConsensus {
+    fn propose(&self, command: Command) -> ConsensusFuture<'_, AppliedCommand> {
         Box::pin(async move { Ok(self.apply(command)) })
     }
-    fn read_barrier(&self) -> Answer<'_, ()> {
+    fn read_barrier(&self) -> ConsensusFuture<'_, ()> {
         Box::pin(async { Ok(()) })
     }
-    fn lease_renew(&self, _: LeaseId) -> Answer<'_, i64> {
+    fn lease_renew(&self, _: LeaseId) -> ConsensusFuture<'_, i64> {
         Box::pin(async { Err(ConsensusError::Stopped) })
     }
-    fn lease_view(&self, _: LeaseId, _: bool) -> Answer<'_, LeaseView> {
+    fn lease_view(&self, _: LeaseId, _: bool) -> ConsensusFuture<'_, LeaseView> {
         Box::pin(async { Err(ConsensusError::Stopped) })
     }
     fn lease_sort(&self, _: &mut [LeaseId]) {}
-    fn member_add(&self, member: MemberRecord, _: bool) -> Answer<'_, ()> {
+    fn member_add(&self, member: MemberRecord, _: bool) -> ConsensusFuture<'_, ()> {
         Box::pin(async move {
             if self.removed.lock().contains(&member.id) {
                 return Err(ConsensusError::MemberExists);
@@ -64,10 +64,10 @@ impl Consensus for Alone {
             Ok(())
         })
     }
-    fn member_promote(&self, _: MemberId) -> Answer<'_, ()> {
+    fn member_promote(&self, _: MemberId) -> ConsensusFuture<'_, ()> {
         Box::pin(async { Err(ConsensusError::Stopped) })
     }
-    fn member_remove(&self, id: MemberId) -> Answer<'_, ()> {
+    fn member_remove(&self, id: MemberId) -> ConsensusFuture<'_, ()> {
         Box::pin(async move {
             if self.state.member(id).is_none() {
                 return Err(ConsensusError::MemberNotFound);
@@ -77,16 +77,16 @@ impl Consensus for Alone {
             Ok(())
         })
     }
-    fn member_update(&self, _: MemberId, _: Vec<String>) -> Answer<'_, ()> {
+    fn member_update(&self, _: MemberId, _: Vec<String>) -> ConsensusFuture<'_, ()> {
         Box::pin(async { Err(ConsensusError::Stopped) })
     }
-    fn transfer_leader(&self, _: Option<MemberId>) -> Answer<'_, ()> {
+    fn transfer_leader(&self, _: Option<MemberId>) -> ConsensusFuture<'_, ()> {
         Box::pin(async { Err(ConsensusError::Stopped) })
     }
     fn status(&self) -> watch::Receiver<RaftStatus> {
         self.status.subscribe()
     }
-    fn snapshot_now(&self) -> Answer<'_, ()> {
+    fn snapshot_now(&self) -> ConsensusFuture<'_, ()> {
         Box::pin(async { Err(ConsensusError::Stopped) })
     }
     fn shutdown(&self) -> BoxFuture<'_, ()> {
@@ -95,25 +95,25 @@ impl Consensus for Alone {
 }
 
 /// A server of a single-member cluster, with its certificates and token.
-pub(crate) struct Lone {
-    pub(crate) context: Arc<Context>,
-    pub(crate) leaves: Leaves,
+pub(crate) struct FakeServer {
+    pub(crate) context: Arc<ServerContext>,
+    pub(crate) leaves: LeafCertificates,
     pub(crate) token: Token,
 }
 
 /// Creates a server with its files in `directory` and the secrets `s3cret` and `ag3nt`.
-pub(crate) async fn lone(directory: &Path) -> Lone {
-    let identity = Identity {
+pub(crate) async fn fake_server(directory: &Path) -> FakeServer {
+    let identity = NodeMemberIdentity {
         cluster_id: 0xc1,
         member_id: 0x1,
         member_name: "server1-00000001".into(),
-        phase: Phase::Member,
+        phase: MemberPhase::Member,
         supersedes: Vec::new(),
         restore_id: None,
     };
-    let tree = Tree::new(directory);
+    let tree = TlsDirectory::new(directory);
     let authorities = tree.create_authorities().unwrap();
-    let owner = Owner {
+    let owner = LeafIdentity {
         node_name: "server1".into(),
         member_name: identity.member_name.clone(),
         member_id: 1,
@@ -125,7 +125,7 @@ pub(crate) async fn lone(directory: &Path) -> Lone {
     let token = Token::full(authorities.server.certificate(), "server", secret.clone());
     let state = Arc::new(State::new());
     let status = RaftStatus { id: 1, leader: Some(1), voters: vec![1], ..RaftStatus::default() };
-    let consensus = Arc::new(Alone {
+    let consensus = Arc::new(SingleMemberConsensus {
         state: Arc::clone(&state),
         index: AtomicU64::new(0),
         removed: Mutex::default(),
@@ -145,20 +145,22 @@ pub(crate) async fn lone(directory: &Path) -> Lone {
         checkpoint: CheckpointHandle::default(),
     });
     let (data, config) = (DataDir::new(directory), SnapshotConfig::default());
-    let keeper = Keeper::new(&name, identity.cluster_id, Arc::clone(&disk.state), &data, config);
+    let keeper =
+        SnapshotManager::new(&name, identity.cluster_id, Arc::clone(&disk.state), &data, config);
     let bundle = directory.join("k3sup.yaml").display().to_string();
     let given = [("node-name", "server1"), ("node-ip", "127.0.0.1"), ("write-kubeconfig", &bundle)];
-    let values = Values::from_command_line(given.map(|(name, text)| (name, vec![text])).to_vec());
+    let values =
+        ConfigValues::from_command_line(given.map(|(name, text)| (name, vec![text])).to_vec());
     let config = ServerConfig::from_values(&values, &directory.join("config.yaml")).unwrap();
-    let keys = Keys::open(config, DataDir::new(directory), authorities, owner).unwrap();
-    let context = Context::new(identity, name, consensus, disk, Arc::new(keys)).unwrap();
+    let keys = ServerKeys::open(config, DataDir::new(directory), authorities, owner).unwrap();
+    let context = ServerContext::new(identity, name, consensus, disk, Arc::new(keys)).unwrap();
     let mut context = context.with_snapshots(Arc::new(keeper));
     context.critical = vec![("etcd-arg=heartbeat-interval".into(), "100".into())];
-    let settings = Settings {
+    let settings = ClusterSettingsRecord {
         server_secret: secrets::hash(&secret).unwrap(),
         agent_secret: Some(secrets::hash(&Secret::new("ag3nt")).unwrap()),
         critical: Vec::new(),
     };
-    context.records.begin(&settings).await.unwrap();
-    Lone { context: Arc::new(context), leaves, token }
+    context.records.init_settings(&settings).await.unwrap();
+    FakeServer { context: Arc::new(context), leaves, token }
 }

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use k3sup_rs_cluster::fence::{FENCE, Fence, Operation, Stage};
+use k3sup_rs_cluster::fence::{FENCE, Fence, FenceOperation, FenceStage};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::files;
 use k3sup_rs_store::store::types::ClusterId;
@@ -71,8 +71,8 @@ pub fn superseded(data: &DataDir, by: ClusterId) -> io::Result<()> {
         data,
         &Fence {
             restore_id: format!("{since_unix_s}-superseded"),
-            operation: Operation::Superseded,
-            stage: Stage::Closed,
+            operation: FenceOperation::Superseded,
+            stage: FenceStage::Closed,
             reason: format!(
                 "its cluster was restored or reset while it was offline, and is now \
                      cluster {by:x}; its data is outdated"

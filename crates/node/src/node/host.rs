@@ -10,7 +10,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
 use super::config::NodeConfig;
-use super::wire::About;
+use super::wire::NodeInfo;
 
 /// Returns the binary's version, as shown for nodes.
 pub fn version() -> String {
@@ -28,15 +28,15 @@ pub fn harden() {
 /// some kernels use by default. On a fresh server, 36 MB of an 89 MB heap was the unused remainder
 /// of such pages.
 pub fn spare_memory() {
-    k3sup_rs_allocator::spare();
+    k3sup_rs_allocator::shorten_purge_delay();
     // This fails on a kernel without huge pages, where there is nothing to disable.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
 /// Returns the information that the node sends when it registers.
-pub fn about(config: &NodeConfig) -> About {
-    About {
+pub fn about(config: &NodeConfig) -> NodeInfo {
+    NodeInfo {
         name: config.name.clone(),
         version: version(),
         internal_ip: config.ip().to_string(),
@@ -58,12 +58,12 @@ pub fn check_ports(addresses: &[SocketAddr]) -> Result<(), Failure> {
     for address in addresses {
         let found = k3sup_rs_executor::ports::listener(&address.ip().to_string(), address.port());
         let Ok(Some(listener)) = found else { continue };
-        let who = match (listener.process, listener.pid) {
+        let holder = match (listener.process, listener.pid) {
             (Some(process), Some(pid)) => format!("{process} (pid {pid})"),
             (None, Some(pid)) => format!("pid {pid}"),
             _ => "a process of another user".to_owned(),
         };
-        let message = format!("port {} is taken by {who}", address.port());
+        let message = format!("port {} is taken by {holder}", address.port());
         return Err(Failure::new(ExitCode::Error, message)
             .hint(format!("stop that process, or move it off {address}")));
     }
@@ -81,7 +81,7 @@ pub fn notify(states: &[sd_notify::NotifyState<'_>]) {
 /// needed. The calling thread only waits for shutdown afterwards.
 pub fn ready() {
     notify(&[sd_notify::NotifyState::Ready]);
-    k3sup_rs_allocator::give_back();
+    k3sup_rs_allocator::release_unused();
 }
 
 /// SIGTERM and SIGINT, which shut the node down gracefully.

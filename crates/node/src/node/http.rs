@@ -18,7 +18,7 @@ use tokio_rustls::TlsConnector;
 use zeroize::Zeroizing;
 
 /// The maximum size of a response body, in bytes.
-const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The failure of an HTTP request.
 #[derive(Debug, thiserror::Error)]
@@ -42,14 +42,14 @@ pub enum HttpError {
 
 /// An HTTP response.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct SupervisorResponse {
     /// HTTP status.
     pub status: u16,
     /// Body.
     pub body: Bytes,
 }
 
-impl Answer {
+impl SupervisorResponse {
     /// Returns the body as text, without surrounding whitespace.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).trim().to_owned()
@@ -88,7 +88,7 @@ impl Connector {
         path: &str,
         authorization: Option<&HeaderValue>,
         body: &[u8],
-    ) -> Result<Answer, HttpError> {
+    ) -> Result<SupervisorResponse, HttpError> {
         let work = async {
             let stream = TcpStream::connect(authority).await.map_err(HttpError::Connect)?;
             // Otherwise the request waits 40 ms for the acknowledgement of the last handshake
@@ -149,7 +149,10 @@ fn request(
     request.body(body).map_err(|error| HttpError::Broken(error.to_string()))
 }
 
-async fn exchange<S>(stream: S, request: Request<Full<Bytes>>) -> Result<Answer, HttpError>
+async fn exchange<S>(
+    stream: S,
+    request: Request<Full<Bytes>>,
+) -> Result<SupervisorResponse, HttpError>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
@@ -160,11 +163,11 @@ where
     let answer = async {
         let response = sender.send_request(request).await.map_err(broken)?;
         let status = response.status().as_u16();
-        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX)
+        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
             .collect()
             .await
             .map_err(|error| HttpError::Broken(error.to_string()))?;
-        Ok(Answer { status, body: body.to_bytes() })
+        Ok(SupervisorResponse { status, body: body.to_bytes() })
     };
     let answer = answer.await;
     driver.abort();

@@ -7,14 +7,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use k3sup_rs_cluster::view::{Datastore, DiskView};
-use k3sup_rs_core::pki::{Tree, files, token};
+use k3sup_rs_core::pki::{TlsDirectory, files, token};
 use k3sup_rs_store::store::types::{ClusterId, MemberId};
 use serde::{Deserialize, Serialize};
 
 /// The lifecycle phase of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Phase {
+pub enum MemberPhase {
     /// The member is creating a new cluster; the store may still be empty.
     Bootstrapping,
     /// The member was accepted by a cluster; the store may still be empty.
@@ -25,7 +25,7 @@ pub enum Phase {
 
 /// The identity of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Identity {
+pub struct NodeMemberIdentity {
     /// The cluster ID.
     #[serde(with = "hex_number")]
     pub cluster_id: ClusterId,
@@ -35,7 +35,7 @@ pub struct Identity {
     /// Member name (`<node>-<8 hex>`).
     pub member_name: String,
     /// The lifecycle phase.
-    pub phase: Phase,
+    pub phase: MemberPhase,
     /// The clusters that this one superseded through a restore or reset.
     #[serde(default, with = "hex_numbers", skip_serializing_if = "Vec::is_empty")]
     pub supersedes: Vec<ClusterId>,
@@ -50,7 +50,7 @@ const FORMAT: u32 = 1;
 
 /// The part of an identity that every format has.
 #[derive(Deserialize)]
-struct Format {
+struct IdentityFormat {
     #[serde(default)]
     format: u32,
 }
@@ -71,8 +71,8 @@ impl DataDir {
     }
 
     /// Returns the certificate directory.
-    pub fn tree(&self) -> Tree {
-        Tree::new(&self.0)
+    pub fn tree(&self) -> TlsDirectory {
+        TlsDirectory::new(&self.0)
     }
 
     /// Returns the directory of the store and the identity: `server/db/etcd`, as in K3s.
@@ -130,16 +130,16 @@ impl DataDir {
     }
 
     /// Reads the identity, if there is one.
-    pub fn read_identity(&self) -> io::Result<Option<Identity>> {
+    pub fn read_identity(&self) -> io::Result<Option<NodeMemberIdentity>> {
         let path = self.identity();
         let text = match std::fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            other => other.map_err(|error| at(&path, &error))?,
+            other => other.map_err(|error| with_path(&path, &error))?,
         };
         let bad = |why: String| {
             io::Error::new(io::ErrorKind::InvalidData, format!("{}: {why}", path.display()))
         };
-        let Format { format } =
+        let IdentityFormat { format } =
             serde_json::from_slice(&text).map_err(|error| bad(error.to_string()))?;
         if format > FORMAT {
             return Err(bad(format!(
@@ -151,7 +151,7 @@ impl DataDir {
     }
 
     /// Writes the identity, and K3s's `name` file next to it.
-    pub fn write_identity(&self, identity: &Identity) -> io::Result<()> {
+    pub fn write_identity(&self, identity: &NodeMemberIdentity) -> io::Result<()> {
         files::private_directory(&self.store())?;
         files::write_private(&self.store().join("name"), identity.member_name.as_bytes())?;
         let text = serde_json::to_vec_pretty(identity).map_err(io::Error::other)?;
@@ -170,31 +170,33 @@ impl DataDir {
 
     /// Moves the store to `server/db/etcd-backup-<unix seconds>` and returns that path.
     pub fn set_store_aside(&self, unix_s: u64) -> io::Result<PathBuf> {
-        let aside = self.0.join(format!("server/db/etcd-backup-{unix_s}"));
-        std::fs::rename(self.store(), &aside).map_err(|error| at(&aside, &error))?;
-        Ok(aside)
+        let backup = self.0.join(format!("server/db/etcd-backup-{unix_s}"));
+        std::fs::rename(self.store(), &backup).map_err(|error| with_path(&backup, &error))?;
+        Ok(backup)
     }
 
-    /// Deletes old store backups and returns their paths. The newest `ASIDE_KEPT` of each kind are
+    /// Deletes old store backups and returns their paths. The newest `BACKUPS_KEPT` of each kind are
     /// kept: those from [`Self::set_store_aside`], and those from `up`
     /// (`server/db-removed-<unix seconds>`).
     pub fn prune_aside(&self) -> io::Result<Vec<PathBuf>> {
         let mut removed = Vec::new();
         for (directory, prefix) in [("server/db", "etcd-backup-"), ("server", "db-removed-")] {
             let directory = self.0.join(directory);
-            let mut aside = Vec::new();
-            for entry in std::fs::read_dir(&directory).map_err(|error| at(&directory, &error))? {
+            let mut backups = Vec::new();
+            for entry in
+                std::fs::read_dir(&directory).map_err(|error| with_path(&directory, &error))?
+            {
                 let entry = entry?;
                 let name = entry.file_name();
                 let stamp = name.to_str().and_then(|name| name.strip_prefix(prefix));
                 if let Some(stamp) = stamp.and_then(|stamp| stamp.parse::<u64>().ok()) {
-                    aside.push((stamp, entry.path()));
+                    backups.push((stamp, entry.path()));
                 }
             }
-            aside.sort();
-            aside.truncate(aside.len().saturating_sub(ASIDE_KEPT));
-            for (_, path) in aside {
-                std::fs::remove_dir_all(&path).map_err(|error| at(&path, &error))?;
+            backups.sort();
+            backups.truncate(backups.len().saturating_sub(BACKUPS_KEPT));
+            for (_, path) in backups {
+                std::fs::remove_dir_all(&path).map_err(|error| with_path(&path, &error))?;
                 removed.push(path);
             }
         }
@@ -218,9 +220,9 @@ impl DataDir {
 }
 
 /// The number of store backups to keep.
-const ASIDE_KEPT: usize = 3;
+const BACKUPS_KEPT: usize = 3;
 
-fn at(path: &Path, error: &io::Error) -> io::Error {
+fn with_path(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
@@ -265,11 +267,11 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let data = DataDir::new(directory.path());
         assert_eq!(data.view().unwrap(), None);
-        let identity = Identity {
+        let identity = NodeMemberIdentity {
             cluster_id: 0xab,
             member_id: 0xcd,
             member_name: "s1-00000001".into(),
-            phase: Phase::Joining,
+            phase: MemberPhase::Joining,
             supersedes: Vec::new(),
             restore_id: None,
         };
@@ -285,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn of_what_was_set_aside_the_newest_three_stay() {
+    fn newest_three_backups_are_kept() {
         let directory = tempfile::tempdir().unwrap();
         let data = DataDir::new(directory.path());
         let server = directory.path().join("server");
@@ -305,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_of_a_newer_format_is_refused_and_more_in_it_is_not() {
+    fn newer_format_is_refused_but_unknown_fields_are_not() {
         let directory = tempfile::tempdir().unwrap();
         let data = DataDir::new(directory.path());
         std::fs::create_dir_all(data.store()).unwrap();

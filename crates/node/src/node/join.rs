@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 
 use super::config::ServerConfig;
 use super::host;
-use super::http::{Answer, HttpError, basic};
-use super::identity::{DataDir, Identity, Phase, hex_number};
+use super::http::{HttpError, SupervisorResponse, basic};
+use super::identity::{DataDir, MemberPhase, NodeMemberIdentity, hex_number};
 use super::trust::{self, TrustError};
-use super::wire::{JoinAnswer, JoinRequest, PROTOCOL, Sent};
+use super::wire::{JoinRequest, JoinResponse, PROTOCOL, WireSecret};
 
 /// The delay before a retry: one second, as in K3s.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -54,7 +54,7 @@ pub enum JoinError {
 /// The ID and name chosen for a prospective member. They are saved before the request, so that a
 /// retry after a crash does not add a second member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Candidate {
+struct JoinCandidate {
     /// The CA hash of the cluster that they were chosen for.
     ca_hash: Option<String>,
     #[serde(with = "hex_number")]
@@ -86,13 +86,13 @@ pub async fn join(
     data: &DataDir,
     token: &Token,
     password: &Secret,
-) -> Result<(Identity, Authorities), JoinError> {
+) -> Result<(NodeMemberIdentity, Authorities), JoinError> {
     let server = config.node.server.as_ref().map(super::config::ServerUrl::authority);
     let server = server.unwrap_or_default();
     let trusted = loop {
         match trust::establish(&server, token).await {
             Ok(trusted) => break trusted,
-            Err(error) if error.is_passing() => {
+            Err(error) if error.is_transient() => {
                 tracing::info!("Waiting for {server}: {error}");
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
@@ -100,79 +100,79 @@ pub async fn join(
         }
     };
     let authorization = basic(SERVER_USER, &token.password);
-    let connector = trusted.patient();
-    let mut candidate = choose(config, data, token)?;
+    let connector = trusted.join_connector();
+    let mut candidate = load_or_create_candidate(config, data, token)?;
     loop {
         let body = body(config, &candidate, password)?;
-        let asked = connector
+        let response = connector
             .ask(&server, "POST", "/v1-k3sup/join", Some(&authorization), body.expose().as_bytes())
             .await;
-        match verdict(asked) {
-            Verdict::Joined(answer) => {
-                let answer: JoinAnswer = answer
+        match classify_response(response) {
+            JoinOutcome::Joined(answer) => {
+                let answer: JoinResponse = answer
                     .json()
                     .map_err(|source| JoinError::Answer { server: server.clone(), source })?;
-                return settle(data, token, candidate, answer);
+                return save_join_result(data, token, candidate, answer);
             }
-            Verdict::Again(message) => {
+            JoinOutcome::Again(message) => {
                 tracing::info!(
                     "Waiting for other members to finish joining etcd cluster: {message}"
                 );
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            Verdict::Gone(message) => {
+            JoinOutcome::Gone(message) => {
                 tracing::info!("{message}; joining with a new member ID");
-                forget(data)?;
-                candidate = choose(config, data, token)?;
+                remove_candidate(data)?;
+                candidate = load_or_create_candidate(config, data, token)?;
             }
-            Verdict::Refused(message) => return Err(JoinError::Refused { server, message }),
+            JoinOutcome::Refused(message) => return Err(JoinError::Refused { server, message }),
         }
     }
 }
 
-enum Verdict {
-    Joined(Answer),
+enum JoinOutcome {
+    Joined(SupervisorResponse),
     Again(String),
     Gone(String),
     Refused(String),
 }
 
-fn verdict(asked: Result<Answer, HttpError>) -> Verdict {
-    match asked {
-        Ok(answer) if answer.status == 200 => Verdict::Joined(answer),
-        Ok(answer) if answer.status == 410 => Verdict::Gone(answer.text()),
-        Ok(answer) if answer.status >= 500 => Verdict::Again(answer.text()),
-        Ok(answer) => Verdict::Refused(answer.text()),
+fn classify_response(response: Result<SupervisorResponse, HttpError>) -> JoinOutcome {
+    match response {
+        Ok(answer) if answer.status == 200 => JoinOutcome::Joined(answer),
+        Ok(answer) if answer.status == 410 => JoinOutcome::Gone(answer.text()),
+        Ok(answer) if answer.status >= 500 => JoinOutcome::Again(answer.text()),
+        Ok(answer) => JoinOutcome::Refused(answer.text()),
         // The name is not in the certificate, so retrying cannot help.
-        Err(HttpError::Tls(error)) => Verdict::Refused(format!(
+        Err(HttpError::Tls(error)) => JoinOutcome::Refused(format!(
             "TLS: {error}; is the name or address in --server also in --tls-san of the servers?"
         )),
-        Err(error) => Verdict::Again(error.to_string()),
+        Err(error) => JoinOutcome::Again(error.to_string()),
     }
 }
 
 fn body(
     config: &ServerConfig,
-    candidate: &Candidate,
+    candidate: &JoinCandidate,
     password: &Secret,
 ) -> Result<Secret, JoinError> {
     let request = JoinRequest {
         protocol: PROTOCOL,
         about: host::about(&config.node),
-        password: Sent(password.clone()),
+        password: WireSecret(password.clone()),
         member_id: candidate.member_id,
         member_name: candidate.member_name.clone(),
         peer_urls: vec![config.url(PEER_PORT)],
         client_urls: vec![config.url(CLIENT_PORT)],
         supervisor_url: config.supervisor_url(),
         critical: config.critical(),
-        agent_token: config.agent_token.as_ref().map(|token| Sent(plain(token))),
+        agent_token: config.agent_token.as_ref().map(|token| WireSecret(token_password(token))),
     };
     Ok(Secret::new(serde_json::to_string(&request).map_err(io::Error::other)?))
 }
 
 /// Returns the password of a full or short token.
-pub(crate) fn plain(token: &Secret) -> Secret {
+pub(crate) fn token_password(token: &Secret) -> Secret {
     Token::parse(token.expose()).map_or_else(|_| token.clone(), |token| token.password)
 }
 
@@ -181,10 +181,14 @@ fn candidate_path(data: &DataDir) -> std::path::PathBuf {
 }
 
 /// Returns the saved candidate if it was chosen for this cluster and node, or else a new one.
-fn choose(config: &ServerConfig, data: &DataDir, token: &Token) -> Result<Candidate, JoinError> {
+fn load_or_create_candidate(
+    config: &ServerConfig,
+    data: &DataDir,
+    token: &Token,
+) -> Result<JoinCandidate, JoinError> {
     let path = candidate_path(data);
     let known = files::read_private(&path)?
-        .and_then(|text| serde_json::from_str::<Candidate>(&text).ok())
+        .and_then(|text| serde_json::from_str::<JoinCandidate>(&text).ok())
         .filter(|known| known.ca_hash == token.ca_hash)
         .filter(|known| known.member_name == member_name(&config.node.name, known.member_id));
     if let Some(known) = known {
@@ -192,7 +196,7 @@ fn choose(config: &ServerConfig, data: &DataDir, token: &Token) -> Result<Candid
     }
     let member_id = random_id()?;
     let member_name = member_name(&config.node.name, member_id);
-    let candidate = Candidate { ca_hash: token.ca_hash.clone(), member_id, member_name };
+    let candidate = JoinCandidate { ca_hash: token.ca_hash.clone(), member_id, member_name };
     if let Some(directory) = path.parent() {
         files::private_directory(directory)?;
     }
@@ -201,38 +205,38 @@ fn choose(config: &ServerConfig, data: &DataDir, token: &Token) -> Result<Candid
     Ok(candidate)
 }
 
-fn forget(data: &DataDir) -> io::Result<()> {
+fn remove_candidate(data: &DataDir) -> io::Result<()> {
     remove_file(&candidate_path(data))
 }
 
 /// Saves the cluster's response. The identity is written last, so its presence implies that the
 /// rest exists.
-fn settle(
+fn save_join_result(
     data: &DataDir,
     token: &Token,
-    candidate: Candidate,
-    answer: JoinAnswer,
-) -> Result<(Identity, Authorities), JoinError> {
+    candidate: JoinCandidate,
+    answer: JoinResponse,
+) -> Result<(NodeMemberIdentity, Authorities), JoinError> {
     let authorities = Authorities::try_from(answer.authorities)?;
     token.check_ca(authorities.server.certificate()).map_err(TrustError::from)?;
     data.tree().write_authorities(&authorities)?;
-    let identity = Identity {
+    let identity = NodeMemberIdentity {
         cluster_id: answer.cluster_id,
         member_id: candidate.member_id,
         member_name: candidate.member_name,
-        phase: Phase::Joining,
+        phase: MemberPhase::Joining,
         supersedes: answer.supersedes,
         restore_id: None,
     };
     files::write_private(&data.token(), format!("{}\n", token.text().expose()).as_bytes())?;
     data.write_identity(&identity)?;
-    forget(data)?;
+    remove_candidate(data)?;
     tracing::info!("Starting etcd to join cluster with members [{}]", answer.members.join(" "));
     Ok((identity, authorities))
 }
 
-impl From<k3sup_rs_core::pki::TreeError> for JoinError {
-    fn from(error: k3sup_rs_core::pki::TreeError) -> Self {
+impl From<k3sup_rs_core::pki::TlsDirectoryError> for JoinError {
+    fn from(error: k3sup_rs_core::pki::TlsDirectoryError) -> Self {
         Self::Io(io::Error::other(error))
     }
 }

@@ -9,18 +9,18 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use k3sup_rs_core::error::chain;
-use k3sup_rs_core::pki::rollover::Believed;
-use k3sup_rs_core::pki::tls::Roots;
+use k3sup_rs_core::pki::rollover::TrustedCas;
+use k3sup_rs_core::pki::tls::TrustRoots;
 use k3sup_rs_core::pki::token::ca_hash;
-use k3sup_rs_core::pki::tree::{Authorities, Leaves, Owner};
-use k3sup_rs_core::pki::{PkiError, Tree, TreeError, files, tls};
+use k3sup_rs_core::pki::tree::{Authorities, LeafCertificates, LeafIdentity};
+use k3sup_rs_core::pki::{PkiError, TlsDirectory, TlsDirectoryError, files, tls};
 use k3sup_rs_core::secret::Secret;
 use parking_lot::Mutex;
 
 use super::bundle;
 use super::config::ServerConfig;
 use super::identity::DataDir;
-use super::join::plain;
+use super::join::token_password;
 
 /// The interval at which certificate expiry is checked.
 const INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
@@ -30,7 +30,7 @@ const INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 pub enum KeysError {
     /// An error with the files under `server/tls`.
     #[error(transparent)]
-    Tree(#[from] TreeError),
+    Tree(#[from] TlsDirectoryError),
     /// A certificate cannot be used.
     #[error(transparent)]
     Pki(#[from] PkiError),
@@ -40,43 +40,43 @@ pub enum KeysError {
 }
 
 /// The certificates that the server presents.
-struct Shown {
+struct PresentedCertificates {
     /// The certificate for the client API and the supervisor.
-    serving: Arc<tls::Shown>,
+    serving: Arc<tls::ReloadableCert>,
     /// The certificate for connections between members.
-    peer: Arc<tls::Shown>,
+    peer: Arc<tls::ReloadableCert>,
     /// The client certificate for other servers' supervisors.
-    supervisor: Arc<tls::Shown>,
+    supervisor: Arc<tls::ReloadableCert>,
 }
 
 /// The CAs that the server's connections trust.
-struct Trusted {
-    server: Arc<Roots>,
-    client: Arc<Roots>,
-    peer: Arc<Roots>,
+struct ServerTrustRoots {
+    server: Arc<TrustRoots>,
+    client: Arc<TrustRoots>,
+    peer: Arc<TrustRoots>,
 }
 
 /// The certificates and CAs of one server.
-pub struct Keys {
+pub struct ServerKeys {
     config: ServerConfig,
     data: DataDir,
-    owner: Owner,
+    owner: LeafIdentity,
     authorities: ArcSwap<Authorities>,
-    believed: ArcSwap<Believed>,
-    shown: Shown,
-    trusted: Trusted,
+    trusted_cas: ArcSwap<TrustedCas>,
+    presented: PresentedCertificates,
+    trusted: ServerTrustRoots,
     /// Serializes changes.
     changing: Mutex<()>,
 }
 
-impl Keys {
+impl ServerKeys {
     /// Loads the certificates, issues those that are missing or due for renewal, and writes the
     /// user-facing files.
     pub fn open(
         config: ServerConfig,
         data: DataDir,
         authorities: Authorities,
-        owner: Owner,
+        owner: LeafIdentity,
     ) -> Result<Self, KeysError> {
         let tree = data.tree();
         let authorities = if tree.finish_exchange()? {
@@ -85,26 +85,26 @@ impl Keys {
             authorities
         };
         let leaves = tree.leaves(&authorities, &owner)?;
-        let believed = tree.believed(&authorities)?;
+        let trusted_cas = tree.trusted_cas(&authorities)?;
         let keys = Self {
-            shown: Shown {
-                serving: tls::Shown::new(&leaves.serving)?,
-                peer: tls::Shown::new(&leaves.peer)?,
-                supervisor: tls::Shown::new(&leaves.supervisor)?,
+            presented: PresentedCertificates {
+                serving: tls::ReloadableCert::new(&leaves.serving)?,
+                peer: tls::ReloadableCert::new(&leaves.peer)?,
+                supervisor: tls::ReloadableCert::new(&leaves.supervisor)?,
             },
-            trusted: Trusted {
-                server: Roots::new(&believed.server)?,
-                client: Roots::new(&believed.client)?,
-                peer: Roots::new(&believed.peer)?,
+            trusted: ServerTrustRoots {
+                server: TrustRoots::new(&trusted_cas.server)?,
+                client: TrustRoots::new(&trusted_cas.client)?,
+                peer: TrustRoots::new(&trusted_cas.peer)?,
             },
             authorities: ArcSwap::from_pointee(authorities),
-            believed: ArcSwap::from_pointee(believed),
+            trusted_cas: ArcSwap::from_pointee(trusted_cas),
             config,
             data,
             owner,
             changing: Mutex::new(()),
         };
-        keys.tell(&leaves)?;
+        keys.write_client_files(&leaves)?;
         Ok(keys)
     }
 
@@ -114,42 +114,43 @@ impl Keys {
     }
 
     /// Returns the trusted CAs.
-    pub fn believed(&self) -> Arc<Believed> {
-        self.believed.load_full()
+    pub fn trusted_cas(&self) -> Arc<TrustedCas> {
+        self.trusted_cas.load_full()
     }
 
     /// Returns the certificate directory.
-    pub fn tree(&self) -> Tree {
+    pub fn tree(&self) -> TlsDirectory {
         self.data.tree()
     }
 
     /// Returns the TLS server configuration for the client API and the supervisor.
-    pub(super) fn answering(
+    pub(super) fn server_tls(
         &self,
         auth: tls::ClientAuth,
     ) -> Result<Arc<rustls::ServerConfig>, PkiError> {
-        let (shown, roots) = (Arc::clone(&self.shown.serving), Arc::clone(&self.trusted.client));
-        tls::server_believing(shown, roots, auth, &tls::ALPN_HTTP)
+        let (shown, roots) =
+            (Arc::clone(&self.presented.serving), Arc::clone(&self.trusted.client));
+        tls::server_with_roots(shown, roots, auth, &tls::ALPN_HTTP)
     }
 
     /// Returns the TLS client configuration for other servers' supervisors.
-    pub(super) fn asking(&self) -> Result<Arc<rustls::ClientConfig>, PkiError> {
-        let shown = Some(Arc::clone(&self.shown.supervisor));
-        tls::client_believing(Arc::clone(&self.trusted.server), shown, &[])
+    pub(super) fn client_tls(&self) -> Result<Arc<rustls::ClientConfig>, PkiError> {
+        let shown = Some(Arc::clone(&self.presented.supervisor));
+        tls::client_with_roots(Arc::clone(&self.trusted.server), shown, &[])
     }
 
     /// Returns the TLS server and client configurations for connections between members.
-    pub(super) fn peering(
+    pub(super) fn peer_tls(
         &self,
     ) -> Result<(Arc<rustls::ServerConfig>, Arc<rustls::ClientConfig>), PkiError> {
-        let (shown, roots) = (&self.shown.peer, &self.trusted.peer);
+        let (shown, roots) = (&self.presented.peer, &self.trusted.peer);
         let auth = tls::ClientAuth::Required;
-        let server = tls::server_believing(Arc::clone(shown), Arc::clone(roots), auth, &[])?;
-        Ok((server, tls::client_believing(Arc::clone(roots), Some(Arc::clone(shown)), &[])?))
+        let server = tls::server_with_roots(Arc::clone(shown), Arc::clone(roots), auth, &[])?;
+        Ok((server, tls::client_with_roots(Arc::clone(roots), Some(Arc::clone(shown)), &[])?))
     }
 
     /// Renews certificates as needed, checking once a day until the future is dropped.
-    pub(super) async fn keep(self: Arc<Self>) {
+    pub(super) async fn run_renewal(self: Arc<Self>) {
         loop {
             tokio::time::sleep(INTERVAL).await;
             let keys = Arc::clone(&self);
@@ -167,7 +168,7 @@ impl Keys {
     fn renew(&self) -> Result<(), KeysError> {
         let _changing = self.changing.lock();
         let leaves = self.tree().leaves(&self.authorities(), &self.owner)?;
-        self.show(&leaves)
+        self.install_leaves(&leaves)
     }
 
     /// Reissues all certificates. The old ones remain valid until they expire; only a new CA
@@ -175,11 +176,11 @@ impl Keys {
     pub(super) fn rotate(&self) -> Result<(), KeysError> {
         let _changing = self.changing.lock();
         let leaves = self.tree().new_leaves(&self.authorities(), &self.owner)?;
-        self.show(&leaves)
+        self.install_leaves(&leaves)
     }
 
     /// Writes the token file with this secret, unless it is already up to date.
-    pub(super) fn keep_token(&self, password: &Secret) -> Result<(), KeysError> {
+    pub(super) fn store_token(&self, password: &Secret) -> Result<(), KeysError> {
         let _changing = self.changing.lock();
         let ca = self.authorities();
         Ok(bundle::write_token(&self.data, ca.server.certificate(), password)?)
@@ -192,16 +193,16 @@ impl Keys {
             return Ok(None);
         }
         let text = files::read_private(&path)?;
-        Ok(text.map(|text| plain(&Secret::new(text))))
+        Ok(text.map(|text| token_password(&Secret::new(text))))
     }
 
     /// Returns whether the stored agent token is the one that this server was started with.
     pub(super) fn has_agent_token(&self) -> Result<bool, KeysError> {
-        Ok(self.agent_token()? == self.config.agent_token.as_ref().map(plain))
+        Ok(self.agent_token()? == self.config.agent_token.as_ref().map(token_password))
     }
 
     /// Stores the agent token.
-    pub(super) fn keep_agent_token(&self, password: Option<&Secret>) -> Result<(), KeysError> {
+    pub(super) fn store_agent_token(&self, password: Option<&Secret>) -> Result<(), KeysError> {
         let _changing = self.changing.lock();
         self.write_agent_token(password)
     }
@@ -213,15 +214,15 @@ impl Keys {
 
     /// Additionally trusts the upcoming CAs: the given ones, or newly generated ones. Existing
     /// upcoming CAs are left unchanged.
-    pub(super) fn believe_next(&self, given: Option<&Authorities>) -> Result<(), KeysError> {
+    pub(super) fn trust_next(&self, given: Option<&Authorities>) -> Result<(), KeysError> {
         let _changing = self.changing.lock();
         let tree = self.tree();
         if tree.next()?.is_none() {
             tree.prepare_next(given)?;
         }
-        self.believe()?;
+        self.reload_trust()?;
         let leaves = tree.leaves(&self.authorities(), &self.owner)?;
-        self.tell(&leaves)
+        self.write_client_files(&leaves)
     }
 
     /// Switches signing to the upcoming CAs, and presents certificates issued by them.
@@ -232,17 +233,17 @@ impl Keys {
         if let Some(authorities) = tree.authorities()? {
             self.authorities.store(Arc::new(authorities));
         }
-        self.believe()?;
+        self.reload_trust()?;
         let authorities = self.authorities();
         let leaves = tree.leaves(&authorities, &self.owner)?;
         if let Some(text) = files::read_private(&self.data.token())? {
             let ca = authorities.server.certificate();
-            bundle::write_token(&self.data, ca, &plain(&Secret::new(text)))?;
+            bundle::write_token(&self.data, ca, &token_password(&Secret::new(text)))?;
         }
         if let Some(own) = self.agent_token()? {
             self.write_agent_token(Some(&own))?;
         }
-        self.show(&leaves)
+        self.install_leaves(&leaves)
     }
 
     /// Stops trusting the previous CAs.
@@ -250,48 +251,48 @@ impl Keys {
         let _changing = self.changing.lock();
         let tree = self.tree();
         tree.forget_previous()?;
-        self.believe()?;
+        self.reload_trust()?;
         let leaves = tree.leaves(&self.authorities(), &self.owner)?;
-        self.tell(&leaves)
+        self.write_client_files(&leaves)
     }
 
     /// Returns this server's rollover status.
-    pub(super) fn standing(&self) -> Result<Standing, KeysError> {
+    pub(super) fn rollover_status(&self) -> Result<CaRolloverStatus, KeysError> {
         let tree = self.tree();
         let hash = |pem: &str| ca_hash(pem);
-        Ok(Standing {
+        Ok(CaRolloverStatus {
             signing: hash(self.authorities().server.certificate()),
             next: tree.next()?.map(|next| hash(next.server.certificate())),
             previous: tree.previous()?.map(|[server, ..]| hash(&server)),
         })
     }
 
-    fn believe(&self) -> Result<(), KeysError> {
-        let believed = self.tree().believed(&self.authorities())?;
-        self.trusted.server.replace(&believed.server)?;
-        self.trusted.client.replace(&believed.client)?;
-        self.trusted.peer.replace(&believed.peer)?;
-        self.believed.store(Arc::new(believed));
+    fn reload_trust(&self) -> Result<(), KeysError> {
+        let trusted_cas = self.tree().trusted_cas(&self.authorities())?;
+        self.trusted.server.replace(&trusted_cas.server)?;
+        self.trusted.client.replace(&trusted_cas.client)?;
+        self.trusted.peer.replace(&trusted_cas.peer)?;
+        self.trusted_cas.store(Arc::new(trusted_cas));
         Ok(())
     }
 
-    fn show(&self, leaves: &Leaves) -> Result<(), KeysError> {
-        self.shown.serving.replace(&leaves.serving)?;
-        self.shown.peer.replace(&leaves.peer)?;
-        self.shown.supervisor.replace(&leaves.supervisor)?;
-        self.tell(leaves)
+    fn install_leaves(&self, leaves: &LeafCertificates) -> Result<(), KeysError> {
+        self.presented.serving.replace(&leaves.serving)?;
+        self.presented.peer.replace(&leaves.peer)?;
+        self.presented.supervisor.replace(&leaves.supervisor)?;
+        self.write_client_files(leaves)
     }
 
     /// Writes the files for users and tools.
-    fn tell(&self, leaves: &Leaves) -> Result<(), KeysError> {
-        let ca = &self.believed().server;
+    fn write_client_files(&self, leaves: &LeafCertificates) -> Result<(), KeysError> {
+        let ca = &self.trusted_cas().server;
         Ok(bundle::write(&self.config, &self.data, ca, leaves)?)
     }
 }
 
 /// The CA rollover status of a server, as server CA hashes in the form used in tokens.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Standing {
+pub struct CaRolloverStatus {
     /// The signing CA.
     pub signing: String,
     /// The upcoming CA, which is already trusted.
@@ -300,9 +301,9 @@ pub struct Standing {
     pub previous: Option<String>,
 }
 
-impl Standing {
+impl CaRolloverStatus {
     /// Returns whether certificates from the CA with this hash are trusted.
-    pub fn believes(&self, hash: &str) -> bool {
+    pub fn trusts(&self, hash: &str) -> bool {
         let others = [self.next.as_deref(), self.previous.as_deref()];
         self.signing == hash || others.contains(&Some(hash))
     }

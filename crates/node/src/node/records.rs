@@ -18,7 +18,7 @@ use k3sup_rs_store::store::types::{Command, Reply, StoreError};
 use serde::{Deserialize, Serialize};
 
 use super::config::ServerConfig;
-use super::join::plain;
+use super::join::token_password;
 use super::secrets;
 
 /// The time for which a node counts as ready after its last heartbeat, in seconds: Kubernetes'
@@ -28,14 +28,14 @@ pub const GRACE_SECONDS: u64 = 40;
 /// The roles of a server, as `kubectl get nodes` shows them.
 pub const SERVER_ROLES: [&str; 2] = ["control-plane", "etcd"];
 
-/// The system record with [`Settings`].
+/// The system record with [`ClusterSettingsRecord`].
 pub(crate) const SETTINGS: &str = "cluster/settings";
 const NODES: &str = "nodes/";
 const HEARTBEATS: &str = "heartbeats/";
 
 /// The cluster-wide settings, first written when the cluster is created.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Settings {
+pub struct ClusterSettingsRecord {
     /// Hash of the secret that admits servers and agents.
     pub server_secret: String,
     /// Hash of the agent-only secret, if there is a separate one.
@@ -45,10 +45,10 @@ pub struct Settings {
     pub critical: Vec<(String, String)>,
 }
 
-impl Settings {
+impl ClusterSettingsRecord {
     /// Returns the settings of a new cluster whose first server has this configuration and secret.
     pub(crate) fn first(config: &ServerConfig, secret: &Secret) -> Result<Self, TokenError> {
-        let agent = config.agent_token.as_ref().map(|token| secrets::hash(&plain(token)));
+        let agent = config.agent_token.as_ref().map(|token| secrets::hash(&token_password(token)));
         Ok(Self {
             server_secret: secrets::hash(secret)?,
             agent_secret: agent.transpose()?,
@@ -107,7 +107,7 @@ pub enum RecordError {
 }
 
 /// The precondition for writing a record.
-enum When {
+enum WritePrecondition {
     Always,
     /// The record must not exist.
     Absent,
@@ -117,25 +117,25 @@ enum When {
 
 /// Reads and writes the records.
 #[derive(Clone)]
-pub struct Records {
+pub struct SystemRecords {
     consensus: Arc<dyn Consensus>,
     state: Arc<State>,
 }
 
-impl Records {
+impl SystemRecords {
     /// Creates an accessor that reads from `state` and writes through `consensus`.
     pub fn new(consensus: Arc<dyn Consensus>, state: Arc<State>) -> Self {
         Self { consensus, state }
     }
 
     /// Returns the cluster settings, or `None` until the first server has written them.
-    pub fn settings(&self) -> Option<Settings> {
+    pub fn settings(&self) -> Option<ClusterSettingsRecord> {
         decode(&self.state.system(SETTINGS)?)
     }
 
     /// Writes the settings unless they already exist.
-    pub async fn begin(&self, settings: &Settings) -> Result<(), RecordError> {
-        match self.write(SETTINGS.to_owned(), Some(settings), When::Absent).await {
+    pub async fn init_settings(&self, settings: &ClusterSettingsRecord) -> Result<(), RecordError> {
+        match self.write(SETTINGS.to_owned(), Some(settings), WritePrecondition::Absent).await {
             Err(RecordError::Changed) => Ok(()),
             other => other,
         }
@@ -144,10 +144,11 @@ impl Records {
     /// Replaces the settings if they still equal `seen`.
     pub async fn replace_settings(
         &self,
-        settings: &Settings,
-        seen: &Settings,
+        settings: &ClusterSettingsRecord,
+        expected: &ClusterSettingsRecord,
     ) -> Result<(), RecordError> {
-        self.write(SETTINGS.to_owned(), Some(settings), When::Equal(encode(seen)?)).await
+        self.write(SETTINGS.to_owned(), Some(settings), WritePrecondition::Equal(encode(expected)?))
+            .await
     }
 
     /// Returns the node with this name.
@@ -169,15 +170,18 @@ impl Records {
         &self,
         name: &str,
         node: &NodeRecord,
-        seen: Option<&NodeRecord>,
+        expected: Option<&NodeRecord>,
     ) -> Result<(), RecordError> {
-        let when = seen.map(encode).transpose()?.map_or(When::Absent, When::Equal);
-        self.write(format!("{NODES}{name}"), Some(node), when).await
+        let precondition = expected
+            .map(encode)
+            .transpose()?
+            .map_or(WritePrecondition::Absent, WritePrecondition::Equal);
+        self.write(format!("{NODES}{name}"), Some(node), precondition).await
     }
 
     /// Deletes a node. A missing node is not an error.
     pub async fn delete_node(&self, name: &str) -> Result<(), RecordError> {
-        self.write::<NodeRecord>(format!("{NODES}{name}"), None, When::Always).await
+        self.write::<NodeRecord>(format!("{NODES}{name}"), None, WritePrecondition::Always).await
     }
 
     /// Returns each node's latest heartbeat at any server, in seconds since the Unix epoch.
@@ -196,21 +200,23 @@ impl Records {
     pub async fn put_heartbeats(
         &self,
         server: &str,
-        heard: &BTreeMap<String, u64>,
+        last_seen: &BTreeMap<String, u64>,
     ) -> Result<(), RecordError> {
-        self.write(format!("{HEARTBEATS}{server}"), Some(heard), When::Always).await
+        self.write(format!("{HEARTBEATS}{server}"), Some(last_seen), WritePrecondition::Always)
+            .await
     }
 
     /// Deletes the heartbeat record of a deleted server.
     pub async fn delete_heartbeats(&self, server: &str) -> Result<(), RecordError> {
-        self.write::<NodeRecord>(format!("{HEARTBEATS}{server}"), None, When::Always).await
+        self.write::<NodeRecord>(format!("{HEARTBEATS}{server}"), None, WritePrecondition::Always)
+            .await
     }
 
     /// Returns the nodes for display, with their readiness at `now_unix_s`.
     pub fn views(&self, now_unix_s: u64) -> Vec<NodeView> {
-        let heard = self.heartbeats();
+        let last_seen = self.heartbeats();
         let view = |(name, node): (String, NodeRecord)| {
-            let heartbeat = heard.get(&name).copied().unwrap_or(0);
+            let heartbeat = last_seen.get(&name).copied().unwrap_or(0);
             let is_server = node.is_server();
             NodeView {
                 roles: if is_server {
@@ -244,13 +250,13 @@ impl Records {
         &self,
         key: String,
         value: Option<&T>,
-        when: When,
+        precondition: WritePrecondition,
     ) -> Result<(), RecordError> {
         let value = value.map(encode).transpose()?;
-        let expect = match when {
-            When::Always => None,
-            When::Absent => Some(None),
-            When::Equal(seen) => Some(Some(seen)),
+        let expect = match precondition {
+            WritePrecondition::Always => None,
+            WritePrecondition::Absent => Some(None),
+            WritePrecondition::Equal(expected) => Some(Some(expected)),
         };
         let applied = self.consensus.propose(Command::SystemPut { key, value, expect }).await?;
         match applied.outcome? {

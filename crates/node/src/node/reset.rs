@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use k3sup_rs_cluster::fence::aside;
+use k3sup_rs_cluster::fence::backup_dir_name;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_core::fs::{remove_dir_all, remove_file, sync_dir};
 use k3sup_rs_core::limits::{CLIENT_PORT, PEER_PORT};
@@ -16,14 +16,14 @@ use k3sup_rs_core::pki::files;
 use k3sup_rs_core::pki::tree::Authorities;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_store::raft::reset;
-use k3sup_rs_store::raft::reset::{Loaded, Source};
+use k3sup_rs_store::raft::reset::{LoadedState, ResetSource};
 use k3sup_rs_store::store::types::{ClusterId, Command, MemberRecord};
 
 use super::config::ServerConfig;
 use super::database::HashCheck;
-use super::identity::{DataDir, Identity, Phase};
-use super::join::{member_name, plain, random_id};
-use super::records::{NodeRecord, SETTINGS, Settings, unix_now};
+use super::identity::{DataDir, MemberPhase, NodeMemberIdentity};
+use super::join::{member_name, random_id, token_password};
+use super::records::{ClusterSettingsRecord, NodeRecord, SETTINGS, unix_now};
 use super::snapshots::load::load;
 use super::{bundle, fence, secrets};
 
@@ -58,10 +58,10 @@ pub fn run(config: &ServerConfig) -> Result<(), Failure> {
         ));
     }
     let data = DataDir::new(&config.node.data_dir);
-    files::private_directory(&data.db()).map_err(|error| broken(&error))?;
-    let fence = fence::read(&data).map_err(|error| broken(&error))?;
+    files::private_directory(&data.db()).map_err(|error| to_failure(&error))?;
+    let fence = fence::read(&data).map_err(|error| to_failure(&error))?;
     let stamp = fence.as_ref().map(|fence| fence.stamp().to_owned());
-    let reset = Reset {
+    let reset = ClusterReset {
         config,
         restore_id: fence.as_ref().map(|fence| fence.restore_id.clone()),
         supersedes: fence.iter().flat_map(|fence| &fence.supersedes).filter_map(hex).collect(),
@@ -88,7 +88,7 @@ pub fn forget_flag(data: &DataDir) -> io::Result<()> {
     remove_file(&data.db().join(FLAG))
 }
 
-struct Reset<'a> {
+struct ClusterReset<'a> {
     config: &'a ServerConfig,
     data: DataDir,
     /// The fence's restore ID, if the control node is running a restore.
@@ -98,13 +98,13 @@ struct Reset<'a> {
     supersedes: Vec<ClusterId>,
 }
 
-impl Reset<'_> {
+impl ClusterReset<'_> {
     fn run(&self) -> Result<(), Failure> {
         let flag = self.data.db().join(FLAG);
         let path = self.config.cluster_reset_restore_path.as_deref();
         // If the same restore is repeated, only its remaining steps run.
-        let resumed = finish(&self.data).map_err(|error| broken(&error))?;
-        let before = self.data.read_identity().map_err(|error| broken(&error))?;
+        let resumed = finish(&self.data).map_err(|error| to_failure(&error))?;
+        let before = self.data.read_identity().map_err(|error| to_failure(&error))?;
         let same = before.as_ref().is_some_and(|identity| {
             identity.restore_id.is_some() && identity.restore_id == self.restore_id
         });
@@ -120,29 +120,33 @@ impl Reset<'_> {
                     ),
                 ));
             }
-            self.make(path, before.as_ref())?;
-            self.back_up_certificates().map_err(|error| broken(&error))?;
-            put_in_place(&self.data, &self.stamp).map_err(|error| broken(&error))?;
+            self.stage(path, before.as_ref())?;
+            self.back_up_certificates().map_err(|error| to_failure(&error))?;
+            put_in_place(&self.data, &self.stamp).map_err(|error| to_failure(&error))?;
         }
-        files::write_private(&flag, b"").map_err(|error| broken(&error))?;
+        files::write_private(&flag, b"").map_err(|error| to_failure(&error))?;
         tracing::info!("{DONE}");
         Ok(())
     }
 
     /// Builds the complete new data next to the old.
-    fn make(&self, path: Option<&Path>, before: Option<&Identity>) -> Result<(), Failure> {
+    fn stage(
+        &self,
+        path: Option<&Path>,
+        before: Option<&NodeMemberIdentity>,
+    ) -> Result<(), Failure> {
         let part = self.data.db().join(PART);
-        remove_dir_all(&part).map_err(|error| broken(&error))?;
+        remove_dir_all(&part).map_err(|error| to_failure(&error))?;
         let loaded = self.load(path, before)?;
-        let settings: Option<Settings> =
+        let settings: Option<ClusterSettingsRecord> =
             loaded.state.system(SETTINGS).and_then(|json| parse(&json));
         let secret = self.check_token(settings.as_ref())?;
-        let member_id = random_id().map_err(|error| broken(&error))?;
-        let identity = Identity {
-            cluster_id: random_id().map_err(|error| broken(&error))?,
+        let member_id = random_id().map_err(|error| to_failure(&error))?;
+        let identity = NodeMemberIdentity {
+            cluster_id: random_id().map_err(|error| to_failure(&error))?,
             member_id,
             member_name: member_name(&self.config.node.name, member_id),
-            phase: Phase::Joining,
+            phase: MemberPhase::Joining,
             supersedes: self.superseded(&loaded, before),
             restore_id: self.restore_id.clone(),
         };
@@ -152,11 +156,12 @@ impl Reset<'_> {
             peer_urls: vec![self.config.url(PEER_PORT)],
             client_urls: vec![self.config.url(CLIENT_PORT)],
         };
-        let mut changes = changes(&loaded, &identity).map_err(|error| broken(&error))?;
+        let mut changes = changes(&loaded, &identity).map_err(|error| to_failure(&error))?;
         if settings.is_none() {
             // A snapshot from etcd has no cluster settings, so create them as for a new cluster.
-            let settings = Settings::first(self.config, &secret).map_err(|error| broken(&error))?;
-            let value = serde_json::to_vec(&settings).map_err(|error| broken(&error))?;
+            let settings = ClusterSettingsRecord::first(self.config, &secret)
+                .map_err(|error| to_failure(&error))?;
+            let value = serde_json::to_vec(&settings).map_err(|error| to_failure(&error))?;
             let (key, value) = (SETTINGS.to_owned(), Some(value.into()));
             changes.push(Command::SystemPut { key, value, expect: None });
         }
@@ -170,7 +175,7 @@ impl Reset<'_> {
             sync_dir(&self.data.db())?;
             Ok::<_, io::Error>(revision)
         };
-        let revision = write().map_err(|error| broken(&error))?;
+        let revision = write().map_err(|error| to_failure(&error))?;
         let before = match loaded.cluster {
             0 => "the data from etcd".to_owned(),
             cluster => format!("cluster {cluster:x}"),
@@ -186,7 +191,11 @@ impl Reset<'_> {
         Ok(())
     }
 
-    fn load(&self, path: Option<&Path>, before: Option<&Identity>) -> Result<Loaded, Failure> {
+    fn load(
+        &self,
+        path: Option<&Path>,
+        before: Option<&NodeMemberIdentity>,
+    ) -> Result<LoadedState, Failure> {
         if let Some(path) = path {
             let found = fs::metadata(path).map_err(|_| {
                 let message = format!("etcd: snapshot path does not exist: {}", path.display());
@@ -208,17 +217,17 @@ impl Reset<'_> {
             )
             .hint("give --cluster-reset-restore-path to start from a snapshot"));
         };
-        let source = Source::Data(&self.data.store(), identity.cluster_id);
-        reset::load(source).map_err(|error| broken(&error))
+        let source = ResetSource::Data(&self.data.store(), identity.cluster_id);
+        reset::load(source).map_err(|error| to_failure(&error))
     }
 
     /// Returns the secret, which must match the one that the state was written with. Also creates
     /// the CAs and token of a server without data.
-    fn check_token(&self, settings: Option<&Settings>) -> Result<Secret, Failure> {
-        let known = files::read_private(&self.data.token()).map_err(|error| broken(&error))?;
-        let given = self.config.node.token.as_ref().map(plain);
-        let known = known.map(|text| plain(&Secret::new(text.trim())));
-        let fits = |secret: &Secret| {
+    fn check_token(&self, settings: Option<&ClusterSettingsRecord>) -> Result<Secret, Failure> {
+        let known = files::read_private(&self.data.token()).map_err(|error| to_failure(&error))?;
+        let given = self.config.node.token.as_ref().map(token_password);
+        let known = known.map(|text| token_password(&Secret::new(text.trim())));
+        let matches_snapshot = |secret: &Secret| {
             settings.is_none_or(|settings| secrets::matches(&settings.server_secret, secret))
         };
         // Also try the token on disk, because the configured one may predate or postdate a
@@ -231,7 +240,7 @@ impl Reset<'_> {
             )
             .hint("give --token-file"));
         }
-        let Some(secret) = secrets().find(|secret| fits(secret)) else {
+        let Some(secret) = secrets().find(|secret| matches_snapshot(secret)) else {
             return Err(Failure::new(
                 ExitCode::BadInput,
                 "the token is not the one that the cluster had when the snapshot was taken",
@@ -240,23 +249,27 @@ impl Reset<'_> {
         };
         let authorities = self.authorities()?;
         // The snapshot's cluster may have a different agent token.
-        bundle::forget_agent_token(&self.data).map_err(|error| broken(&error))?;
+        bundle::forget_agent_token(&self.data).map_err(|error| to_failure(&error))?;
         bundle::write_token(&self.data, authorities.server.certificate(), secret)
-            .map_err(|error| broken(&error))?;
+            .map_err(|error| to_failure(&error))?;
         Ok(secret.clone())
     }
 
     fn authorities(&self) -> Result<Authorities, Failure> {
         let tree = self.data.tree();
-        tree.prepare().map_err(|error| broken(&error))?;
-        if let Some(authorities) = tree.authorities().map_err(|error| broken(&error))? {
+        tree.prepare().map_err(|error| to_failure(&error))?;
+        if let Some(authorities) = tree.authorities().map_err(|error| to_failure(&error))? {
             return Ok(authorities);
         }
-        tree.create_authorities().map_err(|error| broken(&error))
+        tree.create_authorities().map_err(|error| to_failure(&error))
     }
 
     /// Returns all clusters that the new one supersedes.
-    fn superseded(&self, loaded: &Loaded, before: Option<&Identity>) -> Vec<ClusterId> {
+    fn superseded(
+        &self,
+        loaded: &LoadedState,
+        before: Option<&NodeMemberIdentity>,
+    ) -> Vec<ClusterId> {
         let recorded = loaded.state.system(SUPERSEDES);
         let recorded: Vec<String> = recorded.and_then(|json| parse(&json)).unwrap_or_default();
         let mut all: Vec<ClusterId> = self.supersedes.clone();
@@ -288,7 +301,7 @@ impl Reset<'_> {
 struct StagedDir<'a>(&'a Path);
 
 impl StagedDir<'_> {
-    fn write_identity(&self, identity: &Identity) -> io::Result<()> {
+    fn write_identity(&self, identity: &NodeMemberIdentity) -> io::Result<()> {
         files::write_private(&self.0.join("name"), identity.member_name.as_bytes())?;
         let text = serde_json::to_vec_pretty(identity).map_err(io::Error::other)?;
         files::write_private(&self.0.join("identity.json"), &text)
@@ -297,7 +310,7 @@ impl StagedDir<'_> {
 
 /// Returns the commands that adapt the state: the previous servers are removed, because each joins
 /// as a new member.
-fn changes(loaded: &Loaded, identity: &Identity) -> io::Result<Vec<Command>> {
+fn changes(loaded: &LoadedState, identity: &NodeMemberIdentity) -> io::Result<Vec<Command>> {
     let mut changes = Vec::new();
     let mut put = |key: String, value| {
         changes.push(Command::SystemPut { key, value, expect: None });
@@ -320,7 +333,7 @@ fn changes(loaded: &Loaded, identity: &Identity) -> io::Result<Vec<Command>> {
 fn put_in_place(data: &DataDir, stamp: &str) -> io::Result<()> {
     let old = data.store();
     if old.exists() {
-        let to = free(data.db().join(aside(stamp)));
+        let to = unused_path(data.db().join(backup_dir_name(stamp)));
         fs::rename(&old, &to)?;
         sync_dir(&data.db())?;
         tracing::info!("Pre-restore etcd database moved to {}", to.display());
@@ -330,7 +343,7 @@ fn put_in_place(data: &DataDir, stamp: &str) -> io::Result<()> {
 }
 
 /// Returns `path`, with a numeric suffix if it already exists.
-fn free(path: PathBuf) -> PathBuf {
+fn unused_path(path: PathBuf) -> PathBuf {
     let numbered = |n: u32| PathBuf::from(format!("{}.{n}", path.display()));
     if !path.exists() {
         return path;
@@ -373,6 +386,6 @@ fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn broken(error: &dyn std::error::Error) -> Failure {
+fn to_failure(error: &dyn std::error::Error) -> Failure {
     Failure::new(ExitCode::Error, chain(error))
 }

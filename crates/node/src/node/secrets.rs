@@ -64,11 +64,11 @@ pub fn matches(hashed: &str, secret: &Secret) -> bool {
 
 /// Tracks failed authentication attempts by source address.
 #[derive(Debug, Default)]
-pub struct Guard {
+pub struct AuthThrottle {
     failures: Mutex<HashMap<IpAddr, (u32, Instant)>>,
 }
 
-impl Guard {
+impl AuthThrottle {
     /// Records a wrong secret from `source`, and returns the delay for the response.
     pub fn failed(&self, source: IpAddr, now: Instant) -> Duration {
         let mut failures = self.failures.lock();
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn guesses_wait_longer_and_longer_per_source() {
-        let guard = Guard::default();
+        let guard = AuthThrottle::default();
         let (mallory, ada) = ("10.0.0.1".parse().unwrap(), "10.0.0.2".parse().unwrap());
         let now = Instant::now();
         let delays: Vec<_> = (0..8).map(|_| guard.failed(mallory, now).as_millis()).collect();

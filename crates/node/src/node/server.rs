@@ -8,9 +8,9 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_core::limits::{CLIENT_PORT, PEER_PORT};
-use k3sup_rs_core::pki::inspect::Facts;
+use k3sup_rs_core::pki::inspect::CertificateInfo;
 use k3sup_rs_core::pki::token::generate_password;
-use k3sup_rs_core::pki::tree::{Authorities, Owner, member_id_of};
+use k3sup_rs_core::pki::tree::{Authorities, LeafIdentity, member_id_of};
 use k3sup_rs_core::pki::{Token, files, tls};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_store::raft::api::Consensus;
@@ -25,15 +25,15 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::boot::{self, Start};
+use super::boot::{self, ServerStartMode};
 use super::config::ServerConfig;
-use super::context::Context;
+use super::context::ServerContext;
 use super::disk::{self, StoreDisk};
-use super::identity::{DataDir, Identity, Phase};
-use super::join::{join, member_name, plain, random_id};
-use super::keys::Keys;
-use super::records::{Settings, unix_now};
-use super::snapshots::keeper::Keeper;
+use super::identity::{DataDir, MemberPhase, NodeMemberIdentity};
+use super::join::{join, member_name, random_id, token_password};
+use super::keys::ServerKeys;
+use super::records::{ClusterSettingsRecord, unix_now};
+use super::snapshots::manager::SnapshotManager;
 use super::snapshots::metrics::SnapshotMetrics;
 use super::snapshots::schedule;
 use super::{bundle, fence, host, reset, supervisor, tasks};
@@ -42,19 +42,19 @@ use super::{bundle, fence, host, reset, supervisor, tasks};
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The interval between log messages while the server is not ready: 5 s, as in K3s.
-const COMPLAIN_INTERVAL: Duration = Duration::from_secs(5);
+const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A running server.
 pub struct Server {
-    context: Arc<Context>,
+    context: Arc<ServerContext>,
     data: DataDir,
     stop: CancellationToken,
     tasks: TaskTracker,
 }
 
 /// The server's identity and the cluster's CAs.
-struct Found {
-    identity: Identity,
+struct ResolvedIdentity {
+    identity: NodeMemberIdentity,
     authorities: Authorities,
 }
 
@@ -63,45 +63,47 @@ impl Server {
     /// is listening; [`Self::ready`] waits until it serves requests.
     pub fn start(config: ServerConfig) -> BoxFuture<'static, Result<Self, Failure>> {
         // Boxed so that the future is compiled in this crate rather than in the caller's.
-        Box::pin(Self::begin(config))
+        Box::pin(Self::start_inner(config))
     }
 
-    async fn begin(config: ServerConfig) -> Result<Self, Failure> {
+    async fn start_inner(config: ServerConfig) -> Result<Self, Failure> {
         let data = DataDir::new(&config.node.data_dir);
-        prepare(&data).map_err(|error| broken(&error))?;
+        prepare(&data).map_err(|error| startup_failure(&error))?;
         fence::check(&data)?;
-        if reset::finish(&data).map_err(|error| broken(&error))? {
+        if reset::finish(&data).map_err(|error| startup_failure(&error))? {
             tracing::info!("completed an interrupted reset");
         }
         host::check_ports(&addresses(&config))?;
         let password = host::node_password(&data.node_password())?;
-        let found = find_self(&config, &data, &password).await?;
-        let Found { identity, authorities } = found;
-        let owner = Owner {
+        let resolved = resolve_identity(&config, &data, &password).await?;
+        let ResolvedIdentity { identity, authorities } = resolved;
+        let owner = LeafIdentity {
             node_name: config.node.name.clone(),
             member_name: identity.member_name.clone(),
             member_id: identity.member_id,
             sans: config.sans(),
             peer_addresses: vec![config.node.ip().to_string()],
         };
-        let keys = Keys::open(config.clone(), data.clone(), authorities, owner);
-        let keys = Arc::new(keys.map_err(|error| broken(&error))?);
+        let keys = ServerKeys::open(config.clone(), data.clone(), authorities, owner);
+        let keys = Arc::new(keys.map_err(|error| startup_failure(&error))?);
 
         let state = Arc::new(State::new());
-        let metrics = Arc::new(Metrics::new().map_err(|error| broken(&error))?);
-        let options =
-            raft_options(&config, &data, &identity, &keys).map_err(|error| broken(&error))?;
+        let metrics = Arc::new(Metrics::new().map_err(|error| startup_failure(&error))?);
+        let options = raft_options(&config, &data, &identity, &keys)
+            .map_err(|error| startup_failure(&error))?;
         let observers = disk::observers(&metrics, options.member.id);
-        let options =
-            RaftOptions { observers: observers.map_err(|error| broken(&error))?, ..options };
+        let options = RaftOptions {
+            observers: observers.map_err(|error| startup_failure(&error))?,
+            ..options
+        };
         let raft = RaftNode::start(options, Arc::clone(&state));
         let raft = raft.await.map_err(|error| match error {
             StartError::Superseded { by } => self::superseded(&data, by),
-            error => broken(&error),
+            error => startup_failure(&error),
         })?;
         let raft = Arc::new(raft);
         if boot::initializes(&identity) {
-            raft.initialize().await.map_err(|error| broken(&error))?;
+            raft.initialize().await.map_err(|error| startup_failure(&error))?;
         }
         let disk = Arc::new(StoreDisk {
             dir: data.store(),
@@ -112,22 +114,24 @@ impl Server {
         let consensus: Arc<dyn Consensus> = raft;
         let name = config.node.name.clone();
         let keeper = keeper(&config, &data, &identity, &disk.state);
-        let numbers = SnapshotMetrics::new(Arc::clone(&keeper));
-        numbers.and_then(|numbers| metrics.register(numbers)).map_err(|error| broken(&error))?;
-        let scheduled = schedule::keep(Arc::clone(&keeper), Arc::clone(&consensus));
-        let context = Context::new(identity, name, consensus, disk, Arc::clone(&keys));
-        let mut context = context.map_err(|error| broken(&error))?.with_snapshots(keeper);
+        let snapshot_metrics = SnapshotMetrics::new(Arc::clone(&keeper));
+        snapshot_metrics
+            .and_then(|snapshot_metrics| metrics.register(snapshot_metrics))
+            .map_err(|error| startup_failure(&error))?;
+        let scheduled = schedule::run_schedule(Arc::clone(&keeper), Arc::clone(&consensus));
+        let context = ServerContext::new(identity, name, consensus, disk, Arc::clone(&keys));
+        let mut context = context.map_err(|error| startup_failure(&error))?.with_snapshots(keeper);
         context.critical = config.critical();
         let context = Arc::new(context);
         let server =
             Self { context, data, stop: CancellationToken::new(), tasks: TaskTracker::new() };
-        server.open(&config, metrics).await?;
+        server.start_listeners(&config, metrics).await?;
         let settings = server.settings(&config)?;
         let stop = server.stop.clone();
-        server.tasks.spawn(async move { stop.run_until_cancelled(keys.keep()).await });
+        server.tasks.spawn(async move { stop.run_until_cancelled(keys.run_renewal()).await });
         let stop = server.stop.clone();
         server.tasks.spawn(async move { stop.run_until_cancelled(scheduled).await });
-        server.tasks.spawn(tasks::keep(
+        server.tasks.spawn(tasks::run_background_tasks(
             Arc::clone(&server.context),
             config,
             settings,
@@ -140,13 +144,17 @@ impl Server {
     /// Waits until the server is a voter that sees a leader and has caught up, then records that in
     /// its identity. Fails if the member was removed or its consensus stopped.
     pub async fn ready(&self) -> Result<(), Failure> {
-        let mut complained = tokio::time::Instant::now();
+        let mut last_logged = tokio::time::Instant::now();
         loop {
             self.check_alive()?;
             let reason = match self.context.ready().await {
                 Ok(()) if !self.is_published() => "its URLs are not known yet".to_owned(),
                 Ok(())
-                    if !self.context.keys.has_agent_token().map_err(|error| broken(&error))? =>
+                    if !self
+                        .context
+                        .keys
+                        .has_agent_token()
+                        .map_err(|error| startup_failure(&error))? =>
                 {
                     "the agent token has not been published yet".to_owned()
                 }
@@ -154,17 +162,18 @@ impl Server {
                 Ok(()) => "this node has not been registered yet".to_owned(),
                 Err(reason) => reason,
             };
-            if complained.elapsed() >= COMPLAIN_INTERVAL {
+            if last_logged.elapsed() >= WAIT_LOG_INTERVAL {
                 tracing::info!("Failed to test etcd connection: {reason}");
-                complained = tokio::time::Instant::now();
+                last_logged = tokio::time::Instant::now();
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let identity = Identity { phase: Phase::Member, ..self.context.identity.clone() };
-        if self.context.identity.phase != Phase::Member {
-            self.data.write_identity(&identity).map_err(|error| broken(&error))?;
+        let identity =
+            NodeMemberIdentity { phase: MemberPhase::Member, ..self.context.identity.clone() };
+        if self.context.identity.phase != MemberPhase::Member {
+            self.data.write_identity(&identity).map_err(|error| startup_failure(&error))?;
         }
-        reset::forget_flag(&self.data).map_err(|error| broken(&error))?;
+        reset::forget_flag(&self.data).map_err(|error| startup_failure(&error))?;
         Ok(())
     }
 
@@ -172,12 +181,12 @@ impl Server {
     /// member writes its tombstone and waits to be restarted.
     pub async fn ended(&self) -> Failure {
         let mut status = self.context.consensus.status();
-        let mut told = false;
+        let mut tombstone_written = false;
         loop {
-            if status.borrow_and_update().removed && !told {
-                told = true;
+            if status.borrow_and_update().removed && !tombstone_written {
+                tombstone_written = true;
                 if let Err(error) = self.data.write_tombstone() {
-                    return broken(&error);
+                    return startup_failure(&error);
                 }
                 tracing::error!(
                     "This node has been removed from the cluster - please restart k3sup-rs to \
@@ -207,7 +216,7 @@ impl Server {
     }
 
     /// Returns the server's shared state.
-    pub fn context(&self) -> &Arc<Context> {
+    pub fn context(&self) -> &Arc<ServerContext> {
         &self.context
     }
 
@@ -219,7 +228,7 @@ impl Server {
 
     fn check_alive(&self) -> Result<(), Failure> {
         if self.context.consensus.status().borrow().removed {
-            self.data.write_tombstone().map_err(|error| broken(&error))?;
+            self.data.write_tombstone().map_err(|error| startup_failure(&error))?;
             return Err(Failure::new(
                 ExitCode::Error,
                 "this server was removed from the cluster before it was ready",
@@ -240,10 +249,16 @@ impl Server {
     }
 
     /// Starts serving the supervisor and the client API.
-    async fn open(&self, config: &ServerConfig, metrics: Arc<Metrics>) -> Result<(), Failure> {
-        let serving = |auth| self.context.keys.answering(auth);
-        let optional = serving(tls::ClientAuth::Optional).map_err(|error| broken(&error))?;
-        let required = serving(tls::ClientAuth::Required).map_err(|error| broken(&error))?;
+    async fn start_listeners(
+        &self,
+        config: &ServerConfig,
+        metrics: Arc<Metrics>,
+    ) -> Result<(), Failure> {
+        let serving = |auth| self.context.keys.server_tls(auth);
+        let optional =
+            serving(tls::ClientAuth::Optional).map_err(|error| startup_failure(&error))?;
+        let required =
+            serving(tls::ClientAuth::Required).map_err(|error| startup_failure(&error))?;
 
         let listeners = bind(&supervisor_addresses(config)).await?;
         let context = Arc::clone(&self.context);
@@ -264,20 +279,22 @@ impl Server {
             metrics,
         );
         let listeners = bind(&config.listen(CLIENT_PORT)).await?;
-        let entrances = rpc::Entrance::to_everything(listeners, Some(&required));
-        self.tasks.spawn(rpc::serve(entrances, member, self.stop.clone()));
+        let rpc_listeners = rpc::ClientListener::with_full_api(listeners, Some(&required));
+        self.tasks.spawn(rpc::serve(rpc_listeners, member, self.stop.clone()));
         Ok(())
     }
 
     /// Returns the settings for a new cluster, or `None` if the cluster already exists.
-    fn settings(&self, config: &ServerConfig) -> Result<Option<Settings>, Failure> {
+    fn settings(&self, config: &ServerConfig) -> Result<Option<ClusterSettingsRecord>, Failure> {
         if !boot::initializes(&self.context.identity) {
             return Ok(None);
         }
-        let token = files::read_private(&self.data.token()).map_err(|error| broken(&error))?;
-        let token = Token::parse(&token.unwrap_or_default()).map_err(|error| broken(&error))?;
-        let settings = Settings::first(config, &token.password);
-        settings.map(Some).map_err(|error| broken(&error))
+        let token =
+            files::read_private(&self.data.token()).map_err(|error| startup_failure(&error))?;
+        let token =
+            Token::parse(&token.unwrap_or_default()).map_err(|error| startup_failure(&error))?;
+        let settings = ClusterSettingsRecord::first(config, &token.password);
+        settings.map(Some).map_err(|error| startup_failure(&error))
     }
 }
 
@@ -285,55 +302,56 @@ impl Server {
 fn keeper(
     config: &ServerConfig,
     data: &DataDir,
-    identity: &Identity,
+    identity: &NodeMemberIdentity,
     state: &Arc<State>,
-) -> Arc<Keeper> {
+) -> Arc<SnapshotManager> {
     let (name, snapshots) = (&config.node.name, config.snapshots.clone());
-    Arc::new(Keeper::new(name, identity.cluster_id, Arc::clone(state), data, snapshots))
+    Arc::new(SnapshotManager::new(name, identity.cluster_id, Arc::clone(state), data, snapshots))
 }
 
 /// Decides how to start, and performs the steps that precede starting the store.
-async fn find_self(
+async fn resolve_identity(
     config: &ServerConfig,
     data: &DataDir,
     password: &Secret,
-) -> Result<Found, Failure> {
-    let identity = data.read_identity().map_err(|error| broken(&error))?;
+) -> Result<ResolvedIdentity, Failure> {
+    let identity = data.read_identity().map_err(|error| startup_failure(&error))?;
     let start = boot::decide(identity, data.is_removed(), config)
         .map_err(|error| Failure::new(ExitCode::BadInput, error.to_string()))?;
     match start {
-        Start::Resume(identity) => {
+        ServerStartMode::Resume(identity) => {
             tracing::info!("Managed etcd cluster bootstrap already complete and initialized");
-            let authorities = data.tree().authorities().map_err(|error| broken(&error))?;
+            let authorities = data.tree().authorities().map_err(|error| startup_failure(&error))?;
             let authorities = authorities.ok_or_else(|| {
                 let path = data.tree().server_ca_path();
                 Failure::new(ExitCode::Error, format!("{} is missing", path.display()))
                     .hint("copy server/tls from another server of the cluster")
             })?;
-            Ok(Found { identity, authorities })
+            Ok(ResolvedIdentity { identity, authorities })
         }
-        Start::Bootstrap { implicit } => bootstrap(config, data, implicit),
-        Start::Join(token) => {
+        ServerStartMode::Bootstrap { implicit } => bootstrap(config, data, implicit),
+        ServerStartMode::Join(token) => {
             tracing::info!("Managed etcd cluster not yet initialized");
-            enter(config, data, &token, password).await
+            join_and_prune(config, data, &token, password).await
         }
-        Start::Rejoin(token) => {
-            let aside = data.set_store_aside(unix_now()).map_err(|error| broken(&error))?;
-            tracing::info!("this member was removed; its data is now in {}", aside.display());
-            enter(config, data, &token, password).await
+        ServerStartMode::Rejoin(token) => {
+            let backup =
+                data.set_store_aside(unix_now()).map_err(|error| startup_failure(&error))?;
+            tracing::info!("this member was removed; its data is now in {}", backup.display());
+            join_and_prune(config, data, &token, password).await
         }
     }
 }
 
 /// Joins the cluster. Old store backups are pruned only after the join succeeds.
-async fn enter(
+async fn join_and_prune(
     config: &ServerConfig,
     data: &DataDir,
     token: &Token,
     password: &Secret,
-) -> Result<Found, Failure> {
+) -> Result<ResolvedIdentity, Failure> {
     let joined = join(config, data, token, password).await;
-    let (identity, authorities) = joined.map_err(|error| broken(&error))?;
+    let (identity, authorities) = joined.map_err(|error| startup_failure(&error))?;
     match data.prune_aside() {
         Ok(removed) => {
             for path in removed {
@@ -342,12 +360,16 @@ async fn enter(
         }
         Err(error) => tracing::warn!(%error, "cannot remove old data backups"),
     }
-    Ok(Found { identity, authorities })
+    Ok(ResolvedIdentity { identity, authorities })
 }
 
 /// Creates the CAs, token and identity of a new cluster. The identity is written last, so an
 /// interrupted start repeats this step and reuses the existing CAs and token.
-fn bootstrap(config: &ServerConfig, data: &DataDir, implicit: bool) -> Result<Found, Failure> {
+fn bootstrap(
+    config: &ServerConfig,
+    data: &DataDir,
+    implicit: bool,
+) -> Result<ResolvedIdentity, Failure> {
     if implicit {
         tracing::info!(
             "neither --cluster-init nor --server is set: creating a single-node cluster"
@@ -355,34 +377,34 @@ fn bootstrap(config: &ServerConfig, data: &DataDir, implicit: bool) -> Result<Fo
     }
     tracing::info!("Managed etcd cluster initializing");
     let tree = data.tree();
-    let authorities = match tree.authorities().map_err(|error| broken(&error))? {
+    let authorities = match tree.authorities().map_err(|error| startup_failure(&error))? {
         Some(authorities) => authorities,
-        None => tree.create_authorities().map_err(|error| broken(&error))?,
+        None => tree.create_authorities().map_err(|error| startup_failure(&error))?,
     };
-    let known = files::read_private(&data.token()).map_err(|error| broken(&error))?;
+    let known = files::read_private(&data.token()).map_err(|error| startup_failure(&error))?;
     let password = match (&config.node.token, known) {
-        (Some(token), _) => plain(token),
-        (None, Some(known)) => plain(&Secret::new(known)),
-        (None, None) => generate_password().map_err(|error| broken(&error))?,
+        (Some(token), _) => token_password(token),
+        (None, Some(known)) => token_password(&Secret::new(known)),
+        (None, None) => generate_password().map_err(|error| startup_failure(&error))?,
     };
     let ca = authorities.server.certificate();
-    bundle::write_token(data, ca, &password).map_err(|error| broken(&error))?;
-    let member_id = random_id().map_err(|error| broken(&error))?;
-    let identity = Identity {
-        cluster_id: random_id().map_err(|error| broken(&error))?,
+    bundle::write_token(data, ca, &password).map_err(|error| startup_failure(&error))?;
+    let member_id = random_id().map_err(|error| startup_failure(&error))?;
+    let identity = NodeMemberIdentity {
+        cluster_id: random_id().map_err(|error| startup_failure(&error))?,
         member_id,
         member_name: member_name(&config.node.name, member_id),
-        phase: Phase::Bootstrapping,
+        phase: MemberPhase::Bootstrapping,
         supersedes: Vec::new(),
         restore_id: None,
     };
-    data.write_identity(&identity).map_err(|error| broken(&error))?;
+    data.write_identity(&identity).map_err(|error| startup_failure(&error))?;
     let url = config.supervisor_url();
     tracing::info!("Server node token is available at {}", data.token().display());
     tracing::info!("To join server node to cluster: k3sup-rs server -s {url} --token-file TOKEN");
     tracing::info!("Agent node token is available at {}", data.agent_token().display());
     tracing::info!("To join agent node to cluster: k3sup-rs agent -s {url} --token-file TOKEN");
-    Ok(Found { identity, authorities })
+    Ok(ResolvedIdentity { identity, authorities })
 }
 
 fn prepare(data: &DataDir) -> std::io::Result<()> {
@@ -394,10 +416,10 @@ fn prepare(data: &DataDir) -> std::io::Result<()> {
 fn raft_options(
     config: &ServerConfig,
     data: &DataDir,
-    identity: &Identity,
-    keys: &Keys,
+    identity: &NodeMemberIdentity,
+    keys: &ServerKeys,
 ) -> Result<RaftOptions, k3sup_rs_core::pki::PkiError> {
-    let (server, client) = keys.peering()?;
+    let (server, client) = keys.peer_tls()?;
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     Ok(RaftOptions {
         cluster: identity.cluster_id,
@@ -414,7 +436,7 @@ fn raft_options(
             server,
             client,
             identify: Some(Arc::new(|der| {
-                let facts = Facts::from_der(der).ok()?;
+                let facts = CertificateInfo::from_der(der).ok()?;
                 let id = member_id_of(&facts);
                 id.map(|id| PeerClaim { id: Some(id), name: Some(facts.common_name) })
             })),
@@ -458,7 +480,7 @@ async fn bind(addresses: &[SocketAddr]) -> Result<Vec<TcpListener>, Failure> {
 /// with.
 fn superseded(data: &DataDir, by: ClusterId) -> Failure {
     tracing::error!("this server's cluster was restored as cluster {by:x}: it fences itself");
-    let fenced = fence::superseded(data, by).map_err(|error| broken(&error));
+    let fenced = fence::superseded(data, by).map_err(|error| startup_failure(&error));
     match fenced.and_then(|()| fence::check(data)) {
         Err(failure) => failure,
         Ok(()) => Failure::new(ExitCode::Refused, format!("superseded by cluster {by:x}")),
@@ -466,6 +488,6 @@ fn superseded(data: &DataDir, by: ClusterId) -> Failure {
 }
 
 /// Converts a startup error and its causes into a `Failure`.
-fn broken(error: &dyn std::error::Error) -> Failure {
+fn startup_failure(error: &dyn std::error::Error) -> Failure {
     Failure::new(ExitCode::Error, chain(error))
 }

@@ -10,8 +10,8 @@ use k3sup_rs_store::store::state::State;
 use tokio_util::sync::CancellationToken;
 
 use super::config::ServerConfig;
-use super::context::{Context, HEARTBEAT_INTERVAL};
-use super::records::{NodeRecord, Settings, unix_now};
+use super::context::{HEARTBEAT_INTERVAL, ServerContext};
+use super::records::{ClusterSettingsRecord, NodeRecord, unix_now};
 use super::{agent_token, host, secrets};
 
 /// The delay before a write is retried.
@@ -24,16 +24,16 @@ const TRIM_INTERVAL: Duration = Duration::from_secs(1);
 const TRIM_STEP: usize = 1000;
 
 /// Maintains the server's own records until `stop` is cancelled.
-pub async fn keep(
-    context: Arc<Context>,
+pub async fn run_background_tasks(
+    context: Arc<ServerContext>,
     config: ServerConfig,
-    settings: Option<Settings>,
+    settings: Option<ClusterSettingsRecord>,
     password: Secret,
     stop: CancellationToken,
 ) {
     let work = async {
-        until_done("settings", || begin(&context, settings.as_ref())).await;
-        until_done("the agent token", || agent_token::tell(&context, &config)).await;
+        until_done("settings", || write_initial_settings(&context, settings.as_ref())).await;
+        until_done("the agent token", || agent_token::sync_agent_token(&context, &config)).await;
         until_done("registration", || register(&context, &config, &password)).await;
         heartbeats(&context).await;
     };
@@ -59,16 +59,21 @@ where
     }
 }
 
-async fn begin(context: &Context, settings: Option<&Settings>) -> Result<(), String> {
+async fn write_initial_settings(
+    context: &ServerContext,
+    settings: Option<&ClusterSettingsRecord>,
+) -> Result<(), String> {
     match settings {
-        Some(settings) => context.records.begin(settings).await.map_err(|error| error.to_string()),
+        Some(settings) => {
+            context.records.init_settings(settings).await.map_err(|error| error.to_string())
+        }
         None => Ok(()),
     }
 }
 
 /// Writes the node's current record, and its peer URL if the address has changed.
 async fn register(
-    context: &Context,
+    context: &ServerContext,
     config: &ServerConfig,
     password: &Secret,
 ) -> Result<(), String> {
@@ -79,9 +84,9 @@ async fn register(
         let updated = context.consensus.member_update(id, peer_urls).await;
         updated.map_err(|error| error.to_string())?;
     }
-    let seen = context.records.node(&config.node.name);
-    let kept = seen.clone().filter(|node| secrets::matches(&node.password, password));
-    let password = match kept {
+    let existing = context.records.node(&config.node.name);
+    let matching = existing.clone().filter(|node| secrets::matches(&node.password, password));
+    let password = match matching {
         Some(node) => node.password,
         None => secrets::hash(password).map_err(|error| error.to_string())?,
     };
@@ -92,7 +97,7 @@ async fn register(
         password,
         version: about.version,
         internal_ip: about.internal_ip,
-        created_unix_s: seen.as_ref().map_or_else(unix_now, |node| node.created_unix_s),
+        created_unix_s: existing.as_ref().map_or_else(unix_now, |node| node.created_unix_s),
         os_image: about.os_image,
         kernel: about.kernel,
         labels: about.labels,
@@ -100,14 +105,14 @@ async fn register(
     };
     // Write the first heartbeat before the record, so that a visible node is always ready. The
     // write replaces this server's pre-restart heartbeats, so merge those first.
-    context.remember();
-    let pulse = context.take_pulse();
-    let beat = context.records.put_heartbeats(&context.node_name, &pulse).await;
+    context.load_heartbeats();
+    let last_seen = context.collect_heartbeats();
+    let beat = context.records.put_heartbeats(&context.node_name, &last_seen).await;
     beat.map_err(|error| error.to_string())?;
-    if seen.as_ref() == Some(&node) {
+    if existing.as_ref() == Some(&node) {
         return Ok(());
     }
-    let written = context.records.put_node(&config.node.name, &node, seen.as_ref()).await;
+    let written = context.records.put_node(&config.node.name, &node, existing.as_ref()).await;
     written.map_err(|error| error.to_string())
 }
 
@@ -122,11 +127,11 @@ async fn trim(state: &State) {
     }
 }
 
-async fn heartbeats(context: &Context) {
+async fn heartbeats(context: &ServerContext) {
     loop {
         tokio::time::sleep(HEARTBEAT_INTERVAL).await;
-        let pulse = context.take_pulse();
-        if let Err(error) = context.records.put_heartbeats(&context.node_name, &pulse).await {
+        let last_seen = context.collect_heartbeats();
+        if let Err(error) = context.records.put_heartbeats(&context.node_name, &last_seen).await {
             tracing::debug!(%error, "cannot write heartbeats");
         }
     }

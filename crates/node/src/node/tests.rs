@@ -15,22 +15,22 @@ use k3sup_rs_store::store::types::{Command, KeyRange, Put, RangeQuery};
 use tokio::task::JoinHandle;
 
 use super::agent::Agent;
-use super::config::{AgentConfig, ServerConfig, Values};
+use super::config::{AgentConfig, ConfigValues, ServerConfig};
 use super::identity::DataDir;
 use super::server::Server;
 use super::{client, secrets};
 
 /// A generous timeout, because the tests run concurrently on small machines.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// One test's addresses and directories.
-struct Site {
+struct LoopbackCluster {
     directory: tempfile::TempDir,
     /// The address prefix `127.a.b.`, unique to this process and test.
     network: String,
 }
 
-impl Site {
+impl LoopbackCluster {
     fn new(test: u32) -> Self {
         let process = std::process::id();
         let (a, b) = (64 + process % 61, process / 61 % 250);
@@ -51,7 +51,7 @@ impl Site {
         DataDir::new(self.directory.path().join(number.to_string()).join("data"))
     }
 
-    fn values(&self, number: u32, name: &str, more: &[(&'static str, &str)]) -> Values {
+    fn values(&self, number: u32, name: &str, more: &[(&'static str, &str)]) -> ConfigValues {
         let (address, data) = (self.address(number), self.data(number));
         let data = data.path().to_string_lossy().into_owned();
         let mut given = vec![
@@ -61,7 +61,7 @@ impl Site {
             ("data-dir", vec![data.as_str()]),
         ];
         given.extend(more.iter().map(|(flag, text)| (*flag, vec![*text])));
-        Values::from_command_line(given)
+        ConfigValues::from_command_line(given)
     }
 
     fn server(&self, number: u32, more: &[(&'static str, &str)]) -> ServerConfig {
@@ -72,7 +72,7 @@ impl Site {
 
     async fn start(&self, number: u32, more: &[(&'static str, &str)]) -> Result<Server, Failure> {
         let server = Server::start(self.server(number, more)).await?;
-        match tokio::time::timeout(PATIENCE, server.ready()).await.unwrap() {
+        match tokio::time::timeout(TEST_TIMEOUT, server.ready()).await.unwrap() {
             Ok(()) => Ok(server),
             Err(failure) => {
                 server.stop().await;
@@ -119,7 +119,7 @@ async fn has(server: &Server, key: &'static str) -> bool {
 
 /// Waits until `what` holds.
 async fn until<F: Future<Output = bool>>(mut what: impl FnMut() -> F) {
-    let end = tokio::time::Instant::now() + PATIENCE;
+    let end = tokio::time::Instant::now() + TEST_TIMEOUT;
     while !what().await {
         assert!(tokio::time::Instant::now() < end, "the condition did not hold before the timeout");
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -128,43 +128,43 @@ async fn until<F: Future<Output = bool>>(mut what: impl FnMut() -> F) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_is_the_same_member_after_a_restart_whatever_its_flags() {
-    let site = Site::new(1);
-    let server = site.start(1, &[("token", "s3cret-of-the-cluster")]).await.unwrap();
+    let cluster = LoopbackCluster::new(1);
+    let server = cluster.start(1, &[("token", "s3cret-of-the-cluster")]).await.unwrap();
     put(&server, "a").await;
-    let before = site.view(1, SUPERVISOR_PORT).await;
+    let before = cluster.view(1, SUPERVISOR_PORT).await;
     assert!(before.ready && before.members[0].voter, "{before:?}");
     assert_eq!(before.nodes[0].roles, ["control-plane", "etcd"]);
-    let disk = client::disk_view(site.data(1).path()).unwrap().unwrap();
+    let disk = client::disk_view(cluster.data(1).path()).unwrap().unwrap();
     assert_eq!((disk.member_id, disk.cluster_id), (before.member_id.clone(), before.cluster_id));
     assert_eq!(disk.ca_hash.as_ref(), Some(&before.ca_hash));
     server.stop().await;
 
     // The server would contact this address if its data did not take precedence.
     let elsewhere = [("server", "https://127.0.0.2:1"), ("token", "other")];
-    let server = site.start(1, &elsewhere).await.unwrap();
+    let server = cluster.start(1, &elsewhere).await.unwrap();
     assert!(has(&server, "a").await);
-    assert_eq!(site.view(1, SUPERVISOR_PORT).await.member_id, before.member_id);
+    assert_eq!(cluster.view(1, SUPERVISOR_PORT).await.member_id, before.member_id);
     server.stop().await;
-    no_secret_in(&site.data(1).store(), b"s3cret-of-the-cluster");
+    no_secret_in(&cluster.data(1).store(), b"s3cret-of-the-cluster");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_token_for_agents_at_a_restart_is_the_clusters_from_then_on() {
-    let site = Site::new(10);
+async fn agent_token_changed_at_restart_applies_to_the_cluster() {
+    let cluster = LoopbackCluster::new(10);
     let admitted = |server: &Server, secret: &str| {
         let settings = server.context().records.settings().unwrap();
         let hash = settings.agent_secret.unwrap_or(settings.server_secret);
         secrets::matches(&hash, &Secret::new(secret))
     };
-    let kept = || std::fs::read_to_string(site.data(1).agent_token()).unwrap();
+    let kept = || std::fs::read_to_string(cluster.data(1).agent_token()).unwrap();
     for (own, old) in [("first", "second"), ("second", "first")] {
         let more = [("token", "s3cret-of-the-cluster"), ("agent-token", own)];
-        let server = site.start(1, &more).await.unwrap();
+        let server = cluster.start(1, &more).await.unwrap();
         assert!(admitted(&server, own) && !admitted(&server, old));
         assert!(kept().trim().ends_with(&format!("::node:{own}")), "{}", kept());
         server.stop().await;
     }
-    let server = site.start(1, &[("token", "s3cret-of-the-cluster")]).await.unwrap();
+    let server = cluster.start(1, &[("token", "s3cret-of-the-cluster")]).await.unwrap();
     assert!(admitted(&server, "s3cret-of-the-cluster") && !admitted(&server, "second"));
     assert!(kept().trim().ends_with("::server:s3cret-of-the-cluster"), "{}", kept());
     server.stop().await;
@@ -185,36 +185,36 @@ fn no_secret_in(directory: &Path, secret: &[u8]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_servers_and_an_agent_live_through_losses() {
-    let site = Arc::new(Site::new(2));
-    let one = site.start(1, &[("cluster-init", "true")]).await.unwrap();
+async fn three_servers_and_an_agent_survive_server_losses() {
+    let cluster = Arc::new(LoopbackCluster::new(2));
+    let one = cluster.start(1, &[("cluster-init", "true")]).await.unwrap();
     put(&one, "a").await;
-    let two = site.joined(2).await;
-    let three = site.joined(3).await;
-    let agent = agent(&site).await;
+    let two = cluster.joined(2).await;
+    let three = cluster.joined(3).await;
+    let agent = agent(&cluster).await;
     assert_eq!(agent.servers().len(), 3);
     assert!(has(&three, "a").await);
 
     // The second server's data is lost while it is down.
-    let lost = site.view(2, SUPERVISOR_PORT).await.member_id;
+    let lost = cluster.view(2, SUPERVISOR_PORT).await.member_id;
     two.stop().await;
     put(&one, "b").await;
-    std::fs::remove_dir_all(site.data(2).path()).unwrap();
-    let (url, token) = (site.url(1), site.token());
+    std::fs::remove_dir_all(cluster.data(2).path()).unwrap();
+    let (url, token) = (cluster.url(1), cluster.token());
     let joining = [("server", url.as_str()), ("token", token.as_str())];
-    let refused = site.start(2, &joining).await.map(drop).unwrap_err();
+    let refused = cluster.start(2, &joining).await.map(drop).unwrap_err();
     assert!(refused.message.contains("duplicate node name found"), "{refused}");
-    let supervisor = format!("{}:{SUPERVISOR_PORT}", site.address(3));
-    client::remove_member(site.data(3).path(), &supervisor, &lost).await.unwrap();
-    let two = site.joined(2).await;
-    assert_ne!(site.view(2, SUPERVISOR_PORT).await.member_id, lost);
+    let supervisor = format!("{}:{SUPERVISOR_PORT}", cluster.address(3));
+    client::remove_member(cluster.data(3).path(), &supervisor, &lost).await.unwrap();
+    let two = cluster.joined(2).await;
+    assert_ne!(cluster.view(2, SUPERVISOR_PORT).await.member_id, lost);
     assert!(has(&two, "a").await && has(&two, "b").await);
 
     // Stop the first server, whose address all the others were configured with.
     one.stop().await;
     put(&three, "c").await;
     until(|| async {
-        let view = site.view(4, AGENT_HEALTH_PORT).await;
+        let view = cluster.view(4, AGENT_HEALTH_PORT).await;
         // Another member also appears down whenever it takes over a second to respond.
         let down: Vec<_> = view.members.iter().filter(|member| !member.healthy).collect();
         let is_alone = down.len() == 1 && down[0].name.starts_with("server1-");
@@ -226,27 +226,27 @@ async fn three_servers_and_an_agent_live_through_losses() {
     tokio::join!(two.stop(), three.stop());
 }
 
-async fn agent(site: &Site) -> Agent {
-    let (url, token) = (site.url(1), site.token());
+async fn agent(cluster: &LoopbackCluster) -> Agent {
+    let (url, token) = (cluster.url(1), cluster.token());
     let given = [("server", url.as_str()), ("token", token.as_str())];
-    let values = site.values(4, "agent1", &given);
+    let values = cluster.values(4, "agent1", &given);
     let config = AgentConfig::from_values(&values, false).unwrap();
-    let agent = tokio::time::timeout(PATIENCE, Agent::start(config)).await.unwrap().unwrap();
-    let health = format!("{}:{AGENT_HEALTH_PORT}", site.address(4));
-    client::ready(site.data(4).path(), &health, PATIENCE).await.unwrap();
+    let agent = tokio::time::timeout(TEST_TIMEOUT, Agent::start(config)).await.unwrap().unwrap();
+    let health = format!("{}:{AGENT_HEALTH_PORT}", cluster.address(4));
+    client::ready(cluster.data(4).path(), &health, TEST_TIMEOUT).await.unwrap();
     agent
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_server_says_so_and_comes_back_under_another_number() {
-    let site = Site::new(3);
-    let one = site.start(1, &[]).await.unwrap();
-    let two = Arc::new(site.joined(2).await);
+async fn removed_server_reports_it_and_rejoins_with_a_new_id() {
+    let cluster = LoopbackCluster::new(3);
+    let one = cluster.start(1, &[]).await.unwrap();
+    let two = Arc::new(cluster.joined(2).await);
     let removed = two.context().identity.member_id;
     let watched = Arc::clone(&two);
     let ended: JoinHandle<Failure> = tokio::spawn(async move { watched.ended().await });
     one.context().consensus.member_remove(removed).await.unwrap();
-    until(|| async { site.data(2).is_removed() }).await;
+    until(|| async { cluster.data(2).is_removed() }).await;
     assert_eq!(
         two.context().ready().await.unwrap_err(),
         "this server was removed from the cluster"
@@ -256,9 +256,9 @@ async fn a_removed_server_says_so_and_comes_back_under_another_number() {
     let _ = ended.await;
     Arc::into_inner(two).unwrap().stop().await;
 
-    let refused = site.start(2, &[]).await.map(drop).unwrap_err();
+    let refused = cluster.start(2, &[]).await.map(drop).unwrap_err();
     assert!(refused.message.contains("tombstone file has been detected"), "{refused}");
-    let two = site.joined(2).await;
+    let two = cluster.joined(2).await;
     assert_ne!(two.context().identity.member_id, removed);
     assert_eq!(one.context().state.members().len(), 2);
     two.stop().await;
@@ -267,26 +267,26 @@ async fn a_removed_server_says_so_and_comes_back_under_another_number() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_join_of_another_cluster_leaves_nothing_behind() {
-    let (site, other) = (Site::new(4), Site::new(5));
-    let one = site.start(1, &[]).await.unwrap();
-    let stranger = other.start(1, &[]).await.unwrap();
-    let (url, token) = (site.url(1), other.token());
+    let (cluster, other) = (LoopbackCluster::new(4), LoopbackCluster::new(5));
+    let one = cluster.start(1, &[]).await.unwrap();
+    let other_cluster = other.start(1, &[]).await.unwrap();
+    let (url, token) = (cluster.url(1), other.token());
     let refused =
-        site.start(2, &[("server", &url), ("token", &token)]).await.map(drop).unwrap_err();
+        cluster.start(2, &[("server", &url), ("token", &token)]).await.map(drop).unwrap_err();
     assert!(refused.message.contains("token CA hash does not match"), "{refused}");
-    assert!(client::disk_view(site.data(2).path()).unwrap().is_none());
+    assert!(client::disk_view(cluster.data(2).path()).unwrap().is_none());
     assert_eq!(one.context().state.members().len(), 1);
 
-    let slow = [("server", url.as_str()), ("token", &site.token())];
+    let slow = [("server", url.as_str()), ("token", &cluster.token())];
     let slow = [&slow[..], &[("etcd-arg", "heartbeat-interval=150")]].concat();
-    let refused = site.start(2, &slow).await.map(drop).unwrap_err();
+    let refused = cluster.start(2, &slow).await.map(drop).unwrap_err();
     assert!(refused.message.contains("critical configuration mismatched"), "{refused}");
     assert_eq!(one.context().state.members().len(), 1);
     one.stop().await;
-    stranger.stop().await;
+    other_cluster.stop().await;
 
     // The cluster's current settings apply, not its initial ones.
-    let one = site.start(1, &[("etcd-arg", "heartbeat-interval=150")]).await.unwrap();
-    site.start(2, &slow).await.unwrap().stop().await;
+    let one = cluster.start(1, &[("etcd-arg", "heartbeat-interval=150")]).await.unwrap();
+    cluster.start(2, &slow).await.unwrap().stop().await;
     one.stop().await;
 }

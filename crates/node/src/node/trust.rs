@@ -34,14 +34,14 @@ pub enum TrustError {
 
 impl TrustError {
     /// Returns whether a retry may succeed.
-    pub fn is_passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(self, Self::Fetch(_) | Self::Answer(_))
     }
 }
 
 /// A cluster whose CA matches the token.
 #[derive(Clone)]
-pub struct Trusted {
+pub struct TrustedCluster {
     /// The CA, PEM.
     pub ca: String,
     /// A connector that verifies the cluster's servers against that CA and their host name.
@@ -49,38 +49,38 @@ pub struct Trusted {
     config: Arc<ClientConfig>,
 }
 
-impl Trusted {
+impl TrustedCluster {
     /// Returns a connector with a custom timeout.
-    pub fn asking_for(&self, timeout: Duration) -> Connector {
+    pub fn connector_with_timeout(&self, timeout: Duration) -> Connector {
         Connector::tls(Arc::clone(&self.config), timeout)
     }
 
     /// Returns a connector with the timeout for a join.
-    pub fn patient(&self) -> Connector {
+    pub fn join_connector(&self) -> Connector {
         Connector::tls(Arc::clone(&self.config), JOIN_TIMEOUT)
     }
 }
 
 /// Fetches the CA from `authority` (`host:port`) and checks it against the token. The hash is
 /// always checked, regardless of the host's trust store.
-pub async fn establish(authority: &str, token: &Token) -> Result<Trusted, TrustError> {
+pub async fn establish(authority: &str, token: &Token) -> Result<TrustedCluster, TrustError> {
     // Check this before contacting anyone: a token without a CA hash cannot verify a server.
     if token.ca_hash.is_none() {
         return Err(TokenError::NoHash.into());
     }
-    let anybody = Connector::tls(tls::client_without_trust()?, TIMEOUT);
-    let answer = anybody.ask(authority, "GET", "/cacerts", None, b"").await?;
-    if answer.status != 200 {
-        return Err(TrustError::Answer(answer.status));
+    let unverified = Connector::tls(tls::client_without_trust()?, TIMEOUT);
+    let response = unverified.ask(authority, "GET", "/cacerts", None, b"").await?;
+    if response.status != 200 {
+        return Err(TrustError::Answer(response.status));
     }
     // The hash is over the bytes as they are in the file.
-    let ca = String::from_utf8_lossy(&answer.body).into_owned();
+    let ca = String::from_utf8_lossy(&response.body).into_owned();
     token.check_ca(&ca)?;
     trusting(ca)
 }
 
 /// Trusts a CA that was previously verified and saved.
-pub fn trusting(ca: String) -> Result<Trusted, TrustError> {
+pub fn trusting(ca: String) -> Result<TrustedCluster, TrustError> {
     let config = tls::client(&ca, None, &[])?;
-    Ok(Trusted { ca, connector: Connector::tls(Arc::clone(&config), TIMEOUT), config })
+    Ok(TrustedCluster { ca, connector: Connector::tls(Arc::clone(&config), TIMEOUT), config })
 }

@@ -1,22 +1,22 @@
 //! Builds this server's view of the cluster for `/v1-k3sup/status`.
 
 use futures::future::join_all;
-use k3sup_rs_cluster::snapshots::SnapshotStanding;
+use k3sup_rs_cluster::snapshots::ServerSnapshotStatus;
 use k3sup_rs_cluster::view::{ClusterView, MemberView};
 use k3sup_rs_core::pki::token::ca_hash;
 use k3sup_rs_store::raft::api::RaftStatus;
 use k3sup_rs_store::rpc::disk::Disk;
 use k3sup_rs_store::store::types::{AlarmKind, MemberRecord};
 
-use super::context::Context;
+use super::context::ServerContext;
 use super::host::version;
 use super::records::unix_now;
-use super::wire::MemberSelf;
+use super::wire::MemberStatusReport;
 
 /// Builds the view, querying the supervisors of all other members concurrently with a short
 /// timeout.
-pub async fn cluster(context: &Context) -> ClusterView {
-    let (ready, (members, snapshots)) = futures::join!(context.ready(), told(context));
+pub async fn cluster(context: &ServerContext) -> ClusterView {
+    let (ready, (members, snapshots)) = futures::join!(context.ready(), collect_statuses(context));
     let status = context.consensus.status().borrow().clone();
     let alarms = context.state.alarms().into_iter().map(|(member, kind)| {
         let name = match kind {
@@ -45,57 +45,64 @@ pub async fn cluster(context: &Context) -> ClusterView {
 }
 
 /// Returns this member's own status.
-pub fn own(context: &Context) -> MemberSelf {
+pub fn own_status(context: &ServerContext) -> MemberStatusReport {
     let status = context.consensus.status().borrow().clone();
-    MemberSelf {
+    MemberStatusReport {
         member_id: context.identity.member_id,
         applied_index: status.applied_index,
         db_bytes: context.disk.size().unwrap_or(0).max(context.state.size_bytes().total),
         version: version(),
-        snapshots: context.snapshots.as_ref().map(|keeper| keeper.standing()),
+        snapshots: context.snapshots.as_ref().map(|keeper| keeper.snapshot_status()),
     }
 }
 
 /// Returns the members with their status.
-pub async fn members(context: &Context) -> Vec<MemberView> {
-    told(context).await.0
+pub async fn members(context: &ServerContext) -> Vec<MemberView> {
+    collect_statuses(context).await.0
 }
 
 /// Returns the members with their status, and the snapshot status of those that responded.
-async fn told(context: &Context) -> (Vec<MemberView>, Vec<SnapshotStanding>) {
+async fn collect_statuses(context: &ServerContext) -> (Vec<MemberView>, Vec<ServerSnapshotStatus>) {
     let status = context.consensus.status().borrow().clone();
     let records = context.state.members();
-    let answers = join_all(records.iter().map(|record| ask(context, record))).await;
-    let furthest = answers.iter().flatten().map(|member| member.applied_index).max();
-    let snapshots = answers.iter().flatten().filter_map(|own| own.snapshots.clone()).collect();
-    let view = |(record, answer): (MemberRecord, Option<MemberSelf>)| {
+    let statuses =
+        join_all(records.iter().map(|record| fetch_member_status(context, record))).await;
+    let furthest = statuses.iter().flatten().map(|member| member.applied_index).max();
+    let snapshots =
+        statuses.iter().flatten().filter_map(|own_status| own_status.snapshots.clone()).collect();
+    let view = |(record, answer): (MemberRecord, Option<MemberStatusReport>)| {
         member(&status, &record, answer, furthest)
     };
-    (records.into_iter().zip(answers).map(view).collect(), snapshots)
+    (records.into_iter().zip(statuses).map(view).collect(), snapshots)
 }
 
-async fn ask(context: &Context, record: &MemberRecord) -> Option<MemberSelf> {
+async fn fetch_member_status(
+    context: &ServerContext,
+    record: &MemberRecord,
+) -> Option<MemberStatusReport> {
     if record.id == context.identity.member_id {
-        return Some(own(context));
+        return Some(own_status(context));
     }
     let node = context.records.node(&context.node_of_member(record.id, &record.name))?;
     let authority = node.supervisor_url.strip_prefix("https://")?;
     let answer = context.peers.ask(authority, "GET", "/v1-k3sup/self", None, b"").await.ok()?;
-    let answer: MemberSelf = answer.json().ok()?;
+    let answer: MemberStatusReport = answer.json().ok()?;
     (answer.member_id == record.id).then_some(answer)
 }
 
 fn member(
     status: &RaftStatus,
     record: &MemberRecord,
-    answer: Option<MemberSelf>,
+    answer: Option<MemberStatusReport>,
     furthest: Option<u64>,
 ) -> MemberView {
     // Prefer the leader's match index. Otherwise compare the member's reported index with the most
     // advanced one.
-    let told = answer.as_ref().and_then(|own| Some(furthest?.saturating_sub(own.applied_index)));
+    let lag_by_report = answer
+        .as_ref()
+        .and_then(|own_status| Some(furthest?.saturating_sub(own_status.applied_index)));
     let matched = status.matched.get(&record.id);
-    let lag = matched.map(|index| status.last_log_index.saturating_sub(*index)).or(told);
+    let lag = matched.map(|index| status.last_log_index.saturating_sub(*index)).or(lag_by_report);
     MemberView {
         id: format!("{:x}", record.id),
         name: record.name.clone(),
@@ -104,8 +111,8 @@ fn member(
         voter: status.voters.contains(&record.id),
         healthy: answer.is_some(),
         lag,
-        db_bytes: answer.as_ref().map(|own| own.db_bytes),
-        version: answer.map(|own| own.version),
+        db_bytes: answer.as_ref().map(|own_status| own_status.db_bytes),
+        version: answer.map(|own_status| own_status.version),
         etcd_id: None,
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_cluster::snapshots::SnapshotStanding;
+use k3sup_rs_cluster::snapshots::ServerSnapshotStatus;
 use k3sup_rs_core::pki::KeyPairPem;
 use k3sup_rs_core::pki::tree::Authorities;
 use k3sup_rs_core::secret::Secret;
@@ -21,15 +21,15 @@ pub const TEXT_BYTES_MAX: usize = 253;
 
 /// A secret that is serialized with its real value.
 #[derive(Clone, Debug)]
-pub struct Sent(pub Secret);
+pub struct WireSecret(pub Secret);
 
-impl Serialize for Sent {
+impl Serialize for WireSecret {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(self.0.expose())
     }
 }
 
-impl<'de> Deserialize<'de> for Sent {
+impl<'de> Deserialize<'de> for WireSecret {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Secret::deserialize(deserializer).map(Self)
     }
@@ -37,7 +37,7 @@ impl<'de> Deserialize<'de> for Sent {
 
 /// The information that a node reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct About {
+pub struct NodeInfo {
     /// The node's name.
     pub name: String,
     /// The version of the node's binary.
@@ -60,9 +60,9 @@ pub struct JoinRequest {
     /// [`PROTOCOL`].
     pub protocol: u32,
     /// The node.
-    pub about: About,
+    pub about: NodeInfo,
     /// The secret that proves ownership of the node name.
-    pub password: Sent,
+    pub password: WireSecret,
     /// The random member ID that the server chose, which stays the same across retries.
     #[serde(with = "hex_number")]
     pub member_id: u64,
@@ -77,17 +77,17 @@ pub struct JoinRequest {
     /// The flags and values that must be equal on all servers.
     pub critical: Vec<(String, String)>,
     /// The agent token that the server was configured with.
-    pub agent_token: Option<Sent>,
+    pub agent_token: Option<WireSecret>,
 }
 
 /// The response to a [`JoinRequest`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct JoinAnswer {
+pub struct JoinResponse {
     /// The cluster ID.
     #[serde(with = "hex_number")]
     pub cluster_id: u64,
     /// The CAs.
-    pub authorities: SentAuthorities,
+    pub authorities: WireAuthorities,
     /// The names of the current members, for logging.
     pub members: Vec<String>,
     /// The clusters that this one superseded.
@@ -97,23 +97,23 @@ pub struct JoinAnswer {
 
 /// The CAs with their keys.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct SentAuthorities {
-    server: SentPair,
-    client: SentPair,
-    peer: SentPair,
+pub struct WireAuthorities {
+    server: WireKeyPair,
+    client: WireKeyPair,
+    peer: WireKeyPair,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct SentPair {
+struct WireKeyPair {
     certificate: String,
-    key: Sent,
+    key: WireSecret,
 }
 
-impl From<&Authorities> for SentAuthorities {
+impl From<&Authorities> for WireAuthorities {
     fn from(authorities: &Authorities) -> Self {
-        let pair = |pair: &KeyPairPem| SentPair {
+        let pair = |pair: &KeyPairPem| WireKeyPair {
             certificate: pair.certificate.clone(),
-            key: Sent(pair.key.clone()),
+            key: WireSecret(pair.key.clone()),
         };
         Self {
             server: pair(authorities.server.pair()),
@@ -123,11 +123,11 @@ impl From<&Authorities> for SentAuthorities {
     }
 }
 
-impl TryFrom<SentAuthorities> for Authorities {
+impl TryFrom<WireAuthorities> for Authorities {
     type Error = k3sup_rs_core::pki::PkiError;
 
-    fn try_from(sent: SentAuthorities) -> Result<Self, Self::Error> {
-        let authority = |pair: SentPair| {
+    fn try_from(sent: WireAuthorities) -> Result<Self, Self::Error> {
+        let authority = |pair: WireKeyPair| {
             k3sup_rs_core::pki::Authority::from_pem(KeyPairPem {
                 certificate: pair.certificate,
                 key: pair.key.0,
@@ -147,28 +147,28 @@ pub struct RegisterRequest {
     /// [`PROTOCOL`].
     pub protocol: u32,
     /// The node.
-    pub about: About,
+    pub about: NodeInfo,
     /// The secret that proves ownership of the node name.
-    pub password: Sent,
+    pub password: WireSecret,
     /// The PEM public key for which the agent's certificate is issued.
     pub public_key: String,
 }
 
 /// The response to a [`RegisterRequest`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct RegisterAnswer {
+pub struct RegisterResponse {
     /// The agent's certificate.
     pub certificate: String,
     /// The CAs for verifying servers; empty from older servers.
     #[serde(default)]
     pub ca: String,
     /// The current servers.
-    pub servers: Servers,
+    pub servers: SupervisorList,
 }
 
 /// The current servers. This is also the response to a heartbeat.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Servers {
+pub struct SupervisorList {
     /// Supervisors, `host:port`.
     pub supervisors: Vec<String>,
     /// A fingerprint of the trusted server CAs and of the CA that signs agent certificates. If it
@@ -181,7 +181,7 @@ pub struct Servers {
 /// A member's status, as reported to other servers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct MemberSelf {
+pub struct MemberStatusReport {
     /// The member ID.
     #[serde(with = "hex_number")]
     pub member_id: u64,
@@ -191,7 +191,7 @@ pub struct MemberSelf {
     pub db_bytes: u64,
     /// The member's snapshot status; absent from older versions.
     #[serde(default)]
-    pub snapshots: Option<SnapshotStanding>,
+    pub snapshots: Option<ServerSnapshotStatus>,
     /// The version of the member's binary.
     pub version: String,
 }

@@ -4,34 +4,34 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use k3sup_rs_cluster::k3s::installed::Installed;
-use k3sup_rs_cluster::layout::{Distribution, Layout, Role, kept};
-use k3sup_rs_cluster::protocol::{Facts, Observed, Read};
+use k3sup_rs_cluster::k3s::installed::K3sInstallation;
+use k3sup_rs_cluster::layout::{Distribution, Layout, Role, external_installation};
+use k3sup_rs_cluster::protocol::{Facts, Read, ReadResult};
 use k3sup_rs_cluster::safety::node_of;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_k3s::adopted::Node;
-use k3sup_rs_runner::reach::{Asked, Reach};
+use k3sup_rs_k3s::adopted::AdoptedNode;
+use k3sup_rs_runner::reach::{InventoryConnector, LoginOptions};
 use k3sup_rs_ssh::{RemoteError, Session};
 use serde_json::{Map, Value as Json, json};
 
-use super::understood;
+use super::parse_inventory;
 use crate::server;
 
 /// Largest file that is read, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// The number of attempts to query a server for its cluster before the next server is tried.
-const ASKED_MAX: usize = 3;
+const QUERY_ATTEMPTS_MAX: usize = 3;
 
 /// The connection settings of a host, as inventory variables.
-type Way = Map<String, Json>;
+type ConnectionVars = Map<String, Json>;
 
 /// A running cluster, as its hosts describe it.
 pub struct RunningCluster {
     /// The nodes, sorted by name.
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<AdoptedNode>,
     pub(super) token: Secret,
     /// The nodes whose hosts could not be inspected, each with the reason.
     pub unseen: Vec<(String, String)>,
@@ -40,42 +40,46 @@ pub struct RunningCluster {
 }
 
 /// A host that was inspected.
-struct Seen {
-    way: Way,
+struct InspectedHost {
+    connection: ConnectionVars,
     facts: Facts,
-    installed: Installed,
+    installed: K3sInstallation,
     session: Box<dyn Session>,
 }
 
 /// Inspects the given hosts, queries a server for the remaining nodes, and inspects those too.
 pub(super) async fn discover(
-    given: Vec<Way>,
-    asked: &Asked,
+    given: Vec<ConnectionVars>,
+    login: &LoginOptions,
     bin_dir: Option<&Path>,
 ) -> Result<RunningCluster, Failure> {
-    let Some(usual) = given.first().cloned() else {
+    let Some(base_connection) = given.first().cloned() else {
         return Err(Failure::new(ExitCode::BadInput, "no host was given"));
     };
-    let looker = Looker { asked, bin_dir };
-    let mut seen = Vec::new();
-    for looked in join_all(given.into_iter().map(|way| looker.look(way))).await {
-        seen.push(looked?);
+    let inspector = HostInspector { login, bin_dir };
+    let mut inspected = Vec::new();
+    for result in join_all(given.into_iter().map(|connection| inspector.inspect(connection))).await
+    {
+        inspected.push(result?);
     }
-    if !seen.iter().any(|host| host.installed.is_server) {
-        let server = looker.server_of(&mut seen, &usual).await?;
-        seen.push(server);
+    if !inspected.iter().any(|host| host.installed.is_server) {
+        let server = inspector.find_server(&mut inspected, &base_connection).await?;
+        inspected.push(server);
     }
-    let (view, token, external) = ask(&mut seen).await?;
+    let (view, token, external) = query_cluster(&mut inspected).await?;
 
     let mut nodes = nodes_of(&view);
     let mut unseen = Vec::new();
-    let others = nodes.iter().filter(|node| !seen.iter().any(|host| host.is(&node.name)));
-    let ways: Vec<(String, Way)> =
-        others.map(|node| (node.name.clone(), at(&usual, &node.internal_ip))).collect();
-    let looks = ways.iter().map(async |(name, way)| (name, looker.look(way.clone()).await));
-    for (name, looked) in join_all(looks).await {
-        match looked {
-            Ok(host) if host.is(name) => seen.push(host),
+    let others = nodes.iter().filter(|node| !inspected.iter().any(|host| host.is_node(&node.name)));
+    let connections: Vec<(String, ConnectionVars)> = others
+        .map(|node| (node.name.clone(), with_address(&base_connection, &node.internal_ip)))
+        .collect();
+    let inspections = connections
+        .iter()
+        .map(async |(name, connection)| (name, inspector.inspect(connection.clone()).await));
+    for (name, result) in join_all(inspections).await {
+        match result {
+            Ok(host) if host.is_node(name) => inspected.push(host),
             Ok(host) => {
                 let why = format!("its address belongs to node {}", host.installed.node_name);
                 unseen.push((name.clone(), why));
@@ -84,15 +88,15 @@ pub(super) async fn discover(
         }
     }
     for node in &mut nodes {
-        match seen.iter().find(|host| host.is(&node.name)) {
+        match inspected.iter().find(|host| host.is_node(&node.name)) {
             Some(host) => {
-                node.connection = host.way.clone();
+                node.connection = host.connection.clone();
                 node.installed = Some(host.installed.clone());
                 node.default_address.clone_from(&host.facts.default_address);
                 // K3s labels the node of a server only a while after it has joined.
                 node.is_server = host.installed.is_server;
             }
-            None => node.connection = at(&usual, &node.internal_ip),
+            None => node.connection = with_address(&base_connection, &node.internal_ip),
         }
     }
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
@@ -104,14 +108,14 @@ fn first_line(failure: &Failure) -> String {
 }
 
 /// Returns the connection settings `usual` with the host replaced by `address`.
-fn at(usual: &Way, address: &str) -> Way {
-    let mut way = usual.clone();
-    way.insert("ansible_host".to_owned(), address.into());
-    way
+fn with_address(base_connection: &ConnectionVars, address: &str) -> ConnectionVars {
+    let mut connection = base_connection.clone();
+    connection.insert("ansible_host".to_owned(), address.into());
+    connection
 }
 
-impl Seen {
-    fn is(&self, node: &str) -> bool {
+impl InspectedHost {
+    fn is_node(&self, node: &str) -> bool {
         self.installed.node_name == node
     }
 
@@ -119,7 +123,7 @@ impl Seen {
         Layout::on_host(Distribution::K3s, self.installed.role(), &self.facts)
     }
 
-    async fn read(&mut self, read: Read) -> Result<Observed, String> {
+    async fn read(&mut self, read: Read) -> Result<ReadResult, String> {
         match self.session.read(vec![read]).await.map_err(|error| error.to_string())?.pop() {
             Some(Ok(observed)) => Ok(observed),
             Some(Err(error)) => Err(error.to_string()),
@@ -130,7 +134,7 @@ impl Seen {
     async fn file(&mut self, path: String) -> Result<String, String> {
         let read = Read::File { path: path.clone(), bytes_max: FILE_BYTES_MAX };
         match self.read(read).await? {
-            Observed::File(Some(text)) => Ok(String::from_utf8_lossy(&text).trim().to_owned()),
+            ReadResult::File(Some(text)) => Ok(String::from_utf8_lossy(&text).trim().to_owned()),
             _ => Err(format!("{path} does not exist")),
         }
     }
@@ -138,9 +142,9 @@ impl Seen {
     async fn view(&mut self) -> Result<ClusterView, String> {
         let node = self.layout().k3s_node(Role::Server, &self.installed.node_name);
         // A small, busy server can be slow to respond.
-        for _ in 0..ASKED_MAX {
+        for _ in 0..QUERY_ATTEMPTS_MAX {
             let read = Read::K3sCluster { node: node.clone() };
-            if let Observed::Cluster(Some(view)) = self.read(read).await? {
+            if let ReadResult::Cluster(Some(view)) = self.read(read).await? {
                 return Ok(*view);
             }
         }
@@ -150,9 +154,11 @@ impl Seen {
 
 /// Returns the cluster view of the first server that responds, the cluster's token, and whether the
 /// datastore is external.
-async fn ask(seen: &mut [Seen]) -> Result<(ClusterView, Secret, bool), Failure> {
+async fn query_cluster(
+    inspected: &mut [InspectedHost],
+) -> Result<(ClusterView, Secret, bool), Failure> {
     let mut reasons = Vec::new();
-    for host in seen.iter_mut().filter(|host| host.installed.is_server) {
+    for host in inspected.iter_mut().filter(|host| host.installed.is_server) {
         let token_file = format!("{}/server/token", host.layout().data_dir);
         let answer = match host.view().await {
             Ok(view) => host.file(token_file).await.map(|token| (view, Secret::new(token))),
@@ -175,15 +181,15 @@ async fn ask(seen: &mut [Seen]) -> Result<(ClusterView, Secret, bool), Failure> 
 
 /// Returns all nodes of the cluster, plus the servers that are etcd members but not Kubernetes
 /// nodes.
-fn nodes_of(view: &ClusterView) -> Vec<Node> {
-    let node = |node: &k3sup_rs_cluster::view::NodeView| Node {
+fn nodes_of(view: &ClusterView) -> Vec<AdoptedNode> {
+    let node = |node: &k3sup_rs_cluster::view::NodeView| AdoptedNode {
         name: node.name.clone(),
         is_server: node.roles.iter().any(|role| role != "worker"),
         version: node.version.clone(),
         internal_ip: node.internal_ip.clone(),
-        ..Node::default()
+        ..AdoptedNode::default()
     };
-    let mut nodes: Vec<Node> = view.nodes.iter().map(node).collect();
+    let mut nodes: Vec<AdoptedNode> = view.nodes.iter().map(node).collect();
     let version = nodes.first().map(|node| node.version.clone()).unwrap_or_default();
     for member in &view.members {
         let name = node_of(&member.name);
@@ -191,33 +197,34 @@ fn nodes_of(view: &ClusterView) -> Vec<Node> {
             continue;
         }
         let url = member.peer_urls.first().map(String::as_str).unwrap_or_default();
-        let place = url.trim_start_matches("https://");
-        let address = place.rsplit_once(':').map_or(place, |(address, _)| address);
-        nodes.push(Node {
+        let endpoint = url.trim_start_matches("https://");
+        let address = endpoint.rsplit_once(':').map_or(endpoint, |(address, _)| address);
+        nodes.push(AdoptedNode {
             name: name.to_owned(),
             is_server: true,
             version: version.clone(),
             internal_ip: address.trim_matches(['[', ']']).to_owned(),
-            ..Node::default()
+            ..AdoptedNode::default()
         });
     }
     nodes
 }
 
-struct Looker<'a> {
-    asked: &'a Asked,
+struct HostInspector<'a> {
+    login: &'a LoginOptions,
     bin_dir: Option<&'a Path>,
 }
 
-impl Looker<'_> {
+impl HostInspector<'_> {
     /// Logs in, becomes root if necessary, and detects the K3s installation.
-    async fn look(&self, mut way: Way) -> Result<Seen, Failure> {
-        let address = way.get("ansible_host").and_then(Json::as_str).unwrap_or_default().to_owned();
+    async fn inspect(&self, mut connection: ConnectionVars) -> Result<InspectedHost, Failure> {
+        let address =
+            connection.get("ansible_host").and_then(Json::as_str).unwrap_or_default().to_owned();
         // An IPv6 address is not a valid inventory host name.
         let host = if address.contains(':') { "host".to_owned() } else { address.clone() };
-        let text = json!({ "all": { "hosts": { (host.as_str()): way } } }).to_string();
-        let inventory = understood(&address, &text)?;
-        let reach = Reach::new(&inventory, self.asked, false, Arc::new(|_, _| {}))
+        let text = json!({ "all": { "hosts": { (host.as_str()): connection } } }).to_string();
+        let inventory = parse_inventory(&address, &text)?;
+        let reach = InventoryConnector::new(&inventory, self.login, false, Arc::new(|_, _| {}))
             .with_binaries(self.bin_dir);
         let failed = |why: String| Failure::new(ExitCode::HostFailed, format!("{address}: {why}"));
         let mut session = connect(&reach, &host, None).await?;
@@ -225,19 +232,25 @@ impl Looker<'_> {
         if !facts.is_root && facts.lab_root.is_none() {
             session = connect(&reach, &host, Some("root")).await?;
             facts = server::facts(session.as_mut()).await.map_err(failed)?;
-            way.insert("ansible_become".to_owned(), true.into());
+            connection.insert("ansible_become".to_owned(), true.into());
         }
         let Some(installed) = facts.k3s.first().cloned() else {
             let failure = failed("no K3s service found in systemd or OpenRC".to_owned());
             return Err(failure.hint("install K3s with `k3sup-rs up`; see docs/k3s.md"));
         };
         // If the host has two services, use the one that a playbook run would select.
-        let installed = kept(Distribution::K3s, Role::Server, &facts).cloned().unwrap_or(installed);
-        Ok(Seen { way, facts, installed, session })
+        let installed = external_installation(Distribution::K3s, Role::Server, &facts)
+            .cloned()
+            .unwrap_or(installed);
+        Ok(InspectedHost { connection, facts, installed, session })
     }
 
     /// Finds a server through the addresses that `agents` connect to.
-    async fn server_of(&self, agents: &mut [Seen], usual: &Way) -> Result<Seen, Failure> {
+    async fn find_server(
+        &self,
+        agents: &mut [InspectedHost],
+        base_connection: &ConnectionVars,
+    ) -> Result<InspectedHost, Failure> {
         let mut reasons = Vec::new();
         for agent in agents {
             let state =
@@ -247,10 +260,10 @@ impl Looker<'_> {
             let listed = known.get("ServerAddresses").and_then(Json::as_array);
             let listed = listed.into_iter().flatten().filter_map(Json::as_str);
             let url = agent.installed.setting("server").unwrap_or_default();
-            for place in listed.chain([url.trim_start_matches("https://")]) {
-                let address = place.rsplit_once(':').map_or(place, |(address, _)| address);
+            for endpoint in listed.chain([url.trim_start_matches("https://")]) {
+                let address = endpoint.rsplit_once(':').map_or(endpoint, |(address, _)| address);
                 let address = address.trim_matches(['[', ']']);
-                match self.look(at(usual, address)).await {
+                match self.inspect(with_address(base_connection, address)).await {
                     Ok(server) if server.installed.is_server => return Ok(server),
                     Ok(_) => reasons.push(format!("{address} is not a server")),
                     Err(failure) => reasons.push(first_line(&failure)),
@@ -267,7 +280,7 @@ impl Looker<'_> {
 }
 
 async fn connect(
-    reach: &Reach,
+    reach: &InventoryConnector,
     host: &str,
     user: Option<&str>,
 ) -> Result<Box<dyn Session>, Failure> {

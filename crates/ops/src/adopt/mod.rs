@@ -7,15 +7,15 @@ use std::path::{Path, PathBuf};
 
 pub use discover::RunningCluster;
 use discover::discover;
-use k3sup_rs_ansible::inventory::{Inventory, Source, Sources, is_secret_name};
+use k3sup_rs_ansible::inventory::{Inventory, InventoryDocument, InventorySources, is_secret_name};
 use k3sup_rs_ansible::template::with_templates_disabled;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::files;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::yaml;
 use k3sup_rs_k3s::adopted;
-use k3sup_rs_k3s::adopted::{Adopted, Node};
-use k3sup_rs_runner::reach::Asked;
+use k3sup_rs_k3s::adopted::{AdoptedInventory, AdoptedNode};
+use k3sup_rs_runner::reach::LoginOptions;
 use serde_json::{Map, Value as Json};
 
 use crate::inventory_source::address_and_port;
@@ -45,7 +45,7 @@ pub struct AdoptOutcome {
     /// The cluster as its hosts reported it.
     pub cluster: RunningCluster,
     /// The inventory, and the settings that it omits.
-    pub adopted: Adopted,
+    pub adopted: AdoptedInventory,
     /// The file in which the cluster's token is stored.
     pub token_file: PathBuf,
 }
@@ -65,9 +65,9 @@ pub async fn adopt(context: &Context, request: &AdoptRequest) -> Result<AdoptOut
     let cluster = discover(given?, &login, context.options.bin_dir.as_deref()).await?;
 
     let adopted = adopted::inventory(&request.cluster_name(path), &cluster.nodes, is_secret);
-    let text = text_of(&adopted)?;
-    let inventory = understood(&file, &text)?;
-    let token_file = keep_token(&inventory.cluster_name, &cluster.token)?;
+    let text = render_inventory(&adopted)?;
+    let inventory = parse_inventory(&file, &text)?;
+    let token_file = store_token(&inventory.cluster_name, &cluster.token)?;
     write(path, &text, request.overwrite)?;
     Ok(AdoptOutcome { cluster, adopted, token_file })
 }
@@ -75,12 +75,12 @@ pub async fn adopt(context: &Context, request: &AdoptRequest) -> Result<AdoptOut
 impl AdoptRequest {
     /// Returns the connection settings of `host` as inventory variables.
     fn connection(&self, host: &str) -> Result<Map<String, Json>, Failure> {
-        let (user, place) = match host.rsplit_once('@') {
-            Some((user, place)) => (Some(user), place),
+        let (user, endpoint) = match host.rsplit_once('@') {
+            Some((user, endpoint)) => (Some(user), endpoint),
             None => (self.user.as_deref(), host),
         };
-        let (address, port) = address_and_port(place)
-            .ok_or_else(|| bad(format!("`{host}` is not `[USER@]HOST[:PORT]`")))?;
+        let (address, port) = address_and_port(endpoint)
+            .ok_or_else(|| bad_input(format!("`{host}` is not `[USER@]HOST[:PORT]`")))?;
         let key = self
             .identity
             .as_ref()
@@ -109,7 +109,7 @@ impl AdoptRequest {
     }
 }
 
-fn bad(why: impl Into<String>) -> Failure {
+fn bad_input(why: impl Into<String>) -> Failure {
     Failure::new(ExitCode::BadInput, why)
 }
 
@@ -125,13 +125,19 @@ pub struct DiscoveredCluster {
 
 /// Discovers the cluster of the host with the connection settings `way`.
 pub async fn find_cluster(
-    way: Map<String, Json>,
-    asked: &Asked,
+    connection: Map<String, Json>,
+    login: &LoginOptions,
 ) -> Result<DiscoveredCluster, Failure> {
-    let address = way.get("ansible_host").cloned();
-    let cluster = discover(vec![way], asked, None).await?;
-    let is_it = |node: &&Node| node.connection.get("ansible_host") == address.as_ref();
-    let name = cluster.nodes.iter().find(is_it).map(|node| node.name.clone()).unwrap_or_default();
+    let address = connection.get("ansible_host").cloned();
+    let cluster = discover(vec![connection], login, None).await?;
+    let is_requested_host =
+        |node: &&AdoptedNode| node.connection.get("ansible_host") == address.as_ref();
+    let name = cluster
+        .nodes
+        .iter()
+        .find(is_requested_host)
+        .map(|node| node.name.clone())
+        .unwrap_or_default();
     let adopted = adopted::inventory("default", &cluster.nodes, is_secret);
     Ok(DiscoveredCluster { inventory: adopted.inventory, name, token: cluster.token })
 }
@@ -141,7 +147,7 @@ fn is_secret(name: &str) -> bool {
 }
 
 /// Renders the contents of the inventory file.
-fn text_of(adopted: &Adopted) -> Result<String, Failure> {
+fn render_inventory(adopted: &AdoptedInventory) -> Result<String, Failure> {
     // These values come from the hosts, so they must not be evaluated as templates.
     let inventory = with_templates_disabled(adopted.inventory.clone());
     let body = yaml::to_text(&inventory).map_err(|why| Failure::new(ExitCode::Error, why))?;
@@ -152,26 +158,30 @@ fn text_of(adopted: &Adopted) -> Result<String, Failure> {
 }
 
 /// Parses the inventory in the same way as every other command.
-fn understood(file: &str, text: &str) -> Result<Inventory, Failure> {
-    let wrong = |findings: Vec<yaml::Finding>| {
+fn parse_inventory(file: &str, text: &str) -> Result<Inventory, Failure> {
+    let wrong = |findings: Vec<yaml::SourceDiagnostic>| {
         Failure::new(
             ExitCode::Error,
             format!("the generated inventory is invalid:\n{}", yaml::report(&findings)),
         )
     };
     let document = yaml::parse(file, text).map_err(wrong)?;
-    let source = Source::new(file, document);
-    let sources = Sources { inventory: vec![source], file: file.to_owned(), ..Sources::default() };
+    let source = InventoryDocument::new(file, document);
+    let sources = InventorySources {
+        inventory: vec![source],
+        file: file.to_owned(),
+        ..InventorySources::default()
+    };
     Inventory::resolve(&sources).map_err(wrong)
 }
 
 /// Stores the token where `up` looks for it, and returns the path.
-fn keep_token(cluster: &str, token: &Secret) -> Result<PathBuf, Failure> {
+fn store_token(cluster: &str, token: &Secret) -> Result<PathBuf, Failure> {
     let path = cluster_state::token_file(cluster)?;
-    let kept =
+    let stored =
         files::read_private(&path).map_err(|error| cluster_state::io_failure(&path, &error))?;
-    let kept = kept.map(|text| Secret::new(text.trim())).filter(|text| !text.is_empty());
-    if kept.is_some_and(|kept| &kept != token) {
+    let stored = stored.map(|text| Secret::new(text.trim())).filter(|text| !text.is_empty());
+    if stored.is_some_and(|stored| &stored != token) {
         let message =
             format!("{} holds the token of another cluster named {cluster}", path.display());
         return Err(Failure::new(ExitCode::Refused, message)
@@ -196,12 +206,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_setting_of_a_host_is_no_template_in_the_inventory() {
+    fn host_settings_are_not_evaluated_as_templates() {
         let labels = serde_json::json!(["a={{ 6 * 7 }}"]);
         let inventory =
             serde_json::json!({ "all": { "hosts": { "s1": { "node_labels": labels } } } });
-        let text = text_of(&Adopted { inventory, ..Adopted::default() }).unwrap();
-        let inventory = understood("adopted.yaml", &text).unwrap();
+        let text = render_inventory(&AdoptedInventory { inventory, ..AdoptedInventory::default() })
+            .unwrap();
+        let inventory = parse_inventory("adopted.yaml", &text).unwrap();
         let vars = &inventory.host("s1").unwrap().vars;
         let found =
             k3sup_rs_ansible::template::Engine::new().evaluate(&"{{ node_labels }}".into(), vars);
@@ -209,8 +220,8 @@ mod tests {
     }
 
     #[test]
-    fn hosts_are_written_as_for_ssh() {
-        for (place, expected) in [
+    fn parses_ssh_style_addresses() {
+        for (endpoint, expected) in [
             ("10.0.0.1", Some(("10.0.0.1", None))),
             ("a.lan:2222", Some(("a.lan", Some(2222)))),
             ("fd00::1", Some(("fd00::1", None))),
@@ -218,7 +229,7 @@ mod tests {
             ("a:b", None),
             ("", None),
         ] {
-            assert_eq!(address_and_port(place), expected, "{place}");
+            assert_eq!(address_and_port(endpoint), expected, "{endpoint}");
         }
     }
 }

@@ -56,7 +56,11 @@ pub(super) fn preconditions(
 }
 
 /// Checks that the new database fits next to the old one.
-pub(super) fn room(server: &str, status: &StoreStatus, free_bytes: u64) -> Result<(), Failure> {
+pub(super) fn check_free_space(
+    server: &str,
+    status: &StoreStatus,
+    free_bytes: u64,
+) -> Result<(), Failure> {
     let needed = status.in_use_bytes.saturating_add(RESERVE_BYTES);
     if free_bytes >= needed {
         return Ok(());
@@ -118,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_member_stops_it_unless_the_store_is_full() {
+    fn missing_member_blocks_defrag_unless_the_store_is_full() {
         assert_eq!(code(&[1, 2, 3].map(|id| member(id, false)), false), Ok(0));
         let two = [1, 2].map(|id| member(id, false));
         assert_eq!((code(&two, false), code(&two, true)), (Err(ExitCode::Refused), Ok(1)));
@@ -136,7 +140,7 @@ mod tests {
     #[test]
     fn the_new_database_must_fit_on_the_disk() {
         let status = StoreStatus { size_bytes: 1 << 31, in_use_bytes: 1 << 28, ..member(1, true) };
-        assert!(room("s1", &status, 1 << 29).is_ok());
-        assert_eq!(room("s1", &status, 1 << 28).unwrap_err().code, ExitCode::Refused);
+        assert!(check_free_space("s1", &status, 1 << 29).is_ok());
+        assert_eq!(check_free_space("s1", &status, 1 << 28).unwrap_err().code, ExitCode::Refused);
     }
 }

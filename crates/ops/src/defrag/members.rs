@@ -3,11 +3,12 @@
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_cluster::protocol::{
-    Change, Measure, Measured, Observed, Read, StoreEndpoint, StoreMaintenance, StoreStatus,
+    Change, MeasureRequest, MeasureResult, Read, ReadResult, StoreEndpoint, StoreMaintenance,
+    StoreStatus,
 };
 use k3sup_rs_cluster::view::Datastore;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::reach::InventoryConnector;
 use serde::Serialize;
 
 use crate::operation::ActiveOperation;
@@ -45,7 +46,7 @@ pub struct MemberReport {
 pub(super) async fn find(
     context: &Context,
     inventory: &Inventory,
-    reach: &Reach,
+    reach: &InventoryConnector,
     retry_ms: u64,
 ) -> Result<(Vec<Member>, Vec<String>), Failure> {
     let (mut servers, mut problems) = (Vec::new(), Vec::new());
@@ -96,12 +97,12 @@ pub(super) async fn find(
 /// Connects to a server whose service runs; `None` if it has no etcd member.
 async fn open(
     inventory: &Inventory,
-    reach: &Reach,
+    reach: &InventoryConnector,
     host: &Host,
 ) -> Result<Option<ServerSession>, String> {
     let mut server = ServerSession::open(inventory, reach, host).await?;
     let disk = server.read(server.place.disk_read()).await?;
-    if !matches!(disk, Observed::Disk(Some(disk)) if disk.datastore == Datastore::Etcd) {
+    if !matches!(disk, ReadResult::Disk(Some(disk)) if disk.datastore == Datastore::Etcd) {
         return Ok(None);
     }
     if !server.is_running().await? {
@@ -114,8 +115,8 @@ async fn status(
     server: &mut ServerSession,
     endpoint: StoreEndpoint,
 ) -> Result<StoreStatus, String> {
-    match server.measure(Measure::Store(endpoint)).await? {
-        Measured::Store(status) => Ok(status),
+    match server.measure(MeasureRequest::Store(endpoint)).await? {
+        MeasureResult::Store(status) => Ok(status),
         _ => Err(server.unexpected()),
     }
 }
@@ -136,7 +137,7 @@ impl Member {
     ) -> Result<(), Failure> {
         let change = Change::MaintainStore { endpoint: self.endpoint.clone(), step };
         let result = self.server.change(change).await;
-        work.note(&self.server.name, what, result.clone().map(|()| None));
+        work.record_step(&self.server.name, what, result.clone().map(|()| None));
         result.map_err(host_failed)?;
         self.refresh().await
     }
@@ -153,7 +154,7 @@ impl Member {
     pub(super) async fn free_bytes(&mut self, database_dir: &str) -> Result<u64, Failure> {
         let path = format!("{}/{database_dir}", self.endpoint.data_dir);
         match self.server.read(Read::Space { path }).await.map_err(host_failed)? {
-            Observed::Space { free_bytes, .. } => Ok(free_bytes),
+            ReadResult::Space { free_bytes, .. } => Ok(free_bytes),
             _ => Err(host_failed(self.server.unexpected())),
         }
     }

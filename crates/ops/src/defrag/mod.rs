@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::protocol::{Observed, StoreMaintenance};
+use k3sup_rs_cluster::protocol::{ReadResult, StoreMaintenance};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::reach::InventoryConnector;
 use members::Member;
 pub use members::MemberReport;
 use serde::Serialize;
@@ -63,7 +63,7 @@ pub struct Defrag<'a> {
     problems: Vec<String>,
     was_full: bool,
     /// Keeps the connections of the members' sessions open.
-    _reach: Reach,
+    _reach: InventoryConnector,
 }
 
 impl<'a> Defrag<'a> {
@@ -152,7 +152,7 @@ impl<'a> Defrag<'a> {
         // The size of each new database is known only after the compaction.
         for member in &mut self.members {
             let free_bytes = member.free_bytes(self.distribution.database_dir).await?;
-            checks::room(&member.server.name, &member.status, free_bytes)?;
+            checks::check_free_space(&member.server.name, &member.status, free_bytes)?;
         }
         for done in 0..self.members.len() {
             let waiting = self.members.get_mut(done..).unwrap_or_default();
@@ -188,7 +188,7 @@ impl<'a> Defrag<'a> {
         let (context, timeout_ms) = (self.context, self.timeout_ms);
         let waits = self.members.iter_mut().map(|Member { server, .. }| async move {
             let ready = server.read(server.place.ready_read(timeout_ms)).await;
-            if let Ok(Observed::Ready(Err(why))) = ready {
+            if let Ok(ReadResult::Ready(Err(why))) = ready {
                 context.warning(&format!("warning: {} is not ready yet: {why}", server.name));
             }
         });

@@ -2,9 +2,9 @@
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::protocol::{Measure, StoreEndpoint};
+use k3sup_rs_cluster::protocol::{MeasureRequest, StoreEndpoint};
 use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::server::ServerSession;
 
@@ -15,13 +15,13 @@ pub(crate) trait Inspect {
     fn store_endpoint(&self, server: &ServerSession, retry_ms: u64) -> StoreEndpoint;
 
     /// Returns the request for the recent log of `service`.
-    fn log_request(&self, service: String) -> Measure;
+    fn log_request(&self, service: String) -> MeasureRequest;
 
     /// Adds the servers' newest snapshots to `view`, unless the nodes report them themselves.
     async fn add_snapshot_status(
         &self,
         inventory: &Inventory,
-        reach: &Reach,
+        reach: &InventoryConnector,
         view: &mut ClusterView,
     );
 }

@@ -4,12 +4,12 @@ use async_trait::async_trait;
 use k3sup_rs_ansible::template::Vars;
 use k3sup_rs_cluster::fence::Fence;
 use k3sup_rs_cluster::protocol::{Change, Read};
-use k3sup_rs_cluster::restore::{Intent, Seen};
+use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
 use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_runner::Place;
+use k3sup_rs_runner::NodeLocation;
 
 use crate::playbook_run::PlaybookOutcome;
 use crate::restore::execution::Execution;
@@ -25,7 +25,7 @@ pub(crate) trait RestoreChecks {
         &self,
         job: &RestoreJob<'_>,
         servers: &mut RestoreServers<'_>,
-        seen: &[Seen],
+        seen: &[RestoreServerState],
         first: &str,
         is_recovery: bool,
     ) -> Result<(), Failure>;
@@ -38,7 +38,7 @@ pub(crate) trait RestoreChecks {
         &self,
         job: &RestoreJob<'_>,
         servers: &mut RestoreServers<'_>,
-        seen: &[Seen],
+        seen: &[RestoreServerState],
         snapshot: &SnapshotView,
     ) -> Result<(), Failure>;
 
@@ -47,7 +47,7 @@ pub(crate) trait RestoreChecks {
         &self,
         job: &RestoreJob<'_>,
         servers: &mut RestoreServers<'_>,
-        seen: &[Seen],
+        seen: &[RestoreServerState],
     ) -> Result<(), Failure>;
 
     /// Explains what happens if the server `name`, which is left out, comes back.
@@ -58,7 +58,7 @@ pub(crate) trait RestoreChecks {
 #[async_trait(?Send)]
 pub(crate) trait RestoreState {
     /// Completes `place` from the host's variables, because the node may not be installed yet.
-    fn apply_inventory(&self, place: &mut Place, vars: &Vars);
+    fn apply_inventory(&self, place: &mut NodeLocation, vars: &Vars);
 
     /// Returns whether `server` runs a member of the store.
     fn runs_store(&self, server: &RestoreServer) -> bool;
@@ -67,19 +67,19 @@ pub(crate) trait RestoreState {
     fn adopted_node_name(&self, server: &RestoreServer) -> Option<String>;
 
     /// Fills in which cluster the data on disk belongs to, if the disk does not record it.
-    fn identify_cluster(&self, server: &RestoreServer, seen: &mut Seen);
+    fn identify_cluster(&self, server: &RestoreServer, seen: &mut RestoreServerState);
 
     /// Records in a new `fence` what later steps need to know about the cluster that is replaced.
     async fn record_old_cluster(
         &self,
         servers: &mut RestoreServers<'_>,
-        intent: &Intent,
-        seen: &[Seen],
+        intent: &RestoreIntent,
+        seen: &[RestoreServerState],
         fence: &mut Fence,
     );
 
     /// Returns the ID by which the restored cluster is recognised later.
-    fn restored_cluster_id(&self, intent: &Intent, server: &RestoreServer) -> String;
+    fn restored_cluster_id(&self, intent: &RestoreIntent, server: &RestoreServer) -> String;
 
     /// Returns the request for the hash of the server's store at `revision`; 0 is the current one.
     fn store_hash_read(&self, server: &RestoreServer, revision: i64) -> Result<Read, Failure>;
@@ -111,7 +111,7 @@ pub(crate) trait RestoreSteps {
         &self,
         execution: &Execution<'_>,
         servers: &mut RestoreServers<'_>,
-        seen: &[Seen],
+        seen: &[RestoreServerState],
         has_snapshot: bool,
     ) -> Result<(), Failure>;
 
@@ -123,7 +123,7 @@ pub(crate) trait RestoreSteps {
         &self,
         execution: &Execution<'_>,
         servers: &mut RestoreServers<'_>,
-        seen: &[Seen],
+        seen: &[RestoreServerState],
         name: &str,
     ) -> Result<(), Failure>;
 
@@ -135,7 +135,7 @@ pub(crate) trait RestoreSteps {
         &self,
         execution: &Execution<'_>,
         server: &mut RestoreServer,
-        seen: &[Seen],
+        seen: &[RestoreServerState],
     ) -> Result<(), Failure>;
 
     /// Lets the node on `server` start again. Servers join the restored cluster at `first_url`.

@@ -2,9 +2,9 @@
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::rolling::skew::Store;
+use k3sup_rs_cluster::rolling::skew::SkewDatastore;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::Context;
 use crate::upgrade::FollowUp;
@@ -29,13 +29,13 @@ pub(crate) trait Upgrade {
     ) -> Result<UpgradeTarget, Failure>;
 
     /// Returns the kind of datastore, which determines the allowed version skew.
-    fn datastore(&self, inventory: &Inventory) -> Store;
+    fn datastore(&self, inventory: &Inventory) -> SkewDatastore;
 
     /// Checks that a node with the version in `inventory` may join the running cluster.
     async fn check_joining_version(
         &self,
         context: &Context,
         inventory: &Inventory,
-        reach: &Reach,
+        reach: &InventoryConnector,
     ) -> Result<(), Failure>;
 }

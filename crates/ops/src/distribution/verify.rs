@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::verify::{DrillState, Endpoints, MemberHashes};
 
@@ -20,7 +20,7 @@ pub(crate) trait Verify {
         &self,
         inventory: &Inventory,
         view: &ClusterView,
-        reach: &Reach,
+        reach: &InventoryConnector,
     ) -> Result<Box<dyn Workload>, Failure>;
 }
 
@@ -43,7 +43,7 @@ pub(crate) trait Workload {
     async fn watch_leader(
         &self,
         inventory: &Inventory,
-        reach: &Reach,
+        reach: &InventoryConnector,
         state: DrillState,
     ) -> Result<BoxFuture<'static, ()>, Failure>;
 
@@ -51,7 +51,7 @@ pub(crate) trait Workload {
     async fn compare_members(
         &self,
         inventory: &Inventory,
-        reach: &Reach,
+        reach: &InventoryConnector,
         view: &ClusterView,
     ) -> Result<Comparison, String>;
 }

@@ -7,12 +7,12 @@ use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::members;
-use k3sup_rs_cluster::members::Leaving;
+use k3sup_rs_cluster::members::RemovalImpact;
 use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_distribution::settings::said_address;
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_distribution::settings::configured_address;
+use k3sup_rs_runner::reach::InventoryConnector;
 pub use remove::{RemoveOutcome, remove};
 pub use replace::{ReplaceOutcome, ReplaceRequest, Replacement, replace};
 
@@ -20,7 +20,7 @@ use crate::playbook_run::{PlaybookRun, Purpose, ensure_success};
 use crate::{Context, distribution, server, up};
 
 /// Selects no host.
-const NOBODY: &str = "all:!all";
+const NO_HOSTS: &str = "all:!all";
 
 /// A node that is about to leave the cluster.
 struct LeavingNode {
@@ -31,7 +31,7 @@ struct LeavingNode {
     /// The current inventory.
     inventory: Inventory,
     /// The impact of removing the node.
-    leaving: Leaving,
+    leaving: RemovalImpact,
     /// Whether the node's host is reachable.
     reachable: bool,
 }
@@ -61,8 +61,8 @@ async fn assess(context: &Context, node: &str) -> Result<LeavingNode, Failure> {
             )
         })?
         .view;
-    let known = known_as(&inventory, &view, node)?;
-    let leaving = members::leave(&view, &known).map_err(|finding| refused(&finding))?;
+    let known = cluster_node_name(&inventory, &view, node)?;
+    let leaving = members::removal_impact(&view, &known).map_err(|finding| refused(&finding))?;
     if !leaving.node && leaving.member.is_none() && inventory.host(node).is_none() {
         let mut names: Vec<&str> = view.nodes.iter().map(|node| node.name.as_str()).collect();
         names.sort_unstable();
@@ -70,7 +70,7 @@ async fn assess(context: &Context, node: &str) -> Result<LeavingNode, Failure> {
         return Err(bad(format!("neither the cluster nor the inventory has a node {node}"))
             .hint(format!("the cluster's nodes: {known}")));
     }
-    let reachable = reaches(&inventory, &reach, node).await;
+    let reachable = is_reachable(&inventory, &reach, node).await;
     let name = node.to_owned();
     Ok(LeavingNode { name, node: known, inventory, leaving, reachable })
 }
@@ -85,9 +85,13 @@ fn install_only_on(inventory: &mut Inventory, joining: &[&str]) {
 ///
 /// # Errors
 /// Fails if `name` is a node whose host has a different name in the inventory.
-fn known_as(inventory: &Inventory, view: &ClusterView, name: &str) -> Result<String, Failure> {
+fn cluster_node_name(
+    inventory: &Inventory,
+    view: &ClusterView,
+    name: &str,
+) -> Result<String, Failure> {
     let engine = Engine::new();
-    let address = |host: &Host| said_address(&engine, &host.name, &host.vars);
+    let address = |host: &Host| configured_address(&engine, &host.name, &host.vars);
     let node = view.nodes.iter().find(|node| node.name == name);
     match (inventory.host(name), node) {
         (Some(host), None) => {
@@ -109,7 +113,7 @@ fn known_as(inventory: &Inventory, view: &ClusterView, name: &str) -> Result<Str
 }
 
 /// Returns whether the host `name` is reachable.
-async fn reaches(inventory: &Inventory, reach: &Reach, name: &str) -> bool {
+async fn is_reachable(inventory: &Inventory, reach: &InventoryConnector, name: &str) -> bool {
     match inventory.host(name) {
         Some(host) => server::session(reach, host).await.is_ok(),
         None => false,
@@ -135,7 +139,7 @@ impl LeavingNode {
             self.inventory.clone().without(&self.name)
         };
         inventory.set_extra("leaving_node", self.node.as_str());
-        let host = if self.reachable { self.name.as_str() } else { NOBODY };
+        let host = if self.reachable { self.name.as_str() } else { NO_HOSTS };
         inventory.set_extra("leaving_host", host);
         let outcome = PlaybookRun::new(playbook, Purpose::Tend).on(inventory).run(context).await?;
         ensure_success(&outcome.summary, false)?;

@@ -1,6 +1,6 @@
 //! Removes a node from the cluster permanently.
 
-use k3sup_rs_ansible::inventory::Place;
+use k3sup_rs_ansible::inventory::HostMention;
 use k3sup_rs_core::error::Failure;
 
 use super::{LeavingNode, assess, converge, report_pending_changes};
@@ -10,7 +10,7 @@ use crate::Context;
 #[derive(Debug)]
 pub struct RemoveOutcome {
     /// The lines of the inventory that still name the node.
-    pub inventory_lines: Vec<Place>,
+    pub inventory_lines: Vec<HostMention>,
 }
 
 /// Removes the member and node called `name`, and deletes its data if its host is reachable.
@@ -22,7 +22,7 @@ pub async fn remove(context: &Context, name: &str) -> Result<RemoveOutcome, Fail
     let mut changed = node.leave(context, "remove.yml").await?;
     changed |= converge(context, node.inventory.clone().without(name)).await?;
     report_pending_changes(context, changed)?;
-    Ok(RemoveOutcome { inventory_lines: node.inventory.places_of(name) })
+    Ok(RemoveOutcome { inventory_lines: node.inventory.mentions_of(name) })
 }
 
 fn question(node: &LeavingNode) -> String {

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use k3sup_rs_ansible::inventory::{Inventory, Place};
+use k3sup_rs_ansible::inventory::{HostMention, Inventory};
 use k3sup_rs_cluster::members::adds_first;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::{LeavingNode, assess, converge, install_only_on, report_pending_changes};
 use crate::{Context, Preflight, distribution, preflight, server};
@@ -38,7 +38,7 @@ pub struct ReplaceOutcome {
     /// The host that took the node's place.
     pub replacement: Replacement,
     /// The lines of the inventory that name the replaced node.
-    pub inventory_lines: Vec<Place>,
+    pub inventory_lines: Vec<HostMention>,
 }
 
 /// Replaces a node. The old node leaves only after its replacement has passed all checks.
@@ -72,7 +72,7 @@ pub async fn replace(
         changed |= converge(context, target).await?;
     }
     report_pending_changes(context, changed)?;
-    Ok(ReplaceOutcome { replacement, inventory_lines: node.inventory.places_of(&request.node) })
+    Ok(ReplaceOutcome { replacement, inventory_lines: node.inventory.mentions_of(&request.node) })
 }
 
 fn question(node: &LeavingNode, replacement: &Replacement) -> String {
@@ -151,8 +151,11 @@ async fn find_replacement(
 }
 
 /// Returns a connector that also starts lab hosts, since the one that joins may not run yet.
-fn starting_connector(context: &Context, inventory: &Inventory) -> Result<Reach, Failure> {
-    let reach = Reach::new(inventory, &context.login()?, true, Arc::new(|_, _| {}));
+fn starting_connector(
+    context: &Context,
+    inventory: &Inventory,
+) -> Result<InventoryConnector, Failure> {
+    let reach = InventoryConnector::new(inventory, &context.login()?, true, Arc::new(|_, _| {}));
     Ok(reach.with_binaries(context.options.bin_dir.as_deref()))
 }
 
@@ -160,7 +163,7 @@ async fn check_fitness(
     context: &Context,
     request: &ReplaceRequest,
     inventory: &Inventory,
-    reach: &Reach,
+    reach: &InventoryConnector,
     name: &str,
 ) -> Result<(), Failure> {
     if request.preflight.skip {

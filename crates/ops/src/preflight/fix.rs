@@ -8,26 +8,28 @@ use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_cluster::checks::Finding;
 use k3sup_rs_cluster::checks::boot::{COMMAND_LINES, with_memory_control_group};
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, FileContent, Observed, Read};
+use k3sup_rs_cluster::protocol::{
+    Change, ChangeResult, CommandSpec, FileContent, Read, ReadResult,
+};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_ssh::{RemoteError, Session};
 
 use crate::operation::ActiveOperation;
 use crate::{Context, server};
 
 /// The timeout for a host to come back after a reboot.
-const RESTART_TIME: Duration = Duration::from_secs(600);
+const REBOOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The interval between checks for whether the host is back.
-const PAUSE: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The maximum size of the kernel command line file, well above what the kernel accepts from the
 /// firmware.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
 
 /// The timeout of the `reboot` command, in milliseconds.
-const ORDER_TIMEOUT_MS: u64 = 30_000;
+const REBOOT_COMMAND_TIMEOUT_MS: u64 = 30_000;
 
 /// Fixes the hosts with fixable `findings`, after confirmation. Returns whether there were any.
 ///
@@ -36,11 +38,11 @@ const ORDER_TIMEOUT_MS: u64 = 30_000;
 pub(super) async fn fix(
     context: &Context,
     inventory: &Inventory,
-    reach: &Reach,
+    reach: &InventoryConnector,
     findings: &[Finding],
 ) -> Result<bool, Failure> {
-    let named = findings.iter().filter(|found| found.fixable).filter_map(|found| {
-        let name = found.host.as_deref()?;
+    let named = findings.iter().filter(|finding| finding.fixable).filter_map(|finding| {
+        let name = finding.host.as_deref()?;
         inventory.host(name)
     });
     let hosts: Vec<&Host> = named.collect();
@@ -54,14 +56,14 @@ pub(super) async fn fix(
     let mut work = ActiveOperation::start(context, "preflight --fix", inventory)?;
     // No kubelet runs without the memory cgroup, so rebooting these hosts in parallel disrupts
     // nothing.
-    let done = join_all(hosts.iter().map(|host| restarted_with_memory(reach, host))).await;
+    let done = join_all(hosts.iter().map(|host| enable_memory_cgroup(reach, host))).await;
     let mut failed = Vec::new();
     for (host, done) in hosts.iter().zip(done) {
         match &done {
-            Ok(told) => context.warning(&format!("{}: {told}", host.name)),
+            Ok(message) => context.warning(&format!("{}: {message}", host.name)),
             Err(why) => failed.push(format!("{}: {why}", host.name)),
         }
-        work.note(&host.name, "enable the memory cgroup", done.map(Some));
+        work.record_step(&host.name, "enable the memory cgroup", done.map(Some));
     }
     work.end(if failed.is_empty() {
         Ok(true)
@@ -71,7 +73,7 @@ pub(super) async fn fix(
 }
 
 /// Enables the memory cgroup on one host and reboots it. Returns a description of the change.
-async fn restarted_with_memory(reach: &Reach, host: &Host) -> Result<String, String> {
+async fn enable_memory_cgroup(reach: &InventoryConnector, host: &Host) -> Result<String, String> {
     let mut session = server::session(reach, host).await.map_err(|failure| failure.message)?;
     let (path, mode, text) = command_line(session.as_mut()).await?;
     if let Some(wanted) = with_memory_control_group(&text) {
@@ -79,19 +81,19 @@ async fn restarted_with_memory(reach: &Reach, host: &Host) -> Result<String, Str
         let old = put(&format!("{path}.before-k3sup"), mode, text);
         change(session.as_mut(), vec![old, put(&path, mode, wanted)]).await?;
     }
-    let before = boot(session.as_mut()).await?;
+    let before = boot_identity(session.as_mut()).await?;
     restart(session.as_mut()).await?;
     drop(session);
-    let end = Instant::now() + RESTART_TIME;
+    let end = Instant::now() + REBOOT_TIMEOUT;
     loop {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         if let Ok(mut session) = server::session(reach, host).await
-            && boot(session.as_mut()).await.is_ok_and(|now| now != before)
+            && boot_identity(session.as_mut()).await.is_ok_and(|now| now != before)
         {
             return Ok(format!("rebooted with the memory cgroup enabled in {path}"));
         }
         if Instant::now() > end {
-            let minutes = RESTART_TIME.as_secs() / 60;
+            let minutes = REBOOT_TIMEOUT.as_secs() / 60;
             return Err(format!(
                 "the host is not back {minutes} minutes after its reboot; \
                      {path}.before-k3sup has the old kernel command line"
@@ -103,10 +105,10 @@ async fn restarted_with_memory(reach: &Reach, host: &Host) -> Result<String, Str
 /// Returns the path, mode and contents of the file with the kernel command line.
 async fn command_line(session: &mut dyn Session) -> Result<(String, u32, String), String> {
     for path in COMMAND_LINES {
-        let look = Read::Path { path: path.to_owned(), follow: true, hash: false };
+        let metadata_read = Read::Path { path: path.to_owned(), follow: true, hash: false };
         let read = Read::File { path: path.to_owned(), bytes_max: LINE_BYTES_MAX };
-        if let [Observed::Path(Some(facts)), Observed::File(Some(bytes))] =
-            ask(session, vec![look, read]).await?.as_slice()
+        if let [ReadResult::Path(Some(facts)), ReadResult::File(Some(bytes))] =
+            read_all(session, vec![metadata_read, read]).await?.as_slice()
         {
             let text = String::from_utf8_lossy(bytes).into_owned();
             return Ok((path.to_owned(), facts.mode, text));
@@ -129,12 +131,12 @@ fn put(path: &str, mode: u32, text: String) -> Change {
 
 /// Returns values that change with every boot: the kernel's boot ID, and the start time of PID 1,
 /// which also works in a container.
-async fn boot(session: &mut dyn Session) -> Result<(Bytes, String), String> {
+async fn boot_identity(session: &mut dyn Session) -> Result<(Bytes, String), String> {
     let file = |path: &str| Read::File { path: path.to_owned(), bytes_max: 4096 };
     let reads = vec![file("/proc/sys/kernel/random/boot_id"), file("/proc/1/stat")];
-    match ask(session, reads).await?.as_slice() {
-        [Observed::File(Some(id)), Observed::File(Some(stat))] => {
-            Ok((id.clone(), began(&String::from_utf8_lossy(stat))))
+    match read_all(session, reads).await?.as_slice() {
+        [ReadResult::File(Some(id)), ReadResult::File(Some(stat))] => {
+            Ok((id.clone(), parse_start_time(&String::from_utf8_lossy(stat))))
         }
         _ => Err("cannot read the boot ID or the start time of PID 1".to_owned()),
     }
@@ -142,22 +144,23 @@ async fn boot(session: &mut dyn Session) -> Result<(Bytes, String), String> {
 
 /// Returns the field `starttime` of `/proc/PID/stat` (`proc_pid_stat(5)`). The second field may
 /// contain spaces.
-fn began(stat: &str) -> String {
+fn parse_start_time(stat: &str) -> String {
     let rest = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
     rest.split_whitespace().nth(19).unwrap_or_default().to_owned()
 }
 
 async fn restart(session: &mut dyn Session) -> Result<(), String> {
     let argv = vec!["reboot".to_owned()];
-    let order = CommandSpec { argv, timeout_ms: ORDER_TIMEOUT_MS, ..CommandSpec::default() };
-    match session.change(vec![Change::Run(order)]).await {
+    let reboot =
+        CommandSpec { argv, timeout_ms: REBOOT_COMMAND_TIMEOUT_MS, ..CommandSpec::default() };
+    match session.change(vec![Change::Run(reboot)]).await {
         // The host may go down before it responds.
         Err(RemoteError::Unreachable { .. }) => Ok(()),
         Err(error) => Err(error.to_string()),
         Ok(answers) => match answers.into_iter().next() {
-            Some(Ok(Done::Output(output))) if output.status != 0 => {
-                let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-                Err(format!("`reboot` exited with status {}: {said}", output.status))
+            Some(Ok(ChangeResult::Output(output))) if output.status != 0 => {
+                let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+                Err(format!("`reboot` exited with status {}: {stderr}", output.status))
             }
             Some(Err(error)) => Err(error.to_string()),
             _ => Ok(()),
@@ -165,7 +168,7 @@ async fn restart(session: &mut dyn Session) -> Result<(), String> {
     }
 }
 
-async fn ask(session: &mut dyn Session, reads: Vec<Read>) -> Result<Vec<Observed>, String> {
+async fn read_all(session: &mut dyn Session, reads: Vec<Read>) -> Result<Vec<ReadResult>, String> {
     let answers = session.read(reads).await.map_err(|error| error.to_string())?;
     answers.into_iter().map(|answer| answer.map_err(|error| error.to_string())).collect()
 }
@@ -180,9 +183,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn when_a_process_began_is_found_behind_its_name() {
+    fn start_time_is_parsed_after_the_process_name() {
         let stat = "1 (a ) b) S 0 1 1 0 -1 4194560 5 6 7 8 9 10 11 12 20 0 1 0 4711 99 100";
-        assert_eq!(began(stat), "4711");
-        assert_eq!(began("nonsense"), "");
+        assert_eq!(parse_start_time(stat), "4711");
+        assert_eq!(parse_start_time("nonsense"), "");
     }
 }

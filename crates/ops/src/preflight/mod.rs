@@ -9,8 +9,8 @@ use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::checks::{Check, Finding, refusal};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::event::{Event, EventSink};
-use k3sup_rs_runner::reach::{Reach, fleet};
-use k3sup_rs_runner::{Job, Library, Options, Purpose, examine};
+use k3sup_rs_runner::reach::{InventoryConnector, fleet};
+use k3sup_rs_runner::{Job, Library, Options, SurveyPurpose, examine};
 use k3sup_rs_ssh::Progress;
 
 use crate::{Context, cluster_state, journal};
@@ -27,9 +27,9 @@ pub async fn preflight(
     context: &Context,
     request: PreflightRequest,
 ) -> Result<Vec<Finding>, Failure> {
-    let (inventory, reach) = open(context, Purpose::Preflight)?;
+    let (inventory, reach) = open(context, SurveyPurpose::Preflight)?;
     let limit = context.options.limit.as_deref();
-    let check = || run_checks(context, &inventory, limit, &reach, Purpose::Preflight);
+    let check = || run_checks(context, &inventory, limit, &reach, SurveyPurpose::Preflight);
     let findings = check().await?;
     if request.fix && fix::fix(context, &inventory, &reach, &findings).await? {
         return check().await;
@@ -39,26 +39,31 @@ pub async fn preflight(
 
 /// Runs the preflight checks and the checks of a running cluster.
 pub async fn doctor(context: &Context) -> Result<Vec<Finding>, Failure> {
-    let (inventory, reach) = open(context, Purpose::Doctor)?;
-    run_checks(context, &inventory, context.options.limit.as_deref(), &reach, Purpose::Doctor).await
+    let (inventory, reach) = open(context, SurveyPurpose::Doctor)?;
+    run_checks(context, &inventory, context.options.limit.as_deref(), &reach, SurveyPurpose::Doctor)
+        .await
 }
 
 /// Returns the inventory and a connector to its hosts.
-pub(crate) fn open(context: &Context, purpose: Purpose) -> Result<(Inventory, Reach), Failure> {
+pub(crate) fn open(
+    context: &Context,
+    purpose: SurveyPurpose,
+) -> Result<(Inventory, InventoryConnector), Failure> {
     let inventory = context.inventory()?;
     if inventory.servers().next().is_none() {
         return Err(Failure::new(ExitCode::BadInput, "no host is in the group `servers`"));
     }
     let observer = context.clone();
-    let told = move |host: &str, progress: Progress| {
+    let on_progress = move |host: &str, progress: Progress| {
         if let Progress::Warning(message) = progress {
             observer.warning(&format!("warning: {host}: {message}"));
         }
     };
     // The lab hosts of a new cluster do not exist until they are started.
-    let starts = purpose == Purpose::Preflight;
-    let reach = Reach::new(&inventory, &context.login()?, starts, Arc::new(told))
-        .with_binaries(context.options.bin_dir.as_deref());
+    let starts = purpose == SurveyPurpose::Preflight;
+    let reach =
+        InventoryConnector::new(&inventory, &context.login()?, starts, Arc::new(on_progress))
+            .with_binaries(context.options.bin_dir.as_deref());
     Ok((inventory, reach))
 }
 
@@ -67,8 +72,8 @@ async fn run_checks(
     context: &Context,
     inventory: &Inventory,
     limit: Option<&str>,
-    reach: &Reach,
-    purpose: Purpose,
+    reach: &InventoryConnector,
+    purpose: SurveyPurpose,
 ) -> Result<Vec<Finding>, Failure> {
     let job = read_only_job(inventory, limit, reach)?;
     let path = context.options.inventory.to_string_lossy();
@@ -81,7 +86,7 @@ async fn run_checks(
 pub(crate) fn read_only_job<'a>(
     inventory: &Inventory,
     limit: Option<&str>,
-    reach: &'a Reach,
+    reach: &'a InventoryConnector,
 ) -> Result<Job<'a>, Failure> {
     let token = cluster_state::known_token(inventory)?.unwrap_or_default();
     let (id, stamp) = journal::new_run_id();
@@ -105,17 +110,18 @@ pub(crate) fn read_only_job<'a>(
 pub(crate) async fn check_joining_host(
     context: &Context,
     inventory: &Inventory,
-    reach: &Reach,
+    reach: &InventoryConnector,
     name: &str,
     force: bool,
 ) -> Result<(), Failure> {
-    let findings = run_checks(context, inventory, None, reach, Purpose::Preflight).await?;
+    let findings = run_checks(context, inventory, None, reach, SurveyPurpose::Preflight).await?;
     // Its data is checked when it joins, and the problems of other hosts do not block it.
-    let counts = |found: &&Finding| {
-        found.host.as_deref() == Some(name) && !matches!(found.check, Check::Reach | Check::Data)
+    let counts = |finding: &&Finding| {
+        finding.host.as_deref() == Some(name)
+            && !matches!(finding.check, Check::Reach | Check::Data)
     };
     let stopping: Vec<&Finding> =
-        findings.iter().filter(counts).filter(|found| found.stops(force)).collect();
+        findings.iter().filter(counts).filter(|finding| finding.stops(force)).collect();
     if stopping.is_empty() { Ok(()) } else { Err(refusal(&stopping)) }
 }
 

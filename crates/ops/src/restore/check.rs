@@ -1,7 +1,7 @@
 //! The checks that run before a restore stops anything.
 
-use k3sup_rs_cluster::protocol::{Observed, Read};
-use k3sup_rs_cluster::restore::{LogEnd, Seen};
+use k3sup_rs_cluster::protocol::{Read, ReadResult};
+use k3sup_rs_cluster::restore::{LogEnd, RestoreServerState};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::quorum::quorum;
 
@@ -16,7 +16,7 @@ const SPARE_BYTES: u64 = 128 * 1024 * 1024;
 
 /// The factor by which restored data may exceed its snapshot's size: the snapshot is compressed,
 /// and a checkpoint is written next to the data.
-const GROWTH: u64 = 6;
+const SNAPSHOT_GROWTH_FACTOR: u64 = 6;
 
 /// Returns the error for a restore that is refused before anything was touched.
 pub(crate) fn refused(message: String) -> Failure {
@@ -25,7 +25,7 @@ pub(crate) fn refused(message: String) -> Failure {
 
 /// Checks that `free` bytes are enough to restore a snapshot of `snapshot_bytes`.
 fn room(free: u64, snapshot_bytes: u64) -> Result<(), String> {
-    let needed = snapshot_bytes.saturating_mul(GROWTH).saturating_add(SPARE_BYTES);
+    let needed = snapshot_bytes.saturating_mul(SNAPSHOT_GROWTH_FACTOR).saturating_add(SPARE_BYTES);
     if free >= needed {
         return Ok(());
     }
@@ -37,10 +37,10 @@ fn room(free: u64, snapshot_bytes: u64) -> Result<(), String> {
 }
 
 /// Runs all checks without changing anything, and returns notes for the user.
-pub(super) async fn before(
+pub(super) async fn run_checks(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
-    seen: &[Seen],
+    seen: &[RestoreServerState],
     first: &str,
     chosen: Option<&SelectedSnapshot>,
 ) -> Result<Vec<String>, Failure> {
@@ -49,7 +49,8 @@ pub(super) async fn before(
     for host in seen {
         match (host.reachable, job.is_left_out(&host.name)) {
             (false, false) => {
-                let halt = k3sup_rs_cluster::restore::Halt::Unreachable(vec![host.name.clone()]);
+                let halt =
+                    k3sup_rs_cluster::restore::RestoreBlocker::Unreachable(vec![host.name.clone()]);
                 return Err(RestoreJob::halted(&halt, false));
             }
             (true, true) => {
@@ -78,7 +79,7 @@ pub(super) async fn before(
     for server in &mut servers.reached {
         // The store may be on a separate disk.
         let read = Read::Space { path: server.data("server/db") };
-        if let Some(Observed::Space { free_bytes, writable, .. }) =
+        if let Some(ReadResult::Space { free_bytes, writable, .. }) =
             server.read(vec![read]).await?.pop()
         {
             let room = writable.and_then(|()| room(free_bytes, bytes));
@@ -102,10 +103,10 @@ pub(super) async fn before(
 
 /// Selects the server to recover from, which is `from` or the one with the most recent log, and
 /// returns it with notes for the user.
-pub(super) async fn furthest(
+pub(super) async fn select_recovery_source(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
-    seen: &[Seen],
+    seen: &[RestoreServerState],
     from: Option<&str>,
 ) -> Result<(String, Vec<String>), Failure> {
     if let Some(view) = servers.reached.iter().find_map(|server| {
@@ -123,7 +124,7 @@ pub(super) async fn furthest(
             continue;
         }
         let read = server.place.log_end_read();
-        if let Some(Observed::LogEnd(Some(end))) = server.read(vec![read]).await?.pop() {
+        if let Some(ReadResult::LogEnd(Some(end))) = server.read(vec![read]).await?.pop() {
             ends.push((end, server.name.clone()));
         }
     }
@@ -162,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_without_room_is_refused_with_both_numbers() {
+    fn insufficient_disk_space_is_refused() {
         assert_eq!(room(1 << 40, 1 << 30), Ok(()));
         let refused = room(1 << 28, 1 << 30).unwrap_err();
         assert!(refused.starts_with("not enough disk space: "), "{refused}");

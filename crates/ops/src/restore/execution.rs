@@ -1,10 +1,10 @@
 //! Executes the remaining steps of a restore, and observes the servers again after each. Steps of
 //! the same kind run on the servers in parallel.
 
-use k3sup_rs_cluster::fence::{FENCE, Fence, Operation, RESTORED, Stage};
+use k3sup_rs_cluster::fence::{FENCE, Fence, FenceOperation, FenceStage, RESTORED};
 use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::restore;
-use k3sup_rs_cluster::restore::{Intent, Seen, Step};
+use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState, RestoreStep};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
@@ -26,12 +26,12 @@ pub(crate) const RESET_MS: u64 = 30 * 60 * 1000;
 
 /// The iteration limit that ends a restore which does not converge. It is far above what any
 /// restore needs.
-const LOOKS_MAX: usize = 1000;
+const ITERATIONS_MAX: usize = 1000;
 
 /// A restore in progress.
 pub(crate) struct Execution<'a> {
     pub(crate) job: &'a RestoreJob<'a>,
-    pub(crate) intent: &'a Intent,
+    pub(crate) intent: &'a RestoreIntent,
     /// The fence for all servers, in the closed state.
     pub(crate) fence: Fence,
     /// The token that the cluster has after the restore.
@@ -44,13 +44,13 @@ impl Execution<'_> {
         mut self,
         servers: &mut RestoreServers<'_>,
         work: &mut ActiveOperation,
-        seen: &[Seen],
+        seen: &[RestoreServerState],
         chosen: Option<&SelectedSnapshot>,
     ) -> Result<(), Failure> {
         let job = self.job;
         servers.lock(job.name, job.context.options.break_lock).await?;
         if !seen.iter().any(|host| host.fence.is_some()) {
-            let ready = self.get_ready(servers, seen, chosen).await;
+            let ready = self.prepare(servers, seen, chosen).await;
             ready.map_err(|failure| failure.hint("nothing was stopped"))?;
         }
         if chosen.is_some() {
@@ -62,10 +62,10 @@ impl Execution<'_> {
 
     /// Does everything that can fail and needs no stopped server: it copies the snapshot to the first server, checks
     /// the inventory's settings, and downloads the K3s that will be installed.
-    async fn get_ready(
+    async fn prepare(
         &mut self,
         servers: &mut RestoreServers<'_>,
-        seen: &[Seen],
+        seen: &[RestoreServerState],
         chosen: Option<&SelectedSnapshot>,
     ) -> Result<(), Failure> {
         // The user's own playbooks may replace the one that brings the nodes up at the end.
@@ -92,7 +92,7 @@ impl Execution<'_> {
 
     /// Runs a playbook, which takes the operation lock itself. An unreachable agent or load
     /// balancer is not a failure: it must not prevent a restore, or keep the servers fenced.
-    pub(crate) async fn play(
+    pub(crate) async fn run_playbook(
         &self,
         servers: &mut RestoreServers<'_>,
         context: &Context,
@@ -130,27 +130,28 @@ impl Execution<'_> {
         servers: &mut RestoreServers<'_>,
         work: &mut ActiveOperation,
     ) -> Result<(), Failure> {
-        let mut last: Option<Step> = None;
-        for _ in 0..LOOKS_MAX {
+        let mut last: Option<RestoreStep> = None;
+        for _ in 0..ITERATIONS_MAX {
             let seen =
-                servers.look(Some(self.intent)).await.map_err(|failure| self.advise(failure))?;
+                servers.observe(Some(self.intent)).await.map_err(|failure| self.advise(failure))?;
             let steps = restore::next(self.intent, &seen)
                 .map_err(|halt| self.advise(RestoreJob::halted(&halt, true)))?;
             let Some(step) = steps.first().cloned() else { return Ok(()) };
             if last.as_ref() == Some(&step) {
                 let message =
-                    format!("the step completed but had no effect: {}", step.words(self.intent));
+                    format!("the step completed but had no effect: {}", step.describe(self.intent));
                 return Err(self.advise(Failure::new(ExitCode::HostFailed, message)));
             }
             // Do not observe between two stops: a server that has lost quorum takes seconds to
             // report it.
-            let now = restore::together(&steps);
-            now.iter().try_for_each(|step| {
+            let batch = restore::next_batch(&steps);
+            batch.iter().try_for_each(|step| {
                 self.job.report(&RestoreEvent::Step { intent: self.intent, step })
             })?;
-            let done = self.steps(servers, &seen, now).await;
-            let noted = now.iter().zip(done).map(|(step, done)| self.note(work, step, done));
-            noted.fold(Ok(()), Result::and)?;
+            let done = self.execute_batch(servers, &seen, batch).await;
+            let recorded =
+                batch.iter().zip(done).map(|(step, done)| self.record_step(work, step, done));
+            recorded.fold(Ok(()), Result::and)?;
             last = Some(step);
         }
         Err(self.advise(Failure::new(
@@ -160,17 +161,17 @@ impl Execution<'_> {
     }
 
     /// Records the result of a step in the journal, and adds the step and advice to a failure.
-    fn note(
+    fn record_step(
         &self,
         work: &mut ActiveOperation,
-        step: &Step,
+        step: &RestoreStep,
         done: Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let words = step.words(self.intent);
-        let noted = done.as_ref().map(|()| None).map_err(|failure| failure.message.clone());
-        work.note(step.host().unwrap_or("all"), &words, noted);
+        let description = step.describe(self.intent);
+        let recorded = done.as_ref().map(|()| None).map_err(|failure| failure.message.clone());
+        work.record_step(step.host().unwrap_or("all"), &description, recorded);
         done.map_err(|failure| {
-            let message = format!("{}\nwhile: {words}", failure.message);
+            let message = format!("{}\nwhile: {description}", failure.message);
             self.advise(Failure { message, ..failure })
         })
     }
@@ -181,12 +182,12 @@ impl Execution<'_> {
             "no server can restart with old data in the meantime: all unfinished servers \
                  are fenced",
         );
-        if self.intent.operation == Operation::Rollback {
+        if self.intent.operation == FenceOperation::Rollback {
             return failure.hint("run `k3sup-rs restore --rollback` again to continue");
         }
         failure.hint(format!(
             "run `k3sup-rs {}` to continue, or `k3sup-rs restore --rollback` to roll back",
-            if self.intent.operation == Operation::Recover {
+            if self.intent.operation == FenceOperation::Recover {
                 "recover"
             } else {
                 "restore --resume"
@@ -195,34 +196,36 @@ impl Execution<'_> {
     }
 
     /// Executes steps of one kind, and returns the result of each.
-    async fn steps(
+    async fn execute_batch(
         &self,
         servers: &mut RestoreServers<'_>,
-        seen: &[Seen],
-        steps: &[Step],
+        seen: &[RestoreServerState],
+        steps: &[RestoreStep],
     ) -> Vec<Result<(), Failure>> {
         let Some(kind) = steps.first() else { return Vec::new() };
-        let names: Vec<&str> = steps.iter().filter_map(Step::host).collect();
+        let names: Vec<&str> = steps.iter().filter_map(RestoreStep::host).collect();
         let distribution = self.job.distribution;
         match kind {
-            Step::Fence(_) => {
+            RestoreStep::Fence(_) => {
                 servers
                     .each(&names, async |one| distribution.close_fence(one, &self.fence).await)
                     .await
             }
-            Step::Stop(_) => servers.each(&names, RestoreServer::stop).await,
-            Step::Reset(name) => vec![distribution.reset_store(self, servers, seen, name).await],
-            Step::SetAside(_) => {
+            RestoreStep::Stop(_) => servers.each(&names, RestoreServer::stop).await,
+            RestoreStep::Reset(name) => {
+                vec![distribution.reset_store(self, servers, seen, name).await]
+            }
+            RestoreStep::SetAside(_) => {
                 servers
                     .each(&names, async |one| distribution.set_aside(one, &self.fence).await)
                     .await
             }
-            Step::BringBack(_) => {
+            RestoreStep::BringBack(_) => {
                 servers
                     .each(&names, async |one| distribution.bring_back(self, one, seen).await)
                     .await
             }
-            Step::Open(_) => {
+            RestoreStep::Open(_) => {
                 let first = servers.reached.iter().find(|server| server.name == self.intent.first);
                 let url = first.map(|first| format!("https://{}", first.place.supervisor));
                 servers
@@ -231,22 +234,24 @@ impl Execution<'_> {
                     })
                     .await
             }
-            Step::Start(_) => servers.each(&names, RestoreServer::start).await,
-            Step::Join => vec![self.join(servers, seen).await],
-            Step::Finish(_) => servers.each(&names, async |one| self.finish(one).await).await,
+            RestoreStep::Start(_) => servers.each(&names, RestoreServer::start).await,
+            RestoreStep::Join => vec![self.join(servers, seen).await],
+            RestoreStep::Finish(_) => {
+                servers.each(&names, async |one| self.finish(one).await).await
+            }
         }
     }
 
     /// Returns the fence in the state that lets a server start.
     pub(crate) fn opened_fence(&self) -> Fence {
-        Fence { stage: Stage::Open, ..self.fence.clone() }
+        Fence { stage: FenceStage::Open, ..self.fence.clone() }
     }
 
     /// Removes the fence, and records the finished restore on the server.
     async fn finish(&self, server: &mut RestoreServer) -> Result<(), Failure> {
         let cluster = self.job.distribution.restored_cluster_id(self.intent, server);
         let fence = Fence { cluster, ..self.opened_fence() };
-        if self.intent.operation == Operation::Rollback {
+        if self.intent.operation == FenceOperation::Rollback {
             let remove = Change::Remove { path: server.data(RESTORED) };
             server.change(vec![remove]).await?;
         } else {
@@ -265,7 +270,7 @@ impl Execution<'_> {
         variables: Option<String>,
     ) -> Result<(), Failure> {
         let context = self.playbook_context(Some(name.to_owned()), variables);
-        self.play(servers, &context, Self::install_playbook()).await?;
+        self.run_playbook(servers, &context, Self::install_playbook()).await?;
         servers.get(name)?.refresh_facts().await
     }
 }

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use k3sup_rs_cluster::fence::Operation;
-use k3sup_rs_cluster::protocol::Observed;
-use k3sup_rs_cluster::restore::Intent;
+use k3sup_rs_cluster::fence::FenceOperation;
+use k3sup_rs_cluster::protocol::ReadResult;
+use k3sup_rs_cluster::restore::RestoreIntent;
 use k3sup_rs_cluster::view::NodeView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
@@ -18,14 +18,14 @@ use crate::operation::ActiveOperation;
 
 /// The time to wait for an unknown node to send a heartbeat or become not ready. It exceeds the
 /// validity of a heartbeat.
-const STRANGERS_LIMIT: Duration = Duration::from_secs(90);
+const STALE_NODES_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The time that agents have to reconnect to the cluster: several heartbeats.
-const AGENTS_LIMIT: Duration = Duration::from_secs(60);
+const AGENTS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time for which K3s's members may differ, and the interval between comparisons.
-const AGREE_LIMIT: Duration = Duration::from_secs(15);
-const AGREE_INTERVAL: Duration = Duration::from_secs(3);
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(15);
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The interval for polling the nodes.
 const NODES_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,38 +37,38 @@ const STALE_CACHES: &str = "pods that watch the API, such as CoreDNS, ingress co
 /// Verifies and cleans up the cluster after the last step of `intent`.
 pub(super) async fn run(
     job: &RestoreJob<'_>,
-    intent: &Intent,
+    intent: &RestoreIntent,
     servers: &mut RestoreServers<'_>,
     work: &mut ActiveOperation,
 ) -> Result<(), Failure> {
-    let undid_reset = intent.operation == Operation::Rollback && intent.cluster.is_some();
+    let undid_reset = intent.operation == FenceOperation::Rollback && intent.cluster.is_some();
     if job.distribution.descriptor().has_kubernetes && undid_reset && servers.serving().is_some() {
         job.notice("caches", STALE_CACHES)?;
     }
     if let Some(agreed) = verify_members(job, servers).await? {
-        work.note("all", "compare the members' data", Ok(Some(agreed.clone())));
+        work.record_step("all", "compare the members' data", Ok(Some(agreed.clone())));
         job.notice("agreed", &agreed)?;
     }
-    for node in forget_strangers(job, servers).await? {
+    for node in remove_stale_nodes(job, servers).await? {
         let text =
             format!("removed node {node}: it is not in the inventory and sends no heartbeats");
-        work.note("all", &format!("remove stale node {node}"), Ok(None));
+        work.record_step("all", &format!("remove stale node {node}"), Ok(None));
         job.notice("forgotten", &text)?;
     }
-    let missed = await_agents(job, servers).await?;
-    if !missed.is_empty() {
-        let missed = missed.join(", ");
+    let not_ready = await_agents(job, servers).await?;
+    if !not_ready.is_empty() {
+        let not_ready = not_ready.join(", ");
         let text = format!(
-            "still not ready after a minute: {missed}; run `k3sup-rs doctor` for the cause"
+            "still not ready after a minute: {not_ready}; run `k3sup-rs doctor` for the cause"
         );
-        work.note("all", "wait for agents", Err(text.clone()));
+        work.record_step("all", "wait for agents", Err(text.clone()));
         job.notice("missed", &text)?;
     }
     Ok(())
 }
 
 /// The result of comparing the members' stores, with its description.
-enum Comparison {
+enum StoreComparison {
     Equal(String),
     Different(String),
 }
@@ -82,18 +82,19 @@ async fn verify_members(
     let started_at = Instant::now();
     loop {
         let compared = compare(job, servers).await;
-        let is_settled = matches!(compared, Ok(None | Some(Comparison::Equal(_))));
-        if is_best_effort && !is_settled && started_at.elapsed() < AGREE_LIMIT {
-            tokio::time::sleep(AGREE_INTERVAL).await;
+        let is_settled = matches!(compared, Ok(None | Some(StoreComparison::Equal(_))));
+        if is_best_effort && !is_settled && started_at.elapsed() < COMPARISON_TIMEOUT {
+            tokio::time::sleep(COMPARISON_INTERVAL).await;
             continue;
         }
         return match compared {
-            Ok(Some(Comparison::Different(how))) => Err(Failure::new(ExitCode::HostFailed, how)
-                .hint(
+            Ok(Some(StoreComparison::Different(description))) => {
+                Err(Failure::new(ExitCode::HostFailed, description).hint(
                     "run `k3sup-rs replace` on the member that differs; the old data is kept \
                      aside on each server",
-                )),
-            Ok(Some(Comparison::Equal(how))) => Ok(Some(how)),
+                ))
+            }
+            Ok(Some(StoreComparison::Equal(description))) => Ok(Some(description)),
             Err(failure) if is_best_effort => {
                 Ok(Some(format!("the members' data was not compared: {}", failure.message)))
             }
@@ -111,7 +112,7 @@ async fn verify_members(
 async fn compare(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
-) -> Result<Option<Comparison>, Failure> {
+) -> Result<Option<StoreComparison>, Failure> {
     let asked =
         |server: &&mut RestoreServer| !job.is_left_out(&server.name) && server.view.is_some();
     let mut asked = servers.reached.iter_mut().filter(asked);
@@ -129,14 +130,14 @@ async fn compare(
     }
     if hashes.iter().all(|(_, hash)| *hash == first) {
         let members = hashes.len();
-        return Ok(Some(Comparison::Equal(format!(
+        return Ok(Some(StoreComparison::Equal(format!(
             "{members} of {members} members hold the same data: revision {revision}, hash \
                  {first:08x}"
         ))));
     }
     let each: Vec<String> =
         hashes.iter().map(|(name, hash)| format!("{name} {hash:08x}")).collect();
-    Ok(Some(Comparison::Different(format!(
+    Ok(Some(StoreComparison::Different(format!(
         "the members do NOT hold the same data at revision {revision}: {}",
         each.join(", ")
     ))))
@@ -145,36 +146,36 @@ async fn compare(
 async fn hash_of(server: &mut RestoreServer, revision: i64) -> Result<(i64, u32), Failure> {
     let read = server.distribution.store_hash_read(server, revision)?;
     match server.read(vec![read]).await?.last() {
-        Some(Observed::StoreHash(revision, hash)) => Ok((*revision, *hash)),
+        Some(ReadResult::StoreHash(revision, hash)) => Ok((*revision, *hash)),
         _ => Err(Failure::new(ExitCode::HostFailed, "unexpected reply to the store hash request")),
     }
 }
 
 /// Waits until the inventory's agents that are in the cluster are ready. Returns those that are
-/// still not ready after [`AGENTS_LIMIT`].
+/// still not ready after [`AGENTS_TIMEOUT`].
 async fn await_agents(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
 ) -> Result<Vec<String>, Failure> {
     let is_agent = |node: &NodeView| job.inventory.agents().any(|host| host.name == node.name);
-    let begun = Instant::now();
+    let started_at = Instant::now();
     loop {
         let Some(server) = servers.serving() else { return Ok(Vec::new()) };
         let nodes = server.view.iter().flat_map(|view| &view.nodes);
-        let missed = nodes.filter(|node| is_agent(node) && !node.ready);
-        let missed: Vec<String> = missed.map(|node| node.name.clone()).collect();
-        if missed.is_empty() || begun.elapsed() > AGENTS_LIMIT {
-            return Ok(missed);
+        let not_ready = nodes.filter(|node| is_agent(node) && !node.ready);
+        let not_ready: Vec<String> = not_ready.map(|node| node.name.clone()).collect();
+        if not_ready.is_empty() || started_at.elapsed() > AGENTS_TIMEOUT {
+            return Ok(not_ready);
         }
         tokio::time::sleep(NODES_INTERVAL).await;
-        servers.look(None).await?;
+        servers.observe(None).await?;
     }
 }
 
 /// Removes the stale nodes that came from the snapshot: those that are not in the inventory and
 /// send no heartbeats. A live node stays even if it is not in the inventory. Returns the names of
 /// the removed nodes.
-async fn forget_strangers(
+async fn remove_stale_nodes(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
 ) -> Result<Vec<String>, Failure> {
@@ -185,26 +186,26 @@ async fn forget_strangers(
     names.extend(job.inventory.hosts.iter().map(|host| host.name.clone()));
     let known = |node: &NodeView| names.contains(&node.name);
     let mut first: BTreeMap<String, u64> = BTreeMap::new();
-    let mut gone = Vec::new();
-    let begun = Instant::now();
+    let mut removed = Vec::new();
+    let started_at = Instant::now();
     loop {
-        servers.look(None).await?;
-        let Some(server) = servers.serving() else { return Ok(gone) };
+        servers.observe(None).await?;
+        let Some(server) = servers.serving() else { return Ok(removed) };
         let nodes = server.view.as_ref().map(|view| view.nodes.clone()).unwrap_or_default();
         let mut undecided = false;
         for node in nodes.iter().filter(|node| !known(node)) {
             let seen = *first.entry(node.name.clone()).or_insert(node.heartbeat_unix_s);
             if !node.ready {
                 job.distribution.forget_stale_node(server, &node.name).await?;
-                gone.push(node.name.clone());
+                removed.push(node.name.clone());
             } else if node.heartbeat_unix_s == seen {
                 // The node is either alive or sent a heartbeat just before the snapshot; the next
                 // heartbeat decides.
                 undecided = true;
             }
         }
-        if !undecided || begun.elapsed() > STRANGERS_LIMIT {
-            return Ok(gone);
+        if !undecided || started_at.elapsed() > STALE_NODES_TIMEOUT {
+            return Ok(removed);
         }
         tokio::time::sleep(NODES_INTERVAL).await;
     }

@@ -1,13 +1,13 @@
 //! The state that all parts of a restore or recovery share, and the path from its plan to its end.
 
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::fence::{Fence, Operation, Stage, aside};
+use k3sup_rs_cluster::fence::{Fence, FenceOperation, FenceStage, backup_dir_name};
 use k3sup_rs_cluster::k3s::token::short_hash;
 use k3sup_rs_cluster::restore;
-use k3sup_rs_cluster::restore::{Intent, Seen};
+use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
-use k3sup_rs_runner::VerbLock;
+use k3sup_rs_runner::OperationLock;
 
 use super::execution::Execution;
 use super::server::RestoreServer;
@@ -71,8 +71,8 @@ impl<'a> RestoreJob<'a> {
     pub(super) async fn confirm_and_execute(
         &self,
         mut servers: RestoreServers<'_>,
-        seen: &[Seen],
-        intent: &Intent,
+        seen: &[RestoreServerState],
+        intent: &RestoreIntent,
         chosen: Option<&SelectedSnapshot>,
         notes: &[String],
         question: &str,
@@ -83,7 +83,7 @@ impl<'a> RestoreJob<'a> {
         }
         let (fence, token) = self.fence(&mut servers, seen, intent, chosen).await?;
         let mut notes = notes.to_vec();
-        if intent.operation == Operation::Restore
+        if intent.operation == FenceOperation::Restore
             && fence.past_token_hash.is_some()
             && fence.past_token_hash != fence.token_hash
         {
@@ -100,8 +100,8 @@ impl<'a> RestoreJob<'a> {
         }
         self.context.confirm(question)?;
         let what = match (intent.operation, chosen) {
-            (Operation::Recover, _) => "recover".to_owned(),
-            (Operation::Rollback, _) => "restore --rollback".to_owned(),
+            (FenceOperation::Recover, _) => "recover".to_owned(),
+            (FenceOperation::Rollback, _) => "restore --rollback".to_owned(),
             (_, Some(chosen)) => format!("restore --snapshot {}", chosen.requested),
             (_, None) => "restore --resume".to_owned(),
         };
@@ -110,10 +110,15 @@ impl<'a> RestoreJob<'a> {
         let done = execution.execute(&mut servers, &mut work, seen, chosen).await;
         servers.unlock().await;
         work.end(done)?;
-        let had_data = |host: &Seen| host.disk.is_some() || host.aside;
-        let backup_directory = (intent.operation != Operation::Rollback
+        let had_data = |host: &RestoreServerState| host.disk.is_some() || host.aside;
+        let backup_directory = (intent.operation != FenceOperation::Rollback
             && seen.iter().any(had_data))
-        .then(|| format!("server/db/{}", aside(intent.id.split('-').next().unwrap_or_default())));
+        .then(|| {
+            format!(
+                "server/db/{}",
+                backup_dir_name(intent.id.split('-').next().unwrap_or_default())
+            )
+        });
         Ok(RestoreOutcome::Done { operation: intent.operation, backup_directory })
     }
 
@@ -122,8 +127,8 @@ impl<'a> RestoreJob<'a> {
     async fn fence(
         &self,
         servers: &mut RestoreServers<'_>,
-        seen: &[Seen],
-        intent: &Intent,
+        seen: &[RestoreServerState],
+        intent: &RestoreIntent,
         chosen: Option<&SelectedSnapshot>,
     ) -> Result<(Fence, Token), Failure> {
         let is_ours = |fence: &&Fence| fence.restore_id == intent.id;
@@ -137,14 +142,14 @@ impl<'a> RestoreJob<'a> {
         let (token, past_token_hash) = if let Some(fence) =
             unfinished.as_ref().or(finished.as_ref())
         {
-            (token::of_fence(self, servers, intent, fence).await?, fence.past_token_hash.clone())
+            (token::for_fence(self, servers, intent, fence).await?, fence.past_token_hash.clone())
         } else {
             let current = token::current(self, servers, &intent.first).await?;
             let hash = current.as_ref().map(|token| short_hash(&token.password));
             match chosen {
                 Some(chosen) => {
                     let bundled = chosen.bundled_token.as_ref();
-                    (token::of_snapshot(self, servers, &chosen.view, bundled).await?, hash)
+                    (token::for_snapshot(self, servers, &chosen.view, bundled).await?, hash)
                 }
                 None => (current, hash),
             }
@@ -168,43 +173,43 @@ impl<'a> RestoreJob<'a> {
             fence
         };
         let reason = match intent.operation {
-            Operation::Rollback => "a restore is being undone",
-            Operation::Recover => "a lost quorum is being recovered",
-            Operation::Restore | Operation::Superseded => "the cluster is being restored",
+            FenceOperation::Rollback => "a restore is being undone",
+            FenceOperation::Recover => "a lost quorum is being recovered",
+            FenceOperation::Restore | FenceOperation::Superseded => "the cluster is being restored",
         };
-        let before = Fence { reason: reason.to_owned(), by: VerbLock::owner(), ..before };
-        Ok((restore::fence_of(intent, Stage::Closed, &before), token))
+        let before = Fence { reason: reason.to_owned(), by: OperationLock::owner(), ..before };
+        Ok((restore::fence_of(intent, FenceStage::Closed, &before), token))
     }
 
     /// Returns the error for a plan that cannot proceed.
-    pub(super) fn halted(halt: &restore::Halt, begun: bool) -> Failure {
+    pub(super) fn halted(halt: &restore::RestoreBlocker, has_started: bool) -> Failure {
         let code = match halt {
-            restore::Halt::Unreachable(_) => ExitCode::Unreachable,
-            restore::Halt::OtherFence { .. } => ExitCode::Refused,
+            restore::RestoreBlocker::Unreachable(_) => ExitCode::Unreachable,
+            restore::RestoreBlocker::OtherFence { .. } => ExitCode::Refused,
         };
         let mut failure = Failure::new(code, halt.to_string());
-        if matches!(halt, restore::Halt::Unreachable(_)) {
+        if matches!(halt, restore::RestoreBlocker::Unreachable(_)) {
             failure = failure.hint(
                 "make it reachable, or pass --leave-out SERVER for each server that is \
                      permanently lost",
             );
         }
-        if begun { failure } else { failure.hint("nothing was stopped or changed") }
+        if has_started { failure } else { failure.hint("nothing was stopped or changed") }
     }
 
     /// Returns the snapshot directory of `server`.
     pub(super) fn snapshot_dir(&self, server: &RestoreServer) -> String {
         let installed =
             server.installed().and_then(|installed| installed.setting("etcd-snapshot-dir"));
-        let said = self.snapshots.dir.clone().or(installed.map(str::to_owned));
-        said.unwrap_or_else(|| server.data("server/db/snapshots"))
+        let configured = self.snapshots.dir.clone().or(installed.map(str::to_owned));
+        configured.unwrap_or_else(|| server.data("server/db/snapshots"))
     }
 
     pub(super) fn is_left_out(&self, server: &str) -> bool {
         self.leave_out.iter().any(|name| name == server)
     }
 
-    pub(super) fn without_left_out(&self, mut intent: Intent) -> Intent {
+    pub(super) fn without_left_out(&self, mut intent: RestoreIntent) -> RestoreIntent {
         intent.servers.retain(|server| !self.is_left_out(server));
         intent
     }
@@ -212,16 +217,16 @@ impl<'a> RestoreJob<'a> {
     /// Creates a new intent that includes all servers that are not left out.
     pub(super) fn intent(
         &self,
-        operation: Operation,
+        operation: FenceOperation,
         first: String,
-        seen: &[Seen],
+        seen: &[RestoreServerState],
         now: &str,
-    ) -> Result<Intent, Failure> {
+    ) -> Result<RestoreIntent, Failure> {
         let mut random = [0_u8; 4];
         getrandom::fill(&mut random)
             .map_err(|error| Failure::new(ExitCode::Error, error.to_string()))?;
         let servers = seen.iter().map(|host| host.name.clone());
-        Ok(Intent {
+        Ok(RestoreIntent {
             id: format!("{now}-{}", hex::encode(random)),
             operation,
             first,

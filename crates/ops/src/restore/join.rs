@@ -1,7 +1,7 @@
 //! The last step of a restore: the playbook of `up` starts or joins every node that is not up.
 
 use k3sup_rs_cluster::fence::{FENCE, Fence};
-use k3sup_rs_cluster::restore::Seen;
+use k3sup_rs_cluster::restore::RestoreServerState;
 use k3sup_rs_core::error::Failure;
 
 use super::execution::Execution;
@@ -16,7 +16,7 @@ impl Execution<'_> {
     pub(super) async fn join(
         &self,
         servers: &mut RestoreServers<'_>,
-        seen: &[Seen],
+        seen: &[RestoreServerState],
     ) -> Result<(), Failure> {
         let first = &self.intent.first;
         let host = seen.iter().find(|host| host.name == *first);
@@ -42,8 +42,9 @@ impl Execution<'_> {
         variables: Option<String>,
     ) -> Result<PlaybookOutcome, Failure> {
         let context = self.playbook_context(limit, variables.clone());
-        let finished =
-            self.play(servers, &context, PlaybookRun::new(up::PLAYBOOK, Purpose::Up)).await?;
+        let finished = self
+            .run_playbook(servers, &context, PlaybookRun::new(up::PLAYBOOK, Purpose::Up))
+            .await?;
         if !finished.summary.unreachable.is_empty() {
             let names = finished.summary.unreachable.join(",");
             let variables = variables.map(|json| format!(" -e '{json}'"));

@@ -17,8 +17,8 @@ mod source;
 mod token;
 
 use job::RestoreJob;
-use k3sup_rs_cluster::fence::{Fence, Operation};
-use k3sup_rs_cluster::restore::{Intent, Seen, undo, unfinished};
+use k3sup_rs_cluster::fence::{Fence, FenceOperation};
+use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState, undo, unfinished};
 use k3sup_rs_core::error::{ExitCode, Failure};
 pub use request::{RecoverRequest, RestoreEvent, RestoreOutcome, RestoreRequest};
 use servers::RestoreServers;
@@ -33,14 +33,14 @@ pub async fn restore(
 ) -> Result<RestoreOutcome, Failure> {
     let job = RestoreJob::new("restore", context, &request.leave_out)?;
     let mut servers = RestoreServers::connect(&job).await?;
-    let seen = servers.look(None).await?;
+    let seen = servers.observe(None).await?;
     let now = now_unix_s().to_string();
     if let Some(intent) = unfinished(&seen, &now) {
         return repeat(&job, servers, intent, &request.snapshot).await;
     }
     let (snapshot, first) = source::choose(&job, &mut servers, request).await?;
-    let mut notes = check::before(&job, &mut servers, &seen, &first, Some(&snapshot)).await?;
-    let intent = job.intent(Operation::Restore, first, &seen, &now)?;
+    let mut notes = check::run_checks(&job, &mut servers, &seen, &first, Some(&snapshot)).await?;
+    let intent = job.intent(FenceOperation::Restore, first, &seen, &now)?;
     notes.insert(0, snapshot.describe());
     let question = format!(
         "Replace the state of cluster {} with this snapshot? Everything written after it \
@@ -55,10 +55,10 @@ pub async fn restore(
 pub async fn resume(context: &Context, leave_out: &[String]) -> Result<RestoreOutcome, Failure> {
     let job = RestoreJob::new("restore", context, leave_out)?;
     let mut servers = RestoreServers::connect(&job).await?;
-    let seen = servers.look(None).await?;
+    let seen = servers.observe(None).await?;
     match unfinished(&seen, &now_unix_s().to_string()) {
         None => Ok(RestoreOutcome::NothingToResume),
-        Some(intent) if intent.operation == Operation::Rollback => {
+        Some(intent) if intent.operation == FenceOperation::Rollback => {
             undo_last(&job, servers, &seen).await
         }
         Some(intent) => continue_unfinished(&job, servers, intent).await,
@@ -70,7 +70,7 @@ pub async fn resume(context: &Context, leave_out: &[String]) -> Result<RestoreOu
 pub async fn rollback(context: &Context, leave_out: &[String]) -> Result<RestoreOutcome, Failure> {
     let job = RestoreJob::new("restore", context, leave_out)?;
     let mut servers = RestoreServers::connect(&job).await?;
-    let seen = servers.look(None).await?;
+    let seen = servers.observe(None).await?;
     undo_last(&job, servers, &seen).await
 }
 
@@ -81,10 +81,10 @@ pub async fn recover(
 ) -> Result<RestoreOutcome, Failure> {
     let job = RestoreJob::new("recover", context, &request.leave_out)?;
     let mut servers = RestoreServers::connect(&job).await?;
-    let seen = servers.look(None).await?;
+    let seen = servers.observe(None).await?;
     let now = now_unix_s().to_string();
     if let Some(intent) = unfinished(&seen, &now) {
-        if intent.operation != Operation::Recover {
+        if intent.operation != FenceOperation::Recover {
             let message = format!("restore {} is unfinished", intent.id);
             let advice = seen.iter().find_map(|host| host.fence.as_ref()).map(Fence::advice);
             return Err(Failure::new(ExitCode::Refused, message).hint(advice.unwrap_or_default()));
@@ -92,9 +92,9 @@ pub async fn recover(
         return continue_unfinished(&job, servers, intent).await;
     }
     let (first, mut notes) =
-        check::furthest(&job, &mut servers, &seen, request.from.as_deref()).await?;
-    notes.extend(check::before(&job, &mut servers, &seen, &first, None).await?);
-    let intent = job.intent(Operation::Recover, first, &seen, &now)?;
+        check::select_recovery_source(&job, &mut servers, &seen, request.from.as_deref()).await?;
+    notes.extend(check::run_checks(&job, &mut servers, &seen, &first, None).await?);
+    let intent = job.intent(FenceOperation::Recover, first, &seen, &now)?;
     let question = format!(
         "Make {} the first server of a new cluster? Writes that only the other servers \
              have are lost (their data is kept aside).",
@@ -106,10 +106,10 @@ pub async fn recover(
 async fn continue_unfinished(
     job: &RestoreJob<'_>,
     mut servers: RestoreServers<'_>,
-    intent: Intent,
+    intent: RestoreIntent,
 ) -> Result<RestoreOutcome, Failure> {
     let intent = job.without_left_out(intent);
-    let seen = servers.look(Some(&intent)).await?;
+    let seen = servers.observe(Some(&intent)).await?;
     let notes = [format!("resuming {}", intent.id)];
     job.confirm_and_execute(servers, &seen, &intent, None, &notes, "Continue?").await
 }
@@ -118,15 +118,15 @@ async fn continue_unfinished(
 async fn repeat(
     job: &RestoreJob<'_>,
     mut servers: RestoreServers<'_>,
-    intent: Intent,
+    intent: RestoreIntent,
     wanted: &str,
 ) -> Result<RestoreOutcome, Failure> {
-    let seen = servers.look(Some(&intent)).await?;
+    let seen = servers.observe(Some(&intent)).await?;
     let fences = || seen.iter().filter_map(|host| host.fence.as_ref());
     let same = fences().any(|fence| {
         fence.restore_id == intent.id
             && fence.snapshot == wanted
-            && fence.operation == Operation::Restore
+            && fence.operation == FenceOperation::Restore
     });
     if !same {
         let by = fences().next().map_or_else(
@@ -148,7 +148,7 @@ async fn repeat(
 async fn undo_last(
     job: &RestoreJob<'_>,
     mut servers: RestoreServers<'_>,
-    seen: &[Seen],
+    seen: &[RestoreServerState],
 ) -> Result<RestoreOutcome, Failure> {
     let left = unfinished(seen, "0").filter(|intent| !intent.id.ends_with("-late"));
     let intent = match left {
@@ -157,9 +157,9 @@ async fn undo_last(
             .last_restore()
             .ok_or_else(|| Failure::new(ExitCode::BadInput, "there is no restore to roll back"))?,
     };
-    let seen = servers.look(Some(&intent)).await?;
+    let seen = servers.observe(Some(&intent)).await?;
     let intent = undo(job.without_left_out(intent), &seen);
-    let seen = servers.look(Some(&intent)).await?;
+    let seen = servers.observe(Some(&intent)).await?;
     job.distribution.check_rollback(job, &mut servers, &seen).await?;
     let notes = [format!("rolling back {}", intent.id)];
     let question =

@@ -1,7 +1,7 @@
 //! The requests, events and results of restores and recoveries.
 
-use k3sup_rs_cluster::fence::Operation;
-use k3sup_rs_cluster::restore::{Intent, Step};
+use k3sup_rs_cluster::fence::FenceOperation;
+use k3sup_rs_cluster::restore::{RestoreIntent, RestoreStep};
 
 use crate::snapshot::KeySource;
 
@@ -48,18 +48,18 @@ pub enum RestoreEvent<'a> {
     /// All checks passed. Nothing has been changed yet.
     Plan {
         /// The restore that is planned.
-        intent: &'a Intent,
+        intent: &'a RestoreIntent,
         /// The remaining steps, in order.
-        steps: &'a [Step],
+        steps: &'a [RestoreStep],
         /// Facts to consider before confirming.
         notes: &'a [String],
     },
     /// A step starts.
     Step {
         /// The restore that the step belongs to.
-        intent: &'a Intent,
+        intent: &'a RestoreIntent,
         /// The step.
-        step: &'a Step,
+        step: &'a RestoreStep,
     },
     /// A finding before or after the steps.
     Notice {
@@ -82,7 +82,7 @@ pub enum RestoreOutcome {
     /// All steps were executed.
     Done {
         /// The kind of operation that finished.
-        operation: Operation,
+        operation: FenceOperation,
         /// The directory, below each server's data directory, to which old data was moved.
         backup_directory: Option<String>,
     },

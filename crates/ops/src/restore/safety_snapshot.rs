@@ -21,11 +21,11 @@ pub(super) async fn take(
             .to_owned(),
         Some(Ok(server)) => {
             let text = format!("a safety snapshot of the current state is on {server}");
-            work.note(&server, "take a safety snapshot", Ok(Some(text.clone())));
+            work.record_step(&server, "take a safety snapshot", Ok(Some(text.clone())));
             format!("{text}: {SAFETY_BASE}-{server}-…")
         }
         Some(Err(failure)) => {
-            work.note("all", "take a safety snapshot", Err(failure.message.clone()));
+            work.record_step("all", "take a safety snapshot", Err(failure.message.clone()));
             format!(
                 "cannot take a safety snapshot ({}); the old data that is kept aside \
                      preserves the current state",

@@ -3,18 +3,19 @@
 use bytes::Bytes;
 use k3sup_rs_ansible::inventory::Host;
 use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::fence::{FENCE, Fence, RESTORED, aside};
-use k3sup_rs_cluster::k3s::installed::Installed;
+use k3sup_rs_cluster::fence::{FENCE, Fence, RESTORED, backup_dir_name};
+use k3sup_rs_cluster::k3s::installed::K3sInstallation;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{
-    Change, CommandSpec, Done, Facts, FileContent, Observed, PathFacts, Read, ServiceAction,
+    Change, ChangeResult, CommandSpec, Facts, FileContent, PathFacts, Read, ReadResult,
+    ServiceAction,
 };
-use k3sup_rs_cluster::restore::{Intent, Seen};
+use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
-use k3sup_rs_runner::Place;
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::NodeLocation;
+use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_ssh::Session;
 
 use super::job::RestoreJob;
@@ -26,7 +27,7 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// A reachable server.
 pub(crate) struct RestoreServer {
     pub(crate) name: String,
-    pub(crate) place: Place,
+    pub(crate) place: NodeLocation,
     pub(crate) facts: Facts,
     pub(crate) view: Option<ClusterView>,
     pub(super) distribution: &'static dyn Distribution,
@@ -51,7 +52,7 @@ impl RestoreServer {
     /// Connects to `host` and locates its node.
     pub(super) async fn connect(
         job: &RestoreJob<'_>,
-        reach: &Reach,
+        reach: &InventoryConnector,
         host: &Host,
     ) -> Result<Self, Failure> {
         let name = host.name.clone();
@@ -60,7 +61,8 @@ impl RestoreServer {
         let facts =
             facts.map_err(|why| Failure::new(ExitCode::Unreachable, format!("{name}: {why}")))?;
         let (kind, distribution) = (job.inventory.distribution, job.distribution);
-        let mut place = Place::of(&Engine::new(), &name, Role::Server, &host.vars, &facts, kind);
+        let mut place =
+            NodeLocation::of(&Engine::new(), &name, Role::Server, &host.vars, &facts, kind);
         distribution.apply_inventory(&mut place, &host.vars);
         Ok(Self { name, place, facts, view: None, distribution, session, restored: None })
     }
@@ -71,23 +73,23 @@ impl RestoreServer {
     }
 
     /// Returns the directory of the snapshot metadata.
-    pub(crate) fn notes(&self) -> String {
+    pub(crate) fn snapshot_metadata_dir(&self) -> String {
         self.distribution.snapshot_metadata_dir(&self.place, &self.root())
     }
 
-    pub(crate) fn data(&self, below: &str) -> String {
-        format!("{}/{below}", self.place.layout.data_dir)
+    pub(crate) fn data(&self, relative_path: &str) -> String {
+        format!("{}/{relative_path}", self.place.layout.data_dir)
     }
 
     /// Returns the K3s server on the host, regardless of how it was installed.
-    pub(crate) fn installed(&self) -> Option<&Installed> {
+    pub(crate) fn installed(&self) -> Option<&K3sInstallation> {
         self.facts.k3s.iter().find(|installed| installed.is_server)
     }
 
     /// Returns the metadata of `path`, following links.
     pub(crate) async fn path(&mut self, path: String) -> Result<Option<PathFacts>, Failure> {
         match self.read(vec![Read::Path { path, follow: true, hash: false }]).await?.pop() {
-            Some(Observed::Path(found)) => Ok(found),
+            Some(ReadResult::Path(found)) => Ok(found),
             _ => Ok(None),
         }
     }
@@ -99,7 +101,7 @@ impl RestoreServer {
     /// Returns the content of a small file.
     pub(crate) async fn file(&mut self, path: String) -> Result<Option<Bytes>, Failure> {
         match self.read(vec![Read::File { path, bytes_max: FILE_BYTES_MAX }]).await?.pop() {
-            Some(Observed::File(content)) => Ok(content),
+            Some(ReadResult::File(content)) => Ok(content),
             _ => Ok(None),
         }
     }
@@ -112,7 +114,7 @@ impl RestoreServer {
 
     /// Reads the facts again, after a playbook has installed or configured the node.
     pub(crate) async fn refresh_facts(&mut self) -> Result<(), Failure> {
-        if let Some(Observed::Facts(facts)) = self.read(vec![Read::Facts]).await?.pop() {
+        if let Some(ReadResult::Facts(facts)) = self.read(vec![Read::Facts]).await?.pop() {
             self.facts = *facts;
         }
         Ok(())
@@ -120,7 +122,10 @@ impl RestoreServer {
 
     /// Observes the server. With an intent, also detects the data that this restore has moved
     /// aside.
-    pub(super) async fn look(&mut self, intent: Option<&Intent>) -> Result<Seen, Failure> {
+    pub(super) async fn observe(
+        &mut self,
+        intent: Option<&RestoreIntent>,
+    ) -> Result<RestoreServerState, Failure> {
         let stamp = intent.and_then(|intent| intent.id.split('-').next());
         let file = |path| Read::File { path, bytes_max: FILE_BYTES_MAX };
         let mut reads = vec![
@@ -135,28 +140,32 @@ impl RestoreServer {
             let path = self.data(&backup);
             reads.push(Read::Path { path, follow: false, hash: false });
         }
-        let mut seen = Seen { name: self.name.clone(), reachable: true, ..Seen::default() };
+        let mut seen = RestoreServerState {
+            name: self.name.clone(),
+            reachable: true,
+            ..RestoreServerState::default()
+        };
         for (place, observed) in self.read(reads).await?.into_iter().enumerate() {
             match (place, observed) {
                 // A fence file that cannot be parsed still counts as a fence.
-                (0, Observed::File(Some(text))) => {
+                (0, ReadResult::File(Some(text))) => {
                     seen.fence = Some(serde_json::from_slice(&text).unwrap_or_default());
                 }
-                (1, Observed::File(text)) => {
+                (1, ReadResult::File(text)) => {
                     self.restored = text.and_then(|text| serde_json::from_slice(&text).ok());
                 }
-                (_, Observed::Disk(disk)) => seen.disk = disk,
-                (_, Observed::Cluster(view)) => {
+                (_, ReadResult::Disk(disk)) => seen.disk = disk,
+                (_, ReadResult::Cluster(view)) => {
                     seen.ready = view.as_ref().is_some_and(|view| view.ready);
                     self.view = view.map(|view| *view);
                 }
-                (_, Observed::Service(service)) => {
+                (_, ReadResult::Service(service)) => {
                     seen.running = service.active || service.starting;
                 }
-                (_, Observed::Names(Some(names))) => {
-                    seen.aside = stamp.is_some_and(|stamp| names.contains(&aside(stamp)));
+                (_, ReadResult::Names(Some(names))) => {
+                    seen.aside = stamp.is_some_and(|stamp| names.contains(&backup_dir_name(stamp)));
                 }
-                (_, Observed::Path(Some(_))) => seen.aside = true,
+                (_, ReadResult::Path(Some(_))) => seen.aside = true,
                 _ => {}
             }
         }
@@ -165,28 +174,33 @@ impl RestoreServer {
     }
 
     /// Performs `reads`, and fails if any of them fails.
-    pub(crate) async fn read(&mut self, reads: Vec<Read>) -> Result<Vec<Observed>, Failure> {
-        let lost = |error: &dyn std::fmt::Display| {
+    pub(crate) async fn read(&mut self, reads: Vec<Read>) -> Result<Vec<ReadResult>, Failure> {
+        let unreachable_error = |error: &dyn std::fmt::Display| {
             Failure::new(ExitCode::Unreachable, format!("{}: {error}", self.name))
         };
-        let answers = self.session.read(reads).await.map_err(|error| lost(&error))?;
+        let responses =
+            self.session.read(reads).await.map_err(|error| unreachable_error(&error))?;
         let failed = |error: k3sup_rs_cluster::protocol::HostError| {
             Failure::new(ExitCode::HostFailed, format!("{}: {error}", self.name))
         };
-        answers.into_iter().map(|answer| answer.map_err(failed)).collect()
+        responses.into_iter().map(|answer| answer.map_err(failed)).collect()
     }
 
     /// Applies `changes` in order, and stops at the first failure.
-    pub(crate) async fn change(&mut self, changes: Vec<Change>) -> Result<Vec<Done>, Failure> {
-        let lost = |error: &dyn std::fmt::Display| {
+    pub(crate) async fn change(
+        &mut self,
+        changes: Vec<Change>,
+    ) -> Result<Vec<ChangeResult>, Failure> {
+        let unreachable_error = |error: &dyn std::fmt::Display| {
             Failure::new(ExitCode::Unreachable, format!("{}: {error}", self.name))
         };
-        let answers = self.session.change(changes).await.map_err(|error| lost(&error))?;
+        let responses =
+            self.session.change(changes).await.map_err(|error| unreachable_error(&error))?;
         let failed = |error: k3sup_rs_cluster::protocol::HostError| {
             let failure = Failure::new(ExitCode::HostFailed, format!("{}: {error}", self.name));
             error.hint.into_iter().fold(failure, Failure::hint)
         };
-        answers.into_iter().map(|answer| answer.map_err(failed)).collect()
+        responses.into_iter().map(|answer| answer.map_err(failed)).collect()
     }
 
     /// Returns the changes that create the directories for the fence and snapshots, with the modes
@@ -212,11 +226,11 @@ impl RestoreServer {
 
     async fn service(&mut self, action: ServiceAction) -> Result<(), Failure> {
         let name = self.place.layout.service.clone();
-        let change = Change::Service { name, action, timeout_ms: self.patience_ms() };
+        let change = Change::Service { name, action, timeout_ms: self.service_timeout_ms() };
         self.change(vec![change]).await.map(drop)
     }
 
-    fn patience_ms(&self) -> u64 {
+    fn service_timeout_ms(&self) -> u64 {
         self.distribution.descriptor().service_timeout_ms
     }
 
@@ -228,9 +242,9 @@ impl RestoreServer {
     /// Starts the node's service and waits until the node is ready.
     pub(super) async fn start(&mut self) -> Result<(), Failure> {
         self.service(ServiceAction::Start).await?;
-        let read = self.place.ready_read(self.patience_ms());
+        let read = self.place.ready_read(self.service_timeout_ms());
         match self.read(vec![read]).await?.pop() {
-            Some(k3sup_rs_cluster::protocol::Observed::Ready(Err(why))) => {
+            Some(k3sup_rs_cluster::protocol::ReadResult::Ready(Err(why))) => {
                 Err(Failure::new(ExitCode::HostFailed, format!("{}: {why}", self.name)))
             }
             _ => Ok(()),
@@ -239,7 +253,7 @@ impl RestoreServer {
 
     pub(crate) async fn command(&mut self, command: CommandSpec) -> Result<(), Failure> {
         let done = self.change(vec![Change::Run(command)]).await?;
-        let Some(Done::Output(output)) = done.into_iter().next() else { return Ok(()) };
+        let Some(ChangeResult::Output(output)) = done.into_iter().next() else { return Ok(()) };
         if output.status == 0 {
             return Ok(());
         }

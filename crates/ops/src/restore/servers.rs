@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::Host;
-use k3sup_rs_cluster::protocol::{Change, FileContent, Observed};
-use k3sup_rs_cluster::restore::{Intent, Seen};
+use k3sup_rs_cluster::protocol::{Change, FileContent, ReadResult};
+use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::VerbLock;
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::OperationLock;
+use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::check::refused;
 use super::job::RestoreJob;
@@ -27,8 +27,13 @@ pub(crate) struct RestoreServers<'a> {
 impl<'a> RestoreServers<'a> {
     /// Connects to all reachable servers.
     pub(crate) async fn connect(job: &'a RestoreJob<'_>) -> Result<RestoreServers<'a>, Failure> {
-        let reach = Reach::new(&job.inventory, &job.context.login()?, true, Arc::new(|_, _| {}))
-            .with_binaries(job.context.options.bin_dir.as_deref());
+        let reach = InventoryConnector::new(
+            &job.inventory,
+            &job.context.login()?,
+            true,
+            Arc::new(|_, _| {}),
+        )
+        .with_binaries(job.context.options.bin_dir.as_deref());
         let hosts: Vec<&Host> = job.inventory.servers().collect();
         let tried = hosts.iter().map(|host| async {
             let server = RestoreServer::connect(job, &reach, host).await;
@@ -52,12 +57,19 @@ impl<'a> RestoreServers<'a> {
 
     /// Observes all servers. With an intent, also detects the data that this restore has moved
     /// aside.
-    pub(crate) async fn look(&mut self, intent: Option<&Intent>) -> Result<Vec<Seen>, Failure> {
-        let looks = self.reached.iter_mut().map(|server| server.look(intent));
-        let looked: Vec<Seen> = join_all(looks).await.into_iter().collect::<Result<_, _>>()?;
+    pub(crate) async fn observe(
+        &mut self,
+        intent: Option<&RestoreIntent>,
+    ) -> Result<Vec<RestoreServerState>, Failure> {
+        let observations = self.reached.iter_mut().map(|server| server.observe(intent));
+        let observed: Vec<RestoreServerState> =
+            join_all(observations).await.into_iter().collect::<Result<_, _>>()?;
         let seen = self.hosts.iter().map(|host| {
-            let found = looked.iter().find(|seen| seen.name == host.name).cloned();
-            found.unwrap_or_else(|| Seen { name: host.name.clone(), ..Seen::default() })
+            let found = observed.iter().find(|seen| seen.name == host.name).cloned();
+            found.unwrap_or_else(|| RestoreServerState {
+                name: host.name.clone(),
+                ..RestoreServerState::default()
+            })
         });
         Ok(seen.collect())
     }
@@ -65,7 +77,7 @@ impl<'a> RestoreServers<'a> {
     /// Returns the servers that take part in `intent`.
     pub(crate) fn taking_part(
         &mut self,
-        intent: &Intent,
+        intent: &RestoreIntent,
     ) -> impl Iterator<Item = &mut RestoreServer> {
         self.reached.iter_mut().filter(|server| intent.servers.contains(&server.name))
     }
@@ -78,7 +90,10 @@ impl<'a> RestoreServers<'a> {
 
     /// Returns the server `name`.
     pub(crate) fn get(&mut self, name: &str) -> Result<&mut RestoreServer, Failure> {
-        self.reached.iter_mut().find(|server| server.name == name).ok_or_else(|| unreached(name))
+        self.reached
+            .iter_mut()
+            .find(|server| server.name == name)
+            .ok_or_else(|| unreachable_server(name))
     }
 
     /// Runs `work` on the named servers in parallel, and returns the result for each.
@@ -91,15 +106,15 @@ impl<'a> RestoreServers<'a> {
             self.reached.iter_mut().map(|server| (server.name.clone(), server)).collect();
         let each = names.iter().map(|name| {
             let (server, work) = (all.remove(*name), &work);
-            async move { work(server.ok_or_else(|| unreached(name))?).await }
+            async move { work(server.ok_or_else(|| unreachable_server(name))?).await }
         });
         join_all(each).await
     }
 
     /// Returns the intent of the last finished restore.
-    pub(crate) fn last_restore(&self) -> Option<Intent> {
+    pub(crate) fn last_restore(&self) -> Option<RestoreIntent> {
         let known = self.reached.iter().filter_map(|server| server.restored.as_ref());
-        known.max_by_key(|fence| fence.since_unix_s).map(|fence| Intent {
+        known.max_by_key(|fence| fence.since_unix_s).map(|fence| RestoreIntent {
             id: fence.restore_id.clone(),
             operation: fence.operation,
             first: fence.first.clone(),
@@ -114,12 +129,12 @@ impl<'a> RestoreServers<'a> {
         self.lock = Some(id.clone());
         for server in &mut self.reached {
             let root = server.root();
-            let held = server.read(vec![VerbLock::read(&root)]).await?.pop();
+            let held = server.read(vec![OperationLock::read(&root)]).await?.pop();
             let held = match &held {
-                Some(Observed::File(Some(bytes))) => Some(bytes.as_ref()),
+                Some(ReadResult::File(Some(bytes))) => Some(bytes.as_ref()),
                 _ => None,
             };
-            let change = VerbLock::take(&root, &id, purpose, held, steal);
+            let change = OperationLock::take(&root, &id, purpose, held, steal);
             if let Err(failure) = server.change(vec![change]).await {
                 self.unlock().await;
                 return Err(Failure { code: ExitCode::Locked, ..failure });
@@ -132,8 +147,8 @@ impl<'a> RestoreServers<'a> {
     pub(crate) async fn unlock(&mut self) {
         let Some(id) = self.lock.take() else { return };
         let each = self.reached.iter_mut().map(|server| {
-            let give_back = VerbLock::give_back(&server.root(), &id);
-            server.change(vec![give_back])
+            let release = OperationLock::give_back(&server.root(), &id);
+            server.change(vec![release])
         });
         // On an unreachable server, the lock expires instead.
         join_all(each).await;
@@ -164,6 +179,6 @@ impl<'a> RestoreServers<'a> {
 }
 
 /// Returns the error for a server that was not reached.
-fn unreached(name: &str) -> Failure {
+fn unreachable_server(name: &str) -> Failure {
     Failure::new(ExitCode::Unreachable, format!("{name} cannot be reached"))
 }

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_cluster::snapshots::{SnapshotView, check_file_name, is_safety};
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_core::secret::Secret;
@@ -54,7 +54,7 @@ impl SelectedSnapshot {
     }
 }
 
-fn bad(message: impl Into<String>) -> Failure {
+fn bad_input(message: impl Into<String>) -> Failure {
     Failure::new(ExitCode::BadInput, message).hint("nothing was stopped or changed")
 }
 
@@ -74,33 +74,33 @@ pub(super) async fn choose(
     let first =
         first.ok_or_else(|| Failure::new(ExitCode::Unreachable, "no server can be reached"))?;
     if job.inventory.servers().all(|host| host.name != first) || job.is_left_out(&first) {
-        return Err(bad(format!("{first} is not a server that takes part in the restore")));
+        return Err(bad_input(format!("{first} is not a server that takes part in the restore")));
     }
     if Path::new(wanted).is_file() {
         return local_file(job, wanted, key).map(|chosen| (chosen, first));
     }
     if key.is_given() {
-        return Err(bad(format!(
+        return Err(bad_input(format!(
             "--passphrase-file and --identity decrypt a bundle on the control node, but \
                  there is no file {wanted}"
         )));
     }
     if let Some(path) = wanted.strip_prefix("s3://") {
         let (bucket, name) = named_bucket(job, path)?;
-        return fetched(job, wanted, &bucket, name).await.map(|chosen| (chosen, first));
+        return download_from_s3(job, wanted, &bucket, name).await.map(|chosen| (chosen, first));
     }
     let bucket = job.snapshots.s3.as_ref().map(Bucket::open).transpose();
-    let bucket = bucket.map_err(|error| bad(chain(&error)))?;
+    let bucket = bucket.map_err(|error| bad_input(chain(&error)))?;
     match find(job, servers, bucket.as_ref(), wanted, to).await? {
         SnapshotLocation::InS3(name) => {
-            let bucket = bucket.ok_or_else(|| bad("S3 is not configured"))?;
-            fetched(job, wanted, &bucket, &name).await.map(|chosen| (chosen, first))
+            let bucket = bucket.ok_or_else(|| bad_input("S3 is not configured"))?;
+            download_from_s3(job, wanted, &bucket, &name).await.map(|chosen| (chosen, first))
         }
         SnapshotLocation::On(server, path) => {
             let read = Read::Snapshot { path: path.clone() };
             let answer = servers.get(&server)?.read(vec![read]).await?.pop();
-            let Some(Observed::Snapshot(Some(view))) = answer else {
-                return Err(bad(format!("{server}: {path} no longer exists")));
+            let Some(ReadResult::Snapshot(Some(view))) = answer else {
+                return Err(bad_input(format!("{server}: {path} no longer exists")));
             };
             let requested = wanted.clone();
             let chosen = SelectedSnapshot {
@@ -111,13 +111,14 @@ pub(super) async fn choose(
                 bundled_token: None,
                 _scratch: None,
             };
-            sound(job, chosen).map(|chosen| (chosen, server))
+            validate_snapshot(job, chosen).map(|chosen| (chosen, server))
         }
     }
 }
 
 fn scratch_directory() -> Result<TempDir, Failure> {
-    tempfile::tempdir().map_err(|error| bad(format!("{}: {error}", std::env::temp_dir().display())))
+    tempfile::tempdir()
+        .map_err(|error| bad_input(format!("{}: {error}", std::env::temp_dir().display())))
 }
 
 /// Reads a snapshot or a bundle on the control node.
@@ -131,12 +132,12 @@ fn local_file(
     let opened = key.open(job.context, &file, scratch.path());
     let (path, manifest) =
         opened.map_err(|failure| failure.hint("nothing was stopped or changed"))?;
-    let mut chosen = read_here(job, wanted, path, scratch)?;
+    let mut chosen = read_local_snapshot(job, wanted, path, scratch)?;
     match manifest {
         Some(manifest) => {
             let name = manifest.snapshot.name;
             check_file_name(&name)
-                .map_err(|why| bad(format!("{wanted}: the name `{name}` {why}")))?;
+                .map_err(|why| bad_input(format!("{wanted}: the name `{name}` {why}")))?;
             chosen.view.name = name;
             chosen.view.created_unix_s = manifest.snapshot.created_unix_s;
             chosen.bundled_token = manifest.token.map(|token| token.0);
@@ -157,41 +158,41 @@ fn named_bucket<'p>(job: &RestoreJob<'_>, path: &'p str) -> Result<(Bucket, &'p 
     let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
     let (folder, name) = key.rsplit_once('/').unwrap_or(("", key));
     if bucket.is_empty() || name.is_empty() {
-        return Err(bad("invalid S3 URL: expected s3://BUCKET/FOLDER/NAME"));
+        return Err(bad_input("invalid S3 URL: expected s3://BUCKET/FOLDER/NAME"));
     }
     let Some(known) = &job.snapshots.s3 else {
-        return Err(bad("the S3 endpoint and keys are not configured")
+        return Err(bad_input("the S3 endpoint and keys are not configured")
             .hint("set them in the inventory's `snapshot.s3`; see docs/operations/snapshot.md"));
     };
     let config = S3Config { bucket: bucket.to_owned(), folder: folder.to_owned(), ..known.clone() };
-    Bucket::open(&config).map(|bucket| (bucket, name)).map_err(|error| bad(chain(&error)))
+    Bucket::open(&config).map(|bucket| (bucket, name)).map_err(|error| bad_input(chain(&error)))
 }
 
 /// Downloads a snapshot from S3 to a temporary directory that lasts until the restore ends.
-async fn fetched(
+async fn download_from_s3(
     job: &RestoreJob<'_>,
     wanted: &str,
     bucket: &Bucket,
     name: &str,
 ) -> Result<SelectedSnapshot, Failure> {
     let scratch = scratch_directory()?;
-    check_file_name(name).map_err(|why| bad(format!("the name `{name}` {why}")))?;
-    let here = scratch.path().join(name);
-    bucket.download(name, &here).await.map_err(|error| bad(chain(&error)))?;
-    read_here(job, wanted, here, scratch)
+    check_file_name(name).map_err(|why| bad_input(format!("the name `{name}` {why}")))?;
+    let local_path = scratch.path().join(name);
+    bucket.download(name, &local_path).await.map_err(|error| bad_input(chain(&error)))?;
+    read_local_snapshot(job, wanted, local_path, scratch)
 }
 
 /// Reads and verifies a snapshot file on the control node.
-fn read_here(
+fn read_local_snapshot(
     job: &RestoreJob<'_>,
     wanted: &str,
     file: PathBuf,
     scratch: TempDir,
 ) -> Result<SelectedSnapshot, Failure> {
-    let view = inspect(&file).map_err(|error| bad(format!("{wanted}: {error}")))?;
+    let view = inspect(&file).map_err(|error| bad_input(format!("{wanted}: {error}")))?;
     let requested = wanted.to_owned();
     let path = String::new();
-    sound(
+    validate_snapshot(
         job,
         SelectedSnapshot {
             requested,
@@ -205,12 +206,15 @@ fn read_here(
 }
 
 /// Rejects a snapshot that is damaged or in an unsupported format.
-fn sound(job: &RestoreJob<'_>, chosen: SelectedSnapshot) -> Result<SelectedSnapshot, Failure> {
+fn validate_snapshot(
+    job: &RestoreJob<'_>,
+    chosen: SelectedSnapshot,
+) -> Result<SelectedSnapshot, Failure> {
     let name = &chosen.view.name;
     if let Some(problem) = &chosen.view.problem {
-        return Err(bad(format!("snapshot {name} cannot be used: {problem}")));
+        return Err(bad_input(format!("snapshot {name} cannot be used: {problem}")));
     }
-    job.distribution.check_snapshot_format(&chosen.view).map_err(bad)?;
+    job.distribution.check_snapshot_format(&chosen.view).map_err(bad_input)?;
     Ok(chosen)
 }
 
@@ -230,7 +234,7 @@ async fn find(
     wanted: &str,
     to: Option<&str>,
 ) -> Result<SnapshotLocation, Failure> {
-    let is_meant = |view: &SnapshotView| match wanted {
+    let is_match = |view: &SnapshotView| match wanted {
         "latest" => view.problem.is_none() && !is_safety(&view.name),
         name => view.name == name,
     };
@@ -240,10 +244,10 @@ async fn find(
             continue;
         }
         let dir = job.snapshot_dir(server);
-        let metadata = server.notes();
+        let metadata = server.snapshot_metadata_dir();
         let answer = server.read(vec![Read::Snapshots { dir: dir.clone(), metadata }]).await?.pop();
-        let Some(Observed::Snapshots(views)) = answer else { continue };
-        for view in views.iter().filter(|view| is_meant(view)) {
+        let Some(ReadResult::Snapshots(views)) = answer else { continue };
+        for view in views.iter().filter(|view| is_match(view)) {
             let place = SnapshotLocation::On(server.name.clone(), format!("{dir}/{}", view.name));
             found.push(((view.created_unix_s, true), place));
         }
@@ -255,7 +259,7 @@ async fn find(
             Ok(views) => found.extend(
                 views
                     .into_iter()
-                    .filter(is_meant)
+                    .filter(is_match)
                     .map(|view| ((view.created_unix_s, false), SnapshotLocation::InS3(view.name))),
             ),
             // An S3 failure is not fatal if a server has the snapshot.
@@ -272,6 +276,6 @@ async fn find(
         } else {
             "it is not a local file or on any server"
         };
-        bad(format!("there is no snapshot {wanted}: {places}{unknown}"))
+        bad_input(format!("there is no snapshot {wanted}: {places}{unknown}"))
     })
 }

@@ -7,9 +7,9 @@
 use std::path::Path;
 
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::fence::{Fence, Operation};
+use k3sup_rs_cluster::fence::{Fence, FenceOperation};
 use k3sup_rs_cluster::k3s::token::short_hash;
-use k3sup_rs_cluster::restore::Intent;
+use k3sup_rs_cluster::restore::RestoreIntent;
 use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::token::generate_password;
@@ -62,7 +62,7 @@ async fn candidates(
 
 /// Returns whether `token` belongs to the snapshot's cluster, or `None` if the snapshot does not
 /// record that.
-fn fits(job: &RestoreJob<'_>, view: &SnapshotView, token: &Token) -> Option<bool> {
+fn matches_snapshot(job: &RestoreJob<'_>, view: &SnapshotView, token: &Token) -> Option<bool> {
     if let Some(hash) = &view.token_hash {
         return Some(secrets::matches(hash, &token.password));
     }
@@ -73,13 +73,13 @@ fn fits(job: &RestoreJob<'_>, view: &SnapshotView, token: &Token) -> Option<bool
 }
 
 /// Finds the token of a snapshot. `bundled` is the one that came with it. `None` if any token will do and none is known.
-pub(super) async fn of_snapshot(
+pub(super) async fn for_snapshot(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
     view: &SnapshotView,
     bundled: Option<&Secret>,
 ) -> Result<Option<Token>, Failure> {
-    let works = |token: &Token| fits(job, view, token) != Some(false);
+    let works = |token: &Token| matches_snapshot(job, view, token) != Some(false);
     let mut tokens = Vec::from_iter(known(&job.inventory)?);
     tokens.extend(bundled.map(parse).transpose()?);
     // A token in the inventory is never passed over for one that the user did not name.
@@ -119,13 +119,13 @@ pub(super) async fn current(
 }
 
 /// Finds the token that the cluster has after `intent`, which `fence` recorded when the restore started.
-pub(super) async fn of_fence(
+pub(super) async fn for_fence(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
-    intent: &Intent,
+    intent: &RestoreIntent,
     fence: &Fence,
 ) -> Result<Option<Token>, Failure> {
-    let hash = if intent.operation == Operation::Rollback {
+    let hash = if intent.operation == FenceOperation::Rollback {
         &fence.past_token_hash
     } else {
         &fence.token_hash
@@ -154,7 +154,7 @@ pub(super) fn generate() -> Result<Token, Failure> {
 pub(super) fn archive(inventory: &Inventory, token: &Token) -> Result<(), Failure> {
     let cluster = &inventory.cluster_name;
     if read(&cluster_state::token_file(cluster)?)
-        .is_some_and(|kept| kept.password == token.password)
+        .is_some_and(|stored| stored.password == token.password)
     {
         return Ok(());
     }
@@ -176,14 +176,14 @@ pub(super) fn make_current(
     };
     let cluster = &inventory.cluster_name;
     let path = cluster_state::token_file(cluster)?;
-    let kept = read(&path);
+    let stored = read(&path);
     let named = inventory.token.as_ref().map(parse).transpose()?;
-    if !kept.as_ref().or(named.as_ref()).is_some_and(works) {
+    if !stored.as_ref().or(named.as_ref()).is_some_and(works) {
         let directory = cluster_state::private_directory(cluster)?;
-        if let Some(kept) = kept.filter(|kept| kept.password != token.password) {
+        if let Some(stored) = stored.filter(|stored| stored.password != token.password) {
             write(
-                &directory.join(format!("{ARCHIVE_PREFIX}{}", short_hash(&kept.password))),
-                &kept.password,
+                &directory.join(format!("{ARCHIVE_PREFIX}{}", short_hash(&stored.password))),
+                &stored.password,
             )?;
         }
         write(&path, &token.password)?;

@@ -6,11 +6,11 @@ mod wait;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_cluster::protocol::{Facts, Observed, Read};
+use k3sup_rs_cluster::protocol::{Facts, Read, ReadResult};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::address::Place;
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::address::NodeLocation;
+use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_ssh::Session;
 pub(crate) use session::ServerSession;
 pub(crate) use wait::wait_for_active;
@@ -44,19 +44,19 @@ pub struct ActiveServer<'a> {
 /// those one that is not the only member of its store.
 pub async fn find_active<'a>(
     inventory: &'a Inventory,
-    reach: &Reach,
+    reach: &InventoryConnector,
 ) -> Result<ActiveServer<'a>, Failure> {
     let (mut alone, mut leaderless) = (None, None);
     let mut reasons = Vec::new();
     for host in inventory.servers() {
         match view_of(inventory, reach, host).await {
-            Ok(Some(answering)) if answering.view.leader_id.is_some() => {
-                if answering.view.members.len() != 1 {
-                    return Ok(answering);
+            Ok(Some(active)) if active.view.leader_id.is_some() => {
+                if active.view.members.len() != 1 {
+                    return Ok(active);
                 }
-                alone = alone.or(Some(answering));
+                alone = alone.or(Some(active));
             }
-            Ok(Some(answering)) => leaderless = leaderless.or(Some(answering)),
+            Ok(Some(active)) => leaderless = leaderless.or(Some(active)),
             Ok(None) => reasons.push(format!("{}: no node answers", host.name)),
             Err(reason) => reasons.push(format!("{}: {reason}", host.name)),
         }
@@ -67,7 +67,7 @@ pub async fn find_active<'a>(
 }
 
 /// Opens a session on `host`, as the user that its variables specify.
-pub async fn session(reach: &Reach, host: &Host) -> Result<Box<dyn Session>, Failure> {
+pub async fn session(reach: &InventoryConnector, host: &Host) -> Result<Box<dyn Session>, Failure> {
     // Default to `become`, because the files that operations read belong to root.
     let becomes = host.r#become.enabled.unwrap_or(true);
     let user = becomes.then_some(host.r#become.user.as_str());
@@ -77,18 +77,24 @@ pub async fn session(reach: &Reach, host: &Host) -> Result<Box<dyn Session>, Fai
 
 async fn view_of<'a>(
     inventory: &Inventory,
-    reach: &Reach,
+    reach: &InventoryConnector,
     host: &'a Host,
 ) -> Result<Option<ActiveServer<'a>>, String> {
     let mut session = session(reach, host).await.map_err(|failure| failure.message)?;
     let facts = facts(session.as_mut()).await?;
     let engine = Engine::new();
-    let place =
-        Place::of(&engine, &host.name, Role::Server, &host.vars, &facts, inventory.distribution);
-    let answers = session.read(vec![place.cluster_read()]).await;
-    match answers.map_err(|error| error.to_string())?.pop() {
-        Some(Ok(Observed::Cluster(view))) => {
-            let Place { layout, supervisor, .. } = place;
+    let place = NodeLocation::of(
+        &engine,
+        &host.name,
+        Role::Server,
+        &host.vars,
+        &facts,
+        inventory.distribution,
+    );
+    let responses = session.read(vec![place.cluster_read()]).await;
+    match responses.map_err(|error| error.to_string())?.pop() {
+        Some(Ok(ReadResult::Cluster(view))) => {
+            let NodeLocation { layout, supervisor, .. } = place;
             Ok(view.map(|view| ActiveServer { host, view: *view, layout, supervisor, session }))
         }
         Some(Err(error)) => Err(error.to_string()),
@@ -99,7 +105,7 @@ async fn view_of<'a>(
 /// Gathers the facts of a host.
 pub async fn facts(session: &mut dyn Session) -> Result<Facts, String> {
     match session.read(vec![Read::Facts]).await.map_err(|error| error.to_string())?.pop() {
-        Some(Ok(Observed::Facts(facts))) => Ok(*facts),
+        Some(Ok(ReadResult::Facts(facts))) => Ok(*facts),
         Some(Err(error)) => Err(error.to_string()),
         _ => Err("unexpected reply to the request for host facts".to_owned()),
     }

@@ -3,9 +3,9 @@
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{Change, Measure, Measured, Observed, Read};
-use k3sup_rs_runner::address::Place;
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_cluster::protocol::{Change, MeasureRequest, MeasureResult, Read, ReadResult};
+use k3sup_rs_runner::address::NodeLocation;
+use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_ssh::Session;
 
 /// A connected server. The errors of its methods start with its name.
@@ -13,7 +13,7 @@ pub(crate) struct ServerSession {
     /// The name in the inventory.
     pub(crate) name: String,
     /// The paths and addresses of its node.
-    pub(crate) place: Place,
+    pub(crate) place: NodeLocation,
     /// The directory that acts as `/` on a lab host.
     pub(crate) lab_root: Option<String>,
     /// The open session.
@@ -24,7 +24,7 @@ impl ServerSession {
     /// Connects to `host` and locates its node.
     pub(crate) async fn open(
         inventory: &Inventory,
-        reach: &Reach,
+        reach: &InventoryConnector,
         host: &Host,
     ) -> Result<Self, String> {
         let name = host.name.clone();
@@ -32,20 +32,20 @@ impl ServerSession {
         let facts = super::facts(session.as_mut()).await.map_err(|why| format!("{name}: {why}"))?;
         let distribution = inventory.distribution;
         let place =
-            Place::of(&Engine::new(), &name, Role::Server, &host.vars, &facts, distribution);
+            NodeLocation::of(&Engine::new(), &name, Role::Server, &host.vars, &facts, distribution);
         Ok(Self { name, place, lab_root: facts.lab_root, session })
     }
 
     /// Performs one read.
-    pub(crate) async fn read(&mut self, read: Read) -> Result<Observed, String> {
+    pub(crate) async fn read(&mut self, read: Read) -> Result<ReadResult, String> {
         let answer = self.session.read(vec![read]).await.map_err(|why| self.error(&why))?.pop();
         answer.ok_or_else(|| self.unexpected())?.map_err(|why| self.error(&why))
     }
 
     /// Takes one measurement.
-    pub(crate) async fn measure(&mut self, what: Measure) -> Result<Measured, String> {
+    pub(crate) async fn measure(&mut self, what: MeasureRequest) -> Result<MeasureResult, String> {
         match self.read(Read::Measure(what)).await? {
-            Observed::Measured(measured) => Ok(measured),
+            ReadResult::Measured(measured) => Ok(measured),
             _ => Err(self.unexpected()),
         }
     }
@@ -59,7 +59,7 @@ impl ServerSession {
     /// Returns whether the node's service runs, or is being started or restarted.
     pub(crate) async fn is_running(&mut self) -> Result<bool, String> {
         match self.read(Read::Service { name: self.place.layout.service.clone() }).await? {
-            Observed::Service(service) => Ok(service.active || service.starting),
+            ReadResult::Service(service) => Ok(service.active || service.starting),
             _ => Err(self.unexpected()),
         }
     }

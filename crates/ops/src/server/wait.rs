@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_cluster::layout::{Layout, Role};
-use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::ActiveServer;
 use crate::context::Context;
@@ -28,7 +28,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) async fn wait_for_active<'a>(
     context: &Context,
     inventory: &'a Inventory,
-    reach: &Reach,
+    reach: &InventoryConnector,
 ) -> Result<ActiveServer<'a>, Failure> {
     let mut deadline = None;
     loop {
@@ -60,14 +60,14 @@ pub(crate) async fn wait_for_active<'a>(
 /// Returns the name of `host` if its server's service is running or starting.
 async fn running_service<'a>(
     inventory: &Inventory,
-    reach: &Reach,
+    reach: &InventoryConnector,
     host: &'a Host,
 ) -> Option<&'a str> {
     let mut session = super::session(reach, host).await.ok()?;
     let facts = super::facts(session.as_mut()).await.ok()?;
     let name = Layout::on_host(inventory.distribution, Role::Server, &facts).service;
     match session.read(vec![Read::Service { name }]).await.ok()?.pop()?.ok()? {
-        Observed::Service(service) if service.active || service.starting => Some(&host.name),
+        ReadResult::Service(service) if service.active || service.starting => Some(&host.name),
         _ => None,
     }
 }

@@ -6,7 +6,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::files;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::snapshots::bundle;
-use k3sup_rs_node::node::snapshots::bundle::{Key, Manifest};
+use k3sup_rs_node::node::snapshots::bundle::{BundleCryptoKey, BundleManifest};
 
 use crate::context::Context;
 
@@ -20,7 +20,7 @@ pub enum KeySource {
     /// A file with age identities, which only decrypt.
     IdentityFile(PathBuf),
     /// The key itself.
-    Key(Key),
+    Key(BundleCryptoKey),
 }
 
 impl KeySource {
@@ -36,7 +36,7 @@ impl KeySource {
         context: &Context,
         file: &Path,
         scratch: &Path,
-    ) -> Result<(PathBuf, Option<Manifest>), Failure> {
+    ) -> Result<(PathBuf, Option<BundleManifest>), Failure> {
         let failed =
             |why: String| Failure::new(ExitCode::BadInput, format!("{}: {why}", file.display()));
         if !bundle::is_sealed(file).map_err(|error| failed(error.to_string()))? {
@@ -50,9 +50,11 @@ impl KeySource {
     }
 
     /// Returns the key for an existing bundle or, if `is_new`, for one that is about to be created.
-    pub(super) fn read(&self, context: &Context, is_new: bool) -> Result<Key, Failure> {
+    pub(super) fn read(&self, context: &Context, is_new: bool) -> Result<BundleCryptoKey, Failure> {
         match self {
-            Self::Ask => context.observer().bundle_passphrase(is_new).map(Key::Passphrase),
+            Self::Ask => {
+                context.observer().bundle_passphrase(is_new).map(BundleCryptoKey::Passphrase)
+            }
             Self::PassphraseFile(file) => read_passphrase(file),
             Self::IdentityFile(file) => read_identities(file),
             Self::Key(key) => Ok(key.clone()),
@@ -60,16 +62,16 @@ impl KeySource {
     }
 }
 
-fn read_identities(file: &Path) -> Result<Key, Failure> {
+fn read_identities(file: &Path) -> Result<BundleCryptoKey, Failure> {
     let bad = |why: String| {
         Failure::new(ExitCode::BadInput, format!("--identity {}: {why}", file.display()))
     };
     let text = files::read_private(file).map_err(|error| bad(error.to_string()))?;
     let text = text.ok_or_else(|| bad("the file does not exist".to_owned()))?;
-    Ok(Key::Keys(text.lines().map(Secret::new).collect()))
+    Ok(BundleCryptoKey::Keys(text.lines().map(Secret::new).collect()))
 }
 
-fn read_passphrase(file: &Path) -> Result<Key, Failure> {
+fn read_passphrase(file: &Path) -> Result<BundleCryptoKey, Failure> {
     let bad = |why: String| {
         Failure::new(ExitCode::BadInput, format!("--passphrase-file {}: {why}", file.display()))
     };
@@ -79,5 +81,5 @@ fn read_passphrase(file: &Path) -> Result<Key, Failure> {
     if text.is_empty() {
         return Err(bad("the file is empty".to_owned()));
     }
-    Ok(Key::Passphrase(Secret::new(text)))
+    Ok(BundleCryptoKey::Passphrase(Secret::new(text)))
 }

@@ -5,14 +5,14 @@ use std::io::{Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
 use k3sup_rs_ansible::inventory::{Connection, Inventory};
-use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_cluster::snapshots::{SnapshotView, is_safety};
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_node::node::snapshots::bundle;
-use k3sup_rs_node::node::snapshots::bundle::{Key, Manifest};
+use k3sup_rs_node::node::snapshots::bundle::{BundleCryptoKey, BundleManifest};
 use k3sup_rs_node::node::snapshots::inspect::inspect;
-use k3sup_rs_node::node::wire::Sent;
+use k3sup_rs_node::node::wire::WireSecret;
 
 use super::stores::{S3, SnapshotServer, SnapshotStores, StoredSnapshot};
 use super::{KeySource, settings};
@@ -49,26 +49,30 @@ pub async fn fetch(context: &Context, request: &FetchRequest) -> Result<StoredSn
     let key = request.key.as_ref().map(|key| key.read(context, true)).transpose()?;
     let mut stores = SnapshotStores::open(&inventory, &reach, &settings).await?;
     let found = stores.list().await;
-    let chosen = choose(&found, &request.name, request.from.as_deref(), &stores.problems)?;
+    let chosen = select_snapshot(&found, &request.name, request.from.as_deref(), &stores.problems)?;
     // No lock is needed, because nothing changes on any host.
     let mut work = ActiveOperation::start(context, "snapshot fetch", &inventory)?;
-    let fetched = keep(request, &inventory, &mut stores, &chosen, key).await;
-    let noted = fetched.as_ref().map(|view| {
+    let fetched = download_to_file(request, &inventory, &mut stores, &chosen, key).await;
+    let journal_message = fetched.as_ref().map(|view| {
         Some(format!("revision {}, saved as {}", view.revision, request.file.display()))
     });
     let step = format!("fetch {}", chosen.view.name);
-    work.note(&chosen.place, &step, noted.map_err(|failure| failure.message.clone()));
+    work.record_step(
+        &chosen.place,
+        &step,
+        journal_message.map_err(|failure| failure.message.clone()),
+    );
     Ok(StoredSnapshot { view: work.end(fetched)?, place: chosen.place })
 }
 
 /// Downloads and verifies the snapshot, and writes it to the requested file, as a bundle if there
 /// is a `key`.
-async fn keep(
+async fn download_to_file(
     request: &FetchRequest,
     inventory: &Inventory,
     stores: &mut SnapshotStores,
     chosen: &StoredSnapshot,
-    key: Option<Key>,
+    key: Option<BundleCryptoKey>,
 ) -> Result<SnapshotView, Failure> {
     let directory = k3sup_rs_core::fs::parent(&request.file).to_owned();
     let scratch = tempfile::Builder::new().prefix(".snapshot-").tempdir_in(&directory);
@@ -78,18 +82,18 @@ async fn keep(
     k3sup_rs_cluster::snapshots::check_file_name(name).map_err(|why| {
         Failure::new(ExitCode::Error, format!("cannot fetch the snapshot: its name `{name}` {why}"))
     })?;
-    let here = scratch.path().join(name);
-    bring(stores, chosen, &here).await?;
-    let view = judged(&here, chosen)?;
+    let local_path = scratch.path().join(name);
+    download(stores, chosen, &local_path).await?;
+    let view = verify_download(&local_path, chosen)?;
     match key {
         None => {
-            std::fs::rename(&here, &request.file)
+            std::fs::rename(&local_path, &request.file)
                 .map_err(|error| cluster_state::io_failure(&request.file, &error))?;
         }
         Some(key) => {
             let manifest = manifest(inventory, stores, view.clone()).await?;
-            let mut content =
-                File::open(&here).map_err(|error| cluster_state::io_failure(&here, &error))?;
+            let mut content = File::open(&local_path)
+                .map_err(|error| cluster_state::io_failure(&local_path, &error))?;
             bundle::seal(&request.file, &manifest, &mut content, &key).map_err(|error| {
                 Failure::new(ExitCode::Error, format!("{}: {error}", request.file.display()))
             })?;
@@ -100,14 +104,14 @@ async fn keep(
 
 /// Selects the snapshot `name`, or for `latest` the newest without known problems. Prefers a copy
 /// on a server to one in S3.
-fn choose(
+fn select_snapshot(
     found: &[StoredSnapshot],
     name: &str,
     from: Option<&str>,
     problems: &[String],
 ) -> Result<StoredSnapshot, Failure> {
-    let there = found.iter().filter(|found| from.is_none_or(|place| found.place == place));
-    let usable = there.filter(|found| match name {
+    let in_location = found.iter().filter(|found| from.is_none_or(|place| found.place == place));
+    let usable = in_location.filter(|found| match name {
         "latest" => found.view.problem.is_none() && !is_safety(&found.view.name),
         name => found.view.name == name,
     });
@@ -130,10 +134,10 @@ fn choose(
 }
 
 /// Downloads the chosen snapshot to the new file `here`.
-async fn bring(
+async fn download(
     stores: &mut SnapshotStores,
     chosen: &StoredSnapshot,
-    here: &Path,
+    local_path: &Path,
 ) -> Result<(), Failure> {
     let failed = |why: String| {
         let message = format!("cannot fetch {} from {}: {why}", chosen.view.name, chosen.place);
@@ -142,25 +146,29 @@ async fn bring(
     if chosen.place == S3 {
         let bucket =
             stores.bucket.as_ref().ok_or_else(|| failed("S3 is not configured".to_owned()))?;
-        let fetched = bucket.download(&chosen.view.name, here).await;
+        let fetched = bucket.download(&chosen.view.name, local_path).await;
         return fetched.map_err(|error| failed(chain(&error)));
     }
     let server = stores
         .server(&chosen.place)
         .ok_or_else(|| failed("the server is not connected".to_owned()))?;
-    copy(server, &chosen.view, here).await.map_err(failed)
+    copy(server, &chosen.view, local_path).await.map_err(failed)
 }
 
-async fn copy(server: &mut SnapshotServer, view: &SnapshotView, here: &Path) -> Result<(), String> {
+async fn copy(
+    server: &mut SnapshotServer,
+    view: &SnapshotView,
+    local_path: &Path,
+) -> Result<(), String> {
     let mut file =
-        k3sup_rs_core::fs::create_private_file(here).map_err(|error| error.to_string())?;
+        k3sup_rs_core::fs::create_private_file(local_path).map_err(|error| error.to_string())?;
     let path = server.path(&view.name);
     let mut offset = 0;
     while offset < view.bytes {
         let read = Read::FilePart { path: path.clone(), offset, bytes_max: PART_BYTES };
-        let part = match server.look(read).await? {
-            Observed::File(Some(part)) if !part.is_empty() => part,
-            Observed::File(_) => {
+        let part = match server.read(read).await? {
+            ReadResult::File(Some(part)) if !part.is_empty() => part,
+            ReadResult::File(_) => {
                 return Err("the file was deleted or truncated during the download".to_owned());
             }
             _ => return Err("unexpected reply when reading the snapshot file".to_owned()),
@@ -172,8 +180,9 @@ async fn copy(server: &mut SnapshotServer, view: &SnapshotView, here: &Path) -> 
 }
 
 /// Reads the downloaded file in full and verifies it.
-fn judged(here: &Path, chosen: &StoredSnapshot) -> Result<SnapshotView, Failure> {
-    let mut view = inspect(here).map_err(|error| cluster_state::io_failure(here, &error))?;
+fn verify_download(local_path: &Path, chosen: &StoredSnapshot) -> Result<SnapshotView, Failure> {
+    let mut view =
+        inspect(local_path).map_err(|error| cluster_state::io_failure(local_path, &error))?;
     if let Some(problem) = &view.problem {
         let message = format!("{} from {}: {problem}", chosen.view.name, chosen.place);
         return Err(Failure::new(ExitCode::Refused, message)
@@ -194,8 +203,8 @@ async fn manifest(
     inventory: &Inventory,
     stores: &mut SnapshotStores,
     view: SnapshotView,
-) -> Result<Manifest, Failure> {
-    let mut manifest = Manifest::new(&inventory.cluster_name, inventory.distribution, view);
+) -> Result<BundleManifest, Failure> {
+    let mut manifest = BundleManifest::new(&inventory.cluster_name, inventory.distribution, view);
     for host in inventory.servers() {
         let address = match host.connection() {
             Connection::Ssh(ssh) => ssh.address.clone(),
@@ -207,7 +216,7 @@ async fn manifest(
     }
     for server in &mut stores.servers {
         let read = server.place.cluster_read();
-        if let Ok(Observed::Cluster(Some(view))) = server.look(read).await {
+        if let Ok(ReadResult::Cluster(Some(view))) = server.read(read).await {
             manifest.ca_hash = Some(view.ca_hash).filter(|hash| !hash.is_empty());
             let nodes = view.nodes.into_iter();
             manifest.versions = nodes.map(|node| (node.name, node.version)).collect();
@@ -223,6 +232,6 @@ async fn manifest(
     let token = Token::parse(secret.expose())
         .map_err(|error| Failure::new(ExitCode::BadInput, error.to_string()))?;
     let token = crate::token::full(token, &inventory.cluster_name)?;
-    manifest.token = Some(Sent(token.text()));
+    manifest.token = Some(WireSecret(token.text()));
     Ok(manifest)
 }

@@ -83,7 +83,7 @@ pub async fn verify(
     }
     let mut snapshots = Vec::new();
     for found in listed {
-        snapshots.push(judged(&mut stores, found).await);
+        snapshots.push(verify_snapshot(&mut stores, found).await);
     }
     Ok(SnapshotList { snapshots, problems: stores.problems })
 }
@@ -101,16 +101,16 @@ fn newest(listed: Vec<StoredSnapshot>) -> Vec<StoredSnapshot> {
 }
 
 /// Reads a snapshot in full and verifies it: on its server, or on the control node if it is in S3.
-async fn judged(stores: &mut SnapshotStores, found: StoredSnapshot) -> StoredSnapshot {
+async fn verify_snapshot(stores: &mut SnapshotStores, found: StoredSnapshot) -> StoredSnapshot {
     let read = if found.place == S3 {
-        fetched(stores, &found).await
+        verify_from_s3(stores, &found).await
     } else {
         match stores.server(&found.place) {
             Some(server) => server.verify(&found.view.name).await,
             None => Err("the server is not connected".to_owned()),
         }
     };
-    let mut judged = found.clone();
+    let mut verify_snapshot = found.clone();
     match read {
         Ok(Some(mut view)) => {
             if found.view.sha256.is_some() && found.view.sha256 != view.sha256 {
@@ -119,26 +119,26 @@ async fn judged(stores: &mut SnapshotStores, found: StoredSnapshot) -> StoredSna
             }
             view.location.clone_from(&found.view.location);
             view.node.clone_from(&found.view.node);
-            judged.view = view;
+            verify_snapshot.view = view;
         }
-        Ok(None) => judged.view.problem = Some("the file no longer exists".to_owned()),
-        Err(problem) => judged.view.problem = Some(problem),
+        Ok(None) => verify_snapshot.view.problem = Some("the file no longer exists".to_owned()),
+        Err(problem) => verify_snapshot.view.problem = Some(problem),
     }
-    if let (None, Some(server)) = (&judged.view.problem, stores.server(&found.place)) {
-        server.note(&judged.view).await;
+    if let (None, Some(server)) = (&verify_snapshot.view.problem, stores.server(&found.place)) {
+        server.store_metadata(&verify_snapshot.view).await;
     }
-    judged
+    verify_snapshot
 }
 
-async fn fetched(
+async fn verify_from_s3(
     stores: &SnapshotStores,
     found: &StoredSnapshot,
 ) -> Result<Option<k3sup_rs_cluster::snapshots::SnapshotView>, String> {
     let bucket = stores.bucket.as_ref().ok_or("S3 is not configured")?;
     let scratch = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let here = scratch.path().join(&found.view.name);
-    bucket.download(&found.view.name, &here).await.map_err(|error| chain(&error))?;
-    let path = here.clone();
+    let local_path = scratch.path().join(&found.view.name);
+    bucket.download(&found.view.name, &local_path).await.map_err(|error| chain(&error))?;
+    let path = local_path.clone();
     let read = tokio::task::spawn_blocking(move || inspect(&path)).await;
     read.map_err(|error| error.to_string())?.map(Some).map_err(|error| error.to_string())
 }
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_of_each_place_are_chosen() {
+    fn selects_the_newest_snapshot_of_each_location() {
         let listed = vec![found("s1", "a", 1), found("s2", "b", 2), found("s1", "c", 3)];
         let names: Vec<String> = newest(listed).into_iter().map(|found| found.view.name).collect();
         assert_eq!(names, ["b", "c"]);

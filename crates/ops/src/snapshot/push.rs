@@ -8,10 +8,10 @@ use k3sup_rs_cluster::snapshots::{SnapshotFormat, SnapshotName, SnapshotView, ch
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::{Token, files};
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_node::node::snapshots::bundle::Manifest;
+use k3sup_rs_node::node::snapshots::bundle::BundleManifest;
 use k3sup_rs_node::node::snapshots::inspect::inspect;
 
-use super::stores::{SnapshotServer, SnapshotStores, directory_of, put};
+use super::stores::{SnapshotServer, SnapshotStores, create_parent_directory, put};
 use super::{KeySource, SnapshotEvent, settings};
 use crate::context::Context;
 use crate::operation::ActiveOperation;
@@ -65,9 +65,9 @@ pub async fn push(context: &Context, request: &PushRequest) -> Result<PushOutcom
         scratch.map_err(|error| cluster_state::io_failure(&std::env::temp_dir(), &error))?;
     let (path, manifest) = request.key.open(context, &request.file, scratch.path())?;
     let view = inspect(&path).map_err(|error| cluster_state::io_failure(&path, &error))?;
-    fits(&view, &inventory)?;
-    let usual = manifest.as_ref().map_or(&view.name, |manifest| &manifest.snapshot.name);
-    let name = request.name.as_ref().unwrap_or(usual).clone();
+    check_compatible(&view, &inventory)?;
+    let default_name = manifest.as_ref().map_or(&view.name, |manifest| &manifest.snapshot.name);
+    let name = request.name.as_ref().unwrap_or(default_name).clone();
     let named = check_file_name(&name).is_ok() && SnapshotName::parse(&name).is_some();
     if !named {
         let message =
@@ -75,11 +75,11 @@ pub async fn push(context: &Context, request: &PushRequest) -> Result<PushOutcom
         return Err(Failure::new(ExitCode::BadInput, message).hint("specify a name with --as"));
     }
     let mut stores = SnapshotStores::open(&inventory, &reach, &settings).await?;
-    let there = match &request.to {
+    let target = match &request.to {
         Some(to) => stores.servers.iter().find(|server| server.name == *to),
         None => stores.servers.first(),
     };
-    let to = there.map(|server| server.name.clone()).ok_or_else(|| {
+    let to = target.map(|server| server.name.clone()).ok_or_else(|| {
         let wanted = request.to.as_deref().unwrap_or("any server");
         let message = format!("cannot reach {wanted}\n{}", stores.problems.join("\n"));
         Failure::new(ExitCode::Unreachable, message.trim_end())
@@ -92,11 +92,11 @@ pub async fn push(context: &Context, request: &PushRequest) -> Result<PushOutcom
         let to = &outcome.server;
         let server = stores.server(to).ok_or_else(|| failed(format!("{to} is not connected")))?;
         let sent = send(server, &path, &outcome.snapshot, &outcome.name).await;
-        let noted = sent.as_ref().map(|_| Some(outcome.describe()));
-        work.note(to, "push", noted.map_err(|failure| failure.message.clone()));
+        let record = sent.as_ref().map(|_| Some(outcome.describe()));
+        work.record_step(to, "push", record.map_err(|failure| failure.message.clone()));
         outcome.uploaded = sent?;
         context.observer().snapshot_event(&SnapshotEvent::Pushed(&outcome))?;
-        manifest.map_or(Ok(()), |manifest| keep_token(context, &inventory, &manifest))
+        manifest.map_or(Ok(()), |manifest| store_token(context, &inventory, &manifest))
     };
     stores.with_lock(context, &inventory, "snapshot push", act).await?;
     Ok(outcome)
@@ -136,7 +136,7 @@ async fn send(
 }
 
 /// Checks that the snapshot is intact and in the format of this inventory's distribution.
-fn fits(view: &SnapshotView, inventory: &Inventory) -> Result<(), Failure> {
+fn check_compatible(view: &SnapshotView, inventory: &Inventory) -> Result<(), Failure> {
     if let Some(problem) = &view.problem {
         return Err(Failure::new(ExitCode::Refused, problem.clone()));
     }
@@ -165,22 +165,23 @@ fn changes(
 ) -> Result<Vec<Change>, Failure> {
     let to = server.path(name);
     let location = format!("file://{to}");
-    let noted = SnapshotView { name: name.to_owned(), location, ..view.clone() };
+    let record = SnapshotView { name: name.to_owned(), location, ..view.clone() };
     let local = FileContent::Local {
         path: path.to_string_lossy().into_owned(),
         sha256: view.sha256.clone().unwrap_or_default(),
         size: view.bytes,
     };
-    let noting = server.noting(&noted).map_err(|why| Failure::new(ExitCode::Error, why))?;
-    Ok([vec![directory_of(&to), put(&to, local)], noting].concat())
+    let metadata_changes =
+        server.metadata_changes(&record).map_err(|why| Failure::new(ExitCode::Error, why))?;
+    Ok([vec![create_parent_directory(&to), put(&to, local)], metadata_changes].concat())
 }
 
 /// Stores the bundle's token if the cluster has no known token. A different known token is kept,
 /// with a warning.
-fn keep_token(
+fn store_token(
     context: &Context,
     inventory: &Inventory,
-    manifest: &Manifest,
+    manifest: &BundleManifest,
 ) -> Result<(), Failure> {
     let Some(token) = &manifest.token else { return Ok(()) };
     let Some(known) = cluster_state::known_token(inventory)? else {

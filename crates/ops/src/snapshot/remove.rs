@@ -45,10 +45,10 @@ pub async fn remove(
     let (reach, settings) = (context.connector(&inventory)?, settings(&inventory)?);
     let mut stores = SnapshotStores::open(&inventory, &reach, &settings).await?;
     let listed = stores.list().await;
-    let here = |found: &&StoredSnapshot| from.is_none_or(|place| place == found.place);
+    let is_in_location = |found: &&StoredSnapshot| from.is_none_or(|place| place == found.place);
     let mut chosen = Vec::new();
     for name in names {
-        let named = listed.iter().filter(|found| found.view.name == *name).filter(here);
+        let named = listed.iter().filter(|found| found.view.name == *name).filter(is_in_location);
         let named: Vec<StoredSnapshot> = named.cloned().collect();
         if named.is_empty() {
             return Err(stores.not_found(name));
@@ -63,8 +63,9 @@ pub async fn prune(context: &Context, request: &PruneRequest) -> Result<RemoveOu
     let inventory = context.inventory()?;
     let (reach, settings) = (context.connector(&inventory)?, settings(&inventory)?);
     let base = request.name.as_deref().unwrap_or(&settings.name);
-    let kept = request.keep.or(settings.retention).unwrap_or(5);
-    let kept_in_s3 = request.keep.or(settings.s3.as_ref().map(|s3| s3.retention)).unwrap_or(kept);
+    let retention = request.keep.or(settings.retention).unwrap_or(5);
+    let s3_retention =
+        request.keep.or(settings.s3.as_ref().map(|s3| s3.retention)).unwrap_or(retention);
     let mut stores = SnapshotStores::open(&inventory, &reach, &settings).await?;
     let listed = stores.list().await;
     let mut chosen = Vec::new();
@@ -73,13 +74,13 @@ pub async fn prune(context: &Context, request: &PruneRequest) -> Result<RemoveOu
     for place in
         everywhere.filter(|place| request.from.as_deref().is_none_or(|from| from == *place))
     {
-        let keep = if place == S3 { kept_in_s3 } else { kept };
-        let there: Vec<&StoredSnapshot> =
+        let keep = if place == S3 { s3_retention } else { retention };
+        let in_location: Vec<&StoredSnapshot> =
             listed.iter().filter(|found| found.place == place).collect();
         for node in &servers {
-            let names = there.iter().map(|found| found.view.name.as_str());
+            let names = in_location.iter().map(|found| found.view.name.as_str());
             let gone = expired(names, base, node, keep);
-            let found = there.iter().filter(|found| gone.contains(&found.view.name));
+            let found = in_location.iter().filter(|found| gone.contains(&found.view.name));
             chosen.extend(found.map(|found| (*found).clone()));
         }
     }
@@ -131,7 +132,7 @@ async fn remove_all(
     let mut removed = Vec::new();
     for found in chosen {
         let gone = remove_one(stores, &found).await;
-        work.note(
+        work.record_step(
             &found.place,
             &format!("remove {}", found.view.name),
             gone.clone().map(|()| None),

@@ -1,6 +1,6 @@
 //! Parses a server's reply to the request to save a snapshot.
 
-use k3sup_rs_cluster::protocol::Done;
+use k3sup_rs_cluster::protocol::ChangeResult;
 use k3sup_rs_cluster::snapshots::SnapshotName;
 
 /// A snapshot that a server has saved.
@@ -15,14 +15,14 @@ pub(crate) struct NewSnapshot {
 
 impl NewSnapshot {
     /// Parses the reply.
-    pub(crate) fn from_answer(answer: Option<Done>) -> Result<Self, String> {
+    pub(crate) fn from_answer(answer: Option<ChangeResult>) -> Result<Self, String> {
         match answer {
-            Some(Done::Snapshot(saved)) => {
+            Some(ChangeResult::Snapshot(saved)) => {
                 let name = saved.path.rsplit('/').next().unwrap_or_default().to_owned();
                 let warning = saved.s3_error.map(|why| format!("{name} is not in S3: {why}"));
                 Ok(Self { name, path: Some(saved.path), warning })
             }
-            Some(Done::Output(output)) => {
+            Some(ChangeResult::Output(output)) => {
                 let stdout = String::from_utf8_lossy(&output.stdout);
                 let stderr = String::from_utf8_lossy(&output.stderr);
                 let name = stdout.lines().chain(stderr.lines()).find_map(saved_name);

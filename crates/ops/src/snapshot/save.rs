@@ -79,10 +79,10 @@ async fn save_on_servers(
     let mut saved = Vec::new();
     let mut problems = stores.problems.clone();
     for server in &mut stores.servers {
-        let taken = take(server, &request.name).await;
-        let noted =
+        let taken = save_and_verify(server, &request.name).await;
+        let journal_message =
             taken.as_ref().map(|(view, _)| Some(describe_saved(view))).map_err(Clone::clone);
-        work.note(&server.name, "save", noted);
+        work.record_step(&server.name, "save", journal_message);
         match taken {
             Ok((view, warning)) => {
                 problems.extend(warning.map(|text| format!("{}: {text}", server.name)));
@@ -113,7 +113,7 @@ pub fn describe_saved(view: &SnapshotView) -> String {
 
 /// Saves a snapshot on `server` and verifies it there. Also returns any warning, such as a failed
 /// S3 upload.
-async fn take(
+async fn save_and_verify(
     server: &mut SnapshotServer,
     base: &str,
 ) -> Result<(SnapshotView, Option<String>), String> {
@@ -129,7 +129,7 @@ async fn take(
         return Err(format!("{name} was saved but is damaged: {problem}"));
     }
     if !server.distribution.descriptor().writes_snapshot_metadata {
-        server.note(&view).await;
+        server.store_metadata(&view).await;
     }
     Ok((view, warning))
 }

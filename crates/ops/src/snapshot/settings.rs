@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::snapshots::check_base;
-use k3sup_rs_cluster::snapshots::schedule::{cron_job_takes, duration};
+use k3sup_rs_cluster::snapshots::schedule::{check_cron_job_schedule, duration};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::config::S3Config;
-use k3sup_rs_node::node::wire::Sent;
+use k3sup_rs_node::node::wire::WireSecret;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
@@ -34,20 +34,20 @@ pub struct SnapshotSettings {
 /// The `snapshot` variable as written in the inventory.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct Written {
+struct RawSnapshotSettings {
     disabled: bool,
     schedule: Option<String>,
     retention: Option<usize>,
     name: Option<String>,
     compress: bool,
-    s3: Option<WrittenS3>,
+    s3: Option<RawS3Settings>,
     monitor: Json,
 }
 
 /// The settings under `monitor` as written, which the manifest's template uses.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct WrittenMonitor {
+struct RawMonitorSettings {
     image: Option<String>,
     schedule: Option<String>,
     max_age_minutes: Option<u32>,
@@ -56,7 +56,7 @@ struct WrittenMonitor {
 /// The settings under `s3` as written.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct WrittenS3 {
+struct RawS3Settings {
     endpoint: Option<String>,
     endpoint_ca: Option<PathBuf>,
     skip_ssl_verify: bool,
@@ -75,8 +75,8 @@ struct WrittenS3 {
     config_secret: Option<String>,
 }
 
-impl WrittenS3 {
-    fn config(self, kept: Option<usize>) -> Result<S3Config, String> {
+impl RawS3Settings {
+    fn config(self, local_retention: Option<usize>) -> Result<S3Config, String> {
         let default = S3Config::default();
         let timeout = self.timeout.map(|text| duration(&text)).transpose()?;
         let config = S3Config {
@@ -88,13 +88,13 @@ impl WrittenS3 {
             skip_ssl_verify: self.skip_ssl_verify,
             insecure: self.insecure,
             access_key: self.access_key.unwrap_or_default(),
-            secret_key: Sent(self.secret_key),
-            session_token: Sent(self.session_token),
+            secret_key: WireSecret(self.secret_key),
+            session_token: WireSecret(self.session_token),
             bucket: self.bucket,
             bucket_lookup_type: self.bucket_lookup_type.unwrap_or(default.bucket_lookup_type),
             region: self.region.unwrap_or(default.region),
             folder: self.folder.unwrap_or_default(),
-            retention: self.retention.or(kept).unwrap_or(default.retention),
+            retention: self.retention.or(local_retention).unwrap_or(default.retention),
             proxy: self.proxy.unwrap_or_default(),
             timeout: timeout.unwrap_or(default.timeout),
         };
@@ -123,15 +123,15 @@ pub fn settings(inventory: &Inventory) -> Result<SnapshotSettings, Failure> {
         Some(_) => evaluated("snapshot").map_err(|error| bad(error.to_string()))?,
         None => Json::Null,
     };
-    let written: Written = match value {
-        Json::Null => Written::default(),
+    let raw: RawSnapshotSettings = match value {
+        Json::Null => RawSnapshotSettings::default(),
         // The parser's own message names keys, never values of secrets.
         value => serde_path_to_error::deserialize(value).map_err(|error| {
             bad(format!("{}: {}", error.path(), without_values(&error.inner().to_string())))
         })?,
     };
     let distribution = distribution::select(inventory.distribution);
-    if let Some(text) = &written.schedule {
+    if let Some(text) = &raw.schedule {
         distribution.check_schedule(text).map_err(bad)?;
     }
     // K3s's own settings pass through as they are.
@@ -145,33 +145,33 @@ pub fn settings(inventory: &Inventory) -> Result<SnapshotSettings, Failure> {
         })?;
     }
     let is_external = host.vars.get("datastore_endpoint").is_some();
-    check_monitor(&written, distribution.descriptor(), is_external).map_err(bad)?;
-    if let Some(name) = written.s3.as_ref().and_then(|s3| s3.config_secret.as_deref()) {
+    check_monitor(&raw, distribution.descriptor(), is_external).map_err(bad)?;
+    if let Some(name) = raw.s3.as_ref().and_then(|s3| s3.config_secret.as_deref()) {
         check_secret(name, distribution.descriptor()).map_err(bad)?;
     }
-    let name = written.name.unwrap_or_else(|| NAME_DEFAULT.to_owned());
+    let name = raw.name.unwrap_or_else(|| NAME_DEFAULT.to_owned());
     check_base(&name).map_err(|why| bad(format!("the name `{name}` {why}")))?;
     let configured = || match evaluated("(config | default({}))['etcd-snapshot-dir']") {
         Ok(Json::String(dir)) if !dir.is_empty() => Some(dir),
         _ => None,
     };
-    let s3 = written.s3.map(|s3| s3.config(written.retention)).transpose();
+    let s3 = raw.s3.map(|s3| s3.config(raw.retention)).transpose();
     let s3 = s3.map_err(|why| bad(format!("s3: {why}")))?;
     if let Some(s3) = &s3 {
         distribution.check_s3_endpoint(&s3.endpoint).map_err(|why| bad(format!("s3: {why}")))?;
     }
-    Ok(SnapshotSettings { name, dir: configured(), retention: written.retention, s3 })
+    Ok(SnapshotSettings { name, dir: configured(), retention: raw.retention, s3 })
 }
 
 /// Validates the settings of the snapshot monitor.
 fn check_monitor(
-    written: &Written,
+    raw: &RawSnapshotSettings,
     distribution: &Descriptor,
     is_external: bool,
 ) -> Result<(), String> {
-    let monitor: WrittenMonitor = match &written.monitor {
+    let monitor: RawMonitorSettings = match &raw.monitor {
         Json::Null | Json::Bool(false) => return Ok(()),
-        Json::Bool(true) => WrittenMonitor::default(),
+        Json::Bool(true) => RawMonitorSettings::default(),
         mapping @ Json::Object(_) => serde_path_to_error::deserialize(mapping)
             .map_err(|error| format!("monitor: {}: {}", error.path(), error.inner()))?,
         _ => return Err("monitor: must be true, false or a mapping".to_owned()),
@@ -181,8 +181,8 @@ fn check_monitor(
                  snapshot themselves (`status`, /metrics)"
             .to_owned());
     }
-    if written.disabled || is_external {
-        let why = if written.disabled { "`disabled`" } else { "an external datastore" };
+    if raw.disabled || is_external {
+        let why = if raw.disabled { "`disabled`" } else { "an external datastore" };
         return Err(format!("monitor: with {why} there are no snapshots to watch"));
     }
     if monitor.image.is_some_and(|image| image.is_empty() || image.contains(char::is_whitespace)) {
@@ -191,7 +191,7 @@ fn check_monitor(
     if monitor.max_age_minutes == Some(0) {
         return Err("monitor: `max_age_minutes` must be greater than 0".to_owned());
     }
-    monitor.schedule.map_or(Ok(()), |text| cron_job_takes(&text))
+    monitor.schedule.map_or(Ok(()), |text| check_cron_job_schedule(&text))
 }
 
 /// Checks that K3s can read the S3 settings from a Secret called `name`.

@@ -6,13 +6,13 @@ use bytes::Bytes;
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::layout::{Role, kept};
-use k3sup_rs_cluster::protocol::{Change, FileContent, Observed, Read};
+use k3sup_rs_cluster::layout::{Role, external_installation};
+use k3sup_rs_cluster::protocol::{Change, FileContent, Read, ReadResult};
 use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_node::node::snapshots::s3::Bucket;
-use k3sup_rs_runner::address::Place;
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::address::NodeLocation;
+use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_ssh::Session;
 
 use super::SnapshotSettings;
@@ -27,7 +27,7 @@ pub const S3: &str = "s3";
 pub(super) struct SnapshotServer {
     pub(super) name: String,
     pub(super) session: Box<dyn Session>,
-    pub(super) place: Place,
+    pub(super) place: NodeLocation,
     pub(super) distribution: &'static dyn Distribution,
     /// The directory that acts as `/`; empty outside a lab.
     root: String,
@@ -63,7 +63,7 @@ impl SnapshotStores {
     /// Fails if no server is reachable and there is no S3 bucket either.
     pub(super) async fn open(
         inventory: &Inventory,
-        reach: &Reach,
+        reach: &InventoryConnector,
         settings: &SnapshotSettings,
     ) -> Result<Self, Failure> {
         let opened = inventory.servers().map(|host| server(inventory, reach, settings, host));
@@ -158,7 +158,7 @@ impl SnapshotStores {
 
 async fn server(
     inventory: &Inventory,
-    reach: &Reach,
+    reach: &InventoryConnector,
     settings: &SnapshotSettings,
     host: &Host,
 ) -> Result<SnapshotServer, String> {
@@ -166,7 +166,7 @@ async fn server(
         crate::server::session(reach, host).await.map_err(|failure| failure.message)?;
     let facts = crate::server::facts(session.as_mut()).await;
     let facts = facts.map_err(|why| format!("{}: {why}", host.name))?;
-    let place = Place::of(
+    let place = NodeLocation::of(
         &Engine::new(),
         &host.name,
         Role::Server,
@@ -175,15 +175,16 @@ async fn server(
         inventory.distribution,
     );
     let data = &place.layout.data_dir;
-    let adopted = kept(inventory.distribution, Role::Server, &facts);
-    let usual = adopted.and_then(|installed| installed.setting("etcd-snapshot-dir"));
-    let usual = usual.map_or_else(|| format!("{data}/server/db/snapshots"), str::to_owned);
+    let adopted = external_installation(inventory.distribution, Role::Server, &facts);
+    let default_dir = adopted.and_then(|installed| installed.setting("etcd-snapshot-dir"));
+    let default_dir =
+        default_dir.map_or_else(|| format!("{data}/server/db/snapshots"), str::to_owned);
     let root = facts.lab_root.clone().unwrap_or_default();
     let distribution = distribution::select(inventory.distribution);
     Ok(SnapshotServer {
         distribution,
         name: host.name.clone(),
-        dir: settings.dir.clone().unwrap_or(usual),
+        dir: settings.dir.clone().unwrap_or(default_dir),
         metadata: distribution.snapshot_metadata_dir(&place, &root),
         root,
         place,
@@ -194,8 +195,8 @@ async fn server(
 impl SnapshotServer {
     async fn list(&mut self) -> Result<Vec<SnapshotView>, String> {
         let read = Read::Snapshots { dir: self.dir.clone(), metadata: self.metadata.clone() };
-        match self.look(read).await? {
-            Observed::Snapshots(mut views) => {
+        match self.read(read).await? {
+            ReadResult::Snapshots(mut views) => {
                 for view in views.iter_mut().filter(|view| view.node.is_empty()) {
                     view.node.clone_from(&self.name);
                 }
@@ -212,23 +213,26 @@ impl SnapshotServer {
 
     /// Like [`Self::verify`], for the file at `path`.
     pub(super) async fn verify_at(&mut self, path: String) -> Result<Option<SnapshotView>, String> {
-        match self.look(Read::Snapshot { path }).await? {
-            Observed::Snapshot(view) => Ok(view.map(|view| *view)),
+        match self.read(Read::Snapshot { path }).await? {
+            ReadResult::Snapshot(view) => Ok(view.map(|view| *view)),
             _ => Err("unexpected reply to the snapshot verification".to_owned()),
         }
     }
 
     /// Returns the changes that store the metadata of a verified snapshot, for later listings.
-    pub(super) fn noting(&self, view: &SnapshotView) -> Result<Vec<Change>, String> {
+    pub(super) fn metadata_changes(&self, view: &SnapshotView) -> Result<Vec<Change>, String> {
         let note = format!("{}/{}", self.metadata, view.name);
-        let noted = serde_json::to_vec(view).map_err(|error| error.to_string())?;
-        Ok(vec![directory_of(&note), put(&note, FileContent::Bytes(Bytes::from(noted)))])
+        let metadata_json = serde_json::to_vec(view).map_err(|error| error.to_string())?;
+        Ok(vec![
+            create_parent_directory(&note),
+            put(&note, FileContent::Bytes(Bytes::from(metadata_json))),
+        ])
     }
 
     /// Stores the metadata of a verified snapshot. A failure is only logged, because listings then
     /// merely show less detail.
-    pub(super) async fn note(&mut self, view: &SnapshotView) {
-        let Ok(changes) = self.noting(view) else { return };
+    pub(super) async fn store_metadata(&mut self, view: &SnapshotView) {
+        let Ok(changes) = self.metadata_changes(view) else { return };
         let answers = self.session.change(changes).await.unwrap_or_default();
         for error in answers.into_iter().filter_map(Result::err) {
             tracing::warn!("{}: cannot record {} as verified: {error}", self.name, view.name);
@@ -240,7 +244,7 @@ impl SnapshotServer {
         format!("{}/{name}", self.dir)
     }
 
-    pub(super) async fn look(&mut self, read: Read) -> Result<Observed, String> {
+    pub(super) async fn read(&mut self, read: Read) -> Result<ReadResult, String> {
         let answers = self.session.read(vec![read]).await.map_err(|error| error.to_string())?;
         let answer = answers.into_iter().next();
         answer.ok_or("no answer")?.map_err(|error| error.to_string())
@@ -248,10 +252,10 @@ impl SnapshotServer {
 }
 
 /// Returns the change that creates the parent directory of `path`.
-pub(super) fn directory_of(path: &str) -> Change {
-    let above = Path::new(path).parent().unwrap_or(Path::new("/"));
+pub(super) fn create_parent_directory(path: &str) -> Change {
+    let parent = Path::new(path).parent().unwrap_or(Path::new("/"));
     Change::MakeDirectory {
-        path: above.to_string_lossy().into_owned(),
+        path: parent.to_string_lossy().into_owned(),
         mode: 0o700,
         owner: None,
         group: None,

@@ -4,11 +4,11 @@ use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{Measure, Measured, Observed, Read, Vitals};
+use k3sup_rs_cluster::protocol::{MeasureRequest, MeasureResult, Read, ReadResult, Vitals};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_runner::address::Place;
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::address::NodeLocation;
+use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_ssh::Session;
 
 use crate::{Context, server};
@@ -25,14 +25,15 @@ pub struct Sample {
 /// Takes samples of one cluster.
 pub struct Monitor<'a> {
     inventory: &'a Inventory,
-    reach: Reach,
-    hosts: Vec<Watched<'a>>,
+    reach: InventoryConnector,
+    hosts: Vec<MonitoredHost<'a>>,
 }
 
 impl<'a> Monitor<'a> {
     /// Creates a monitor for the hosts of `inventory`. It connects when it takes a sample.
     pub fn new(context: &Context, inventory: &'a Inventory) -> Result<Self, Failure> {
-        let hosts = inventory.hosts.iter().map(|host| Watched { host, session: None }).collect();
+        let hosts =
+            inventory.hosts.iter().map(|host| MonitoredHost { host, session: None }).collect();
         Ok(Self { inventory, reach: context.connector(inventory)?, hosts })
     }
 
@@ -53,18 +54,22 @@ impl<'a> Monitor<'a> {
 }
 
 /// A monitored host, and its session while it is connected.
-struct Watched<'a> {
+struct MonitoredHost<'a> {
     host: &'a Host,
-    session: Option<(Box<dyn Session>, Place)>,
+    session: Option<(Box<dyn Session>, NodeLocation)>,
 }
 
-impl Watched<'_> {
-    async fn vitals(&mut self, inventory: &Inventory, reach: &Reach) -> Result<Vitals, String> {
+impl MonitoredHost<'_> {
+    async fn vitals(
+        &mut self,
+        inventory: &Inventory,
+        reach: &InventoryConnector,
+    ) -> Result<Vitals, String> {
         if self.session.is_none() {
             self.session = Some(self.connect(inventory, reach).await?);
         }
-        match self.ask(Read::Measure(Measure::Vitals)).await? {
-            Observed::Measured(Measured::Vitals(vitals)) => Ok(vitals),
+        match self.read(Read::Measure(MeasureRequest::Vitals)).await? {
+            ReadResult::Measured(MeasureResult::Vitals(vitals)) => Ok(vitals),
             _ => Err("unexpected reply to the request for the host's load".to_owned()),
         }
     }
@@ -72,8 +77,8 @@ impl Watched<'_> {
     /// Returns the cluster as this host's node sees it.
     async fn view(&mut self) -> Option<ClusterView> {
         let read = self.session.as_ref()?.1.cluster_read();
-        match self.ask(read).await {
-            Ok(Observed::Cluster(view)) => view.map(|view| *view),
+        match self.read(read).await {
+            Ok(ReadResult::Cluster(view)) => view.map(|view| *view),
             _ => None,
         }
     }
@@ -81,17 +86,18 @@ impl Watched<'_> {
     async fn connect(
         &self,
         inventory: &Inventory,
-        reach: &Reach,
-    ) -> Result<(Box<dyn Session>, Place), String> {
+        reach: &InventoryConnector,
+    ) -> Result<(Box<dyn Session>, NodeLocation), String> {
         let mut session = server::session(reach, self.host).await.map_err(|it| it.message)?;
         let facts = server::facts(session.as_mut()).await?;
         let role = self.host.role().unwrap_or(Role::Agent);
         let (name, vars) = (&self.host.name, &self.host.vars);
-        let place = Place::of(&Engine::new(), name, role, vars, &facts, inventory.distribution);
+        let place =
+            NodeLocation::of(&Engine::new(), name, role, vars, &facts, inventory.distribution);
         Ok((session, place))
     }
 
-    async fn ask(&mut self, read: Read) -> Result<Observed, String> {
+    async fn read(&mut self, read: Read) -> Result<ReadResult, String> {
         let Some((session, _)) = &mut self.session else { return Err("not connected".to_owned()) };
         match session.read(vec![read]).await.map(|mut answers| answers.pop()) {
             Ok(Some(Ok(observed))) => Ok(observed),

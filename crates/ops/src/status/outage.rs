@@ -3,9 +3,9 @@
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_cluster::k3s::log::{failure_message, is_store_full};
-use k3sup_rs_cluster::protocol::Measured;
+use k3sup_rs_cluster::protocol::MeasureResult;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::reach::InventoryConnector;
 
 use crate::distribution;
 use crate::server::ServerSession;
@@ -26,7 +26,7 @@ enum ServerState {
 pub(super) async fn explain(
     silence: Failure,
     inventory: &Inventory,
-    reach: &Reach,
+    reach: &InventoryConnector,
     flags: &str,
 ) -> Failure {
     // A second attempt at the other hosts would double a timeout, or repeat a refused password.
@@ -46,7 +46,7 @@ fn is_about(line: &str, server: &str) -> bool {
 
 async fn state_of(
     inventory: &Inventory,
-    reach: &Reach,
+    reach: &InventoryConnector,
     host: &Host,
 ) -> Result<ServerState, String> {
     let mut server = ServerSession::open(inventory, reach, host).await?;
@@ -56,7 +56,7 @@ async fn state_of(
     let service = server.place.layout.service.clone();
     let request = distribution::select(inventory.distribution).log_request(service);
     // The log only refines the answer, so a failure to read it is not reported.
-    let Ok(Measured::Log(log)) = server.measure(request).await else {
+    let Ok(MeasureResult::Log(log)) = server.measure(request).await else {
         return Ok(ServerState::Starting);
     };
     if is_store_full(&log) {

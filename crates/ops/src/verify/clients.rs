@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use k3sup_rs_cluster::drill::Seen;
+use k3sup_rs_cluster::drill::DrillClientLog;
 use k3sup_rs_core::error::Failure;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
@@ -15,19 +15,19 @@ use crate::distribution::verify::StoreClient;
 use crate::journal;
 
 /// The delay after a failed write.
-const PAUSE: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// The state that all tasks of a drill share.
 #[derive(Clone)]
 pub(crate) struct DrillState {
     started_at: Instant,
     over: Arc<AtomicBool>,
-    leaders: Arc<Mutex<Leaders>>,
+    leaders: Arc<Mutex<LeaderHistory>>,
 }
 
 /// The leaders observed during a drill.
 #[derive(Default)]
-struct Leaders {
+struct LeaderHistory {
     /// The newest term that any member reported.
     term: u64,
     /// The time at which each leader was first seen, and its member ID as in the cluster view.
@@ -67,14 +67,14 @@ impl DrillState {
 /// The clients of a drill.
 pub(super) struct Clients {
     state: DrillState,
-    writers: Vec<JoinHandle<(Seen, Vec<String>)>>,
+    writers: Vec<JoinHandle<(DrillClientLog, Vec<String>)>>,
     watcher: JoinHandle<()>,
 }
 
 /// The observations of the drill's clients.
 pub(super) struct WriteLog {
     /// The write history of each client.
-    pub(super) seen: Vec<Seen>,
+    pub(super) seen: Vec<DrillClientLog>,
     /// The acknowledged keys. The value of each is the key itself.
     pub(super) acknowledged: Vec<String>,
     /// The time at which each leader was first seen, and its member ID.
@@ -93,7 +93,7 @@ impl Clients {
             routes.push((clients.collect::<Result<Vec<_>, _>>()?, route.is_balanced));
         }
         let writers = routes.into_iter().enumerate().map(|(number, (clients, balanced))| {
-            let seen = Seen { balanced, ..Seen::default() };
+            let seen = DrillClientLog { balanced, ..DrillClientLog::default() };
             tokio::spawn(write(clients, format!("{run}-{number}-"), seen, state.clone()))
         });
         let writers = writers.collect();
@@ -125,9 +125,9 @@ impl Clients {
 async fn write(
     clients: Vec<Box<dyn StoreClient>>,
     prefix: String,
-    mut seen: Seen,
+    mut seen: DrillClientLog,
     state: DrillState,
-) -> (Seen, Vec<String>) {
+) -> (DrillClientLog, Vec<String>) {
     let mut keys = Vec::new();
     let mut others = clients.iter().cycle();
     let Some(mut client) = others.next() else { return (seen, keys) };
@@ -142,7 +142,7 @@ async fn write(
             }
             seen.failed_ms.push(state.elapsed_ms());
             client = others.next().unwrap_or(client);
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         seen.acknowledged_ms.push(state.elapsed_ms());
         keys.push(key);
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_behind_does_not_say_who_leads() {
+    fn leader_reports_from_older_terms_are_ignored() {
         let state = DrillState::start();
         for (term, leader) in [(2, "a"), (2, "a"), (3, "b"), (2, "a"), (3, "b"), (4, "a")] {
             state.record_leader(term, leader.to_owned());

@@ -3,7 +3,9 @@
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_distribution::settings::{said, said_address, said_vip, server_url};
+use k3sup_rs_distribution::settings::{
+    configured_address, configured_vip, eval_host_var, server_url,
+};
 
 /// The client URLs of a cluster.
 pub(crate) struct Endpoints {
@@ -54,13 +56,14 @@ fn balancers(inventory: &Inventory, port: u16) -> Vec<String> {
     let engine = Engine::new();
     let ports = format!("{port} in (loadbalancer_ports | default([{port}])) and 'yes'");
     let balances = |host: &&Host| {
-        host.role() == Some(Role::LoadBalancer) && said(&engine, &host.vars, &ports).is_some()
+        host.role() == Some(Role::LoadBalancer)
+            && eval_host_var(&engine, &host.vars, &ports).is_some()
     };
     let mut urls: Vec<String> = Vec::new();
     for host in inventory.hosts.iter().filter(balances) {
         // Load balancers that share a virtual IP address count as one endpoint.
-        let address = said_vip(&engine, &host.vars)
-            .unwrap_or_else(|| said_address(&engine, &host.name, &host.vars));
+        let address = configured_vip(&engine, &host.vars)
+            .unwrap_or_else(|| configured_address(&engine, &host.name, &host.vars));
         let url = server_url(&address, port);
         if !urls.contains(&url) {
             urls.push(url);

@@ -17,7 +17,7 @@ use k3sup_rs_cluster::drill;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::quorum;
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::reach::InventoryConnector;
 use parking_lot::Mutex;
 use timeline::{Recorder, Timeline};
 pub use verdict::{DRILL_FILE, MemberHashes, Verdict};
@@ -119,7 +119,7 @@ fn with_drill_vars(context: &Context, request: VerifyRequest) -> Result<Context,
 struct Drill<'a> {
     context: &'a Context,
     inventory: &'a Inventory,
-    reach: &'a Reach,
+    reach: &'a InventoryConnector,
     workload: &'a dyn Workload,
 }
 
@@ -130,7 +130,7 @@ impl Drill<'_> {
         &self,
         request: VerifyRequest,
         state: &DrillState,
-    ) -> (Result<(), Failure>, Vec<drill::Failure>) {
+    ) -> (Result<(), Failure>, Vec<drill::InjectedFailure>) {
         let recorder = Recorder { timeline: Timeline::default(), state: state.clone() };
         let recorder = Arc::new(Mutex::new(recorder));
         let run = request.playbook().on(self.inventory.clone()).with_listener(recorder.clone());
@@ -159,7 +159,7 @@ impl Drill<'_> {
 async fn current_view(
     context: &Context,
     inventory: &Inventory,
-    reach: &Reach,
+    reach: &InventoryConnector,
 ) -> Result<ClusterView, Failure> {
     server::find_active(inventory, reach).await.map(|server| server.view).map_err(|failure| {
         failure.hint(format!("start it: k3sup-rs up -i {}", context.options.inventory.display()))
@@ -172,8 +172,8 @@ fn confirm_unless_lab(
     inventory: &Inventory,
 ) -> Result<(), Failure> {
     let marked = |host: &Host| {
-        let said = matches!(host.vars.get("lab"), Some(Var::Plain(value) | Var::Template(value)) if *value == true);
-        said || matches!(host.connection(), Connection::Lab { .. })
+        let is_marked_lab = matches!(host.vars.get("lab"), Some(Var::Plain(value) | Var::Template(value)) if *value == true);
+        is_marked_lab || matches!(host.connection(), Connection::Lab { .. })
     };
     if inventory.hosts.iter().all(marked) {
         return Ok(());

@@ -2,7 +2,7 @@
 //!
 //! The tasks of `playbooks/verify*.yml` that matter carry a `verify_*` tag.
 
-use k3sup_rs_cluster::drill::{Failure, Kind, UNENDED};
+use k3sup_rs_cluster::drill::{DrillFailureKind, InjectedFailure, UNENDED};
 use k3sup_rs_runner::event::{Event, EventSink, Status};
 
 use super::clients::DrillState;
@@ -11,7 +11,7 @@ use super::clients::DrillState;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// The task injects the failure.
-    Inject(Kind),
+    Inject(DrillFailureKind),
     /// The task starts the stopped service again.
     Start,
     /// The task waits until the host serves again.
@@ -21,10 +21,10 @@ enum Phase {
 impl Phase {
     fn from_tag(tag: &str) -> Option<Self> {
         Some(match tag {
-            "verify_stop" => Self::Inject(Kind::Stopped),
-            "verify_stop_quorum" => Self::Inject(Kind::QuorumLost),
-            "verify_kill" => Self::Inject(Kind::Killed),
-            "verify_stop_loadbalancer" => Self::Inject(Kind::LoadBalancer),
+            "verify_stop" => Self::Inject(DrillFailureKind::Stopped),
+            "verify_stop_quorum" => Self::Inject(DrillFailureKind::QuorumLost),
+            "verify_kill" => Self::Inject(DrillFailureKind::Killed),
+            "verify_stop_loadbalancer" => Self::Inject(DrillFailureKind::LoadBalancer),
             "verify_start" => Self::Start,
             "verify_recovered" => Self::Recovered,
             _ => return None,
@@ -34,10 +34,10 @@ impl Phase {
     /// The fallback for overrides that were copied from playbooks without tags.
     fn from_legacy_name(play: &str, task: &str) -> Option<Self> {
         Some(match task {
-            "Stop" if play == "The quorum is lost" => Self::Inject(Kind::QuorumLost),
-            "Stop" => Self::Inject(Kind::Stopped),
-            "Kill" => Self::Inject(Kind::Killed),
-            "Stop the load balancer" => Self::Inject(Kind::LoadBalancer),
+            "Stop" if play == "The quorum is lost" => Self::Inject(DrillFailureKind::QuorumLost),
+            "Stop" => Self::Inject(DrillFailureKind::Stopped),
+            "Kill" => Self::Inject(DrillFailureKind::Killed),
+            "Stop the load balancer" => Self::Inject(DrillFailureKind::LoadBalancer),
             "Start" => Self::Start,
             "Back" => Self::Recovered,
             _ => return None,
@@ -48,7 +48,7 @@ impl Phase {
 /// The failures of a drill so far. Times are milliseconds since its start.
 #[derive(Debug, Default)]
 pub(super) struct Timeline {
-    failures: Vec<Failure>,
+    failures: Vec<InjectedFailure>,
     play: String,
     task: String,
     task_started_ms: u64,
@@ -88,20 +88,20 @@ impl Timeline {
     }
 
     /// Returns the failures in the order in which they were injected.
-    pub(super) fn failures(&self) -> &[Failure] {
+    pub(super) fn failures(&self) -> &[InjectedFailure] {
         &self.failures
     }
 
     fn task_succeeded(&mut self, at_ms: u64, host: &str) {
         match (self.phase, self.failures.last_mut()) {
             (Some(Phase::Recovered), Some(last)) => last.to_ms = at_ms,
-            (Some(Phase::Inject(Kind::QuorumLost)), Some(last))
-                if last.kind == Kind::QuorumLost =>
+            (Some(Phase::Inject(DrillFailureKind::QuorumLost)), Some(last))
+                if last.kind == DrillFailureKind::QuorumLost =>
             {
                 last.hosts.push(host.to_owned());
                 last.complete_ms = at_ms;
             }
-            (Some(Phase::Inject(kind)), _) => self.failures.push(Failure {
+            (Some(Phase::Inject(kind)), _) => self.failures.push(InjectedFailure {
                 kind,
                 hosts: vec![host.to_owned()],
                 from_ms: self.task_started_ms,
@@ -164,15 +164,18 @@ mod tests {
             }
         }
         let found = timeline.failures();
-        let times = |failure: &Failure| {
+        let times = |failure: &InjectedFailure| {
             (failure.from_ms, failure.complete_ms, failure.mending_ms, failure.to_ms)
         };
         assert_eq!(
             found.iter().map(times).collect::<Vec<_>>(),
             [(10, 12, 13, 20), (30, 35, 50, 61), (70, 71, UNENDED, UNENDED)]
         );
-        let kinds: Vec<Kind> = found.iter().map(|failure| failure.kind).collect();
-        assert_eq!(kinds, [Kind::Killed, Kind::QuorumLost, Kind::Stopped]);
+        let kinds: Vec<DrillFailureKind> = found.iter().map(|failure| failure.kind).collect();
+        assert_eq!(
+            kinds,
+            [DrillFailureKind::Killed, DrillFailureKind::QuorumLost, DrillFailureKind::Stopped]
+        );
         assert_eq!(found[1].hosts, ["server1", "server2"]);
     }
 

@@ -1,7 +1,7 @@
 //! Judges a drill: whether writes were lost, and whether the members hold the same data.
 
 use k3sup_rs_cluster::drill;
-use k3sup_rs_cluster::drill::{Kind, Row};
+use k3sup_rs_cluster::drill::{DrillFailureKind, DrillRow};
 use k3sup_rs_cluster::safety::node_of;
 use k3sup_rs_cluster::view::{ClusterView, MemberView};
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -40,7 +40,7 @@ pub struct Verdict {
     /// The cluster's name.
     pub cluster: String,
     /// The failures, in the order in which they were injected.
-    pub failures: Vec<Row>,
+    pub failures: Vec<DrillRow>,
     /// The number of acknowledged writes.
     pub acknowledged: usize,
     /// The keys of acknowledged writes that a member lacks.
@@ -57,13 +57,13 @@ pub struct Verdict {
 /// drill's keys if the cluster passed.
 pub(super) async fn judge(
     drill: &Drill<'_>,
-    failures: &[drill::Failure],
+    failures: &[drill::InjectedFailure],
     writes: WriteLog,
 ) -> Result<Verdict, Failure> {
     let Drill { context, inventory, reach, workload } = *drill;
     let view = &current_view(context, inventory, reach).await?;
     let leaders: Vec<(u64, String)> =
-        writes.leaders.iter().map(|(at, id)| (*at, name_of(view, id))).collect();
+        writes.leaders.iter().map(|(at, id)| (*at, member_node_name(view, id))).collect();
     let failures = failures.iter().map(|failure| drill::row(failure, &writes.seen, &leaders));
     let mut verdict = Verdict {
         event: "drill",
@@ -74,7 +74,7 @@ pub(super) async fn judge(
         members: MemberHashes::default(),
         uncompared: None,
     };
-    let silent = |why: String| {
+    let read_failure = |why: String| {
         let left = workload.leftovers();
         Failure::new(ExitCode::Error, format!("cannot read the drill's keys from a server: {why}"))
             .hint(format!("{left} are left; the next drill removes them"))
@@ -84,26 +84,26 @@ pub(super) async fn judge(
         replicas.push((name, workload.connect(&urls)?));
     }
     for (name, client) in &replicas {
-        let stored = client.all().await.map_err(|why| silent(format!("{name}: {why}")))?;
+        let stored = client.all().await.map_err(|why| read_failure(format!("{name}: {why}")))?;
         let is_lost = |key: &&String| stored.get(*key) != Some(*key);
         verdict.lost.extend(writes.acknowledged.iter().filter(is_lost).cloned());
     }
     verdict.lost.sort();
     verdict.lost.dedup();
-    match workload.compare_members(inventory, reach, view).await.map_err(silent)? {
+    match workload.compare_members(inventory, reach, view).await.map_err(read_failure)? {
         Comparison::Done(hashes) => verdict.members = hashes,
         Comparison::Skipped(reason) => verdict.uncompared = Some(reason),
     }
     if verdict.violation().is_none()
         && let Some((name, client)) = replicas.last()
     {
-        client.clear().await.map_err(|why| silent(format!("{name}: {why}")))?;
+        client.clear().await.map_err(|why| read_failure(format!("{name}: {why}")))?;
     }
     Ok(verdict)
 }
 
 /// Returns the node name of the member with this ID.
-fn name_of(view: &ClusterView, id: &str) -> String {
+fn member_node_name(view: &ClusterView, id: &str) -> String {
     let is = |member: &&MemberView| member.id == id || member.id.trim_start_matches('0') == id;
     let member = view.members.iter().find(is);
     node_of(member.map_or(id, |member| &member.name)).to_owned()
@@ -123,20 +123,20 @@ impl Verdict {
             return Some(format!("the members do NOT hold the same data: {hashes}"));
         }
         let mut rows = self.failures.iter();
-        let row = rows.find(|row| row.failure == Kind::QuorumLost && row.during > 0)?;
+        let row = rows.find(|row| row.failure == DrillFailureKind::QuorumLost && row.during > 0)?;
         Some(format!("{} writes were acknowledged WITHOUT a quorum", row.during))
     }
 
     /// Stores the verdict with the cluster's state, for `report`.
     pub(super) fn store(&self) -> Result<(), Failure> {
         let path = cluster_state::private_directory(&self.cluster)?.join(DRILL_FILE);
-        let kept = serde_json::json!({
+        let record = serde_json::json!({
             "at_unix_s": journal::now_unix_s(),
             "failures": self.failures,
             "acknowledged": self.acknowledged,
             "lost": self.lost,
         });
-        files::write_private(&path, kept.to_string().as_bytes())
+        files::write_private(&path, record.to_string().as_bytes())
             .map_err(|error| cluster_state::io_failure(&path, &error))
     }
 }

@@ -2,37 +2,37 @@
 
 use std::time::Duration;
 
-use k3sup_rs_ansible::template::Request;
+use k3sup_rs_ansible::template::UrlLookupRequest;
 use rustls::ClientConfig;
 
 /// Sends the request on a separate thread, because template rendering is synchronous.
-pub(super) fn fetch(request: &Request) -> Result<Vec<u8>, String> {
+pub(super) fn fetch(request: &UrlLookupRequest) -> Result<Vec<u8>, String> {
     let work = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.map_err(|error| error.to_string())?.block_on(answer(request))
+        runtime.map_err(|error| error.to_string())?.block_on(send_request(request))
     };
     let done = std::thread::scope(|scope| scope.spawn(work).join());
     done.unwrap_or_else(|_| Err("the request thread panicked".to_owned()))
-        .map_err(|why| format!("{}: {why}", without_login(&request.url)))
+        .map_err(|why| format!("{}: {why}", without_credentials(&request.url)))
 }
 
 /// Returns the URL with any user name and password removed.
-fn without_login(url: &str) -> String {
-    let place = url.split_once("://").and_then(|(scheme, rest)| {
+fn without_credentials(url: &str) -> String {
+    let stripped = url.split_once("://").and_then(|(scheme, rest)| {
         let end = rest.find('/').unwrap_or(rest.len());
         let at = rest.get(..end)?.rfind('@')?;
         Some(format!("{scheme}://{}", rest.get(at + 1..)?))
     });
-    place.unwrap_or_else(|| url.to_owned())
+    stripped.unwrap_or_else(|| url.to_owned())
 }
 
-async fn answer(request: &Request) -> Result<Vec<u8>, String> {
+async fn send_request(request: &UrlLookupRequest) -> Result<Vec<u8>, String> {
     let failed = |error: reqwest::Error| {
         // The error's message includes the URL, which may contain a password.
         let error = error.without_url();
         std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string)
     };
-    let client = k3sup_rs_http::builder(trust(request.check_certificate)?)
+    let client = k3sup_rs_http::builder(tls_config(request.check_certificate)?)
         .timeout(Duration::from_secs(request.timeout))
         .user_agent(k3sup_rs_http::USER_AGENT)
         .build()
@@ -44,15 +44,15 @@ async fn answer(request: &Request) -> Result<Vec<u8>, String> {
     if let Some((user, password)) = &request.login {
         call = call.basic_auth(user, Some(password.expose()));
     }
-    let answer = call.send().await.map_err(failed)?;
-    if !answer.status().is_success() {
-        return Err(format!("the server responded with {}", answer.status()));
+    let response = call.send().await.map_err(failed)?;
+    if !response.status().is_success() {
+        return Err(format!("the server responded with {}", response.status()));
     }
-    answer.bytes().await.map(|bytes| bytes.to_vec()).map_err(failed)
+    response.bytes().await.map(|bytes| bytes.to_vec()).map_err(failed)
 }
 
 /// Builds a TLS configuration that trusts the system's root certificates.
-fn trust(check: bool) -> Result<ClientConfig, String> {
+fn tls_config(check: bool) -> Result<ClientConfig, String> {
     if !check {
         return Err(
             "`validate_certs=false` is not supported; add the certificate to SSL_CERT_FILE"

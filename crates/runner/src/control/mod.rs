@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use chrono::{DateTime, FixedOffset, Local};
-use k3sup_rs_ansible::template::{Entry, Outside, Plugin, Request};
+use k3sup_rs_ansible::template::{LookupContext, PathMetadata, PluginKind, UrlLookupRequest};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::vault::Vault;
 use parking_lot::Mutex;
@@ -42,7 +42,7 @@ impl ControlMachine {
     }
 }
 
-impl Outside for ControlMachine {
+impl LookupContext for ControlMachine {
     fn open_vault(&self, encrypted: &str) -> Result<Secret, String> {
         self.vault.open(encrypted).map_err(|error| error.to_string())
     }
@@ -60,7 +60,7 @@ impl Outside for ControlMachine {
         }
     }
 
-    fn look(&self, path: &Path) -> Option<Entry> {
+    fn look(&self, path: &Path) -> Option<PathMetadata> {
         let path = self.path(path);
         let itself = path.symlink_metadata().ok()?;
         let target = path.metadata().ok();
@@ -72,7 +72,7 @@ impl Outside for ControlMachine {
             && above.zip(target).is_some_and(|(above, here)| {
                 above.dev() != here.dev() || above.ino() == here.ino()
             });
-        Some(Entry {
+        Some(PathMetadata {
             is_file: target.is_some_and(std::fs::Metadata::is_file),
             is_directory,
             is_link: itself.is_symlink(),
@@ -85,15 +85,15 @@ impl Outside for ControlMachine {
     fn real(&self, path: &Path) -> PathBuf {
         let path = self.path(path);
         let mut missing = Vec::new();
-        let mut there = path.as_path();
+        let mut existing = path.as_path();
         loop {
-            if let Ok(real) = there.canonicalize() {
+            if let Ok(real) = existing.canonicalize() {
                 return missing.iter().rev().fold(real, |path, part| path.join(part));
             }
-            match (there.file_name(), there.parent()) {
+            match (existing.file_name(), existing.parent()) {
                 (Some(name), Some(parent)) => {
                     missing.push(name);
-                    there = parent;
+                    existing = parent;
                 }
                 _ => return path,
             }
@@ -141,7 +141,7 @@ impl Outside for ControlMachine {
             .map_err(|_| format!("the output of `{command}` is not valid UTF-8"))
     }
 
-    fn fetch(&self, request: &Request) -> Result<Vec<u8>, String> {
+    fn fetch(&self, request: &UrlLookupRequest) -> Result<Vec<u8>, String> {
         fetch::fetch(request)
     }
 
@@ -154,13 +154,13 @@ impl Outside for ControlMachine {
         Some(Local::now().fixed_offset())
     }
 
-    fn has_plugin(&self, kind: Plugin, name: &str) -> bool {
+    fn has_plugin(&self, kind: PluginKind, name: &str) -> bool {
         self.plugins.lock().has(kind, name)
     }
 
     fn plugin(
         &self,
-        kind: Plugin,
+        kind: PluginKind,
         name: &str,
         arguments: &[Json],
         named: &Map<String, Json>,
@@ -179,7 +179,8 @@ mod tests {
     use super::*;
 
     fn evaluate(directory: &Path, expression: &str) -> Result<Json, String> {
-        let machine: Arc<dyn Outside> = Arc::new(ControlMachine::new(Vault::default(), directory));
+        let machine: Arc<dyn LookupContext> =
+            Arc::new(ControlMachine::new(Vault::default(), directory));
         let vars = Vars::new().with_outside(Some(machine));
         let text = json!(format!("{{{{ {expression} }}}}"));
         Engine::new()
@@ -189,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn lookups_ask_this_machine() {
+    fn lookups_run_on_the_control_node() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path();
         std::fs::create_dir(root.join("files")).unwrap();

@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-use k3sup_rs_ansible::template::Plugin;
+use k3sup_rs_ansible::template::PluginKind;
 use serde_json::{Map, Value as Json, json};
 
 /// The script that the Python process runs.
@@ -16,18 +16,18 @@ const PROGRAM: &str = include_str!("plugins.py");
 #[derive(Debug)]
 pub(super) struct Plugins {
     directory: PathBuf,
-    process: Option<Process>,
+    process: Option<PythonProcess>,
     known: HashMap<(&'static str, String), bool>,
 }
 
 #[derive(Debug)]
-struct Process {
+struct PythonProcess {
     child: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
 }
 
-impl Drop for Process {
+impl Drop for PythonProcess {
     fn drop(&mut self) {
         // The process may be waiting for input. Both calls fail only if it has already exited.
         let _ = self.child.kill();
@@ -35,11 +35,11 @@ impl Drop for Process {
     }
 }
 
-fn kind_name(kind: Plugin) -> &'static str {
+fn kind_name(kind: PluginKind) -> &'static str {
     match kind {
-        Plugin::Filter => "filter",
-        Plugin::Test => "test",
-        Plugin::Lookup => "lookup",
+        PluginKind::Filter => "filter",
+        PluginKind::Test => "test",
+        PluginKind::Lookup => "lookup",
     }
 }
 
@@ -50,7 +50,7 @@ impl Plugins {
 
     /// Returns whether the named plugin exists. Python is queried only if such a plugin could
     /// exist.
-    pub(super) fn has(&mut self, kind: Plugin, name: &str) -> bool {
+    pub(super) fn has(&mut self, kind: PluginKind, name: &str) -> bool {
         let folder = format!("{}_plugins", kind_name(kind));
         let is_near = [self.directory.as_path(), Path::new(".")]
             .iter()
@@ -62,10 +62,10 @@ impl Plugins {
         if let Some(known) = self.known.get(&key) {
             return *known;
         }
-        let answer = self.ask(&json!({
+        let response = self.send_request(&json!({
             "directory": self.directory, "kind": kind_name(kind), "name": name,
         }));
-        let found = answer == Ok(Json::Bool(true));
+        let found = response == Ok(Json::Bool(true));
         self.known.insert(key, found);
         found
     }
@@ -73,40 +73,41 @@ impl Plugins {
     /// Calls a plugin and returns its result.
     pub(super) fn call(
         &mut self,
-        kind: Plugin,
+        kind: PluginKind,
         name: &str,
         arguments: &[Json],
         named: &Map<String, Json>,
     ) -> Result<Json, String> {
-        let asked = json!({
+        let request = json!({
             "directory": self.directory, "kind": kind_name(kind), "name": name,
             "arguments": arguments, "named": named,
         });
-        self.ask(&asked).map_err(|why| format!("{} plugin `{name}`: {why}", kind_name(kind)))
+        self.send_request(&request)
+            .map_err(|why| format!("{} plugin `{name}`: {why}", kind_name(kind)))
     }
 
-    fn ask(&mut self, question: &Json) -> Result<Json, String> {
+    fn send_request(&mut self, request: &Json) -> Result<Json, String> {
         let process = match &mut self.process {
             Some(process) => process,
             None => self.process.insert(start()?),
         };
         let mut line = String::new();
-        let answered = writeln!(process.input, "{question}")
+        let exchange_result = writeln!(process.input, "{request}")
             .and_then(|()| process.input.flush())
             .and_then(|()| process.output.read_line(&mut line));
-        if !matches!(answered, Ok(length) if length > 0) {
+        if !matches!(exchange_result, Ok(length) if length > 0) {
             self.process = None;
             return Err("the Python process exited before responding".to_owned());
         }
-        let mut answer: Json = serde_json::from_str(&line).map_err(|error| error.to_string())?;
-        match answer.get("error").and_then(Json::as_str) {
+        let mut response: Json = serde_json::from_str(&line).map_err(|error| error.to_string())?;
+        match response.get("error").and_then(Json::as_str) {
             Some(error) => Err(error.to_owned()),
-            None => Ok(answer.get_mut("value").map(Json::take).unwrap_or_default()),
+            None => Ok(response.get_mut("value").map(Json::take).unwrap_or_default()),
         }
     }
 }
 
-fn start() -> Result<Process, String> {
+fn start() -> Result<PythonProcess, String> {
     let started = Command::new("python3")
         .args(["-c", PROGRAM])
         .stdin(Stdio::piped())
@@ -115,7 +116,9 @@ fn start() -> Result<Process, String> {
     let mut child =
         started.map_err(|error| format!("Python is required on the control node: {error}"))?;
     match (child.stdin.take(), child.stdout.take()) {
-        (Some(input), Some(output)) => Ok(Process { child, input, output: BufReader::new(output) }),
+        (Some(input), Some(output)) => {
+            Ok(PythonProcess { child, input, output: BufReader::new(output) })
+        }
         _ => Err("cannot open pipes to the Python process".to_owned()),
     }
 }

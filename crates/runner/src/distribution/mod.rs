@@ -6,14 +6,14 @@ use k3sup_rs_ansible::playbook::Playbook;
 pub(crate) use k3sup_rs_builtin::server_keys;
 use k3sup_rs_builtin::{BuiltInProvisioner, BuiltInReads};
 use k3sup_rs_cluster::layout::Distribution;
-use k3sup_rs_cluster::rolling::skew::{NodeVersion, Store};
+use k3sup_rs_cluster::rolling::skew::{NodeVersion, SkewDatastore};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::{NodeReads, Provisioner, SHARED_FILES};
 use k3sup_rs_k3s::{K3sProvisioner, K3sReads};
 
-use crate::address::Place;
+use crate::address::NodeLocation;
 use crate::event::EventSink;
-use crate::library::{Found, Library};
+use crate::library::{Library, LibraryFile};
 use crate::{Job, Run};
 
 const ALL: [&dyn Provisioner; 2] = [&BuiltInProvisioner, &K3sProvisioner];
@@ -27,7 +27,7 @@ pub(crate) fn provisioner(distribution: Distribution) -> &'static dyn Provisione
 }
 
 /// Returns the reads that observe `node`.
-pub(crate) fn node_reads(node: &Place) -> Box<dyn NodeReads + '_> {
+pub(crate) fn node_reads(node: &NodeLocation) -> Box<dyn NodeReads + '_> {
     let layout = &node.layout;
     match &node.k3s {
         Some(node) => Box::new(K3sReads { layout, node }),
@@ -55,15 +55,16 @@ pub(crate) fn playbook(
     library: &Library,
     distribution: Distribution,
     name: &str,
-) -> Result<Found, Failure> {
+) -> Result<LibraryFile, Failure> {
     let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
-    let folder = provisioner(distribution).playbook_folder().filter(|_| !library.is_ones_own());
+    let folder =
+        provisioner(distribution).playbook_folder().filter(|_| !library.is_user_playbook());
     let Some(folder) = folder else { return library.playbook(name).map_err(bad_input) };
     if let Ok(playbook) = library.playbook(&format!("{folder}/{name}")) {
         return Ok(playbook);
     }
     let playbook = library.playbook(name).map_err(bad_input)?;
-    if playbook.origin == Found::BUILT_IN {
+    if playbook.origin == LibraryFile::BUILT_IN {
         let reason = format!("{name} is not available for `distribution: {folder}`");
         return Err(bad_input(reason)
             .hint("available playbooks include site.yml (`up`) and reset.yml (`reset`)"));
@@ -79,7 +80,7 @@ pub(crate) fn playbook(
 pub async fn k3s_versions(
     job: Job<'_>,
     sink: &mut dyn EventSink,
-) -> Result<(Store, Vec<NodeVersion>), Failure> {
+) -> Result<(SkewDatastore, Vec<NodeVersion>), Failure> {
     let mut run = Run::new(job, sink)?;
     run.gather(&Playbook { file: String::new(), plays: Vec::new() }).await?;
     k3sup_rs_k3s::planned_versions(&mut run).await
@@ -102,7 +103,7 @@ mod tests {
 
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("site.yml"), "[]").unwrap();
-        let own = Library::new(Some(dir.path()), dir.path()).of_ones_own();
+        let own = Library::new(Some(dir.path()), dir.path()).user_defined();
         let found = playbook(&own, Distribution::K3s, "site.yml").unwrap();
         assert_eq!((found.file.text.as_str(), found.replaces), ("[]", false));
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures::future::LocalBoxFuture;
 use k3sup_rs_ansible::template::{Engine, Var, Vars};
-use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -23,12 +23,12 @@ impl Run<'_> {
 
     /// Has the distribution validate the hosts' settings, and records the result.
     pub(crate) async fn prepare_distribution(&mut self) -> Result<(), Failure> {
-        let installs = self.installs;
+        let installs = self.installs_k3s;
         let preparation = self.provisioner().prepare(self, installs).await?;
         self.cluster.differences = preparation.differences;
         self.cluster.external = preparation.has_external_datastore;
         for host in preparation.hosts {
-            if let Some(location) = self.cluster.places.get_mut(&host.name) {
+            if let Some(location) = self.cluster.locations.get_mut(&host.name) {
                 if let Some(supervisor) = host.supervisor {
                     location.supervisor = supervisor;
                 }
@@ -51,13 +51,13 @@ impl Run<'_> {
     }
 
     fn run_host<'h>(&'h self, host: &'h HostRun) -> RunHost<'h> {
-        let location = self.cluster.places.get(host.name());
+        let location = self.cluster.locations.get(host.name());
         RunHost {
             name: host.name(),
             role: host.fleet.role,
             facts: host.facts(),
             inventory_vars: &host.fleet.vars,
-            is_read_only: host.witness,
+            is_read_only: host.observe_only,
             layout: location.map(|location| &location.layout),
             k3s: location.and_then(|location| location.k3s.as_ref()),
         }
@@ -96,7 +96,7 @@ impl RunState for Run<'_> {
         Box::pin(self.read_all(reads))
     }
 
-    fn observed(&self, name: &str, read: &Read) -> Option<&Observed> {
+    fn observed(&self, name: &str, read: &Read) -> Option<&ReadResult> {
         self.hosts.iter().find(|host| host.name() == name)?.world.peek(read)
     }
 

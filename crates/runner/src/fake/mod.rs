@@ -18,11 +18,12 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use k3sup_rs_cluster::layout::{Layout, Role};
 use k3sup_rs_cluster::protocol::{
-    Change, Done, Facts, FileContent, HostError, HostErrorKind, HttpAnswer, Observed, Output,
-    PackageAction, PackageFacts, PathFacts, PathKind, Read, ServiceAction, ServiceFacts,
+    Change, ChangeResult, Facts, FileContent, HostError, HostErrorKind, HostHttpResponse, Output,
+    PackageAction, PackageFacts, PathFacts, PathKind, Read, ReadResult, ServiceAction,
+    ServiceFacts,
 };
 use k3sup_rs_ssh::{RemoteError, Session};
-pub(super) use node::Disk;
+pub(super) use node::FakeDisk;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
@@ -31,8 +32,8 @@ use super::fleet::FleetHost;
 
 /// All fake hosts and the clusters that their nodes form.
 #[derive(Clone, Debug, Default)]
-pub(super) struct World {
-    pub(super) hosts: BTreeMap<String, Host>,
+pub(super) struct FakeWorld {
+    pub(super) hosts: BTreeMap<String, FakeHost>,
     /// The members of each cluster, mapping member ID to node name.
     pub(super) clusters: BTreeMap<String, BTreeMap<String, String>>,
     /// The number of clusters that were created.
@@ -59,31 +60,31 @@ pub(super) struct World {
 
 /// A fake host.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Host {
+pub(super) struct FakeHost {
     pub(super) address: String,
     pub(super) role: Option<Role>,
     /// The system facts of a real host. If `None`, this is a lab host.
     pub(super) system: Option<Facts>,
     pub(super) unreachable: bool,
     /// Whether privilege escalation fails on this host.
-    pub(super) refuses: bool,
+    pub(super) refuses_become: bool,
     /// Whether only root, and not the login user, can make changes.
-    pub(super) is_roots: bool,
-    pub(super) files: BTreeMap<String, File>,
+    pub(super) requires_root: bool,
+    pub(super) files: BTreeMap<String, FakeFile>,
     pub(super) running: bool,
     pub(super) enabled: bool,
     /// A fingerprint of the binary, unit and configuration with which the node was started.
     pub(super) started_with: Option<String>,
-    pub(super) disk: Option<Disk>,
+    pub(super) disk: Option<FakeDisk>,
     pub(super) lock: Option<String>,
     pub(super) packages: BTreeSet<String>,
     /// Services other than the node.
-    pub(super) services: BTreeMap<String, Other>,
+    pub(super) services: BTreeMap<String, FakeService>,
 }
 
 /// A service that is not the node.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Other {
+pub(super) struct FakeService {
     pub(super) running: bool,
     pub(super) enabled: bool,
     pub(super) reloads: u32,
@@ -91,7 +92,7 @@ pub(super) struct Other {
     pub(super) is_broken: bool,
 }
 
-impl Other {
+impl FakeService {
     fn act(&mut self, action: ServiceAction) {
         match action {
             ServiceAction::Start | ServiceAction::Restart => self.running = true,
@@ -105,25 +106,25 @@ impl Other {
 
 /// A file or directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct File {
+pub(super) struct FakeFile {
     pub(super) content: Option<Bytes>,
     pub(super) mode: u32,
 }
 
-impl World {
+impl FakeWorld {
     pub(super) fn new(hosts: &[(&str, Role)]) -> Self {
         let host = |(number, (name, role)): (usize, &(&str, Role))| {
-            let host = Host {
+            let host = FakeHost {
                 address: format!("10.0.0.{}", number + 1),
                 role: Some(*role),
-                ..Host::default()
+                ..FakeHost::default()
             };
             ((*name).to_owned(), host)
         };
         Self { hosts: hosts.iter().enumerate().map(host).collect(), ..Self::default() }
     }
 
-    pub(super) fn host(&mut self, name: &str) -> &mut Host {
+    pub(super) fn host(&mut self, name: &str) -> &mut FakeHost {
         self.hosts.get_mut(name).expect("a host of this world")
     }
 
@@ -149,18 +150,18 @@ impl World {
         text
     }
 
-    fn read(&self, name: &str, read: &Read) -> Observed {
+    fn read(&self, name: &str, read: &Read) -> ReadResult {
         let host = &self.hosts[name];
         match read {
-            Read::Facts => Observed::Facts(Box::new(facts(name, host))),
-            Read::Path { path, hash, .. } => Observed::Path(path_facts(host, path, *hash)),
+            Read::Facts => ReadResult::Facts(Box::new(facts(name, host))),
+            Read::Path { path, hash, .. } => ReadResult::Path(path_facts(host, path, *hash)),
             Read::File { path, .. } => {
-                Observed::File(host.files.get(path).and_then(|file| file.content.clone()))
+                ReadResult::File(host.files.get(path).and_then(|file| file.content.clone()))
             }
             Read::FilePart { path, offset, bytes_max } => {
                 let content = host.files.get(path).and_then(|file| file.content.clone());
                 let from = usize::try_from(*offset).unwrap();
-                Observed::File(content.map(|bytes| {
+                ReadResult::File(content.map(|bytes| {
                     let end = bytes.len().min(from + *bytes_max as usize);
                     bytes.slice(from.min(end)..end)
                 }))
@@ -169,14 +170,14 @@ impl World {
                 let below = format!("{path}/");
                 let names = host.files.keys().filter_map(|file| file.strip_prefix(&below));
                 let names: Vec<String> = names.map(str::to_owned).collect();
-                Observed::Names(host.files.contains_key(path).then_some(names))
+                ReadResult::Names(host.files.contains_key(path).then_some(names))
             }
             Read::Service { name: unit } => {
                 let layout = self.layout(name);
                 let file = format!("{}/{unit}.service", layout.unit_dir);
                 let own = *unit == layout.service;
                 let other = host.services.get(unit).copied().unwrap_or_default();
-                Observed::Service(ServiceFacts {
+                ReadResult::Service(ServiceFacts {
                     exists: host.files.contains_key(&file)
                         || (host.system.is_some() && host.packages.contains(unit)),
                     active: if own { host.running } else { other.running },
@@ -184,44 +185,44 @@ impl World {
                     ..ServiceFacts::default()
                 })
             }
-            Read::K3sDisk { .. } => Observed::Disk(None),
-            Read::K3sSandboxFailures { .. } => Observed::Names(None),
-            Read::K3sCluster { .. } => Observed::Cluster(None),
-            Read::K3sReady { .. } => Observed::Ready(Err("the fakes run no K3s".to_owned())),
-            Read::Disk { .. } => Observed::Disk(host.disk.as_ref().and_then(Disk::view)),
-            Read::Cluster { .. } => Observed::Cluster(self.view(name).map(Box::new)),
-            Read::Ready { .. } => Observed::Ready(self.ready(name)),
-            Read::ServiceLog { .. } => Observed::Text("the node's last words".to_owned()),
-            Read::User { .. } => Observed::User(None),
-            Read::Packages { names } => Observed::Packages(PackageFacts {
+            Read::K3sDisk { .. } => ReadResult::Disk(None),
+            Read::K3sSandboxFailures { .. } => ReadResult::Names(None),
+            Read::K3sCluster { .. } => ReadResult::Cluster(None),
+            Read::K3sReady { .. } => ReadResult::Ready(Err("the fakes run no K3s".to_owned())),
+            Read::Disk { .. } => ReadResult::Disk(host.disk.as_ref().and_then(FakeDisk::view)),
+            Read::Cluster { .. } => ReadResult::Cluster(self.view(name).map(Box::new)),
+            Read::Ready { .. } => ReadResult::Ready(self.ready(name)),
+            Read::ServiceLog { .. } => ReadResult::Text("the node's last words".to_owned()),
+            Read::User { .. } => ReadResult::User(None),
+            Read::Packages { names } => ReadResult::Packages(PackageFacts {
                 manager: Some("apt".to_owned()),
                 installed: names.iter().filter(|n| host.packages.contains(*n)).cloned().collect(),
             }),
-            Read::TcpProbe { .. } => Observed::Reachable(true),
-            Read::Idle { .. } => Observed::Idle(true),
-            Read::Listener { .. } => Observed::Listener(None),
+            Read::TcpProbe { .. } => ReadResult::Reachable(true),
+            Read::Idle { .. } => ReadResult::Idle(true),
+            Read::Listener { .. } => ReadResult::Listener(None),
             Read::Space { .. } => {
-                Observed::Space { free_bytes: 1 << 40, total_bytes: 1 << 40, writable: Ok(()) }
+                ReadResult::Space { free_bytes: 1 << 40, total_bytes: 1 << 40, writable: Ok(()) }
             }
-            Read::Command(_) => Observed::Output(Output::default()),
-            Read::LogEnd { .. } | Read::K3sLogEnd { .. } => Observed::LogEnd(None),
-            Read::StoreHash { .. } | Read::K3sStoreHash { .. } => Observed::StoreHash(1, 0),
-            Read::Snapshot { .. } => Observed::Snapshot(None),
-            Read::Snapshots { .. } => Observed::Snapshots(Vec::new()),
-            Read::Measure(what) => Observed::Measured(node::measured(what)),
+            Read::Command(_) => ReadResult::Output(Output::default()),
+            Read::LogEnd { .. } | Read::K3sLogEnd { .. } => ReadResult::LogEnd(None),
+            Read::StoreHash { .. } | Read::K3sStoreHash { .. } => ReadResult::StoreHash(1, 0),
+            Read::Snapshot { .. } => ReadResult::Snapshot(None),
+            Read::Snapshots { .. } => ReadResult::Snapshots(Vec::new()),
+            Read::Measure(what) => ReadResult::Measured(node::measured(what)),
             // A pattern without wildcards is a path.
             Read::Glob { pattern } => {
                 let names = host.files.keys().filter(|path| *path == pattern).cloned();
-                Observed::Names(Some(names.collect()))
+                ReadResult::Names(Some(names.collect()))
             }
-            Read::Tree { .. } => Observed::Tree(None),
-            Read::K3sTokenHash { .. } | Read::Digest { .. } => Observed::Text(String::new()),
-            Read::TcpText { .. } => Observed::File(None),
-            Read::Http(_) => Observed::Http(HttpAnswer::default()),
+            Read::Tree { .. } => ReadResult::Tree(None),
+            Read::K3sTokenHash { .. } | Read::Digest { .. } => ReadResult::Text(String::new()),
+            Read::TcpText { .. } => ReadResult::File(None),
+            Read::Http(_) => ReadResult::Http(HostHttpResponse::default()),
         }
     }
 
-    fn change(&mut self, name: &str, change: &Change) -> Result<Done, HostError> {
+    fn change(&mut self, name: &str, change: &Change) -> Result<ChangeResult, HostError> {
         match change {
             Change::PutFile { path, content, mode, .. } => {
                 let content = match content {
@@ -231,20 +232,20 @@ impl World {
                         Bytes::from(format!("binary {sha256}"))
                     }
                 };
-                let file = File { content: Some(content), mode: *mode };
+                let file = FakeFile { content: Some(content), mode: *mode };
                 self.host(name).files.insert(path.clone(), file);
             }
             Change::MakeDirectory { path, mode, .. } => {
-                let file = File { content: None, mode: *mode };
+                let file = FakeFile { content: None, mode: *mode };
                 self.host(name).files.insert(path.clone(), file);
             }
             Change::SetAttributes { path, mode, .. } => {
                 let file = self.host(name).files.get_mut(path);
-                let file = file.ok_or_else(|| not_there(path))?;
+                let file = file.ok_or_else(|| not_found(path))?;
                 file.mode = mode.unwrap_or(file.mode);
             }
             Change::Remove { path } => self.remove(name, path),
-            Change::Run(spec) => return Ok(Done::Output(self.run(name, &spec.argv))),
+            Change::Run(spec) => return Ok(ChangeResult::Output(self.run(name, &spec.argv))),
             Change::Service { name: unit, action, .. } => {
                 if *unit == self.layout(name).service {
                     self.act(name, *action)?;
@@ -303,11 +304,11 @@ impl World {
             | Change::UnpackSnapshot { .. } => {}
             Change::Link { path, .. }
             | Change::HardLink { path, .. }
-            | Change::Move { from: path, .. } => return Err(not_there(path)),
-            Change::Http(_) => return Ok(Done::Http(HttpAnswer::default())),
-            Change::RemoveK3sMember { member, .. } => return Err(not_there(member)),
+            | Change::Move { from: path, .. } => return Err(not_found(path)),
+            Change::Http(_) => return Ok(ChangeResult::Http(HostHttpResponse::default())),
+            Change::RemoveK3sMember { member, .. } => return Err(not_found(member)),
         }
-        Ok(Done::Ok)
+        Ok(ChangeResult::Ok)
     }
 
     fn remove(&mut self, name: &str, path: &str) {
@@ -352,11 +353,11 @@ fn root(name: &str) -> String {
     format!("/lab/{name}")
 }
 
-fn not_there(path: &str) -> HostError {
+fn not_found(path: &str) -> HostError {
     HostError { kind: HostErrorKind::NotFound, message: format!("{path} is not there"), hint: None }
 }
 
-fn facts(name: &str, host: &Host) -> Facts {
+fn facts(name: &str, host: &FakeHost) -> Facts {
     Facts {
         hostname: name.to_owned(),
         architecture: "x86_64".to_owned(),
@@ -370,7 +371,7 @@ fn facts(name: &str, host: &Host) -> Facts {
     }
 }
 
-fn path_facts(host: &Host, path: &str, hash: bool) -> Option<PathFacts> {
+fn path_facts(host: &FakeHost, path: &str, hash: bool) -> Option<PathFacts> {
     let file = host.files.get(path)?;
     let sha256 = file.content.as_ref().filter(|_| hash).map(|content| {
         // A copy reports the hash of its source.
@@ -392,17 +393,17 @@ fn path_facts(host: &Host, path: &str, hash: bool) -> Option<PathFacts> {
 
 /// Connects to the fake hosts.
 #[derive(Clone)]
-pub(super) struct FakeConnector(pub(super) Arc<Mutex<World>>);
+pub(super) struct FakeConnector(pub(super) Arc<Mutex<FakeWorld>>);
 
 struct FakeSession {
     name: String,
     becomes: bool,
-    world: Arc<Mutex<World>>,
+    world: Arc<Mutex<FakeWorld>>,
     round_trips: u64,
     cut: bool,
 }
 
-fn gone(what: &str) -> RemoteError {
+fn unreachable_error(what: &str) -> RemoteError {
     RemoteError::Unreachable { message: what.to_owned(), hint: None }
 }
 
@@ -414,9 +415,9 @@ impl Connector for FakeConnector {
     ) -> BoxFuture<'a, Result<Box<dyn Session>, RemoteError>> {
         Box::pin(async move {
             if self.0.lock().hosts[&host.name].unreachable {
-                return Err(gone("no route to host"));
+                return Err(unreachable_error("no route to host"));
             }
-            if user.is_some() && self.0.lock().hosts[&host.name].refuses {
+            if user.is_some() && self.0.lock().hosts[&host.name].refuses_become {
                 return Err(RemoteError::Become { message: "wrong".to_owned(), hint: None });
             }
             let session = FakeSession {
@@ -435,12 +436,12 @@ impl Session for FakeSession {
     fn read(
         &mut self,
         reads: Vec<Read>,
-    ) -> BoxFuture<'_, Result<Vec<Result<Observed, HostError>>, RemoteError>> {
+    ) -> BoxFuture<'_, Result<Vec<Result<ReadResult, HostError>>, RemoteError>> {
         self.round_trips += 1;
         let world = self.world.lock();
         let dead = self.cut || world.changes_left == Some(0) || world.hosts[&self.name].unreachable;
         let answers = if dead {
-            Err(gone("connection lost"))
+            Err(unreachable_error("connection lost"))
         } else {
             Ok(reads.iter().map(|read| Ok(world.read(&self.name, read))).collect())
         };
@@ -450,20 +451,20 @@ impl Session for FakeSession {
     fn change(
         &mut self,
         changes: Vec<Change>,
-    ) -> BoxFuture<'_, Result<Vec<Result<Done, HostError>>, RemoteError>> {
+    ) -> BoxFuture<'_, Result<Vec<Result<ChangeResult, HostError>>, RemoteError>> {
         self.round_trips += 1;
         let mut world = self.world.lock();
         let mut answers = Vec::new();
         for change in &changes {
             let lock = matches!(change, Change::Lock { .. } | Change::Unlock { .. });
             if self.cut || world.changes_left == Some(0) || world.hosts[&self.name].unreachable {
-                return Box::pin(async { Err(gone("connection lost")) });
+                return Box::pin(async { Err(unreachable_error("connection lost")) });
             }
             if !lock {
                 world.changes_left = world.changes_left.map(|left| left - 1);
                 world.changes += 1;
             }
-            let answer = if world.hosts[&self.name].is_roots && !self.becomes {
+            let answer = if world.hosts[&self.name].requires_root && !self.becomes {
                 let message = "permission denied".to_owned();
                 Err(HostError { kind: HostErrorKind::Other, message, hint: None })
             } else {
@@ -479,7 +480,7 @@ impl Session for FakeSession {
                 if world.cut_after == Some(0) || world.cut_always {
                     world.cut_after = None;
                     self.cut = true;
-                    return Box::pin(async { Err(gone("connection lost")) });
+                    return Box::pin(async { Err(unreachable_error("connection lost")) });
                 }
             }
             if stop {

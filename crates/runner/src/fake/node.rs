@@ -4,22 +4,23 @@ use std::collections::BTreeMap;
 
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{
-    DiskSpeed, HostError, HostErrorKind, Measure, Measured, Opened, Reached, Vitals,
+    DiskSpeed, HostError, HostErrorKind, ListenOutcome, MeasureRequest, MeasureResult,
+    ProbeOutcome, Vitals,
 };
 use k3sup_rs_cluster::view::{ClusterView, DiskView, MemberView};
 use k3sup_rs_core::quorum::quorum;
 use sha2::{Digest, Sha256};
 
-use super::World;
+use super::FakeWorld;
 
 /// The content of a node's data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Disk {
+pub(crate) enum FakeDisk {
     Member { cluster: String, id: String },
     Agent,
 }
 
-impl Disk {
+impl FakeDisk {
     pub(super) fn view(&self) -> Option<DiskView> {
         match self {
             Self::Member { cluster, id } => Some(DiskView {
@@ -39,20 +40,24 @@ fn ca_hash(cluster: &str) -> String {
 }
 
 /// Returns ideal measurements: everything is fast and every port is open.
-pub(super) fn measured(what: &Measure) -> Measured {
+pub(super) fn measured(what: &MeasureRequest) -> MeasureResult {
     match what {
-        Measure::Vitals => Measured::Vitals(Vitals::default()),
-        Measure::DiskSpeed { writes_max, .. } => {
-            Measured::DiskSpeed(DiskSpeed { writes: *writes_max, ..DiskSpeed::default() })
+        MeasureRequest::Vitals => MeasureResult::Vitals(Vitals::default()),
+        MeasureRequest::DiskSpeed { writes_max, .. } => {
+            MeasureResult::DiskSpeed(DiskSpeed { writes: *writes_max, ..DiskSpeed::default() })
         }
-        Measure::Listen { doors, .. } => Measured::Listening(vec![Opened::Open; doors.len()]),
-        Measure::StopListening => Measured::Stopped,
-        Measure::Probe { .. } => Measured::Probe(Reached::Yes { rtt_us: 100 }),
-        Measure::Certificates { .. } => Measured::Certificates(Vec::new()),
-        Measure::Metrics(_) => Measured::Metrics(None),
-        Measure::Store(_) => Measured::Store(k3sup_rs_cluster::protocol::StoreStatus::default()),
-        Measure::K3sSnapshots(_) => Measured::Snapshots(None),
-        Measure::NodeLog { .. } => Measured::Log(String::new()),
+        MeasureRequest::Listen { doors, .. } => {
+            MeasureResult::Listening(vec![ListenOutcome::Open; doors.len()])
+        }
+        MeasureRequest::StopListening => MeasureResult::Stopped,
+        MeasureRequest::Probe { .. } => MeasureResult::Probe(ProbeOutcome::Yes { rtt_us: 100 }),
+        MeasureRequest::Certificates { .. } => MeasureResult::Certificates(Vec::new()),
+        MeasureRequest::Metrics(_) => MeasureResult::Metrics(None),
+        MeasureRequest::Store(_) => {
+            MeasureResult::Store(k3sup_rs_cluster::protocol::StoreStatus::default())
+        }
+        MeasureRequest::K3sSnapshots(_) => MeasureResult::Snapshots(None),
+        MeasureRequest::NodeLog { .. } => MeasureResult::Log(String::new()),
     }
 }
 
@@ -60,11 +65,11 @@ fn refuse(message: impl Into<String>) -> HostError {
     HostError { kind: HostErrorKind::Service, message: message.into(), hint: None }
 }
 
-impl World {
+impl FakeWorld {
     /// Returns the cluster and member IDs on the disk of `name`, if it is a current member.
     fn member(&self, name: &str) -> Option<(&str, &str)> {
         match self.hosts[name].disk.as_ref()? {
-            Disk::Member { cluster, id } if self.clusters.get(cluster)?.contains_key(id) => {
+            FakeDisk::Member { cluster, id } if self.clusters.get(cluster)?.contains_key(id) => {
                 Some((cluster, id))
             }
             _ => None,
@@ -169,7 +174,7 @@ impl World {
             self.text(name, &format!("{}/config.yaml.d/bootstrap.yaml", layout.config_dir));
         let token = self.text(name, &layout.token_file);
         if self.hosts[name].disk.is_none() {
-            self.enter(name, &bootstrap, &token)?;
+            self.bootstrap_node(name, &bootstrap, &token)?;
         } else if self.hosts[name].role == Some(Role::Server) && self.member(name).is_none() {
             return Err(refuse("this member was removed from its cluster"));
         }
@@ -180,7 +185,12 @@ impl World {
         Ok(())
     }
 
-    fn enter(&mut self, name: &str, bootstrap: &str, token: &str) -> Result<(), HostError> {
+    fn bootstrap_node(
+        &mut self,
+        name: &str,
+        bootstrap: &str,
+        token: &str,
+    ) -> Result<(), HostError> {
         let server = bootstrap.lines().find_map(|line| line.strip_prefix("server: "));
         if bootstrap.lines().any(|line| line == "cluster-init: true") {
             self.founded += 1;
@@ -203,7 +213,7 @@ impl World {
             return Err(refuse("the token is not one of this cluster"));
         }
         if self.hosts[name].role == Some(Role::Agent) {
-            self.host(name).disk = Some(Disk::Agent);
+            self.host(name).disk = Some(FakeDisk::Agent);
             return Ok(());
         }
         if self.clusters[&cluster].values().any(|node| node == name) {
@@ -218,7 +228,7 @@ impl World {
         let cluster = self.clusters.keys().next().expect("a cluster").clone();
         let known = self.clusters[&cluster].iter().find(|(_, node)| *node == name);
         match known.map(|(id, _)| id.clone()) {
-            Some(id) => self.host(name).disk = Some(Disk::Member { cluster, id }),
+            Some(id) => self.host(name).disk = Some(FakeDisk::Member { cluster, id }),
             None => self.add(name, &cluster),
         }
     }
@@ -226,7 +236,7 @@ impl World {
     fn add(&mut self, name: &str, cluster: &str) {
         let id = self.fresh("m");
         self.clusters.entry(cluster.to_owned()).or_default().insert(id.clone(), name.to_owned());
-        self.host(name).disk = Some(Disk::Member { cluster: cluster.to_owned(), id });
+        self.host(name).disk = Some(FakeDisk::Member { cluster: cluster.to_owned(), id });
     }
 
     fn fresh(&mut self, kind: &str) -> String {

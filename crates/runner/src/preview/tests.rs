@@ -35,15 +35,15 @@ all:
         lb2: {ansible_host: 192.0.2.22}
 ";
 
-fn shown(text: &str, host: &str, template: &str, with: &[(&str, serde_json::Value)]) -> String {
+fn render(text: &str, host: &str, template: &str, with: &[(&str, serde_json::Value)]) -> String {
     let inventory = inventory_of(text);
     let fleet = fleet(&inventory, Secret::new(TOKEN));
     let plain =
         |(name, value): &(&str, serde_json::Value)| ((*name).to_owned(), Var::Plain(value.clone()));
     let vars: BTreeMap<String, Var> = with.iter().map(plain).collect();
     let secrets = vars.get("with_token") == Some(&Var::Plain(true.into()));
-    let wish = Wish { host, template, vars, secrets };
-    match preview(&fleet, &Library::built_in(), wish) {
+    let request = PreviewRequest { host, template, vars, secrets };
+    match preview(&fleet, &Library::built_in(), request) {
         Ok(preview) => preview.text,
         Err(failure) => panic!("{failure}"),
     }
@@ -55,40 +55,40 @@ fn joins(with_token: bool) -> [(&'static str, serde_json::Value); 3] {
 }
 
 #[test]
-fn what_load_balancers_get() {
-    insta::assert_snapshot!("haproxy", shown(INVENTORY, "lb1", "haproxy.cfg.j2", &[]));
-    insta::assert_snapshot!("nginx", shown(INVENTORY, "lb1", "nginx.conf.j2", &[]));
-    insta::assert_snapshot!("keepalived", shown(INVENTORY, "lb2", "keepalived.conf.j2", &[]));
+fn load_balancer_templates_render() {
+    insta::assert_snapshot!("haproxy", render(INVENTORY, "lb1", "haproxy.cfg.j2", &[]));
+    insta::assert_snapshot!("nginx", render(INVENTORY, "lb1", "nginx.conf.j2", &[]));
+    insta::assert_snapshot!("keepalived", render(INVENTORY, "lb2", "keepalived.conf.j2", &[]));
     insta::assert_snapshot!(
         "loadbalancer",
-        shown(INVENTORY, "server1", "loadbalancer.yaml.j2", &[])
+        render(INVENTORY, "server1", "loadbalancer.yaml.j2", &[])
     );
-    insta::assert_snapshot!("kube-vip", shown(INVENTORY, "server1", "kube-vip.yaml.j2", &[]));
+    insta::assert_snapshot!("kube-vip", render(INVENTORY, "server1", "kube-vip.yaml.j2", &[]));
 }
 
 #[test]
-fn what_nodes_get() {
-    insta::assert_snapshot!("config", shown(INVENTORY, "server2", "server.yaml.j2", &[]));
-    insta::assert_snapshot!("openrc", shown(INVENTORY, "agent1", "agent.openrc.j2", &[]));
-    let server = shown(INVENTORY, "server2", "cloud-init.yaml.j2", &joins(false));
+fn node_templates_render() {
+    insta::assert_snapshot!("config", render(INVENTORY, "server2", "server.yaml.j2", &[]));
+    insta::assert_snapshot!("openrc", render(INVENTORY, "agent1", "agent.openrc.j2", &[]));
+    let server = render(INVENTORY, "server2", "cloud-init.yaml.j2", &joins(false));
     insta::assert_snapshot!("cloud-init-server", server);
     assert!(!server.contains("hunter22"), "{server}");
     let k3s = INVENTORY.replace("cluster_name: production", "distribution: k3s");
     let mut vars = joins(true).to_vec();
     vars.push(("k3s_config", serde_json::json!({ "node-label": ["rack=a"] })));
     vars.push(("k3s_version", "v1.36.3+k3s1".into()));
-    let agent = shown(&k3s, "agent1", "cloud-init.yaml.j2", &vars);
+    let agent = render(&k3s, "agent1", "cloud-init.yaml.j2", &vars);
     insta::assert_snapshot!("cloud-init-k3s-agent", agent);
-    let k3os = shown(&k3s, "server3", "k3os.yaml.j2", &joins(true));
+    let k3os = render(&k3s, "server3", "k3os.yaml.j2", &joins(true));
     insta::assert_snapshot!("k3os", k3os);
 }
 
 #[test]
-fn what_watches_the_snapshots_of_k3s() {
+fn snapshot_monitor_renders() {
     let monitored = |settings: &str| {
-        let said = format!("distribution: k3s\n    snapshot: {settings}");
-        let inventory = INVENTORY.replace("cluster_name: production", &said);
-        shown(&inventory, "server2", "k3s/snapshot-monitor.yaml.j2", &[])
+        let replacement = format!("distribution: k3s\n    snapshot: {settings}");
+        let inventory = INVENTORY.replace("cluster_name: production", &replacement);
+        render(&inventory, "server2", "k3s/snapshot-monitor.yaml.j2", &[])
     };
     let text = monitored("{monitor: true}");
     // The remaining documents differ only in the server's name.
@@ -114,29 +114,29 @@ fn what_watches_the_snapshots_of_k3s() {
 }
 
 #[test]
-fn what_is_asked_for_by_a_variable() {
+fn variables_select_load_balancer_ports() {
     let rke2 = INVENTORY.replace("sysctl:", "loadbalancer_ports: [9345, 6443]\n    sysctl:");
-    let text = shown(&rke2, "lb1", "haproxy.cfg.j2", &[]);
+    let text = render(&rke2, "lb1", "haproxy.cfg.j2", &[]);
     assert!(text.contains("bind *:9345") && !text.contains(":2379"), "{text}");
     assert!(text.contains("server1 192.0.2.11:6443 check port 9345 "), "{text}");
     assert!(text.contains("httpchk GET /ping\n"), "{text}");
     // Only K3s's servers may reach its store.
     let k3s = INVENTORY.replace("cluster_name: production", "distribution: k3s");
     for template in ["haproxy.cfg.j2", "nginx.conf.j2"] {
-        let text = shown(&k3s, "lb1", template, &[]);
+        let text = render(&k3s, "lb1", template, &[]);
         assert!(text.contains(":6443") && !text.contains("2379"), "{text}");
     }
 }
 
 #[test]
-fn old_systems_get_what_their_balancers_know() {
+fn old_systems_get_compatible_balancer_options() {
     let of = |template: &str, family: &str, system: &str, version: &str| {
         let vars = [
             ("ansible_os_family", family.into()),
             ("ansible_distribution", system.into()),
             ("ansible_distribution_major_version", version.into()),
         ];
-        shown(INVENTORY, "lb1", template, &vars)
+        render(INVENTORY, "lb1", template, &vars)
     };
     for (family, system, version, old_haproxy, old_nginx) in [
         ("RedHat", "Rocky", "8", true, true),
@@ -156,15 +156,15 @@ fn old_systems_get_what_their_balancers_know() {
 
 #[test]
 fn a_secret_is_shown_only_when_asked_for_and_what_is_missing_is_named() {
-    let masked = shown(INVENTORY, "lb2", "keepalived.conf.j2", &[]);
+    let masked = render(INVENTORY, "lb2", "keepalived.conf.j2", &[]);
     assert!(masked.contains("auth_pass ********"), "{masked}");
-    let open = shown(INVENTORY, "lb2", "keepalived.conf.j2", &joins(true));
+    let open = render(INVENTORY, "lb2", "keepalived.conf.j2", &joins(true));
     assert!(open.contains("auth_pass s3cret77"), "{open}");
     let inventory = inventory_of(&INVENTORY.replace("loadbalancer_interface: eth0", "x: 1"));
     let fleet = fleet(&inventory, Secret::default());
     let (template, vars) = ("keepalived.conf.j2", BTreeMap::new());
-    let wish = Wish { host: "lb1", template, vars, secrets: false };
-    let error = preview(&fleet, &Library::built_in(), wish).unwrap_err().to_string();
+    let request = PreviewRequest { host: "lb1", template, vars, secrets: false };
+    let error = preview(&fleet, &Library::built_in(), request).unwrap_err().to_string();
     assert!(error.contains("set loadbalancer_interface"), "{error}");
 }
 
@@ -175,11 +175,11 @@ fn inventory_of(text: &str) -> Inventory {
 }
 
 #[test]
-fn k3s_gets_the_host_and_port_of_s3_and_our_own_node_what_was_said() {
+fn s3_endpoint_is_reduced_to_host_and_port_only_for_k3s() {
     let s3 = "snapshot: {s3: {bucket: b, endpoint: 'http://minio:9000/', folder: f}}";
     let text = INVENTORY.replace("cluster_name: production", s3);
     let config =
-        |with: &[(&str, serde_json::Value)]| shown(&text, "server1", "snapshot-s3.yaml.j2", with);
+        |with: &[(&str, serde_json::Value)]| render(&text, "server1", "snapshot-s3.yaml.j2", with);
     let k3s = config(&[("k3s_config", serde_json::json!({}))]);
     for line in
         ["etcd-s3-endpoint: minio:9000\n", "etcd-s3-insecure: true\n", "etcd-s3-folder: f\n"]

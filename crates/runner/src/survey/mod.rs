@@ -4,25 +4,25 @@
 //! There are three stages: each host's basic state (one round trip), then listeners on the hosts
 //! that must be reachable, and then probes and disk speed. Results are never cached.
 
-mod ask;
 mod network;
+mod reads;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::StreamExt as _;
-use k3sup_rs_ansible::modules::World;
-use k3sup_rs_cluster::checks::{ClockSeen, HostSeen, Scene, counters};
-use k3sup_rs_cluster::protocol::{Measure, Measured, Observed, Read};
-use k3sup_rs_cluster::safety::Rule;
+use k3sup_rs_ansible::modules::HostState;
+use k3sup_rs_cluster::checks::{ClockOffset, ClusterFacts, HostObservation, counters};
+use k3sup_rs_cluster::protocol::{MeasureRequest, MeasureResult, Read, ReadResult};
+use k3sup_rs_cluster::safety::SafetyRule;
 use k3sup_rs_core::pki::token::Token;
 
 use super::Run;
-use super::gather::lost;
 use super::host::HostRun;
+use super::initial_reads::mark_host_lost;
 
 /// The measurements to take on a host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Depth {
+pub(super) struct SurveyDepth {
     /// Ports, free space, clock and load, in one round trip.
     pub(super) basics: bool,
     /// Connectivity to and from the host, which requires listeners.
@@ -35,17 +35,17 @@ pub(super) struct Depth {
 
 /// One host's results, and the time span in which they were read.
 #[derive(Debug, Default)]
-pub(super) struct Looked {
-    pub(super) world: World,
+pub(super) struct SurveyResults {
+    pub(super) world: HostState,
     before_ms: u64,
     after_ms: u64,
 }
 
-impl Looked {
+impl SurveyResults {
     /// Returns the result of a measurement.
-    fn measured(&self, what: &Measure) -> Option<&Measured> {
+    fn measured(&self, what: &MeasureRequest) -> Option<&MeasureResult> {
         match self.world.peek(&Read::Measure(what.clone())) {
-            Some(Observed::Measured(measured)) => Some(measured),
+            Some(ReadResult::Measured(measured)) => Some(measured),
             _ => None,
         }
     }
@@ -60,54 +60,54 @@ fn now_ms() -> u64 {
 impl Run<'_> {
     /// Performs each host's `reads`, on all hosts concurrently. A host that is lost is removed from
     /// the run.
-    async fn look_all(&mut self, reads: Vec<Vec<Read>>) -> Vec<Looked> {
+    async fn survey_all(&mut self, reads: Vec<Vec<Read>>) -> Vec<SurveyResults> {
         let context = &self.context;
         let work =
             self.hosts.iter_mut().zip(reads).enumerate().map(async |(number, (host, reads))| {
-                let mut looked = Looked { before_ms: now_ms(), ..Looked::default() };
-                if host.out || reads.is_empty() {
-                    return (number, looked);
+                let mut results = SurveyResults { before_ms: now_ms(), ..SurveyResults::default() };
+                if host.is_out || reads.is_empty() {
+                    return (number, results);
                 }
-                let user = host.looks_as();
-                match host.looks(context, user.as_deref(), reads.clone()).await {
+                let user = host.observing_user();
+                match host.read_all_uncached(context, user.as_deref(), reads.clone()).await {
                     Ok(answers) => {
-                        looked.after_ms = now_ms();
+                        results.after_ms = now_ms();
                         for (read, answer) in reads.into_iter().zip(answers) {
-                            looked.world.insert(read, answer);
+                            results.world.insert(read, answer);
                         }
                     }
-                    Err(error) => lost(context, host, "Looking", &error),
+                    Err(error) => mark_host_lost(context, host, "Looking", &error),
                 }
-                (number, looked)
+                (number, results)
             });
-        let at_once = context.at_once(1).min(4096);
-        let mut looked: Vec<_> =
+        let at_once = context.concurrency(1).min(4096);
+        let mut results: Vec<_> =
             futures::stream::iter(work).buffer_unordered(at_once).collect().await;
-        looked.sort_by_key(|(number, _)| *number);
-        looked.into_iter().map(|(_, looked)| looked).collect()
+        results.sort_by_key(|(number, _)| *number);
+        results.into_iter().map(|(_, results)| results).collect()
     }
 
     /// Surveys each host according to its entry in `depths`, and returns all collected facts.
-    pub(super) async fn survey(&mut self, depths: &[Depth]) -> Scene {
+    pub(super) async fn survey(&mut self, depths: &[SurveyDepth]) -> ClusterFacts {
         let precise = depths.iter().any(|depth| depth.node || depth.disk);
         let clocks = if precise {
             // Read the clock in a separate request, so that slow reads do not distort the
             // measurement.
             let vitals =
-                |depth: &Depth| if depth.basics { vec![ask::vitals()] } else { Vec::new() };
-            Some(self.look_all(depths.iter().map(vitals).collect()).await)
+                |depth: &SurveyDepth| if depth.basics { vec![reads::vitals()] } else { Vec::new() };
+            Some(self.survey_all(depths.iter().map(vitals).collect()).await)
         } else {
             None
         };
-        let questions = self.hosts.iter().zip(depths);
-        let questions =
-            questions.map(|(host, depth)| ask::questions(self.place_of(host), host, *depth));
-        let basics = self.look_all(questions.collect()).await;
-        let mut seen: Vec<HostSeen> = Vec::new();
+        let all_reads = self.hosts.iter().zip(depths);
+        let all_reads = all_reads
+            .map(|(host, depth)| reads::survey_reads(self.location_of(host), host, *depth));
+        let basics = self.survey_all(all_reads.collect()).await;
+        let mut seen: Vec<HostObservation> = Vec::new();
         for (number, host) in self.hosts.iter().enumerate() {
-            let Some(looked) = basics.get(number) else { continue };
-            let clock = clocks.as_ref().and_then(|clocks| clocks.get(number)).unwrap_or(looked);
-            seen.push(self.host_seen(host, looked, clock));
+            let Some(results) = basics.get(number) else { continue };
+            let clock = clocks.as_ref().and_then(|clocks| clocks.get(number)).unwrap_or(results);
+            seen.push(self.host_seen(host, results, clock));
         }
         let network = self.network(depths).await;
         for (host, (probes, disk_speed)) in seen.iter_mut().zip(network) {
@@ -116,10 +116,10 @@ impl Run<'_> {
         }
         // Include the hosts that were lost during the survey.
         for (host, seen) in self.hosts.iter().zip(&mut seen) {
-            seen.lost.clone_from(&host.lost_why);
+            seen.lost.clone_from(&host.lost_reason);
             seen.lost_hint.clone_from(&host.lost_hint);
         }
-        Scene {
+        ClusterFacts {
             distribution: self.fleet.distribution,
             inventory: String::new(),
             hosts: seen,
@@ -130,37 +130,46 @@ impl Run<'_> {
         }
     }
 
-    fn place_of(&self, host: &HostRun) -> Option<&super::address::Place> {
-        self.cluster.places.get(host.name())
+    fn location_of(&self, host: &HostRun) -> Option<&super::address::NodeLocation> {
+        self.cluster.locations.get(host.name())
     }
 
-    fn host_seen(&self, host: &HostRun, looked: &Looked, clock: &Looked) -> HostSeen {
-        let mut seen = HostSeen {
+    fn host_seen(
+        &self,
+        host: &HostRun,
+        results: &SurveyResults,
+        clock: &SurveyResults,
+    ) -> HostObservation {
+        let mut seen = HostObservation {
             name: host.name().to_owned(),
             role: host.fleet.role,
-            lost: host.lost_why.clone(),
+            lost: host.lost_reason.clone(),
             facts: host.facts().cloned(),
             view: self.cluster.view(host).cloned(),
-            ..HostSeen::default()
+            ..HostObservation::default()
         };
-        if let Some(Measured::Vitals(vitals)) = clock.measured(&Measure::Vitals) {
+        if let Some(MeasureResult::Vitals(vitals)) = clock.measured(&MeasureRequest::Vitals) {
             seen.vitals = Some(*vitals);
             seen.clock =
-                Some(ClockSeen::new(vitals.clock_unix_ms, clock.before_ms, clock.after_ms));
+                Some(ClockOffset::new(vitals.clock_unix_ms, clock.before_ms, clock.after_ms));
         }
-        let Some(place) = self.place_of(host) else { return seen };
+        let Some(place) = self.location_of(host) else { return seen };
         seen.node_ip = Some(place.node_ip.clone());
         seen.service_name.clone_from(&place.layout.service);
         seen.data_dir.clone_from(&place.layout.data_dir);
         seen.disk = match host.world.peek(&place.disk_read()) {
-            Some(Observed::Disk(disk)) => disk.clone(),
+            Some(ReadResult::Disk(disk)) => disk.clone(),
             _ => None,
         };
-        ask::fill(&mut seen, place, host, &looked.world);
-        if let Some(Measured::Certificates(found)) = looked.measured(&ask::certificates(place)) {
+        reads::fill(&mut seen, place, host, &results.world);
+        if let Some(MeasureResult::Certificates(found)) =
+            results.measured(&reads::certificates(place))
+        {
             seen.certificates.clone_from(found);
         }
-        if let Some(Measured::Metrics(Some(text))) = looked.measured(&ask::metrics(place, host)) {
+        if let Some(MeasureResult::Metrics(Some(text))) =
+            results.measured(&reads::metrics(place, host))
+        {
             seen.counters = Some(counters::parse(text));
         }
         seen
@@ -183,8 +192,8 @@ impl Run<'_> {
                 self.cluster.plan.as_ref().map(|plan| plan.warnings.clone()).unwrap_or_default()
             }
         };
-        if self.hosts.iter().any(|host| host.out) {
-            findings.retain(|finding| finding.rule != Rule::MayHaveData);
+        if self.hosts.iter().any(|host| host.is_out) {
+            findings.retain(|finding| finding.rule != SafetyRule::MayHaveData);
         }
         findings
     }

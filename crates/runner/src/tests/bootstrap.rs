@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use super::super::fake::{Disk, File};
+use super::super::fake::{FakeDisk, FakeFile};
 use super::*;
 
-fn assert_up(stage: &Stage) {
+fn assert_up(stage: &TestCluster) {
     let world = stage.world.lock();
     assert_eq!(world.founded, 1, "exactly one cluster was created");
     assert_eq!(world.clusters.len(), 1);
@@ -27,23 +27,23 @@ fn assert_up(stage: &Stage) {
     assert!(!world.quorum_lost);
 }
 
-fn good(summary: &RunSummary) {
+fn assert_succeeded(summary: &RunSummary) {
     assert!(summary.failed.is_empty() && summary.unreachable.is_empty(), "{summary:?}");
 }
 
 #[test]
-fn from_nothing_to_a_cluster_and_again_without_a_change_in_two_round_trips() {
+fn up_creates_a_cluster_and_is_idempotent_in_two_round_trips() {
     block_on(async {
-        let mut stage = Stage::new(3, 2);
+        let mut stage = TestCluster::new(3, 2);
         let summary = stage.up().await.unwrap();
-        assert!(summary.failed.is_empty(), "{:#?}", stage.told(&[Status::Failed]));
-        good(&summary);
+        assert!(summary.failed.is_empty(), "{:#?}", stage.result_lines(&[Status::Failed]));
+        assert_succeeded(&summary);
         assert!(summary.changed);
         assert_up(&stage);
         let end_state = stage.world.lock().end_state();
         let changes = stage.world.lock().changes;
         let again = stage.up().await.unwrap();
-        assert!(!again.changed, "{:#?}", stage.told(&[Status::Changed]));
+        assert!(!again.changed, "{:#?}", stage.result_lines(&[Status::Changed]));
         assert_eq!(stage.world.lock().changes, changes);
         assert_eq!(again.round_trips_max, 2);
         assert_eq!(stage.world.lock().end_state(), end_state);
@@ -51,10 +51,10 @@ fn from_nothing_to_a_cluster_and_again_without_a_change_in_two_round_trips() {
 }
 
 #[test]
-fn a_restart_that_an_earlier_run_owes_is_made_also_after_other_changes() {
+fn pending_restart_runs_even_after_other_changes() {
     block_on(async {
-        let mut stage = Stage::new(3, 1);
-        good(&stage.up().await.unwrap());
+        let mut stage = TestCluster::new(3, 1);
+        assert_succeeded(&stage.up().await.unwrap());
         {
             let mut world = stage.world.lock();
             // Stop all nodes, so that an earlier play starts them all.
@@ -64,21 +64,21 @@ fn a_restart_that_an_earlier_run_owes_is_made_also_after_other_changes() {
             let root = bootstrap.split("/etc/").next().unwrap().to_owned();
             for path in ["", "/restart_the_node"] {
                 let path = format!("{root}/var/lib/k3sup-rs/pending{path}");
-                files.insert(path, File { content: Some(Bytes::new()), mode: 0o600 });
+                files.insert(path, FakeFile { content: Some(Bytes::new()), mode: 0o600 });
             }
         }
-        good(&stage.up().await.unwrap());
-        let restarts = stage.told(&[Status::Changed]);
+        assert_succeeded(&stage.up().await.unwrap());
+        let restarts = stage.result_lines(&[Status::Changed]);
         assert!(restarts.iter().any(|line| line.contains("server3 Restart")), "{restarts:#?}");
         assert_up(&stage);
     });
 }
 
 #[test]
-fn a_node_that_joins_after_it_was_looked_at_is_no_reason_to_refuse() {
+fn node_joining_after_observation_is_not_refused() {
     block_on(async {
-        let mut stage = Stage::new(3, 0);
-        good(&stage.up().await.unwrap());
+        let mut stage = TestCluster::new(3, 0);
+        assert_succeeded(&stage.up().await.unwrap());
         {
             let mut world = stage.world.lock();
             for name in ["server2", "server3"] {
@@ -90,18 +90,22 @@ fn a_node_that_joins_after_it_was_looked_at_is_no_reason_to_refuse() {
             world.host("server1").files.retain(|path, _| !path.ends_with("bootstrap.yaml"));
             world.joining = Some("server2".to_owned());
         }
-        good(&stage.up().await.unwrap());
+        assert_succeeded(&stage.up().await.unwrap());
         assert_eq!(stage.world.lock().joining, None);
         assert_up(&stage);
-        assert!(!stage.up().await.unwrap().changed, "{:#?}", stage.told(&[Status::Changed]));
+        assert!(
+            !stage.up().await.unwrap().changed,
+            "{:#?}",
+            stage.result_lines(&[Status::Changed])
+        );
     });
 }
 
 #[test]
-fn a_member_whose_node_is_still_joining_is_not_taken_for_one_whose_disk_was_lost() {
+fn joining_member_is_not_mistaken_for_a_lost_disk() {
     block_on(async {
-        let mut stage = Stage::new(3, 0);
-        good(&stage.up().await.unwrap());
+        let mut stage = TestCluster::new(3, 0);
+        assert_succeeded(&stage.up().await.unwrap());
         let members = {
             let mut world = stage.world.lock();
             // The node is already a member, but has not yet written that to its disk.
@@ -110,18 +114,22 @@ fn a_member_whose_node_is_still_joining_is_not_taken_for_one_whose_disk_was_lost
             world.joining = Some("server2".to_owned());
             world.clusters.clone()
         };
-        good(&stage.up().await.unwrap());
+        assert_succeeded(&stage.up().await.unwrap());
         assert_eq!(stage.world.lock().joining, None);
         assert_eq!(stage.world.lock().clusters, members);
         assert_up(&stage);
-        assert!(!stage.up().await.unwrap().changed, "{:#?}", stage.told(&[Status::Changed]));
+        assert!(
+            !stage.up().await.unwrap().changed,
+            "{:#?}",
+            stage.result_lines(&[Status::Changed])
+        );
     });
 }
 
 #[test]
 fn secrets_and_private_files_are_private() {
     block_on(async {
-        let mut stage = Stage::new(1, 1);
+        let mut stage = TestCluster::new(1, 1);
         stage.up().await.unwrap();
         let world = stage.world.lock();
         for host in world.hosts.values() {
@@ -137,31 +145,35 @@ fn secrets_and_private_files_are_private() {
 }
 
 #[test]
-fn a_check_touches_nothing_and_says_what_a_run_would_do() {
+fn check_mode_reports_changes_without_applying_them() {
     block_on(async {
-        let mut stage = Stage::new(3, 1);
+        let mut stage = TestCluster::new(3, 1);
         stage.options.check = true;
         let summary = stage.up().await.unwrap();
-        good(&summary);
+        assert_succeeded(&summary);
         assert!(summary.changed);
         assert_eq!(stage.world.lock().changes, 0);
         assert!(stage.world.lock().hosts.values().all(|host| host.lock.is_none()));
-        let told = stage.told(&[Status::Changed]);
+        let lines = stage.result_lines(&[Status::Changed]);
         for expected in ["server1 Configuration", "server3 Token", "agent1 Service unit"] {
-            assert!(told.iter().any(|line| line.starts_with(expected)), "{expected}: {told:#?}");
+            assert!(lines.iter().any(|line| line.starts_with(expected)), "{expected}: {lines:#?}");
         }
-        assert_eq!(stage.told(&[Status::Failed]), Vec::<String>::new());
+        assert_eq!(stage.result_lines(&[Status::Failed]), Vec::<String>::new());
         stage.options.check = false;
         stage.up().await.unwrap();
         stage.options.check = true;
-        assert!(!stage.up().await.unwrap().changed, "{:#?}", stage.told(&[Status::Changed]));
+        assert!(
+            !stage.up().await.unwrap().changed,
+            "{:#?}",
+            stage.result_lines(&[Status::Changed])
+        );
     });
 }
 
 #[test]
 fn a_server_that_lost_its_disk_joins_again() {
     block_on(async {
-        let mut stage = Stage::new(3, 1);
+        let mut stage = TestCluster::new(3, 1);
         stage.up().await.unwrap();
         {
             let mut world = stage.world.lock();
@@ -169,7 +181,7 @@ fn a_server_that_lost_its_disk_joins_again() {
             (host.running, host.disk) = (false, None);
             host.files.clear();
         }
-        good(&stage.up().await.unwrap());
+        assert_succeeded(&stage.up().await.unwrap());
         assert_up(&stage);
         assert!(!stage.up().await.unwrap().changed);
     });
@@ -178,32 +190,32 @@ fn a_server_that_lost_its_disk_joins_again() {
 #[test]
 fn a_removed_member_sets_its_data_aside_and_joins_again() {
     block_on(async {
-        let mut stage = Stage::new(3, 0);
+        let mut stage = TestCluster::new(3, 0);
         stage.up().await.unwrap();
         {
             let mut world = stage.world.lock();
             world.host("server2").running = false;
-            let Some(Disk::Member { cluster, id }) = world.host("server2").disk.clone() else {
+            let Some(FakeDisk::Member { cluster, id }) = world.host("server2").disk.clone() else {
                 panic!("server2 has data")
             };
             world.clusters.get_mut(&cluster).unwrap().remove(&id);
             // Create the directory that gets backed up.
             let db = format!("{}/server/db", world.layout("server2").data_dir);
-            let directory = super::super::fake::File { content: None, mode: 0o700 };
+            let directory = super::super::fake::FakeFile { content: None, mode: 0o700 };
             world.host("server2").files.insert(db, directory);
         }
-        good(&stage.up().await.unwrap());
+        assert_succeeded(&stage.up().await.unwrap());
         assert_up(&stage);
     });
 }
 
 #[test]
-fn all_down_with_data_start_together() {
+fn stopped_servers_with_data_start_together() {
     block_on(async {
-        let mut stage = Stage::new(3, 1);
+        let mut stage = TestCluster::new(3, 1);
         stage.up().await.unwrap();
         stage.world.lock().hosts.values_mut().for_each(|host| host.running = false);
-        good(&stage.up().await.unwrap());
+        assert_succeeded(&stage.up().await.unwrap());
         stage.world.lock().quorum_lost = false;
         assert_up(&stage);
     });
@@ -212,23 +224,27 @@ fn all_down_with_data_start_together() {
 #[test]
 fn a_changed_setting_restarts_one_server_after_the_other() {
     block_on(async {
-        let mut stage = Stage::new(3, 2);
+        let mut stage = TestCluster::new(3, 2);
         stage.up().await.unwrap();
         for host in &mut stage.fleet.hosts {
             host.vars.set("config", Var::Template(json!({ "node-label": ["a=b"] })));
         }
         let summary = stage.up().await.unwrap();
-        good(&summary);
+        assert_succeeded(&summary);
         assert!(summary.changed);
         assert_up(&stage);
-        assert!(!stage.up().await.unwrap().changed, "{:#?}", stage.told(&[Status::Changed]));
+        assert!(
+            !stage.up().await.unwrap().changed,
+            "{:#?}",
+            stage.result_lines(&[Status::Changed])
+        );
     });
 }
 
 #[test]
 fn a_restart_that_would_cost_quorum_is_refused_before_it() {
     block_on(async {
-        let mut stage = Stage::new(3, 0);
+        let mut stage = TestCluster::new(3, 0);
         stage.up().await.unwrap();
         stage.world.lock().host("server3").running = false;
         stage.world.lock().host("server3").unreachable = true;
@@ -245,9 +261,9 @@ fn a_restart_that_would_cost_quorum_is_refused_before_it() {
 }
 
 #[test]
-fn data_that_cannot_be_seen_forbids_to_found_a_cluster() {
+fn unreachable_server_prevents_creating_a_cluster() {
     block_on(async {
-        let mut stage = Stage::new(3, 0);
+        let mut stage = TestCluster::new(3, 0);
         stage.world.lock().host("server2").unreachable = true;
         let failure = stage.up().await.unwrap_err();
         assert_eq!(failure.code, ExitCode::Refused);
@@ -258,21 +274,21 @@ fn data_that_cannot_be_seen_forbids_to_found_a_cluster() {
 #[test]
 fn only_one_operator_at_a_time() {
     block_on(async {
-        let mut stage = Stage::new(3, 0);
+        let mut stage = TestCluster::new(3, 0);
         stage.world.lock().host("server2").lock = Some("another".to_owned());
         let failure = stage.up().await.unwrap_err();
         assert_eq!(failure.code, ExitCode::Locked);
         assert_eq!(stage.world.lock().changes, 0);
         assert_eq!(stage.world.lock().host("server1").lock, None, "the lock is released");
         stage.options.break_lock = true;
-        good(&stage.up().await.unwrap());
+        assert_succeeded(&stage.up().await.unwrap());
     });
 }
 
 #[test]
-fn an_unreachable_agent_stops_nobody_else() {
+fn unreachable_agent_does_not_stop_other_hosts() {
     block_on(async {
-        let mut stage = Stage::new(1, 2);
+        let mut stage = TestCluster::new(1, 2);
         stage.world.lock().host("agent1").unreachable = true;
         let summary = stage.up().await.unwrap();
         assert_eq!(summary.unreachable, ["agent1"]);
@@ -284,12 +300,12 @@ fn an_unreachable_agent_stops_nobody_else() {
 #[test]
 fn limit_to_agents_takes_the_token_from_the_servers_without_touching_them() {
     block_on(async {
-        let mut stage = Stage::new(1, 1);
+        let mut stage = TestCluster::new(1, 1);
         stage.options.limit = Some("servers".to_owned());
-        good(&stage.up().await.unwrap());
+        assert_succeeded(&stage.up().await.unwrap());
         let servers = stage.world.lock().host("server1").files.clone();
         stage.options.limit = Some("agents".to_owned());
-        good(&stage.up().await.unwrap());
+        assert_succeeded(&stage.up().await.unwrap());
         assert!(stage.world.lock().host("agent1").running);
         assert_eq!(stage.world.lock().host("server1").files, servers);
     });
@@ -298,10 +314,10 @@ fn limit_to_agents_takes_the_token_from_the_servers_without_touching_them() {
 #[test]
 fn reset_leaves_nothing_behind() {
     block_on(async {
-        let mut stage = Stage::new(3, 1);
+        let mut stage = TestCluster::new(3, 1);
         stage.up().await.unwrap();
         stage.options.ends_cluster = true;
-        good(&stage.play("reset.yml", None).await.unwrap());
+        assert_succeeded(&stage.play("reset.yml", None).await.unwrap());
         let world = stage.world.lock();
         for (name, host) in &world.hosts {
             assert!(!host.running && !host.enabled && host.disk.is_none(), "{name}");
@@ -314,7 +330,7 @@ fn reset_leaves_nothing_behind() {
 
 /// Crashes the control node after `after` changes, runs again to completion and returns the end
 /// state.
-async fn crash_and_run_again(mut stage: Stage, after: u32) -> (Stage, String) {
+async fn crash_and_run_again(mut stage: TestCluster, after: u32) -> (TestCluster, String) {
     stage.world.lock().changes_left = Some(after);
     // The outcome of the crashed run does not matter.
     drop(stage.up().await);
@@ -324,12 +340,16 @@ async fn crash_and_run_again(mut stage: Stage, after: u32) -> (Stage, String) {
         Ok(summary) => summary,
         Err(failure) => panic!("after {after}: {failure}\n{:#?}", stage.events),
     };
-    assert!(summary.failed.is_empty(), "after {after}: {:#?}", stage.told(&[Status::Failed]));
-    good(&summary);
+    assert!(
+        summary.failed.is_empty(),
+        "after {after}: {:#?}",
+        stage.result_lines(&[Status::Failed])
+    );
+    assert_succeeded(&summary);
     assert!(
         !stage.up().await.unwrap().changed,
         "after {after}: {:#?}",
-        stage.told(&[Status::Changed])
+        stage.result_lines(&[Status::Changed])
     );
     let end_state = stage.world.lock().end_state();
     (stage, end_state)
@@ -339,11 +359,11 @@ async fn crash_and_run_again(mut stage: Stage, after: u32) -> (Stage, String) {
 #[ignore = "slow: run `cargo xtask test`"]
 fn a_run_cut_off_after_any_change_and_run_again_ends_in_the_same_state() {
     block_on(async {
-        let (whole, expected) = crash_and_run_again(Stage::new(3, 2), u32::MAX).await;
+        let (whole, expected) = crash_and_run_again(TestCluster::new(3, 2), u32::MAX).await;
         let changes = whole.world.lock().changes;
         assert!(changes > 40, "{changes}");
         for after in 0..changes {
-            let (stage, end_state) = crash_and_run_again(Stage::new(3, 2), after).await;
+            let (stage, end_state) = crash_and_run_again(TestCluster::new(3, 2), after).await;
             assert_up(&stage);
             assert_eq!(end_state, expected, "after {after}");
         }
@@ -355,7 +375,7 @@ fn a_run_cut_off_after_any_change_and_run_again_ends_in_the_same_state() {
 fn a_rolling_restart_cut_off_anywhere_is_finished_by_the_next_run() {
     block_on(async {
         for after in 0..40 {
-            let mut stage = Stage::new(3, 1);
+            let mut stage = TestCluster::new(3, 1);
             stage.up().await.unwrap();
             for host in &mut stage.fleet.hosts {
                 host.vars.set("config", Var::Template(json!({ "node-label": ["a=b"] })));
@@ -369,7 +389,7 @@ fn a_rolling_restart_cut_off_anywhere_is_finished_by_the_next_run() {
 #[test]
 fn the_lock_of_a_dead_process_of_this_machine_is_taken_over() {
     block_on(async {
-        let mut stage = Stage::new(1, 0);
+        let mut stage = TestCluster::new(1, 0);
         stage.world.lock().changes_left = Some(3);
         drop(stage.up().await);
         stage.world.lock().changes_left = None;
@@ -387,9 +407,9 @@ fn the_lock_of_a_dead_process_of_this_machine_is_taken_over() {
         let holder = json!({ "id": left, "owner": "a@b pid 2147483646", "purpose": "up",
             "since_unix_ms": 0, "expires_unix_ms": 0 });
         let content = Some(bytes::Bytes::from(holder.to_string()));
-        let file = super::super::fake::File { content, mode: 0o600 };
+        let file = super::super::fake::FakeFile { content, mode: 0o600 };
         stage.world.lock().host("server1").files.insert(path.to_owned(), file);
-        good(&stage.up().await.unwrap());
+        assert_succeeded(&stage.up().await.unwrap());
         assert!(stage.events.iter().any(
             |event| matches!(event, Event::Warning { message } if message.contains("taken over"))
         ));
@@ -398,46 +418,46 @@ fn the_lock_of_a_dead_process_of_this_machine_is_taken_over() {
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
-fn a_link_that_is_cut_after_any_change_is_made_again_and_the_run_goes_on() {
+fn run_reconnects_after_a_disconnect_at_any_change() {
     block_on(async {
-        let mut whole = Stage::new(3, 2);
-        good(&whole.up().await.unwrap());
+        let mut whole = TestCluster::new(3, 2);
+        assert_succeeded(&whole.up().await.unwrap());
         let (expected, changes) = {
             let world = whole.world.lock();
             (world.end_state(), world.changes)
         };
         for after in 1..=changes {
-            let mut stage = Stage::new(3, 2);
+            let mut stage = TestCluster::new(3, 2);
             stage.world.lock().cut_after = Some(after);
             let summary = stage.up().await.unwrap();
             let failed: Vec<_> =
                 stage.results().filter(|result| result.status == Status::Failed).collect();
             assert!(failed.is_empty(), "after {after}: {failed:#?}");
-            good(&summary);
+            assert_succeeded(&summary);
             let cut = |event: &Event| matches!(event, Event::Warning { message } if message.contains("connecting again"));
             assert_eq!(stage.events.iter().filter(|event| cut(event)).count(), 1, "after {after}");
             assert_up(&stage);
             assert_eq!(stage.world.lock().end_state(), expected, "after {after}");
             let again = stage.up().await.unwrap();
-            assert!(!again.changed, "after {after}: {:#?}", stage.told(&[Status::Changed]));
+            assert!(!again.changed, "after {after}: {:#?}", stage.result_lines(&[Status::Changed]));
         }
     });
 }
 
 #[test]
-fn a_playbook_of_ones_own_restarts_servers_in_turns_and_cannot_stop_them_all() {
+fn user_playbook_restarts_servers_serially_and_cannot_stop_all() {
     block_on(async {
-        let mut stage = Stage::new(3, 0);
+        let mut stage = TestCluster::new(3, 0);
         stage.up().await.unwrap();
-        stage.is_own = true;
+        stage.is_user_defined = true;
         let dir = tempfile::tempdir().unwrap();
         for state in ["restarted", "stopped"] {
             let service = json!({ "name": "{{ layout.service }}", "state": state });
             let play = json!([{ "hosts": "servers", "tasks": [{ "service": service }] }]);
             std::fs::write(dir.path().join(format!("{state}.yml")), play.to_string()).unwrap();
         }
-        good(&stage.play("restarted.yml", Some(dir.path())).await.unwrap());
-        assert_eq!(stage.told(&[Status::Changed]).len(), 3);
+        assert_succeeded(&stage.play("restarted.yml", Some(dir.path())).await.unwrap());
+        assert_eq!(stage.result_lines(&[Status::Changed]).len(), 3);
         let failure = stage.play("stopped.yml", Some(dir.path())).await.unwrap_err();
         assert_eq!(failure.code, ExitCode::Refused);
         assert!(!stage.world.lock().quorum_lost);

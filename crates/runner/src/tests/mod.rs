@@ -15,24 +15,24 @@ use k3sup_rs_core::secret::Secret;
 use parking_lot::Mutex;
 
 use super::event::{Event, Status, TaskResult};
-use super::fake::{FakeConnector, World};
+use super::fake::{FakeConnector, FakeWorld};
 use super::*;
 
 /// A token secret that must never appear in the output.
 const SECRET: &str = "hunter22hunter22hunter22hunter22";
 
 /// A set of fake hosts, with an engine to run playbooks on them.
-struct Stage {
-    world: Arc<Mutex<World>>,
+struct TestCluster {
+    world: Arc<Mutex<FakeWorld>>,
     fleet: Fleet,
     options: Options,
     events: Vec<Event>,
     runs: u32,
     /// Whether the playbooks are user-defined.
-    is_own: bool,
+    is_user_defined: bool,
 }
 
-impl Stage {
+impl TestCluster {
     fn new(servers: usize, agents: usize) -> Self {
         let servers: Vec<String> = (1..=servers).map(|number| format!("server{number}")).collect();
         let agents: Vec<String> = (1..=agents).map(|number| format!("agent{number}")).collect();
@@ -62,12 +62,12 @@ impl Stage {
             ..Fleet::default()
         };
         Self {
-            world: Arc::new(Mutex::new(World::new(&roles))),
+            world: Arc::new(Mutex::new(FakeWorld::new(&roles))),
             fleet,
             options: Options { diff: true, verbosity: 1, ..Options::default() },
             events: Vec::new(),
             runs: 0,
-            is_own: false,
+            is_user_defined: false,
         }
     }
 
@@ -92,7 +92,7 @@ impl Stage {
                 needs_program: true,
             });
             let role = Some(Role::LoadBalancer);
-            let host = super::fake::Host { address, role, ..super::fake::Host::default() };
+            let host = super::fake::FakeHost { address, role, ..super::fake::FakeHost::default() };
             self.world.lock().hosts.insert(name.clone(), host);
         }
         self.fleet.groups.insert("loadbalancers".to_owned(), names);
@@ -108,7 +108,7 @@ impl Stage {
         self.runs += 1;
         let library =
             directory.map_or_else(Library::built_in, |path| Library::new(Some(path), path));
-        let library = if self.is_own { library.of_ones_own() } else { library };
+        let library = if self.is_user_defined { library.user_defined() } else { library };
         let connector = FakeConnector(Arc::clone(&self.world));
         let job = Job {
             playbook,
@@ -140,7 +140,7 @@ impl Stage {
     }
 
     /// Returns `host task: status` for each result whose status is in `wanted`.
-    fn told(&self, wanted: &[Status]) -> Vec<String> {
+    fn result_lines(&self, wanted: &[Status]) -> Vec<String> {
         let chosen = self.results().filter(|result| wanted.contains(&result.status));
         chosen
             .map(|result| format!("{} {}: {:?}", result.host, result.task, result.status))

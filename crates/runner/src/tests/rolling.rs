@@ -4,7 +4,7 @@
 use super::*;
 
 /// Performs the two runs of the `replace` command.
-async fn replace(stage: &mut Stage, node: &str) -> Result<(), Failure> {
+async fn replace(stage: &mut TestCluster, node: &str) -> Result<(), Failure> {
     let mut extra = stage.fleet.extra.as_ref().clone();
     for name in ["leaving_node", "leaving_host"] {
         extra.insert(name.to_owned(), Var::Plain(node.into()));
@@ -12,13 +12,13 @@ async fn replace(stage: &mut Stage, node: &str) -> Result<(), Failure> {
     stage.fleet.extra = Arc::new(extra);
     for playbook in ["replace.yml", "site.yml"] {
         let summary = stage.play(playbook, None).await?;
-        assert!(summary.failed.is_empty(), "{:#?}", stage.told(&[Status::Failed]));
+        assert!(summary.failed.is_empty(), "{:#?}", stage.result_lines(&[Status::Failed]));
     }
     Ok(())
 }
 
 /// Performs the equivalent of `upgrade --to FILE`.
-async fn upgrade(stage: &mut Stage, to: &Path) -> Result<RunSummary, Failure> {
+async fn upgrade(stage: &mut TestCluster, to: &Path) -> Result<RunSummary, Failure> {
     let mut extra = stage.fleet.extra.as_ref().clone();
     extra.insert("upgrade_to".to_owned(), Var::Plain(to.to_str().unwrap().into()));
     stage.fleet.extra = Arc::new(extra);
@@ -33,24 +33,24 @@ fn another_binary(dir: &tempfile::TempDir) -> std::path::PathBuf {
 }
 
 /// Creates a cluster whose second server has a data directory for `replace` to back up.
-async fn cluster() -> Stage {
-    let mut stage = Stage::new(3, 1);
+async fn cluster() -> TestCluster {
+    let mut stage = TestCluster::new(3, 1);
     stage.up().await.unwrap();
     keep_data(&stage);
     stage
 }
 
 /// Creates the data directory of server2 if it has data, because fake nodes write no files.
-fn keep_data(stage: &Stage) {
+fn keep_data(stage: &TestCluster) {
     let mut world = stage.world.lock();
     let data = format!("{}/server/db", world.layout("server2").data_dir);
-    let directory = super::super::fake::File { content: None, mode: 0o700 };
+    let directory = super::super::fake::FakeFile { content: None, mode: 0o700 };
     if world.host("server2").disk.is_some() {
         world.host("server2").files.insert(data, directory);
     }
 }
 
-fn members(stage: &Stage) -> BTreeMap<String, String> {
+fn members(stage: &TestCluster) -> BTreeMap<String, String> {
     let world = stage.world.lock();
     assert_eq!((world.founded, world.clusters.len()), (1, 1));
     assert!(!world.quorum_lost);
@@ -78,7 +78,7 @@ fn a_restart_takes_one_server_after_the_other_and_then_the_agents() {
 }
 
 #[test]
-fn what_would_cost_quorum_is_refused_before_anything_is_stopped() {
+fn quorum_loss_is_refused_before_anything_is_stopped() {
     block_on(async {
         for playbook in ["restart.yml", "upgrade.yml"] {
             let mut stage = cluster().await;
@@ -162,7 +162,7 @@ fn an_upgrade_that_dies_after_any_change_and_is_run_again_ends_in_the_same_state
         let mut whole = cluster().await;
         let (old, before) = (members(&whole), whole.world.lock().changes);
         let summary = upgrade(&mut whole, &next).await.unwrap();
-        assert!(summary.failed.is_empty(), "{:#?}", whole.told(&[Status::Failed]));
+        assert!(summary.failed.is_empty(), "{:#?}", whole.result_lines(&[Status::Failed]));
         let changes = whole.world.lock().changes - before;
         assert!(changes >= 20, "{changes}");
         let expected = whole.world.lock().end_state();
@@ -178,18 +178,18 @@ fn an_upgrade_that_dies_after_any_change_and_is_run_again_ends_in_the_same_state
             }
             stage.world.lock().changes_left = None;
             let summary = upgrade(&mut stage, &next).await.unwrap();
-            assert!(summary.failed.is_empty(), "{:#?}", stage.told(&[Status::Failed]));
+            assert!(summary.failed.is_empty(), "{:#?}", stage.result_lines(&[Status::Failed]));
             assert_eq!(members(&stage), old, "after {after}");
             assert_eq!(stage.world.lock().end_state(), expected, "after {after}");
             let again = upgrade(&mut stage, &next).await.unwrap();
-            assert!(!again.changed, "after {after}: {:#?}", stage.told(&[Status::Changed]));
+            assert!(!again.changed, "after {after}: {:#?}", stage.result_lines(&[Status::Changed]));
         }
     });
 }
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
-fn an_upgrade_whose_link_is_cut_after_any_change_needs_one_more_run_at_most() {
+fn disconnected_upgrade_needs_at_most_one_more_run() {
     let dir = tempfile::tempdir().unwrap();
     let next = another_binary(&dir);
     block_on(async {

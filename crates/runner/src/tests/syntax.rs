@@ -5,7 +5,7 @@ use std::fs;
 use super::*;
 
 /// Runs the text `playbook` on the hosts of `stage` and returns the result.
-async fn run_on(stage: &mut Stage, playbook: &str) -> Result<RunSummary, Failure> {
+async fn run_on(stage: &mut TestCluster, playbook: &str) -> Result<RunSummary, Failure> {
     let directory = tempfile::tempdir().unwrap();
     fs::create_dir(directory.path().join("templates")).unwrap();
     fs::write(directory.path().join("templates/t.j2"), "hello {{ name }}\n").unwrap();
@@ -15,8 +15,8 @@ async fn run_on(stage: &mut Stage, playbook: &str) -> Result<RunSummary, Failure
 
 /// Runs a playbook on two servers and returns `host task: status` lines in order, with items and
 /// messages.
-fn told(playbook: &str) -> Vec<String> {
-    let mut stage = Stage::new(2, 0);
+fn run_lines(playbook: &str) -> Vec<String> {
+    let mut stage = TestCluster::new(2, 0);
     block_on(async {
         let ended = run_on(&mut stage, playbook).await;
         if let Err(failure) = ended {
@@ -40,20 +40,24 @@ fn told(playbook: &str) -> Vec<String> {
         .collect()
 }
 
-fn one(tasks: &str) -> Vec<String> {
-    told(&format!("- hosts: server1\n  vars: {{name: world, list: [a, b]}}\n  tasks:\n{tasks}"))
+fn run_tasks(tasks: &str) -> Vec<String> {
+    run_lines(&format!(
+        "- hosts: server1\n  vars: {{name: world, list: [a, b]}}\n  tasks:\n{tasks}"
+    ))
 }
 
 #[test]
 fn when_and_register() {
-    let lines = one("    - {name: a, command: id, register: out}
+    let lines = run_tasks(
+        "    - {name: a, command: id, register: out}
     - {name: b, debug: {msg: 'rc {{ out.rc }}'}, when: [out.rc == 0, out is changed]}
     - {name: c, debug: {msg: x}, when: out.rc != 0}
     - {name: d, debug: {var: list}}
     - {name: e, assert: {that: [name == 'world', list | length == 2]}}
     - {name: f, set_fact: {made: '{{ name }}!'}}
     - {name: g, debug: {msg: '{{ made }}'}}
-");
+",
+    );
     assert_eq!(
         lines,
         [
@@ -70,8 +74,8 @@ fn when_and_register() {
 
 #[test]
 fn loops() {
-    let lines =
-        one("    - {name: a, debug: {msg: '{{ item }}'}, loop: '{{ list }}', register: all}
+    let lines = run_tasks(
+        "    - {name: a, debug: {msg: '{{ item }}'}, loop: '{{ list }}', register: all}
     - {name: b, debug: {msg: '{{ all.results | length }} {{ all.results[1].msg }}'}}
     - name: c
       debug: {msg: '{{ thing.n }}{{ at }}'}
@@ -80,7 +84,8 @@ fn loops() {
       when: thing.n == 'y'
     - {name: d, debug: {msg: '{{ item }}'}, with_items: [[1, 2], 3]}
     - {name: e, debug: {msg: x}, loop: '{{ nothing }}', when: false}
-");
+",
+    );
     assert_eq!(
         lines,
         [
@@ -98,8 +103,9 @@ fn loops() {
 }
 
 #[test]
-fn failures_and_what_takes_care_of_them() {
-    let lines = one("    - {name: a, fail: {msg: nope}, ignore_errors: true}
+fn ignore_errors_rescue_and_always() {
+    let lines = run_tasks(
+        "    - {name: a, fail: {msg: nope}, ignore_errors: true}
     - block:
         - {name: b, fail: {msg: bad}}
         - {name: never, debug: {msg: x}}
@@ -107,7 +113,8 @@ fn failures_and_what_takes_care_of_them() {
       always: [{name: d, debug: {msg: always}}]
     - {name: e, command: id, failed_when: true}
     - {name: f, debug: {msg: not reached}}
-");
+",
+    );
     assert_eq!(
         lines,
         [
@@ -122,7 +129,7 @@ fn failures_and_what_takes_care_of_them() {
 
 #[test]
 fn changed_when_retries_and_until() {
-    let mut stage = Stage::new(1, 0);
+    let mut stage = TestCluster::new(1, 0);
     stage.world.lock().commands.insert("no".to_owned(), (1, "sorry".to_owned()));
     let playbook = "- hosts: server1
   tasks:
@@ -142,22 +149,24 @@ fn changed_when_retries_and_until() {
 
 #[test]
 fn handlers_run_once_in_their_order_at_the_end() {
-    let lines = one("    - {name: a, command: id, notify: [second, topic]}
+    let lines = run_tasks(
+        "    - {name: a, command: id, notify: [second, topic]}
     - {name: b, command: id, notify: second}
     - {name: c, debug: {msg: x}}
   handlers:
     - {name: first, debug: {msg: 1}, listen: topic}
     - {name: second, debug: {msg: 2}}
     - {name: third, debug: {msg: 3}}
-");
+",
+    );
     let names: Vec<&str> =
         lines.iter().map(|line| line.split([' ', ':']).nth(1).unwrap()).collect();
     assert_eq!(names, ["a", "b", "c", "first", "second"]);
 }
 
 #[test]
-fn a_notification_that_no_handler_answers_to_is_refused_with_its_place() {
-    let mut stage = Stage::new(1, 0);
+fn unknown_handler_is_rejected_with_its_location() {
+    let mut stage = TestCluster::new(1, 0);
     let playbook = "- hosts: all\n  tasks:\n    - {name: a, command: id, notify: nobody}\n";
     let failure = block_on(run_on(&mut stage, playbook)).unwrap_err();
     assert_eq!(failure.code, ExitCode::BadInput);
@@ -166,7 +175,7 @@ fn a_notification_that_no_handler_answers_to_is_refused_with_its_place() {
 
 #[test]
 fn run_once_and_delegate_to() {
-    let lines = told(
+    let lines = run_lines(
         "- hosts: all
   tasks:
     - {name: a, command: id, run_once: true, register: out}
@@ -194,7 +203,7 @@ fn run_once_and_delegate_to() {
 #[test]
 fn waves_of_hosts_and_errors_that_are_fatal_for_all() {
     let order = |keywords: &str| -> Vec<String> {
-        let lines = told(&format!(
+        let lines = run_lines(&format!(
             "- hosts: all
   {keywords}
   tasks:
@@ -215,7 +224,7 @@ fn waves_of_hosts_and_errors_that_are_fatal_for_all() {
 
 #[test]
 fn a_template_is_rendered_and_shown_as_a_diff() {
-    let mut stage = Stage::new(1, 0);
+    let mut stage = TestCluster::new(1, 0);
     let playbook = "- hosts: all
   vars: {name: world}
   tasks: [{name: a, template: {src: t.j2, dest: /etc/t}}]
@@ -229,7 +238,7 @@ fn a_template_is_rendered_and_shown_as_a_diff() {
 
 #[test]
 fn an_undefined_variable_fails_the_task_with_its_name() {
-    let lines = one("    - {name: a, debug: {msg: '{{ nothing }}'}}\n");
+    let lines = run_tasks("    - {name: a, debug: {msg: '{{ nothing }}'}}\n");
     let line = &lines[0];
     assert!(line.starts_with("server1 a: Failed ") && line.contains("nothing"), "{line}");
     // The message includes the task's location.
@@ -238,7 +247,7 @@ fn an_undefined_variable_fails_the_task_with_its_name() {
 
 #[test]
 fn a_secret_is_hidden_wherever_it_is_used() {
-    let mut stage = Stage::new(1, 0);
+    let mut stage = TestCluster::new(1, 0);
     let playbook = "- hosts: all
   tasks:
     - {name: a, debug: {msg: 'it is {{ cluster_token }}'}}
@@ -260,7 +269,7 @@ fn a_secret_is_hidden_wherever_it_is_used() {
 
 #[test]
 fn tags_choose_tasks() {
-    let mut stage = Stage::new(1, 0);
+    let mut stage = TestCluster::new(1, 0);
     stage.options.tags = vec!["x".to_owned()];
     let playbook = "- hosts: all
   tasks:
@@ -275,8 +284,8 @@ fn tags_choose_tasks() {
 }
 
 #[test]
-fn a_host_that_is_lost_leaves_and_the_others_go_on() {
-    let mut stage = Stage::new(2, 0);
+fn lost_host_does_not_stop_the_others() {
+    let mut stage = TestCluster::new(2, 0);
     let playbook = "- hosts: all
   tasks:
     - {name: a, command: id}
@@ -287,12 +296,12 @@ fn a_host_that_is_lost_leaves_and_the_others_go_on() {
     // It is unknown whether server2 has cluster data, but this playbook does not create a cluster.
     let summary = summary.unwrap();
     assert_eq!(summary.unreachable, ["server2"]);
-    assert_eq!(stage.told(&[Status::Changed]).len(), 2);
+    assert_eq!(stage.result_lines(&[Status::Changed]).len(), 2);
 }
 
 #[test]
-fn an_interruption_ends_after_the_step_and_says_what_is_left() {
-    let mut stage = Stage::new(1, 0);
+fn interruption_reports_the_remaining_steps() {
+    let mut stage = TestCluster::new(1, 0);
     let connector = FakeConnector(Arc::clone(&stage.world));
     let job = Job {
         playbook: "site.yml",
@@ -316,8 +325,8 @@ fn an_interruption_ends_after_the_step_and_says_what_is_left() {
 }
 
 #[test]
-fn a_command_that_a_cut_link_leaves_unknown_is_not_run_again() {
-    let mut stage = Stage::new(1, 0);
+fn command_is_not_rerun_after_a_disconnect() {
+    let mut stage = TestCluster::new(1, 0);
     let play =
         "- hosts: all\n  tasks:\n    - {name: a, command: id}\n    - {name: b, command: uname}\n";
     stage.world.lock().cut_after = Some(1);
@@ -331,8 +340,8 @@ fn a_command_that_a_cut_link_leaves_unknown_is_not_run_again() {
 }
 
 #[test]
-fn a_host_whose_link_is_cut_again_and_again_is_given_up() {
-    let mut stage = Stage::new(1, 0);
+fn repeatedly_disconnected_host_is_abandoned() {
+    let mut stage = TestCluster::new(1, 0);
     let task =
         |n| format!("    - {{name: t{n}, copy: {{dest: /f{n}, content: x, mode: '0600'}}}}\n");
     let tasks = (0..9).map(task).collect::<Vec<_>>().concat();
@@ -347,35 +356,35 @@ fn a_host_whose_link_is_cut_again_and_again_is_given_up() {
 }
 
 #[test]
-fn who_logs_in_as_another_than_root_is_no_hindrance() {
+fn non_root_login_works_with_become() {
     let whole =
         "- hosts: all\n  become: true\n  tasks:\n    - {name: a, copy: {dest: /a, content: x}}\n";
     let task =
         "- hosts: all\n  tasks:\n    - {name: a, become: true, copy: {dest: /a, content: x}}\n";
     for play in [whole, task] {
-        let mut stage = Stage { is_own: true, ..Stage::new(2, 1) };
-        stage.world.lock().hosts.values_mut().for_each(|host| host.is_roots = true);
+        let mut stage = TestCluster { is_user_defined: true, ..TestCluster::new(2, 1) };
+        stage.world.lock().hosts.values_mut().for_each(|host| host.requires_root = true);
         let summary = block_on(run_on(&mut stage, play)).unwrap();
         assert_eq!(summary.failed, Vec::<String>::new(), "{play}");
         assert!(stage.world.lock().host("agent1").files.contains_key("/a"), "{play}");
         assert!(stage.world.lock().host("server1").lock.is_none(), "the lock is released");
     }
     // Built-in commands always run as root.
-    let mut stage = Stage::new(1, 0);
-    stage.world.lock().host("server1").is_roots = true;
+    let mut stage = TestCluster::new(1, 0);
+    stage.world.lock().host("server1").requires_root = true;
     assert_eq!(block_on(stage.up()).unwrap().failed, Vec::<String>::new());
 }
 
 #[test]
-fn who_does_not_let_us_become_another_user_fails_and_is_not_away() {
-    let mut stage = Stage::new(2, 0);
+fn refused_become_counts_as_failed_not_unreachable() {
+    let mut stage = TestCluster::new(2, 0);
     stage.fleet.hosts.iter_mut().for_each(|host| host.become_ = Some(true));
-    stage.world.lock().host("server1").refuses = true;
+    stage.world.lock().host("server1").refuses_become = true;
     block_on(async {
         let play = "- hosts: all\n  tasks:\n    - debug: {msg: x}\n";
         let summary = run_on(&mut stage, play).await.unwrap();
         assert_eq!((summary.failed.join(" "), summary.unreachable), ("server1".into(), vec![]));
-        stage.world.lock().host("server2").refuses = true;
+        stage.world.lock().host("server2").refuses_become = true;
         assert_eq!(stage.up().await.unwrap_err().code, ExitCode::HostFailed);
     });
 }

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use super::option::{Options, Proxy};
-use super::tokens::Names;
+use super::tokens::TokenValues;
 use super::{SshConfig, resolve};
 use crate::hostkey::{HostKeyMode, HostKeys};
 use crate::target::{Agent, SSH_PORT, SshTarget};
@@ -41,31 +41,31 @@ impl SshConfig {
         given: Options,
         seen: &mut Vec<(String, u16, String)>,
     ) -> Result<SshTarget, String> {
-        let (host, said) = resolve::resolve(&self.files, &self.me, name, given)?;
-        if let Some(refused) = said.refused {
+        let (host, options) = resolve::resolve(&self.files, &self.me, name, given)?;
+        if let Some(refused) = options.refused {
             return Err(refused);
         }
-        let port = said.port.unwrap_or(SSH_PORT);
-        let user = said.user.clone().unwrap_or_else(|| self.me.user.clone());
+        let port = options.port.unwrap_or(SSH_PORT);
+        let user = options.user.clone().unwrap_or_else(|| self.me.user.clone());
         let this = (host.clone(), port, user.clone());
         if seen.contains(&this) || seen.len() > HOPS_MAX {
             return Err(format!("the ProxyJump hosts form a circle at {user}@{host}:{port}"));
         }
         seen.push(this);
-        let key_name = said.host_key_alias.clone().unwrap_or_else(|| host.clone());
-        let names = Names {
+        let key_name = options.host_key_alias.clone().unwrap_or_else(|| host.clone());
+        let names = TokenValues {
             me: &self.me,
             host: &host,
-            asked: name,
+            original_host: name,
             port,
             user: &user,
             key_name: &key_name,
         };
         let path = |text: &String| names.path(text).map_err(|why| format!("{name}: {why}"));
-        let keys = said.identity_files.iter().map(path).collect::<Result<Vec<_>, _>>()?;
+        let keys = options.identity_files.iter().map(path).collect::<Result<Vec<_>, _>>()?;
         let certificates =
-            said.certificate_files.iter().map(path).collect::<Result<Vec<_>, _>>()?;
-        let agent = match said.identity_agent.as_deref() {
+            options.certificate_files.iter().map(path).collect::<Result<Vec<_>, _>>()?;
+        let agent = match options.identity_agent.as_deref() {
             None | Some("SSH_AUTH_SOCK") => Agent::Usual,
             Some("none") => Agent::None,
             Some(text) => match text.strip_prefix('$').filter(|name| !name.starts_with('{')) {
@@ -74,8 +74,8 @@ impl SshConfig {
                 None => Agent::At(path(&text.to_owned())?),
             },
         };
-        let host_keys = host_keys(&said, &path)?;
-        let via = match &said.proxy {
+        let host_keys = host_keys(&options, &path)?;
+        let via = match &options.proxy {
             Some(Proxy::Jump(spec)) => {
                 let spec = names.expand(spec).map_err(|why| format!("{name}: {why}"))?;
                 Some(Box::new(self.jump(&spec, seen)?))
@@ -88,12 +88,12 @@ impl SshConfig {
             user,
             keys,
             certificates,
-            identities_only: said.identities_only.unwrap_or(false),
+            identities_only: options.identities_only.unwrap_or(false),
             agent,
             host_keys: Some(host_keys),
-            host_key_alias: said.host_key_alias,
-            connect_timeout: said.connect_timeout,
-            family: said.family.unwrap_or_default(),
+            host_key_alias: options.host_key_alias,
+            connect_timeout: options.connect_timeout,
+            family: options.family.unwrap_or_default(),
             via,
             password: None,
         })
@@ -118,24 +118,24 @@ impl SshConfig {
 }
 
 fn host_keys(
-    said: &Options,
+    options: &Options,
     path: &dyn Fn(&String) -> Result<PathBuf, String>,
 ) -> Result<HostKeys, String> {
-    let files = |said: &Option<Vec<String>>, usual: [&str; 2]| {
+    let files = |options: &Option<Vec<String>>, usual: [&str; 2]| {
         let usual = || usual.map(str::to_owned).to_vec();
-        let names = said.clone().unwrap_or_else(usual);
+        let names = options.clone().unwrap_or_else(usual);
         let named = names.iter().filter(|name| !name.eq_ignore_ascii_case("none"));
         named.map(path).collect::<Result<Vec<PathBuf>, String>>()
     };
-    let mut all = files(&said.user_known_hosts, USER_KNOWN_HOSTS)?;
+    let mut all = files(&options.user_known_hosts, USER_KNOWN_HOSTS)?;
     let nowhere = PathBuf::from("/dev/null");
     let learn_into = all.first().filter(|file| **file != nowhere).cloned();
-    all.extend(files(&said.global_known_hosts, GLOBAL_KNOWN_HOSTS)?);
+    all.extend(files(&options.global_known_hosts, GLOBAL_KNOWN_HOSTS)?);
     Ok(HostKeys {
         files: all,
         learn_into,
-        hashed: said.hash_known_hosts.unwrap_or(false),
-        mode: said.strict.unwrap_or(HostKeyMode::AcceptNew),
+        hashed: options.hash_known_hosts.unwrap_or(false),
+        mode: options.strict.unwrap_or(HostKeyMode::AcceptNew),
     })
 }
 
@@ -145,28 +145,28 @@ impl Hop {
     pub(super) fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
         let text = text.strip_prefix("ssh://").map_or(text, |uri| uri.trim_end_matches('/'));
-        let (user, place) = match text.rsplit_once('@') {
-            Some((user, place)) => (Some(user.to_owned()), place),
+        let (user, host_port) = match text.rsplit_once('@') {
+            Some((user, host_port)) => (Some(user.to_owned()), host_port),
             None => (None, text),
         };
-        let (host, port) = if let Some(rest) = place.strip_prefix('[') {
+        let (host, port) = if let Some(rest) = host_port.strip_prefix('[') {
             let (host, port) = rest.split_once(']')?;
             (host, if port.is_empty() { None } else { Some(port.strip_prefix(':')?) })
-        } else if place.matches(':').count() == 1 {
-            place.split_once(':').map(|(host, port)| (host, Some(port)))?
+        } else if host_port.matches(':').count() == 1 {
+            host_port.split_once(':').map(|(host, port)| (host, Some(port)))?
         } else {
-            (place, None)
+            (host_port, None)
         };
         let port = match port {
             Some(port) => Some(port.parse().ok().filter(|port| *port != 0)?),
             None => None,
         };
         let is_name = |text: &str| {
-            let strange =
+            let is_forbidden =
                 |c: char| c.is_control() || c.is_whitespace() || "'\"`$;&|<>()\\/".contains(c);
-            !text.is_empty() && !text.starts_with('-') && !text.contains(strange)
+            !text.is_empty() && !text.starts_with('-') && !text.contains(is_forbidden)
         };
-        let fine = is_name(host) && user.as_deref().is_none_or(is_name);
-        fine.then(|| Self { user, host: host.to_owned(), port })
+        let is_valid = is_name(host) && user.as_deref().is_none_or(is_name);
+        is_valid.then(|| Self { user, host: host.to_owned(), port })
     }
 }

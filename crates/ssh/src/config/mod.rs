@@ -14,14 +14,14 @@ mod read;
 mod resolve;
 #[cfg(test)]
 mod tests;
+mod tokenizer;
 mod tokens;
-mod words;
 
 use std::path::Path;
 
 pub use option::{Options, Proxy};
-use read::{Line, Origin};
-pub use tokens::{Me, at_home};
+use read::{ConfigLine, ReadContext};
+pub use tokens::{LocalUser, expand_home};
 
 /// The system-wide configuration file.
 const SYSTEM_FILE: &str = "/etc/ssh/ssh_config";
@@ -29,9 +29,9 @@ const SYSTEM_FILE: &str = "/etc/ssh/ssh_config";
 /// The parsed configuration files.
 #[derive(Clone, Debug)]
 pub struct SshConfig {
-    me: Me,
+    me: LocalUser,
     /// The files in order of precedence: the first value obtained wins.
-    files: Vec<Vec<Line>>,
+    files: Vec<Vec<ConfigLine>>,
 }
 
 impl SshConfig {
@@ -41,15 +41,18 @@ impl SshConfig {
     /// # Errors
     /// Returns an error, with the file, line and reason, if a file is unreadable, is writable by
     /// others or has an invalid line.
-    pub fn read(me: Me, file: Option<&str>) -> Result<Self, String> {
+    pub fn read(me: LocalUser, file: Option<&str>) -> Result<Self, String> {
         let directory = me.home.join(".ssh");
-        let own = |private| Origin { directory: &directory, home: &me.home, private };
+        let own = |private| ReadContext { directory: &directory, home: &me.home, private };
         let files = match file {
             Some("none") => Vec::new(),
-            Some(file) => vec![read::file(&at_home(file, &me.home), own(false), false)?],
+            Some(file) => vec![read::file(&expand_home(file, &me.home), own(false), false)?],
             None => {
-                let system =
-                    Origin { directory: Path::new("/etc/ssh"), home: &me.home, private: false };
+                let system = ReadContext {
+                    directory: Path::new("/etc/ssh"),
+                    home: &me.home,
+                    private: false,
+                };
                 vec![
                     read::file(&directory.join("config"), own(true), true)?,
                     read::file(Path::new(SYSTEM_FILE), system, true)?,

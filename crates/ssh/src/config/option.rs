@@ -63,52 +63,59 @@ pub enum Proxy {
 impl Options {
     /// Sets the option `keyword` (in lower case) unless it is already set. `place` is its location,
     /// for error messages.
-    pub fn set(&mut self, place: &str, keyword: &str, arguments: &[String]) -> Result<(), String> {
+    pub fn set(
+        &mut self,
+        location: &str,
+        keyword: &str,
+        arguments: &[String],
+    ) -> Result<(), String> {
         let one = || match arguments {
             [only] if !only.is_empty() => Ok(only.as_str()),
             [] => Err(format!("{keyword} has no value")),
             _ => Err(format!("{keyword} takes one value")),
         };
         match keyword {
-            "hostname" => first(&mut self.host_name, one()?.to_owned()),
-            "user" => first(&mut self.user, one()?.to_owned()),
-            "port" => first(&mut self.port, port(one()?)?),
+            "hostname" => set_if_unset(&mut self.host_name, one()?.to_owned()),
+            "user" => set_if_unset(&mut self.user, one()?.to_owned()),
+            "port" => set_if_unset(&mut self.port, port(one()?)?),
             "identityfile" => add(&mut self.identity_files, one()?),
             "certificatefile" => add(&mut self.certificate_files, one()?),
-            "identitiesonly" => first(&mut self.identities_only, flag(keyword, one()?)?),
-            "identityagent" => first(&mut self.identity_agent, one()?.to_owned()),
+            "identitiesonly" => set_if_unset(&mut self.identities_only, flag(keyword, one()?)?),
+            "identityagent" => set_if_unset(&mut self.identity_agent, one()?.to_owned()),
             "proxyjump" => {
                 let spec = one()?;
                 let is_none = spec.eq_ignore_ascii_case("none");
                 let jump = if is_none { Proxy::Direct } else { Proxy::Jump(spec.to_owned()) };
-                first(&mut self.proxy, jump);
+                set_if_unset(&mut self.proxy, jump);
             }
-            "proxycommand" => self.proxy_command(place, arguments),
-            "hostkeyalias" => first(&mut self.host_key_alias, one()?.to_owned()),
-            "userknownhostsfile" => first(&mut self.user_known_hosts, arguments.to_vec()),
-            "globalknownhostsfile" => first(&mut self.global_known_hosts, arguments.to_vec()),
-            "hashknownhosts" => first(&mut self.hash_known_hosts, flag(keyword, one()?)?),
-            "stricthostkeychecking" => first(&mut self.strict, mode(one()?)?),
+            "proxycommand" => self.proxy_command(location, arguments),
+            "hostkeyalias" => set_if_unset(&mut self.host_key_alias, one()?.to_owned()),
+            "userknownhostsfile" => set_if_unset(&mut self.user_known_hosts, arguments.to_vec()),
+            "globalknownhostsfile" => {
+                set_if_unset(&mut self.global_known_hosts, arguments.to_vec())
+            }
+            "hashknownhosts" => set_if_unset(&mut self.hash_known_hosts, flag(keyword, one()?)?),
+            "stricthostkeychecking" => set_if_unset(&mut self.strict, mode(one()?)?),
             "connecttimeout" => {
                 if let Some(limit) = duration(one()?)? {
-                    first(&mut self.connect_timeout, limit);
+                    set_if_unset(&mut self.connect_timeout, limit);
                 }
             }
-            "tag" => first(&mut self.tag, one()?.to_owned()),
-            "addressfamily" => first(&mut self.family, family(one()?)?),
+            "tag" => set_if_unset(&mut self.tag, one()?.to_owned()),
+            "addressfamily" => set_if_unset(&mut self.family, family(one()?)?),
             "revokedhostkeys" | "knownhostscommand" | "bindaddress" | "bindinterface" if !matches!(arguments, [only] if only.eq_ignore_ascii_case("none")) =>
             {
-                self.refuse(place, &format!("{keyword} is not supported"));
+                self.record_unsupported(location, &format!("{keyword} is not supported"));
             }
             "canonicalizehostname" if !one()?.eq_ignore_ascii_case("no") => {
-                self.refuse(place, "CanonicalizeHostname is not supported");
+                self.record_unsupported(location, "CanonicalizeHostname is not supported");
             }
             _ => {}
         }
         Ok(())
     }
 
-    fn proxy_command(&mut self, place: &str, arguments: &[String]) {
+    fn proxy_command(&mut self, location: &str, arguments: &[String]) {
         if self.proxy.is_some() {
             return;
         }
@@ -117,16 +124,16 @@ impl Options {
             words => jump(&words.join(" ")).map_or(Proxy::Command, Proxy::Jump),
         };
         if proxy == Proxy::Command {
-            self.refuse(
-                place,
+            self.record_unsupported(
+                location,
                 "ProxyCommand is not supported, except for `ssh -W %h:%p HOST`; use ProxyJump",
             );
         }
         self.proxy = Some(proxy);
     }
 
-    fn refuse(&mut self, place: &str, why: &str) {
-        self.refused.get_or_insert_with(|| format!("{place}: {why}"));
+    fn record_unsupported(&mut self, location: &str, why: &str) {
+        self.refused.get_or_insert_with(|| format!("{location}: {why}"));
     }
 }
 
@@ -163,8 +170,8 @@ fn add(files: &mut Vec<String>, file: &str) {
     }
 }
 
-fn first<T>(said: &mut Option<T>, value: T) {
-    said.get_or_insert(value);
+fn set_if_unset<T>(slot: &mut Option<T>, value: T) {
+    slot.get_or_insert(value);
 }
 
 fn port(text: &str) -> Result<u16, String> {
@@ -203,7 +210,7 @@ fn family(text: &str) -> Result<Family, String> {
 /// Parses seconds, or numbers with units (`sshd_config(5)`, TIME FORMATS). Returns `None` for
 /// `none`.
 fn duration(text: &str) -> Result<Option<Duration>, String> {
-    let wrong = || format!("`{text}` is not a valid duration");
+    let invalid = || format!("`{text}` is not a valid duration");
     if text.eq_ignore_ascii_case("none") {
         return Ok(None);
     }
@@ -219,15 +226,16 @@ fn duration(text: &str) -> Result<Option<Duration>, String> {
             'h' => 3600,
             'd' => 86_400,
             'w' => 604_800,
-            _ => return Err(wrong()),
+            _ => return Err(invalid()),
         };
         if number.is_empty() {
             // This is the appended default unit `s`, following an explicit unit.
             continue;
         }
-        let count: u64 = number.parse().map_err(|_| wrong())?;
-        total = count.checked_mul(seconds).and_then(|t| total.checked_add(t)).ok_or_else(wrong)?;
+        let count: u64 = number.parse().map_err(|_| invalid())?;
+        total =
+            count.checked_mul(seconds).and_then(|t| total.checked_add(t)).ok_or_else(invalid)?;
         number.clear();
     }
-    if total == 0 { Err(wrong()) } else { Ok(Some(Duration::from_secs(total))) }
+    if total == 0 { Err(invalid()) } else { Ok(Some(Duration::from_secs(total))) }
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use super::words;
+use super::tokenizer;
 
 /// The maximum `Include` depth, the same as in OpenSSH.
 const DEPTH_MAX: usize = 16;
@@ -14,28 +14,28 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// A line that is neither blank nor a comment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Line {
+pub(super) struct ConfigLine {
     /// `file:line`.
-    pub(super) place: String,
-    pub(super) says: Says,
+    pub(super) location: String,
+    pub(super) directive: ConfigDirective,
 }
 
 /// The directive on a line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Says {
+pub(super) enum ConfigDirective {
     /// Starts a block for the hosts that match these patterns.
     Host(Vec<String>),
     /// Starts a block that applies if these conditions hold.
     Match(Vec<String>),
     /// Includes the lines of other files at this point.
-    Include(Vec<Vec<Line>>),
+    Include(Vec<Vec<ConfigLine>>),
     /// An option's lower-case keyword and its arguments.
     Option(String, Vec<String>),
 }
 
 /// The context in which a file is read.
 #[derive(Clone, Copy)]
-pub(super) struct Origin<'a> {
+pub(super) struct ReadContext<'a> {
     /// The base directory for relative `Include` paths.
     pub(super) directory: &'a Path,
     /// The directory that `~` expands to.
@@ -45,16 +45,20 @@ pub(super) struct Origin<'a> {
 }
 
 /// Parses a file into lines. A missing file yields no lines if `optional` is set.
-pub(super) fn file(path: &Path, origin: Origin<'_>, optional: bool) -> Result<Vec<Line>, String> {
-    included(path, origin, optional, 0)
+pub(super) fn file(
+    path: &Path,
+    origin: ReadContext<'_>,
+    optional: bool,
+) -> Result<Vec<ConfigLine>, String> {
+    read_nested(path, origin, optional, 0)
 }
 
-fn included(
+fn read_nested(
     path: &Path,
-    origin: Origin<'_>,
+    origin: ReadContext<'_>,
     optional: bool,
     depth: usize,
-) -> Result<Vec<Line>, String> {
+) -> Result<Vec<ConfigLine>, String> {
     let text = match text(path, origin.private) {
         Ok(text) => text,
         Err(error) if optional && error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -68,27 +72,29 @@ fn included(
     }
     let mut lines = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
-        let place = format!("{}:{number}", path.display());
+        let location = format!("{}:{number}", path.display());
         let Some((keyword, arguments)) =
-            words::split(line).map_err(|why| format!("{place}: {why}"))?
+            tokenizer::split(line).map_err(|why| format!("{location}: {why}"))?
         else {
             continue;
         };
-        let says = match keyword.as_str() {
-            "host" => Says::Host(arguments),
-            "match" => Says::Match(arguments),
+        let directive = match keyword.as_str() {
+            "host" => ConfigDirective::Host(arguments),
+            "match" => ConfigDirective::Match(arguments),
             "include" => {
                 let mut files = Vec::new();
                 for pattern in &arguments {
-                    for path in found(pattern, origin).map_err(|why| format!("{place}: {why}"))? {
-                        files.push(included(&path, origin, true, depth + 1)?);
+                    for path in expand_include(pattern, origin)
+                        .map_err(|why| format!("{location}: {why}"))?
+                    {
+                        files.push(read_nested(&path, origin, true, depth + 1)?);
                     }
                 }
-                Says::Include(files)
+                ConfigDirective::Include(files)
             }
-            _ => Says::Option(keyword, arguments),
+            _ => ConfigDirective::Option(keyword, arguments),
         };
-        lines.push(Line { place, says });
+        lines.push(ConfigLine { location, directive });
     }
     Ok(lines)
 }
@@ -110,8 +116,8 @@ fn text(path: &Path, private: bool) -> io::Result<String> {
 }
 
 /// Returns the sorted files that match an `Include` pattern.
-fn found(pattern: &str, origin: Origin<'_>) -> Result<Vec<PathBuf>, String> {
-    let path = super::tokens::at_home(pattern, origin.home);
+fn expand_include(pattern: &str, origin: ReadContext<'_>) -> Result<Vec<PathBuf>, String> {
+    let path = super::tokens::expand_home(pattern, origin.home);
     let path = origin.directory.join(path);
     let text = path.to_str().ok_or("the path is not UTF-8")?;
     let paths = glob::glob(text).map_err(|error| error.to_string())?;

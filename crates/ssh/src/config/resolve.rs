@@ -2,72 +2,78 @@
 //! wins. Performs no I/O.
 
 use super::option::Options;
-use super::read::{Line, Says};
-use super::tokens::{Me, expand};
+use super::read::{ConfigDirective, ConfigLine};
+use super::tokens::{LocalUser, expand};
 use crate::wildcard;
 
 /// Returns the host name and options for the host `asked`, starting from the `given` options.
 pub(super) fn resolve(
-    files: &[Vec<Line>],
-    me: &Me,
-    asked: &str,
+    files: &[Vec<ConfigLine>],
+    me: &LocalUser,
+    original_host: &str,
     given: Options,
 ) -> Result<(String, Options), String> {
-    let mut walk =
-        Walk { me, asked, host: asked.to_owned(), options: given, last: false, last_wanted: false };
+    let mut walk = ConfigResolver {
+        me,
+        original_host,
+        host: original_host.to_owned(),
+        options: given,
+        is_final_pass: false,
+        final_pass_requested: false,
+    };
     walk.files(files)?;
     walk.host = walk.name()?;
-    if walk.last_wanted {
+    if walk.final_pass_requested {
         // `Match final` triggers a second pass, with the resolved host name, for options that are
         // still unset.
-        walk.last = true;
+        walk.is_final_pass = true;
         walk.options.host_name = Some(walk.host.replace('%', "%%"));
         walk.files(files)?;
     }
     Ok((walk.host, walk.options))
 }
 
-struct Walk<'a> {
-    me: &'a Me,
-    asked: &'a str,
+struct ConfigResolver<'a> {
+    me: &'a LocalUser,
+    original_host: &'a str,
     host: String,
     options: Options,
-    last: bool,
-    last_wanted: bool,
+    is_final_pass: bool,
+    final_pass_requested: bool,
 }
 
-impl Walk<'_> {
-    fn files(&mut self, files: &[Vec<Line>]) -> Result<(), String> {
+impl ConfigResolver<'_> {
+    fn files(&mut self, files: &[Vec<ConfigLine>]) -> Result<(), String> {
         files.iter().try_for_each(|lines| self.lines(lines, true))
     }
 
     /// Applies `lines`. If `active` is false, none of them apply, including those before the first
     /// `Host`.
-    fn lines(&mut self, lines: &[Line], active: bool) -> Result<(), String> {
-        let mut counts = active;
+    fn lines(&mut self, lines: &[ConfigLine], active: bool) -> Result<(), String> {
+        let mut applies = active;
         for line in lines {
-            let at = |why: String| format!("{}: {why}", line.place);
-            match &line.says {
-                Says::Host(patterns) => {
+            let at = |why: String| format!("{}: {why}", line.location);
+            match &line.directive {
+                ConfigDirective::Host(patterns) => {
                     let patterns = patterns.iter().map(String::as_str);
-                    counts = active && wildcard::list_matches(patterns, &self.host);
+                    applies = active && wildcard::list_matches(patterns, &self.host);
                 }
-                Says::Match(words) => {
+                ConfigDirective::Match(words) => {
                     // `Match final` requests the final pass even from a file that is included for
                     // other hosts.
-                    self.last_wanted |=
+                    self.final_pass_requested |=
                         words.first().is_some_and(|word| word.eq_ignore_ascii_case("final"));
-                    counts = active && self.conditions(words).map_err(at)?;
+                    applies = active && self.conditions(words).map_err(at)?;
                 }
-                Says::Include(files) => {
+                ConfigDirective::Include(files) => {
                     for file in files {
-                        self.lines(file, counts)?;
+                        self.lines(file, applies)?;
                     }
                 }
-                Says::Option(keyword, arguments) if counts => {
-                    self.options.set(&line.place, keyword, arguments).map_err(at)?;
+                ConfigDirective::Option(keyword, arguments) if applies => {
+                    self.options.set(&line.location, keyword, arguments).map_err(at)?;
                 }
-                Says::Option(..) => {}
+                ConfigDirective::Option(..) => {}
             }
         }
         Ok(())
@@ -97,10 +103,10 @@ impl Walk<'_> {
             let hit = match condition.as_str() {
                 "all" => true,
                 // `canonical` matches in the final pass, but does not request one.
-                "canonical" => self.last,
+                "canonical" => self.is_final_pass,
                 "final" => {
-                    self.last_wanted = true;
-                    self.last
+                    self.final_pass_requested = true;
+                    self.is_final_pass
                 }
                 _ => {
                     let value = value.or_else(|| words.next());
@@ -123,7 +129,7 @@ impl Walk<'_> {
         let hit = |patterns: &str, text: &str| wildcard::list_matches(patterns.split(','), text);
         match condition {
             "host" => Ok(hit(&lower, &self.name()?.to_ascii_lowercase())),
-            "originalhost" => Ok(hit(&lower, &self.asked.to_ascii_lowercase())),
+            "originalhost" => Ok(hit(&lower, &self.original_host.to_ascii_lowercase())),
             "user" => Ok(hit(value, self.options.user.as_ref().unwrap_or(&self.me.user))),
             "localuser" => Ok(hit(value, &self.me.user)),
             "tagged" => Ok(hit(value, self.options.tag.as_deref().unwrap_or_default())),

@@ -9,11 +9,11 @@ use super::*;
 use crate::hostkey::HostKeyMode;
 use crate::target::{Agent, Family, SshTarget};
 
-fn me(home: &Path) -> Me {
-    Me { machine: "here.lan".to_owned(), ..Me::now() }.at(home)
+fn me(home: &Path) -> LocalUser {
+    LocalUser { machine: "here.lan".to_owned(), ..LocalUser::current() }.at(home)
 }
 
-impl Me {
+impl LocalUser {
     fn at(self, home: &Path) -> Self {
         Self { home: home.to_owned(), ..self }
     }
@@ -33,7 +33,7 @@ fn write(path: &Path, text: &str) {
 }
 
 /// Resolves `host` against `text`, without the system-wide file.
-fn ask(text: &str, host: &str) -> Result<SshTarget, String> {
+fn resolve_host(text: &str, host: &str) -> Result<SshTarget, String> {
     let home = home(text);
     let file = home.path().join(".ssh/config");
     let config = SshConfig::read(me(home.path()), file.to_str()).unwrap();
@@ -41,11 +41,11 @@ fn ask(text: &str, host: &str) -> Result<SshTarget, String> {
 }
 
 fn ok(text: &str, host: &str) -> SshTarget {
-    ask(text, host).unwrap()
+    resolve_host(text, host).unwrap()
 }
 
 #[test]
-fn the_first_word_counts_and_patterns_choose() {
+fn first_value_wins_and_patterns_select_hosts() {
     let text = "\
 # a comment
 User everybody
@@ -66,7 +66,7 @@ Host *
 }
 
 #[test]
-fn given_options_count_before_the_files() {
+fn given_options_override_the_files() {
     let home = home("User file\nPort 1\nIdentityFile ~/file\n");
     let config = SshConfig::read(me(home.path()), None).unwrap();
     let given = Options {
@@ -80,7 +80,7 @@ fn given_options_count_before_the_files() {
 }
 
 #[test]
-fn what_decides_about_trust_is_read() {
+fn trust_options_are_read() {
     let text = "\
 Host a
   StrictHostKeyChecking no
@@ -142,15 +142,15 @@ Host *
 }
 
 #[test]
-fn a_circle_of_jump_hosts_is_refused() {
-    let circle = ask("Host *\n ProxyJump bastion\n", "a").unwrap_err();
+fn jump_host_cycle_is_rejected() {
+    let circle = resolve_host("Host *\n ProxyJump bastion\n", "a").unwrap_err();
     assert!(circle.contains("circle"), "{circle}");
-    let two = ask("Host a\n ProxyJump b\nHost b\n ProxyJump a\n", "a").unwrap_err();
+    let two = resolve_host("Host a\n ProxyJump b\nHost b\n ProxyJump a\n", "a").unwrap_err();
     assert!(two.contains("circle"), "{two}");
 }
 
 #[test]
-fn a_proxy_command_that_is_a_jump_is_one() {
+fn ssh_proxy_command_is_treated_as_a_jump() {
     for command in ["ssh -W %h:%p ops@gate", "/usr/bin/ssh -q -W '[%h]:%p' -l ops -p 22 gate"] {
         let via = ok(&format!("ProxyJump none\nHost gate\nHost x\nProxyCommand {command}\n"), "x");
         assert!(via.via.is_none(), "the earlier ProxyJump wins: {via:?}");
@@ -158,11 +158,12 @@ fn a_proxy_command_that_is_a_jump_is_one() {
         assert_eq!((via.address.as_str(), via.user.as_str()), ("gate", "ops"));
     }
     for command in ["nc %h %p", "ssh -W %h:%p -o X=y gate", "ssh -W other:22 gate", "ssh gate"] {
-        let refused = ask(&format!("Host x\n  ProxyCommand {command}\n"), "x").unwrap_err();
+        let refused =
+            resolve_host(&format!("Host x\n  ProxyCommand {command}\n"), "x").unwrap_err();
         assert!(refused.contains("config:2: ProxyCommand"), "{command}: {refused}");
     }
     // The unsupported option applies to a different host.
-    assert!(ask("Host x\nProxyCommand nc %h %p\n", "y").is_ok());
+    assert!(resolve_host("Host x\nProxyCommand nc %h %p\n", "y").is_ok());
 }
 
 #[test]
@@ -180,10 +181,12 @@ Match all
     assert_eq!(ok(text, "x.lan").port, 2);
     assert_eq!(ok(text, "x").port, 3);
     let exec = "Match host a exec true\n  Port 1\nHost b\n  Port 2\n";
-    assert!(ask(exec, "a").unwrap_err().ends_with("config:1: Match exec is not supported"));
+    assert!(
+        resolve_host(exec, "a").unwrap_err().ends_with("config:1: Match exec is not supported")
+    );
     assert_eq!(ok(exec, "b").port, 2);
     for condition in ["command", "version", "localnetwork"] {
-        let refused = ask(&format!("Match {condition} x\n  Port 1\n"), "a").unwrap_err();
+        let refused = resolve_host(&format!("Match {condition} x\n  Port 1\n"), "a").unwrap_err();
         assert!(refused.ends_with(&format!("Match {condition} is not supported")), "{refused}");
     }
     let tagged = "Host a\n  Tag lab\nMatch tagged lab sessiontype exec\n  Port 4\n";
@@ -191,18 +194,18 @@ Match all
 }
 
 #[test]
-fn files_include_others_where_they_stand() {
+fn include_applies_within_its_block() {
     let home = home("Host a\n  Include more/*.conf\nInclude ~/last\nHost *\n  Port 9\n");
     std::fs::create_dir(home.path().join(".ssh/more")).unwrap();
     write(&home.path().join(".ssh/more/1.conf"), "Port 1\nHost b\n  Port 2\n");
     write(&home.path().join("last"), "User last\n");
     let config = SshConfig::read(me(home.path()), None).unwrap();
-    let ask = |host| config.destination(host, Options::default()).unwrap();
-    assert_eq!(ask("a").port, 1);
+    let resolve_host = |host| config.destination(host, Options::default()).unwrap();
+    assert_eq!(resolve_host("a").port, 1);
     // A file included in the block for `a` does not apply to `b`.
-    assert_eq!(ask("b").port, 9);
-    assert_ne!(ask("c").user, "last");
-    assert_eq!(ask("a").user, "last");
+    assert_eq!(resolve_host("b").port, 9);
+    assert_ne!(resolve_host("c").user, "last");
+    assert_eq!(resolve_host("a").user, "last");
     write(&home.path().join(".ssh/config"), "Include config\n");
     let endless = SshConfig::read(me(home.path()), None).unwrap_err();
     assert!(endless.contains("16 files deep"), "{endless}");
@@ -232,7 +235,7 @@ fn mistakes_are_named_with_their_line() {
         ("ProxyJump a;b\n", "`a;b` is not a valid host"),
         ("Match\n", "no condition"),
     ] {
-        let error = ask(text, "h").unwrap_err();
+        let error = resolve_host(text, "h").unwrap_err();
         assert!(error.contains(part), "{text}: {error}");
     }
     let home = home("Host \"a\n");
@@ -278,7 +281,7 @@ const FILES: &[&str] = &[
 
 #[test]
 #[ignore = "needs OpenSSH: run `cargo xtask test`"]
-fn ssh_understands_the_same() {
+fn results_match_openssh() {
     let found = Command::new("ssh").arg("-V").stderr(Stdio::null()).status();
     assert!(
         found.is_ok_and(|status| status.success()),
@@ -287,21 +290,21 @@ fn ssh_understands_the_same() {
     for text in FILES {
         let home = home(text);
         let file = home.path().join(".ssh/config");
-        let config = SshConfig::read(Me::now(), file.to_str()).unwrap();
+        let config = SshConfig::read(LocalUser::current(), file.to_str()).unwrap();
         for host in ["a", "b", "A"] {
             let output = Command::new("ssh").arg("-G").arg("-F").arg(&file).arg(host).output();
             let output = output.unwrap();
-            let said = String::from_utf8_lossy(&output.stdout).into_owned();
+            let ssh_output = String::from_utf8_lossy(&output.stdout).into_owned();
             assert!(output.status.success(), "{text}\n{}", String::from_utf8_lossy(&output.stderr));
             let ours = config.destination(host, Options::default()).unwrap();
-            compare(&said, &ours, &format!("{host} in\n{text}"));
+            compare(&ssh_output, &ours, &format!("{host} in\n{text}"));
         }
     }
 }
 
-fn compare(said: &str, ours: &SshTarget, about: &str) {
+fn compare(ssh_output: &str, ours: &SshTarget, about: &str) {
     let all = |keyword: &str| -> Vec<&str> {
-        let lines = said.lines().filter_map(|line| line.split_once(' '));
+        let lines = ssh_output.lines().filter_map(|line| line.split_once(' '));
         lines.filter(|(word, _)| *word == keyword).map(|(_, value)| value).collect()
     };
     let one = |keyword: &str| all(keyword).first().copied().unwrap_or_default();
@@ -347,6 +350,8 @@ fn compare(said: &str, ours: &SshTarget, about: &str) {
 
 #[test]
 fn match_canonical_holds_only_where_there_is_a_last_pass() {
-    let port = |more: &str| ask(&format!("Match canonical\n Port 2\n{more}"), "web").unwrap().port;
+    let port = |more: &str| {
+        resolve_host(&format!("Match canonical\n Port 2\n{more}"), "web").unwrap().port
+    };
     assert_eq!((port(""), port("Match final\n")), (22, 2));
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// The local user and machine.
 #[derive(Clone, Debug)]
-pub struct Me {
+pub struct LocalUser {
     /// Home directory: `%d` and `~`.
     pub home: PathBuf,
     /// Login: `%u`.
@@ -16,9 +16,9 @@ pub struct Me {
     pub machine: String,
 }
 
-impl Me {
+impl LocalUser {
     /// Returns the user who runs this process. The home directory comes from `$HOME`.
-    pub fn now() -> Self {
+    pub fn current() -> Self {
         let uid = rustix::process::getuid().as_raw();
         let home = etcetera::home_dir().unwrap_or_else(|_| PathBuf::from("/nonexistent"));
         let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
@@ -28,12 +28,12 @@ impl Me {
 
 /// The values of the tokens for one host.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Names<'a> {
-    pub(super) me: &'a Me,
+pub(super) struct TokenValues<'a> {
+    pub(super) me: &'a LocalUser,
     /// `%h`: the resolved host name.
     pub(super) host: &'a str,
     /// `%n`: the host name as originally given.
-    pub(super) asked: &'a str,
+    pub(super) original_host: &'a str,
     /// `%p`.
     pub(super) port: u16,
     /// `%r`.
@@ -42,7 +42,7 @@ pub(super) struct Names<'a> {
     pub(super) key_name: &'a str,
 }
 
-impl Names<'_> {
+impl TokenValues<'_> {
     /// Returns `text` with its tokens expanded.
     pub(super) fn expand(&self, text: &str) -> Result<String, String> {
         expand(text, |token| match token {
@@ -52,7 +52,7 @@ impl Names<'_> {
             'k' => Some(self.key_name.to_owned()),
             'L' => self.me.machine.split('.').next().map(str::to_owned),
             'l' => Some(self.me.machine.clone()),
-            'n' => Some(self.asked.to_owned()),
+            'n' => Some(self.original_host.to_owned()),
             'p' => Some(self.port.to_string()),
             'r' => Some(self.user.to_owned()),
             'u' => Some(self.me.user.clone()),
@@ -63,7 +63,7 @@ impl Names<'_> {
     /// Expands `~`, tokens and environment variables in a file name.
     pub(super) fn path(&self, text: &str) -> Result<PathBuf, String> {
         let text = variables(text, |name| std::env::var(name).ok())?;
-        Ok(at_home(&self.expand(&text)?, &self.me.home))
+        Ok(expand_home(&self.expand(&text)?, &self.me.home))
     }
 }
 
@@ -102,7 +102,7 @@ fn variables(text: &str, value: impl Fn(&str) -> Option<String>) -> Result<Strin
 }
 
 /// Expands a leading `~` to the home directory.
-pub fn at_home(text: &str, home: &Path) -> PathBuf {
+pub fn expand_home(text: &str, home: &Path) -> PathBuf {
     match text.strip_prefix("~/") {
         Some(rest) => home.join(rest),
         None if text == "~" => home.to_owned(),

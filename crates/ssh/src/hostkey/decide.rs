@@ -6,18 +6,18 @@ use std::path::PathBuf;
 use russh::keys::ssh_key::public::KeyData;
 use russh::keys::{Algorithm, HashAlg, PublicKey};
 
-use super::records::{Marker, Record, lookup_name};
+use super::records::{KnownHostsRecord, Marker, lookup_name};
 
 /// The location of a line in a `known_hosts` file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct KnownHostsLocation {
     /// The file.
     pub file: PathBuf,
     /// The 1-based line number.
     pub line: usize,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for KnownHostsLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.file.display(), self.line)
     }
@@ -25,7 +25,7 @@ impl fmt::Display for Place {
 
 /// The result of comparing an offered key with the recorded keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum HostKeyVerdict {
     /// The key is recorded for this host.
     Known,
     /// Nothing is recorded for this host.
@@ -35,54 +35,64 @@ pub enum Verdict {
     /// offering one.
     Changed {
         /// The location of a recorded key, preferably one of the same type.
-        place: Place,
+        place: KnownHostsLocation,
         /// The recorded key's type and fingerprint.
         known: String,
     },
     /// The key is revoked.
-    Revoked(Place),
+    Revoked(KnownHostsLocation),
     /// Only a certificate authority is recorded for this host.
-    Authority(Place),
+    Authority(KnownHostsLocation),
 }
 
 /// Returns the verdict on the key that `host` offers on `port`.
-pub fn decide(records: &[Record], host: &str, port: u16, key: &PublicKey) -> Verdict {
+pub fn decide(
+    records: &[KnownHostsRecord],
+    host: &str,
+    port: u16,
+    key: &PublicKey,
+) -> HostKeyVerdict {
     let name = lookup_name(host, port);
     let verdict = decide_name(records, &name, key);
-    if verdict != Verdict::Unknown {
+    if verdict != HostKeyVerdict::Unknown {
         return verdict;
     }
     // As in OpenSSH, a key recorded without a port is accepted on any port, but a mismatch with
     // that key says nothing about this port.
     match decide_name(records, &host.to_ascii_lowercase(), key) {
-        Verdict::Known => Verdict::Known,
-        revoked @ Verdict::Revoked(_) => revoked,
-        _ => Verdict::Unknown,
+        HostKeyVerdict::Known => HostKeyVerdict::Known,
+        revoked @ HostKeyVerdict::Revoked(_) => revoked,
+        _ => HostKeyVerdict::Unknown,
     }
 }
 
 /// Returns whether a line for `host` on `port` trusts the authority `key`. A line without a port
 /// applies to every port.
-pub(super) fn trusts(records: &[Record], host: &str, port: u16, key: &KeyData) -> bool {
+pub(super) fn trusts(records: &[KnownHostsRecord], host: &str, port: u16, key: &KeyData) -> bool {
     records.iter().any(|record| {
-        let about =
+        let applies =
             record.names(&lookup_name(host, port)) || record.names(&host.to_ascii_lowercase());
-        about && record.marker == Marker::Authority && record.key.key_data() == key
+        applies && record.marker == Marker::Authority && record.key.key_data() == key
     })
 }
 
 /// Returns the line that revokes `key` for `host` on `port`, if any.
-pub(super) fn revoked(records: &[Record], host: &str, port: u16, key: &KeyData) -> Option<Place> {
-    let revokes = |record: &&Record| {
-        let about =
+pub(super) fn revoked(
+    records: &[KnownHostsRecord],
+    host: &str,
+    port: u16,
+    key: &KeyData,
+) -> Option<KnownHostsLocation> {
+    let revokes = |record: &&KnownHostsRecord| {
+        let applies =
             record.names(&lookup_name(host, port)) || record.names(&host.to_ascii_lowercase());
-        about && record.marker == Marker::Revoked && record.key.key_data() == key
+        applies && record.marker == Marker::Revoked && record.key.key_data() == key
     };
     records.iter().find(revokes).map(place)
 }
 
 /// Returns whether any authority is trusted for `host` on `port`.
-pub(super) fn has_authority(records: &[Record], host: &str, port: u16) -> bool {
+pub(super) fn has_authority(records: &[KnownHostsRecord], host: &str, port: u16) -> bool {
     let named = |name: &str| {
         records.iter().any(|record| record.marker == Marker::Authority && record.names(name))
     };
@@ -91,37 +101,38 @@ pub(super) fn has_authority(records: &[Record], host: &str, port: u16) -> bool {
 
 /// Returns the types of the plain keys recorded for `host` on `port`, falling back to those
 /// recorded without a port.
-pub(super) fn algorithms(records: &[Record], host: &str, port: u16) -> Vec<Algorithm> {
+pub(super) fn algorithms(records: &[KnownHostsRecord], host: &str, port: u16) -> Vec<Algorithm> {
     let of = |name: &str| -> Vec<Algorithm> {
-        let about = records.iter().filter(|record| record.names(name));
-        let plain = about.filter(|record| record.marker == Marker::None);
+        let matching = records.iter().filter(|record| record.names(name));
+        let plain = matching.filter(|record| record.marker == Marker::None);
         plain.map(|record| record.key.algorithm()).collect()
     };
     let exact = of(&lookup_name(host, port));
     if exact.is_empty() { of(&host.to_ascii_lowercase()) } else { exact }
 }
 
-fn decide_name(records: &[Record], name: &str, key: &PublicKey) -> Verdict {
-    let about: Vec<&Record> = records.iter().filter(|record| record.names(name)).collect();
-    let same = |record: &&&Record| record.key.key_data() == key.key_data();
-    let with = |marker: Marker| about.iter().filter(move |record| record.marker == marker);
+fn decide_name(records: &[KnownHostsRecord], name: &str, key: &PublicKey) -> HostKeyVerdict {
+    let matching: Vec<&KnownHostsRecord> =
+        records.iter().filter(|record| record.names(name)).collect();
+    let same = |record: &&&KnownHostsRecord| record.key.key_data() == key.key_data();
+    let with = |marker: Marker| matching.iter().filter(move |record| record.marker == marker);
     if let Some(record) = with(Marker::Revoked).find(same) {
-        return Verdict::Revoked(place(record));
+        return HostKeyVerdict::Revoked(place(record));
     }
     if with(Marker::None).any(|record| same(&record)) {
-        return Verdict::Known;
+        return HostKeyVerdict::Known;
     }
     let same_type = with(Marker::None).find(|record| record.key.algorithm() == key.algorithm());
     if let Some(record) = same_type.or_else(|| with(Marker::None).next()) {
         let fingerprint = record.key.fingerprint(HashAlg::Sha256);
         let known = format!("{} {fingerprint}", record.key.algorithm());
-        return Verdict::Changed { place: place(record), known };
+        return HostKeyVerdict::Changed { place: place(record), known };
     }
     with(Marker::Authority)
         .next()
-        .map_or(Verdict::Unknown, |record| Verdict::Authority(place(record)))
+        .map_or(HostKeyVerdict::Unknown, |record| HostKeyVerdict::Authority(place(record)))
 }
 
-fn place(record: &Record) -> Place {
-    Place { file: record.file.clone(), line: record.line }
+fn place(record: &KnownHostsRecord) -> KnownHostsLocation {
+    KnownHostsLocation { file: record.file.clone(), line: record.line }
 }

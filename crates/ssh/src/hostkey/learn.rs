@@ -10,7 +10,7 @@ use russh::keys::{HashAlg, PublicKey};
 use rustix::fs::FlockOperation;
 
 use super::super::RemoteError;
-use super::records::{self, Marker, Record};
+use super::records::{self, KnownHostsRecord, Marker};
 
 /// Appends `name key` unless it is already present, hashing the name if `hashed` is set.
 ///
@@ -48,7 +48,12 @@ pub(super) fn learn(
 }
 
 /// Appends the key, unless the file now has a different key for `name`, which is returned instead.
-fn append(path: &Path, name: &str, hashed: bool, key: &PublicKey) -> io::Result<Option<Record>> {
+fn append(
+    path: &Path,
+    name: &str,
+    hashed: bool,
+    key: &PublicKey,
+) -> io::Result<Option<KnownHostsRecord>> {
     if let Some(dir) = path.parent() {
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     }
@@ -59,10 +64,10 @@ fn append(path: &Path, name: &str, hashed: bool, key: &PublicKey) -> io::Result<
     file.read_to_string(&mut text)?;
     // Another process may have recorded this key, or a different one, since the lookup.
     let records = records::parse(path, &text);
-    if records.iter().any(|record| record.says(name, key)) {
+    if records.iter().any(|record| record.records_key(name, key)) {
         return Ok(None);
     }
-    let of_host = |record: &Record| record.marker == Marker::None && record.names(name);
+    let of_host = |record: &KnownHostsRecord| record.marker == Marker::None && record.names(name);
     if let Some(other) = records.into_iter().find(of_host) {
         return Ok(Some(other));
     }

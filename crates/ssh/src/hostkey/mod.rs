@@ -18,8 +18,8 @@ mod tests;
 use std::fmt;
 use std::path::PathBuf;
 
-pub use decide::{Place, Verdict, decide};
-pub use records::{Record, parse};
+pub use decide::{HostKeyVerdict, KnownHostsLocation, decide};
+pub use records::{KnownHostsRecord, parse};
 use russh::keys::{Algorithm, Certificate, HashAlg, PublicKey};
 
 use super::RemoteError;
@@ -53,7 +53,7 @@ pub struct HostKeys {
 /// The kinds of keys recorded for a host, used to request a verifiable key from a server that has
 /// several.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wanted {
+pub struct KeyPreferences {
     /// The types of the recorded keys.
     pub algorithms: Vec<Algorithm>,
     /// Whether an authority is trusted to sign the host's certificate.
@@ -62,7 +62,7 @@ pub struct Wanted {
 
 /// The reason that a key was accepted, with the details to show the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Accepted {
+pub enum KeyAcceptance {
     /// The key matches a recorded one.
     Known,
     /// The key was unknown and has been recorded.
@@ -83,40 +83,45 @@ impl HostKeys {
     /// # Errors
     /// Returns an error if the key has changed, is revoked, or is unknown and may not be recorded,
     /// or if a file cannot be read or written.
-    pub fn check(&self, host: &str, port: u16, key: &PublicKey) -> Result<Accepted, RemoteError> {
+    pub fn check(
+        &self,
+        host: &str,
+        port: u16,
+        key: &PublicKey,
+    ) -> Result<KeyAcceptance, RemoteError> {
         let records = self.read(host)?;
         let verdict = decide(&records, host, port, key);
         let name = records::lookup_name(host, port);
         let fingerprint = key.fingerprint(HashAlg::Sha256).to_string();
         match (verdict, self.mode) {
-            (Verdict::Known, _) => Ok(Accepted::Known),
-            (Verdict::Revoked(place), _) => Err(refused(
+            (HostKeyVerdict::Known, _) => Ok(KeyAcceptance::Known),
+            (HostKeyVerdict::Revoked(place), _) => Err(refused(
                 format!("the key of {name} is REVOKED ({place}): {fingerprint}"),
                 "do not connect; ask the host's administrator for its new key".to_owned(),
             )),
-            (verdict, HostKeyMode::Off) => Ok(Accepted::Unchecked {
+            (verdict, HostKeyMode::Off) => Ok(KeyAcceptance::Unchecked {
                 warning: format!(
                     "host key checking is off: {name} offers {fingerprint} ({verdict})"
                 ),
             }),
-            (Verdict::Unknown, HostKeyMode::AcceptNew) => match &self.learn_into {
+            (HostKeyVerdict::Unknown, HostKeyMode::AcceptNew) => match &self.learn_into {
                 Some(file) => {
                     learn::learn(file, &name, self.hashed, key)?;
-                    Ok(Accepted::Learned { fingerprint })
+                    Ok(KeyAcceptance::Learned { fingerprint })
                 }
-                None => Ok(Accepted::Unchecked {
+                None => Ok(KeyAcceptance::Unchecked {
                     warning: format!("the key of {name} is not recorded anywhere: {fingerprint}"),
                 }),
             },
-            (Verdict::Unknown, HostKeyMode::Yes) => Err(refused(
+            (HostKeyVerdict::Unknown, HostKeyMode::Yes) => Err(refused(
                 format!("the key of {name} is not known: {fingerprint}"),
                 format!(
                     "compare it with the host's real key, then: ssh-keyscan -p {port} \
                          {host} >> {}",
-                    self.place()
+                    self.file_for_hint()
                 ),
             )),
-            (Verdict::Changed { place, known }, _) => Err(refused(
+            (HostKeyVerdict::Changed { place, known }, _) => Err(refused(
                 format!(
                     "the key of {name} has CHANGED: the known key is {known} ({place}), \
                          but the host offers {fingerprint}"
@@ -126,12 +131,12 @@ impl HostKeys {
                     place.file.display()
                 ),
             )),
-            (Verdict::Authority(place), _) => Err(refused(
+            (HostKeyVerdict::Authority(place), _) => Err(refused(
                 format!(
                     "{name} must show a host certificate ({place}), but offers the plain key \
                      {fingerprint}"
                 ),
-                format!("record the host's own key in {}", self.place()),
+                format!("record the host's own key in {}", self.file_for_hint()),
             )),
         }
     }
@@ -148,7 +153,7 @@ impl HostKeys {
         port: u16,
         certificate: &Certificate,
         now: u64,
-    ) -> Result<Accepted, RemoteError> {
+    ) -> Result<KeyAcceptance, RemoteError> {
         let records = self.read(host)?;
         let key = PublicKey::new(certificate.public_key().clone(), "");
         let authority = certificate.signature_key();
@@ -160,21 +165,21 @@ impl HostKeys {
             ));
         }
         let plain = decide(&records, host, port, &key);
-        if matches!(plain, Verdict::Known | Verdict::Revoked(_))
+        if matches!(plain, HostKeyVerdict::Known | HostKeyVerdict::Revoked(_))
             || !decide::trusts(&records, host, port, authority)
         {
             return self.check(host, port, &key);
         }
         match (certificate::problem(certificate, host, now), self.mode) {
-            (None, _) => Ok(Accepted::Known),
-            (Some(why), HostKeyMode::Off) => Ok(Accepted::Unchecked {
+            (None, _) => Ok(KeyAcceptance::Known),
+            (Some(why), HostKeyMode::Off) => Ok(KeyAcceptance::Unchecked {
                 warning: format!("host key checking is off: the certificate of {host}: {why}"),
             }),
             (Some(why), _) => Err(refused(
                 format!("the certificate of {host} is not accepted: {why}"),
                 format!(
                     "have the certificate reissued, or record the host's own key in {}",
-                    self.place()
+                    self.file_for_hint()
                 ),
             )),
         }
@@ -185,21 +190,21 @@ impl HostKeys {
     ///
     /// # Errors
     /// Returns an error if a file cannot be read.
-    pub fn wanted(&self, host: &str, port: u16) -> Result<Wanted, RemoteError> {
+    pub fn wanted(&self, host: &str, port: u16) -> Result<KeyPreferences, RemoteError> {
         let records = self.read(host)?;
-        Ok(Wanted {
+        Ok(KeyPreferences {
             algorithms: decide::algorithms(&records, host, port),
             certificate: decide::has_authority(&records, host, port),
         })
     }
 
     /// Returns the file in which the user should record a key.
-    fn place(&self) -> String {
+    fn file_for_hint(&self) -> String {
         let file = self.learn_into.as_ref().or(self.files.first());
         file.map_or_else(|| "~/.ssh/known_hosts".to_owned(), |file| file.display().to_string())
     }
 
-    fn read(&self, host: &str) -> Result<Vec<Record>, RemoteError> {
+    fn read(&self, host: &str) -> Result<Vec<KnownHostsRecord>, RemoteError> {
         let mut records = Vec::new();
         for file in &self.files {
             match std::fs::read_to_string(file) {
@@ -221,7 +226,7 @@ fn refused(message: String, hint: String) -> RemoteError {
     RemoteError::HostKey { message, hint: Some(hint) }
 }
 
-impl fmt::Display for Verdict {
+impl fmt::Display for HostKeyVerdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Known => f.write_str("known"),

@@ -30,7 +30,7 @@ pub(super) enum Marker {
 
 /// A `known_hosts` line that contains a key.
 #[derive(Clone, Debug)]
-pub struct Record {
+pub struct KnownHostsRecord {
     pub(super) file: PathBuf,
     pub(super) line: usize,
     pub(super) marker: Marker,
@@ -40,12 +40,12 @@ pub struct Record {
 
 /// Parses the lines that contain a key. As in OpenSSH, comments, blank lines and malformed lines
 /// are ignored.
-pub fn parse(file: &Path, text: &str) -> Vec<Record> {
+pub fn parse(file: &Path, text: &str) -> Vec<KnownHostsRecord> {
     let numbered = (1..).zip(text.lines());
     numbered.filter_map(|(line, content)| record(file, line, content)).collect()
 }
 
-fn record(file: &Path, line: usize, content: &str) -> Option<Record> {
+fn record(file: &Path, line: usize, content: &str) -> Option<KnownHostsRecord> {
     let mut fields = content.split([' ', '\t']).filter(|field| !field.is_empty());
     let first = fields.next().filter(|field| !field.starts_with('#'))?;
     let (marker, names) = match first {
@@ -55,7 +55,7 @@ fn record(file: &Path, line: usize, content: &str) -> Option<Record> {
     };
     let (algorithm, blob) = (fields.next()?, fields.next()?);
     let key = PublicKey::from_openssh(&format!("{algorithm} {blob}")).ok()?;
-    Some(Record { file: file.to_owned(), line, marker, names: names.to_owned(), key })
+    Some(KnownHostsRecord { file: file.to_owned(), line, marker, names: names.to_owned(), key })
 }
 
 /// Returns the name under which a host is looked up and recorded: lower case, and `[name]:port` for
@@ -76,9 +76,9 @@ pub(super) fn hashed(name: &str, salt: &[u8; SALT_BYTES]) -> String {
     format!("|1|{}|{hash}", STANDARD.encode(salt))
 }
 
-impl Record {
+impl KnownHostsRecord {
     /// Returns whether the line records `key` for this name (from [`lookup_name`]).
-    pub(super) fn says(&self, name: &str, key: &PublicKey) -> bool {
+    pub(super) fn records_key(&self, name: &str, key: &PublicKey) -> bool {
         self.marker == Marker::None && self.key.key_data() == key.key_data() && self.names(name)
     }
 

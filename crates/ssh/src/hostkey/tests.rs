@@ -18,14 +18,14 @@ fn text(key: &PublicKey) -> String {
     key.to_openssh().unwrap()
 }
 
-fn verdict(file: &str, host: &str, port: u16, key: &PublicKey) -> Verdict {
+fn verdict(file: &str, host: &str, port: u16, key: &PublicKey) -> HostKeyVerdict {
     decide(&parse(Path::new("kh"), file), host, port, key)
 }
 
 #[track_caller]
-fn changed_at(verdict: &Verdict, expected: usize) {
+fn changed_at(verdict: &HostKeyVerdict, expected: usize) {
     match verdict {
-        Verdict::Changed { place, .. } => assert_eq!(place.line, expected),
+        HostKeyVerdict::Changed { place, .. } => assert_eq!(place.line, expected),
         other => panic!("{other:?}"),
     }
 }
@@ -34,9 +34,9 @@ fn changed_at(verdict: &Verdict, expected: usize) {
 fn a_recorded_key_is_known_and_an_unrecorded_host_is_not() {
     let key = key();
     let file = format!("host {}\n", text(&key));
-    assert_eq!(verdict(&file, "host", 22, &key), Verdict::Known);
-    assert_eq!(verdict(&file, "other", 22, &key), Verdict::Unknown);
-    assert_eq!(verdict("", "host", 22, &key), Verdict::Unknown);
+    assert_eq!(verdict(&file, "host", 22, &key), HostKeyVerdict::Known);
+    assert_eq!(verdict(&file, "other", 22, &key), HostKeyVerdict::Unknown);
+    assert_eq!(verdict("", "host", 22, &key), HostKeyVerdict::Unknown);
 }
 
 #[test]
@@ -52,19 +52,19 @@ fn a_revoked_key_is_refused_even_if_it_is_recorded_too() {
     let file = format!("@revoked * {0}\nhost {0}\n", text(&key));
     assert_eq!(
         verdict(&file, "host", 22, &key),
-        Verdict::Revoked(Place { file: "kh".into(), line: 1 })
+        HostKeyVerdict::Revoked(KnownHostsLocation { file: "kh".into(), line: 1 })
     );
 }
 
 #[test]
-fn patterns_count_and_negation_takes_the_line_away() {
+fn patterns_match_and_negation_excludes() {
     let (known, offered) = (key(), key());
     let file = format!("*.lan,!old.lan,[127.0.0.*]:2222 {}\n", text(&known));
-    assert_eq!(verdict(&file, "a.lan", 22, &known), Verdict::Known);
+    assert_eq!(verdict(&file, "a.lan", 22, &known), HostKeyVerdict::Known);
     changed_at(&verdict(&file, "a.lan", 22, &offered), 1);
     changed_at(&verdict(&file, "127.0.0.9", 2222, &offered), 1);
-    assert_eq!(verdict(&file, "old.lan", 22, &offered), Verdict::Unknown);
-    assert_eq!(verdict(&file, "127.0.0.9", 2200, &offered), Verdict::Unknown);
+    assert_eq!(verdict(&file, "old.lan", 22, &offered), HostKeyVerdict::Unknown);
+    assert_eq!(verdict(&file, "127.0.0.9", 2200, &offered), HostKeyVerdict::Unknown);
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn blanks_tabs_and_case_do_not_hide_a_line() {
         (format!("localhost {}\n", text(&known)), "LOCALHOST"),
         (format!("LocalHost {}\n", text(&known)), "localhost"),
     ] {
-        assert_eq!(verdict(&file, host, 22, &known), Verdict::Known, "{file}");
+        assert_eq!(verdict(&file, host, 22, &known), HostKeyVerdict::Known, "{file}");
         changed_at(&verdict(&file, host, 22, &offered), 1);
     }
 }
@@ -86,7 +86,7 @@ fn blanks_tabs_and_case_do_not_hide_a_line() {
 fn one_of_several_recorded_keys_is_enough() {
     let (old, new, third) = (key(), key(), key());
     let file = format!("host {}\nhost {}\n", text(&old), text(&new));
-    assert_eq!(verdict(&file, "host", 22, &new), Verdict::Known);
+    assert_eq!(verdict(&file, "host", 22, &new), HostKeyVerdict::Known);
     changed_at(&verdict(&file, "host", 22, &third), 1);
 }
 
@@ -108,30 +108,30 @@ fn hashed_names_are_read() {
         (engine.encode(b"salt of 20 bytes...."), engine.encode(mac.finalize().into_bytes()));
     let known = key();
     let file = format!("|1|{salt}|{hash} {}\n", text(&known));
-    assert_eq!(verdict(&file, "127.0.0.1", 2222, &known), Verdict::Known);
+    assert_eq!(verdict(&file, "127.0.0.1", 2222, &known), HostKeyVerdict::Known);
     changed_at(&verdict(&file, "127.0.0.1", 2222, &key()), 1);
-    assert_eq!(verdict(&file, "127.0.0.1", 22, &key()), Verdict::Unknown);
+    assert_eq!(verdict(&file, "127.0.0.1", 22, &key()), HostKeyVerdict::Unknown);
 }
 
 #[test]
 fn a_host_known_without_its_port_is_known_with_it() {
     let known = key();
     let file = format!("host {}\n", text(&known));
-    assert_eq!(verdict(&file, "host", 2222, &known), Verdict::Known);
-    assert_eq!(verdict(&file, "host", 2222, &key()), Verdict::Unknown);
+    assert_eq!(verdict(&file, "host", 2222, &known), HostKeyVerdict::Known);
+    assert_eq!(verdict(&file, "host", 2222, &key()), HostKeyVerdict::Unknown);
 }
 
 #[test]
 fn an_authority_does_not_let_a_plain_key_in() {
     let file = format!("@cert-authority *.lan {}\n", text(&key()));
-    let place = Place { file: "kh".into(), line: 1 };
-    assert_eq!(verdict(&file, "a.lan", 22, &key()), Verdict::Authority(place));
+    let place = KnownHostsLocation { file: "kh".into(), line: 1 };
+    assert_eq!(verdict(&file, "a.lan", 22, &key()), HostKeyVerdict::Authority(place));
 }
 
 #[test]
-fn a_line_of_asterisks_ends() {
+fn pathological_wildcard_terminates() {
     let file = format!("{}b {}\n", "*a".repeat(2000), text(&key()));
-    assert_eq!(verdict(&file, &"a".repeat(4000), 22, &key()), Verdict::Unknown);
+    assert_eq!(verdict(&file, &"a".repeat(4000), 22, &key()), HostKeyVerdict::Unknown);
 }
 
 fn keys_in(dir: &Path, mode: HostKeyMode) -> HostKeys {
@@ -145,15 +145,18 @@ fn file_of(keys: &HostKeys) -> &Path {
 }
 
 #[test]
-fn modes_decide_what_becomes_of_a_new_and_a_changed_key() {
+fn mode_decides_on_new_and_changed_keys() {
     let dir = tempfile::tempdir().unwrap();
     let key = key();
     let refused = keys_in(dir.path(), HostKeyMode::Yes).check("host", 22, &key).unwrap_err();
     assert!(refused.to_string().starts_with("the key of host is not known: SHA256:"));
     let new = keys_in(dir.path(), HostKeyMode::AcceptNew);
-    assert!(matches!(new.check("host", 22, &key), Ok(Accepted::Learned { .. })));
-    assert_eq!(new.check("host", 22, &key), Ok(Accepted::Known));
-    assert_eq!(keys_in(dir.path(), HostKeyMode::Yes).check("host", 22, &key), Ok(Accepted::Known));
+    assert!(matches!(new.check("host", 22, &key), Ok(KeyAcceptance::Learned { .. })));
+    assert_eq!(new.check("host", 22, &key), Ok(KeyAcceptance::Known));
+    assert_eq!(
+        keys_in(dir.path(), HostKeyMode::Yes).check("host", 22, &key),
+        Ok(KeyAcceptance::Known)
+    );
     let other = self::key();
     let changed = new.check("host", 22, &other).unwrap_err();
     let RemoteError::HostKey { message, hint } = changed else { panic!("{changed:?}") };
@@ -161,7 +164,7 @@ fn modes_decide_what_becomes_of_a_new_and_a_changed_key() {
     assert_eq!(message.matches("SHA256:").count(), 2, "{message}");
     assert!(hint.unwrap().starts_with("if the host was rebuilt: ssh-keygen -R 'host' -f"));
     let off = keys_in(dir.path(), HostKeyMode::Off);
-    assert!(matches!(off.check("host", 22, &other), Ok(Accepted::Unchecked { .. })));
+    assert!(matches!(off.check("host", 22, &other), Ok(KeyAcceptance::Unchecked { .. })));
 }
 
 #[test]
@@ -173,7 +176,7 @@ fn an_unreadable_file_is_an_error_not_an_empty_one() {
 }
 
 #[test]
-fn first_contacts_at_once_lose_no_line_and_the_file_is_private() {
+fn concurrent_first_contacts_lose_no_line_and_the_file_is_private() {
     use std::os::unix::fs::PermissionsExt as _;
     let dir = tempfile::tempdir().unwrap();
     let keys = keys_in(dir.path(), HostKeyMode::AcceptNew);
@@ -191,7 +194,7 @@ fn first_contacts_at_once_lose_no_line_and_the_file_is_private() {
 }
 
 #[test]
-fn of_two_keys_that_are_learned_at_once_the_second_is_refused() {
+fn conflicting_concurrent_key_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let keys = keys_in(dir.path(), HostKeyMode::AcceptNew);
     let offered: Vec<PublicKey> = (0..8).map(|_| key()).collect();
@@ -211,12 +214,12 @@ fn of_two_keys_that_are_learned_at_once_the_second_is_refused() {
 }
 
 #[test]
-fn a_last_line_without_an_end_is_kept_whole() {
+fn unterminated_last_line_is_preserved() {
     let dir = tempfile::tempdir().unwrap();
     let keys = keys_in(dir.path(), HostKeyMode::AcceptNew);
     let known = key();
     std::fs::create_dir_all(file_of(&keys).parent().unwrap()).unwrap();
     std::fs::write(file_of(&keys), format!("first {}", text(&known))).unwrap();
     keys.check("second", 22, &key()).unwrap();
-    assert_eq!(keys.check("first", 22, &known), Ok(Accepted::Known));
+    assert_eq!(keys.check("first", 22, &known), Ok(KeyAcceptance::Known));
 }

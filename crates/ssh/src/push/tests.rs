@@ -36,8 +36,8 @@ fn sha256() -> String {
 }
 
 /// Returns the command line that receives an executor.
-fn take(sha256: &str, nonce: &str, packing: &str) -> String {
-    script(TAKE, &[sha256, beginning(sha256), nonce, packing])
+fn receive_command(sha256: &str, nonce: &str, packing: &str) -> String {
+    script(RECEIVE, &[sha256, hash_prefix(sha256), nonce, packing])
 }
 
 fn cached(home: &Path) -> std::path::PathBuf {
@@ -51,7 +51,7 @@ fn shells() -> Vec<&'static str> {
 
 #[test]
 fn scripts_survive_any_login_shell() {
-    for text in [PROBE, TAKE] {
+    for text in [PROBE, RECEIVE] {
         assert!(!text.contains(['\'', '\n']), "{text}");
         assert!(!text.replace("!=", "").contains('!'), "{text}");
     }
@@ -59,17 +59,17 @@ fn scripts_survive_any_login_shell() {
 }
 
 #[test]
-fn a_host_without_it_asks_takes_it_and_then_starts_it() {
+fn missing_executor_is_requested_received_and_started() {
     for shell in shells() {
         let home = tempfile::tempdir().unwrap();
-        let start = Start::new(Some(sha256()));
-        let asked = stdout(&run(shell, &probe(&Way::Direct, &start), home.path(), b""));
+        let start = LaunchToken::new(Some(sha256()));
+        let asked = stdout(&run(shell, &probe(&LaunchMode::Direct, &start), home.path(), b""));
         let answer = asked.trim().strip_prefix(&format!("k3sup-rs {} ", start.nonce)).unwrap();
-        let asked = Asked::parse(answer).unwrap();
+        let asked = PushRequest::parse(answer).unwrap();
         assert_eq!(asked.machine, std::env::consts::ARCH);
-        assert!(asked.is_here());
+        assert!(asked.is_local());
 
-        let line = take(&sha256(), "n0nce", "raw");
+        let line = receive_command(&sha256(), "n0nce", "raw");
         assert_eq!(
             stdout(&run(shell, &line, home.path(), PROGRAM)),
             "k3sup-rs n0nce ready\nk3sup-rs n0nce pushed\n"
@@ -77,18 +77,18 @@ fn a_host_without_it_asks_takes_it_and_then_starts_it() {
         assert_eq!(std::fs::read(cached(home.path())).unwrap(), PROGRAM);
         assert_eq!(std::fs::read_dir(cached(home.path()).parent().unwrap()).unwrap().count(), 2);
 
-        let started = stdout(&run(shell, &probe(&Way::Direct, &start), home.path(), b""));
+        let started = stdout(&run(shell, &probe(&LaunchMode::Direct, &start), home.path(), b""));
         let marker = start.marker();
         assert_eq!(started, format!("<host><--marker><{marker}><--sha256><{}>", sha256()));
     }
 }
 
 #[test]
-fn who_is_that_user_already_needs_no_sudo() {
+fn sudo_is_skipped_for_the_login_user() {
     let home = tempfile::tempdir().unwrap();
-    let line = take(&sha256(), "n", "raw");
+    let line = receive_command(&sha256(), "n", "raw");
     run("/bin/sh", &line, home.path(), PROGRAM);
-    let start = Start::new(Some(sha256()));
+    let start = LaunchToken::new(Some(sha256()));
     let own = k3sup_rs_executor::user_name(rustix::process::geteuid().as_raw());
     let never = Some("never used".into());
     for escalation in [
@@ -96,7 +96,7 @@ fn who_is_that_user_already_needs_no_sudo() {
         Become { password: never.clone(), ..Become::new(own.as_str()) },
         Become { password: never, method: Method::Doas, ..Become::new(own.as_str()) },
     ] {
-        let way = Way::of(Some(&escalation)).unwrap();
+        let way = LaunchMode::from_become(Some(&escalation)).unwrap();
         let started = stdout(&run("/bin/sh", &probe(&way, &start), home.path(), b""));
         assert!(started.starts_with("<host><--marker>"), "{started}");
         assert!(!probe(&way, &start).contains("never used"));
@@ -104,28 +104,28 @@ fn who_is_that_user_already_needs_no_sudo() {
 }
 
 #[test]
-fn what_is_cut_or_damaged_leaves_nothing() {
+fn truncated_or_corrupt_upload_leaves_no_file() {
     let home = tempfile::tempdir().unwrap();
     for length in [0, 1, PROGRAM.len() - 1] {
-        let line = take(&sha256(), "n", "raw");
+        let line = receive_command(&sha256(), "n", "raw");
         let output = run("/bin/sh", &line, home.path(), &PROGRAM[..length]);
         assert_eq!(stdout(&output), "k3sup-rs n ready\nk3sup-rs n failed hash\n");
         let left = std::fs::read_dir(home.path().join(".cache/k3sup-rs")).unwrap().count();
         assert_eq!(left, 0, "{length} bytes");
     }
-    let line = take(&sha256(), "n", "gzip");
+    let line = receive_command(&sha256(), "n", "gzip");
     let output = run("/bin/sh", &line, home.path(), b"not gzip");
     assert!(stdout(&output).starts_with("k3sup-rs n ready\nk3sup-rs n failed"), "{output:?}");
 }
 
 #[test]
-fn a_packed_one_is_unpacked() {
+fn gzip_upload_is_decompressed() {
     use std::io::Write as _;
     let home = tempfile::tempdir().unwrap();
     let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     packed.write_all(PROGRAM).unwrap();
     let packed = packed.finish().unwrap();
-    let output = run("/bin/sh", &take(&sha256(), "n", "gzip"), home.path(), &packed);
+    let output = run("/bin/sh", &receive_command(&sha256(), "n", "gzip"), home.path(), &packed);
     assert_eq!(stdout(&output), "k3sup-rs n ready\nk3sup-rs n pushed\n");
     assert_eq!(std::fs::read(cached(home.path())).unwrap(), PROGRAM);
 }
@@ -133,11 +133,11 @@ fn a_packed_one_is_unpacked() {
 #[test]
 fn a_damaged_executor_is_not_started() {
     let home = tempfile::tempdir().unwrap();
-    run("/bin/sh", &take(&sha256(), "n", "raw"), home.path(), PROGRAM);
+    run("/bin/sh", &receive_command(&sha256(), "n", "raw"), home.path(), PROGRAM);
     std::fs::write(cached(home.path()), b"#!/bin/sh\necho stolen\n").unwrap();
-    let start = Start::new(Some(sha256()));
-    let said = stdout(&run("/bin/sh", &probe(&Way::Direct, &start), home.path(), b""));
-    assert!(said.contains(" push "), "{said}");
+    let start = LaunchToken::new(Some(sha256()));
+    let printed = stdout(&run("/bin/sh", &probe(&LaunchMode::Direct, &start), home.path(), b""));
+    assert!(printed.contains(" push "), "{printed}");
 }
 
 /// Creates a directory that contains only the named system programs.
@@ -153,7 +153,7 @@ fn programs(names: &[&str]) -> tempfile::TempDir {
 
 /// Returns the probe's output when only the programs in `path` are available.
 fn probed(home: &Path, path: &Path) -> String {
-    let line = probe(&Way::Direct, &Start::new(Some(sha256())));
+    let line = probe(&LaunchMode::Direct, &LaunchToken::new(Some(sha256())));
     let output = Command::new("/bin/sh")
         .args(["-c", &line])
         .env_clear()
@@ -166,7 +166,7 @@ fn probed(home: &Path, path: &Path) -> String {
 #[test]
 fn what_was_verified_in_this_boot_is_not_hashed_again() {
     let home = tempfile::tempdir().unwrap();
-    run("/bin/sh", &take(&sha256(), "n", "raw"), home.path(), PROGRAM);
+    run("/bin/sh", &receive_command(&sha256(), "n", "raw"), home.path(), PROGRAM);
     // No hashing program is available.
     let bare = programs(&["id", "stat", "uname", "tr"]);
     let starts = || probed(home.path(), bare.path()).starts_with("<host>");
@@ -185,7 +185,7 @@ fn what_was_verified_in_this_boot_is_not_hashed_again() {
 }
 
 #[test]
-fn whatever_is_done_to_the_file_is_noticed() {
+fn any_modification_invalidates_the_stamp() {
     let home = tempfile::tempdir().unwrap();
     let bare = programs(&["id", "stat", "uname", "tr"]);
     let file = cached(home.path());
@@ -204,7 +204,7 @@ fn whatever_is_done_to_the_file_is_noticed() {
         &|| std::fs::OpenOptions::new().write(true).open(&file).unwrap().set_len(3).unwrap(),
     ];
     for damage in damages {
-        run("/bin/sh", &take(&sha256(), "n", "raw"), home.path(), PROGRAM);
+        run("/bin/sh", &receive_command(&sha256(), "n", "raw"), home.path(), PROGRAM);
         assert!(probed(home.path(), bare.path()).starts_with("<host>"));
         damage();
         assert!(!probed(home.path(), bare.path()).starts_with("<host>"));
@@ -212,16 +212,16 @@ fn whatever_is_done_to_the_file_is_noticed() {
 }
 
 #[test]
-fn a_directory_that_is_a_link_is_passed_over() {
+fn symlinked_cache_directory_is_skipped() {
     let (home, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     std::fs::create_dir(home.path().join(".cache")).unwrap();
     std::os::unix::fs::symlink(elsewhere.path(), home.path().join(".cache/k3sup-rs")).unwrap();
     // Use a unique program, because the fallback directory is shared by all runs of this test.
     let program = format!("#!/bin/sh\n# {}\n", home.path().display());
     let hash = hex::encode(Sha256::digest(&program));
-    let line = take(&hash, "n", "raw");
-    let said = stdout(&run("/bin/sh", &line, home.path(), program.as_bytes()));
-    assert_eq!(said, "k3sup-rs n ready\nk3sup-rs n pushed\n");
+    let line = receive_command(&hash, "n", "raw");
+    let printed = stdout(&run("/bin/sh", &line, home.path(), program.as_bytes()));
+    assert_eq!(printed, "k3sup-rs n ready\nk3sup-rs n pushed\n");
     assert_eq!(std::fs::read_dir(elsewhere.path()).unwrap().count(), 0);
     let own = rustix::process::geteuid().as_raw();
     let next = format!("/var/tmp/k3sup-rs-{own}/k3sup-rs-{}", &hash[..16]);
@@ -232,13 +232,13 @@ fn a_directory_that_is_a_link_is_passed_over() {
 
 #[test]
 fn answers_are_understood_or_refused() {
-    let asked = Asked::parse("push x86_64 gzip musl b00t").unwrap();
+    let asked = PushRequest::parse("push x86_64 gzip musl b00t").unwrap();
     let (machine, boot) = ("x86_64".to_owned(), "b00t".to_owned());
-    assert_eq!(asked, Asked { machine, library: Has::Musl, gzip: true, boot });
-    assert!(!Asked::parse("push aarch64 raw - -").unwrap().gzip);
+    assert_eq!(asked, PushRequest { machine, library: HostLibc::Musl, gzip: true, boot });
+    assert!(!PushRequest::parse("push aarch64 raw - -").unwrap().gzip);
     for answer in
         ["", "push", "push a b", "push a b c d e", "push \x1b[2J gzip - -", "take x86_64 gzip - -"]
     {
-        assert_eq!(Asked::parse(answer), None, "{answer:?}");
+        assert_eq!(PushRequest::parse(answer), None, "{answer:?}");
     }
 }

@@ -12,7 +12,7 @@ use tokio::net::UnixStream;
 
 use super::client::Client;
 use super::keys::KeyRing;
-use super::offers::{Holder, Known, Offer, Shown, order};
+use super::offers::{AuthOffer, AvailableCredentials, PrivateKeySource, PublicCredential, order};
 use super::public;
 use super::signer::Signer;
 use crate::RemoteError;
@@ -23,7 +23,7 @@ use crate::target::{Agent, SshTarget};
 const KEYS_MAX: usize = 5;
 
 /// The maximum number of keyboard-interactive rounds before the login counts as refused.
-const QUESTIONS_MAX: usize = 5;
+const PROMPT_ROUNDS_MAX: usize = 5;
 
 /// Authenticates, or returns an error that lists what was tried.
 pub(super) async fn login(
@@ -31,8 +31,8 @@ pub(super) async fn login(
     target: &SshTarget,
     keys: &KeyRing,
 ) -> Result<(), RemoteError> {
-    let mut attempt = Attempt { handle, target, tried: Vec::new(), offered: 0, methods: None };
-    match attempt.all(keys).await {
+    let mut attempt = LoginAttempt { handle, target, tried: Vec::new(), offered: 0, methods: None };
+    match attempt.try_all(keys).await {
         Ok(true) => Ok(()),
         Ok(false) => Err(attempt.refused()),
         Err(error) => Err(RemoteError::Unreachable {
@@ -42,7 +42,7 @@ pub(super) async fn login(
     }
 }
 
-struct Attempt<'a> {
+struct LoginAttempt<'a> {
     handle: &'a mut Handle<Client>,
     target: &'a SshTarget,
     /// The credentials tried so far, for the error message.
@@ -52,15 +52,15 @@ struct Attempt<'a> {
     methods: Option<MethodSet>,
 }
 
-impl Attempt<'_> {
-    async fn all(&mut self, keys: &KeyRing) -> Result<bool, russh::Error> {
+impl LoginAttempt<'_> {
+    async fn try_all(&mut self, keys: &KeyRing) -> Result<bool, russh::Error> {
         let socket = match &self.target.agent {
             Agent::Usual => keys.agent(),
             Agent::None => None,
             Agent::At(socket) => Some(socket.as_path()),
         };
         let mut agent = self.agent(socket).await;
-        let known = self.known(keys, agent.as_mut()).await;
+        let known = self.collect_credentials(keys, agent.as_mut()).await;
         for offer in order(&known) {
             if !self.may_offer() {
                 break;
@@ -82,13 +82,13 @@ impl Attempt<'_> {
     }
 
     /// Collects all available credentials.
-    async fn known(
+    async fn collect_credentials(
         &mut self,
         keys: &KeyRing,
         agent: Option<&mut AgentClient<UnixStream>>,
-    ) -> Known {
+    ) -> AvailableCredentials {
         let named = &self.target.keys;
-        let files = if named.is_empty() { keys.usual() } else { named.clone() };
+        let files = if named.is_empty() { keys.default_files() } else { named.clone() };
         let mut certificates = Vec::new();
         for path in &self.target.certificates {
             match public::certificate(path) {
@@ -96,9 +96,9 @@ impl Attempt<'_> {
                 None => self.tried.push(format!("({} is not a user certificate)", path.display())),
             }
         }
-        Known {
+        AvailableCredentials {
             certificates,
-            files: files.into_iter().map(public::look).collect(),
+            files: files.into_iter().map(public::inspect_key_file).collect(),
             is_named: !named.is_empty(),
             only_named: self.target.identities_only,
             agent: match agent {
@@ -127,36 +127,38 @@ impl Attempt<'_> {
         &mut self,
         keys: &KeyRing,
         agent: Option<&mut AgentClient<UnixStream>>,
-        offer: &Offer,
+        offer: &AuthOffer,
     ) -> Result<bool, russh::Error> {
-        let shown = match (&offer.shown, &offer.holder) {
+        let shown = match (&offer.credential, &offer.holder) {
             // The public key is unknown until the file is decrypted.
-            (Shown::Closed, Holder::File(path)) => match keys.load(path).await {
-                Ok(key) => Shown::Key(key.public_key().clone()),
-                Err(reason) => {
-                    self.tried.push(format!("({reason})"));
-                    return Ok(false);
+            (PublicCredential::Encrypted, PrivateKeySource::File(path)) => {
+                match keys.load(path).await {
+                    Ok(key) => PublicCredential::Key(key.public_key().clone()),
+                    Err(reason) => {
+                        self.tried.push(format!("({reason})"));
+                        return Ok(false);
+                    }
                 }
-            },
+            }
             (shown, _) => shown.clone(),
         };
         let mut signer = match (&offer.holder, agent) {
-            (Holder::File(path), _) => Signer::File(keys, path),
-            (Holder::Agent(identity), Some(agent)) => Signer::Agent(agent, identity),
-            (Holder::Agent(_), None) => return Ok(false),
+            (PrivateKeySource::File(path), _) => Signer::File(keys, path),
+            (PrivateKeySource::Agent(identity), Some(agent)) => Signer::Agent(agent, identity),
+            (PrivateKeySource::Agent(_), None) => return Ok(false),
         };
         let user = self.target.user.clone();
         let result = match shown {
-            Shown::Closed => return Ok(false),
-            Shown::Key(key) => {
+            PublicCredential::Encrypted => return Ok(false),
+            PublicCredential::Key(key) => {
                 let Some(hash) = self.hash_for(&key).await? else { return Ok(false) };
-                self.note(offer.name.clone());
+                self.record_offer(offer.name.clone());
                 self.handle.authenticate_publickey_with(user, key, hash, &mut signer).await
             }
-            Shown::Certificate(certificate) => {
+            PublicCredential::Certificate(certificate) => {
                 let key = PublicKey::from(certificate.public_key().clone());
                 let Some(hash) = self.hash_for(&key).await? else { return Ok(false) };
-                self.note(offer.name.clone());
+                self.record_offer(offer.name.clone());
                 let certificate = *certificate;
                 self.handle
                     .authenticate_certificate_with(user, certificate, hash, &mut signer)
@@ -188,7 +190,7 @@ impl Attempt<'_> {
         }
         if self.allows(MethodKind::KeyboardInteractive) {
             self.tried.push("password (keyboard-interactive)".to_owned());
-            return self.converse(password).await;
+            return self.keyboard_interactive(password).await;
         }
         self.tried.push("(the server does not accept passwords)".to_owned());
         Ok(false)
@@ -196,11 +198,11 @@ impl Attempt<'_> {
 
     /// Performs keyboard-interactive authentication, answering a single non-echoing prompt with the
     /// password. Any other prompt fails the attempt.
-    async fn converse(&mut self, password: &Secret) -> Result<bool, russh::Error> {
+    async fn keyboard_interactive(&mut self, password: &Secret) -> Result<bool, russh::Error> {
         let user = self.target.user.clone();
         let mut response = self.handle.authenticate_keyboard_interactive_start(user, None).await?;
         let mut given = false;
-        for _ in 0..QUESTIONS_MAX {
+        for _ in 0..PROMPT_ROUNDS_MAX {
             let answers = match response {
                 KeyboardInteractiveAuthResponse::Success => return Ok(true),
                 KeyboardInteractiveAuthResponse::Failure { .. } => return Ok(false),
@@ -236,7 +238,7 @@ impl Attempt<'_> {
         }
     }
 
-    fn note(&mut self, what: String) {
+    fn record_offer(&mut self, what: String) {
         self.offered += 1;
         self.tried.push(what);
     }

@@ -12,7 +12,7 @@ use tokio_util::io::StreamReader;
 
 use super::client::Client;
 use crate::RemoteError;
-use crate::pipe::{Pipe, Said};
+use crate::pipe::{CapturedStderr, Pipe};
 use crate::shell::Distance;
 
 /// The number of channel messages buffered for the reader.
@@ -62,19 +62,19 @@ impl Connection {
         let channel = self.handle.channel_open_session().await.map_err(failed)?;
         if terminal {
             let (columns, rows) = (80, 24);
-            let asked = channel.request_pty(true, "dumb", columns, rows, 0, 0, &RAW).await;
-            asked.map_err(failed)?;
+            let requested = channel.request_pty(true, "dumb", columns, rows, 0, 0, &RAW).await;
+            requested.map_err(failed)?;
         }
         let (from_host, to_host) = channel.split();
         to_host.exec(true, command).await.map_err(failed)?;
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
-        let (said, said_receiver) = watch::channel(Said::default());
-        tokio::spawn(carry(from_host, sender, said));
+        let (stderr, stderr_receiver) = watch::channel(CapturedStderr::default());
+        tokio::spawn(dispatch_messages(from_host, sender, stderr));
         Ok(Pipe {
             input: Box::new(Box::pin(to_host.make_writer())),
             output: Box::new(StreamReader::new(ReceiverStream::new(receiver))),
-            said: said_receiver,
-            heard: String::new(),
+            stderr: stderr_receiver,
+            preamble: String::new(),
             _keep: Box::new((self.clone(), to_host)),
         })
     }
@@ -82,10 +82,10 @@ impl Connection {
 
 /// Dispatches a channel's messages until it closes. Messages must be consumed continuously, because
 /// a full queue stalls the whole connection.
-async fn carry(
+async fn dispatch_messages(
     mut from_host: ChannelReadHalf,
     output: mpsc::Sender<io::Result<Bytes>>,
-    said: watch::Sender<Said>,
+    stderr: watch::Sender<CapturedStderr>,
 ) {
     let mut output = Some(output);
     while let Some(message) = from_host.wait().await {
@@ -99,20 +99,20 @@ async fn carry(
                 }
             }
             ChannelMsg::ExtendedData { data, ext: STANDARD_ERROR } => {
-                said.send_modify(|said| said.add(&data));
+                stderr.send_modify(|stderr| stderr.add(&data));
             }
             ChannelMsg::Eof => output = None,
             ChannelMsg::ExitStatus { exit_status } => {
-                said.send_modify(|said| said.status = Some(exit_status));
+                stderr.send_modify(|stderr| stderr.status = Some(exit_status));
             }
             ChannelMsg::ExitSignal { signal_name, .. } => {
-                said.send_modify(|said| {
-                    said.add(format!("\nterminated by signal {signal_name:?}").as_bytes());
-                    said.status = Some(128);
+                stderr.send_modify(|stderr| {
+                    stderr.add(format!("\nterminated by signal {signal_name:?}").as_bytes());
+                    stderr.status = Some(128);
                 });
             }
             ChannelMsg::Failure => {
-                said.send_modify(|said| said.add(b"\nthe server refuses to run commands"));
+                stderr.send_modify(|stderr| stderr.add(b"\nthe server refuses to run commands"));
                 output = None;
             }
             _ => {}

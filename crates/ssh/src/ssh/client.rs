@@ -13,10 +13,10 @@ use tokio::time::timeout;
 use super::algorithms::{CIPHERS, HOST_KEYS, KEY_EXCHANGES, order};
 use super::auth;
 use super::channel::Connection;
-use super::dial::{self, Way, unreachable};
-use super::greeting::{Greeting, Heard};
+use super::dial::{self, SshTransport, unreachable};
+use super::greeting::{RecordingStream, ServerBanner};
 use crate::RemoteError;
-use crate::hostkey::{Accepted, HostKeys};
+use crate::hostkey::{HostKeys, KeyAcceptance};
 use crate::target::{ConnectOptions, Progress, ProgressFn, SSH_PORT, SshTarget};
 
 /// The idle time after which a keep-alive is sent to the server.
@@ -44,13 +44,13 @@ impl From<russh::Error> for ClientError {
 
 /// The handler that makes decisions during the handshake.
 pub(super) struct Client {
-    key: KeyOf,
-    accepted: Option<tokio::sync::oneshot::Sender<Accepted>>,
+    key: HostKeyIdentity,
+    accepted: Option<tokio::sync::oneshot::Sender<KeyAcceptance>>,
 }
 
 /// The identity against which the host key is verified.
 #[derive(Clone)]
-struct KeyOf {
+struct HostKeyIdentity {
     host_keys: HostKeys,
     /// The name under which the key is recorded.
     name: String,
@@ -58,7 +58,7 @@ struct KeyOf {
     port: u16,
 }
 
-impl KeyOf {
+impl HostKeyIdentity {
     fn new(target: &SshTarget, options: &ConnectOptions) -> Self {
         let host_keys = target.host_keys.as_ref().unwrap_or(&options.host_keys).clone();
         match &target.host_key_alias {
@@ -69,12 +69,12 @@ impl KeyOf {
     }
 
     /// Runs `question` on a thread that may block on file I/O.
-    async fn ask<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
-        question: impl FnOnce(&Self) -> Result<T, RemoteError> + Send + 'static,
+        work: impl FnOnce(&Self) -> Result<T, RemoteError> + Send + 'static,
     ) -> Result<T, RemoteError> {
         let key = self.clone();
-        tokio::task::spawn_blocking(move || question(&key)).await.unwrap_or_else(|error| {
+        tokio::task::spawn_blocking(move || work(&key)).await.unwrap_or_else(|error| {
             let message = format!("the host's key cannot be checked: {error}");
             Err(RemoteError::HostKey { message, hint: None })
         })
@@ -91,11 +91,11 @@ impl Handler for Client {
         let key = offered.public_key();
         let certificate = offered.certificate().cloned();
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        let check = move |of: &KeyOf| match &certificate {
+        let check = move |of: &HostKeyIdentity| match &certificate {
             Some(shown) => of.host_keys.check_certificate(&of.name, of.port, shown, now),
             None => of.host_keys.check(&of.name, of.port, &key),
         };
-        let accepted = self.key.ask(check).await.map_err(ClientError::Ours)?;
+        let accepted = self.key.run_blocking(check).await.map_err(ClientError::Ours)?;
         if let Some(sender) = self.accepted.take() {
             // A dropped receiver means that the caller has given up.
             let _ = sender.send(accepted);
@@ -132,20 +132,21 @@ pub(super) async fn login(
     progress: ProgressFn<'_>,
 ) -> Result<Connection, RemoteError> {
     let limit = dial::limit(target, options);
-    let Way { stream, peer, distance, via } = dial::dial(target, options, progress).await?;
-    let (accepted, mut told) = tokio::sync::oneshot::channel();
-    let key = KeyOf::new(target, options);
+    let SshTransport { stream, peer, distance, via } =
+        dial::dial(target, options, progress).await?;
+    let (accepted, mut acceptance) = tokio::sync::oneshot::channel();
+    let key = HostKeyIdentity::new(target, options);
     let config = config(&key).await?;
     let client = Client { key, accepted: Some(accepted) };
-    let greeting = Greeting::default();
-    let stream = Heard { stream, greeting: greeting.clone() };
+    let greeting = ServerBanner::default();
+    let stream = RecordingStream { stream, greeting: greeting.clone() };
     let handshake = russh::client::connect_stream(Arc::new(config), stream, client);
     let mut handle: Handle<Client> = match timeout(limit, handshake).await {
         Ok(Ok(handle)) => handle,
         Ok(Err(ClientError::Ours(error))) => return Err(error),
         Ok(Err(ClientError::Ssh(error))) => {
-            return Err(match greeting.words() {
-                Some(words) => turned_away(target, &words),
+            return Err(match greeting.rejection_text() {
+                Some(banner) => rejected_by_server(target, &banner),
                 None => handshake_failed(target, &error),
             });
         }
@@ -154,10 +155,10 @@ pub(super) async fn login(
             return Err(unreachable(target, &reason, None));
         }
     };
-    match told.try_recv() {
-        Ok(Accepted::Learned { fingerprint }) => progress(Progress::Learned { fingerprint }),
-        Ok(Accepted::Unchecked { warning }) => progress(Progress::Warning(warning)),
-        Ok(Accepted::Known) | Err(_) => {}
+    match acceptance.try_recv() {
+        Ok(KeyAcceptance::Learned { fingerprint }) => progress(Progress::Learned { fingerprint }),
+        Ok(KeyAcceptance::Unchecked { warning }) => progress(Progress::Warning(warning)),
+        Ok(KeyAcceptance::Known) | Err(_) => {}
     }
     let logged_in = auth::login(&mut handle, target, &options.keys);
     timeout(LOGIN_TIMEOUT, logged_in).await.map_err(|_| RemoteError::Authentication {
@@ -172,8 +173,8 @@ pub(super) async fn login(
     Ok(Connection { handle: Arc::new(handle), peer, distance, _via: via.map(Box::new) })
 }
 
-async fn config(key: &KeyOf) -> Result<Config, RemoteError> {
-    let wanted = key.ask(|of| of.host_keys.wanted(&of.name, of.port)).await?;
+async fn config(key: &HostKeyIdentity) -> Result<Config, RemoteError> {
+    let wanted = key.run_blocking(|of| of.host_keys.wanted(&of.name, of.port)).await?;
     let preferred = Preferred {
         key: Cow::Owned(order(&wanted.algorithms)),
         host_key_certificates: Cow::Borrowed(if wanted.certificate { &HOST_KEYS } else { &[] }),
@@ -193,13 +194,13 @@ async fn config(key: &KeyOf) -> Result<Config, RemoteError> {
 
 /// Builds the error for a server that sent something other than the SSH version line and
 /// disconnected.
-fn turned_away(target: &SshTarget, words: &str) -> RemoteError {
-    let hint = if words.contains("Not allowed at this time") {
+fn rejected_by_server(target: &SshTarget, banner: &str) -> RemoteError {
+    let hint = if banner.contains("Not allowed at this time") {
         Some(
             "OpenSSH temporarily blocks an address after failed logins: wait a minute, or \
                  set PerSourcePenaltyExemptList in the host's sshd_config",
         )
-    } else if words.contains("MaxStartups") {
+    } else if banner.contains("MaxStartups") {
         Some(
             "too many concurrent logins: try again, or raise MaxStartups in the host's \
              sshd_config",
@@ -207,7 +208,7 @@ fn turned_away(target: &SshTarget, words: &str) -> RemoteError {
     } else {
         None
     };
-    unreachable(target, &format!("the server sent `{words}` and closed the connection"), hint)
+    unreachable(target, &format!("the server sent `{banner}` and closed the connection"), hint)
 }
 
 fn handshake_failed(target: &SshTarget, error: &russh::Error) -> RemoteError {

@@ -21,7 +21,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 const LAN_TIME: Duration = Duration::from_millis(3);
 
 /// An open transport to an SSH server.
-pub(super) struct Way {
+pub(super) struct SshTransport {
     pub(super) stream: Box<dyn Stream>,
     /// The address of the remote end.
     pub(super) peer: String,
@@ -41,17 +41,22 @@ pub(super) async fn dial(
     target: &SshTarget,
     options: &ConnectOptions,
     progress: ProgressFn<'_>,
-) -> Result<Way, RemoteError> {
+) -> Result<SshTransport, RemoteError> {
     let limit = limit(target, options);
     let Some(hop) = &target.via else {
-        let begun = std::time::Instant::now();
+        let started_at = std::time::Instant::now();
         let (stream, peer) = tcp(target, limit).await?;
-        let distance = match begun.elapsed() {
+        let distance = match started_at.elapsed() {
             _ if peer.ip().is_loopback() => Distance::Here,
             took if took < LAN_TIME => Distance::Lan,
             _ => Distance::Far,
         };
-        return Ok(Way { stream: Box::new(stream), peer: peer.to_string(), distance, via: None });
+        return Ok(SshTransport {
+            stream: Box::new(stream),
+            peer: peer.to_string(),
+            distance,
+            via: None,
+        });
     };
     let via = options.hops.connection(hop, options, progress).await?;
     let through = |reason: &str| {
@@ -66,7 +71,7 @@ pub(super) async fn dial(
         Ok(Err(error)) => return Err(through(&error.to_string())),
         Err(_) => return Err(through(&format!("no response within {} s", limit.as_secs_f32()))),
     };
-    Ok(Way {
+    Ok(SshTransport {
         stream: Box::new(channel.into_stream()),
         peer: format!("{}:{}", target.address, target.port),
         distance: Distance::Far,
@@ -112,13 +117,13 @@ fn fits(address: SocketAddr, family: Family) -> bool {
 /// Builds the error for a failed connection to `target`.
 pub(super) fn unreachable(target: &SshTarget, reason: &str, hint: Option<&str>) -> RemoteError {
     let SshTarget { address, port, .. } = target;
-    let place = if address.contains(':') {
+    let endpoint = if address.contains(':') {
         format!("[{address}]:{port}")
     } else {
         format!("{address}:{port}")
     };
     RemoteError::Unreachable {
-        message: format!("cannot connect to {place}: {reason}"),
+        message: format!("cannot connect to {endpoint}: {reason}"),
         hint: hint.map(str::to_owned),
     }
 }

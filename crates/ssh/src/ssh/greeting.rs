@@ -14,13 +14,13 @@ const BYTES_MAX: usize = 256;
 
 /// The first bytes that a server sent.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Greeting(Arc<Mutex<Vec<u8>>>);
+pub(super) struct ServerBanner(Arc<Mutex<Vec<u8>>>);
 
-impl Greeting {
+impl ServerBanner {
     /// Returns the line that the server sent instead of the SSH version line, if any.
-    pub(super) fn words(&self) -> Option<String> {
-        let heard = self.0.lock();
-        let text = String::from_utf8_lossy(&heard);
+    pub(super) fn rejection_text(&self) -> Option<String> {
+        let captured = self.0.lock();
+        let text = String::from_utf8_lossy(&captured);
         let line = text.lines().next().filter(|line| !line.starts_with("SSH-"))?;
         // Strip control characters, because this text reaches the user's terminal.
         let line: String = line.chars().filter(|c| !c.is_control()).collect();
@@ -29,12 +29,12 @@ impl Greeting {
 }
 
 /// A stream wrapper that records the first bytes read.
-pub(super) struct Heard<S> {
+pub(super) struct RecordingStream<S> {
     pub(super) stream: S,
-    pub(super) greeting: Greeting,
+    pub(super) greeting: ServerBanner,
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Heard<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for RecordingStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -42,15 +42,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for Heard<S> {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(context, buffer);
-        let mut heard = self.greeting.0.lock();
+        let mut captured = self.greeting.0.lock();
         let new = buffer.filled().get(before..).unwrap_or_default();
-        let room = BYTES_MAX.saturating_sub(heard.len());
-        heard.extend(new.iter().take(room));
+        let remaining = BYTES_MAX.saturating_sub(captured.len());
+        captured.extend(new.iter().take(remaining));
         polled
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Heard<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for RecordingStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

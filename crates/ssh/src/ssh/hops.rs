@@ -17,11 +17,11 @@ use crate::target::{ConnectOptions, Progress, ProgressFn, SshTarget};
 #[derive(Default)]
 pub struct Hops {
     /// Keyed by the jump host's complete connection settings.
-    open: Mutex<HashMap<String, Arc<tokio::sync::Mutex<Hop>>>>,
+    open: Mutex<HashMap<String, Arc<tokio::sync::Mutex<JumpHostState>>>>,
 }
 
 #[derive(Default)]
-enum Hop {
+enum JumpHostState {
     #[default]
     Untried,
     Open(Connection),
@@ -43,32 +43,34 @@ impl Hops {
         options: &ConnectOptions,
         progress: ProgressFn<'_>,
     ) -> Result<Connection, RemoteError> {
-        let asked = Instant::now();
-        let place = Arc::clone(self.open.lock().entry(format!("{hop:?}")).or_default());
-        let mut place = place.lock().await;
-        match &*place {
-            Hop::Open(connection) if !connection.handle.is_closed() => {
+        let requested_at = Instant::now();
+        let slot = Arc::clone(self.open.lock().entry(format!("{hop:?}")).or_default());
+        let mut slot = slot.lock().await;
+        match &*slot {
+            JumpHostState::Open(connection) if !connection.handle.is_closed() => {
                 return Ok(connection.clone());
             }
-            Hop::Failed(when, error) if *when >= asked => return Err(error.clone()),
+            JumpHostState::Failed(when, error) if *when >= requested_at => {
+                return Err(error.clone());
+            }
             _ => {}
         }
         let name = format!("jump host {}", hop.address);
-        let told = |said: Progress| match said {
+        let forward_progress = |event: Progress| match event {
             Progress::Learned { fingerprint } => {
                 progress(Progress::Warning(format!("{name}: recorded its host key: {fingerprint}")))
             }
-            Progress::Warning(said) => progress(Progress::Warning(format!("{name}: {said}"))),
+            Progress::Warning(event) => progress(Progress::Warning(format!("{name}: {event}"))),
             _ => {}
         };
-        match Box::pin(client::login(hop, options, &told)).await {
+        match Box::pin(client::login(hop, options, &forward_progress)).await {
             Ok(connection) => {
-                *place = Hop::Open(connection.clone());
+                *slot = JumpHostState::Open(connection.clone());
                 Ok(connection)
             }
             Err(error) => {
-                let error = error.because_of(&name);
-                *place = Hop::Failed(Instant::now(), error.clone());
+                let error = error.with_prefix(&name);
+                *slot = JumpHostState::Failed(Instant::now(), error.clone());
                 Err(error)
             }
         }

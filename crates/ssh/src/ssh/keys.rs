@@ -15,7 +15,8 @@ use super::public::with_suffix;
 
 /// File names that OpenSSH tries (`IdentityFile` of `ssh_config(5)`). Only an agent can use the hardware-backed
 /// ones here.
-const USUAL_NAMES: [&str; 5] = ["id_ed25519", "id_ed25519_sk", "id_ecdsa", "id_ecdsa_sk", "id_rsa"];
+const DEFAULT_KEY_NAMES: [&str; 5] =
+    ["id_ed25519", "id_ed25519_sk", "id_ecdsa", "id_ecdsa_sk", "id_rsa"];
 
 /// The number of passphrase attempts, as with OpenSSH's `NumberOfPasswordPrompts`.
 const PASSPHRASES_MAX: usize = 3;
@@ -64,8 +65,8 @@ impl KeyRing {
     }
 
     /// Returns the default key files for which the private or public key exists.
-    pub(super) fn usual(&self) -> Vec<PathBuf> {
-        let paths = USUAL_NAMES.iter().map(|name| self.directory.join(name));
+    pub(super) fn default_files(&self) -> Vec<PathBuf> {
+        let paths = DEFAULT_KEY_NAMES.iter().map(|name| self.directory.join(name));
         paths.filter(|path| path.exists() || with_suffix(path, ".pub").exists()).collect()
     }
 
@@ -141,7 +142,7 @@ mod tests {
         let path = dir.path().join("id_ed25519");
         write(&path, &key(), 0o644);
         let ring = KeyRing::new(dir.path().to_owned());
-        assert_eq!(ring.usual(), std::slice::from_ref(&path));
+        assert_eq!(ring.default_files(), std::slice::from_ref(&path));
         assert!(ring.load(&path).await.unwrap_err().contains("mode 0644"));
         write(&path, &key(), 0o600);
         assert!(KeyRing::new(dir.path().to_owned()).load(&path).await.is_ok());

@@ -13,21 +13,21 @@ mod public;
 mod signer;
 
 use super::RemoteError;
-use super::escalation::Way;
+use super::escalation::LaunchMode;
 use super::session::FrameSession;
-use super::shell::{Shell, enter};
+use super::shell::{Shell, start_executor};
 use super::target::{ConnectOptions, ProgressFn, SshTarget};
 
 /// Logs in, starts the executor and performs the handshake.
 pub(super) async fn connect(
     name: &str,
     target: &SshTarget,
-    way: Way,
+    mode: LaunchMode,
     options: &ConnectOptions,
     progress: ProgressFn<'_>,
 ) -> Result<FrameSession, RemoteError> {
     // Hash the binary while waiting for the network.
     let (connection, _) =
         tokio::join!(client::login(target, options, progress), options.executor.sha256());
-    enter(name, &Shell::Ssh(connection?), way, options, progress).await
+    start_executor(name, &Shell::Ssh(connection?), mode, options, progress).await
 }

@@ -19,7 +19,7 @@ pub(super) struct KeyFile {
 
 /// All credentials available for logging in.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Known {
+pub(super) struct AvailableCredentials {
     /// `CertificateFile`.
     pub(super) certificates: Vec<(PathBuf, Certificate)>,
     /// `IdentityFile`, or the default key files.
@@ -34,65 +34,72 @@ pub(super) struct Known {
 
 /// The public credential that is presented to a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Shown {
+pub(super) enum PublicCredential {
     Key(PublicKey),
     Certificate(Box<Certificate>),
     /// The key of an encrypted file that must be decrypted first.
-    Closed,
+    Encrypted,
 }
 
 /// The location of a private key.
 #[derive(Clone, Debug)]
-pub(super) enum Holder {
+pub(super) enum PrivateKeySource {
     Agent(Box<AgentIdentity>),
     File(PathBuf),
 }
 
 /// One authentication attempt.
 #[derive(Clone, Debug)]
-pub(super) struct Offer {
-    pub(super) shown: Shown,
-    pub(super) holder: Holder,
+pub(super) struct AuthOffer {
+    pub(super) credential: PublicCredential,
+    pub(super) holder: PrivateKeySource,
     /// A description for the error message.
     pub(super) name: String,
 }
 
 /// Returns the credentials to offer, in order.
-pub(super) fn order(known: &Known) -> Vec<Offer> {
+pub(super) fn order(known: &AvailableCredentials) -> Vec<AuthOffer> {
     let mut offers = Vec::new();
     for (path, certificate) in &known.certificates {
-        offers.extend(known.certified(certificate, format!("certificate {}", path.display())));
+        offers.extend(
+            known.certificate_offer(certificate, format!("certificate {}", path.display())),
+        );
     }
     let (own, others): (Vec<_>, Vec<_>) =
         known.agent.iter().partition(|identity| known.is_of_file(identity));
-    offers.extend(own.into_iter().map(of_agent));
-    let others = others.into_iter().filter(|_| !known.only_named).map(of_agent);
-    let files = known.files.iter().flat_map(|file| known.of_file(file));
+    offers.extend(own.into_iter().map(agent_offer));
+    let others = others.into_iter().filter(|_| !known.only_named).map(agent_offer);
+    let files = known.files.iter().flat_map(|file| known.file_offers(file));
     if known.is_named {
         offers.extend(files.chain(others));
     } else {
         offers.extend(others.chain(files));
     }
-    let mut seen: Vec<Shown> = Vec::new();
+    let mut seen: Vec<PublicCredential> = Vec::new();
     offers.retain(|offer| {
-        let is_new = offer.shown == Shown::Closed || !seen.contains(&offer.shown);
-        seen.push(offer.shown.clone());
+        let is_new =
+            offer.credential == PublicCredential::Encrypted || !seen.contains(&offer.credential);
+        seen.push(offer.credential.clone());
         is_new
     });
     offers
 }
 
-impl Known {
+impl AvailableCredentials {
     /// Returns an offer for a certificate if its private key is available.
-    fn certified(&self, certificate: &Certificate, name: String) -> Option<Offer> {
+    fn certificate_offer(&self, certificate: &Certificate, name: String) -> Option<AuthOffer> {
         let of = |key: &PublicKey| key.key_data() == certificate.public_key();
         let agent = self.agent.iter().find(|identity| of(&identity.public_key()));
         let file = || self.files.iter().find(|file| file.key.as_ref().is_some_and(of));
         let holder = match agent {
-            Some(identity) => Holder::Agent(Box::new(identity.clone())),
-            None => Holder::File(file()?.path.clone()),
+            Some(identity) => PrivateKeySource::Agent(Box::new(identity.clone())),
+            None => PrivateKeySource::File(file()?.path.clone()),
         };
-        Some(Offer { shown: Shown::Certificate(Box::new(certificate.clone())), holder, name })
+        Some(AuthOffer {
+            credential: PublicCredential::Certificate(Box::new(certificate.clone())),
+            holder,
+            name,
+        })
     }
 
     fn is_of_file(&self, identity: &AgentIdentity) -> bool {
@@ -104,30 +111,41 @@ impl Known {
 
     /// Returns offers for a file's key and then for its adjacent certificate, which is used only if
     /// no certificate is configured.
-    fn of_file(&self, file: &KeyFile) -> impl Iterator<Item = Offer> {
-        let shown = file.key.clone().map_or(Shown::Closed, Shown::Key);
+    fn file_offers(&self, file: &KeyFile) -> impl Iterator<Item = AuthOffer> {
+        let shown = file.key.clone().map_or(PublicCredential::Encrypted, PublicCredential::Key);
         let name = format!("key {}", file.path.display());
-        let key = Offer { shown, holder: Holder::File(file.path.clone()), name };
+        let key = AuthOffer {
+            credential: shown,
+            holder: PrivateKeySource::File(file.path.clone()),
+            name,
+        };
         let certificate = file.certificate.as_ref().filter(|_| self.certificates.is_empty());
         let certificate = certificate.and_then(|certificate| {
-            self.certified(certificate, format!("certificate {}-cert.pub", file.path.display()))
+            self.certificate_offer(
+                certificate,
+                format!("certificate {}-cert.pub", file.path.display()),
+            )
         });
         [Some(key), certificate].into_iter().flatten()
     }
 }
 
-fn of_agent(identity: &AgentIdentity) -> Offer {
+fn agent_offer(identity: &AgentIdentity) -> AuthOffer {
     let fingerprint = identity.public_key().fingerprint(russh::keys::HashAlg::Sha256);
     let (shown, name) = match identity {
         AgentIdentity::PublicKey { key, .. } => {
-            (Shown::Key(key.clone()), format!("agent key {fingerprint}"))
+            (PublicCredential::Key(key.clone()), format!("agent key {fingerprint}"))
         }
         AgentIdentity::Certificate { certificate, .. } => {
-            let shown = Shown::Certificate(Box::new(certificate.clone()));
+            let shown = PublicCredential::Certificate(Box::new(certificate.clone()));
             (shown, format!("agent certificate of {fingerprint}"))
         }
     };
-    Offer { shown, holder: Holder::Agent(Box::new(identity.clone())), name }
+    AuthOffer {
+        credential: shown,
+        holder: PrivateKeySource::Agent(Box::new(identity.clone())),
+        name,
+    }
 }
 
 #[cfg(test)]
@@ -158,8 +176,8 @@ mod tests {
     }
 
     /// Returns the names of the offers, using the labels in `keys` for agent keys.
-    fn names(known: &Known, keys: &[(&str, &PrivateKey)]) -> Vec<String> {
-        let named = |offer: Offer| {
+    fn names(known: &AvailableCredentials, keys: &[(&str, &PrivateKey)]) -> Vec<String> {
+        let named = |offer: AuthOffer| {
             let known = keys.iter().find(|(_, key)| {
                 offer.name.contains(
                     &key.public_key().fingerprint(russh::keys::HashAlg::Sha256).to_string(),
@@ -175,14 +193,18 @@ mod tests {
         let (own, other, third) = (key(), key(), key());
         let keys = [("own", &own), ("other", &other), ("third", &third)];
         let agent = [&other, &third, &own].map(|key| key.public_key().clone().into()).to_vec();
-        let usual = Known { files: vec![file("id", Some(&own))], agent, ..Known::default() };
+        let usual = AvailableCredentials {
+            files: vec![file("id", Some(&own))],
+            agent,
+            ..AvailableCredentials::default()
+        };
         // The default file's key is offered first, not after six others.
         assert_eq!(names(&usual, &keys), ["agent own", "agent other", "agent third"]);
-        let only = Known { only_named: true, ..usual.clone() };
+        let only = AvailableCredentials { only_named: true, ..usual.clone() };
         assert_eq!(names(&only, &keys), ["agent own"]);
-        let closed = Known { files: vec![file("closed", None)], ..usual.clone() };
+        let closed = AvailableCredentials { files: vec![file("closed", None)], ..usual.clone() };
         assert_eq!(names(&closed, &keys)[3], "key closed");
-        let named = Known { is_named: true, ..closed };
+        let named = AvailableCredentials { is_named: true, ..closed };
         assert_eq!(names(&named, &keys)[0], "key closed");
     }
 
@@ -190,16 +212,16 @@ mod tests {
     fn a_certificate_needs_its_private_key_and_the_named_ones_come_first() {
         let (own, other) = (key(), key());
         let beside = KeyFile { certificate: Some(certificate(&own)), ..file("id", Some(&own)) };
-        let usual = Known { files: vec![beside], ..Known::default() };
+        let usual = AvailableCredentials { files: vec![beside], ..AvailableCredentials::default() };
         assert_eq!(names(&usual, &[]), ["key id", "certificate id-cert.pub"]);
         let certificates = vec![
             (PathBuf::from("a-cert.pub"), certificate(&own)),
             (PathBuf::from("b-cert.pub"), certificate(&other)),
         ];
-        let named = Known { certificates, ..usual };
+        let named = AvailableCredentials { certificates, ..usual };
         assert_eq!(names(&named, &[]), ["certificate a-cert.pub", "key id"]);
         let agent = vec![other.public_key().clone().into()];
-        let held = Known { agent, only_named: true, ..named };
+        let held = AvailableCredentials { agent, only_named: true, ..named };
         assert_eq!(
             names(&held, &[]),
             ["certificate a-cert.pub", "certificate b-cert.pub", "key id"]

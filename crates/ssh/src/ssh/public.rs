@@ -9,9 +9,9 @@ use zeroize::Zeroizing;
 use super::offers::KeyFile;
 
 /// Inspects a key file. The path may also name a public key whose private key is in an agent.
-pub(super) fn look(path: PathBuf) -> KeyFile {
+pub(super) fn inspect_key_file(path: PathBuf) -> KeyFile {
     let certificate = certificate(&with_suffix(&path, "-cert.pub"));
-    KeyFile { key: half(&path), certificate, path }
+    KeyFile { key: public_key_of(&path), certificate, path }
 }
 
 /// Reads a user certificate.
@@ -22,7 +22,7 @@ pub(super) fn certificate(path: &Path) -> Option<Certificate> {
 
 /// Returns the public key for `path`. A private key in OpenSSH format reveals it even if encrypted.
 /// Other formats do so only if unencrypted, and otherwise the adjacent `.pub` file is used.
-fn half(path: &Path) -> Option<PublicKey> {
+fn public_key_of(path: &Path) -> Option<PublicKey> {
     let public = |text: &str| PublicKey::from_openssh(text.trim()).ok();
     let own = read(path).and_then(|text| {
         let private = PrivateKey::from_openssh(&*text).ok();

@@ -11,7 +11,7 @@ use crate::store::types::{ClusterId, Command, LeaseId, MemberId, MemberRecord, O
 
 /// A command that was committed and applied on this member.
 #[derive(Clone, Debug)]
-pub struct Applied {
+pub struct AppliedCommand {
     /// The log index of the command.
     pub index: u64,
     /// The term in which the command was committed.
@@ -143,7 +143,7 @@ pub struct LeaseView {
 pub trait Consensus: Send + Sync + 'static {
     /// Replicates `command` and waits until it is applied **on this member**, so that a read here
     /// sees it. Times out after etcd's 5 s + 2 × election time-out.
-    fn propose(&self, command: Command) -> BoxFuture<'_, Result<Applied, ConsensusError>>;
+    fn propose(&self, command: Command) -> BoxFuture<'_, Result<AppliedCommand, ConsensusError>>;
 
     /// Waits until this member has applied everything committed before the call (`ReadIndex`),
     /// after which a local read is linearizable. Concurrent calls share one round.

@@ -16,43 +16,43 @@ const SWEEP_MIN: usize = 1024;
 
 /// The member has stopped and will apply nothing more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stopped;
+pub(crate) struct ApplyStopped;
 
 /// A read handle for the applied index. Clones share the same state.
 #[derive(Clone)]
-pub(crate) struct Applied {
+pub(crate) struct AppliedIndex {
     index: watch::Receiver<u64>,
-    queue: Arc<Mutex<Queue>>,
+    queue: Arc<Mutex<WaiterQueue>>,
 }
 
 /// The write handle for the applied index. Dropping it fails all waiters.
-pub(crate) struct Applying {
+pub(crate) struct AppliedIndexWriter {
     index: watch::Sender<u64>,
-    queue: Arc<Mutex<Queue>>,
+    queue: Arc<Mutex<WaiterQueue>>,
 }
 
-struct Queue {
-    waiting: BinaryHeap<Reverse<Waiting>>,
+struct WaiterQueue {
+    waiting: BinaryHeap<Reverse<IndexWaiter>>,
     sweep_at: usize,
     stopped: bool,
 }
 
-struct Waiting {
+struct IndexWaiter {
     index: u64,
     reached: oneshot::Sender<()>,
 }
 
 /// Creates both handles, starting at index 0.
-pub(crate) fn applied() -> (Applying, Applied) {
+pub(crate) fn applied() -> (AppliedIndexWriter, AppliedIndex) {
     let (sender, index) = watch::channel(0);
-    let queue = Queue { waiting: BinaryHeap::new(), sweep_at: SWEEP_MIN, stopped: false };
+    let queue = WaiterQueue { waiting: BinaryHeap::new(), sweep_at: SWEEP_MIN, stopped: false };
     let queue = Arc::new(Mutex::new(queue));
-    (Applying { index: sender, queue: queue.clone() }, Applied { index, queue })
+    (AppliedIndexWriter { index: sender, queue: queue.clone() }, AppliedIndex { index, queue })
 }
 
-impl Applying {
+impl AppliedIndexWriter {
     /// Marks all entries up to `index` as applied.
-    pub(crate) fn upto(&self, index: u64) {
+    pub(crate) fn advance_to(&self, index: u64) {
         // Publish before draining the queue, so that a waiter that arrives later sees the new
         // index.
         self.index.send_replace(index);
@@ -70,7 +70,7 @@ impl Applying {
     }
 }
 
-impl Drop for Applying {
+impl Drop for AppliedIndexWriter {
     fn drop(&mut self) {
         let mut queue = self.queue.lock();
         queue.stopped = true;
@@ -78,7 +78,7 @@ impl Drop for Applying {
     }
 }
 
-impl Applied {
+impl AppliedIndex {
     /// Returns the last applied index.
     pub(crate) fn index(&self) -> u64 {
         *self.index.borrow()
@@ -90,7 +90,7 @@ impl Applied {
     }
 
     /// Waits until the entry at `index` is applied.
-    pub(crate) async fn reaches(&self, index: u64) -> Result<(), Stopped> {
+    pub(crate) async fn wait_for(&self, index: u64) -> Result<(), ApplyStopped> {
         let reached = {
             if self.index() >= index {
                 return Ok(());
@@ -100,18 +100,18 @@ impl Applied {
                 return Ok(());
             }
             if queue.stopped {
-                return Err(Stopped);
+                return Err(ApplyStopped);
             }
             queue.sweep();
             let (sender, reached) = oneshot::channel();
-            queue.waiting.push(Reverse(Waiting { index, reached: sender }));
+            queue.waiting.push(Reverse(IndexWaiter { index, reached: sender }));
             reached
         };
-        reached.await.map_err(|_| Stopped)
+        reached.await.map_err(|_| ApplyStopped)
     }
 }
 
-impl Queue {
+impl WaiterQueue {
     /// Drops cancelled waiters, so that they do not accumulate on a stalled member.
     fn sweep(&mut self) {
         if self.waiting.len() >= self.sweep_at {
@@ -121,64 +121,64 @@ impl Queue {
     }
 }
 
-impl Ord for Waiting {
+impl Ord for IndexWaiter {
     fn cmp(&self, other: &Self) -> Ordering {
         self.index.cmp(&other.index)
     }
 }
 
-impl PartialOrd for Waiting {
+impl PartialOrd for IndexWaiter {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Waiting {
+impl PartialEq for IndexWaiter {
     fn eq(&self, other: &Self) -> bool {
         self.index == other.index
     }
 }
 
-impl Eq for Waiting {}
+impl Eq for IndexWaiter {}
 
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
 
-    use super::{SWEEP_MIN, Stopped, applied};
+    use super::{ApplyStopped, SWEEP_MIN, applied};
 
     #[test]
     fn each_waits_for_its_own_entry() {
         let (applying, applied) = applied();
-        applying.upto(2);
-        assert_eq!(applied.reaches(2).now_or_never(), Some(Ok(())));
-        let mut fourth = Box::pin(applied.reaches(4));
-        let mut third = Box::pin(applied.reaches(3));
+        applying.advance_to(2);
+        assert_eq!(applied.wait_for(2).now_or_never(), Some(Ok(())));
+        let mut fourth = Box::pin(applied.wait_for(4));
+        let mut third = Box::pin(applied.wait_for(3));
         assert_eq!(third.as_mut().now_or_never(), None);
         assert_eq!(fourth.as_mut().now_or_never(), None);
-        applying.upto(3);
+        applying.advance_to(3);
         assert_eq!(third.as_mut().now_or_never(), Some(Ok(())));
         assert_eq!(fourth.as_mut().now_or_never(), None);
-        applying.upto(9);
+        applying.advance_to(9);
         assert_eq!(fourth.as_mut().now_or_never(), Some(Ok(())));
         assert_eq!(applied.index(), 9);
     }
 
     #[test]
-    fn nobody_waits_for_a_member_that_stopped() {
+    fn waiters_fail_when_the_member_stops() {
         let (applying, applied) = applied();
-        let mut waiting = Box::pin(applied.reaches(1));
+        let mut waiting = Box::pin(applied.wait_for(1));
         assert_eq!(waiting.as_mut().now_or_never(), None);
         drop(applying);
-        assert_eq!(waiting.as_mut().now_or_never(), Some(Err(Stopped)));
-        assert_eq!(applied.reaches(1).now_or_never(), Some(Err(Stopped)));
+        assert_eq!(waiting.as_mut().now_or_never(), Some(Err(ApplyStopped)));
+        assert_eq!(applied.wait_for(1).now_or_never(), Some(Err(ApplyStopped)));
     }
 
     #[test]
-    fn those_who_gave_up_are_forgotten() {
+    fn cancelled_waiters_are_swept() {
         let (_applying, applied) = applied();
         for _ in 0..10 * SWEEP_MIN {
-            assert_eq!(applied.reaches(1).now_or_never(), None);
+            assert_eq!(applied.wait_for(1).now_or_never(), None);
         }
         assert!(applied.queue.lock().waiting.len() <= SWEEP_MIN);
     }

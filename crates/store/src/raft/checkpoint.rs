@@ -14,9 +14,9 @@ use tokio::time::{sleep, timeout};
 
 use super::config::Observer;
 use crate::store::checkpoint::{
-    Batch, Batches, Change, CheckpointError, Checkpointer, Loaded, Mark,
+    Batches, Change, CheckpointBatch, CheckpointError, CheckpointLoad, CheckpointMark, Checkpointer,
 };
-use crate::store::state::{Changes, Import, Record, Replaced, State};
+use crate::store::state::{Import, Record, State, StateChanges, StateReplaced};
 use crate::store::types::ClusterId;
 
 /// The name of the checkpoint directory within the member directory.
@@ -32,9 +32,9 @@ const CHANGES_BYTES_MAX: u64 = 4 * 1024 * 1024;
 const BATCH_RECORDS: usize = 2048;
 const BATCH_BYTES: usize = 1024 * 1024;
 /// The interval at which the size of pending changes is polled.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Startup proceeds without the checkpoint if no record was read for about this long.
-const STALL: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay before retrying after the checkpoint failed and was set aside.
 const RETRY_PAUSE: Duration = Duration::from_secs(60);
 /// The number of compacted versions freed before yielding to other tasks.
@@ -44,7 +44,7 @@ const TRIM_STEP: usize = 1000;
 type CatchUp = oneshot::Sender<()>;
 
 /// The background task that maintains a member's checkpoint.
-pub(crate) struct Keeper {
+pub(crate) struct CheckpointUpdater {
     checkpointer: Arc<Checkpointer>,
     observer: Option<Observer>,
     cluster: ClusterId,
@@ -70,9 +70,9 @@ impl CheckpointHandle {
     pub async fn defragment(&self) -> Result<(), CheckpointError> {
         // Recently compacted versions become dead data only after the checkpoint has caught up.
         if let Some(requests) = &self.catch_up {
-            let (request, answered) = oneshot::channel();
+            let (request, caught_up) = oneshot::channel();
             drop(requests.send(request));
-            let _ = answered.await;
+            let _ = caught_up.await;
         }
         let (done, rewritten) = oneshot::channel();
         match self.checkpointer.upgrade() {
@@ -90,7 +90,7 @@ impl CheckpointHandle {
 
 /// A failure to persist a batch.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum KeepError {
+pub(crate) enum CheckpointUpdateError {
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
     #[error("the checkpoint thread exited")]
@@ -107,18 +107,18 @@ pub(crate) enum OpenError {
     #[error("the checkpoint reader panicked")]
     Ended,
     #[error("reading the checkpoint made no progress for {} s; stop the member and remove the \
-         directory", STALL.as_secs())]
+         directory", STALL_TIMEOUT.as_secs())]
     Stalled,
 }
 
 /// An opened checkpoint and the records read from it.
-struct Found {
+struct OpenedCheckpoint {
     checkpointer: Checkpointer,
-    loaded: Loaded,
+    loaded: CheckpointLoad,
     import: Import,
 }
 
-impl Found {
+impl OpenedCheckpoint {
     /// Reads the checkpoint, counting its records in `progress`.
     fn read(dir: &Path, progress: &AtomicU64) -> Result<Self, CheckpointError> {
         // Import records one by one: buffering them all would hold the state in memory twice.
@@ -150,7 +150,7 @@ async fn unless_stalled<W: Future>(
     }
 }
 
-impl Keeper {
+impl CheckpointUpdater {
     /// Opens the checkpoint in `dir` and, if it is complete and belongs to this cluster, loads it
     /// into `state`, which must be new. Blocks on disk I/O.
     #[cfg(test)]
@@ -159,7 +159,7 @@ impl Keeper {
         cluster: ClusterId,
         state: Arc<State>,
     ) -> Result<Self, CheckpointError> {
-        Ok(Self::of(Found::read(dir, &AtomicU64::new(0))?, cluster, state))
+        Ok(Self::from_opened(OpenedCheckpoint::read(dir, &AtomicU64::new(0))?, cluster, state))
     }
 
     /// Opens and loads the checkpoint without blocking. Gives up if reading stalls, because the
@@ -170,30 +170,31 @@ impl Keeper {
         state: Arc<State>,
     ) -> Result<Self, OpenError> {
         let progress = Arc::new(AtomicU64::new(0));
-        let (sender, found) = oneshot::channel();
+        let (sender, opened) = oneshot::channel();
         let reading = progress.clone();
         // Use a detached thread, so that shutdown does not wait for it.
         std::thread::Builder::new()
             .name("checkpoint-read".to_owned())
-            .spawn(move || drop(sender.send(Found::read(&dir, &reading))))?;
-        let found = unless_stalled(found, STALL, &progress).await.ok_or(OpenError::Stalled)?;
-        let found = found.map_err(|_| OpenError::Ended)??;
-        let filled = tokio::task::spawn_blocking(move || Self::of(found, cluster, state));
+            .spawn(move || drop(sender.send(OpenedCheckpoint::read(&dir, &reading))))?;
+        let opened =
+            unless_stalled(opened, STALL_TIMEOUT, &progress).await.ok_or(OpenError::Stalled)?;
+        let opened = opened.map_err(|_| OpenError::Ended)??;
+        let filled = tokio::task::spawn_blocking(move || Self::from_opened(opened, cluster, state));
         filled.await.map_err(|_| OpenError::Ended)
     }
 
-    fn of(found: Found, cluster: ClusterId, state: Arc<State>) -> Self {
-        let Found { checkpointer, loaded, import } = found;
+    fn from_opened(opened: OpenedCheckpoint, cluster: ClusterId, state: Arc<State>) -> Self {
+        let OpenedCheckpoint { checkpointer, loaded, import } = opened;
         let complete = match loaded {
-            Loaded::Nothing { reason } => {
+            CheckpointLoad::Nothing { reason } => {
                 if let Some(reason) = reason {
                     tracing::warn!(reason, "not starting from the checkpoint");
                 }
                 false
             }
-            Loaded::State(mark) => fill(&state, &mark, cluster, import),
+            CheckpointLoad::State(mark) => fill(&state, &mark, cluster, import),
         };
-        k3sup_rs_allocator::give_back();
+        k3sup_rs_allocator::release_unused();
         let checkpointer = Arc::new(checkpointer);
         Self {
             checkpointer,
@@ -222,9 +223,10 @@ impl Keeper {
     pub(crate) async fn run(mut self) {
         let mut request: Option<CatchUp> = None;
         loop {
-            let kept = if request.is_some() { self.catch_up().await } else { self.keep().await };
+            let result =
+                if request.is_some() { self.catch_up().await } else { self.write_changes().await };
             drop(request);
-            request = match kept {
+            request = match result {
                 Ok(()) => self.pause().await,
                 Err(error) => {
                     tracing::warn!(%error, "checkpoint update failed; rebuilding the checkpoint");
@@ -239,7 +241,7 @@ impl Keeper {
     async fn pause(&mut self) -> Option<CatchUp> {
         let end = tokio::time::Instant::now() + INTERVAL;
         while tokio::time::Instant::now() < end && self.state.unsaved_bytes() < CHANGES_BYTES_MAX {
-            if let Ok(request) = timeout(LOOK_INTERVAL, self.catch_up.1.recv()).await {
+            if let Ok(request) = timeout(POLL_INTERVAL, self.catch_up.1.recv()).await {
                 return request;
             }
         }
@@ -247,28 +249,28 @@ impl Keeper {
     }
 
     /// Writes pending changes and removes all compacted versions.
-    async fn catch_up(&mut self) -> Result<(), KeepError> {
+    async fn catch_up(&mut self) -> Result<(), CheckpointUpdateError> {
         // The state retains a compacted version until the checkpoint contains its successor.
-        self.keep().await?;
+        self.write_changes().await?;
         while self.state.trim(TRIM_STEP) {
             tokio::task::yield_now().await;
         }
-        self.keep().await
+        self.write_changes().await
     }
 
     /// Writes the changes since the last call, or the full state if the checkpoint is incomplete.
-    pub(crate) async fn keep(&mut self) -> Result<(), KeepError> {
+    pub(crate) async fn write_changes(&mut self) -> Result<(), CheckpointUpdateError> {
         let changes = if self.complete { self.state.take_dirty() } else { None };
         match changes {
             Some(changes) if changes.is_empty() => Ok(()),
             Some(changes) => self.commit(Box::new(self.batches(changes, false))).await,
-            None => self.begin().await,
+            None => self.write_full_state().await,
         }
     }
 
     /// Writes the full state and starts tracking changes from that point. Batches are committed one
     /// by one, so that shutdown need not wait for all of them.
-    async fn begin(&mut self) -> Result<(), KeepError> {
+    async fn write_full_state(&mut self) -> Result<(), CheckpointUpdateError> {
         self.complete = false;
         // A large state was just loaded from a snapshot, which the next start can also use. Give
         // priority to joining the cluster.
@@ -282,22 +284,22 @@ impl Keeper {
         Ok(())
     }
 
-    fn batches(&self, changes: Changes, reset: bool) -> Portions<Changes> {
+    fn batches(&self, changes: StateChanges, reset: bool) -> BatchSplitter<StateChanges> {
         let mark = self.mark(changes.applied_index, changes.applied_term);
-        Portions { records: changes, reset, mark: Some(mark) }
+        BatchSplitter { records: changes, reset, mark: Some(mark) }
     }
 
-    fn mark(&self, index: u64, term: u64) -> Mark {
-        Mark { index, term, beside: Bytes::copy_from_slice(&self.cluster.to_le_bytes()) }
+    fn mark(&self, index: u64, term: u64) -> CheckpointMark {
+        CheckpointMark { index, term, beside: Bytes::copy_from_slice(&self.cluster.to_le_bytes()) }
     }
 
     /// Persists batches. They are submitted together, so a member that is stopped meanwhile still
     /// writes all of them.
-    async fn commit(&self, batches: Batches) -> Result<(), KeepError> {
+    async fn commit(&self, batches: Batches) -> Result<(), CheckpointUpdateError> {
         let started = Instant::now();
         let (done, durable) = oneshot::channel();
         self.checkpointer.commit(batches, Box::new(move |result| drop(done.send(result))));
-        durable.await.map_err(|_| KeepError::Ended)??;
+        durable.await.map_err(|_| CheckpointUpdateError::Ended)??;
         if let Some(observer) = &self.observer {
             observer(started.elapsed());
         }
@@ -306,7 +308,7 @@ impl Keeper {
 }
 
 /// Loads a checkpoint's records into `state`. Returns whether that succeeded.
-fn fill(state: &State, mark: &Mark, cluster: ClusterId, import: Import) -> bool {
+fn fill(state: &State, mark: &CheckpointMark, cluster: ClusterId, import: Import) -> bool {
     if *mark.beside != cluster.to_le_bytes() {
         tracing::warn!("the checkpoint belongs to another cluster");
         return false;
@@ -321,17 +323,17 @@ fn fill(state: &State, mark: &Mark, cluster: ClusterId, import: Import) -> bool 
 }
 
 /// Splits records into transactions of bounded size. The last transaction carries the mark.
-struct Portions<R> {
+struct BatchSplitter<R> {
     records: R,
     /// Whether the first transaction clears the checkpoint.
     reset: bool,
     /// `None` after the last transaction has been yielded.
-    mark: Option<Mark>,
+    mark: Option<CheckpointMark>,
 }
 
-impl<R: Iterator<Item = Result<Record, Replaced>>> Portions<R> {
+impl<R: Iterator<Item = Result<Record, StateReplaced>>> BatchSplitter<R> {
     /// Returns the next records and whether they are the last.
-    fn take(&mut self) -> Result<(Vec<Change>, bool), Replaced> {
+    fn take(&mut self) -> Result<(Vec<Change>, bool), StateReplaced> {
         let (mut changes, mut bytes) = (Vec::new(), 0);
         while changes.len() < BATCH_RECORDS && bytes < BATCH_BYTES {
             let Some(Record { key, value }) = self.records.next().transpose()? else {
@@ -344,17 +346,17 @@ impl<R: Iterator<Item = Result<Record, Replaced>>> Portions<R> {
     }
 }
 
-impl<R: Iterator<Item = Result<Record, Replaced>>> Iterator for Portions<R> {
-    type Item = Result<Batch, CheckpointError>;
+impl<R: Iterator<Item = Result<Record, StateReplaced>>> Iterator for BatchSplitter<R> {
+    type Item = Result<CheckpointBatch, CheckpointError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let mark = self.mark.take()?;
         let reset = std::mem::take(&mut self.reset);
         Some(match self.take() {
-            Ok((changes, true)) => Ok(Batch { reset, changes, mark: Some(mark) }),
+            Ok((changes, true)) => Ok(CheckpointBatch { reset, changes, mark: Some(mark) }),
             Ok((changes, false)) => {
                 self.mark = Some(mark);
-                Ok(Batch { reset, changes, mark: None })
+                Ok(CheckpointBatch { reset, changes, mark: None })
             }
             Err(replaced) => Err(CheckpointError::Interrupted(replaced.to_string())),
         })
@@ -375,9 +377,9 @@ mod tests {
     fn sizes(records: Vec<Record>) -> Vec<(usize, bool)> {
         let all: Vec<_> =
             records.iter().cloned().map(|record| (record.key, record.value)).collect();
-        let mark = Some(Mark { index: 7, ..Mark::default() });
-        let portions = Portions { records: records.into_iter().map(Ok), reset: true, mark };
-        let batches: Vec<Batch> = portions.map(Result::unwrap).collect();
+        let mark = Some(CheckpointMark { index: 7, ..CheckpointMark::default() });
+        let portions = BatchSplitter { records: records.into_iter().map(Ok), reset: true, mark };
+        let batches: Vec<CheckpointBatch> = portions.map(Result::unwrap).collect();
         assert!(batches.iter().enumerate().all(|(at, batch)| batch.reset == (at == 0)));
         let sizes = batches.iter().map(|batch| (batch.changes.len(), batch.mark.is_some()));
         let sizes = sizes.collect();
@@ -396,7 +398,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_stands_still_is_not_waited_for() {
+    async fn stalled_work_is_abandoned() {
         let (progress, stall) = (AtomicU64::new(0), Duration::from_millis(20));
         assert_eq!(unless_stalled(async { 7 }, stall, &progress).await, Some(7));
         let stuck = std::future::pending::<()>();
@@ -411,9 +413,10 @@ mod tests {
     }
 
     #[test]
-    fn a_state_that_is_replaced_meanwhile_is_given_no_mark() {
-        let records = [Ok(records(1, 1).remove(0)), Err(Replaced)].into_iter();
-        let mut portions = Portions { records, reset: false, mark: Some(Mark::default()) };
+    fn replaced_state_gets_no_mark() {
+        let records = [Ok(records(1, 1).remove(0)), Err(StateReplaced)].into_iter();
+        let mut portions =
+            BatchSplitter { records, reset: false, mark: Some(CheckpointMark::default()) };
         assert!(matches!(portions.next(), Some(Err(CheckpointError::Interrupted(_)))));
         assert!(portions.next().is_none());
     }

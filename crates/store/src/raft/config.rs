@@ -46,7 +46,7 @@ impl Timing {
     /// Returns the time after which a leader that is silent or has no quorum is considered lost. It
     /// is slightly longer than the time until an election starts, so that a healthy cluster does
     /// not appear leaderless.
-    pub(crate) fn leader_patience(&self) -> Duration {
+    pub(crate) fn leader_timeout(&self) -> Duration {
         self.election() * 3 / 2
     }
 

@@ -11,27 +11,27 @@ use tokio::time::{Duration, Instant};
 
 /// The term and time of a contact with a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Heard {
+struct LastContact {
     term: u64,
     at: Instant,
 }
 
 /// Records the last contact with the newest leader.
-pub(crate) struct Contact {
-    last: Mutex<Option<Heard>>,
-    patience: Duration,
-    back: Notify,
+pub(crate) struct LeaderContact {
+    last: Mutex<Option<LastContact>>,
+    timeout: Duration,
+    resumed: Notify,
 }
 
-impl Contact {
+impl LeaderContact {
     /// Creates a tracker that considers a leader lost after `patience` without contact.
-    pub(crate) fn new(patience: Duration) -> Self {
-        Self { last: Mutex::new(None), patience, back: Notify::new() }
+    pub(crate) fn new(timeout: Duration) -> Self {
+        Self { last: Mutex::new(None), timeout, resumed: Notify::new() }
     }
 
     /// Records that the leader of `term` was alive at the given time.
-    pub(crate) fn heard(&self, term: u64, at: Instant) {
-        let heard = Heard { term, at };
+    pub(crate) fn record(&self, term: u64, at: Instant) {
+        let heard = LastContact { term, at };
         let before = {
             let mut last = self.last.lock();
             if *last >= Some(heard) {
@@ -39,26 +39,26 @@ impl Contact {
             }
             last.replace(heard)
         };
-        if before.is_none_or(|before| before.term < term || self.is_over(before)) {
-            self.back.notify_one();
+        if before.is_none_or(|before| before.term < term || self.is_expired(before)) {
+            self.resumed.notify_one();
         }
     }
 
     /// Records that this member is the leader in `term`. Its election counts as contact with a
     /// quorum.
-    pub(crate) fn begins(&self, term: u64) {
+    pub(crate) fn record_election(&self, term: u64) {
         if self.last.lock().is_none_or(|last| last.term < term) {
-            self.heard(term, Instant::now());
+            self.record(term, Instant::now());
         }
     }
 
     /// Returns whether there was recent contact with the leader of `term` or of a later term.
     pub(crate) fn is_fresh(&self, term: u64) -> bool {
-        self.last.lock().is_some_and(|last| last.term >= term && !self.is_over(last))
+        self.last.lock().is_some_and(|last| last.term >= term && !self.is_expired(last))
     }
 
-    fn is_over(&self, heard: Heard) -> bool {
-        heard.at.elapsed() >= self.patience
+    fn is_expired(&self, heard: LastContact) -> bool {
+        heard.at.elapsed() >= self.timeout
     }
 
     /// Waits until the current contact expires, unless it already has, or until contact with a
@@ -67,15 +67,15 @@ impl Contact {
         let last = *self.last.lock();
         let over = async {
             match last {
-                Some(last) if !self.is_over(last) => {
-                    tokio::time::sleep_until(last.at + self.patience).await;
+                Some(last) if !self.is_expired(last) => {
+                    tokio::time::sleep_until(last.at + self.timeout).await;
                 }
                 _ => std::future::pending().await,
             }
         };
         tokio::select! {
             () = over => {}
-            () = self.back.notified() => {}
+            () = self.resumed.notified() => {}
         }
     }
 }
@@ -84,45 +84,45 @@ impl Contact {
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(3600);
+    const TIMEOUT: Duration = Duration::from_secs(3600);
 
     fn long_ago() -> Instant {
-        Instant::now() - 2 * PATIENCE
+        Instant::now() - 2 * TIMEOUT
     }
 
     #[test]
     fn a_leader_is_gone_when_it_was_silent_for_too_long() {
-        let contact = Contact::new(PATIENCE);
+        let contact = LeaderContact::new(TIMEOUT);
         assert!(!contact.is_fresh(0));
-        contact.heard(3, long_ago());
+        contact.record(3, long_ago());
         assert!(!contact.is_fresh(3));
-        contact.begins(3);
+        contact.record_election(3);
         assert!(!contact.is_fresh(3), "leadership in this term is not new");
-        contact.heard(3, Instant::now());
+        contact.record(3, Instant::now());
         assert!(contact.is_fresh(3) && contact.is_fresh(2) && !contact.is_fresh(4));
-        contact.heard(3, long_ago());
+        contact.record(3, long_ago());
         assert!(contact.is_fresh(3), "an older contact does not replace a newer one");
     }
 
     #[test]
-    fn what_an_earlier_leader_says_counts_for_nothing() {
-        let contact = Contact::new(PATIENCE);
-        contact.heard(4, long_ago());
-        contact.heard(3, Instant::now());
+    fn contact_with_an_earlier_leader_is_ignored() {
+        let contact = LeaderContact::new(TIMEOUT);
+        contact.record(4, long_ago());
+        contact.record(3, Instant::now());
         assert!(!contact.is_fresh(3) && !contact.is_fresh(4));
-        contact.begins(5);
+        contact.record_election(5);
         assert!(contact.is_fresh(4) && contact.is_fresh(5));
     }
 
     #[tokio::test]
-    async fn both_ends_of_a_silence_are_told() {
+    async fn loss_and_return_of_contact_are_signalled() {
         // Long enough for a slow machine to start waiting: an expiry in the past is not signalled.
-        let contact = Contact::new(Duration::from_secs(2));
-        contact.heard(1, Instant::now());
+        let contact = LeaderContact::new(Duration::from_secs(2));
+        contact.record(1, Instant::now());
         contact.changes().await;
         contact.changes().await;
         assert!(!contact.is_fresh(1));
-        contact.heard(1, Instant::now());
+        contact.record(1, Instant::now());
         contact.changes().await;
         contact.changes().await;
         assert!(!contact.is_fresh(1));

@@ -30,13 +30,13 @@ impl From<EntryError> for std::io::Error {
 }
 
 /// An entry ready to be written.
-pub(crate) struct Encoded {
+pub(crate) struct EncodedEntry {
     term: u64,
     tag: u8,
     payload: Bytes,
 }
 
-impl Encoded {
+impl EncodedEntry {
     pub(crate) fn new(entry: &Entry) -> Result<Self, EntryError> {
         let term = entry.log_id.leader_id.term;
         let (tag, payload) = match &entry.payload {
@@ -62,7 +62,7 @@ impl Encoded {
 
 /// Encodes an entry.
 pub(crate) fn encode(entry: &Entry) -> Result<Bytes, EntryError> {
-    let encoded = Encoded::new(entry)?;
+    let encoded = EncodedEntry::new(entry)?;
     let mut out = BytesMut::with_capacity(encoded.len());
     encoded.write(&mut out);
     Ok(out.freeze())

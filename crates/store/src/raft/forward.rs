@@ -10,11 +10,11 @@ use openraft::impls::ProgressResponder;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::api::{Applied, ConsensusError, LeaseView};
+use super::api::{AppliedCommand, ConsensusError, LeaseView};
 use super::net::link::CallError;
-use super::net::wire::{self, Kind, Lane};
-use super::rounds::Committed;
-use super::shared::Shared;
+use super::net::wire::{self, Lane, PeerFrameKind};
+use super::rounds::ProposalResult;
+use super::shared::RaftShared;
 use super::types::{LeaderTerm, Proposal};
 use crate::store::types::{Command, LeaseId, MemberId, MemberRecord};
 
@@ -23,7 +23,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// A request to the leader, other than a proposal.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Call {
+pub(crate) enum ForwardRequest {
     ReadIndex,
     LeaseRenew(LeaseId),
     LeaseView { id: LeaseId, keys: bool },
@@ -36,7 +36,7 @@ pub(crate) enum Call {
 /// The behaviour of a request when there is no leader (etcd `server/etcdserver/v3_server.go`,
 /// `waitLeader`, and `server.go`, `mayAddMember`).
 #[derive(Clone, Copy)]
-enum Leaderless {
+enum NoLeaderPolicy {
     /// Waits for the request timeout, then fails with a timeout.
     Timeout,
     /// Waits for the request timeout, then fails with "no leader".
@@ -45,7 +45,7 @@ enum Leaderless {
     Unhealthy,
 }
 
-impl Leaderless {
+impl NoLeaderPolicy {
     fn error(self) -> ConsensusError {
         match self {
             Self::Timeout => ConsensusError::Timeout,
@@ -55,46 +55,55 @@ impl Leaderless {
     }
 }
 
-impl Call {
-    fn leaderless(&self) -> Leaderless {
+impl ForwardRequest {
+    fn leaderless(&self) -> NoLeaderPolicy {
         match self {
             Self::ReadIndex | Self::MemberRemove(_) | Self::MemberUpdate { .. } => {
-                Leaderless::Timeout
+                NoLeaderPolicy::Timeout
             }
             Self::LeaseRenew(_) | Self::LeaseView { .. } | Self::MemberPromote(_) => {
-                Leaderless::NoLeader
+                NoLeaderPolicy::NoLeader
             }
-            Self::MemberAdd { .. } => Leaderless::Unhealthy,
+            Self::MemberAdd { .. } => NoLeaderPolicy::Unhealthy,
         }
     }
 }
 
-/// The leader's response to a `Call`.
+/// The leader's response to a `ForwardRequest`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Told {
+pub(crate) enum ForwardResponse {
     Index(u64),
     Ttl(i64),
     Lease(LeaseView),
     Done,
 }
 
-impl Shared {
+impl RaftShared {
     /// Replicates a command and waits until it is applied here.
-    pub(crate) async fn propose(&self, command: &Command) -> Result<Applied, ConsensusError> {
+    pub(crate) async fn propose(
+        &self,
+        command: &Command,
+    ) -> Result<AppliedCommand, ConsensusError> {
         let _permit = self.admit()?;
         let bytes = crate::store::codec::encode(command);
-        self.until_made(Leaderless::Timeout, |leader| self.propose_at(leader, bytes.clone())).await
+        self.retry_on_leader(NoLeaderPolicy::Timeout, |leader| {
+            self.propose_at(leader, bytes.clone())
+        })
+        .await
     }
 
     /// Sends `call` to the leader and returns the response.
-    pub(crate) async fn ask(&self, call: Call) -> Result<Told, ConsensusError> {
-        self.until_made(call.leaderless(), |leader| self.call_at(leader, call.clone())).await
+    pub(crate) async fn call_leader(
+        &self,
+        call: ForwardRequest,
+    ) -> Result<ForwardResponse, ConsensusError> {
+        self.retry_on_leader(call.leaderless(), |leader| self.call_at(leader, call.clone())).await
     }
 
     /// Retries `attempt` until the request times out, as long as it reports that it had no effect.
-    async fn until_made<T, F: Future<Output = Result<T, ConsensusError>>>(
+    async fn retry_on_leader<T, F: Future<Output = Result<T, ConsensusError>>>(
         &self,
-        leaderless: Leaderless,
+        leaderless: NoLeaderPolicy,
         attempt: impl Fn(MemberId) -> F,
     ) -> Result<T, ConsensusError> {
         let deadline = Instant::now() + self.timing.request_timeout();
@@ -117,37 +126,43 @@ impl Shared {
                     continue;
                 }
                 let wait = match leaderless {
-                    Leaderless::Unhealthy => self.timing.election(),
-                    Leaderless::Timeout | Leaderless::NoLeader => self.timing.request_timeout(),
+                    NoLeaderPolicy::Unhealthy => self.timing.election(),
+                    NoLeaderPolicy::Timeout | NoLeaderPolicy::NoLeader => {
+                        self.timing.request_timeout()
+                    }
                 };
-                let found = status.wait_for(|now| {
+                let leader_elected = status.wait_for(|now| {
                     now.leader.is_some() || now.failed.is_some() || self.is_closing()
                 });
-                match timeout(wait, found).await {
+                match timeout(wait, leader_elected).await {
                     Ok(Ok(_)) => {}
                     Ok(Err(_)) => return Err(ConsensusError::Stopped),
                     Err(_) => return Err(leaderless.error()),
                 }
             }
         };
-        let gone = || match self.status.borrow().leader {
+        let timeout_error = || match self.status.borrow().leader {
             None => leaderless.error(),
             Some(_) => ConsensusError::Timeout,
         };
-        timeout_at(deadline, tried).await.unwrap_or_else(|_| Err(gone()))
+        timeout_at(deadline, tried).await.unwrap_or_else(|_| Err(timeout_error()))
     }
 
-    async fn propose_at(&self, leader: MemberId, bytes: Bytes) -> Result<Applied, ConsensusError> {
+    async fn propose_at(
+        &self,
+        leader: MemberId,
+        bytes: Bytes,
+    ) -> Result<AppliedCommand, ConsensusError> {
         if leader == self.id {
             // Returns once the entry is applied.
             let (index, term, outcome) = self.propose_here(bytes).await?;
-            return Ok(Applied { index, term, outcome });
+            return Ok(AppliedCommand { index, term, outcome });
         }
-        let reply = self.send(leader, |id| Ok(wire::frame_raw(Kind::Propose, id, &bytes)));
-        let committed: Committed = reply.await?;
+        let reply = self.send(leader, |id| Ok(wire::frame_raw(PeerFrameKind::Propose, id, &bytes)));
+        let committed: ProposalResult = reply.await?;
         let (index, term, outcome) = committed?;
         self.applied_upto(index).await?;
-        Ok(Applied { index, term, outcome })
+        Ok(AppliedCommand { index, term, outcome })
     }
 
     /// Proposes locally if this member is still the leader in `term`, and waits until the entry is
@@ -168,13 +183,17 @@ impl Shared {
         }
     }
 
-    async fn call_at(&self, leader: MemberId, call: Call) -> Result<Told, ConsensusError> {
+    async fn call_at(
+        &self,
+        leader: MemberId,
+        call: ForwardRequest,
+    ) -> Result<ForwardResponse, ConsensusError> {
         if leader == self.id {
             return self.serve_call(call).await;
         }
-        let told: Result<Told, ConsensusError> =
-            self.send(leader, |id| wire::frame_of(Kind::Call, id, &call)).await?;
-        told
+        let response: Result<ForwardResponse, ConsensusError> =
+            self.send(leader, |id| wire::encode_frame(PeerFrameKind::Call, id, &call)).await?;
+        response
     }
 
     /// Sends a frame to a member and reads the response. Returns [`ConsensusError::NotLeader`] if
@@ -191,31 +210,42 @@ impl Shared {
             CallError::NotSent(_) => ConsensusError::NotLeader,
             CallError::Lost | CallError::Failed(_) => ConsensusError::ConnectionLost,
         })?;
-        wire::body_of(&body).map_err(|_| ConsensusError::ConnectionLost)
+        wire::decode_body(&body).map_err(|_| ConsensusError::ConnectionLost)
     }
 
     /// Handles a proposal forwarded by another member.
-    pub(crate) async fn serve_propose(&self, bytes: Bytes) -> Committed {
+    pub(crate) async fn serve_propose(&self, bytes: Bytes) -> ProposalResult {
         let _permit = self.admit()?;
         self.propose_here(bytes).await
     }
 
     /// Handles a leader-only request from this or another member.
-    pub(crate) async fn serve_call(&self, call: Call) -> Result<Told, ConsensusError> {
+    pub(crate) async fn serve_call(
+        &self,
+        call: ForwardRequest,
+    ) -> Result<ForwardResponse, ConsensusError> {
         if !self.status.borrow().is_leader() {
             return Err(ConsensusError::NotLeader);
         }
         match call {
-            Call::ReadIndex => self.read_index().await.map(Told::Index),
-            Call::LeaseRenew(id) => self.lease_renew_here(id).await.map(Told::Ttl),
-            Call::LeaseView { id, keys } => self.lease_view_here(id, keys).await.map(Told::Lease),
-            Call::MemberAdd { member, voter } => {
-                self.member_add_here(member, voter).await.map(|()| Told::Done)
+            ForwardRequest::ReadIndex => self.read_index().await.map(ForwardResponse::Index),
+            ForwardRequest::LeaseRenew(id) => {
+                self.lease_renew_here(id).await.map(ForwardResponse::Ttl)
             }
-            Call::MemberPromote(id) => self.member_promote_here(id).await.map(|()| Told::Done),
-            Call::MemberRemove(id) => self.member_remove_here(id).await.map(|()| Told::Done),
-            Call::MemberUpdate { id, peer_urls } => {
-                self.member_update_here(id, peer_urls).await.map(|()| Told::Done)
+            ForwardRequest::LeaseView { id, keys } => {
+                self.lease_view_here(id, keys).await.map(ForwardResponse::Lease)
+            }
+            ForwardRequest::MemberAdd { member, voter } => {
+                self.member_add_here(member, voter).await.map(|()| ForwardResponse::Done)
+            }
+            ForwardRequest::MemberPromote(id) => {
+                self.member_promote_here(id).await.map(|()| ForwardResponse::Done)
+            }
+            ForwardRequest::MemberRemove(id) => {
+                self.member_remove_here(id).await.map(|()| ForwardResponse::Done)
+            }
+            ForwardRequest::MemberUpdate { id, peer_urls } => {
+                self.member_update_here(id, peer_urls).await.map(|()| ForwardResponse::Done)
             }
         }
     }

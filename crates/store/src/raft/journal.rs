@@ -7,23 +7,23 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::store::wal::Wal;
-pub(crate) use crate::store::wal::{Done, Recovered};
+pub(crate) use crate::store::wal::{RecoveredLog, WalCallback};
 
 /// A durable sequence of entries numbered from 0, and a vote. Write calls return immediately and
 /// take effect in call order; submitted data is readable immediately. After a failed write, all
 /// further calls fail.
 pub(crate) trait Journal: Send + Sync + 'static {
     /// Appends entries. The first must directly follow the last stored entry.
-    fn append(&self, entries: Vec<(u64, Bytes)>, done: Done) -> io::Result<()>;
+    fn append(&self, entries: Vec<(u64, Bytes)>, done: WalCallback) -> io::Result<()>;
 
     /// Replaces the vote.
-    fn save_vote(&self, vote: Bytes, done: Done) -> io::Result<()>;
+    fn save_vote(&self, vote: Bytes, done: WalCallback) -> io::Result<()>;
 
     /// Records the commit position without syncing it.
     fn save_committed(&self, committed: Bytes) -> io::Result<()>;
 
     /// Drops the entries after `last`, or all of them.
-    fn truncate_after(&self, last: Option<u64>, done: Done) -> io::Result<()>;
+    fn truncate_after(&self, last: Option<u64>, done: WalCallback) -> io::Result<()>;
 
     /// Drops entries up to and including `index`, and keeps `marker` in their place. The next entry
     /// after a purge beyond the end is `index + 1`.
@@ -46,11 +46,11 @@ pub(crate) trait Journal: Send + Sync + 'static {
 }
 
 impl Journal for Wal {
-    fn append(&self, entries: Vec<(u64, Bytes)>, done: Done) -> io::Result<()> {
+    fn append(&self, entries: Vec<(u64, Bytes)>, done: WalCallback) -> io::Result<()> {
         Ok(Self::append(self, entries, done)?)
     }
 
-    fn save_vote(&self, vote: Bytes, done: Done) -> io::Result<()> {
+    fn save_vote(&self, vote: Bytes, done: WalCallback) -> io::Result<()> {
         Ok(Self::save_vote(self, vote, done)?)
     }
 
@@ -58,7 +58,7 @@ impl Journal for Wal {
         Ok(Self::save_committed(self, committed)?)
     }
 
-    fn truncate_after(&self, last: Option<u64>, done: Done) -> io::Result<()> {
+    fn truncate_after(&self, last: Option<u64>, done: WalCallback) -> io::Result<()> {
         Ok(Self::truncate_after(self, last, done)?)
     }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::api::{ConsensusError, RaftStatus};
-use super::shared::Shared;
-use super::status::fresh;
+use super::shared::RaftShared;
+use super::status::refresh_status;
 use crate::store::types::{Command, MemberId, MemberRecord};
 
 /// The interval between checks of learners and member records.
@@ -26,13 +26,13 @@ type Progress = HashMap<MemberId, (u64, Instant)>;
 /// Starts an election soon after startup if there is no leader, so that a restarted cluster need
 /// not wait for its previous leader to time out. If a leader exists, the other members refuse and
 /// nothing changes.
-pub(crate) async fn stand(shared: Arc<Shared>) {
-    if fresh(&shared).voters != [shared.id] {
+pub(crate) async fn campaign_at_startup(shared: Arc<RaftShared>) {
+    if refresh_status(&shared).voters != [shared.id] {
         // Add jitter, so that members do not all campaign at the same moment.
         let heartbeat = Duration::from_millis(shared.timing.heartbeat_ms);
         tokio::time::sleep(heartbeat.mul_f64(rand::random_range(0.0..2.0))).await;
     }
-    let status = fresh(&shared);
+    let status = refresh_status(&shared);
     let takes_part = !status.removed && status.superseded.is_none() && !shared.is_closing();
     if takes_part && status.leader.is_none() {
         // This fails only if consensus has stopped, which is reported elsewhere.
@@ -41,7 +41,7 @@ pub(crate) async fn stand(shared: Arc<Shared>) {
 }
 
 /// Runs for the lifetime of the member and performs housekeeping while it is the leader.
-pub(crate) async fn lead(shared: Arc<Shared>) {
+pub(crate) async fn run_leader_tasks(shared: Arc<RaftShared>) {
     let mut tick = interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut progress = Progress::new();
@@ -63,14 +63,14 @@ pub(crate) async fn lead(shared: Arc<Shared>) {
             // Poll faster: a joining server is waiting for its promotion.
             tick.reset_after(TICK / 10);
         }
-        if let Err(error) = tend(&shared, &status, &mut progress).await {
+        if let Err(error) = housekeep(&shared, &status, &mut progress).await {
             tracing::debug!(%error, "leader housekeeping postponed");
         }
     }
 }
 
-async fn tend(
-    shared: &Shared,
+async fn housekeep(
+    shared: &RaftShared,
     status: &RaftStatus,
     progress: &mut Progress,
 ) -> Result<(), ConsensusError> {
@@ -104,7 +104,7 @@ async fn tend(
 
 /// Updates the member records to match the membership, which is authoritative. They differ if a
 /// leader died between the two steps of a change.
-async fn reconcile(shared: &Shared, status: &RaftStatus) -> Result<(), ConsensusError> {
+async fn reconcile(shared: &RaftShared, status: &RaftStatus) -> Result<(), ConsensusError> {
     // The comparison is valid only when all committed entries are applied.
     if status.applied_index < status.committed_index {
         return Ok(());
@@ -134,7 +134,7 @@ async fn reconcile(shared: &Shared, status: &RaftStatus) -> Result<(), Consensus
 
 /// Publishes this member's name and URLs whenever the cluster's record differs. This must repeat,
 /// because a leader that fills in missing records can overwrite them later.
-pub(crate) async fn publish(shared: Arc<Shared>) {
+pub(crate) async fn publish(shared: Arc<RaftShared>) {
     let mut status = shared.status.subscribe();
     loop {
         let joined = |status: &RaftStatus| {
@@ -154,17 +154,17 @@ pub(crate) async fn publish(shared: Arc<Shared>) {
     }
 }
 
-async fn publish_once(shared: &Shared) -> Result<(), ConsensusError> {
+async fn publish_once(shared: &RaftShared) -> Result<(), ConsensusError> {
     shared.read_barrier().await?;
     let known = shared.state.member(shared.id).unwrap_or_default();
-    let own = &shared.member;
+    let local = &shared.member;
     // Peer URLs change only through a membership change.
     let wanted = MemberRecord {
-        id: own.id,
-        name: own.name.clone(),
-        peer_urls: if known.peer_urls.is_empty() { &own.peer_urls } else { &known.peer_urls }
+        id: local.id,
+        name: local.name.clone(),
+        peer_urls: if known.peer_urls.is_empty() { &local.peer_urls } else { &known.peer_urls }
             .clone(),
-        client_urls: own.client_urls.clone(),
+        client_urls: local.client_urls.clone(),
     };
     if known != wanted {
         shared.propose(&Command::MemberPut(wanted)).await?;

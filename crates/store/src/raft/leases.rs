@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::api::{ConsensusError, LeaseView};
-use super::shared::Shared;
+use super::shared::RaftShared;
 use crate::store::codec;
 use crate::store::lease::{LeaseClock, Renewal};
 use crate::store::types::{Command, LeaseId};
@@ -23,7 +23,7 @@ const TICK: Duration = Duration::from_millis(500);
 /// The maximum number of leases revoked per tick (`leaseRevokeRate` of 1000 per second).
 const REVOKES_MAX: usize = 500;
 /// The maximum number of concurrent revocations (`maxPendingRevokes`).
-const REVOKES_AT_ONCE: usize = 16;
+const CONCURRENT_REVOKES_MAX: usize = 16;
 
 /// The clock, and the term in which it was started.
 #[derive(Default)]
@@ -37,12 +37,12 @@ pub(crate) enum LeaseChange {
 }
 
 impl LeaseChange {
-    pub(crate) fn of(command: &Command) -> Option<Self> {
+    pub(crate) fn from_command(command: &Command) -> Option<Self> {
         match command {
             Command::LeaseGrant { id, ttl } => Some(Self::Granted(*id, *ttl)),
             Command::LeaseRevoke { id } => Some(Self::Revoked(*id)),
             Command::LeaseCheckpoint { remaining } => Some(Self::Checkpointed(remaining.clone())),
-            Command::As { command, .. } => Self::of(command),
+            Command::As { command, .. } => Self::from_command(command),
             _ => None,
         }
     }
@@ -75,9 +75,9 @@ impl LeaseKeeper {
     }
 }
 
-impl Shared {
+impl RaftShared {
     /// Runs the clock while this member leads.
-    pub(crate) async fn keep_leases(self: Arc<Self>) {
+    pub(crate) async fn run_lease_clock(self: Arc<Self>) {
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut status = self.status.subscribe();
@@ -97,7 +97,7 @@ impl Shared {
             if !leads {
                 self.leases.0.lock().0.demote();
             } else if self.leases.is_started(term) {
-                self.end_leases(term).await;
+                self.revoke_expired_leases(term).await;
             } else if self.start_clock(term).await.is_err() {
                 tokio::time::sleep(TICK / 10).await;
             }
@@ -117,7 +117,7 @@ impl Shared {
         Ok(())
     }
 
-    async fn end_leases(&self, term: u64) {
+    async fn revoke_expired_leases(&self, term: u64) {
         let (expired, checkpoints) = {
             let mut clock = self.leases.0.lock();
             let now = Instant::now();
@@ -128,24 +128,26 @@ impl Shared {
         if !checkpoints.is_empty() {
             commands.push(Command::LeaseCheckpoint { remaining: checkpoints });
         }
-        let proposed =
-            futures::stream::iter(commands).for_each_concurrent(REVOKES_AT_ONCE, async |command| {
+        let proposed = futures::stream::iter(commands).for_each_concurrent(
+            CONCURRENT_REVOKES_MAX,
+            async |command| {
                 let proposal = self.propose_in_term(codec::encode(&command), term);
-                let is_end = matches!(command, Command::LeaseRevoke { .. });
+                let is_revoke = matches!(command, Command::LeaseRevoke { .. });
                 match timeout(self.timing.request_timeout(), proposal).await {
-                    Ok(Ok(())) if is_end => self.state.note_expiry(),
+                    Ok(Ok(())) if is_revoke => self.state.note_expiry(),
                     Ok(Ok(())) => {}
                     Ok(Err(error)) => tracing::debug!(%error, "lease revocation postponed"),
                     Err(_) => tracing::debug!("lease revocation postponed: no quorum"),
                 }
-            });
+            },
+        );
         proposed.await;
     }
 
     /// Fails unless a quorum recently confirmed this member as leader. A leader that was replaced
     /// while suspended must not serve lease requests.
     async fn ensure_leader(&self) -> Result<(), ConsensusError> {
-        if self.leads_alone() {
+        if self.is_sole_voting_leader() {
             return Ok(());
         }
         let option = LinearizerOption::new(None, true).with_wait_timeout(self.timing.election());

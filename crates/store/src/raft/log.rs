@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::entry;
-use super::journal::{Done, Journal, Recovered};
+use super::journal::{Journal, RecoveredLog, WalCallback};
 use super::types::{Entry, LogId, Payload, TypeConfig, Vote};
 
 /// The size in bytes of the cache of newest entries, which serves up-to-date followers and the
@@ -31,29 +31,29 @@ const ENTRY_OVERHEAD: usize = 96;
 #[derive(Clone)]
 pub(crate) struct LogStore {
     journal: Arc<dyn Journal>,
-    known: Arc<Mutex<Known>>,
+    cached: Arc<Mutex<CachedLogState>>,
 }
 
 /// The log state that is cached in memory.
 #[derive(Default)]
-struct Known {
+struct CachedLogState {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
     last: Option<LogId>,
-    tail: Tail,
+    tail: LogTail,
 }
 
 /// The newest entries, contiguous up to the last.
 #[derive(Default)]
-struct Tail {
+struct LogTail {
     entries: VecDeque<Entry>,
     bytes: usize,
 }
 
 impl LogStore {
     /// Opens the log stored in a journal.
-    pub(crate) fn open(journal: Arc<dyn Journal>, recovered: &Recovered) -> io::Result<Self> {
+    pub(crate) fn open(journal: Arc<dyn Journal>, recovered: &RecoveredLog) -> io::Result<Self> {
         let vote = recovered.vote.as_ref().map(|bytes| from_bytes(bytes)).transpose()?;
         let committed = recovered.committed.as_ref().map(|bytes| from_bytes(bytes)).transpose()?;
         let purged = recovered.purged.as_ref().map(|bytes| from_bytes(bytes)).transpose()?;
@@ -65,8 +65,8 @@ impl LogStore {
         // Ignore a commit marker beyond the last entry: it may refer to entries that only other
         // members have.
         let committed = committed.filter(|committed| Some(*committed) <= last);
-        let known = Known { vote, committed, purged, last, tail: Tail::default() };
-        Ok(Self { journal, known: Arc::new(Mutex::new(known)) })
+        let cached = CachedLogState { vote, committed, purged, last, tail: LogTail::default() };
+        Ok(Self { journal, cached: Arc::new(Mutex::new(cached)) })
     }
 
     /// Returns the reason why disk space is low, if it is.
@@ -87,14 +87,14 @@ impl LogStore {
 
     async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let range = {
-            let known = self.known.lock();
-            let first = known.purged.map_or(0, |purged| purged.index + 1);
-            let end = known.last.map_or(0, |last| last.index + 1);
+            let cached = self.cached.lock();
+            let first = cached.purged.map_or(0, |purged| purged.index + 1);
+            let end = cached.last.map_or(0, |last| last.index + 1);
             let range = range.start.max(first)..range.end.min(end);
             if range.is_empty() {
                 return Ok(Vec::new());
             }
-            if let Some(entries) = known.tail.get(&range, bytes_max) {
+            if let Some(entries) = cached.tail.get(&range, bytes_max) {
                 return Ok(entries);
             }
             range
@@ -127,7 +127,7 @@ fn read_from(journal: &dyn Journal, range: Range<u64>, bytes_max: usize) -> io::
     Ok(entries)
 }
 
-impl Tail {
+impl LogTail {
     /// Returns the entries of `range` if all of them are cached.
     fn get(&self, range: &Range<u64>, bytes_max: usize) -> Option<Vec<Entry>> {
         let first = self.entries.front()?.log_id.index;
@@ -183,17 +183,17 @@ fn size(entry: &Entry) -> usize {
 }
 
 /// Encodes a vote for the log file.
-pub(crate) fn vote_bytes(vote: &Vote) -> io::Result<Bytes> {
+pub(crate) fn encode_vote(vote: &Vote) -> io::Result<Bytes> {
     to_bytes(vote)
 }
 
-/// Decodes a vote encoded by [`vote_bytes`].
-pub(crate) fn vote_of(bytes: &[u8]) -> io::Result<Vote> {
+/// Decodes a vote encoded by [`encode_vote`].
+pub(crate) fn decode_vote(bytes: &[u8]) -> io::Result<Vote> {
     from_bytes(bytes)
 }
 
 /// Decodes the ID of the last purged entry from the log file.
-pub(crate) fn purged_of(bytes: &[u8]) -> io::Result<LogId> {
+pub(crate) fn decode_purged(bytes: &[u8]) -> io::Result<LogId> {
     from_bytes(bytes)
 }
 
@@ -206,7 +206,7 @@ fn from_bytes<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
 }
 
 /// Creates a completion callback and a receiver for its result.
-fn notice() -> (Done, oneshot::Receiver<io::Result<()>>) {
+fn completion() -> (WalCallback, oneshot::Receiver<io::Result<()>>) {
     let (done, durable) = oneshot::channel();
     let done = Box::new(move |result| {
         let _ = done.send(result);
@@ -214,8 +214,8 @@ fn notice() -> (Done, oneshot::Receiver<io::Result<()>>) {
     (done, durable)
 }
 
-async fn durable(notice: oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
-    notice.await.unwrap_or_else(|_| Err(io::Error::other("the log was closed")))
+async fn durable(completion: oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
+    completion.await.unwrap_or_else(|_| Err(io::Error::other("the log was closed")))
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
@@ -241,7 +241,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.known.lock().vote)
+        Ok(self.cached.lock().vote)
     }
 }
 
@@ -249,8 +249,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let known = self.known.lock();
-        Ok(LogState { last_purged_log_id: known.purged, last_log_id: known.last })
+        let cached = self.cached.lock();
+        Ok(LogState { last_purged_log_id: cached.purged, last_log_id: cached.last })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -258,10 +258,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let (done, saved) = notice();
+        let (done, saved) = completion();
         self.journal.save_vote(to_bytes(vote)?, done)?;
         durable(saved).await?;
-        self.known.lock().vote = Some(*vote);
+        self.cached.lock().vote = Some(*vote);
         Ok(())
     }
 
@@ -271,7 +271,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        Ok(self.known.lock().committed)
+        Ok(self.cached.lock().committed)
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
@@ -280,23 +280,23 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: Send,
     {
         let mut encoded = Vec::new();
-        let mut known = self.known.lock();
+        let mut cached = self.cached.lock();
         for item in entries {
             encoded.push((item.log_id.index, entry::encode(&item)?));
-            known.last = Some(item.log_id);
-            known.tail.push(item);
+            cached.last = Some(item.log_id);
+            cached.tail.push(item);
         }
         // Hold the lock, so that no reader sees an entry that the journal does not have yet.
         self.journal.append(encoded, Box::new(move |result| callback.io_completed(result)))
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        let (done, truncated) = notice();
+        let (done, truncated) = completion();
         {
-            let mut known = self.known.lock();
+            let mut cached = self.cached.lock();
             let from = last.map_or(0, |last| last.index + 1);
-            known.tail.truncate_from(from);
-            known.last = last.max(known.purged);
+            cached.tail.truncate_from(from);
+            cached.last = last.max(cached.purged);
             self.journal.truncate_after(last.map(|last| last.index), done)?;
         }
         durable(truncated).await
@@ -304,10 +304,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let marker = to_bytes(&upto)?;
-        let mut known = self.known.lock();
-        known.tail.purge_upto(upto.index);
-        known.purged = known.purged.max(Some(upto));
-        known.last = known.last.max(Some(upto));
+        let mut cached = self.cached.lock();
+        cached.tail.purge_upto(upto.index);
+        cached.purged = cached.purged.max(Some(upto));
+        cached.last = cached.last.max(Some(upto));
         self.journal.purge_upto(upto.index, marker)
     }
 }

@@ -13,11 +13,11 @@ use openraft::EntryPayload;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use serde::{Deserialize, Serialize};
 
-use super::applied::Applying;
+use super::applied::AppliedIndexWriter;
 use super::entry::log_id;
 use super::leases::{LeaseChange, LeaseKeeper};
 use super::log::LogStore;
-use super::net::identity::Context;
+use super::net::identity::PeerContext;
 use super::snapshot::{SnapshotFile, SnapshotMaker, SnapshotStore};
 use super::status::note_removed;
 use super::types::{LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig};
@@ -33,16 +33,16 @@ const SMALL_STATE_BYTES: u64 = 16 * 1024 * 1024;
 
 /// The Raft metadata stored with the state.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Beside {
+pub(crate) struct RaftMetadata {
     /// The last applied membership.
     pub(crate) membership: StoredMembership,
     /// All members that were ever removed.
     pub(crate) removed: BTreeSet<MemberId>,
 }
 
-impl Beside {
+impl RaftMetadata {
     /// Reads the metadata from `state`. Returns `None` before the first entry is applied.
-    pub(crate) fn of(state: &State) -> io::Result<Option<Self>> {
+    pub(crate) fn from_state(state: &State) -> io::Result<Option<Self>> {
         let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
         let read = |bytes: Bytes| postcard::from_bytes(&bytes).map_err(invalid);
         state.membership().map(read).transpose()
@@ -64,53 +64,53 @@ impl Beside {
 }
 
 /// The dependencies of the state machine.
-pub(crate) struct Parts {
-    pub(crate) context: Arc<Context>,
+pub(crate) struct StateMachineParts {
+    pub(crate) context: Arc<PeerContext>,
     pub(crate) state: Arc<State>,
     pub(crate) snapshots: Arc<SnapshotStore>,
     pub(crate) log: LogStore,
     /// Receives the applied index.
-    pub(crate) applied: Applying,
+    pub(crate) applied: AppliedIndexWriter,
     /// Receives lease changes.
     pub(crate) leases: Arc<LeaseKeeper>,
 }
 
 /// The state machine of one member.
-pub(crate) struct Machine {
-    parts: Parts,
-    beside: Option<Beside>,
+pub(crate) struct StateMachine {
+    parts: StateMachineParts,
+    metadata: Option<RaftMetadata>,
 }
 
 /// Commands that are applied together.
 #[derive(Default)]
-struct Batch {
+struct ApplyBatch {
     commands: Vec<(u64, u64, Command)>,
     responders: Vec<Option<ApplyResponder<TypeConfig>>>,
     /// The lease changes, each with the position of its command.
     leases: Vec<(usize, LeaseChange)>,
 }
 
-impl Machine {
+impl StateMachine {
     /// Creates a state machine from the current state.
-    pub(crate) fn new(parts: Parts) -> io::Result<Self> {
-        let mut machine = Self { parts, beside: None };
+    pub(crate) fn new(parts: StateMachineParts) -> io::Result<Self> {
+        let mut machine = Self { parts, metadata: None };
         machine.reload()?;
         Ok(machine)
     }
 
     /// Reloads the Raft metadata from the state.
     fn reload(&mut self) -> io::Result<()> {
-        self.beside = Beside::of(&self.parts.state)?;
+        self.metadata = RaftMetadata::from_state(&self.parts.state)?;
         self.announce();
-        self.parts.applied.upto(self.parts.state.applied_index());
+        self.parts.applied.advance_to(self.parts.state.applied_index());
         Ok(())
     }
 
     /// Notifies the network layer of removed members.
     fn announce(&self) {
-        let Some(beside) = &self.beside else { return };
-        note_removed(&self.parts.context.roster, &beside.removed);
-        if beside.removed.contains(&self.parts.context.id) {
+        let Some(metadata) = &self.metadata else { return };
+        note_removed(&self.parts.context.roster, &metadata.removed);
+        if metadata.removed.contains(&self.parts.context.id) {
             self.parts.context.removed.send_replace(true);
         }
     }
@@ -127,7 +127,7 @@ impl Machine {
             || self.parts.log.low_space().is_some()
     }
 
-    fn flush(&self, batch: &mut Batch) {
+    fn flush(&self, batch: &mut ApplyBatch) {
         if batch.commands.is_empty() {
             return;
         }
@@ -142,9 +142,9 @@ impl Machine {
         }
     }
 
-    fn take(
+    fn add_entry(
         &mut self,
-        batch: &mut Batch,
+        batch: &mut ApplyBatch,
         (entry, responder): EntryResponder<TypeConfig>,
     ) -> io::Result<()> {
         let LogId { leader_id, index } = entry.log_id;
@@ -152,7 +152,7 @@ impl Machine {
             EntryPayload::Normal(proposal) => {
                 let command =
                     codec::decode(proposal.0).map_err(|error| unreadable(index, error))?;
-                if let Some(change) = LeaseChange::of(&command) {
+                if let Some(change) = LeaseChange::from_command(&command) {
                     batch.leases.push((batch.commands.len(), change));
                 }
                 batch.commands.push((index, leader_id.term, command));
@@ -164,9 +164,9 @@ impl Machine {
             }
             EntryPayload::Blank => None,
             EntryPayload::Membership(membership) => {
-                let beside = self.beside.get_or_insert_default();
-                beside.change(entry.log_id, membership);
-                Some(beside.encode()?)
+                let metadata = self.metadata.get_or_insert_default();
+                metadata.change(entry.log_id, membership);
+                Some(metadata.encode()?)
             }
         };
         self.flush(batch);
@@ -186,18 +186,18 @@ fn unreadable(index: u64, error: codec::CodecError) -> io::Error {
 
 /// Returns the ID of the last entry applied to `state`. The first log entry, at index 0, is a
 /// membership.
-pub(crate) fn applied_of(state: &State, beside: Option<&Beside>) -> Option<LogId> {
+pub(crate) fn last_applied(state: &State, metadata: Option<&RaftMetadata>) -> Option<LogId> {
     let (index, term) = state.applied();
-    beside.map(|_| log_id(term, index))
+    metadata.map(|_| log_id(term, index))
 }
 
-impl RaftStateMachine<TypeConfig> for Machine {
+impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotFile;
     type SnapshotBuilder = SnapshotMaker;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        let applied = applied_of(&self.parts.state, self.beside.as_ref());
-        let membership = self.beside.as_ref().map(|beside| beside.membership.clone());
+        let applied = last_applied(&self.parts.state, self.metadata.as_ref());
+        let membership = self.metadata.as_ref().map(|metadata| metadata.membership.clone());
         Ok((applied, membership.unwrap_or_default()))
     }
 
@@ -205,16 +205,16 @@ impl RaftStateMachine<TypeConfig> for Machine {
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send,
     {
-        let mut batch = Batch::default();
+        let mut batch = ApplyBatch::default();
         let mut result = Ok(());
         while let Some(entry) = entries.next().await {
-            result = entry.and_then(|entry| self.take(&mut batch, entry));
+            result = entry.and_then(|entry| self.add_entry(&mut batch, entry));
             if result.is_err() {
                 break;
             }
         }
         self.flush(&mut batch);
-        self.parts.applied.upto(self.parts.state.applied_index());
+        self.parts.applied.advance_to(self.parts.state.applied_index());
         result
     }
 

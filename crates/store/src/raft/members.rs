@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep};
 use super::api::{ConsensusError, RaftStatus};
 use super::config::peer_addresses;
 use super::net::wire::Lane;
-use super::shared::Shared;
-use super::status::{fresh, shows};
+use super::shared::RaftShared;
+use super::status::{refresh_status, wait_for_membership};
 use super::types::MemberNode;
 use crate::store::types::{Command, MemberId, MemberRecord};
 
@@ -29,13 +29,13 @@ const READY_PERCENT: u64 = 90;
 /// Returns whether the reachable voters still form a quorum if one more voter is added and never
 /// starts. A single-member cluster can always grow (etcd `server/etcdserver/util.go`,
 /// `isConnectedToQuorumAfterAddingNewMemberSince`).
-fn bears_one_more(up: usize, voters: usize) -> bool {
+fn has_quorum_with_one_more(up: usize, voters: usize) -> bool {
     voters == 1 || up > voters.div_ceil(2)
 }
 
-type Change = ChangeMembers<MemberId, MemberNode>;
+type MembershipChange = ChangeMembers<MemberId, MemberNode>;
 
-impl Shared {
+impl RaftShared {
     /// Adds a learner, and marks it for promotion if `voter` is set.
     pub(crate) async fn member_add_here(
         &self,
@@ -43,7 +43,7 @@ impl Shared {
         voter: bool,
     ) -> Result<(), ConsensusError> {
         let _changing = self.changing.lock().await;
-        let status = fresh(self);
+        let status = refresh_status(self);
         self.check_new(&status, &member)?;
         if !status.learners.is_empty() {
             return Err(ConsensusError::TooManyLearners);
@@ -58,7 +58,7 @@ impl Shared {
         self.finish_change().await?;
         let node = MemberNode { addresses, name: member.name.clone(), promote: voter };
         tracing::info!(id = member.id, name = member.name, voter, "adding a member");
-        self.change(Change::AddNodes(BTreeMap::from([(member.id, node)])), true).await?;
+        self.change(MembershipChange::AddNodes(BTreeMap::from([(member.id, node)])), true).await?;
         self.propose(&Command::MemberPut(member)).await?;
         Ok(())
     }
@@ -82,7 +82,7 @@ impl Shared {
     /// Checks that the reachable voters still form a quorum with one more voter (etcd's strict
     /// reconfig check).
     fn check_can_add(&self, status: &RaftStatus) -> Result<(), ConsensusError> {
-        if bears_one_more(self.voters_up(status).len(), status.voters.len()) {
+        if has_quorum_with_one_more(self.voters_up(status).len(), status.voters.len()) {
             Ok(())
         } else {
             Err(ConsensusError::Unhealthy)
@@ -91,11 +91,11 @@ impl Shared {
 
     /// Returns the reachable voters: the leader and those that responded recently.
     fn voters_up(&self, status: &RaftStatus) -> BTreeSet<MemberId> {
-        let lately = self.timing.election();
+        let window = self.timing.election();
         let metrics = self.raft.metrics().borrow_watched().clone();
         let heard = |id: &MemberId| {
             let acked = metrics.heartbeat.as_ref().and_then(|all| all.get(id)).copied().flatten();
-            acked.is_some_and(|acked| acked.elapsed() < lately)
+            acked.is_some_and(|acked| acked.elapsed() < window)
         };
         status.voters.iter().copied().filter(|id| *id == self.id || heard(id)).collect()
     }
@@ -110,7 +110,7 @@ impl Shared {
     /// Makes a learner that is in sync a voter.
     pub(crate) async fn member_promote_here(&self, id: MemberId) -> Result<(), ConsensusError> {
         let _changing = self.changing.lock().await;
-        let status = fresh(self);
+        let status = refresh_status(self);
         if status.voters.contains(&id) {
             return Err(ConsensusError::NotLearner);
         }
@@ -122,7 +122,7 @@ impl Shared {
         }
         self.finish_change().await?;
         tracing::info!(id, "promoting a learner");
-        self.change(Change::AddVoterIds(BTreeSet::from([id])), true).await
+        self.change(MembershipChange::AddVoterIds(BTreeSet::from([id])), true).await
     }
 
     /// Whether a learner has enough of the log to vote.
@@ -137,17 +137,17 @@ impl Shared {
     /// performs the removal.
     pub(crate) async fn member_remove_here(&self, id: MemberId) -> Result<(), ConsensusError> {
         if id == self.id {
-            self.check_can_remove(&fresh(self), id)?;
+            self.check_can_remove(&refresh_status(self), id)?;
             self.transfer(None).await?;
             return Err(ConsensusError::NotLeader);
         }
         let _changing = self.changing.lock().await;
-        let status = fresh(self);
+        let status = refresh_status(self);
         let change = if status.voters.contains(&id) {
             self.check_can_remove(&status, id)?;
-            Change::RemoveVoters(BTreeSet::from([id]))
+            MembershipChange::RemoveVoters(BTreeSet::from([id]))
         } else if status.learners.contains(&id) {
-            Change::RemoveNodes(BTreeSet::from([id]))
+            MembershipChange::RemoveNodes(BTreeSet::from([id]))
         } else {
             return Err(ConsensusError::MemberNotFound);
         };
@@ -160,15 +160,15 @@ impl Shared {
 
     /// Checks that a quorum of the remaining voters is reachable.
     fn check_can_remove(&self, status: &RaftStatus, id: MemberId) -> Result<(), ConsensusError> {
-        let staying = status.voters.len().saturating_sub(1);
-        if staying == 0 {
+        let remaining = status.voters.len().saturating_sub(1);
+        if remaining == 0 {
             return Err(ConsensusError::NotEnoughStarted);
         }
         let mut up = self.voters_up(status);
         if !up.remove(&id) {
             return Ok(());
         }
-        if up.len() < staying / 2 + 1 {
+        if up.len() < remaining / 2 + 1 {
             return Err(ConsensusError::Unhealthy);
         }
         Ok(())
@@ -194,7 +194,7 @@ impl Shared {
         let roster = self.links.context.roster.load_full();
         let mut node = roster.nodes.get(&id).cloned().ok_or(ConsensusError::MemberNotFound)?;
         node.addresses = addresses;
-        self.change(Change::SetNodes(BTreeMap::from([(id, node)])), true).await?;
+        self.change(MembershipChange::SetNodes(BTreeMap::from([(id, node)])), true).await?;
         record.peer_urls = peer_urls;
         self.propose(&Command::MemberPut(record)).await?;
         Ok(())
@@ -209,18 +209,18 @@ impl Shared {
         };
         if joint {
             tracing::info!("completing an interrupted membership change");
-            self.change(Change::AddVoterIds(BTreeSet::new()), false).await?;
+            self.change(MembershipChange::AddVoterIds(BTreeSet::new()), false).await?;
         }
         Ok(())
     }
 
     /// Commits a change, first waiting for any change in progress.
-    async fn change(&self, change: Change, retain: bool) -> Result<(), ConsensusError> {
+    async fn change(&self, change: MembershipChange, retain: bool) -> Result<(), ConsensusError> {
         let deadline = Instant::now() + self.timing.request_timeout();
         while Instant::now() < deadline {
             let error = match self.raft.change_membership(change.clone(), retain).await {
                 Ok(written) => {
-                    shows(self, written.log_id).await;
+                    wait_for_membership(self, written.log_id).await;
                     return Ok(());
                 }
                 Err(RaftError::Fatal(_)) => return Err(ConsensusError::Stopped),
@@ -250,7 +250,7 @@ impl Shared {
     /// waits for completion. Gives up if no quorum of voters is reachable for a quarter of the
     /// election timeout.
     pub(crate) async fn transfer(&self, to: Option<MemberId>) -> Result<(), ConsensusError> {
-        let status = fresh(self);
+        let status = refresh_status(self);
         if !status.is_leader() {
             return Err(ConsensusError::NotLeader);
         }
@@ -260,25 +260,25 @@ impl Shared {
             None if status.voters.len() < 2 => return Err(ConsensusError::BadTransferee),
             _ => {}
         }
-        let begun = Instant::now();
-        let (hopeless, deadline) =
-            (begun + self.timing.election() / 4, begun + 4 * self.timing.election());
+        let started_at = Instant::now();
+        let (quorum_deadline, deadline) =
+            (started_at + self.timing.election() / 4, started_at + 4 * self.timing.election());
         let mut watching = self.status.subscribe();
         // Each attempt waits longer than the last, so that an election on a slow machine is not
         // interrupted forever.
-        let mut patience = self.timing.election() / 4;
+        let mut attempt_timeout = self.timing.election() / 4;
         for turn in 0.. {
             if Instant::now() >= deadline {
                 break;
             }
             let to = match to {
                 Some(to) => to,
-                None => match self.heir(&status, turn).await {
-                    Err(ConsensusError::Unhealthy) if Instant::now() < hopeless => {
+                None => match self.transfer_target(&status, turn).await {
+                    Err(ConsensusError::Unhealthy) if Instant::now() < quorum_deadline => {
                         sleep(RETRY_PAUSE).await;
                         continue;
                     }
-                    heir => heir?,
+                    target => target?,
                 },
             };
             tracing::info!(to, "transferring leadership");
@@ -286,33 +286,37 @@ impl Shared {
                 return Err(ConsensusError::Stopped);
             }
             let moved = watching.wait_for(|status| status.leader.is_some_and(|id| id != self.id));
-            if tokio::time::timeout(patience, moved).await.is_ok() {
+            if tokio::time::timeout(attempt_timeout, moved).await.is_ok() {
                 return Ok(());
             }
-            patience *= 2;
+            attempt_timeout *= 2;
         }
         Err(ConsensusError::Timeout)
     }
 
     /// Chooses the transfer target for attempt `turn`. Reachable voters are tried in order of log
     /// progress, with slow responders last.
-    async fn heir(&self, status: &RaftStatus, turn: usize) -> Result<MemberId, ConsensusError> {
+    async fn transfer_target(
+        &self,
+        status: &RaftStatus,
+        turn: usize,
+    ) -> Result<MemberId, ConsensusError> {
         let others = status.voters.iter().copied().filter(|id| *id != self.id);
-        let asked = others.map(async |id| (self.answers(id).await, id));
-        let mut there = futures::future::join_all(asked).await;
-        there.retain(|(answers, _)| *answers != Some(false));
-        if there.len() + 1 < quorum(status.voters.len()) {
+        let pings = others.map(async |id| (self.responds_to_ping(id).await, id));
+        let mut candidates = futures::future::join_all(pings).await;
+        candidates.retain(|(answers, _)| *answers != Some(false));
+        if candidates.len() + 1 < quorum(status.voters.len()) {
             return Err(ConsensusError::Unhealthy);
         }
         let matched = |id: &MemberId| status.matched.get(id).copied().unwrap_or(0);
-        there.sort_by_key(|(answers, id)| (answers.is_none(), Reverse(matched(id))));
-        let heir = there.get(turn % there.len().max(1));
-        heir.map(|(_, id)| *id).ok_or(ConsensusError::BadTransferee)
+        candidates.sort_by_key(|(answers, id)| (answers.is_none(), Reverse(matched(id))));
+        let target = candidates.get(turn % candidates.len().max(1));
+        target.map(|(_, id)| *id).ok_or(ConsensusError::BadTransferee)
     }
 
     /// Returns whether a member responds to a ping, or `None` on timeout, which is inconclusive on
     /// a busy machine. Heartbeats cannot be used, because the leader sends none during a transfer.
-    async fn answers(&self, id: MemberId) -> Option<bool> {
+    async fn responds_to_ping(&self, id: MemberId) -> Option<bool> {
         let Some(link) = self.links.to(id, Lane::Urgent) else { return Some(false) };
         let answer = tokio::time::timeout(self.timing.election() / 4, link.ping()).await;
         answer.ok().map(|answer| answer.is_ok())
@@ -321,13 +325,13 @@ impl Shared {
 
 #[cfg(test)]
 mod tests {
-    use super::bears_one_more;
+    use super::has_quorum_with_one_more;
 
     #[test]
     fn a_voter_is_added_where_a_quorum_with_it_is_up() {
         for (voters, needed) in [(1, 1), (2, 2), (3, 3), (4, 3), (5, 4), (6, 4), (7, 5)] {
-            assert!(bears_one_more(needed, voters), "{needed} of {voters}");
-            assert!(!bears_one_more(needed - 1, voters) || voters == 1, "{voters}");
+            assert!(has_quorum_with_one_more(needed, voters), "{needed} of {voters}");
+            assert!(!has_quorum_with_one_more(needed - 1, voters) || voters == 1, "{voters}");
         }
     }
 }

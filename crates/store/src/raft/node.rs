@@ -15,23 +15,23 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{interval, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::api::{Applied, Consensus, ConsensusError, LeaseView, RaftStatus};
+use super::api::{AppliedCommand, Consensus, ConsensusError, LeaseView, RaftStatus};
 use super::applied::applied;
-use super::checkpoint::{CHECKPOINT, CheckpointHandle, Keeper};
+use super::checkpoint::{CHECKPOINT, CheckpointHandle, CheckpointUpdater};
 use super::config::{RaftOptions, StartError, peer_addresses};
-use super::contact::Contact;
-use super::forward::{Call, Told};
-use super::journal::{Journal, Recovered};
+use super::contact::LeaderContact;
+use super::forward::{ForwardRequest, ForwardResponse};
+use super::journal::{Journal, RecoveredLog};
 use super::leases::LeaseKeeper;
 use super::log::LogStore;
-use super::machine::{Machine, Parts};
-use super::net::identity::{Context, Roster};
+use super::machine::{StateMachine, StateMachineParts};
+use super::net::identity::{PeerContext, Roster};
 use super::net::links::Links;
 use super::net::network::PeerFactory;
 use super::net::{link, server};
 use super::read::ReadQueue;
-use super::rounds::Waiting;
-use super::shared::Shared;
+use super::rounds::PendingProposal;
+use super::shared::RaftShared;
 use super::snapshot::SnapshotStore;
 use super::types::MemberNode;
 use super::{leader, status};
@@ -40,7 +40,7 @@ use crate::store::types::{Command, LeaseId, MemberId, MemberRecord};
 use crate::store::wal::{Wal, WalOptions};
 
 /// The interval between maintenance passes over the peer connections.
-const TEND_INTERVAL: Duration = Duration::from_secs(1);
+const LINK_MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The WAL's own cache is disabled, because [`LogStore`] caches the newest entries.
 const WAL_CACHE_BYTES: usize = 0;
@@ -54,7 +54,7 @@ const BACKLOG: u32 = 1024;
 /// The Raft node of one member. Dropping it stops the member immediately, like a crash; use
 /// [`Consensus::shutdown`] for a graceful stop.
 pub struct RaftNode {
-    shared: Arc<Shared>,
+    shared: Arc<RaftShared>,
     addresses: Vec<SocketAddr>,
     checkpoint: CheckpointHandle,
     /// Whether the leader transfer before shutdown was attempted or is unnecessary.
@@ -86,10 +86,10 @@ impl RaftNode {
         let claimed = Wal::claim(&options.dir.join("wal"))?;
         let bound = bind(&options.listen)?;
         let reading = tokio::task::spawn_blocking(move || claimed.open(wal_options));
-        let keeper = open_checkpoint(&options, &state).await;
+        let updater = open_checkpoint(&options, &state).await;
         let read = reading.await.map_err(|error| StartError::Data(error.to_string()))?;
         let (wal, recovered) = read?;
-        let opened = Opened { journal: Arc::new(wal), recovered, keeper, bound };
+        let opened = StartupResources { journal: Arc::new(wal), recovered, updater, bound };
         Self::start_with(options, state, opened).await
     }
 
@@ -98,22 +98,23 @@ impl RaftNode {
     pub(crate) async fn start_on(
         options: RaftOptions,
         state: Arc<State>,
-        (journal, recovered): (Arc<dyn Journal>, Recovered),
+        (journal, recovered): (Arc<dyn Journal>, RecoveredLog),
     ) -> Result<Self, StartError> {
         let bound = bind(&options.listen)?;
-        let keeper = open_checkpoint(&options, &state).await;
-        Self::start_with(options, state, Opened { journal, recovered, keeper, bound }).await
+        let updater = open_checkpoint(&options, &state).await;
+        Self::start_with(options, state, StartupResources { journal, recovered, updater, bound })
+            .await
     }
 
     async fn start_with(
         options: RaftOptions,
         state: Arc<State>,
-        opened: Opened,
+        opened: StartupResources,
     ) -> Result<Self, StartError> {
-        let Opened { journal, recovered, keeper, bound: (sockets, addresses) } = opened;
+        let StartupResources { journal, recovered, updater, bound: (sockets, addresses) } = opened;
         let config =
             options.raft_config().map_err(|error| StartError::Timing(error.to_string()))?;
-        let links = Arc::new(Links::new(Arc::new(Context {
+        let links = Arc::new(Links::new(Arc::new(PeerContext {
             id: options.member.id,
             name: options.member.name.clone(),
             cluster: options.cluster,
@@ -122,7 +123,7 @@ impl RaftNode {
             removed: watch::Sender::new(false),
             supersedes: options.supersedes.clone(),
             superseded: watch::Sender::new(None),
-            greeted: tokio::sync::Notify::new(),
+            peer_connected: tokio::sync::Notify::new(),
             traffic: options.observers.traffic.clone().unwrap_or_else(|| Arc::new(())),
         })));
         let snap_dir = options.dir.join("snap");
@@ -133,13 +134,14 @@ impl RaftNode {
         let log = LogStore::open(journal, &recovered).map_err(data)?;
         let (applying, applied) = applied();
         let listeners = listen(sockets, &addresses)?;
-        let greeted = listeners.iter().map(|one| server::greet_all(one, &links.context, &state));
+        let greeted =
+            listeners.iter().map(|one| server::serve_handshakes(one, &links.context, &state));
         tokio::select! {
-            asked = ask_peers(&links.context, &options.member, &state) => asked?,
+            result = check_superseded(&links.context, &options.member, &state) => result?,
             _ = futures::future::join_all(greeted), if !listeners.is_empty() => {}
         }
         let leases = Arc::new(LeaseKeeper::default());
-        let parts = Parts {
+        let parts = StateMachineParts {
             context: links.context.clone(),
             state: state.clone(),
             snapshots: snapshots.clone(),
@@ -147,14 +149,14 @@ impl RaftNode {
             leases: leases.clone(),
             log: log.clone(),
         };
-        let machine = Machine::new(parts).map_err(data)?;
+        let machine = StateMachine::new(parts).map_err(data)?;
         let factory = PeerFactory(links.clone());
         let (id, config) = (options.member.id, Arc::new(config));
         let raft = openraft::Raft::new(id, config, factory, log.clone(), machine)
             .await
             .map_err(|error| StartError::Data(error.to_string()))?;
         let (writes, waiting) = mpsc::unbounded_channel();
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(RaftShared {
             id,
             member: options.member,
             timing: options.timing,
@@ -162,7 +164,7 @@ impl RaftNode {
             log,
             state,
             links,
-            contact: Contact::new(options.timing.leader_patience()),
+            contact: LeaderContact::new(options.timing.leader_timeout()),
             snapshots,
             status: watch::Sender::new(RaftStatus::default()),
             applied,
@@ -175,9 +177,9 @@ impl RaftNode {
         });
         shared.status.send_modify(|status| status.id = shared.id);
         let mut tasks = spawn_tasks(&shared, listeners, waiting);
-        let checkpoint = keeper.as_ref().map(Keeper::handle).unwrap_or_default();
-        if let Some(keeper) = keeper {
-            tasks.push(AbortOnDropHandle::new(tokio::spawn(keeper.run())));
+        let checkpoint = updater.as_ref().map(CheckpointUpdater::handle).unwrap_or_default();
+        if let Some(updater) = updater {
+            tasks.push(AbortOnDropHandle::new(tokio::spawn(updater.run())));
         }
         let (resigned, tasks) = (AtomicBool::new(false), parking_lot::Mutex::new(tasks));
         Ok(Self { shared, addresses, checkpoint, resigned, tasks })
@@ -194,8 +196,9 @@ impl RaftNode {
     pub async fn initialize_with(&self, members: &[MemberRecord]) -> Result<(), StartError> {
         let shared = &self.shared;
         let data = |error: String| StartError::Data(error);
-        let begun = shared.raft.is_initialized().await.map_err(|error| data(error.to_string()))?;
-        if begun {
+        let initialized =
+            shared.raft.is_initialized().await.map_err(|error| data(error.to_string()))?;
+        if initialized {
             return Ok(());
         }
         let node = |member: &MemberRecord| {
@@ -267,22 +270,22 @@ impl RaftNode {
 }
 
 /// The resources that a member opens before it starts.
-struct Opened {
+struct StartupResources {
     journal: Arc<dyn Journal>,
-    recovered: Recovered,
+    recovered: RecoveredLog,
     /// `None` if the member runs without a checkpoint.
-    keeper: Option<Keeper>,
-    bound: Bound,
+    updater: Option<CheckpointUpdater>,
+    bound: BoundSockets,
 }
 
 /// Bound sockets that are not listening yet, and their addresses.
-type Bound = (Vec<TcpSocket>, Vec<SocketAddr>);
+type BoundSockets = (Vec<TcpSocket>, Vec<SocketAddr>);
 
 /// Opens the checkpoint. A failure is not fatal.
-async fn open_checkpoint(options: &RaftOptions, state: &Arc<State>) -> Option<Keeper> {
+async fn open_checkpoint(options: &RaftOptions, state: &Arc<State>) -> Option<CheckpointUpdater> {
     let (dir, state) = (options.dir.join(CHECKPOINT), state.clone());
-    match Keeper::open_unless_stalled(dir.clone(), options.cluster, state).await {
-        Ok(keeper) => Some(keeper.observed_by(options.observers.checkpoint.clone())),
+    match CheckpointUpdater::open_unless_stalled(dir.clone(), options.cluster, state).await {
+        Ok(updater) => Some(updater.observed_by(options.observers.checkpoint.clone())),
         Err(error) => {
             tracing::warn!(%error, dir = %dir.display(), "continuing without a checkpoint");
             None
@@ -292,7 +295,7 @@ async fn open_checkpoint(options: &RaftOptions, state: &Arc<State>) -> Option<Ke
 
 /// Binds the addresses without listening, so that while the member loads its data, peers are
 /// refused instead of waiting for a response.
-fn bind(wanted: &[SocketAddr]) -> Result<Bound, StartError> {
+fn bind(wanted: &[SocketAddr]) -> Result<BoundSockets, StartError> {
     let take = |address: SocketAddr| {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.set_reuseaddr(true)?;
@@ -317,12 +320,12 @@ fn listen(
 }
 
 /// Checks with the last known members whether this member's cluster has been replaced.
-async fn ask_peers(
-    context: &Arc<Context>,
-    own: &MemberRecord,
+async fn check_superseded(
+    context: &Arc<PeerContext>,
+    local: &MemberRecord,
     state: &State,
 ) -> Result<(), StartError> {
-    let others = state.members().into_iter().filter(|member| member.id != own.id);
+    let others = state.members().into_iter().filter(|member| member.id != local.id);
     let peers = others.filter_map(|member| {
         let addresses = peer_addresses(&member.peer_urls).ok()?;
         Some((member.id, addresses))
@@ -333,9 +336,9 @@ async fn ask_peers(
 }
 
 fn spawn_tasks(
-    shared: &Arc<Shared>,
+    shared: &Arc<RaftShared>,
     listeners: Vec<TcpListener>,
-    waiting: mpsc::UnboundedReceiver<Waiting>,
+    waiting: mpsc::UnboundedReceiver<PendingProposal>,
 ) -> Vec<AbortOnDropHandle<()>> {
     let mut tasks = Vec::new();
     for listener in listeners {
@@ -344,16 +347,16 @@ fn spawn_tasks(
     tasks.push(tokio::spawn(status::follow(shared.clone())));
     tasks.push(tokio::spawn(shared.clone().serve_reads()));
     tasks.push(tokio::spawn(shared.clone().serve_writes(waiting)));
-    tasks.push(tokio::spawn(leader::stand(shared.clone())));
-    tasks.push(tokio::spawn(leader::lead(shared.clone())));
+    tasks.push(tokio::spawn(leader::campaign_at_startup(shared.clone())));
+    tasks.push(tokio::spawn(leader::run_leader_tasks(shared.clone())));
     tasks.push(tokio::spawn(leader::publish(shared.clone())));
-    tasks.push(tokio::spawn(shared.clone().keep_leases()));
+    tasks.push(tokio::spawn(shared.clone().run_lease_clock()));
     let links = shared.links.clone();
     tasks.push(tokio::spawn(async move {
-        let mut tick = interval(TEND_INTERVAL);
+        let mut tick = interval(LINK_MAINTENANCE_INTERVAL);
         loop {
             tick.tick().await;
-            links.tend();
+            links.maintain();
         }
     }));
     tasks.into_iter().map(AbortOnDropHandle::new).collect()
@@ -371,15 +374,15 @@ impl Drop for RaftNode {
 }
 
 /// Checks the response to a request that returns no data.
-fn done(told: &Told) -> Result<(), ConsensusError> {
-    match told {
-        Told::Done => Ok(()),
+fn expect_done(response: &ForwardResponse) -> Result<(), ConsensusError> {
+    match response {
+        ForwardResponse::Done => Ok(()),
         _ => Err(ConsensusError::ConnectionLost),
     }
 }
 
 impl Consensus for RaftNode {
-    fn propose(&self, command: Command) -> BoxFuture<'_, Result<Applied, ConsensusError>> {
+    fn propose(&self, command: Command) -> BoxFuture<'_, Result<AppliedCommand, ConsensusError>> {
         Box::pin(async move { self.shared.propose(&command).await })
     }
 
@@ -389,8 +392,8 @@ impl Consensus for RaftNode {
 
     fn lease_renew(&self, id: LeaseId) -> BoxFuture<'_, Result<i64, ConsensusError>> {
         Box::pin(async move {
-            match self.shared.ask(Call::LeaseRenew(id)).await? {
-                Told::Ttl(ttl) => Ok(ttl),
+            match self.shared.call_leader(ForwardRequest::LeaseRenew(id)).await? {
+                ForwardResponse::Ttl(ttl) => Ok(ttl),
                 _ => Err(ConsensusError::ConnectionLost),
             }
         })
@@ -402,8 +405,8 @@ impl Consensus for RaftNode {
         keys: bool,
     ) -> BoxFuture<'_, Result<LeaseView, ConsensusError>> {
         Box::pin(async move {
-            match self.shared.ask(Call::LeaseView { id, keys }).await? {
-                Told::Lease(view) => Ok(view),
+            match self.shared.call_leader(ForwardRequest::LeaseView { id, keys }).await? {
+                ForwardResponse::Lease(view) => Ok(view),
                 _ => Err(ConsensusError::ConnectionLost),
             }
         })
@@ -418,15 +421,23 @@ impl Consensus for RaftNode {
         member: MemberRecord,
         voter: bool,
     ) -> BoxFuture<'_, Result<(), ConsensusError>> {
-        Box::pin(async move { done(&self.shared.ask(Call::MemberAdd { member, voter }).await?) })
+        Box::pin(async move {
+            expect_done(
+                &self.shared.call_leader(ForwardRequest::MemberAdd { member, voter }).await?,
+            )
+        })
     }
 
     fn member_promote(&self, id: MemberId) -> BoxFuture<'_, Result<(), ConsensusError>> {
-        Box::pin(async move { done(&self.shared.ask(Call::MemberPromote(id)).await?) })
+        Box::pin(async move {
+            expect_done(&self.shared.call_leader(ForwardRequest::MemberPromote(id)).await?)
+        })
     }
 
     fn member_remove(&self, id: MemberId) -> BoxFuture<'_, Result<(), ConsensusError>> {
-        Box::pin(async move { done(&self.shared.ask(Call::MemberRemove(id)).await?) })
+        Box::pin(async move {
+            expect_done(&self.shared.call_leader(ForwardRequest::MemberRemove(id)).await?)
+        })
     }
 
     fn member_update(
@@ -434,7 +445,11 @@ impl Consensus for RaftNode {
         id: MemberId,
         peer_urls: Vec<String>,
     ) -> BoxFuture<'_, Result<(), ConsensusError>> {
-        Box::pin(async move { done(&self.shared.ask(Call::MemberUpdate { id, peer_urls }).await?) })
+        Box::pin(async move {
+            expect_done(
+                &self.shared.call_leader(ForwardRequest::MemberUpdate { id, peer_urls }).await?,
+            )
+        })
     }
 
     fn transfer_leader(&self, to: Option<MemberId>) -> BoxFuture<'_, Result<(), ConsensusError>> {

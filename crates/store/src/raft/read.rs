@@ -16,8 +16,8 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::api::ConsensusError;
-use super::forward::{Call, Told};
-use super::shared::Shared;
+use super::forward::{ForwardRequest, ForwardResponse};
+use super::shared::RaftShared;
 
 /// The delay after a failed round.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -37,13 +37,13 @@ impl ReadQueue {
     }
 }
 
-impl Shared {
+impl RaftShared {
     /// Waits until everything committed before the call is applied locally.
     pub(crate) async fn read_barrier(&self) -> Result<(), ConsensusError> {
         if self.is_closing() {
             return Err(ConsensusError::Stopped);
         }
-        if self.leads_alone() {
+        if self.is_sole_voting_leader() {
             return Ok(());
         }
         let (waiter, ready) = oneshot::channel();
@@ -63,7 +63,7 @@ impl Shared {
     /// The result is based on the latest metrics from openraft's task. That is safe because a
     /// quorum without this member requires two voter changes, and the task publishes the first
     /// before it makes the second.
-    pub(crate) fn leads_alone(&self) -> bool {
+    pub(crate) fn is_sole_voting_leader(&self) -> bool {
         let metrics = self.raft.metrics();
         let now = metrics.borrow_watched();
         let mut voters = now.membership_config.membership().get_joint_config().iter().flatten();
@@ -86,8 +86,10 @@ impl Shared {
             }
             let result = timeout(self.timing.election(), self.read_round()).await;
             match result.unwrap_or(Err(ConsensusError::Timeout)) {
-                Ok(()) => answer(&mut batch, &Ok(())),
-                Err(ConsensusError::Stopped) => answer(&mut batch, &Err(ConsensusError::Stopped)),
+                Ok(()) => notify_waiters(&mut batch, &Ok(())),
+                Err(ConsensusError::Stopped) => {
+                    notify_waiters(&mut batch, &Err(ConsensusError::Stopped))
+                }
                 // The round had no effect, so its waiters share the next round with newer calls.
                 Err(_) => sleep(RETRY_PAUSE).await,
             }
@@ -98,8 +100,8 @@ impl Shared {
         let index = if self.status.borrow().is_leader() {
             self.read_index().await?
         } else {
-            match self.ask(Call::ReadIndex).await? {
-                Told::Index(index) => index,
+            match self.call_leader(ForwardRequest::ReadIndex).await? {
+                ForwardResponse::Index(index) => index,
                 _ => return Err(ConsensusError::ConnectionLost),
             }
         };
@@ -123,7 +125,7 @@ impl Shared {
     }
 }
 
-fn answer(batch: &mut Vec<Waiter>, result: &Result<(), ConsensusError>) {
+fn notify_waiters(batch: &mut Vec<Waiter>, result: &Result<(), ConsensusError>) {
     for waiter in batch.drain(..) {
         let _ = waiter.send(result.clone());
     }

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use k3sup_rs_core::member::LogEnd;
 
 use super::config::peer_addresses;
-use super::log::vote_bytes;
-use super::machine::Beside;
+use super::log::encode_vote;
+use super::machine::RaftMetadata;
 use super::snapshot::{SnapshotStore, name};
 use super::types::{MemberNode, Membership, Payload, StoredMembership, Vote};
 use super::{entry, snapfile};
@@ -30,7 +30,7 @@ const READ_BYTES: usize = 8 * 1024 * 1024;
 
 /// The source from which a state is loaded.
 #[derive(Clone, Copy, Debug)]
-pub enum Source<'a> {
+pub enum ResetSource<'a> {
     /// An open snapshot file, and its path for error messages. The whole file is verified.
     Snapshot(&'a File, &'a Path),
     /// The store directory of a stopped member of the given cluster: its newest snapshot and all
@@ -41,7 +41,7 @@ pub enum Source<'a> {
 
 /// A loaded state and its origin.
 #[derive(Debug)]
-pub struct Loaded {
+pub struct LoadedState {
     /// The state.
     pub state: Arc<State>,
     /// The cluster that the state belongs to, or 0 if unknown.
@@ -54,20 +54,20 @@ pub struct Loaded {
 ///
 /// # Errors
 /// Fails if the data is corrupt or there is a gap between the snapshot and the log.
-pub fn load(source: Source<'_>) -> io::Result<Loaded> {
+pub fn load(source: ResetSource<'_>) -> io::Result<LoadedState> {
     match source {
-        Source::Snapshot(file, path) => {
+        ResetSource::Snapshot(file, path) => {
             let state = Arc::new(State::new());
             let reader = SnapshotReader::over(file, path)?;
             let (cluster, term) = (reader.info().header.cluster_id, reader.info().header.term);
             snapfile::read(reader, &state)?;
-            Ok(Loaded { state, cluster, term })
+            Ok(LoadedState { state, cluster, term })
         }
-        Source::Data(dir, cluster) => load_data(dir, cluster),
+        ResetSource::Data(dir, cluster) => load_data(dir, cluster),
     }
 }
 
-fn load_data(dir: &Path, cluster: ClusterId) -> io::Result<Loaded> {
+fn load_data(dir: &Path, cluster: ClusterId) -> io::Result<LoadedState> {
     let state = Arc::new(State::new());
     let snapshot = SnapshotStore::open(&dir.join("snap"), cluster)?.newest_path();
     let mut next = 0;
@@ -79,7 +79,7 @@ fn load_data(dir: &Path, cluster: ClusterId) -> io::Result<Loaded> {
     }
     let (wal, recovered) = Wal::open(&dir.join("wal"), WalOptions::default())?;
     if let Some(vote) = &recovered.vote {
-        term = term.max(super::log::vote_of(vote)?.leader_id.term);
+        term = term.max(super::log::decode_vote(vote)?.leader_id.term);
     }
     let end = recovered.last_index.map_or(0, |last| last + 1);
     if end > next && recovered.first_index > next {
@@ -97,7 +97,7 @@ fn load_data(dir: &Path, cluster: ClusterId) -> io::Result<Loaded> {
     }
     wal.close()?;
     term = term.max(state.applied().1);
-    Ok(Loaded { state, cluster, term })
+    Ok(LoadedState { state, cluster, term })
 }
 
 /// Returns the end of the log in `dir`, or `None` if there is no log. The log is first copied into
@@ -124,7 +124,7 @@ pub fn log_end(dir: &Path, scratch: &Path) -> io::Result<Option<LogEnd>> {
                 .map(|last| last.log_id)
         }
         // All entries are in the snapshot.
-        None => recovered.purged.as_deref().map(super::log::purged_of).transpose()?,
+        None => recovered.purged.as_deref().map(super::log::decode_purged).transpose()?,
     };
     Ok(Some(end.map_or_else(LogEnd::default, |last| LogEnd {
         term: last.leader_id.term,
@@ -139,9 +139,9 @@ fn replay(state: &State, index: u64, bytes: bytes::Bytes) -> io::Result<()> {
     match entry.payload {
         Payload::Blank => state.advance(index, term, None),
         Payload::Membership(membership) => {
-            let mut beside = Beside::of(state)?.unwrap_or_default();
-            beside.change(entry.log_id, membership);
-            state.advance(index, term, Some(beside.encode()?));
+            let mut metadata = RaftMetadata::from_state(state)?.unwrap_or_default();
+            metadata.change(entry.log_id, membership);
+            state.advance(index, term, Some(metadata.encode()?));
         }
         Payload::Normal(proposal) => {
             let command = codec::decode(proposal.0).map_err(|error| {
@@ -162,31 +162,31 @@ fn replay(state: &State, index: u64, bytes: bytes::Bytes) -> io::Result<()> {
 /// # Errors
 /// Fails if the data cannot be written or a change is rejected.
 pub fn write(
-    loaded: &Loaded,
+    loaded: &LoadedState,
     dir: &Path,
     cluster: ClusterId,
     members: &[MemberRecord],
-    own: MemberId,
+    local_id: MemberId,
     changes: Vec<Command>,
 ) -> io::Result<Revision> {
-    let Loaded { state, term, .. } = loaded;
+    let LoadedState { state, term, .. } = loaded;
     let term = (*term).max(1);
     let (mut index, _) = state.applied();
-    let gone = state.members().into_iter().map(|member| Command::MemberDelete { id: member.id });
+    let removed = state.members().into_iter().map(|member| Command::MemberDelete { id: member.id });
     let alarms = state.alarms().into_iter().map(|(member, kind)| Command::Alarm {
         active: false,
         member,
         kind,
     });
-    let come = members.iter().cloned().map(Command::MemberPut);
-    let commands: Vec<Command> = gone.chain(alarms).chain(come).chain(changes).collect();
+    let added = members.iter().cloned().map(Command::MemberPut);
+    let commands: Vec<Command> = removed.chain(alarms).chain(added).chain(changes).collect();
     for command in commands {
         index += 1;
         state.apply(index, term, command).map_err(io::Error::other)?;
     }
     index += 1;
-    let beside = only(state, members, entry::log_id(term, index))?;
-    state.advance(index, term, Some(beside.encode()?));
+    let metadata = replace_membership(state, members, entry::log_id(term, index))?;
+    state.advance(index, term, Some(metadata.encode()?));
 
     let snap = dir.join("snap");
     k3sup_rs_core::pki::files::private_directory(dir)?;
@@ -197,8 +197,8 @@ pub fn write(
     // term.
     let (wal, _) = Wal::open(&dir.join("wal"), WalOptions::default())?;
     let (done, durable) = std::sync::mpsc::channel();
-    let told = Box::new(move |result| drop(done.send(result)));
-    wal.save_vote(vote_bytes(&Vote::new(term, own))?, told)?;
+    let on_done = Box::new(move |result| drop(done.send(result)));
+    wal.save_vote(encode_vote(&Vote::new(term, local_id))?, on_done)?;
     durable.recv().map_err(io::Error::other)??;
     wal.close()?;
     Ok(info.header.revision)
@@ -206,12 +206,12 @@ pub fn write(
 
 /// Builds a membership with `members` as the only voters. All other previous members are marked as
 /// removed, so their IDs cannot be reused.
-fn only(
+fn replace_membership(
     state: &State,
     members: &[MemberRecord],
     log_id: super::types::LogId,
-) -> io::Result<Beside> {
-    let before = Beside::of(state)?.unwrap_or_default();
+) -> io::Result<RaftMetadata> {
+    let before = RaftMetadata::from_state(state)?.unwrap_or_default();
     let node = |member: &MemberRecord| {
         let addresses = peer_addresses(&member.peer_urls).map_err(io::Error::other)?;
         Ok((member.id, MemberNode { addresses, name: member.name.clone(), promote: false }))
@@ -219,11 +219,11 @@ fn only(
     let nodes = members.iter().map(node).collect::<io::Result<BTreeMap<_, _>>>()?;
     let voters: BTreeSet<MemberId> = nodes.keys().copied().collect();
     let known = before.membership.membership().nodes().map(|(id, _)| *id);
-    let gone: BTreeSet<MemberId> = known.filter(|id| !voters.contains(id)).collect();
+    let removed: BTreeSet<MemberId> = known.filter(|id| !voters.contains(id)).collect();
     let membership = Membership::new(vec![voters], nodes)
         .map_err(|error| io::Error::other(error.to_string()))?;
-    Ok(Beside {
+    Ok(RaftMetadata {
         membership: StoredMembership::new(Some(log_id), membership),
-        removed: before.removed.union(&gone).copied().collect(),
+        removed: before.removed.union(&removed).copied().collect(),
     })
 }

@@ -15,50 +15,53 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::api::ConsensusError;
-use super::shared::Shared;
+use super::shared::RaftShared;
 use super::types::{Proposal, TypeConfig};
 use crate::store::types::Outcome;
 
 /// The next round starts after this long even if the previous one is unfinished, because peers may
 /// be distant or unreachable.
-const PATIENCE: Duration = Duration::from_millis(10);
+const ROUND_WAIT_MAX: Duration = Duration::from_millis(10);
 
 /// The maximum number of proposals per round.
 const ROUND_MAX: usize = 4096;
 
 /// The leader's response to a proposal: index, term and outcome.
-pub(crate) type Committed = Result<(u64, u64, Outcome), ConsensusError>;
+pub(crate) type ProposalResult = Result<(u64, u64, Outcome), ConsensusError>;
 
 /// A proposal and the channel for its result.
-pub(crate) type Waiting = (Proposal, oneshot::Sender<Committed>);
+pub(crate) type PendingProposal = (Proposal, oneshot::Sender<ProposalResult>);
 
-impl Shared {
+impl RaftShared {
     /// Proposes on this member. [`ConsensusError::NotLeader`] means that the proposal had no
     /// effect.
-    pub(crate) async fn propose_here(&self, bytes: Bytes) -> Committed {
-        let (tell, told) = oneshot::channel();
-        self.writes.send((Proposal(bytes), tell)).map_err(|_| ConsensusError::Stopped)?;
-        told.await.unwrap_or(Err(ConsensusError::Stopped))
+    pub(crate) async fn propose_here(&self, bytes: Bytes) -> ProposalResult {
+        let (sender, receiver) = oneshot::channel();
+        self.writes.send((Proposal(bytes), sender)).map_err(|_| ConsensusError::Stopped)?;
+        receiver.await.unwrap_or(Err(ConsensusError::Stopped))
     }
 
     /// Submits queued proposals for the lifetime of the member.
-    pub(crate) async fn serve_writes(self: Arc<Self>, waiting: mpsc::UnboundedReceiver<Waiting>) {
+    pub(crate) async fn serve_writes(
+        self: Arc<Self>,
+        waiting: mpsc::UnboundedReceiver<PendingProposal>,
+    ) {
         in_rounds(waiting, |round| self.write(round)).await;
     }
 
     /// Submits one round. A proposer whose channel is dropped here gets a "server stopped" error.
-    async fn write(&self, round: Vec<Waiting>) {
-        let (proposals, tells): (Vec<_>, Vec<_>) = round.into_iter().unzip();
+    async fn write(&self, round: Vec<PendingProposal>) {
+        let (proposals, senders): (Vec<_>, Vec<_>) = round.into_iter().unzip();
         let Ok(mut results) = self.raft.client_write_many(proposals).await else { return };
-        for tell in tells {
+        for sender in senders {
             let Some(Ok(result)) = results.next().await else { return };
             // The proposer may have been cancelled.
-            let _ = tell.send(committed(result));
+            let _ = sender.send(proposal_result(result));
         }
     }
 }
 
-fn committed(result: WriteResult<TypeConfig>) -> Committed {
+fn proposal_result(result: WriteResult<TypeConfig>) -> ProposalResult {
     let written = result.map_err(|error| match error {
         ClientWriteError::ForwardToLeader(_) => ConsensusError::NotLeader,
         _ => ConsensusError::LeaderChanged,
@@ -72,16 +75,16 @@ async fn in_rounds<T, F: Future<Output = ()>>(
     mut waiting: mpsc::UnboundedReceiver<T>,
     work: impl Fn(Vec<T>) -> F,
 ) {
-    let mut under_way = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     loop {
         let mut round = Vec::new();
         tokio::select! {
             count = waiting.recv_many(&mut round, ROUND_MAX) => if count == 0 { return },
-            Some(()) = under_way.next() => continue,
+            Some(()) = in_flight.next() => continue,
         }
-        under_way.push(work(round));
+        in_flight.push(work(round));
         // Unfinished rounds continue concurrently with the next one.
-        let _ = timeout(PATIENCE, async { while under_way.next().await.is_some() {} }).await;
+        let _ = timeout(ROUND_WAIT_MAX, async { while in_flight.next().await.is_some() {} }).await;
     }
 }
 
@@ -90,17 +93,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_comes_meanwhile_goes_together_and_a_round_that_hangs_holds_nobody_up() {
-        let (ask, waiting) = mpsc::unbounded_channel();
-        let (begun, mut rounds) = mpsc::unbounded_channel();
+    async fn proposals_are_batched_and_a_hung_round_does_not_block() {
+        let (sender, waiting) = mpsc::unbounded_channel();
+        let (started, mut rounds) = mpsc::unbounded_channel();
         tokio::spawn(in_rounds(waiting, move |round: Vec<u8>| {
-            begun.send(round).unwrap();
+            started.send(round).unwrap();
             std::future::pending()
         }));
-        ask.send(1).unwrap();
+        sender.send(1).unwrap();
         assert_eq!(rounds.recv().await.unwrap(), [1]);
-        ask.send(2).unwrap();
-        ask.send(3).unwrap();
+        sender.send(2).unwrap();
+        sender.send(3).unwrap();
         assert_eq!(rounds.recv().await.unwrap(), [2, 3]);
     }
 }

@@ -7,15 +7,15 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use super::api::{ConsensusError, RaftStatus};
-use super::applied::{Applied, Stopped};
+use super::applied::{AppliedIndex, ApplyStopped};
 use super::config::Timing;
-use super::contact::Contact;
+use super::contact::LeaderContact;
 use super::leases::LeaseKeeper;
 use super::log::LogStore;
-use super::machine::Machine;
+use super::machine::StateMachine;
 use super::net::links::Links;
 use super::read::ReadQueue;
-use super::rounds::Waiting;
+use super::rounds::PendingProposal;
 use super::snapshot::SnapshotStore;
 use super::types::TypeConfig;
 use crate::store::state::State;
@@ -25,20 +25,20 @@ use crate::store::types::{MemberId, MemberRecord};
 const PROPOSALS_MAX: usize = 32 * 1024;
 
 /// One running member.
-pub(crate) struct Shared {
+pub(crate) struct RaftShared {
     pub(crate) id: MemberId,
     pub(crate) member: MemberRecord,
     pub(crate) timing: Timing,
-    pub(crate) raft: openraft::Raft<TypeConfig, Machine>,
+    pub(crate) raft: openraft::Raft<TypeConfig, StateMachine>,
     pub(crate) log: LogStore,
     pub(crate) state: Arc<State>,
     pub(crate) links: Arc<Links>,
-    pub(crate) contact: Contact,
+    pub(crate) contact: LeaderContact,
     pub(crate) snapshots: Arc<SnapshotStore>,
     pub(crate) status: watch::Sender<RaftStatus>,
-    pub(crate) applied: Applied,
+    pub(crate) applied: AppliedIndex,
     pub(crate) reads: ReadQueue,
-    pub(crate) writes: mpsc::UnboundedSender<Waiting>,
+    pub(crate) writes: mpsc::UnboundedSender<PendingProposal>,
     pub(crate) leases: Arc<LeaseKeeper>,
     /// Serializes membership changes.
     pub(crate) changing: tokio::sync::Mutex<()>,
@@ -47,23 +47,23 @@ pub(crate) struct Shared {
 }
 
 /// A permit for one pending proposal.
-pub(crate) struct Admitted<'a>(&'a AtomicUsize);
+pub(crate) struct ProposalPermit<'a>(&'a AtomicUsize);
 
-impl Drop for Admitted<'_> {
+impl Drop for ProposalPermit<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl Shared {
+impl RaftShared {
     /// Acquires a permit for a pending proposal.
-    pub(crate) fn admit(&self) -> Result<Admitted<'_>, ConsensusError> {
-        let admitted = Admitted(&self.proposals);
+    pub(crate) fn admit(&self) -> Result<ProposalPermit<'_>, ConsensusError> {
+        let permit = ProposalPermit(&self.proposals);
         if self.proposals.fetch_add(1, Ordering::Relaxed) >= PROPOSALS_MAX {
-            drop(admitted);
+            drop(permit);
             return Err(ConsensusError::TooManyRequests);
         }
-        Ok(admitted)
+        Ok(permit)
     }
 
     /// Whether the member is stopping.
@@ -73,9 +73,9 @@ impl Shared {
 
     /// Waits until this member has applied the entry at `index`.
     pub(crate) async fn applied_upto(&self, index: u64) -> Result<(), ConsensusError> {
-        match timeout(self.timing.request_timeout(), self.applied.reaches(index)).await {
+        match timeout(self.timing.request_timeout(), self.applied.wait_for(index)).await {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(Stopped)) => Err(ConsensusError::Stopped),
+            Ok(Err(ApplyStopped)) => Err(ConsensusError::Stopped),
             Err(_) => Err(ConsensusError::Timeout),
         }
     }

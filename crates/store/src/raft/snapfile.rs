@@ -10,10 +10,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::{Buf, Bytes};
 
 use super::entry::log_id;
-use super::machine::Beside;
+use super::machine::RaftMetadata;
 use super::types::SnapshotMeta;
 use crate::store::snapshot::{SnapshotHeader, SnapshotInfo, SnapshotReader, SnapshotWriter};
-use crate::store::state::{Checked, Checker, Export, Import, Record, State};
+use crate::store::state::{Export, Import, Record, State, StateChecker, StateSummary};
 use crate::store::types::{ClusterId, MemberId};
 
 /// Writes the records of `export` to a new file, then syncs and verifies it.
@@ -59,9 +59,9 @@ pub(crate) fn read<F: std::borrow::Borrow<std::fs::File>>(
 pub fn check<F: std::borrow::Borrow<std::fs::File>>(
     mut reader: SnapshotReader<F>,
     wanted: &[&str],
-) -> io::Result<(SnapshotInfo, Checked)> {
+) -> io::Result<(SnapshotInfo, StateSummary)> {
     let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
-    let mut checker = Checker::wanting(wanted);
+    let mut checker = StateChecker::wanting(wanted);
     while let Some(record) = reader.next_record()? {
         let (key, value) = decode(record)?;
         checker.add(&key, &value).map_err(|error| invalid(k3sup_rs_core::error::chain(&error)))?;
@@ -69,9 +69,9 @@ pub fn check<F: std::borrow::Borrow<std::fs::File>>(
     let checked = checker.finish().map_err(|error| invalid(k3sup_rs_core::error::chain(&error)))?;
     let info = reader.info().clone();
     if checked.revision != info.header.revision {
-        let (says, holds) = (info.header.revision, checked.revision);
+        let (header_revision, data_revision) = (info.header.revision, checked.revision);
         return Err(invalid(format!(
-            "the header specifies revision {says}, but the data has revision {holds}"
+            "the header specifies revision {header_revision}, but the data has revision {data_revision}"
         )));
     }
     meta(&info.header)?;
@@ -83,17 +83,17 @@ pub(crate) fn meta(header: &SnapshotHeader) -> io::Result<SnapshotMeta> {
     if header.membership.is_empty() {
         return Ok(SnapshotMeta::default());
     }
-    let beside: Beside = postcard::from_bytes(&header.membership)
+    let metadata: RaftMetadata = postcard::from_bytes(&header.membership)
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     Ok(SnapshotMeta {
         last_log_id: Some(log_id(header.term, header.applied_index)),
-        last_membership: beside.membership,
+        last_membership: metadata.membership,
     })
 }
 
 /// The member IDs of a cluster, grouped by role.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct MembershipSummary {
     /// The voting members.
     pub voters: Vec<MemberId>,
     /// The non-voting members.
@@ -103,15 +103,15 @@ pub struct Standing {
 }
 
 /// Decodes the membership stored in a state.
-pub fn standing(membership: Option<&Bytes>) -> io::Result<Standing> {
-    let Some(bytes) = membership else { return Ok(Standing::default()) };
-    let beside: Beside = postcard::from_bytes(bytes)
+pub fn membership_summary(membership: Option<&Bytes>) -> io::Result<MembershipSummary> {
+    let Some(bytes) = membership else { return Ok(MembershipSummary::default()) };
+    let metadata: RaftMetadata = postcard::from_bytes(bytes)
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-    let membership = beside.membership.membership();
-    Ok(Standing {
+    let membership = metadata.membership.membership();
+    Ok(MembershipSummary {
         voters: membership.voter_ids().collect(),
         learners: membership.learner_ids().collect(),
-        removed: beside.removed.into_iter().collect(),
+        removed: metadata.removed.into_iter().collect(),
     })
 }
 

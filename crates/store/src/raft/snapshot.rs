@@ -66,7 +66,7 @@ pub(crate) struct SnapshotStore {
 }
 
 /// A snapshot that is being received.
-pub(crate) struct Receiving {
+pub(crate) struct IncomingSnapshot {
     path: tempfile::TempPath,
     file: Arc<File>,
     length: u64,
@@ -93,7 +93,7 @@ impl SnapshotStore {
                 _ => {}
             }
         }
-        names.sort_by_key(|path| std::cmp::Reverse(named(path)));
+        names.sort_by_key(|path| std::cmp::Reverse(parse_file_name(path)));
         let mut newest = None;
         for path in names {
             match store.verify(&SnapshotFile::open(&path)?) {
@@ -184,9 +184,9 @@ impl SnapshotStore {
     /// file.
     fn replace(&self, snapshot: Snapshot) {
         let mut current = self.current.lock();
-        let gone = match current.take() {
-            Some(kept) if kept.meta.last_log_id > snapshot.meta.last_log_id => {
-                *current = Some(kept);
+        let obsolete = match current.take() {
+            Some(newer) if newer.meta.last_log_id > snapshot.meta.last_log_id => {
+                *current = Some(newer);
                 Some(snapshot)
             }
             before => {
@@ -195,20 +195,20 @@ impl SnapshotStore {
                 before.filter(|before| before.snapshot.path != path)
             }
         };
-        if let Some(gone) = gone
-            && let Err(error) = fs::remove_file(&gone.snapshot.path)
+        if let Some(obsolete) = obsolete
+            && let Err(error) = fs::remove_file(&obsolete.snapshot.path)
         {
-            tracing::warn!(path = %gone.snapshot.path.display(), %error, "cannot remove a snapshot");
+            tracing::warn!(path = %obsolete.snapshot.path.display(), %error, "cannot remove a snapshot");
         }
     }
 
     /// Starts receiving a snapshot of `length` bytes.
-    pub(crate) async fn receive(self: &Arc<Self>, length: u64) -> io::Result<Receiving> {
+    pub(crate) async fn receive(self: &Arc<Self>, length: u64) -> io::Result<IncomingSnapshot> {
         let store = self.clone();
         blocking(move || {
             let part = tempfile::Builder::new().suffix(".part").tempfile_in(&store.dir)?;
             let (file, path) = part.into_parts();
-            Ok(Receiving { path, file: Arc::new(file), length, written: 0 })
+            Ok(IncomingSnapshot { path, file: Arc::new(file), length, written: 0 })
         })
         .await
     }
@@ -235,7 +235,7 @@ impl SnapshotStore {
     }
 }
 
-impl Receiving {
+impl IncomingSnapshot {
     /// Appends the next chunk.
     pub(crate) async fn write(&mut self, bytes: &Bytes) -> io::Result<()> {
         let (file, bytes, offset) = (self.file.clone(), bytes.clone(), self.written);
@@ -304,7 +304,7 @@ pub(crate) fn name(last: Option<LogId>) -> String {
 }
 
 /// Parses the term and index from a file name.
-fn named(path: &Path) -> Option<(u64, u64)> {
+fn parse_file_name(path: &Path) -> Option<(u64, u64)> {
     let (term, index) = path.file_stem()?.to_str()?.split_once('-')?;
     Some((u64::from_str_radix(term, 16).ok()?, u64::from_str_radix(index, 16).ok()?))
 }

@@ -9,23 +9,23 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, sleep};
 
 use super::api::RaftStatus;
-use super::contact::Contact;
+use super::contact::LeaderContact;
 use super::net::identity::Roster;
-use super::shared::Shared;
+use super::shared::RaftShared;
 use super::types::{LogId, TypeConfig};
 use crate::store::types::MemberId;
 
 /// The minimum interval between reads of the metrics, which change with every batch of entries.
-const PACE: Duration = Duration::from_millis(5);
+const METRICS_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The maximum interval between checks of the log's free space, which can change independently of
 /// the metrics.
-const SPACE_PACE: Duration = Duration::from_secs(1);
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 type Metrics = openraft::RaftMetrics<TypeConfig>;
 
 /// Follows openraft's metrics until it stops.
-pub(crate) async fn follow(shared: Arc<Shared>) {
+pub(crate) async fn follow(shared: Arc<RaftShared>) {
     let mut metrics = shared.raft.metrics();
     let mut removed = shared.links.context.removed.subscribe();
     let mut superseded = shared.links.context.superseded.subscribe();
@@ -37,7 +37,7 @@ pub(crate) async fn follow(shared: Arc<Shared>) {
             tracing::error!(why, "this member has stopped");
             return;
         }
-        sleep(PACE).await;
+        sleep(METRICS_INTERVAL).await;
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() {
                 shared.status.send_modify(|status| {
@@ -49,19 +49,19 @@ pub(crate) async fn follow(shared: Arc<Shared>) {
             () = shared.contact.changes() => {}
             _ = removed.changed() => {}
             _ = superseded.changed() => {}
-            () = sleep(SPACE_PACE) => {}
+            () = sleep(SPACE_CHECK_INTERVAL) => {}
         }
     }
 }
 
 /// Updates the status and the roster from `metrics`.
-fn publish(shared: &Shared, metrics: &Metrics) -> RaftStatus {
+fn publish(shared: &RaftShared, metrics: &Metrics) -> RaftStatus {
     let mut status = status_of(metrics);
     status.leader = leader(&shared.contact, metrics).filter(|_| status.failed.is_none());
     status.removed = *shared.links.context.removed.borrow();
     status.superseded = *shared.links.context.superseded.borrow();
     status.low_space = shared.log.low_space();
-    keep_roster(shared, metrics);
+    update_roster(shared, metrics);
     if status.removed || status.superseded.is_some() {
         shared.raft.runtime_config().elect(false);
     }
@@ -74,36 +74,36 @@ fn publish(shared: &Shared, metrics: &Metrics) -> RaftStatus {
 }
 
 /// Refreshes and returns the status.
-pub(crate) fn fresh(shared: &Shared) -> RaftStatus {
+pub(crate) fn refresh_status(shared: &RaftShared) -> RaftStatus {
     let metrics = shared.raft.metrics().borrow_watched().clone();
     publish(shared, &metrics)
 }
 
 /// Waits until the status reflects the membership entry at `log_id`.
-pub(crate) async fn shows(shared: &Shared, log_id: LogId) {
+pub(crate) async fn wait_for_membership(shared: &RaftShared, log_id: LogId) {
     let mut metrics = shared.raft.metrics();
     while *metrics.borrow_and_update().membership_config.log_id() < Some(log_id) {
         if metrics.changed().await.is_err() {
             return;
         }
     }
-    fresh(shared);
+    refresh_status(shared);
 }
 
 /// Returns the leader if it is still alive. openraft reports the last elected leader regardless.
-fn leader(contact: &Contact, metrics: &Metrics) -> Option<MemberId> {
+fn leader(contact: &LeaderContact, metrics: &Metrics) -> Option<MemberId> {
     let (leader, term) = (metrics.current_leader?, metrics.current_term);
     if leader == metrics.id {
         // A restarted member finds its own old vote, but is no longer the leader.
         if !metrics.state.is_leader() {
             return None;
         }
-        contact.begins(term);
+        contact.record_election(term);
         let mut voters = metrics.membership_config.membership().voter_ids();
         if voters.all(|id| id == metrics.id) {
-            contact.heard(term, Instant::now());
+            contact.record(term, Instant::now());
         } else if let Some(acked) = metrics.last_quorum_acked {
-            contact.heard(term, Instant::now() - acked.elapsed());
+            contact.record(term, Instant::now() - acked.elapsed());
         }
     }
     contact.is_fresh(term).then_some(leader)
@@ -142,7 +142,7 @@ fn status_of(metrics: &Metrics) -> RaftStatus {
 
 /// Updates addresses and names from the newest membership, even if uncommitted, because an address
 /// change must reach the peers before it can be committed.
-fn keep_roster(shared: &Shared, metrics: &Metrics) {
+fn update_roster(shared: &RaftShared, metrics: &Metrics) {
     let roster = &shared.links.context.roster;
     let membership = metrics.membership_config.membership();
     let same = {

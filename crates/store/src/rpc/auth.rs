@@ -6,10 +6,10 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use tonic::{Code, Request, Response, Status};
 
-use super::caller::{Tokens, signed, token_hash};
+use super::caller::{TokenProvider, token_hash, with_caller};
 use super::convert;
 use super::errors::ApiError;
-use super::member::{Member, On};
+use super::member::{Member, ServedBy};
 use super::metrics::Rpc;
 use super::pb::etcdserverpb as pb;
 use crate::store::auth::{Auth, AuthError};
@@ -33,10 +33,10 @@ impl AuthService {
         make: impl FnOnce(T) -> Result<AuthChange, ApiError>,
     ) -> Result<Header, Status> {
         let changed = async {
-            self.0.admit(request.metadata(), On::Voters)?;
+            self.0.admit(request.metadata(), ServedBy::Voters)?;
             let caller = self.0.caller(&request).await?;
             let change = make(request.into_inner())?;
-            self.0.propose(signed(caller, Command::Auth(change))).await?;
+            self.0.propose(with_caller(caller, Command::Auth(change))).await?;
             Ok::<_, ApiError>(Some(self.0.header_now()))
         };
         let changed = changed.await;
@@ -51,22 +51,22 @@ impl AuthService {
         request: Request<T>,
         read: impl FnOnce(&Auth, Option<&Caller>, T) -> Result<A, AuthError>,
     ) -> Result<(Header, A), Status> {
-        let answer = async {
-            self.0.admit(request.metadata(), On::Voters)?;
+        let response = async {
+            self.0.admit(request.metadata(), ServedBy::Voters)?;
             self.0.barrier().await?;
             let caller = self.0.caller(&request).await?;
             let request = request.into_inner();
             let found = self.0.state.rights(|auth, _| read(auth, caller.as_ref(), request))?;
             Ok::<_, ApiError>((Some(self.0.header_now()), found))
         };
-        let answer = answer.await;
-        self.0.metrics.handled(rpc, answer.as_ref().map_or_else(|error| error.0, |_| Code::Ok));
-        Ok(answer?)
+        let response = response.await;
+        self.0.metrics.handled(rpc, response.as_ref().map_or_else(|error| error.0, |_| Code::Ok));
+        Ok(response?)
     }
 
     /// Computes the bcrypt hash of a password on a blocking thread, since hashing is slow by
     /// design.
-    async fn hashed(&self, password: String) -> Result<String, Status> {
+    async fn hash_password(&self, password: String) -> Result<String, Status> {
         let cost = self.0.login.bcrypt_cost;
         let hash = tokio::task::spawn_blocking(move || bcrypt::non_truncating_hash(password, cost));
         let hash = hash.await.map_err(|_| ApiError::STOPPED)?;
@@ -80,15 +80,15 @@ impl AuthService {
             let (hash, revision) = self.0.state.rights(|auth, _| auth.password_hash(&name))?;
             let given = password.clone();
             let check = move || bcrypt::non_truncating_verify(given, &hash).unwrap_or(false);
-            let right = tokio::task::spawn_blocking(check).await;
-            if !right.map_err(|_| ApiError::STOPPED)? {
+            let matches = tokio::task::spawn_blocking(check).await;
+            if !matches.map_err(|_| ApiError::STOPPED)? {
                 tracing::warn!(user = name, "login failed: wrong password");
                 return Err(AuthError::Failed.into());
             }
             let token = match &self.0.tokens {
-                Tokens::Simple => self.remembered(&name).await?,
-                Tokens::Signed(jwt) => jwt.issue(&name, revision, SystemTime::now())?,
-                Tokens::None => return Err(AuthError::Failed.into()),
+                TokenProvider::Simple => self.issue_simple_token(&name).await?,
+                TokenProvider::Signed(jwt) => jwt.issue(&name, revision, SystemTime::now())?,
+                TokenProvider::None => return Err(AuthError::Failed.into()),
             };
             // The password may have been changed while it was checked.
             if self.0.state.rights(|auth, _| auth.revision) == revision {
@@ -98,8 +98,8 @@ impl AuthService {
     }
 
     /// Issues a simple token and replicates it to all members.
-    async fn remembered(&self, user: &str) -> Result<String, ApiError> {
-        let letters: String = (0..TOKEN_LETTERS).map(|_| letter()).collect();
+    async fn issue_simple_token(&self, user: &str) -> Result<String, ApiError> {
+        let letters: String = (0..TOKEN_LETTERS).map(|_| random_letter()).collect();
         let login = AuthChange::Login { user: user.to_owned(), token: token_hash(&letters) };
         let applied = self.0.consensus.propose(Command::Auth(login)).await?;
         applied.outcome?;
@@ -109,15 +109,17 @@ impl AuthService {
 
 /// Decodes a base64 bcrypt hash computed by the client. An empty or invalid hash matches no
 /// password (etcd `server/auth/store.go`, `selectPassword`).
-fn hash_given(base64: &str) -> Result<String, AuthError> {
+fn decode_password_hash(base64: &str) -> Result<String, AuthError> {
     let hash = BASE64_STANDARD.decode(base64).map_err(|_| AuthError::NoPassword)?;
     Ok(String::from_utf8(hash).unwrap_or_default())
 }
 
 /// Returns a random letter for a token.
-fn letter() -> char {
+fn random_letter() -> char {
     const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
-    LETTERS.get(rand::random_range(0..LETTERS.len())).map_or('a', |letter| char::from(*letter))
+    LETTERS
+        .get(rand::random_range(0..LETTERS.len()))
+        .map_or('a', |random_letter| char::from(*random_letter))
 }
 
 #[tonic::async_trait]
@@ -154,14 +156,14 @@ impl pb::auth_server::Auth for AuthService {
         &self,
         request: Request<pb::AuthenticateRequest>,
     ) -> Result<Response<pb::AuthenticateResponse>, Status> {
-        let answer = async {
-            self.0.admit(request.metadata(), On::Voters)?;
+        let response = async {
+            self.0.admit(request.metadata(), ServedBy::Voters)?;
             let pb::AuthenticateRequest { name, password } = request.into_inner();
             let token = self.login(name, password).await?;
             let header = Some(self.0.header_now());
             Ok::<_, ApiError>(pb::AuthenticateResponse { header, token })
         };
-        self.0.answer(Rpc::Authenticate, answer.await)
+        self.0.respond(Rpc::Authenticate, response.await)
     }
 
     async fn user_add(
@@ -170,7 +172,7 @@ impl pb::auth_server::Auth for AuthService {
     ) -> Result<Response<pb::AuthUserAddResponse>, Status> {
         let given = std::mem::take(&mut request.get_mut().password);
         let no_password = request.get_ref().options.is_some_and(|options| options.no_password);
-        let password = if no_password { None } else { Some(self.hashed(given).await?) };
+        let password = if no_password { None } else { Some(self.hash_password(given).await?) };
         let make =
             |user: pb::AuthUserAddRequest| Ok(AuthChange::UserAdd { name: user.name, password });
         let header = self.change(Rpc::UserAdd, request, make).await?;
@@ -218,9 +220,10 @@ impl pb::auth_server::Auth for AuthService {
         mut request: Request<pb::AuthUserChangePasswordRequest>,
     ) -> Result<Response<pb::AuthUserChangePasswordResponse>, Status> {
         let given = std::mem::take(&mut request.get_mut().password);
-        let hashed = if given.is_empty() { None } else { Some(self.hashed(given).await?) };
+        let hashed = if given.is_empty() { None } else { Some(self.hash_password(given).await?) };
         let make = |user: pb::AuthUserChangePasswordRequest| {
-            let password = hashed.map_or_else(|| hash_given(&user.hashed_password), Ok)?;
+            let password =
+                hashed.map_or_else(|| decode_password_hash(&user.hashed_password), Ok)?;
             Ok(AuthChange::UserPassword { name: user.name, password })
         };
         let header = self.change(Rpc::UserChangePassword, request, make).await?;

@@ -17,11 +17,11 @@ use crate::store::lease::Leases;
 use crate::store::types::{Caller, Command};
 
 /// The interval between sweeps for expired tokens.
-const SWEEP_PACE: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The authentication settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Login {
+pub struct LoginSettings {
     /// The lifetime of a token after its last use on a member (etcd's `--auth-token-ttl`).
     pub token_ttl: Duration,
     /// The bcrypt cost, as the logarithm of the number of rounds: 4 to 31 (etcd's `--bcrypt-cost`).
@@ -31,7 +31,7 @@ pub struct Login {
     pub by_certificate: bool,
 }
 
-impl Default for Login {
+impl Default for LoginSettings {
     /// Returns etcd's defaults for a server that requires client certificates.
     fn default() -> Self {
         Self { token_ttl: Duration::from_secs(300), bcrypt_cost: 10, by_certificate: true }
@@ -40,7 +40,7 @@ impl Default for Login {
 
 /// The kind of token issued for a password login (etcd's `--auth-token`).
 #[derive(Clone, Debug, Default)]
-pub enum Tokens {
+pub enum TokenProvider {
     /// Random tokens that are stored on all members.
     #[default]
     Simple,
@@ -67,7 +67,7 @@ pub(crate) struct Credentials {
 
 impl Credentials {
     /// Extracts the credentials from a request.
-    pub(crate) fn of<T>(request: &Request<T>) -> Self {
+    pub(crate) fn from_request<T>(request: &Request<T>) -> Self {
         Self {
             token: token(request.metadata()),
             certificate: request.extensions().get::<CertificateName>().cloned(),
@@ -94,7 +94,7 @@ impl Member {
             return Ok(None);
         }
         // Extract the credentials before any await, because not every request type is `Sync`.
-        let credentials = Credentials::of(request);
+        let credentials = Credentials::from_request(request);
         self.caller_with(&credentials).await
     }
 
@@ -109,11 +109,11 @@ impl Member {
         if let Some(token) = &credentials.token {
             let invalid = ApiError::INVALID_AUTH_TOKEN;
             return match &self.tokens {
-                Tokens::Simple => self.caller_of_token(token).await.map(Some),
-                Tokens::Signed(jwt) => {
+                TokenProvider::Simple => self.caller_of_token(token).await.map(Some),
+                TokenProvider::Signed(jwt) => {
                     jwt.caller(token, SystemTime::now()).ok_or(invalid).map(Some)
                 }
-                Tokens::None => Err(invalid),
+                TokenProvider::None => Err(invalid),
             };
         }
         let revision = self.state.rights(|auth, _| auth.revision);
@@ -161,12 +161,12 @@ impl Member {
     }
 
     /// Rejects an anonymous caller.
-    pub(crate) fn permit_known(&self, caller: Option<&Caller>) -> Result<(), ApiError> {
+    pub(crate) fn permit_authenticated(&self, caller: Option<&Caller>) -> Result<(), ApiError> {
         self.permit(|_, _| caller.map(drop).ok_or(AuthError::UserEmpty))
     }
 
     /// Fails if users or roles changed while the response was being built.
-    pub(crate) fn permit_still(&self, caller: Option<&Caller>) -> Result<(), ApiError> {
+    pub(crate) fn check_auth_revision(&self, caller: Option<&Caller>) -> Result<(), ApiError> {
         self.permit(|auth, _| match caller {
             Some(caller) if caller.revision != auth.revision => Err(AuthError::OldRevision),
             _ => Ok(()),
@@ -174,10 +174,10 @@ impl Member {
     }
 
     /// Expires idle tokens until the server stops.
-    pub(crate) async fn watch_tokens(self) {
+    pub(crate) async fn expire_tokens(self) {
         loop {
             tokio::select! {
-                () = tokio::time::sleep(SWEEP_PACE) => {}
+                () = tokio::time::sleep(SWEEP_INTERVAL) => {}
                 () = self.stop.cancelled() => return,
             }
             let tokens: Vec<TokenHash> =
@@ -196,7 +196,7 @@ impl Member {
 }
 
 /// Wraps a command with the identity of its caller, if any.
-pub(crate) fn signed(caller: Option<Caller>, command: Command) -> Command {
+pub(crate) fn with_caller(caller: Option<Caller>, command: Command) -> Command {
     match caller {
         None => command,
         Some(caller) => Command::As { caller, command: Box::new(command) },

@@ -104,12 +104,12 @@ fn operations(request: &pb::TxnRequest, budget: usize) -> Result<(), ApiError> {
 
 /// The keys that a list of operations may write.
 #[derive(Default)]
-struct Writes<'a> {
+struct WriteSet<'a> {
     puts: BTreeSet<&'a [u8]>,
     deletes: Intervals<'a>,
 }
 
-impl<'a> Writes<'a> {
+impl<'a> WriteSet<'a> {
     /// Records a put, or fails if this list already puts or deletes the key.
     fn put(&mut self, key: &'a [u8]) -> Result<(), ApiError> {
         if self.deletes.contains(key) || !self.puts.insert(key) {
@@ -121,8 +121,8 @@ impl<'a> Writes<'a> {
 
 /// Finds keys that are put twice, or put and deleted, by operations that can both run. Branches of
 /// one nested transaction exclude each other.
-fn writes(ops: &[pb::RequestOp]) -> Result<Writes<'_>, ApiError> {
-    let mut all = Writes::default();
+fn writes(ops: &[pb::RequestOp]) -> Result<WriteSet<'_>, ApiError> {
+    let mut all = WriteSet::default();
     if let [pb::RequestOp { request: Some(Op::RequestRange(_) | Op::RequestPut(_)) }] = ops {
         return Ok(single(ops));
     }
@@ -152,8 +152,8 @@ fn writes(ops: &[pb::RequestOp]) -> Result<Writes<'_>, ApiError> {
 }
 
 /// Handles the most common case: a single operation, which cannot conflict.
-fn single(ops: &[pb::RequestOp]) -> Writes<'_> {
-    let mut all = Writes::default();
+fn single(ops: &[pb::RequestOp]) -> WriteSet<'_> {
+    let mut all = WriteSet::default();
     for op in ops {
         if let Some(Op::RequestPut(request)) = &op.request {
             all.puts.insert(&request.key);
@@ -165,17 +165,17 @@ fn single(ops: &[pb::RequestOp]) -> Writes<'_> {
 /// A set of key ranges, as a map from start to end. Ranges may overlap, but none contains another,
 /// so ends increase with starts and one lookup is enough.
 #[derive(Default)]
-struct Intervals<'a>(BTreeMap<&'a [u8], End<'a>>);
+struct Intervals<'a>(BTreeMap<&'a [u8], IntervalEnd<'a>>);
 
 /// The end of a range: inclusive, exclusive or unbounded.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum End<'a> {
+enum IntervalEnd<'a> {
     Including(&'a [u8]),
     Before(&'a [u8]),
     Never,
 }
 
-impl End<'_> {
+impl IntervalEnd<'_> {
     fn covers(self, key: &[u8]) -> bool {
         match self {
             Self::Including(end) => key <= end,
@@ -198,14 +198,14 @@ impl End<'_> {
 impl<'a> Intervals<'a> {
     fn insert(&mut self, key: &'a [u8], range_end: &'a [u8]) {
         let end = match range_end {
-            [] => End::Including(key),
-            [0] => End::Never,
-            _ => End::Before(range_end),
+            [] => IntervalEnd::Including(key),
+            [0] => IntervalEnd::Never,
+            _ => IntervalEnd::Before(range_end),
         };
         self.add(key, end);
     }
 
-    fn add(&mut self, start: &'a [u8], end: End<'a>) {
+    fn add(&mut self, start: &'a [u8], end: IntervalEnd<'a>) {
         if self.last_from(start).is_some_and(|known| known.reaches(end)) {
             return;
         }
@@ -223,7 +223,7 @@ impl<'a> Intervals<'a> {
     }
 
     /// Returns the end of the last range that starts at or before `key`.
-    fn last_from(&self, key: &[u8]) -> Option<End<'a>> {
+    fn last_from(&self, key: &[u8]) -> Option<IntervalEnd<'a>> {
         let upto = (Bound::Unbounded, Bound::Included(key));
         self.0.range::<[u8], _>(upto).next_back().map(|(_, end)| *end)
     }

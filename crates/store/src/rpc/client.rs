@@ -38,7 +38,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The timeout for hashing all keys on a member.
-const HASH_LIMIT: Duration = Duration::from_secs(60);
+const HASH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The files of a client certificate, all PEM.
 #[derive(Clone, Debug)]
@@ -104,17 +104,17 @@ impl Client {
     /// is 0. A linearizable read first ensures that the member has applied all earlier writes.
     /// Returns `None` if there is no response within a minute.
     pub async fn hash_at(&self, revision: i64) -> Option<Result<(i64, u32), tonic::Status>> {
-        let asked = async {
+        let call = async {
             let request =
                 pb::RangeRequest { key: b"\0".as_slice().into(), ..pb::RangeRequest::default() };
             let header = self.kv.clone().range(request).await?.into_inner().header;
             let newest = header.map_or(0, |header| header.revision);
             let revision = if revision == 0 { newest } else { revision };
             let request = pb::HashKvRequest { revision };
-            let answer = self.maintenance.clone().hash_kv(request).await?;
-            Ok((revision, answer.into_inner().hash))
+            let response = self.maintenance.clone().hash_kv(request).await?;
+            Ok((revision, response.into_inner().hash))
         };
-        timeout(HASH_LIMIT, asked).await.ok()
+        timeout(HASH_TIMEOUT, call).await.ok()
     }
 }
 
@@ -132,8 +132,10 @@ pub fn connect_with(
     config: Option<&Arc<ClientConfig>>,
     user: Option<User>,
 ) -> Result<Client, ClientError> {
-    let targets =
-        endpoints.iter().map(|text| Target::parse(text, config)).collect::<Result<Vec<_>, _>>()?;
+    let targets = endpoints
+        .iter()
+        .map(|text| DialTarget::parse(text, config))
+        .collect::<Result<Vec<_>, _>>()?;
     let first = targets.first().ok_or(ClientError::NoEndpoint)?;
     // The scheme names only the inner protocol; the connector handles TLS.
     let uri = format!("http://{}:{}", bracketed(&first.host), first.port);
@@ -141,20 +143,20 @@ pub fn connect_with(
         .map_err(|_| ClientError::BadEndpoint(endpoints.join(",")))?
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT);
-    let dialer = Arc::new(Dialer { targets, last: AtomicUsize::new(0) });
+    let dialer = Arc::new(FailoverDialer { targets, last: AtomicUsize::new(0) });
     let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
         let dialer = dialer.clone();
         async move { dialer.dial().await.map(TokioIo::new) }
     }));
     let session = Session::new(channel, user);
-    let of = || session.clone();
+    let new_session = || session.clone();
     Ok(Client {
-        kv: KvClient::new(of()).max_decoding_message_size(usize::MAX),
-        watch: WatchClient::new(of()).max_decoding_message_size(usize::MAX),
-        lease: LeaseClient::new(of()).max_decoding_message_size(usize::MAX),
-        cluster: ClusterClient::new(of()).max_decoding_message_size(usize::MAX),
-        maintenance: MaintenanceClient::new(of()).max_decoding_message_size(usize::MAX),
-        auth: AuthClient::new(of()).max_decoding_message_size(usize::MAX),
+        kv: KvClient::new(new_session()).max_decoding_message_size(usize::MAX),
+        watch: WatchClient::new(new_session()).max_decoding_message_size(usize::MAX),
+        lease: LeaseClient::new(new_session()).max_decoding_message_size(usize::MAX),
+        cluster: ClusterClient::new(new_session()).max_decoding_message_size(usize::MAX),
+        maintenance: MaintenanceClient::new(new_session()).max_decoding_message_size(usize::MAX),
+        auth: AuthClient::new(new_session()).max_decoding_message_size(usize::MAX),
     })
 }
 
@@ -184,7 +186,7 @@ fn tls_config(files: &TlsFiles) -> Result<ClientConfig, ClientError> {
 }
 
 /// The address and TLS settings of one member.
-struct Target {
+struct DialTarget {
     host: String,
     port: u16,
     tls: Option<(TlsConnector, ServerName<'static>)>,
@@ -195,7 +197,7 @@ fn bracketed(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
 
-impl Target {
+impl DialTarget {
     fn parse(text: &str, tls: Option<&Arc<ClientConfig>>) -> Result<Self, ClientError> {
         let bad = || ClientError::BadEndpoint(text.to_owned());
         let (scheme, rest) = match text.split_once("://") {
@@ -234,13 +236,13 @@ trait Transport: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Transport for T {}
 
 /// Tries the members in turn.
-struct Dialer {
-    targets: Vec<Target>,
+struct FailoverDialer {
+    targets: Vec<DialTarget>,
     /// The index of the most recently connected target.
     last: AtomicUsize,
 }
 
-impl Dialer {
+impl FailoverDialer {
     /// Connects to the most recently used member, or else to the next reachable one.
     async fn dial(&self) -> io::Result<Box<dyn Transport>> {
         let start = self.last.load(Ordering::Relaxed);

@@ -6,14 +6,14 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use super::errors::ApiError;
-use super::member::{Member, On};
+use super::member::{Member, ServedBy};
 use super::metrics::Rpc;
 use super::pb::etcdserverpb as pb;
 use crate::store::types::{MemberId, MemberRecord};
 
 /// The maximum time to wait for the status to catch up with the applied index. It usually takes a
 /// few milliseconds.
-const STATUS_LIMIT: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The Cluster service of a member.
 #[derive(Clone)]
@@ -38,7 +38,7 @@ impl ClusterService {
         let applied = self.0.state.applied_index();
         let mut status = self.0.status.clone();
         // A stopping member no longer updates its status, so use the last one.
-        let _ = timeout(STATUS_LIMIT, status.wait_for(|now| now.applied_index >= applied)).await;
+        let _ = timeout(STATUS_TIMEOUT, status.wait_for(|now| now.applied_index >= applied)).await;
         let learners = self.0.status.borrow().learners.clone();
         messages(&learners, records)
     }
@@ -47,8 +47,8 @@ impl ClusterService {
         &self,
         request: Request<pb::MemberListRequest>,
     ) -> Result<pb::MemberListResponse, ApiError> {
-        self.0.admit(request.metadata(), On::Voters)?;
-        self.0.permit_known(self.0.caller(&request).await?.as_ref())?;
+        self.0.admit(request.metadata(), ServedBy::Voters)?;
+        self.0.permit_authenticated(self.0.caller(&request).await?.as_ref())?;
         let members = if request.into_inner().linearizable {
             self.0.barrier().await?;
             self.members_applied().await
@@ -62,7 +62,7 @@ impl ClusterService {
         &self,
         request: Request<pb::MemberAddRequest>,
     ) -> Result<pb::MemberAddResponse, ApiError> {
-        self.0.admit(request.metadata(), On::Voters)?;
+        self.0.admit(request.metadata(), ServedBy::Voters)?;
         self.0.permit_root(self.0.caller(&request).await?.as_ref())?;
         let pb::MemberAddRequest { peer_ur_ls: peer_urls, is_learner } = request.into_inner();
         urls(&peer_urls)?;
@@ -86,7 +86,7 @@ impl ClusterService {
         &self,
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<pb::MemberRemoveResponse, ApiError> {
-        self.0.admit(request.metadata(), On::Voters)?;
+        self.0.admit(request.metadata(), ServedBy::Voters)?;
         self.0.permit_root(self.0.caller(&request).await?.as_ref())?;
         self.0.consensus.member_remove(request.into_inner().id).await?;
         let members = self.members_after_change().await;
@@ -97,7 +97,7 @@ impl ClusterService {
         &self,
         request: Request<pb::MemberUpdateRequest>,
     ) -> Result<pb::MemberUpdateResponse, ApiError> {
-        self.0.admit(request.metadata(), On::Voters)?;
+        self.0.admit(request.metadata(), ServedBy::Voters)?;
         self.0.permit_root(self.0.caller(&request).await?.as_ref())?;
         let pb::MemberUpdateRequest { id, peer_ur_ls: peer_urls } = request.into_inner();
         urls(&peer_urls)?;
@@ -110,13 +110,13 @@ impl ClusterService {
         &self,
         request: Request<pb::MemberPromoteRequest>,
     ) -> Result<pb::MemberPromoteResponse, ApiError> {
-        self.0.admit(request.metadata(), On::Voters)?;
+        self.0.admit(request.metadata(), ServedBy::Voters)?;
         self.0.permit_root(self.0.caller(&request).await?.as_ref())?;
         let done = self.0.consensus.member_promote(request.into_inner().id).await;
         match done.map_err(ApiError::from) {
-            Ok(()) => self.0.metrics.asked.promoted.inc(),
+            Ok(()) => self.0.metrics.requests.promoted.inc(),
             Err(refusal) => {
-                self.0.metrics.asked.not_promoted.with_label_values(&[refusal.text()]).inc();
+                self.0.metrics.requests.not_promoted.with_label_values(&[refusal.text()]).inc();
                 return Err(refusal);
             }
         }
@@ -169,35 +169,35 @@ impl pb::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<pb::MemberAddRequest>,
     ) -> Result<Response<pb::MemberAddResponse>, Status> {
-        self.0.answer(Rpc::MemberAdd, self.add(request).await)
+        self.0.respond(Rpc::MemberAdd, self.add(request).await)
     }
 
     async fn member_remove(
         &self,
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
-        self.0.answer(Rpc::MemberRemove, self.remove(request).await)
+        self.0.respond(Rpc::MemberRemove, self.remove(request).await)
     }
 
     async fn member_update(
         &self,
         request: Request<pb::MemberUpdateRequest>,
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
-        self.0.answer(Rpc::MemberUpdate, self.update(request).await)
+        self.0.respond(Rpc::MemberUpdate, self.update(request).await)
     }
 
     async fn member_list(
         &self,
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
-        self.0.answer(Rpc::MemberList, self.list(request).await)
+        self.0.respond(Rpc::MemberList, self.list(request).await)
     }
 
     async fn member_promote(
         &self,
         request: Request<pb::MemberPromoteRequest>,
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
-        self.0.answer(Rpc::MemberPromote, self.promote(request).await)
+        self.0.respond(Rpc::MemberPromote, self.promote(request).await)
     }
 }
 

@@ -34,11 +34,11 @@ where
 {
     type Encode = T;
     type Decode = U;
-    type Encoder = Exact<T>;
+    type Encoder = ExactSizeEncoder<T>;
     type Decoder = ProstDecoder<U>;
 
-    fn encoder(&mut self) -> Exact<T> {
-        Exact(PhantomData)
+    fn encoder(&mut self) -> ExactSizeEncoder<T> {
+        ExactSizeEncoder(PhantomData)
     }
 
     fn decoder(&mut self) -> ProstDecoder<U> {
@@ -47,9 +47,9 @@ where
 }
 
 /// An encoder that reserves exactly the size of each message.
-pub(crate) struct Exact<T>(PhantomData<T>);
+pub(crate) struct ExactSizeEncoder<T>(PhantomData<T>);
 
-impl<T: Message> Encoder for Exact<T> {
+impl<T: Message> Encoder for ExactSizeEncoder<T> {
     type Item = T;
     type Error = Status;
 
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     /// Encodes the messages as one stream and decodes them again.
-    async fn there_and_back<T>(messages: Vec<T>) -> Vec<T>
+    async fn round_trip<T>(messages: Vec<T>) -> Vec<T>
     where
         T: Message + Default + Clone + 'static,
     {
@@ -96,13 +96,13 @@ mod tests {
             ..PutRequest::default()
         };
         let puts = [0, 1, 500, 507, 512, 8192, 32 * 1024, 3_000_000].map(put).to_vec();
-        assert_eq!(there_and_back(puts.clone()).await, puts);
+        assert_eq!(round_trip(puts.clone()).await, puts);
         let kv = |number: usize| KeyValue {
             key: format!("key{number}").into(),
             value: vec![b'v'; 256].into(),
             ..KeyValue::default()
         };
         let range = RangeResponse { kvs: (0..500).map(kv).collect(), ..RangeResponse::default() };
-        assert_eq!(there_and_back(vec![range.clone()]).await, [range]);
+        assert_eq!(round_trip(vec![range.clone()]).await, [range]);
     }
 }

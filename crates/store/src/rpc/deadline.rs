@@ -10,7 +10,7 @@ use tonic::Status;
 
 /// Parses the client's timeout. Returns `None` if it is absent or not in the gRPC format: up to
 /// eight digits and a unit (`H`, `M`, `S`, `m`, `u`, `n`).
-pub(super) fn of(headers: &HeaderMap) -> Option<Duration> {
+pub(super) fn from_headers(headers: &HeaderMap) -> Option<Duration> {
     let given = headers.get("grpc-timeout")?.to_str().ok()?;
     let (digits, unit) = given.split_at_checked(given.len().checked_sub(1)?)?;
     if digits.len() > 8 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -40,12 +40,12 @@ mod tests {
     fn read(text: &str) -> Option<Duration> {
         let mut headers = HeaderMap::new();
         headers.insert("grpc-timeout", text.parse().unwrap());
-        of(&headers)
+        from_headers(&headers)
     }
 
     #[test]
     fn times_are_a_number_and_a_unit() {
-        assert_eq!(of(&HeaderMap::new()), None);
+        assert_eq!(from_headers(&HeaderMap::new()), None);
         assert_eq!(read("2H"), Some(Duration::from_secs(7200)));
         assert_eq!(read("3M"), Some(Duration::from_secs(180)));
         assert_eq!(read("99999999S"), Some(Duration::from_secs(99_999_999)));

@@ -9,9 +9,9 @@ use pb::downgrade_request::DowngradeAction as Action;
 use tonic::Request;
 
 use super::ETCD_API_VERSION;
-use super::caller::signed;
+use super::caller::with_caller;
 use super::errors::ApiError;
-use super::member::{Member, On};
+use super::member::{Member, ServedBy};
 use super::pb::etcdserverpb as pb;
 use crate::store::types::{Caller, Command, Reply};
 
@@ -20,12 +20,12 @@ const RECORD: &str = "etcd/downgrade";
 
 /// A cluster version: major and minor, without the patch number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Version {
+struct ClusterVersion {
     major: u64,
     minor: u64,
 }
 
-impl Version {
+impl ClusterVersion {
     /// Parses `3.4.0` or its short form `3.4`, with optional semver suffixes (etcd's
     /// `convertToClusterVersion`).
     fn parse(text: &str) -> Option<Self> {
@@ -48,12 +48,12 @@ impl Version {
     }
 
     /// Returns the version that a cluster of this version can downgrade to.
-    fn before(self) -> Option<Self> {
+    fn previous_minor(self) -> Option<Self> {
         Some(Self { minor: self.minor.checked_sub(1)?, ..self })
     }
 }
 
-impl std::fmt::Display for Version {
+impl std::fmt::Display for ClusterVersion {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}.{}.0", self.major, self.minor)
     }
@@ -61,7 +61,7 @@ impl std::fmt::Display for Version {
 
 /// Returns the cluster version as etcd reports it: the members' version with patch number 0.
 pub(crate) fn cluster_version() -> String {
-    Version::parse(ETCD_API_VERSION).map(|version| version.to_string()).unwrap_or_default()
+    ClusterVersion::parse(ETCD_API_VERSION).map(|version| version.to_string()).unwrap_or_default()
 }
 
 impl Member {
@@ -70,15 +70,15 @@ impl Member {
         &self,
         request: Request<pb::DowngradeRequest>,
     ) -> Result<pb::DowngradeResponse, ApiError> {
-        self.admit(request.metadata(), On::Voters)?;
+        self.admit(request.metadata(), ServedBy::Voters)?;
         let caller = self.caller(&request).await?;
         self.permit_root(caller.as_ref())?;
         let request = request.into_inner();
         match Action::try_from(request.action) {
-            Ok(Action::Validate) => self.validate(&request.version).await.map(drop)?,
+            Ok(Action::Validate) => self.validate_downgrade(&request.version).await.map(drop)?,
             Ok(Action::Enable) => {
-                let target = self.validate(&request.version).await?;
-                self.set(caller, None, Some(target.to_string().into())).await?;
+                let target = self.validate_downgrade(&request.version).await?;
+                self.swap_downgrade_record(caller, None, Some(target.to_string().into())).await?;
                 tracing::warn!(
                     %target,
                     "downgrade enabled: it is only recorded and does not change this \
@@ -88,7 +88,7 @@ impl Member {
             Ok(Action::Cancel) => {
                 self.barrier().await?;
                 let target = self.state.system(RECORD).ok_or(ApiError::NO_DOWNGRADE)?;
-                self.set(caller, Some(target), None).await?;
+                self.swap_downgrade_record(caller, Some(target), None).await?;
             }
             Err(_) => return Err(ApiError::UNKNOWN_METHOD),
         }
@@ -108,10 +108,12 @@ impl Member {
 
     /// Parses the target version, and checks that it is a valid target and that no downgrade is in
     /// progress.
-    async fn validate(&self, text: &str) -> Result<Version, ApiError> {
-        let target = Version::parse(text).ok_or(ApiError::DOWNGRADE_FORMAT)?;
+    async fn validate_downgrade(&self, text: &str) -> Result<ClusterVersion, ApiError> {
+        let target = ClusterVersion::parse(text).ok_or(ApiError::DOWNGRADE_FORMAT)?;
         self.barrier().await?;
-        if Version::parse(ETCD_API_VERSION).and_then(Version::before) != Some(target) {
+        if ClusterVersion::parse(ETCD_API_VERSION).and_then(ClusterVersion::previous_minor)
+            != Some(target)
+        {
             return Err(ApiError::DOWNGRADE_TARGET);
         }
         match self.state.system(RECORD) {
@@ -121,18 +123,18 @@ impl Member {
     }
 
     /// Compares and swaps the downgrade record. Fails if it was changed concurrently.
-    async fn set(
+    async fn swap_downgrade_record(
         &self,
         caller: Option<Caller>,
         from: Option<Bytes>,
         to: Option<Bytes>,
     ) -> Result<(), ApiError> {
-        let late =
+        let conflict =
             if from.is_none() { ApiError::DOWNGRADE_IN_PROCESS } else { ApiError::NO_DOWNGRADE };
         let put = Command::SystemPut { key: RECORD.to_owned(), value: to, expect: Some(from) };
-        match self.propose(signed(caller, put)).await? {
+        match self.propose(with_caller(caller, put)).await? {
             Reply::SystemPut { made: true, .. } => Ok(()),
-            Reply::SystemPut { made: false, .. } => Err(late),
+            Reply::SystemPut { made: false, .. } => Err(conflict),
             _ => Err(ApiError::MISMATCH),
         }
     }
@@ -144,7 +146,7 @@ mod tests {
 
     #[test]
     fn versions_are_read_as_etcd_reads_them() {
-        let version = |text| Version::parse(text).map(|version| version.to_string());
+        let version = |text| ClusterVersion::parse(text).map(|version| version.to_string());
         for good in ["3.4.0", "3.4", "3.4.99", "03.4.0", "3.4.1-rc.1", "3.4.1+b", "3.4.1-a+b.c"] {
             assert_eq!(version(good).as_deref(), Some("3.4.0"), "{good}");
         }

@@ -6,16 +6,16 @@ use futures::stream::{self, BoxStream};
 use pb::request_op::Request as Op;
 use tonic::{Code, Request, Response, Status};
 
+use super::concurrency::{
+    ConcurrencyClient, WaiterKeyGuard, check_not_cancelled, created_at, end, first_created,
+    first_read, get, key, op, prefix, revision,
+};
 use super::member::Member;
 use super::metrics::Rpc;
 use super::pb::etcdserverpb as pb;
 use super::pb::mvccpb::KeyValue;
 use super::pb::mvccpb::event::EventType;
 use super::pb::v3electionpb::{self as election, election_server};
-use super::recipe::{
-    Place, Recipe, created_at, end, first_created, first_read, get, key, op, prefix, revision,
-    watched,
-};
 
 /// The Election service of a member.
 #[derive(Clone)]
@@ -28,40 +28,44 @@ impl ElectionService {
         Self(member.clone())
     }
 
-    async fn stand(
+    async fn run_campaign(
         &self,
         request: Request<election::CampaignRequest>,
     ) -> Result<election::CampaignResponse, Status> {
-        let (recipe, request) = Recipe::of(&self.0, request);
+        let (recipe, request) = ConcurrencyClient::from_request(&self.0, request);
         let election::CampaignRequest { name, lease, value } = request;
         let lease = recipe.lease(lease).await?;
         let prefix = prefix(&name);
-        let own = key(&prefix, lease);
-        let put =
-            pb::PutRequest { key: own.clone(), value: value.clone(), lease, ..Default::default() };
-        let txn = pb::TxnRequest {
-            compare: vec![created_at(&own, 0)],
-            success: vec![op(Op::RequestPut(put))],
-            failure: vec![op(Op::RequestRange(get(&own)))],
+        let own_key = key(&prefix, lease);
+        let put = pb::PutRequest {
+            key: own_key.clone(),
+            value: value.clone(),
+            lease,
+            ..Default::default()
         };
-        let answer = recipe.txn(txn).await?;
-        let place = Place::hold(&recipe, &own);
-        let standing = first_read(&answer, 0).filter(|_| !answer.succeeded);
-        let rev = standing.map_or(revision(answer.header.as_ref()), |kv| kv.create_revision);
-        let leader = election::LeaderKey { name, key: own, rev, lease };
+        let txn = pb::TxnRequest {
+            compare: vec![created_at(&own_key, 0)],
+            success: vec![op(Op::RequestPut(put))],
+            failure: vec![op(Op::RequestRange(get(&own_key)))],
+        };
+        let response = recipe.txn(txn).await?;
+        let guard = WaiterKeyGuard::hold(&recipe, &own_key);
+        let existing = first_read(&response, 0).filter(|_| !response.succeeded);
+        let rev = existing.map_or(revision(response.header.as_ref()), |kv| kv.create_revision);
+        let leader = election::LeaderKey { name, key: own_key, rev, lease };
         // An existing candidate may now be campaigning with a different value.
-        if standing.is_some_and(|kv| kv.value != value) {
+        if existing.is_some_and(|kv| kv.value != value) {
             proclaim(&recipe, &leader, value).await?;
         }
         recipe.wait_for_older(&prefix, rev - 1).await?;
-        place.keep();
-        Ok(election::CampaignResponse { header: answer.header, leader: Some(leader) })
+        guard.keep();
+        Ok(election::CampaignResponse { header: response.header, leader: Some(leader) })
     }
 }
 
 /// Changes the value of a leader.
 async fn proclaim(
-    recipe: &Recipe,
+    recipe: &ConcurrencyClient,
     leader: &election::LeaderKey,
     value: Bytes,
 ) -> Result<Option<pb::ResponseHeader>, Status> {
@@ -72,24 +76,28 @@ async fn proclaim(
         success: vec![op(Op::RequestPut(put))],
         failure: vec![],
     };
-    let answer = recipe.txn(txn).await?;
-    if answer.succeeded { Ok(answer.header) } else { Err(Status::unknown("election: not leader")) }
+    let response = recipe.txn(txn).await?;
+    if response.succeeded {
+        Ok(response.header)
+    } else {
+        Err(Status::unknown("election: not leader"))
+    }
 }
 
 /// Returns the leader key of a request, which is required to act as the leader.
-fn given(leader: Option<election::LeaderKey>) -> Result<election::LeaderKey, Status> {
+fn require_leader_key(leader: Option<election::LeaderKey>) -> Result<election::LeaderKey, Status> {
     leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))
 }
 
 /// The state of an `Observe` stream: the current leader, its watch and pending responses.
-struct Observed {
-    recipe: Recipe,
+struct LeaderObserver {
+    recipe: ConcurrencyClient,
     prefix: Bytes,
     leader: Option<(Bytes, BoxStream<'static, Result<pb::WatchResponse, Status>>)>,
     ready: Vec<election::LeaderResponse>,
 }
 
-impl Observed {
+impl LeaderObserver {
     /// Returns the next leader, or the next value of the current leader.
     async fn next(&mut self) -> Result<election::LeaderResponse, Status> {
         loop {
@@ -102,7 +110,7 @@ impl Observed {
                     let Some(response) = events.next().await else {
                         return Err(Status::cancelled("the watch ended"));
                     };
-                    let response = watched(response?)?;
+                    let response = check_not_cancelled(response?)?;
                     self.take(response);
                 }
             }
@@ -144,33 +152,34 @@ impl election_server::Election for ElectionService {
         &self,
         request: Request<election::CampaignRequest>,
     ) -> Result<Response<election::CampaignResponse>, Status> {
-        self.0.answer(Rpc::Campaign, self.stand(request).await)
+        self.0.respond(Rpc::Campaign, self.run_campaign(request).await)
     }
 
     async fn proclaim(
         &self,
         request: Request<election::ProclaimRequest>,
     ) -> Result<Response<election::ProclaimResponse>, Status> {
-        let answer = async {
-            let (recipe, request) = Recipe::of(&self.0, request);
-            let header = proclaim(&recipe, &given(request.leader)?, request.value).await?;
+        let response = async {
+            let (recipe, request) = ConcurrencyClient::from_request(&self.0, request);
+            let header =
+                proclaim(&recipe, &require_leader_key(request.leader)?, request.value).await?;
             Ok::<_, Status>(election::ProclaimResponse { header })
         };
-        self.0.answer(Rpc::Proclaim, answer.await)
+        self.0.respond(Rpc::Proclaim, response.await)
     }
 
     async fn leader(
         &self,
         request: Request<election::LeaderRequest>,
     ) -> Result<Response<election::LeaderResponse>, Status> {
-        let answer = async {
-            let (recipe, request) = Recipe::of(&self.0, request);
+        let response = async {
+            let (recipe, request) = ConcurrencyClient::from_request(&self.0, request);
             let found = recipe.range(first_created(&prefix(&request.name))).await?;
             let kv = found.kvs.into_iter().next();
             let kv = kv.ok_or_else(|| Status::unknown("election: no leader"))?;
             Ok::<_, Status>(election::LeaderResponse { header: found.header, kv: Some(kv) })
         };
-        self.0.answer(Rpc::Leader, answer.await)
+        self.0.respond(Rpc::Leader, response.await)
     }
 
     type ObserveStream = Leaders;
@@ -179,19 +188,19 @@ impl election_server::Election for ElectionService {
         &self,
         request: Request<election::LeaderRequest>,
     ) -> Result<Response<Leaders>, Status> {
-        let (recipe, request) = Recipe::of(&self.0, request);
+        let (recipe, request) = ConcurrencyClient::from_request(&self.0, request);
         let prefix = prefix(&request.name);
-        let observed = Observed { recipe, prefix, leader: None, ready: Vec::new() };
+        let observer = LeaderObserver { recipe, prefix, leader: None, ready: Vec::new() };
         let metrics = self.0.metrics.clone();
-        let leaders = stream::unfold(Some(observed), move |observed| {
+        let leaders = stream::unfold(Some(observer), move |observer| {
             let metrics = metrics.clone();
             async move {
-                let mut observed = observed?;
-                let next = observed.next().await;
+                let mut observer = observer?;
+                let next = observer.next().await;
                 let code = next.as_ref().map_or_else(Status::code, |_| Code::Ok);
                 if code == Code::Ok {
-                    metrics.said(Rpc::Observe);
-                    return Some((next, Some(observed)));
+                    metrics.message_sent(Rpc::Observe);
+                    return Some((next, Some(observer)));
                 }
                 metrics.handled(Rpc::Observe, code);
                 Some((next, None))
@@ -204,9 +213,9 @@ impl election_server::Election for ElectionService {
         &self,
         request: Request<election::ResignRequest>,
     ) -> Result<Response<election::ResignResponse>, Status> {
-        let answer = async {
-            let (recipe, request) = Recipe::of(&self.0, request);
-            let leader = given(request.leader)?;
+        let response = async {
+            let (recipe, request) = ConcurrencyClient::from_request(&self.0, request);
+            let leader = require_leader_key(request.leader)?;
             let delete = pb::DeleteRangeRequest { key: leader.key.clone(), ..Default::default() };
             let txn = pb::TxnRequest {
                 compare: vec![created_at(&leader.key, leader.rev)],
@@ -216,6 +225,6 @@ impl election_server::Election for ElectionService {
             let header = recipe.txn(txn).await?.header;
             Ok::<_, Status>(election::ResignResponse { header })
         };
-        self.0.answer(Rpc::Resign, answer.await)
+        self.0.respond(Rpc::Resign, response.await)
     }
 }

@@ -20,7 +20,7 @@ pub(super) const FLAG_LOWEST: u8 = 1;
 
 /// A parsed frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct FrameHeader {
     pub(super) kind: u8,
     pub(super) flags: u8,
     pub(super) stream: u32,
@@ -28,7 +28,7 @@ pub(super) struct Head {
 
 /// Finds the frames of one direction in input that arrives in chunks of any size.
 #[derive(Debug, Default)]
-pub(super) struct Frames {
+pub(super) struct FrameScanner {
     head: [u8; HEAD_BYTES],
     /// The number of header bytes received so far.
     have: usize,
@@ -36,14 +36,14 @@ pub(super) struct Frames {
     skip: usize,
 }
 
-impl Frames {
+impl FrameScanner {
     /// Returns whether the next byte starts a frame.
     pub(super) fn at_boundary(&self) -> bool {
         self.have == 0 && self.skip == 0
     }
 
     /// Consumes the next bytes and calls `each` for every complete header.
-    pub(super) fn take(&mut self, mut bytes: &[u8], mut each: impl FnMut(Head)) {
+    pub(super) fn feed(&mut self, mut bytes: &[u8], mut each: impl FnMut(FrameHeader)) {
         while !bytes.is_empty() {
             if self.skip > 0 {
                 let passed = self.skip.min(bytes.len());
@@ -64,7 +64,7 @@ impl Frames {
                 self.have = 0;
                 self.skip = usize::try_from(u32::from_be_bytes([0, a, b, c])).unwrap_or_default();
                 let stream = u32::from_be_bytes([s0, s1, s2, s3]) & (u32::MAX >> 1);
-                each(Head { kind, flags, stream });
+                each(FrameHeader { kind, flags, stream });
             }
         }
     }
@@ -76,7 +76,7 @@ mod tests {
 
     use super::*;
 
-    fn frame(head: Head, payload: usize) -> Vec<u8> {
+    fn frame(head: FrameHeader, payload: usize) -> Vec<u8> {
         let length = u32::try_from(payload).unwrap().to_be_bytes();
         let mut bytes = vec![length[1], length[2], length[3], head.kind, head.flags];
         bytes.extend(head.stream.to_be_bytes());
@@ -86,21 +86,21 @@ mod tests {
 
     proptest! {
         #[test]
-        fn heads_are_found_in_pieces(
+        fn headers_are_parsed_across_chunks(
             frames in proptest::collection::vec((0..12_u8, any::<u8>(), 0..1_u32 << 31, 0..40_usize), 0..20),
             cuts in proptest::collection::vec(1..30_usize, 1..20),
         ) {
-            let heads: Vec<Head> =
-                frames.iter().map(|(kind, flags, stream, _)| Head { kind: *kind, flags: *flags, stream: *stream }).collect();
+            let heads: Vec<FrameHeader> =
+                frames.iter().map(|(kind, flags, stream, _)| FrameHeader { kind: *kind, flags: *flags, stream: *stream }).collect();
             let bytes: Vec<u8> =
                 heads.iter().zip(&frames).flat_map(|(head, (.., payload))| frame(*head, *payload)).collect();
             let mut found = Vec::new();
-            let mut reader = Frames::default();
+            let mut reader = FrameScanner::default();
             let mut rest = &bytes[..];
             for cut in cuts.iter().cycle() {
                 if rest.is_empty() { break; }
                 let (piece, left) = rest.split_at((*cut).min(rest.len()));
-                reader.take(piece, |head| found.push(head));
+                reader.feed(piece, |head| found.push(head));
                 rest = left;
             }
             prop_assert_eq!(found, heads);

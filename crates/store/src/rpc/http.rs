@@ -19,21 +19,21 @@ use crate::store::types::{AlarmKind, KeyRange, RangeQuery};
 
 /// Returns the HTTP routes of a member.
 pub(crate) fn router(member: Member) -> Router {
-    observation(member)
+    monitoring_router(member)
 }
 
 /// Returns the monitoring routes, which expose no stored data.
-pub(crate) fn observation(member: Member) -> Router {
+pub(crate) fn monitoring_router(member: Member) -> Router {
     let router = Router::new()
-        .route("/health", only(get(health)))
-        .route("/version", only(get(version)))
+        .route("/health", get_only(get(health)))
+        .route("/version", get_only(get(version)))
         .route("/metrics", any(metrics))
         .fallback(async || (StatusCode::NOT_FOUND, "404 page not found\n"));
     probes(probes(router, "livez", &LIVEZ), "readyz", &READYZ).with_state(member)
 }
 
 /// Rejects every method except GET, including HEAD, as etcd does.
-fn only(get: MethodRouter<Member>) -> MethodRouter<Member> {
+fn get_only(get: MethodRouter<Member>) -> MethodRouter<Member> {
     let refused = async || {
         let headers = [(header::ALLOW, "GET"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
         (StatusCode::METHOD_NOT_ALLOWED, headers, "Method Not Allowed\n")
@@ -42,32 +42,40 @@ fn only(get: MethodRouter<Member>) -> MethodRouter<Member> {
 }
 
 /// Adds a route that runs all checks, and one route below it for each check.
-fn probes(router: Router<Member>, page: &'static str, all: &'static [Check]) -> Router<Member> {
+fn probes(
+    router: Router<Member>,
+    page: &'static str,
+    all: &'static [HealthCheck],
+) -> Router<Member> {
     let every = get(async move |State(member): State<Member>, RawQuery(query)| {
         checks(&member, page, all, query).await
     });
-    all.iter().fold(router.route(&format!("/{page}"), only(every)), |router, check| {
+    all.iter().fold(router.route(&format!("/{page}"), get_only(every)), |router, check| {
         let alone = get(async move |State(member): State<Member>, RawQuery(query): RawQuery| {
             run(&member, page, &[*check], query.as_deref()).await
         });
-        router.route(&format!("/{page}/{}", check.name()), only(alone))
+        router.route(&format!("/{page}/{}", check.name()), get_only(alone))
     })
 }
 
 /// An individual health check.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Check {
+enum HealthCheck {
     DataCorruption,
     SerializableRead,
     LinearizableRead,
     NonLearner,
 }
 
-const LIVEZ: [Check; 1] = [Check::SerializableRead];
-const READYZ: [Check; 4] =
-    [Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
+const LIVEZ: [HealthCheck; 1] = [HealthCheck::SerializableRead];
+const READYZ: [HealthCheck; 4] = [
+    HealthCheck::DataCorruption,
+    HealthCheck::SerializableRead,
+    HealthCheck::LinearizableRead,
+    HealthCheck::NonLearner,
+];
 
-impl Check {
+impl HealthCheck {
     fn name(self) -> &'static str {
         match self {
             Self::DataCorruption => "data_corruption",
@@ -80,8 +88,8 @@ impl Check {
     async fn run(self, member: &Member) -> Result<(), String> {
         match self {
             Self::DataCorruption => {
-                let standing = member.state.alarms();
-                if standing.iter().any(|(_, kind)| *kind == AlarmKind::Corrupt) {
+                let alarms = member.state.alarms();
+                if alarms.iter().any(|(_, kind)| *kind == AlarmKind::Corrupt) {
                     return Err("alarm activated: CORRUPT".to_owned());
                 }
                 Ok(())
@@ -100,8 +108,8 @@ impl Check {
 async fn read(member: &Member, serializable: bool) -> Result<(), String> {
     let text = |error: ApiError| error.text().to_owned();
     if !serializable {
-        let patience = Duration::from_secs(5) + 2 * member.settings.election_timeout;
-        let barrier = tokio::time::timeout(patience, member.barrier());
+        let request_timeout = Duration::from_secs(5) + 2 * member.settings.election_timeout;
+        let barrier = tokio::time::timeout(request_timeout, member.barrier());
         barrier.await.map_err(|_| text(ApiError::TIMEOUT))?.map_err(text)?;
     }
     let range = KeyRange { key: "\0".into(), end: bytes::Bytes::new() };
@@ -160,19 +168,25 @@ fn unavailable(body: String) -> Response {
 }
 
 /// Runs all checks except those named in `?exclude=`.
-async fn checks(member: &Member, page: &str, all: &[Check], query: Option<String>) -> Response {
+async fn checks(
+    member: &Member,
+    page: &str,
+    all: &[HealthCheck],
+    query: Option<String>,
+) -> Response {
     let query = query.as_deref();
-    let excluded = |check: &Check| parameter(query, "exclude").any(|name| name == check.name());
-    let chosen: Vec<Check> = all.iter().copied().filter(|check| !excluded(check)).collect();
+    let excluded =
+        |check: &HealthCheck| parameter(query, "exclude").any(|name| name == check.name());
+    let chosen: Vec<HealthCheck> = all.iter().copied().filter(|check| !excluded(check)).collect();
     run(member, page, &chosen, query).await
 }
 
-async fn run(member: &Member, page: &str, checks: &[Check], query: Option<&str>) -> Response {
+async fn run(member: &Member, page: &str, checks: &[HealthCheck], query: Option<&str>) -> Response {
     let mut lines = String::new();
     let mut healthy = true;
     for check in checks {
         let done = check.run(member).await;
-        member.metrics.checks.ended(page, check.name(), done.is_ok());
+        member.metrics.checks.record(page, check.name(), done.is_ok());
         // Writing to a string cannot fail.
         let _ = match done {
             Ok(()) => writeln!(lines, "[+]{} ok", check.name()),

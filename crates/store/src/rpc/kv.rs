@@ -3,13 +3,13 @@
 use futures::stream::{self, BoxStream, StreamExt as _};
 use tonic::{Code, Request, Response, Status};
 
-use super::caller::{Credentials, signed};
+use super::caller::{Credentials, with_caller};
 use super::errors::ApiError;
-use super::member::{Member, On};
+use super::member::{Member, ServedBy};
 use super::metrics::Rpc;
 use super::pb::etcdserverpb as pb;
 use super::{check, convert};
-use crate::store::state::{Part, Reading};
+use crate::store::state::{RangeChunk, RangeCursor};
 use crate::store::types::{Caller, Command, RangeQuery, RangeResult, Reply, SortTarget};
 
 /// The number of compacted versions that a physical compaction frees before yielding to other
@@ -26,9 +26,9 @@ impl KvService {
         request: Request<pb::RangeRequest>,
     ) -> Result<pb::RangeResponse, ApiError> {
         let serializable = request.get_ref().serializable;
-        let on = if serializable { On::All } else { On::Voters };
+        let on = if serializable { ServedBy::All } else { ServedBy::Voters };
         self.0.admit(request.metadata(), on)?;
-        let credentials = Credentials::of(&request);
+        let credentials = Credentials::from_request(&request);
         let request = request.into_inner();
         check::range(&request)?;
         if !serializable {
@@ -37,16 +37,19 @@ impl KvService {
         let caller = self.0.caller_with(&credentials).await?;
         let query = convert::range(request);
         self.0.permit(|auth, _| auth.permit_read(caller.as_ref(), &query.range))?;
-        let result = self.0.metrics.asked.range(|| self.0.state.range(&query))?;
-        self.0.permit_still(caller.as_ref())?;
+        let result = self.0.metrics.requests.range(|| self.0.state.range(&query))?;
+        self.0.check_auth_revision(caller.as_ref())?;
         let header = Some(self.0.header(result.revision));
         Ok(convert::range_response(result, header))
     }
 
     /// Starts reading a range that is streamed in chunks.
-    async fn reading(&self, request: Request<pb::RangeRequest>) -> Result<Pieces, ApiError> {
-        self.0.admit(request.metadata(), On::Voters)?;
-        let credentials = Credentials::of(&request);
+    async fn start_range_stream(
+        &self,
+        request: Request<pb::RangeRequest>,
+    ) -> Result<RangeStreamer, ApiError> {
+        self.0.admit(request.metadata(), ServedBy::Voters)?;
+        let credentials = Credentials::from_request(&request);
         let request = request.into_inner();
         check::range_stream(&request)?;
         if !request.serializable {
@@ -57,16 +60,16 @@ impl KvService {
         self.0.permit(|auth, _| auth.permit_read(caller.as_ref(), &query.range))?;
         let query = RangeQuery { target: SortTarget::Key, ..query };
         let reading = self.0.state.reading(query)?;
-        Ok(Pieces { member: self.0.clone(), caller, reading })
+        Ok(RangeStreamer { member: self.0.clone(), caller, reading })
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<pb::PutResponse, ApiError> {
-        self.0.admit(request.metadata(), On::Voters)?;
+        self.0.admit(request.metadata(), ServedBy::Voters)?;
         let caller = self.0.caller(&request).await?;
         let request = request.into_inner();
         check::put(&request)?;
         check::size(&request, self.0.settings.limits.request_bytes)?;
-        let command = signed(caller, Command::Put(convert::put(&request)));
+        let command = with_caller(caller, Command::Put(convert::put(&request)));
         drop(request);
         let Reply::Put(outcome) = self.0.propose_growth(command).await? else {
             return Err(ApiError::MISMATCH);
@@ -81,12 +84,12 @@ impl KvService {
         &self,
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<pb::DeleteRangeResponse, ApiError> {
-        self.0.admit(request.metadata(), On::Voters)?;
+        self.0.admit(request.metadata(), ServedBy::Voters)?;
         let caller = self.0.caller(&request).await?;
         let request = request.into_inner();
         check::delete(&request)?;
         check::size(&request, self.0.settings.limits.request_bytes)?;
-        let command = signed(caller, Command::DeleteRange(convert::delete(request)));
+        let command = with_caller(caller, Command::DeleteRange(convert::delete(request)));
         let Reply::Delete(outcome) = self.0.propose(command).await? else {
             return Err(ApiError::MISMATCH);
         };
@@ -95,8 +98,8 @@ impl KvService {
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<pb::TxnResponse, ApiError> {
-        self.0.admit(request.metadata(), On::Voters)?;
-        let credentials = Credentials::of(&request);
+        self.0.admit(request.metadata(), ServedBy::Voters)?;
+        let credentials = Credentials::from_request(&request);
         let request = request.into_inner();
         check::txn(&request, self.0.settings.limits.txn_ops)?;
         let outcome = if check::is_read_only(&request) {
@@ -107,12 +110,12 @@ impl KvService {
             let txn = convert::txn(request)?;
             self.0.permit(|auth, leases| auth.permit_txn(caller.as_ref(), &txn, leases))?;
             let outcome = self.0.state.txn_read(&txn)?;
-            self.0.permit_still(caller.as_ref())?;
+            self.0.check_auth_revision(caller.as_ref())?;
             outcome
         } else {
             check::size(&request, self.0.settings.limits.request_bytes)?;
             let caller = self.0.caller_with(&credentials).await?;
-            let command = signed(caller, Command::Txn(convert::txn(request)?));
+            let command = with_caller(caller, Command::Txn(convert::txn(request)?));
             match self.0.propose_growth(command).await? {
                 Reply::Txn(outcome) => outcome,
                 _ => return Err(ApiError::MISMATCH),
@@ -126,8 +129,8 @@ impl KvService {
         &self,
         request: Request<pb::CompactionRequest>,
     ) -> Result<pb::CompactionResponse, ApiError> {
-        self.0.admit(request.metadata(), On::Voters)?;
-        self.0.permit_known(self.0.caller(&request).await?.as_ref())?;
+        self.0.admit(request.metadata(), ServedBy::Voters)?;
+        self.0.permit_authenticated(self.0.caller(&request).await?.as_ref())?;
         let pb::CompactionRequest { revision, physical } = request.into_inner();
         self.0.propose(Command::Compact { revision }).await?;
         while physical && self.0.state.trim(TRIM_STEP) {
@@ -138,28 +141,28 @@ impl KvService {
 }
 
 /// The state of a streamed range response.
-struct Pieces {
+struct RangeStreamer {
     member: Member,
     caller: Option<Caller>,
-    reading: Reading,
+    reading: RangeCursor,
 }
 
-impl Pieces {
+impl RangeStreamer {
     /// Returns the next message. Only the last has a header and a count; merged, the messages equal
     /// the `Range` response.
     fn next(&mut self) -> Result<Option<pb::RangeStreamResponse>, ApiError> {
-        self.member.permit_still(self.caller.as_ref())?;
-        let answer = match self.reading.next_part()? {
+        self.member.check_auth_revision(self.caller.as_ref())?;
+        let response = match self.reading.next_part()? {
             None => return Ok(None),
-            Some(Part::Pairs(kvs)) => {
+            Some(RangeChunk::Pairs(kvs)) => {
                 convert::range_response(RangeResult { kvs, ..RangeResult::default() }, None)
             }
-            Some(Part::Last(result)) => {
+            Some(RangeChunk::Last(result)) => {
                 let header = Some(self.member.header(result.revision));
                 convert::range_response(result, header)
             }
         };
-        Ok(Some(pb::RangeStreamResponse { range_response: Some(answer) }))
+        Ok(Some(pb::RangeStreamResponse { range_response: Some(response) }))
     }
 
     /// Returns the next message and updates the metrics, or returns `None` at the end. An error
@@ -169,7 +172,7 @@ impl Pieces {
         let metrics = &self.member.metrics;
         match next {
             Ok(Some(message)) => {
-                metrics.said(Rpc::RangeStream);
+                metrics.message_sent(Rpc::RangeStream);
                 Some(Ok(message))
             }
             Ok(None) => {
@@ -190,7 +193,7 @@ impl pb::kv_server::Kv for KvService {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<pb::RangeResponse>, Status> {
-        self.0.answer(Rpc::Range, self.range(request).await)
+        self.0.respond(Rpc::Range, self.range(request).await)
     }
 
     type RangeStreamStream = BoxStream<'static, Result<pb::RangeStreamResponse, Status>>;
@@ -199,13 +202,13 @@ impl pb::kv_server::Kv for KvService {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let pieces = self.reading(request).await.inspect_err(|error| {
+        let streamer = self.start_range_stream(request).await.inspect_err(|error| {
             self.0.metrics.handled(Rpc::RangeStream, error.0);
         })?;
-        let messages = stream::unfold(Some(pieces), |pieces| async move {
-            let mut pieces = pieces?;
-            let message = pieces.send()?;
-            let left = message.is_ok().then_some(pieces);
+        let messages = stream::unfold(Some(streamer), |streamer| async move {
+            let mut streamer = streamer?;
+            let message = streamer.send()?;
+            let left = message.is_ok().then_some(streamer);
             Some((message, left))
         });
         Ok(Response::new(messages.boxed()))
@@ -215,27 +218,27 @@ impl pb::kv_server::Kv for KvService {
         &self,
         request: Request<pb::PutRequest>,
     ) -> Result<Response<pb::PutResponse>, Status> {
-        self.0.answer(Rpc::Put, self.put(request).await)
+        self.0.respond(Rpc::Put, self.put(request).await)
     }
 
     async fn delete_range(
         &self,
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        self.0.answer(Rpc::DeleteRange, self.delete_range(request).await)
+        self.0.respond(Rpc::DeleteRange, self.delete_range(request).await)
     }
 
     async fn txn(
         &self,
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
-        self.0.answer(Rpc::Txn, self.txn(request).await)
+        self.0.respond(Rpc::Txn, self.txn(request).await)
     }
 
     async fn compact(
         &self,
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
-        self.0.answer(Rpc::Compact, self.compact(request).await)
+        self.0.respond(Rpc::Compact, self.compact(request).await)
     }
 }

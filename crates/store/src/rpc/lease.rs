@@ -6,16 +6,16 @@ use futures::stream::{self, BoxStream, StreamExt};
 use k3sup_rs_core::limits::LEASE_TTL_SECONDS_MAX;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::caller::{Credentials, signed};
+use super::caller::{Credentials, with_caller};
 use super::errors::ApiError;
-use super::member::{Member, On, needs_leader};
+use super::member::{Member, ServedBy, needs_leader};
 use super::metrics::Rpc;
 use super::pb::etcdserverpb as pb;
 use crate::store::types::{Caller, Command, LeaseId, Reply};
 
 /// The maximum number of attempts to pick an unused random lease ID. Two IDs collide with a
 /// probability of 1 in 2^63.
-const DRAWS_MAX: usize = 3;
+const ID_ATTEMPTS_MAX: usize = 3;
 
 /// The Lease service of a member.
 #[derive(Clone)]
@@ -26,25 +26,25 @@ impl LeaseService {
         &self,
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<pb::LeaseGrantResponse, ApiError> {
-        self.0.admit(request.metadata(), On::Voters)?;
+        self.0.admit(request.metadata(), ServedBy::Voters)?;
         let caller = self.0.caller(&request).await?;
         let pb::LeaseGrantRequest { id, ttl } = request.into_inner();
         if ttl > LEASE_TTL_SECONDS_MAX {
             return Err(ApiError::LEASE_TTL_TOO_LARGE);
         }
         let ttl = ttl.max(self.shortest_ttl());
-        let mut draws = if id == 0 { DRAWS_MAX } else { 1 };
+        let mut attempts = if id == 0 { ID_ATTEMPTS_MAX } else { 1 };
         loop {
-            draws -= 1;
+            attempts -= 1;
             let id = if id == 0 { random_id() } else { id };
-            let command = signed(caller.clone(), Command::LeaseGrant { id, ttl });
+            let command = with_caller(caller.clone(), Command::LeaseGrant { id, ttl });
             match self.0.propose_growth(command).await {
                 Ok(Reply::LeaseGranted { revision, id, ttl }) => {
                     let header = Some(self.0.header(revision));
                     return Ok(pb::LeaseGrantResponse { header, id, ttl, error: String::new() });
                 }
                 Ok(_) => return Err(ApiError::MISMATCH),
-                Err(ApiError::LEASE_EXISTS) if draws > 0 => {}
+                Err(ApiError::LEASE_EXISTS) if attempts > 0 => {}
                 Err(error) => return Err(error),
             }
         }
@@ -61,14 +61,14 @@ impl LeaseService {
         &self,
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<pb::LeaseRevokeResponse, ApiError> {
-        self.0.admit(request.metadata(), On::Voters)?;
+        self.0.admit(request.metadata(), ServedBy::Voters)?;
         let caller = self.0.caller(&request).await?;
         // Attach a caller even if anonymous, because a command without one counts as internal to
         // the cluster.
-        let nobody = || Caller { user: String::new(), revision: 0 };
-        let caller = self.0.state.auth_enabled().then(|| caller.unwrap_or_else(nobody));
+        let anonymous = || Caller { user: String::new(), revision: 0 };
+        let caller = self.0.state.auth_enabled().then(|| caller.unwrap_or_else(anonymous));
         let id = request.into_inner().id;
-        self.0.propose(signed(caller, Command::LeaseRevoke { id })).await?;
+        self.0.propose(with_caller(caller, Command::LeaseRevoke { id })).await?;
         Ok(pb::LeaseRevokeResponse { header: Some(self.0.header_now()) })
     }
 
@@ -76,17 +76,17 @@ impl LeaseService {
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<pb::LeaseTimeToLiveResponse, ApiError> {
-        self.0.admit(request.metadata(), On::Voters)?;
+        self.0.admit(request.metadata(), ServedBy::Voters)?;
         let caller = self.0.caller(&request).await?;
         let caller = caller.as_ref();
-        self.0.permit_known(caller)?;
+        self.0.permit_authenticated(caller)?;
         let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         if keys {
             self.0.permit(|auth, leases| auth.permit_lease_keys(caller, leases, id))?;
         }
         let view = self.0.consensus.lease_view(id, keys).await?;
         if keys {
-            self.0.permit_still(caller)?;
+            self.0.check_auth_revision(caller)?;
         }
         Ok(pb::LeaseTimeToLiveResponse {
             header: Some(self.0.header_now()),
@@ -101,10 +101,10 @@ impl LeaseService {
         &self,
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<pb::LeaseLeasesResponse, ApiError> {
-        self.0.admit(request.metadata(), On::Voters)?;
+        self.0.admit(request.metadata(), ServedBy::Voters)?;
         let caller = self.0.caller(&request).await?;
         let caller = caller.as_ref();
-        self.0.permit_known(caller)?;
+        self.0.permit_authenticated(caller)?;
         let leases = self.0.state.leases();
         self.0.permit(|auth, all| {
             let mut ids = leases.iter().map(|(id, _)| *id);
@@ -121,17 +121,17 @@ impl LeaseService {
     /// Serves a keep-alive stream for gRPC or the gateway.
     pub(crate) fn renewals(
         &self,
-        request: Request<Requests>,
+        request: Request<KeepAliveRequests>,
     ) -> Result<BoxStream<'static, Result<pb::LeaseKeepAliveResponse, Status>>, Status> {
-        self.0.admit(request.metadata(), On::Voters)?;
+        self.0.admit(request.metadata(), ServedBy::Voters)?;
         let end = self.0.end_of_stream(needs_leader(request.metadata())).boxed();
-        let (member, credentials) = (self.0.clone(), Credentials::of(&request));
+        let (member, credentials) = (self.0.clone(), Credentials::from_request(&request));
         let requests = request.into_inner();
-        let state = KeepAlive { member, credentials, requests, end, over: false };
-        let answers = stream::unfold(state, |mut state| async move {
-            state.next().await.map(|answer| (answer, state))
+        let state = KeepAliveStream { member, credentials, requests, end, finished: false };
+        let responses = stream::unfold(state, |mut state| async move {
+            state.next().await.map(|response| (response, state))
         });
-        Ok(answers.boxed())
+        Ok(responses.boxed())
     }
 }
 
@@ -155,32 +155,32 @@ async fn renew(
 }
 
 /// A client's stream of keep-alive requests.
-pub(crate) type Requests = BoxStream<'static, Result<pb::LeaseKeepAliveRequest, Status>>;
+pub(crate) type KeepAliveRequests = BoxStream<'static, Result<pb::LeaseKeepAliveRequest, Status>>;
 
 /// The state of a keep-alive stream.
-struct KeepAlive {
+struct KeepAliveStream {
     member: Member,
     credentials: Credentials,
-    requests: Requests,
+    requests: KeepAliveRequests,
     /// Becomes ready when the member ends the stream.
     end: BoxFuture<'static, ApiError>,
-    over: bool,
+    finished: bool,
 }
 
-impl KeepAlive {
+impl KeepAliveStream {
     /// Handles the next request. Returns `None` when the client has finished sending.
     async fn next(&mut self) -> Option<Result<pb::LeaseKeepAliveResponse, Status>> {
-        if self.over {
+        if self.finished {
             return None;
         }
-        let answer = tokio::select! {
+        let response = tokio::select! {
             request = self.requests.next() => match request {
                 Some(Ok(request)) => {
-                    self.member.metrics.heard(Rpc::LeaseKeepAlive);
+                    self.member.metrics.message_received(Rpc::LeaseKeepAlive);
                     renew(&self.member, &self.credentials, request.id).await.map_err(Status::from)
                 }
                 None => {
-                    self.over = true;
+                    self.finished = true;
                     self.member.metrics.handled(Rpc::LeaseKeepAlive, Code::Ok);
                     return None;
                 }
@@ -188,14 +188,14 @@ impl KeepAlive {
             },
             reason = &mut self.end => Err(reason.into()),
         };
-        match &answer {
-            Ok(_) => self.member.metrics.said(Rpc::LeaseKeepAlive),
+        match &response {
+            Ok(_) => self.member.metrics.message_sent(Rpc::LeaseKeepAlive),
             Err(status) => {
-                self.over = true;
+                self.finished = true;
                 self.member.metrics.handled(Rpc::LeaseKeepAlive, status.code());
             }
         }
-        Some(answer)
+        Some(response)
     }
 }
 
@@ -205,14 +205,14 @@ impl pb::lease_server::Lease for LeaseService {
         &self,
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
-        self.0.answer(Rpc::LeaseGrant, self.grant(request).await)
+        self.0.respond(Rpc::LeaseGrant, self.grant(request).await)
     }
 
     async fn lease_revoke(
         &self,
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        self.0.answer(Rpc::LeaseRevoke, self.revoke(request).await)
+        self.0.respond(Rpc::LeaseRevoke, self.revoke(request).await)
     }
 
     type LeaseKeepAliveStream = BoxStream<'static, Result<pb::LeaseKeepAliveResponse, Status>>;
@@ -228,13 +228,13 @@ impl pb::lease_server::Lease for LeaseService {
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
-        self.0.answer(Rpc::LeaseTimeToLive, self.time_to_live(request).await)
+        self.0.respond(Rpc::LeaseTimeToLive, self.time_to_live(request).await)
     }
 
     async fn lease_leases(
         &self,
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        self.0.answer(Rpc::LeaseLeases, self.leases(request).await)
+        self.0.respond(Rpc::LeaseLeases, self.leases(request).await)
     }
 }

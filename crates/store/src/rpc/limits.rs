@@ -23,7 +23,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The minimum interval between a client's pings if the option is 0, as in gRPC's Go server
 /// (`defaultServerKeepalivePolicyMinTime`).
-const PING_INTERVAL_OF_ZERO: Duration = Duration::from_secs(5 * 60);
+const PING_INTERVAL_IF_ZERO: Duration = Duration::from_secs(5 * 60);
 
 /// The configurable limits on clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,7 +96,7 @@ impl Limits {
 
     /// Sets the minimum interval between a client's pings.
     pub fn set_ping_interval(&mut self, interval: Duration) {
-        self.ping_interval = if interval.is_zero() { PING_INTERVAL_OF_ZERO } else { interval };
+        self.ping_interval = if interval.is_zero() { PING_INTERVAL_IF_ZERO } else { interval };
     }
 
     /// Returns the maximum size of a client message in bytes.

@@ -3,13 +3,14 @@
 use pb::request_op::Request as Op;
 use tonic::{Request, Response, Status};
 
+use super::concurrency::{
+    ConcurrencyClient, WaiterKeyGuard, created_at, first_created, first_read, get, key, op, prefix,
+    revision,
+};
 use super::member::Member;
 use super::metrics::Rpc;
 use super::pb::etcdserverpb as pb;
 use super::pb::v3lockpb::{self, lock_server};
-use super::recipe::{
-    Place, Recipe, created_at, first_created, first_read, get, key, op, prefix, revision,
-};
 
 /// The Lock service of a member.
 #[derive(Clone)]
@@ -24,34 +25,35 @@ impl LockService {
         &self,
         request: Request<v3lockpb::LockRequest>,
     ) -> Result<v3lockpb::LockResponse, Status> {
-        let (recipe, v3lockpb::LockRequest { name, lease }) = Recipe::of(&self.0, request);
+        let (recipe, v3lockpb::LockRequest { name, lease }) =
+            ConcurrencyClient::from_request(&self.0, request);
         let lease = recipe.lease(lease).await?;
         let prefix = prefix(&name);
-        let own = key(&prefix, lease);
+        let own_key = key(&prefix, lease);
         let owner = op(Op::RequestRange(first_created(&prefix)));
-        let put = pb::PutRequest { key: own.clone(), lease, ..Default::default() };
+        let put = pb::PutRequest { key: own_key.clone(), lease, ..Default::default() };
         let txn = pb::TxnRequest {
-            compare: vec![created_at(&own, 0)],
+            compare: vec![created_at(&own_key, 0)],
             success: vec![op(Op::RequestPut(put)), owner.clone()],
-            failure: vec![op(Op::RequestRange(get(&own))), owner],
+            failure: vec![op(Op::RequestRange(get(&own_key))), owner],
         };
-        let answer = recipe.txn(txn).await?;
-        let place = Place::hold(&recipe, &own);
-        let mine = match first_read(&answer, 0) {
-            Some(kv) if !answer.succeeded => kv.create_revision,
-            _ => revision(answer.header.as_ref()),
+        let response = recipe.txn(txn).await?;
+        let guard = WaiterKeyGuard::hold(&recipe, &own_key);
+        let own_revision = match first_read(&response, 0) {
+            Some(kv) if !response.succeeded => kv.create_revision,
+            _ => revision(response.header.as_ref()),
         };
-        if first_read(&answer, 1).is_none_or(|owner| owner.create_revision == mine) {
-            place.keep();
-            return Ok(v3lockpb::LockResponse { header: answer.header, key: own });
+        if first_read(&response, 1).is_none_or(|owner| owner.create_revision == own_revision) {
+            guard.keep();
+            return Ok(v3lockpb::LockResponse { header: response.header, key: own_key });
         }
-        recipe.wait_for_older(&prefix, mine - 1).await?;
-        let found = recipe.range(get(&own)).await?;
+        recipe.wait_for_older(&prefix, own_revision - 1).await?;
+        let found = recipe.range(get(&own_key)).await?;
         if found.kvs.is_empty() {
             return Err(Status::unknown("mutex: session is expired"));
         }
-        place.keep();
-        Ok(v3lockpb::LockResponse { header: found.header, key: own })
+        guard.keep();
+        Ok(v3lockpb::LockResponse { header: found.header, key: own_key })
     }
 }
 
@@ -61,16 +63,17 @@ impl lock_server::Lock for LockService {
         &self,
         request: Request<v3lockpb::LockRequest>,
     ) -> Result<Response<v3lockpb::LockResponse>, Status> {
-        self.0.answer(Rpc::Lock, self.acquire(request).await)
+        self.0.respond(Rpc::Lock, self.acquire(request).await)
     }
 
     async fn unlock(
         &self,
         request: Request<v3lockpb::UnlockRequest>,
     ) -> Result<Response<v3lockpb::UnlockResponse>, Status> {
-        let (recipe, v3lockpb::UnlockRequest { key }) = Recipe::of(&self.0, request);
+        let (recipe, v3lockpb::UnlockRequest { key }) =
+            ConcurrencyClient::from_request(&self.0, request);
         let deleted = recipe.delete(key).await;
-        let answer = deleted.map(|deleted| v3lockpb::UnlockResponse { header: deleted.header });
-        self.0.answer(Rpc::Unlock, answer)
+        let response = deleted.map(|deleted| v3lockpb::UnlockResponse { header: deleted.header });
+        self.0.respond(Rpc::Unlock, response)
     }
 }

@@ -14,7 +14,7 @@ use tonic::{Code, Request, Response, Status};
 use super::convert::{alarm_kind, alarm_member, alarm_type};
 use super::downgrade::cluster_version;
 use super::errors::ApiError;
-use super::member::{Member, On};
+use super::member::{Member, ServedBy};
 use super::metrics::Rpc;
 use super::pb::etcdserverpb as pb;
 use super::{ETCD_API_VERSION, SNAPSHOT_VERSION};
@@ -37,8 +37,8 @@ impl MaintenanceService {
         &self,
         request: Request<pb::StatusRequest>,
     ) -> Result<pb::StatusResponse, ApiError> {
-        self.0.admit(request.metadata(), On::All)?;
-        self.0.permit_known(self.0.caller(&request).await?.as_ref())?;
+        self.0.admit(request.metadata(), ServedBy::All)?;
+        self.0.permit_authenticated(self.0.caller(&request).await?.as_ref())?;
         let status = self.0.status.borrow().clone();
         let size = self.0.size();
         let no_leader = status.leader.is_none().then(|| ApiError::NO_LEADER.1.to_owned());
@@ -50,16 +50,16 @@ impl MaintenanceService {
         Ok(pb::StatusResponse {
             header: Some(self.0.header_now()),
             version: ETCD_API_VERSION.to_owned(),
-            db_size: number(size.total),
+            db_size: saturating_i64(size.total),
             leader: status.leader.unwrap_or(0),
             raft_index: status.committed_index,
             raft_term: status.term,
             raft_applied_index: status.applied_index,
             errors: no_leader.into_iter().chain(alarms).collect(),
-            db_size_in_use: number(size.in_use),
+            db_size_in_use: saturating_i64(size.in_use),
             is_learner: status.is_learner(),
             storage_version: cluster_version(),
-            db_size_quota: number(self.0.settings.quota_bytes),
+            db_size_quota: saturating_i64(self.0.settings.quota_bytes),
             downgrade_info: Some(self.0.downgrade_info()),
         })
     }
@@ -68,19 +68,19 @@ impl MaintenanceService {
         &self,
         request: Request<pb::AlarmRequest>,
     ) -> Result<pb::AlarmResponse, ApiError> {
-        self.0.admit(request.metadata(), On::Voters)?;
+        self.0.admit(request.metadata(), ServedBy::Voters)?;
         let caller = self.0.caller(&request).await?;
         let request = request.into_inner();
         match request.action() {
-            AlarmAction::Get => self.0.permit_known(caller.as_ref())?,
+            AlarmAction::Get => self.0.permit_authenticated(caller.as_ref())?,
             _ => self.0.permit_root(caller.as_ref())?,
         }
         let kind = alarm_kind(request.alarm());
         let alarms = match (request.action(), kind) {
             (AlarmAction::Get, kind) => {
                 self.0.barrier().await?;
-                let standing = self.0.state.alarms().into_iter();
-                standing.filter(|(_, standing)| kind.is_none_or(|kind| kind == *standing)).collect()
+                let active = self.0.state.alarms().into_iter();
+                active.filter(|(_, active)| kind.is_none_or(|kind| kind == *active)).collect()
             }
             (AlarmAction::Activate | AlarmAction::Deactivate, None) => Vec::new(),
             (action, Some(kind)) => self.set_alarm(action, request.member_id, kind).await?,
@@ -100,22 +100,22 @@ impl MaintenanceService {
         kind: AlarmKind,
     ) -> Result<Vec<(MemberId, AlarmKind)>, ApiError> {
         let active = action == AlarmAction::Activate;
-        let stood = self.0.state.alarms().contains(&(member, kind));
+        let was_active = self.0.state.alarms().contains(&(member, kind));
         let Reply::Alarms(_) = self.0.propose(Command::Alarm { active, member, kind }).await?
         else {
             return Err(ApiError::MISMATCH);
         };
-        Ok(if active || stood { vec![(member, kind)] } else { Vec::new() })
+        Ok(if active || was_active { vec![(member, kind)] } else { Vec::new() })
     }
 
     async fn defragment(
         &self,
         request: Request<pb::DefragmentRequest>,
     ) -> Result<pb::DefragmentResponse, Status> {
-        self.0.admit(request.metadata(), On::Voters)?;
+        self.0.admit(request.metadata(), ServedBy::Voters)?;
         self.0.permit_root(self.0.caller(&request).await?.as_ref())?;
-        let _under_way = self.0.metrics.asked.defragment();
-        self.0.disk.defragment().await.map_err(|error| failed("defragment", &error))?;
+        let _in_progress = self.0.metrics.requests.defragment();
+        self.0.disk.defragment().await.map_err(|error| disk_error("defragment", &error))?;
         // etcd sends no header here or for a leader transfer.
         Ok(pb::DefragmentResponse { header: None })
     }
@@ -127,7 +127,7 @@ impl MaintenanceService {
         revision: i64,
         seconds: &Histogram,
     ) -> Result<KeyHash, ApiError> {
-        self.0.admit(request.metadata(), On::Voters)?;
+        self.0.admit(request.metadata(), ServedBy::Voters)?;
         self.0.permit_root(self.0.caller(&request).await?.as_ref())?;
         let state = self.0.state.clone();
         let timer = seconds.start_timer();
@@ -139,7 +139,7 @@ impl MaintenanceService {
 
     async fn hash(&self, request: Request<pb::HashRequest>) -> Result<pb::HashResponse, ApiError> {
         let KeyHash { hash, revision, .. } =
-            self.hash_of(request, 0, &self.0.metrics.asked.hash_seconds).await?;
+            self.hash_of(request, 0, &self.0.metrics.requests.hash_seconds).await?;
         Ok(pb::HashResponse { header: Some(self.0.header(revision)), hash })
     }
 
@@ -148,7 +148,7 @@ impl MaintenanceService {
         request: Request<pb::HashKvRequest>,
     ) -> Result<pb::HashKvResponse, ApiError> {
         let revision = request.get_ref().revision;
-        let seconds = &self.0.metrics.asked.hash_revision_seconds;
+        let seconds = &self.0.metrics.requests.hash_revision_seconds;
         let hash = self.hash_of(request, revision, seconds).await?;
         Ok(pb::HashKvResponse {
             header: Some(self.0.header_now()),
@@ -158,21 +158,24 @@ impl MaintenanceService {
         })
     }
 
-    async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Result<Sending, Status> {
-        self.0.admit(request.metadata(), On::All)?;
+    async fn snapshot(
+        &self,
+        request: Request<pb::SnapshotRequest>,
+    ) -> Result<SnapshotStreamer, Status> {
+        self.0.admit(request.metadata(), ServedBy::All)?;
         self.0.permit_root(self.0.caller(&request).await?.as_ref())?;
-        let timer = self.0.metrics.asked.snapshot_seconds.start_timer();
+        let timer = self.0.metrics.requests.snapshot_seconds.start_timer();
         let file = self.0.disk.snapshot().await;
-        let file = file.map_err(|error| failed("take a snapshot", &error))?;
-        let sending = Sending::new(self.0.clone(), file, timer);
-        sending.map_err(|error| failed("read the snapshot", &error))
+        let file = file.map_err(|error| disk_error("take a snapshot", &error))?;
+        let streamer = SnapshotStreamer::new(self.0.clone(), file, timer);
+        streamer.map_err(|error| disk_error("read the snapshot", &error))
     }
 
     async fn move_leader(
         &self,
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<pb::MoveLeaderResponse, ApiError> {
-        self.0.admit(request.metadata(), On::Voters)?;
+        self.0.admit(request.metadata(), ServedBy::Voters)?;
         self.0.permit_root(self.0.caller(&request).await?.as_ref())?;
         let target = request.into_inner().target_id;
         {
@@ -190,18 +193,18 @@ impl MaintenanceService {
 }
 
 /// Logs a local disk error and converts it to a status.
-fn failed(what: &str, error: &io::Error) -> Status {
+fn disk_error(what: &str, error: &io::Error) -> Status {
     tracing::error!(%error, "cannot {what}");
     Status::internal(format!("etcdserver: cannot {what}: {error}"))
 }
 
-fn number(bytes: u64) -> i64 {
+fn saturating_i64(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
 /// The state of a snapshot stream, which sends the file, zero padding, and then the SHA-256 of
 /// both.
-struct Sending {
+struct SnapshotStreamer {
     member: Member,
     file: tokio::fs::File,
     /// The number of file bytes left to send.
@@ -209,22 +212,22 @@ struct Sending {
     /// The number of padding bytes that follow the file.
     padding: u64,
     hash: Sha256,
-    over: bool,
+    finished: bool,
     /// Records the duration of the stream when dropped.
     _timer: HistogramTimer,
 }
 
-impl Sending {
+impl SnapshotStreamer {
     fn new(member: Member, file: File, timer: HistogramTimer) -> io::Result<Self> {
         let left = file.metadata()?.len();
         let padding = left.next_multiple_of(SNAPSHOT_ALIGN_BYTES) - left;
         let file = tokio::fs::File::from_std(file);
         let hash = Sha256::new();
-        Ok(Self { member, file, left, padding, hash, over: false, _timer: timer })
+        Ok(Self { member, file, left, padding, hash, finished: false, _timer: timer })
     }
 
     /// Returns the next chunk of the body, or `None` at its end.
-    async fn piece(&mut self) -> io::Result<Option<Bytes>> {
+    async fn next_chunk(&mut self) -> io::Result<Option<Bytes>> {
         if self.left > 0 {
             let mut buffer = BytesMut::with_capacity(SNAPSHOT_CHUNK_BYTES);
             let read = (&mut self.file).take(self.left).read_buf(&mut buffer).await?;
@@ -239,26 +242,26 @@ impl Sending {
     }
 
     async fn next(&mut self) -> Option<Result<pb::SnapshotResponse, Status>> {
-        if self.over {
+        if self.finished {
             return None;
         }
-        let blob = match self.piece().await {
+        let blob = match self.next_chunk().await {
             Ok(Some(piece)) => {
                 self.hash.update(&piece);
                 piece
             }
             Ok(None) => {
-                self.over = true;
+                self.finished = true;
                 self.member.metrics.handled(Rpc::Snapshot, Code::Ok);
                 Bytes::copy_from_slice(&self.hash.finalize_reset())
             }
             Err(error) => {
-                self.over = true;
+                self.finished = true;
                 self.member.metrics.handled(Rpc::Snapshot, Code::Internal);
-                return Some(Err(failed("read the snapshot", &error)));
+                return Some(Err(disk_error("read the snapshot", &error)));
             }
         };
-        self.member.metrics.said(Rpc::Snapshot);
+        self.member.metrics.message_sent(Rpc::Snapshot);
         Some(Ok(pb::SnapshotResponse {
             header: None,
             remaining_bytes: self.left + self.padding,
@@ -274,35 +277,35 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
         &self,
         request: Request<pb::AlarmRequest>,
     ) -> Result<Response<pb::AlarmResponse>, Status> {
-        self.0.answer(Rpc::Alarm, self.alarm(request).await)
+        self.0.respond(Rpc::Alarm, self.alarm(request).await)
     }
 
     async fn status(
         &self,
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        self.0.answer(Rpc::Status, self.status(request).await)
+        self.0.respond(Rpc::Status, self.status(request).await)
     }
 
     async fn defragment(
         &self,
         request: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
-        self.0.answer(Rpc::Defragment, self.defragment(request).await)
+        self.0.respond(Rpc::Defragment, self.defragment(request).await)
     }
 
     async fn hash(
         &self,
         request: Request<pb::HashRequest>,
     ) -> Result<Response<pb::HashResponse>, Status> {
-        self.0.answer(Rpc::Hash, self.hash(request).await)
+        self.0.respond(Rpc::Hash, self.hash(request).await)
     }
 
     async fn hash_kv(
         &self,
         request: Request<pb::HashKvRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
-        self.0.answer(Rpc::HashKv, self.hash_kv(request).await)
+        self.0.respond(Rpc::HashKv, self.hash_kv(request).await)
     }
 
     type SnapshotStream = BoxStream<'static, Result<pb::SnapshotResponse, Status>>;
@@ -311,11 +314,11 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
         &self,
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let sending = self.snapshot(request).await.inspect_err(|status| {
+        let streamer = self.snapshot(request).await.inspect_err(|status| {
             self.0.metrics.handled(Rpc::Snapshot, status.code());
         })?;
-        let messages = stream::unfold(sending, |mut sending| async move {
-            sending.next().await.map(|message| (message, sending))
+        let messages = stream::unfold(streamer, |mut streamer| async move {
+            streamer.next().await.map(|message| (message, streamer))
         });
         Ok(Response::new(messages.boxed()))
     }
@@ -324,13 +327,13 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
         &self,
         request: Request<pb::DowngradeRequest>,
     ) -> Result<Response<pb::DowngradeResponse>, Status> {
-        self.0.answer(Rpc::Downgrade, self.0.downgrade(request).await)
+        self.0.respond(Rpc::Downgrade, self.0.downgrade(request).await)
     }
 
     async fn move_leader(
         &self,
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
-        self.0.answer(Rpc::MoveLeader, self.move_leader(request).await)
+        self.0.respond(Rpc::MoveLeader, self.move_leader(request).await)
     }
 }

@@ -9,15 +9,15 @@ use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Response, Status};
 
-use super::caller::{Login, TokenUse, Tokens};
+use super::caller::{LoginSettings, TokenProvider, TokenUse};
 use super::disk::Disk;
 use super::errors::ApiError;
-use super::gateway::Access;
+use super::gateway::HttpAccess;
 use super::limits::Limits;
 use super::metrics::{Metrics, Rpc};
 use super::pb::etcdserverpb::ResponseHeader;
 use crate::raft::api::{Consensus, ConsensusError, RaftStatus};
-use crate::store::state::{Size, State};
+use crate::store::state::{State, StateSize};
 use crate::store::types::{AlarmKind, ClusterId, Command, MemberId, Reply, Revision};
 
 /// The cluster ID and member ID of this member.
@@ -34,7 +34,7 @@ pub struct Identity {
 const LEADERLESS_CHECKS_MAX: u32 = 3;
 
 /// The interval between checks for low disk space.
-const SPACE_PACE: Duration = Duration::from_millis(500);
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The settings of the API server.
 #[derive(Clone, Copy, Debug)]
@@ -72,9 +72,9 @@ pub struct Member {
     pub(crate) identity: Identity,
     pub(crate) settings: Settings,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) access: Arc<Access>,
-    pub(crate) login: Login,
-    pub(crate) tokens: Tokens,
+    pub(crate) access: Arc<HttpAccess>,
+    pub(crate) login: LoginSettings,
+    pub(crate) tokens: TokenProvider,
     pub(super) token_use: Arc<TokenUse>,
     /// Cancelled when the server stops, which ends all streams.
     pub(crate) stop: CancellationToken,
@@ -105,8 +105,8 @@ impl Member {
             settings,
             metrics,
             access,
-            login: Login::default(),
-            tokens: Tokens::default(),
+            login: LoginSettings::default(),
+            tokens: TokenProvider::default(),
             token_use: Arc::default(),
             stop,
             leaderless,
@@ -114,17 +114,17 @@ impl Member {
     }
 
     /// Restricts plain HTTP access to the hosts and origins in `access`. The default allows all.
-    pub fn with_access(self, access: Access) -> Self {
+    pub fn with_access(self, access: HttpAccess) -> Self {
         Self { access: Arc::new(access), ..self }
     }
 
     /// Overrides the default authentication settings.
-    pub fn with_login(self, login: Login) -> Self {
+    pub fn with_login(self, login: LoginSettings) -> Self {
         Self { login, ..self }
     }
 
     /// Sets the kind of token issued at login. The default is simple tokens.
-    pub fn with_tokens(self, tokens: Tokens) -> Self {
+    pub fn with_tokens(self, tokens: TokenProvider) -> Self {
         Self { tokens, ..self }
     }
 
@@ -145,9 +145,13 @@ impl Member {
 
     /// Rejects calls that a learner does not serve, and calls that require a leader when there is
     /// none (etcd `server/etcdserver/api/v3rpc/interceptor.go`).
-    pub(crate) fn admit(&self, metadata: &MetadataMap, on: On) -> Result<(), ApiError> {
+    pub(crate) fn admit(
+        &self,
+        metadata: &MetadataMap,
+        served_by: ServedBy,
+    ) -> Result<(), ApiError> {
         let status = self.status.borrow();
-        if on == On::Voters && status.is_learner() {
+        if served_by == ServedBy::Voters && status.is_learner() {
             return Err(ApiError::NOT_SUPPORTED_FOR_LEARNER);
         }
         if status.leader.is_none() && needs_leader(metadata) {
@@ -195,7 +199,7 @@ impl Member {
     }
 
     /// Records the outcome of a call in the metrics and converts it to a tonic result.
-    pub(crate) fn answer<T, E: Into<Status>>(
+    pub(crate) fn respond<T, E: Into<Status>>(
         &self,
         rpc: Rpc,
         result: Result<T, E>,
@@ -208,7 +212,7 @@ impl Member {
 
     /// Proposes a command and converts a rejection by the store into an error.
     pub(crate) async fn propose(&self, command: Command) -> Result<Reply, ApiError> {
-        let pending = Pending::new(&self.metrics);
+        let pending = PendingProposalGuard::new(&self.metrics);
         let applied = self.consensus.propose(command).await;
         drop(pending);
         let applied = applied.inspect_err(|_| self.metrics.proposals_failed.inc())?;
@@ -241,7 +245,7 @@ impl Member {
     pub(crate) async fn watch_space(self) {
         loop {
             tokio::select! {
-                () = tokio::time::sleep(SPACE_PACE) => {}
+                () = tokio::time::sleep(SPACE_CHECK_INTERVAL) => {}
                 () = self.stop.cancelled() => return,
             }
             let Some(why) = self.status.borrow().low_space.clone() else { continue };
@@ -256,9 +260,9 @@ impl Member {
 
     /// Returns the size on disk, which is at least the size of the next checkpoint, and the size in
     /// use.
-    pub(crate) fn size(&self) -> Size {
-        let Size { total, in_use } = self.state.size_bytes();
-        Size { total: total.max(self.disk.size().unwrap_or(0)), in_use }
+    pub(crate) fn size(&self) -> StateSize {
+        let StateSize { total, in_use } = self.state.size_bytes();
+        StateSize { total: total.max(self.disk.size().unwrap_or(0)), in_use }
     }
 
     /// Waits until a local read is linearizable.
@@ -266,24 +270,24 @@ impl Member {
         let done = self.consensus.read_barrier().await;
         match &done {
             Ok(()) | Err(ConsensusError::Stopped) => {}
-            Err(ConsensusError::Timeout) => self.metrics.asked.reads_slow.inc(),
-            Err(_) => self.metrics.asked.reads_failed.inc(),
+            Err(ConsensusError::Timeout) => self.metrics.requests.reads_slow.inc(),
+            Err(_) => self.metrics.requests.reads_failed.inc(),
         }
         Ok(done?)
     }
 }
 
 /// A guard that counts a pending proposal, and decrements the count even if the client disconnects.
-struct Pending<'a>(&'a Metrics);
+struct PendingProposalGuard<'a>(&'a Metrics);
 
-impl<'a> Pending<'a> {
+impl<'a> PendingProposalGuard<'a> {
     fn new(metrics: &'a Metrics) -> Self {
         metrics.proposals_pending.inc();
         Self(metrics)
     }
 }
 
-impl Drop for Pending<'_> {
+impl Drop for PendingProposalGuard<'_> {
     fn drop(&mut self) {
         self.0.proposals_pending.dec();
     }
@@ -291,7 +295,7 @@ impl Drop for Pending<'_> {
 
 /// The members that serve a call.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum On {
+pub(crate) enum ServedBy {
     /// Voters only.
     Voters,
     /// Voters and learners.

@@ -11,6 +11,7 @@ mod check;
 pub mod client;
 mod cluster;
 mod codec;
+mod concurrency;
 pub mod convert;
 mod deadline;
 pub mod disk;
@@ -29,17 +30,16 @@ mod lock;
 mod maintenance;
 pub mod member;
 pub mod metrics;
+mod ping_limited_stream;
 mod pings;
-mod policed;
-mod recipe;
 mod server;
 mod session;
 mod watch;
 
-pub use caller::{Login, Tokens};
-pub use gateway::Access;
+pub use caller::{LoginSettings, TokenProvider};
+pub use gateway::HttpAccess;
 pub use limits::Limits;
-pub use server::{Entrance, Offer, serve};
+pub use server::{ApiScope, ClientListener, serve};
 
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
-use super::frames::{FLAG_LOWEST, Head, kind};
+use super::frames::{FLAG_LOWEST, FrameHeader, kind};
 
 /// The number of excess pings that are tolerated.
 const STRIKES_MAX: u32 = 2;
@@ -15,7 +15,7 @@ const ENHANCE_YOUR_CALM: u32 = 11;
 
 /// Tracks a client's pings and decides when they are too frequent.
 #[derive(Debug)]
-pub(super) struct Judge {
+pub(super) struct PingPolicy {
     /// The minimum interval between pings while a call is active.
     interval: Duration,
     /// The stream IDs of active calls.
@@ -28,7 +28,7 @@ pub(super) struct Judge {
     answered: bool,
 }
 
-impl Judge {
+impl PingPolicy {
     pub(super) fn new(interval: Duration) -> Self {
         Self {
             interval,
@@ -42,7 +42,7 @@ impl Judge {
 
     /// Records a frame from the client and returns whether to disconnect it. `now` is called only
     /// for pings.
-    pub(super) fn received(&mut self, head: Head, now: impl FnOnce() -> Instant) -> bool {
+    pub(super) fn received(&mut self, head: FrameHeader, now: impl FnOnce() -> Instant) -> bool {
         match head.kind {
             kind::HEADERS if head.stream > self.newest => {
                 self.newest = head.stream;
@@ -71,7 +71,7 @@ impl Judge {
     }
 
     /// Records a frame sent to the client.
-    pub(super) fn sent(&mut self, head: Head) {
+    pub(super) fn sent(&mut self, head: FrameHeader) {
         let call = matches!(head.kind, kind::DATA | kind::HEADERS);
         self.answered |= call;
         if head.kind == kind::RST_STREAM || (call && head.flags & FLAG_LOWEST != 0) {
@@ -80,7 +80,7 @@ impl Judge {
     }
 
     /// Builds the GOAWAY frame that disconnects the client.
-    pub(super) fn farewell(&self) -> Vec<u8> {
+    pub(super) fn goaway_frame(&self) -> Vec<u8> {
         const WHY: &[u8] = b"too_many_pings";
         let (newest, code) = (self.newest.to_be_bytes(), ENHANCE_YOUR_CALM.to_be_bytes());
         let payload = [&newest[..], &code, WHY].concat();
@@ -93,18 +93,18 @@ impl Judge {
 mod tests {
     use super::*;
 
-    const PING: Head = Head { kind: kind::PING, flags: 0, stream: 0 };
+    const PING: FrameHeader = FrameHeader { kind: kind::PING, flags: 0, stream: 0 };
 
-    fn headers(stream: u32, flags: u8) -> Head {
-        Head { kind: kind::HEADERS, flags, stream }
+    fn headers(stream: u32, flags: u8) -> FrameHeader {
+        FrameHeader { kind: kind::HEADERS, flags, stream }
     }
 
     /// Pings at the given seconds and returns the time of the last tolerated ping.
-    fn pings(judge: &mut Judge, seconds: impl IntoIterator<Item = u64>) -> Option<u64> {
-        let begin = Instant::now();
+    fn pings(policy: &mut PingPolicy, seconds: impl IntoIterator<Item = u64>) -> Option<u64> {
+        let start = Instant::now();
         let mut last = None;
         for second in seconds {
-            if judge.received(PING, || begin + Duration::from_secs(second)) {
+            if policy.received(PING, || start + Duration::from_secs(second)) {
                 return last;
             }
             last = Some(second);
@@ -112,32 +112,32 @@ mod tests {
         last
     }
 
-    fn judge() -> Judge {
-        Judge::new(Duration::from_secs(5))
+    fn policy() -> PingPolicy {
+        PingPolicy::new(Duration::from_secs(5))
     }
 
     #[test]
-    fn without_a_call_three_pings_are_let_pass() {
-        assert_eq!(pings(&mut judge(), [0, 100, 200, 300, 400]), Some(200));
-        assert_eq!(pings(&mut judge(), [0, 7200, 14_400, 21_600, 28_800]), Some(28_800));
+    fn three_pings_are_tolerated_without_a_call() {
+        assert_eq!(pings(&mut policy(), [0, 100, 200, 300, 400]), Some(200));
+        assert_eq!(pings(&mut policy(), [0, 7200, 14_400, 21_600, 28_800]), Some(28_800));
     }
 
     #[test]
     fn with_a_call_the_interval_counts() {
-        let mut patient = judge();
+        let mut patient = policy();
         patient.received(headers(1, 0), Instant::now);
         assert_eq!(pings(&mut patient, (0..100).step_by(5)), Some(95));
-        let mut hasty = judge();
+        let mut hasty = policy();
         hasty.received(headers(1, 0), Instant::now);
         assert_eq!(pings(&mut hasty, (0..100).step_by(4)), Some(8));
     }
 
     #[test]
-    fn a_call_ends_with_the_answer_or_is_called_off() {
+    fn call_ends_with_its_response_or_a_reset() {
         for sent in [true, false] {
-            let mut judge = judge();
+            let mut judge = policy();
             judge.received(headers(1, 0), Instant::now);
-            let reset = Head { kind: kind::RST_STREAM, flags: 0, stream: 1 };
+            let reset = FrameHeader { kind: kind::RST_STREAM, flags: 0, stream: 1 };
             if sent {
                 judge.sent(headers(1, FLAG_LOWEST));
                 // A sent frame resets the strikes on the next ping.
@@ -150,13 +150,13 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_answered_may_ping() {
-        let mut judge = judge();
+    fn sending_data_resets_the_ping_strikes() {
+        let mut judge = policy();
         judge.received(headers(1, 0), Instant::now);
         for _ in 0..100 {
-            judge.sent(Head { kind: kind::DATA, flags: 0, stream: 1 });
+            judge.sent(FrameHeader { kind: kind::DATA, flags: 0, stream: 1 });
             assert!(!judge.received(PING, Instant::now));
         }
-        assert!(!judge.received(Head { flags: FLAG_LOWEST, ..PING }, Instant::now));
+        assert!(!judge.received(FrameHeader { flags: FLAG_LOWEST, ..PING }, Instant::now));
     }
 }

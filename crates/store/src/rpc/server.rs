@@ -29,9 +29,9 @@ use super::caller::CertificateName;
 use super::cluster::ClusterService;
 use super::deadline;
 use super::election::ElectionService;
-use super::gateway::{self, Access, Gateway};
+use super::gateway::{self, Gateway, HttpAccess};
 use super::health::HealthService;
-use super::http::{observation, router};
+use super::http::{monitoring_router, router};
 use super::kv::KvService;
 use super::lease::LeaseService;
 use super::limits::Limits;
@@ -41,7 +41,7 @@ use super::member::Member;
 use super::metrics::Metrics;
 use super::pb::grpc::health::v1::health_server::HealthServer;
 use super::pb::{etcdserverpb as pb, v3electionpb, v3lockpb};
-use super::policed::Policed;
+use super::ping_limited_stream::PingLimitedStream;
 use super::watch::{self, WatchService};
 
 /// The timeout for a client's TLS handshake.
@@ -62,7 +62,7 @@ const STOP_GRACE: Duration = Duration::from_secs(3);
 
 /// The part of the API that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Offer {
+pub enum ApiScope {
     /// The whole API.
     Everything,
     /// Only metrics, health and version, for monitoring. No keys are exposed.
@@ -71,7 +71,7 @@ pub enum Offer {
 
 /// A client listener and its configuration.
 #[derive(Debug)]
-pub struct Entrance {
+pub struct ClientListener {
     /// The listening socket.
     pub listener: TcpListener,
     /// The TLS configuration, or `None` for plain TCP. If set, every connection must use TLS. Its
@@ -79,16 +79,16 @@ pub struct Entrance {
     /// required.
     pub tls: Option<Arc<rustls::ServerConfig>>,
     /// The part of the API to serve.
-    pub offer: Offer,
+    pub offer: ApiScope,
 }
 
-impl Entrance {
+impl ClientListener {
     /// Configures each of `listeners` to serve the whole API.
-    pub fn to_everything(
+    pub fn with_full_api(
         listeners: Vec<TcpListener>,
         tls: Option<&Arc<rustls::ServerConfig>>,
     ) -> Vec<Self> {
-        let entrance = |listener| Self { listener, tls: tls.cloned(), offer: Offer::Everything };
+        let entrance = |listener| Self { listener, tls: tls.cloned(), offer: ApiScope::Everything };
         listeners.into_iter().map(entrance).collect()
     }
 }
@@ -96,22 +96,22 @@ impl Entrance {
 /// Serves the API until `shutdown`. Then ends streams with etcd's "server stopped" error, gives
 /// active calls a short grace period, and returns.
 pub fn serve(
-    entrances: Vec<Entrance>,
+    listeners: Vec<ClientListener>,
     member: Member,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     // Without the box, every crate that awaits this would compile all of HTTP again.
-    Box::pin(serve_all(entrances, member, shutdown))
+    Box::pin(serve_all(listeners, member, shutdown))
 }
 
-async fn serve_all(entrances: Vec<Entrance>, member: Member, shutdown: CancellationToken) {
+async fn serve_all(listeners: Vec<ClientListener>, member: Member, shutdown: CancellationToken) {
     let tracker = TaskTracker::new();
     let api = Api::new(member.clone());
-    for Entrance { listener, tls, offer } in entrances {
-        let door = Door {
+    for ClientListener { listener, tls, offer } in listeners {
+        let acceptor = ClientAcceptor {
             api: match offer {
-                Offer::Everything => api.clone(),
-                Offer::Observation => api.observation(member.clone()),
+                ApiScope::Everything => api.clone(),
+                ApiScope::Observation => api.monitoring_only(member.clone()),
             },
             tls: tls.map(TlsAcceptor::from),
             by_certificate: member.login.by_certificate,
@@ -119,11 +119,11 @@ async fn serve_all(entrances: Vec<Entrance>, member: Member, shutdown: Cancellat
             shutdown: shutdown.clone(),
             tracker: tracker.clone(),
         };
-        tracker.spawn(door.accept(listener));
+        tracker.spawn(acceptor.accept(listener));
     }
     tracker.spawn(member.clone().watch_leader());
     tracker.spawn(member.clone().watch_space());
-    tracker.spawn(member.clone().watch_tokens());
+    tracker.spawn(member.clone().expire_tokens());
     shutdown.cancelled().await;
     member.stop.cancel();
     tracker.close();
@@ -132,7 +132,7 @@ async fn serve_all(entrances: Vec<Entrance>, member: Member, shutdown: Cancellat
 
 /// The accept loop of one listener, and the state its connections share.
 #[derive(Clone)]
-struct Door {
+struct ClientAcceptor {
     api: Api,
     tls: Option<TlsAcceptor>,
     /// Whether client certificates identify users.
@@ -142,7 +142,7 @@ struct Door {
     tracker: TaskTracker,
 }
 
-impl Door {
+impl ClientAcceptor {
     async fn accept(self, listener: TcpListener) {
         loop {
             let Ok(permit) = self.handshakes.clone().acquire_owned().await else { return };
@@ -152,9 +152,9 @@ impl Door {
             };
             match accepted {
                 Ok((stream, _)) => {
-                    let door = self.clone();
+                    let acceptor = self.clone();
                     self.tracker.spawn(async move {
-                        match door.greet(stream).await {
+                        match acceptor.handshake(stream).await {
                             Ok(connection) => {
                                 drop(permit);
                                 connection.await;
@@ -173,16 +173,16 @@ impl Door {
     }
 
     /// Performs the TLS handshake, if any, and returns a future that serves the connection.
-    async fn greet(&self, stream: TcpStream) -> io::Result<BoxFuture<'static, ()>> {
+    async fn handshake(&self, stream: TcpStream) -> io::Result<BoxFuture<'static, ()>> {
         stream.set_nodelay(true)?;
         let (mut api, shutdown) = (self.api.clone(), self.shutdown.clone());
         let Some(tls) = &self.tls else {
-            return Ok(Box::pin(converse(metered(stream, &api.metrics), api, shutdown)));
+            return Ok(Box::pin(serve_connection(metered(stream, &api.metrics), api, shutdown)));
         };
         let stream = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??;
         let name = self.by_certificate.then(|| name(stream.get_ref().1)).flatten();
-        api.peer = Peer { tls: true, name };
-        Ok(Box::pin(converse(metered(stream, &api.metrics), api, shutdown)))
+        api.peer = ClientInfo { tls: true, name };
+        Ok(Box::pin(serve_connection(metered(stream, &api.metrics), api, shutdown)))
     }
 }
 
@@ -200,7 +200,7 @@ fn metered<S: AsyncRead + AsyncWrite + Unpin>(
 }
 
 /// Serves one connection until it ends or the shutdown grace period expires.
-async fn converse<S>(stream: S, api: Api, shutdown: CancellationToken)
+async fn serve_connection<S>(stream: S, api: Api, shutdown: CancellationToken)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -215,7 +215,7 @@ where
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .keep_alive_interval(limits.keepalive_interval)
         .keep_alive_timeout(limits.keepalive_timeout);
-    let stream = TokioIo::new(Policed::new(stream, limits.ping_interval));
+    let stream = TokioIo::new(PingLimitedStream::new(stream, limits.ping_interval));
     let mut connection =
         std::pin::pin!(builder.serve_connection_with_upgrades(stream, api).into_owned());
     let ended = tokio::select! {
@@ -232,7 +232,7 @@ where
 
 /// The client at the other end of a connection.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Peer {
+pub(crate) struct ClientInfo {
     /// Whether the connection uses TLS.
     tls: bool,
     /// The common name in the client certificate, if there is one and certificates identify users.
@@ -241,8 +241,8 @@ pub(crate) struct Peer {
 
 /// Returns the common name in the verified client certificate, or an empty name if it has none.
 fn name(connection: &rustls::ServerConnection) -> Option<CertificateName> {
-    let shown = connection.peer_certificates()?.first()?;
-    let (_, certificate) = x509_parser::parse_x509_certificate(shown).ok()?;
+    let presented = connection.peer_certificates()?.first()?;
+    let (_, certificate) = x509_parser::parse_x509_certificate(presented).ok()?;
     let mut names = certificate.subject().iter_common_name();
     let name = names.next().and_then(|name| name.as_str().ok()).unwrap_or_default();
     Some(CertificateName(name.into()))
@@ -264,11 +264,11 @@ struct Api {
     watch: WatchService,
     health: HealthServer<HealthService>,
     gateway: Gateway,
-    access: Arc<Access>,
+    access: Arc<HttpAccess>,
     metrics: Arc<Metrics>,
     http: axum::Router,
-    offer: Offer,
-    peer: Peer,
+    offer: ApiScope,
+    peer: ClientInfo,
     limits: Limits,
 }
 
@@ -307,20 +307,20 @@ impl Api {
             gateway: Gateway::new(&member),
             access: member.access.clone(),
             metrics: member.metrics.clone(),
-            peer: Peer::default(),
+            peer: ClientInfo::default(),
             limits,
             http: router(member),
-            offer: Offer::Everything,
+            offer: ApiScope::Everything,
         }
     }
 
     /// Returns a copy that serves only the monitoring routes.
-    fn observation(&self, member: Member) -> Self {
-        Self { http: observation(member), offer: Offer::Observation, ..self.clone() }
+    fn monitoring_only(&self, member: Member) -> Self {
+        Self { http: monitoring_router(member), offer: ApiScope::Observation, ..self.clone() }
     }
 
     /// Handles plain HTTP requests and calls to unknown gRPC services.
-    fn other(&self, request: Request<Incoming>) -> Answer {
+    fn serve_fallback(&self, request: Request<Incoming>) -> ApiResponseFuture {
         let grpc = request.headers().get(http::header::CONTENT_TYPE);
         if grpc.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
             let service = request.uri().path().split('/').nth(1).unwrap_or_default();
@@ -334,9 +334,9 @@ impl Api {
         }
         let origin = request.headers().get(http::header::ORIGIN).cloned();
         let access = self.access.clone();
-        let answer: Answer = if request.method() == Method::OPTIONS {
+        let answer: ApiResponseFuture = if request.method() == Method::OPTIONS {
             Box::pin(async { Ok(Response::new(Body::default())) })
-        } else if self.offer == Offer::Everything
+        } else if self.offer == ApiScope::Everything
             && gateway::procedure(request.uri().path()).is_some()
         {
             let gateway = self.gateway.clone();
@@ -364,21 +364,21 @@ impl Api {
     }
 }
 
-type Answer = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+type ApiResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
 impl hyper::service::Service<Request<Incoming>> for Api {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Answer;
+    type Future = ApiResponseFuture;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
-        if self.offer == Offer::Observation {
-            return self.other(request);
+        if self.offer == ApiScope::Observation {
+            return self.serve_fallback(request);
         }
         let version = request.headers().get("client-api-version");
         let version = version.and_then(|version| version.to_str().ok());
-        let begun = self.metrics.begun(request.uri().path(), version);
-        let answer = self.in_time(request);
+        let begun = self.metrics.call_started(request.uri().path(), version);
+        let answer = self.serve_with_deadline(request);
         match begun {
             None => answer,
             Some(timer) => Box::pin(async move {
@@ -392,7 +392,7 @@ impl hyper::service::Service<Request<Incoming>> for Api {
 
 impl Api {
     /// Serves one call and enforces its deadline, if any.
-    fn in_time(&self, mut request: Request<Incoming>) -> Answer {
+    fn serve_with_deadline(&self, mut request: Request<Incoming>) -> ApiResponseFuture {
         if let Some(name) = &self.peer.name {
             request.extensions_mut().insert(name.clone());
         }
@@ -401,19 +401,21 @@ impl Api {
         if encoding.is_none_or(|encoding| encoding != "gzip") {
             request.headers_mut().remove("grpc-accept-encoding");
         }
-        let Some(patience) = deadline::of(request.headers()) else { return self.serve(request) };
+        let Some(time_limit) = deadline::from_headers(request.headers()) else {
+            return self.serve(request);
+        };
         let json = gateway::procedure(request.uri().path()).is_some();
         let answer = self.serve(request);
         Box::pin(async move {
-            timeout(patience, answer).await.unwrap_or_else(|_| {
+            timeout(time_limit, answer).await.unwrap_or_else(|_| {
                 let over = deadline::exceeded();
-                Ok(if json { gateway::refused(&over) } else { over.into_http() })
+                Ok(if json { gateway::error_response(&over) } else { over.into_http() })
             })
         })
     }
 
     /// Dispatches one call to its service.
-    fn serve(&self, request: Request<Incoming>) -> Answer {
+    fn serve(&self, request: Request<Incoming>) -> ApiResponseFuture {
         let path = request.uri().path();
         let service = path.strip_prefix('/').and_then(|path| path.split_once('/'));
         match service.map(|(service, _)| service) {
@@ -429,7 +431,7 @@ impl Api {
             Some("v3electionpb.Election") => self.election.clone().call(request),
             Some("etcdserverpb.Maintenance") => self.maintenance.clone().call(request),
             Some("grpc.health.v1.Health") => self.health.clone().call(request),
-            _ => self.other(request),
+            _ => self.serve_fallback(request),
         }
     }
 }

@@ -25,7 +25,7 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 const STREAMS: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
 
 /// The errors after which etcd's client retries with a new token.
-const STALE: [ApiError; 3] =
+const STALE_TOKEN_ERRORS: [ApiError; 3] =
     [ApiError::INVALID_AUTH_TOKEN, ApiError::AUTH_OLD_REVISION, ApiError::USER_EMPTY];
 
 /// The user on whose behalf calls are made.
@@ -41,13 +41,13 @@ pub struct User {
 #[derive(Clone, Debug)]
 pub struct Session {
     channel: Channel,
-    login: Option<Arc<Login>>,
+    login: Option<Arc<CachedLogin>>,
 }
 
 impl Session {
     /// Creates a session that logs in on the first call.
     pub(super) fn new(channel: Channel, user: Option<User>) -> Self {
-        let login = user.map(|user| Arc::new(Login { user, token: Mutex::new(None) }));
+        let login = user.map(|user| Arc::new(CachedLogin { user, token: Mutex::new(None) }));
         Self { channel, login }
     }
 }
@@ -57,19 +57,19 @@ type Token = Option<HeaderValue>;
 
 /// A user and the most recently issued token.
 #[derive(Debug)]
-struct Login {
+struct CachedLogin {
     user: User,
     token: Mutex<Option<Token>>,
 }
 
-impl Login {
+impl CachedLogin {
     /// Returns the cached token, or logs in if there is none or it equals `stale`.
     async fn token(&self, channel: &Channel, stale: Option<&Token>) -> Result<Token, Status> {
         let mut token = self.token.lock().await;
         match &*token {
             Some(token) if stale.is_none_or(|stale| stale != token) => Ok(token.clone()),
             _ => {
-                let new = self.ask(channel).await?;
+                let new = self.authenticate(channel).await?;
                 *token = Some(new.clone());
                 Ok(new)
             }
@@ -77,19 +77,19 @@ impl Login {
     }
 
     /// Requests a new token.
-    async fn ask(&self, channel: &Channel) -> Result<Token, Status> {
+    async fn authenticate(&self, channel: &Channel) -> Result<Token, Status> {
         let request = AuthenticateRequest {
             name: self.user.name.clone(),
             password: self.user.password.expose().to_owned(),
         };
         match AuthClient::new(channel.clone()).authenticate(request).await {
-            Ok(answer) => {
-                let mut token = HeaderValue::try_from(answer.into_inner().token)
+            Ok(response) => {
+                let mut token = HeaderValue::try_from(response.into_inner().token)
                     .map_err(|_| Status::internal("the cluster returned an invalid token"))?;
                 token.set_sensitive(true);
                 Ok(Some(token))
             }
-            Err(status) if is(&status, ApiError::AUTH_NOT_ENABLED) => Ok(None),
+            Err(status) if is_error(&status, ApiError::AUTH_NOT_ENABLED) => Ok(None),
             Err(status) => Err(status),
         }
     }
@@ -102,17 +102,17 @@ impl Login {
     ) -> Result<Response<Body>, BoxError> {
         let token = self.token(&channel, None).await?;
         if STREAMS.contains(&request.uri().path()) {
-            return Ok(channel.call(signed(request, &token)).await?);
+            return Ok(channel.call(with_token(request, &token)).await?);
         }
         let (parts, body) = request.into_parts();
         let body: Bytes = body.collect().await?.to_bytes();
         let request = |token: &Token| {
             let body = Body::new(Full::new(body.clone()));
-            signed(Request::from_parts(parts.clone(), body), token)
+            with_token(Request::from_parts(parts.clone(), body), token)
         };
-        let answer = channel.call(request(&token)).await?;
-        if !is_stale(answer.headers()) {
-            return Ok(answer);
+        let response = channel.call(request(&token)).await?;
+        if !is_stale(response.headers()) {
+            return Ok(response);
         }
         let token = self.token(&channel, Some(&token)).await?;
         Ok(channel.ready().await?.call(request(&token)).await?)
@@ -120,7 +120,7 @@ impl Login {
 }
 
 /// Adds the token to a request, as etcd's clients do.
-fn signed(mut request: Request<Body>, token: &Token) -> Request<Body> {
+fn with_token(mut request: Request<Body>, token: &Token) -> Request<Body> {
     if let Some(token) = token {
         request.headers_mut().insert("token", token.clone());
     }
@@ -130,10 +130,11 @@ fn signed(mut request: Request<Body>, token: &Token) -> Request<Body> {
 /// Returns whether the response is an error that a new token may fix.
 fn is_stale(headers: &HeaderMap) -> bool {
     let refusal = Status::from_header_map(headers).filter(|status| status.code() != Code::Ok);
-    refusal.is_some_and(|status| STALE.into_iter().any(|error| is(&status, error)))
+    refusal
+        .is_some_and(|status| STALE_TOKEN_ERRORS.into_iter().any(|error| is_error(&status, error)))
 }
 
-fn is(status: &Status, error: ApiError) -> bool {
+fn is_error(status: &Status, error: ApiError) -> bool {
     status.code() == error.0 && status.message() == error.text()
 }
 
@@ -148,8 +149,8 @@ impl Service<Request<Body>> for Session {
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let Some(login) = self.login.clone() else {
-            let answer = self.channel.call(request);
-            return Box::pin(async move { Ok(answer.await?) });
+            let response = self.channel.call(request);
+            return Box::pin(async move { Ok(response.await?) });
         };
         // Use the channel on which `poll_ready` was called.
         let next = self.channel.clone();

@@ -6,7 +6,7 @@ use std::net::Ipv6Addr;
 use k3sup_rs_cluster::protocol::Facts;
 use serde_json::{Map, Value as Json, json};
 
-use super::{distribution, line, major, plain_text, word};
+use super::{distribution, line, major, plain_text, sanitize_word};
 
 type Files = BTreeMap<String, String>;
 
@@ -52,7 +52,9 @@ pub(super) fn facts(facts: &Facts) -> Map<String, Json> {
     set("lsb", lsb(facts));
     set(
         "devices",
-        below(files, "/sys/block").map(|name| (word(name), disk(files, name))).collect(),
+        block_devices_in(files, "/sys/block")
+            .map(|name| (sanitize_word(name), disk(files, name)))
+            .collect(),
     );
     all
 }
@@ -90,20 +92,21 @@ fn memory(info: &str) -> Json {
 
 /// Returns the `lsb_release` facts, from `/etc/lsb-release` or else os-release(5).
 fn lsb(facts: &Facts) -> Json {
-    let own = text(&facts.machine.files, "/etc/lsb-release");
-    let said = |name: &str, usual: &str| plain_text(field(own, name).unwrap_or(usual));
-    let release = said("DISTRIB_RELEASE=", &facts.os_version);
+    let lsb_release = text(&facts.machine.files, "/etc/lsb-release");
+    let field_or =
+        |name: &str, fallback: &str| plain_text(field(lsb_release, name).unwrap_or(fallback));
+    let release = field_or("DISTRIB_RELEASE=", &facts.os_version);
     json!({
-        "id": said("DISTRIB_ID=", &distribution(&facts.os_id)),
-        "description": said("DISTRIB_DESCRIPTION=", &facts.os_name),
-        "codename": said("DISTRIB_CODENAME=", &facts.machine.codename),
+        "id": field_or("DISTRIB_ID=", &distribution(&facts.os_id)),
+        "description": field_or("DISTRIB_DESCRIPTION=", &facts.os_name),
+        "codename": field_or("DISTRIB_CODENAME=", &facts.machine.codename),
         "major_release": major(&release),
         "release": release,
     })
 }
 
 /// Returns the names of the block devices directly under `directory`.
-fn below<'a>(files: &'a Files, directory: &'a str) -> impl Iterator<Item = &'a str> {
+fn block_devices_in<'a>(files: &'a Files, directory: &'a str) -> impl Iterator<Item = &'a str> {
     let name = move |path: &'a String| {
         path.strip_prefix(directory)?.strip_prefix('/')?.strip_suffix("/size")
     };
@@ -112,21 +115,23 @@ fn below<'a>(files: &'a Files, directory: &'a str) -> impl Iterator<Item = &'a s
 
 fn disk(files: &Files, name: &str) -> Json {
     let directory = format!("/sys/block/{name}");
-    let said = |file: &str| files.get(&format!("{directory}/{file}")).map(|text| plain_text(text));
-    let sectors = |file: &str| said(file).and_then(|text| text.parse().ok()).unwrap_or(0_u64);
+    let attribute =
+        |file: &str| files.get(&format!("{directory}/{file}")).map(|text| plain_text(text));
+    let sectors = |file: &str| attribute(file).and_then(|text| text.parse().ok()).unwrap_or(0_u64);
     let partition = |name: &str| {
-        let (start, sectors) = (said(&format!("{name}/start")), sectors(&format!("{name}/size")));
-        (word(name), json!({ "start": start, "sectors": sectors, "size": size(sectors) }))
+        let (start, sectors) =
+            (attribute(&format!("{name}/start")), sectors(&format!("{name}/size")));
+        (sanitize_word(name), json!({ "start": start, "sectors": sectors, "size": size(sectors) }))
     };
     json!({
-        "model": said("device/model"),
-        "vendor": said("device/vendor"),
-        "removable": said("removable"),
-        "rotational": said("queue/rotational"),
-        "sectorsize": said("queue/logical_block_size"),
+        "model": attribute("device/model"),
+        "vendor": attribute("device/vendor"),
+        "removable": attribute("removable"),
+        "rotational": attribute("queue/rotational"),
+        "sectorsize": attribute("queue/logical_block_size"),
         "sectors": sectors("size"),
         "size": size(sectors("size")),
-        "partitions": below(files, &directory).map(partition).collect::<Json>(),
+        "partitions": block_devices_in(files, &directory).map(partition).collect::<Json>(),
     })
 }
 

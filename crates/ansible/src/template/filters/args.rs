@@ -6,20 +6,20 @@ use minijinja::{Error, ErrorKind};
 use super::invalid;
 
 /// The arguments of a filter, other than its input.
-pub(in crate::template) struct Args {
-    placed: std::vec::IntoIter<Value>,
+pub(in crate::template) struct FilterArgs {
+    positional: std::vec::IntoIter<Value>,
     named: Kwargs,
 }
 
-impl Args {
-    pub(in crate::template) fn new(placed: Vec<Value>, named: Kwargs) -> Self {
-        Self { placed: placed.into_iter(), named }
+impl FilterArgs {
+    pub(in crate::template) fn new(positional: Vec<Value>, named: Kwargs) -> Self {
+        Self { positional: positional.into_iter(), named }
     }
 
     /// Takes the next positional argument, or else the keyword argument `name`. The value may be
     /// undefined.
     pub(in crate::template) fn any(&mut self, name: &str) -> Result<Option<Value>, Error> {
-        match self.placed.next() {
+        match self.positional.next() {
             Some(value) => Ok(Some(value)),
             None if self.named.has(name) => self.named.get::<Value>(name).map(Some),
             None => Ok(None),
@@ -55,15 +55,15 @@ impl Args {
     }
 
     /// Takes a boolean argument with a default.
-    pub(in crate::template) fn flag(&mut self, name: &str, usual: bool) -> Result<bool, Error> {
-        Ok(self.next(name)?.map_or(usual, |value| match value.as_str() {
+    pub(in crate::template) fn flag(&mut self, name: &str, default: bool) -> Result<bool, Error> {
+        Ok(self.next(name)?.map_or(default, |value| match value.as_str() {
             Some(text) => is_yes(text),
             None => value.is_true(),
         }))
     }
 
     /// Takes an optional integer argument. `none` counts as absent.
-    pub(in crate::template) fn whole(&mut self, name: &str) -> Result<Option<i64>, Error> {
+    pub(in crate::template) fn integer(&mut self, name: &str) -> Result<Option<i64>, Error> {
         let Some(value) = self.next(name)?.filter(|value| !value.is_none()) else {
             return Ok(None);
         };
@@ -77,7 +77,7 @@ impl Args {
 
     /// Takes all remaining positional arguments.
     pub(in crate::template) fn rest(&mut self) -> Vec<Value> {
-        self.placed.by_ref().collect()
+        self.positional.by_ref().collect()
     }
 
     /// Returns all keyword arguments, for callers that accept any.
@@ -88,7 +88,7 @@ impl Args {
 
     /// Checks that no arguments are left.
     pub(in crate::template) fn end(&mut self) -> Result<(), Error> {
-        if self.placed.next().is_some() {
+        if self.positional.next().is_some() {
             return Err(Error::from(ErrorKind::TooManyArguments));
         }
         self.named.assert_all_used()

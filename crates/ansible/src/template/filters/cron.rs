@@ -8,10 +8,10 @@ use minijinja::{Environment, Error};
 use super::{add_filter, invalid, text_of};
 
 /// The maximum number of occurrences examined: slightly more than a week of minutes.
-const TIMES: usize = 11_000;
+const OCCURRENCES_MAX: usize = 11_000;
 
 /// The maximum span examined, in days. It is long enough to include leap years.
-const DAYS: i64 = 9 * 366;
+const SPAN_DAYS_MAX: i64 = 9 * 366;
 
 pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "cron_gap", |schedule, _| gap(&text_of(schedule)?).map(Value::from));
@@ -23,8 +23,10 @@ fn gap(schedule: &str) -> Result<i64, Error> {
     let times = Schedule::parse(schedule).map_err(invalid)?;
     let next = |after: &DateTime<Utc>| times.next(after);
     let first = next(&DateTime::UNIX_EPOCH).ok_or_else(|| wrong("it never fires"))?;
-    let end = first + TimeDelta::days(DAYS);
-    let times = std::iter::successors(Some(first), next).take(TIMES).take_while(|time| *time < end);
+    let end = first + TimeDelta::days(SPAN_DAYS_MAX);
+    let times = std::iter::successors(Some(first), next)
+        .take(OCCURRENCES_MAX)
+        .take_while(|time| *time < end);
     let times: Vec<DateTime<Utc>> = times.collect();
     let gaps =
         times.windows(2).filter_map(|pair| Some((*pair.last()? - *pair.first()?).num_minutes()));
@@ -36,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_wait_counts() {
+    fn the_longest_interval_is_returned() {
         for (schedule, minutes) in [
             ("* * * * *", 1),
             ("0 */12 * * *", 720),

@@ -3,12 +3,12 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use k3sup_rs_core::yaml;
-use k3sup_rs_core::yaml::Looks;
+use k3sup_rs_core::yaml::YamlDumpOptions;
 use minijinja::value::Value;
 use minijinja::{Environment, Error};
 use serde_json::Value as Json;
 
-use super::{Args, add_filter, invalid, text_of};
+use super::{FilterArgs, add_filter, invalid, text_of};
 use crate::template::json::{from_json, to_json};
 use crate::template::python;
 
@@ -30,21 +30,21 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "to_nice_json", |value, args| json_text(value, args, true));
     // Jinja's built-in filter sorts keys and is safe to embed in HTML.
     add_filter(env, "tojson", |value, args| {
-        let indent = args.whole("indent")?.and_then(|indent| usize::try_from(indent).ok());
-        let looks = python::Looks { ascii: true, sort_keys: true, indent, separators: None };
+        let indent = args.integer("indent")?.and_then(|indent| usize::try_from(indent).ok());
+        let style = python::JsonStyle { ascii: true, sort_keys: true, indent, separators: None };
         let escape =
             |text: String, sign: char| text.replace(sign, &format!("\\u{:04x}", u32::from(sign)));
-        Ok(Value::from("<>&'".chars().fold(python::json(&to_json(value)?, looks), escape)))
+        Ok(Value::from("<>&'".chars().fold(python::json(&to_json(value)?, style), escape)))
     });
     add_filter(env, "pprint", |value, _| {
         Ok(Value::from(format!("{:?}", from_json(&to_json(value)?))))
     });
-    add_filter(env, "to_yaml", |value, args| yaml_text(value, args, Looks::default()));
+    add_filter(env, "to_yaml", |value, args| yaml_text(value, args, YamlDumpOptions::default()));
     add_filter(env, "to_nice_yaml", |value, args| {
-        let looks = Looks { indent: 4, flow: Some(false), ..Looks::default() };
+        let style = YamlDumpOptions { indent: 4, flow: Some(false), ..YamlDumpOptions::default() };
         // For this filter, the first positional argument is the indent.
-        let indent = args.whole("indent")?.map_or(looks.indent, small);
-        yaml_text(value, args, Looks { indent, ..looks })
+        let indent = args.integer("indent")?.map_or(style.indent, saturate_i32);
+        yaml_text(value, args, YamlDumpOptions { indent, ..style })
     });
     add_filter(env, "from_json", |value, _| {
         let text = text_of(value)?;
@@ -62,7 +62,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     });
 }
 
-fn encoding(args: &mut Args) -> Result<String, Error> {
+fn encoding(args: &mut FilterArgs) -> Result<String, Error> {
     let name = args.text("encoding")?.unwrap_or_default().to_ascii_lowercase().replace('_', "-");
     Ok(match name.as_str() {
         "" | "utf8" | "ascii" => "utf-8".to_owned(),
@@ -70,7 +70,7 @@ fn encoding(args: &mut Args) -> Result<String, Error> {
     })
 }
 
-fn b64decode(value: &Value, args: &mut Args) -> Result<Value, Error> {
+fn b64decode(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let text = text_of(value)?;
     let encoding = encoding(args)?;
     let safe = args.flag("urlsafe", false)?;
@@ -87,44 +87,52 @@ fn b64decode(value: &Value, args: &mut Args) -> Result<Value, Error> {
     decoded.map(Value::from).ok_or_else(|| invalid("the decoded base64 data is not valid text"))
 }
 
-fn json_text(value: &Value, args: &mut Args, nice: bool) -> Result<Value, Error> {
-    let mut looks =
-        python::Looks { ascii: true, sort_keys: nice, indent: nice.then_some(4), separators: None };
+fn json_text(value: &Value, args: &mut FilterArgs, nice: bool) -> Result<Value, Error> {
+    let mut style = python::JsonStyle {
+        ascii: true,
+        sort_keys: nice,
+        indent: nice.then_some(4),
+        separators: None,
+    };
     // Only `to_nice_json` has a positional argument.
-    if let Some(indent) = args.whole("indent")? {
-        looks.indent = usize::try_from(indent).ok();
+    if let Some(indent) = args.integer("indent")? {
+        style.indent = usize::try_from(indent).ok();
     }
-    looks.sort_keys = args.flag("sort_keys", looks.sort_keys)?;
-    looks.ascii = args.flag("ensure_ascii", true)?;
+    style.sort_keys = args.flag("sort_keys", style.sort_keys)?;
+    style.ascii = args.flag("ensure_ascii", true)?;
     let separators = args.next("separators")?.map(|pair| super::items_of(&pair)).transpose()?;
     if let Some([item, key]) = separators.as_deref() {
-        looks.separators = item.as_str().zip(key.as_str());
+        style.separators = item.as_str().zip(key.as_str());
     }
     for ignored in ["vault_to_text", "preprocess_unsafe", "profile", "default"] {
         args.next(ignored)?;
     }
-    Ok(Value::from(python::json(&to_json(value)?, looks)))
+    Ok(Value::from(python::json(&to_json(value)?, style)))
 }
 
-fn small(number: i64) -> i32 {
+fn saturate_i32(number: i64) -> i32 {
     i32::try_from(number).unwrap_or(i32::MAX)
 }
 
-fn yaml_text(value: &Value, args: &mut Args, mut looks: Looks) -> Result<Value, Error> {
+fn yaml_text(
+    value: &Value,
+    args: &mut FilterArgs,
+    mut style: YamlDumpOptions,
+) -> Result<Value, Error> {
     // These are keyword arguments with PyYAML's names.
-    looks.indent = args.whole("indent")?.map_or(looks.indent, small);
-    looks.width = match args.next("width")? {
-        Some(width) => width.as_i64().map_or(i32::MAX, small),
-        None => looks.width,
+    style.indent = args.integer("indent")?.map_or(style.indent, saturate_i32);
+    style.width = match args.next("width")? {
+        Some(width) => width.as_i64().map_or(i32::MAX, saturate_i32),
+        None => style.width,
     };
-    looks.sort_keys = args.flag("sort_keys", looks.sort_keys)?;
+    style.sort_keys = args.flag("sort_keys", style.sort_keys)?;
     if let Some(flow) = args.next("default_flow_style")? {
-        looks.flow = (!flow.is_none()).then(|| flow.is_true());
+        style.flow = (!flow.is_none()).then(|| flow.is_true());
     }
-    looks.unicode = args.flag("allow_unicode", looks.unicode)?;
-    looks.explicit_start = args.flag("explicit_start", false)?;
-    looks.explicit_end = args.flag("explicit_end", false)?;
-    yaml::dump(&to_json(value)?, looks).map(Value::from).map_err(invalid)
+    style.unicode = args.flag("allow_unicode", style.unicode)?;
+    style.explicit_start = args.flag("explicit_start", false)?;
+    style.explicit_end = args.flag("explicit_end", false)?;
+    yaml::dump(&to_json(value)?, style).map(Value::from).map_err(invalid)
 }
 
 fn parsed(text: &str) -> Result<Value, Error> {

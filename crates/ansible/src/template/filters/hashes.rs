@@ -8,14 +8,15 @@ use minijinja::{Environment, Error};
 use sha1::{Digest, Sha1};
 use sha2::{Sha224, Sha256, Sha384, Sha512};
 
-use super::{Args, add_filter, invalid, text_of};
+use super::{FilterArgs, add_filter, invalid, text_of};
 use crate::template::scope::{current, outside};
 
 /// The default namespace of Ansible's `to_uuid`.
 const NAMESPACE: &str = "361E6D51-FAEC-444A-9079-341386DA8E2E";
 
 /// The alphabet of password hashes.
-const CRYPT: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+const CRYPT_ALPHABET: &[u8; 64] =
+    b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
 /// The default number of rounds, which is omitted from a password hash.
 const ROUNDS: u32 = 5_000;
@@ -54,7 +55,7 @@ fn hash(text: &str, kind: &str) -> Result<String, Error> {
 }
 
 /// Returns a version 5 UUID, which is deterministic for a given text.
-fn to_uuid(value: &Value, args: &mut Args) -> Result<Value, Error> {
+fn to_uuid(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let namespace = args.text("namespace")?.unwrap_or_else(|| NAMESPACE.to_owned());
     let namespace = hex::decode(namespace.replace('-', ""))
         .ok()
@@ -73,12 +74,12 @@ fn to_uuid(value: &Value, args: &mut Args) -> Result<Value, Error> {
 }
 
 /// Hashes a password in the `/etc/shadow` format.
-fn password_hash(value: &Value, args: &mut Args) -> Result<Value, Error> {
+fn password_hash(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let password = text_of(value)?;
     let kind = args.text("hashtype")?.unwrap_or_else(|| "sha512".to_owned());
     let salt = args.text("salt")?;
-    let size = args.whole("salt_size")?.and_then(|size| usize::try_from(size).ok()).unwrap_or(16);
-    let rounds = args.whole("rounds")?.and_then(|rounds| u32::try_from(rounds).ok());
+    let size = args.integer("salt_size")?.and_then(|size| usize::try_from(size).ok()).unwrap_or(16);
+    let rounds = args.integer("rounds")?.and_then(|rounds| u32::try_from(rounds).ok());
     args.text("ident")?;
     if matches!(kind.as_str(), "blowfish" | "bcrypt") {
         return bcrypt_hash(&password, salt.as_deref(), rounds).map(Value::from);
@@ -87,7 +88,7 @@ fn password_hash(value: &Value, args: &mut Args) -> Result<Value, Error> {
         Some(salt) => salt,
         None => random_text(size.min(16))?,
     };
-    if salt.len() > 16 || !salt.bytes().all(|byte| CRYPT.contains(&byte)) {
+    if salt.len() > 16 || !salt.bytes().all(|byte| CRYPT_ALPHABET.contains(&byte)) {
         return Err(invalid("a salt must consist of at most 16 letters, digits, dots and slashes"));
     }
     crypt(&password, &kind, &salt, rounds).map(Value::from)
@@ -109,7 +110,8 @@ fn bcrypt_hash(password: &str, salt: Option<&str>, cost: Option<u32>) -> Result<
 pub(in crate::template) fn random_text(length: usize) -> Result<String, Error> {
     let mut bytes = vec![0; length];
     outside()?.random(&mut bytes).map_err(invalid)?;
-    let letter = |byte: u8| CRYPT.get(usize::from(byte % 64)).copied().map_or('.', char::from);
+    let letter =
+        |byte: u8| CRYPT_ALPHABET.get(usize::from(byte % 64)).copied().map_or('.', char::from);
     Ok(bytes.into_iter().map(letter).collect())
 }
 
@@ -138,8 +140,8 @@ pub(in crate::template) fn crypt(
             return Err(invalid(format!("unknown password hash `{other}`; use sha512 or sha256")));
         }
     };
-    let said = if rounds == ROUNDS { String::new() } else { format!("rounds={rounds}$") };
-    Ok(format!("${id}${said}{salt}${digits}"))
+    let rounds_field = if rounds == ROUNDS { String::new() } else { format!("rounds={rounds}$") };
+    Ok(format!("${id}${rounds_field}{salt}${digits}"))
 }
 
 /// Encodes a hash in the crypt alphabet: groups of three bytes at the indexes from `order`, then
@@ -149,7 +151,7 @@ fn crypt_letters(hash: &[u8], groups: usize, order: impl Fn(usize) -> [usize; 3]
     let mut out = String::new();
     let mut put = |mut bits: u32, letters: usize| {
         for _ in 0..letters {
-            out.extend(CRYPT.get((bits & 63) as usize).copied().map(char::from));
+            out.extend(CRYPT_ALPHABET.get((bits & 63) as usize).copied().map(char::from));
             bits >>= 6;
         }
     };
@@ -163,7 +165,7 @@ fn crypt_letters(hash: &[u8], groups: usize, order: impl Fn(usize) -> [usize; 3]
     out
 }
 
-fn seal(value: &Value, args: &mut Args) -> Result<Value, Error> {
+fn seal(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let plain = Secret::new(text_of(value)?);
     let password = Secret::new(args.need_text("secret")?);
     let salt = args.text("salt")?;
@@ -180,7 +182,7 @@ fn seal(value: &Value, args: &mut Args) -> Result<Value, Error> {
     Ok(Value::from(vault::seal(&plain, &password, &salt, label.as_deref())))
 }
 
-fn open(value: &Value, args: &mut Args) -> Result<Value, Error> {
+fn open(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let text = text_of(value)?;
     let password = Secret::new(args.need_text("secret")?);
     args.text("vault_id")?;

@@ -39,10 +39,10 @@ fn of_arguments(arguments: &Value) -> Result<Value, Error> {
 }
 
 /// Returns the `wanted` settings that differ from the host's settings in `there`.
-fn changes(wanted: &Value, there: &Value) -> Result<Value, Error> {
-    let there: installed::Settings = serde_json::from_value(to_json(there)?)
+fn changes(wanted: &Value, current: &Value) -> Result<Value, Error> {
+    let current: installed::Settings = serde_json::from_value(to_json(current)?)
         .map_err(|_| invalid("the host's settings are not lists of strings"))?;
-    Ok(from_json(&Json::Object(installed::changes(&mapping(wanted)?, &there))))
+    Ok(from_json(&Json::Object(installed::changes(&mapping(wanted)?, &current))))
 }
 
 /// Removes the named flags from the command line in a unit file.
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_etcd_is_refused_and_what_is_not_known_is_not() {
+    fn etcd_downgrades_are_refused_unless_versions_are_unknown() {
         let refusal = |from: &str, to: &str| data_refusal(from, to);
         assert_eq!(
             refusal(

@@ -3,7 +3,7 @@
 use minijinja::value::{Tuple, Value, ValueKind};
 use minijinja::{Environment, Error};
 
-use super::{Args, add_filter, invalid, items_of, pairs_of, text_of};
+use super::{FilterArgs, add_filter, invalid, items_of, pairs_of, text_of};
 
 /// The maximum nesting depth that `flatten` follows.
 const DEPTH_MAX: usize = 64;
@@ -33,8 +33,9 @@ pub(super) fn register(env: &mut Environment<'static>) {
         Ok(as_set(distinct(all)))
     });
     add_filter(env, "flatten", |list, args| {
-        let levels =
-            args.whole("levels")?.map_or(DEPTH_MAX, |levels| usize::try_from(levels).unwrap_or(0));
+        let levels = args
+            .integer("levels")?
+            .map_or(DEPTH_MAX, |levels| usize::try_from(levels).unwrap_or(0));
         let skip_nulls = args.flag("skip_nulls", true)?;
         let mut flat = Vec::new();
         flatten(&mut flat, list, levels.min(DEPTH_MAX), skip_nulls)?;
@@ -48,7 +49,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
         product(&lists)
     });
     add_filter(env, "permutations", |list, args| {
-        let length = args.whole("r")?;
+        let length = args.integer("r")?;
         let items = items_of(list)?;
         let length = length.and_then(|length| usize::try_from(length).ok()).unwrap_or(items.len());
         Ok(tuples(permute(&items, length, false)?))
@@ -63,7 +64,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
 }
 
 /// Takes the second list of a set operation.
-fn other(args: &mut Args) -> Result<Vec<Value>, Error> {
+fn other(args: &mut FilterArgs) -> Result<Vec<Value>, Error> {
     items_of(&args.need("b")?)
 }
 
@@ -91,7 +92,7 @@ fn as_set(mut items: Vec<Value>) -> Value {
     Value::from(items)
 }
 
-fn unique(list: &Value, args: &mut Args) -> Result<Value, Error> {
+fn unique(list: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let case_sensitive = args.flag("case_sensitive", false)?;
     let attribute = args.text("attribute")?;
     let mut seen: Vec<Value> = Vec::new();
@@ -174,8 +175,8 @@ pub(in crate::template) fn permute(
         let mut longer = Vec::new();
         for chosen in &all {
             let first = if ordered { chosen.last().map_or(0, |last| last + 1) } else { 0 };
-            for place in (first..items.len()).filter(|place| !chosen.contains(place)) {
-                longer.push(chosen.iter().copied().chain([place]).collect());
+            for index in (first..items.len()).filter(|index| !chosen.contains(index)) {
+                longer.push(chosen.iter().copied().chain([index]).collect());
             }
             if longer.len() > ITEMS_MAX {
                 return Err(too_many());
@@ -184,22 +185,22 @@ pub(in crate::template) fn permute(
         all = longer;
     }
     let values =
-        |places: Vec<usize>| places.into_iter().filter_map(|place| items.get(place).cloned());
-    Ok(all.into_iter().map(|places| values(places).collect()).collect())
+        |indexes: Vec<usize>| indexes.into_iter().filter_map(|index| items.get(index).cloned());
+    Ok(all.into_iter().map(|indexes| values(indexes).collect()).collect())
 }
 
-fn zip(list: &Value, args: &mut Args, longest: bool) -> Result<Value, Error> {
+fn zip(list: &Value, args: &mut FilterArgs, longest: bool) -> Result<Value, Error> {
     let mut lists = vec![items_of(list)?];
     for other in args.rest() {
         lists.push(items_of(&other)?);
     }
     let missing =
         if longest { args.next("fillvalue")? } else { None }.unwrap_or_else(|| Value::from(()));
-    Ok(tuples(columns(&lists, longest, &missing)))
+    Ok(tuples(zip_lists(&lists, longest, &missing)))
 }
 
 /// Zips `lists`, to the length of the shortest or, with `longest`, of the longest.
-pub(in crate::template) fn columns(
+pub(in crate::template) fn zip_lists(
     lists: &[Vec<Value>],
     longest: bool,
     missing: &Value,
@@ -210,7 +211,7 @@ pub(in crate::template) fn columns(
     (0..length).map(|at| lists.iter().map(|list| item(list, at)).collect()).collect()
 }
 
-fn subelements(value: &Value, args: &mut Args) -> Result<Value, Error> {
+fn subelements(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let path = args.need("subelements")?;
     let skip_missing = args.flag("skip_missing", false)?;
     let path = match path.as_str() {
@@ -221,11 +222,11 @@ fn subelements(value: &Value, args: &mut Args) -> Result<Value, Error> {
         ValueKind::Map => pairs_of(value)?.into_iter().map(|(_, item)| item).collect(),
         _ => items_of(value)?,
     };
-    Ok(tuples(below(elements, &path, skip_missing)?))
+    Ok(tuples(subelement_pairs(elements, &path, skip_missing)?))
 }
 
 /// Pairs each element with each item of its list at `path`.
-pub(in crate::template) fn below(
+pub(in crate::template) fn subelement_pairs(
     elements: Vec<Value>,
     path: &str,
     skip_missing: bool,

@@ -3,7 +3,7 @@
 use minijinja::value::{Kwargs, Value, ValueKind};
 use minijinja::{Environment, Error};
 
-use super::{Args, add_filter, invalid, items_of};
+use super::{FilterArgs, add_filter, invalid, items_of};
 
 /// The maximum nesting depth that `combine(recursive=true)` follows.
 const DEPTH_MAX: usize = 64;
@@ -40,7 +40,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
 /// Returns the key `name` of a mapping, or that index of a list.
 fn part_of(item: &Value, name: &str) -> Result<Value, Error> {
     match name.parse::<usize>() {
-        Ok(place) if item.kind() == ValueKind::Seq => item.get_item_by_index(place),
+        Ok(index) if item.kind() == ValueKind::Seq => item.get_item_by_index(index),
         _ => item.get_attr(name),
     }
 }
@@ -66,7 +66,7 @@ fn dict(from: Option<Value>, named: &Kwargs) -> Result<Value, Error> {
 
 /// The strategy for merging the lists of two mappings (`list_merge`).
 #[derive(Clone, Copy)]
-enum Lists {
+enum ListMerge {
     Replace,
     Keep,
     Append,
@@ -75,7 +75,7 @@ enum Lists {
     PrependNew,
 }
 
-impl Lists {
+impl ListMerge {
     fn named(name: &str) -> Result<Self, Error> {
         Ok(match name {
             "replace" => Self::Replace,
@@ -110,10 +110,11 @@ impl Lists {
     }
 }
 
-fn combine(base: &Value, args: &mut Args) -> Result<Value, Error> {
+fn combine(base: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let others = args.rest();
     let recursive = args.flag("recursive", false)?;
-    let lists = Lists::named(&args.text("list_merge")?.unwrap_or_else(|| "replace".to_owned()))?;
+    let lists =
+        ListMerge::named(&args.text("list_merge")?.unwrap_or_else(|| "replace".to_owned()))?;
     let mut result: Vec<(Value, Value)> = Vec::new();
     for source in std::iter::once(base).chain(&others) {
         // A list of mappings is merged item by item.
@@ -132,7 +133,7 @@ fn merge(
     into: &mut Vec<(Value, Value)>,
     from: &Value,
     recursive: bool,
-    lists: Lists,
+    lists: ListMerge,
     depth: usize,
 ) -> Result<(), Error> {
     let depth = depth.checked_sub(1).ok_or_else(|| invalid("the mapping is nested too deeply"))?;
@@ -163,7 +164,7 @@ pub(in crate::template) fn pairs_of(value: &Value) -> Result<Vec<(Value, Value)>
     value.try_iter()?.map(|key| value.get_item(&key).map(|item| (key, item))).collect()
 }
 
-fn rekey(data: &Value, args: &mut Args) -> Result<Value, Error> {
+fn rekey(data: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let key = args.need_text("key")?;
     let overwrite = match args.text("duplicates")?.as_deref() {
         None | Some("error") => false,
@@ -192,7 +193,7 @@ fn rekey(data: &Value, args: &mut Args) -> Result<Value, Error> {
 }
 
 /// Implements `extract`, as in `'web1' | extract(hostvars, 'ip')`.
-fn extract(item: &Value, args: &mut Args) -> Result<Value, Error> {
+fn extract(item: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let container = args.need("container")?;
     let more = args.next("morekeys")?.filter(|more| !more.is_none());
     let more = match more {

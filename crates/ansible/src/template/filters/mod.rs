@@ -2,7 +2,6 @@
 
 mod addresses;
 mod args;
-mod chance;
 mod cron;
 mod cycler;
 mod encode;
@@ -14,34 +13,35 @@ mod numbers;
 mod order;
 mod paths;
 mod pattern;
+mod random;
 mod tests;
 mod text;
 mod time;
 
 use std::sync::Arc;
 
-pub(super) use args::{Args, is_yes};
+pub(super) use args::{FilterArgs, is_yes};
 pub(super) use hashes::{crypt, random_text};
-pub(super) use lists::{below, columns};
+pub(super) use lists::{subelement_pairs, zip_lists};
 pub(super) use maps::pairs_of;
 use minijinja::value::{Kwargs, Rest, Value, ValueKind};
 use minijinja::{Environment, Error, ErrorKind};
-pub(super) use paths::{dirname, expand_home, join, normal};
+pub(super) use paths::{dirname, expand_home, join, normalize};
 
 use super::engine::attempt;
 use super::error::TemplateError;
-use super::forgiving::{ATTEMPT, GROWING, PERCENT};
-use super::growing::growing;
 use super::json::{from_json, to_json};
+use super::lenient::{ATTEMPT, GROWING, PERCENT};
+use super::lookup_context::PluginKind;
 use super::lookups;
-use super::outside::Plugin;
-use super::scope::{Scope, current};
+use super::mutable::to_mutable;
+use super::scope::{TemplateScope, current};
 
 /// Adds all filters, tests and functions, each also under its collection's name
 /// (`ansible.builtin.…`).
 pub(super) fn register(env: &mut Environment<'static>) {
     addresses::register(env);
-    chance::register(env);
+    random::register(env);
     cron::register(env);
     encode::register(env);
     hashes::register(env);
@@ -60,7 +60,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
         attempt(&current()?, expression, &names)
             .map_err(|error| Error::new(ErrorKind::InvalidOperation, error.message))
     });
-    env.add_function(GROWING, |value: Value| growing(&value));
+    env.add_function(GROWING, |value: Value| to_mutable(&value));
     env.add_function("cycler", cycler::cycler);
     env.add_function("joiner", minijinja_contrib::globals::joiner);
     env.add_function("undef", |hint: Option<String>| {
@@ -99,7 +99,7 @@ fn printf(format: &str, mut operands: Vec<Value>) -> Result<String, Error> {
 /// Returns the environment of `scope` extended with the missing filter or test that caused `error`,
 /// if the project or a collection provides it.
 pub(super) fn with_missing_plugin(
-    scope: &Scope,
+    scope: &TemplateScope,
     error: &TemplateError,
 ) -> Option<Environment<'static>> {
     let name = |start: &str| {
@@ -107,8 +107,8 @@ pub(super) fn with_missing_plugin(
         rest.strip_suffix(" is unknown").map(str::to_owned)
     };
     let (kind, name) = match name("unknown filter: filter ") {
-        Some(name) => (Plugin::Filter, name),
-        None => (Plugin::Test, name("unknown test: test ")?),
+        Some(name) => (PluginKind::Filter, name),
+        None => (PluginKind::Test, name("unknown test: test ")?),
     };
     let outside = Arc::clone(scope.vars.outside()?);
     if !outside.has_plugin(kind, &name) {
@@ -122,7 +122,7 @@ pub(super) fn with_missing_plugin(
             arguments.push(to_json(value)?);
         }
         let mut options = serde_json::Map::new();
-        for (name, value) in Args::new(Vec::new(), named).all_named()? {
+        for (name, value) in FilterArgs::new(Vec::new(), named).all_named()? {
             options.insert(name, to_json(&value)?);
         }
         // A plugin may read anything.
@@ -131,14 +131,14 @@ pub(super) fn with_missing_plugin(
         Ok::<_, Error>(from_json(&given))
     };
     match kind {
-        Plugin::Test => env.add_test(name, call),
+        PluginKind::Test => env.add_test(name, call),
         _ => env.add_filter(name, call),
     }
     Some(env)
 }
 
 /// The function that implements a filter.
-type Filter = fn(&Value, &mut Args) -> Result<Value, Error>;
+type Filter = fn(&Value, &mut FilterArgs) -> Result<Value, Error>;
 
 /// Adds a filter, which never sees an undefined input.
 fn add_filter(env: &mut Environment<'static>, name: &'static str, filter: Filter) {
@@ -146,7 +146,7 @@ fn add_filter(env: &mut Environment<'static>, name: &'static str, filter: Filter
         if input.is_undefined() {
             return Err(undefined());
         }
-        let mut args = Args::new(rest.0, named);
+        let mut args = FilterArgs::new(rest.0, named);
         let value = filter(&input, &mut args)?;
         args.end()?;
         Ok(value)
@@ -156,14 +156,14 @@ fn add_filter(env: &mut Environment<'static>, name: &'static str, filter: Filter
 }
 
 /// The function that implements a test.
-type Test = fn(&Value, &mut Args) -> Result<bool, Error>;
+type Test = fn(&Value, &mut FilterArgs) -> Result<bool, Error>;
 
 fn add_test(env: &mut Environment<'static>, name: &'static str, test: Test) {
     let call = move |input: Value, rest: Rest<Value>, named: Kwargs| {
         if input.is_undefined() {
             return Err(undefined());
         }
-        let mut args = Args::new(rest.0, named);
+        let mut args = FilterArgs::new(rest.0, named);
         let holds = test(&input, &mut args)?;
         args.end()?;
         Ok::<_, Error>(holds)

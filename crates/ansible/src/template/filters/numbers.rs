@@ -3,7 +3,7 @@
 use minijinja::value::{Value, ValueKind};
 use minijinja::{Environment, Error};
 
-use super::{Args, add_filter, invalid, text_of};
+use super::{FilterArgs, add_filter, invalid, text_of};
 
 /// The size units, largest first, each with its power of two.
 const UNITS: [(char, i32, &str); 9] = [
@@ -21,12 +21,12 @@ const UNITS: [(char, i32, &str); 9] = [
 pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "int", int);
     add_filter(env, "float", |value, args| {
-        let usual = args.next("default")?.unwrap_or_else(|| Value::from(0.0));
+        let fallback = args.next("default")?.unwrap_or_else(|| Value::from(0.0));
         let number = match value.as_str() {
             Some(text) => text.trim().replace('_', "").parse().ok(),
             None => number_of(value),
         };
-        Ok(number.map_or(usual, Value::from))
+        Ok(number.map_or(fallback, Value::from))
     });
     add_filter(env, "round", round);
     add_filter(env, "log", |value, args| {
@@ -81,9 +81,9 @@ fn number(value: &Value) -> Result<f64, Error> {
 }
 
 /// Implements Jinja's `int(default=0, base=10)`. A value that is not a number yields the default.
-fn int(value: &Value, args: &mut Args) -> Result<Value, Error> {
+fn int(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let default = args.next("default")?.unwrap_or_else(|| Value::from(0));
-    let base = args.whole("base")?.and_then(|base| u32::try_from(base).ok()).unwrap_or(10);
+    let base = args.integer("base")?.and_then(|base| u32::try_from(base).ok()).unwrap_or(10);
     if !(2..=36).contains(&base) {
         return Err(invalid(format!("invalid base {base}")));
     }
@@ -107,8 +107,8 @@ fn int(value: &Value, args: &mut Args) -> Result<Value, Error> {
     if let Ok(number) = i64::from_str_radix(digits, base) {
         return Ok(Value::from(number));
     }
-    let whole = digits.parse::<f64>().ok().filter(|_| base == 10);
-    Ok(whole.and_then(truncated).map_or(default, Value::from))
+    let integer = digits.parse::<f64>().ok().filter(|_| base == 10);
+    Ok(integer.and_then(truncated).map_or(default, Value::from))
 }
 
 /// Returns the integer part of `number`, if it is small enough to be exact.
@@ -118,27 +118,27 @@ fn truncated(number: f64) -> Option<i64> {
 }
 
 /// Implements Jinja's `round`, which returns a float even without fractional digits.
-fn round(value: &Value, args: &mut Args) -> Result<Value, Error> {
-    let digits = args.whole("precision")?.unwrap_or(0);
+fn round(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
+    let digits = args.integer("precision")?.unwrap_or(0);
     let method = args.text("method")?.unwrap_or_else(|| "common".to_owned());
     let factor = 10_f64.powi(i32::try_from(digits).unwrap_or(0));
-    let moved = number(value)? * factor;
+    let scaled = number(value)? * factor;
     let rounded = match method.as_str() {
         // As in Python, ties round to the even neighbour.
-        "common" => moved.round_ties_even(),
-        "ceil" => moved.ceil(),
-        "floor" => moved.floor(),
+        "common" => scaled.round_ties_even(),
+        "ceil" => scaled.ceil(),
+        "floor" => scaled.floor(),
         _ => return Err(invalid("`method` must be common, ceil or floor")),
     };
     let rounded = Value::from(rounded / factor);
-    let whole = rounded.as_i64().filter(|_| value.is_integer() && method == "common");
-    Ok(whole.map_or(rounded, Value::from))
+    let integer = rounded.as_i64().filter(|_| value.is_integer() && method == "common");
+    Ok(integer.map_or(rounded, Value::from))
 }
 
 /// Parses a size such as `10M` or `1.5 GB`, or a bare number with a default unit.
-fn human_to_bytes(value: &Value, args: &mut Args) -> Result<Value, Error> {
+fn human_to_bytes(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let text = text_of(value)?;
-    let usual = args.text("default_unit")?;
+    let fallback = args.text("default_unit")?;
     let bits = args.flag("isbits", false)?;
     let wrong = || invalid(format!("`{text}` is not a valid size"));
     let start = text.trim();
@@ -146,7 +146,7 @@ fn human_to_bytes(value: &Value, args: &mut Args) -> Result<Value, Error> {
     let (digits, unit) = start.split_at(end);
     let number: f64 = digits.parse().map_err(|_| wrong())?;
     let unit = match unit.trim() {
-        "" => usual.unwrap_or_default(),
+        "" => fallback.unwrap_or_default(),
         unit => unit.to_owned(),
     };
     let Some(first) = unit.chars().next().map(|first| first.to_ascii_uppercase()) else {

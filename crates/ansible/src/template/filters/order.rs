@@ -13,26 +13,26 @@ pub(super) fn register(env: &mut Environment<'static>) {
 fn sorted(
     state: &State<'_, '_>,
     list: Value,
-    placed: Rest<Value>,
+    positional: Rest<Value>,
     named: Kwargs,
 ) -> Result<Value, Error> {
-    sort(state, list, by_name(&["reverse", "case_sensitive", "attribute"], placed, named)?)
+    sort(state, list, by_name(&["reverse", "case_sensitive", "attribute"], positional, named)?)
 }
 
-fn sorted_pairs(map: &Value, placed: Rest<Value>, named: Kwargs) -> Result<Value, Error> {
-    dictsort(map, by_name(&["case_sensitive", "by", "reverse"], placed, named)?)
+fn sorted_pairs(map: &Value, positional: Rest<Value>, named: Kwargs) -> Result<Value, Error> {
+    dictsort(map, by_name(&["case_sensitive", "by", "reverse"], positional, named)?)
 }
 
 /// Converts all arguments to keyword arguments, assigning `names` to the positional ones in order.
-fn by_name(names: &[&str], placed: Rest<Value>, named: Kwargs) -> Result<Kwargs, Error> {
-    if placed.0.is_empty() {
+fn by_name(names: &[&str], positional: Rest<Value>, named: Kwargs) -> Result<Kwargs, Error> {
+    if positional.0.is_empty() {
         return Ok(named);
     }
-    if placed.0.len() > names.len() {
+    if positional.0.len() > names.len() {
         return Err(Error::from(ErrorKind::TooManyArguments));
     }
     let mut all: Vec<(String, Value)> =
-        names.iter().map(|name| (*name).to_owned()).zip(placed.0).collect();
+        names.iter().map(|name| (*name).to_owned()).zip(positional.0).collect();
     let others: Vec<String> = named.args().map(str::to_owned).collect();
     for name in others {
         let value = named.get::<Value>(&name)?;

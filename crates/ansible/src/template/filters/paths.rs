@@ -5,7 +5,7 @@ use std::path::Path;
 use minijinja::value::{Tuple, Value};
 use minijinja::{Environment, Error};
 
-use super::{Args, add_filter, invalid, items_of, text_of};
+use super::{FilterArgs, add_filter, invalid, items_of, text_of};
 use crate::template::scope::outside;
 
 pub(super) fn register(env: &mut Environment<'static>) {
@@ -18,7 +18,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
         let (root, ending) = splitext(&path);
         Ok(pair(root, ending))
     });
-    add_filter(env, "normpath", |path, _| text_of(path).map(|path| Value::from(normal(&path))));
+    add_filter(env, "normpath", |path, _| text_of(path).map(|path| Value::from(normalize(&path))));
     add_filter(env, "path_join", |paths, _| {
         let parts = match paths.as_str() {
             Some(path) => vec![path.to_owned()],
@@ -105,7 +105,7 @@ pub(in crate::template) fn join(path: &str, part: &str) -> String {
 }
 
 /// Normalizes a path lexically, removing `.`, `..` and double slashes.
-pub(in crate::template) fn normal(path: &str) -> String {
+pub(in crate::template) fn normalize(path: &str) -> String {
     let is_absolute = path.starts_with('/');
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/') {
@@ -131,13 +131,13 @@ pub(in crate::template) fn normal(path: &str) -> String {
 /// Makes `path` absolute, relative to the working directory.
 fn absolute(path: &str) -> Result<String, Error> {
     if path.starts_with('/') {
-        return Ok(normal(path));
+        return Ok(normalize(path));
     }
-    let here = outside()?.real(Path::new("."));
-    Ok(normal(&join(&here.display().to_string(), path)))
+    let cwd = outside()?.real(Path::new("."));
+    Ok(normalize(&join(&cwd.display().to_string(), path)))
 }
 
-fn commonpath(paths: &Value, _: &mut Args) -> Result<Value, Error> {
+fn commonpath(paths: &Value, _: &mut FilterArgs) -> Result<Value, Error> {
     let paths: Vec<String> = items_of(paths)?.iter().map(text_of).collect::<Result<_, _>>()?;
     let split = |path: &String| -> Vec<String> {
         path.split('/').filter(|part| !part.is_empty() && *part != ".").map(str::to_owned).collect()
@@ -156,7 +156,7 @@ fn commonpath(paths: &Value, _: &mut Args) -> Result<Value, Error> {
     Ok(Value::from(format!("{root}{}", common.join("/"))))
 }
 
-fn relpath(path: &Value, args: &mut Args) -> Result<Value, Error> {
+fn relpath(path: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let start = args.text("start")?.unwrap_or_else(|| ".".to_owned());
     let (path, start) = (text_of(path)?, start);
     // Two relative paths share the same base.
@@ -164,7 +164,7 @@ fn relpath(path: &Value, args: &mut Args) -> Result<Value, Error> {
         if path.starts_with('/') || start.starts_with('/') {
             absolute(text)
         } else {
-            Ok(normal(&join("/", text)))
+            Ok(normalize(&join("/", text)))
         }
     };
     let (to, from) = (both(&path)?, both(&start)?);

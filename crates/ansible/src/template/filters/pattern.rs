@@ -3,17 +3,19 @@
 use minijinja::value::Value;
 use minijinja::{Environment, Error};
 
-use super::{Args, add_filter, add_test, invalid, text_of};
-use crate::pattern::{Flags, Pattern};
+use super::{FilterArgs, add_filter, add_test, invalid, text_of};
+use crate::pattern::{Pattern, RegexFlags};
 
 pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "regex_replace", |value, args| {
         let text = text_of(value)?;
         let (pattern, replacement) = (args.text("pattern")?, args.text("replacement")?);
         let pattern = compile(&pattern.unwrap_or_default(), args)?;
-        let most = args.whole("count")?.and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
-        let wanted = args.whole("mandatory_count")?.unwrap_or(0);
-        let (replaced, count) = replace(&pattern, &text, &replacement.unwrap_or_default(), most)?;
+        let max_count =
+            args.integer("count")?.and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
+        let wanted = args.integer("mandatory_count")?.unwrap_or(0);
+        let (replaced, count) =
+            replace(&pattern, &text, &replacement.unwrap_or_default(), max_count)?;
         if wanted != 0 && usize::try_from(wanted) != Ok(count) {
             return Err(invalid(format!(
                 "the pattern should match {wanted} times, but matches {count} times"
@@ -49,14 +51,14 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_test(env, "regex", |value, args| matches(value, args, None));
 }
 
-fn compile(pattern: &str, args: &mut Args) -> Result<Pattern, Error> {
+fn compile(pattern: &str, args: &mut FilterArgs) -> Result<Pattern, Error> {
     let ignore_case = args.flag("ignorecase", false)?;
     let multi_line = args.flag("multiline", false)?;
-    Pattern::new(pattern, Flags { ignore_case, multi_line, dot_all: false }).map_err(invalid)
+    Pattern::new(pattern, RegexFlags { ignore_case, multi_line, dot_all: false }).map_err(invalid)
 }
 
 /// Returns whether the text matches: anywhere, at its start, or in full, depending on `kind`.
-fn matches(value: &Value, args: &mut Args, kind: Option<&str>) -> Result<bool, Error> {
+fn matches(value: &Value, args: &mut FilterArgs, kind: Option<&str>) -> Result<bool, Error> {
     let text = text_of(value)?;
     let pattern = args.text("pattern")?.unwrap_or_default();
     let pattern = compile(&pattern, args)?;
@@ -78,16 +80,16 @@ fn replace(
     pattern: &Pattern,
     text: &str,
     replacement: &str,
-    most: usize,
+    max_count: usize,
 ) -> Result<(String, usize), Error> {
-    if most == 0 {
+    if max_count == 0 {
         return pattern.replace_all(text, replacement).map_err(invalid);
     }
     let found = pattern.find_all(text).map_err(invalid)?;
     let mut out = String::with_capacity(text.len());
     let mut last = 0;
     let mut count = 0;
-    for captures in found.iter().take(most) {
+    for captures in found.iter().take(max_count) {
         let Some(all) = captures.get(0) else { continue };
         out.push_str(text.get(last..all.start()).unwrap_or_default());
         out.push_str(&crate::pattern::expand(captures, replacement));
@@ -100,7 +102,7 @@ fn replace(
 
 /// Returns the first match, the list of the requested groups (`'\\1'`), or none if there is no
 /// match.
-fn search(value: &Value, args: &mut Args) -> Result<Value, Error> {
+fn search(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let text = text_of(value)?;
     let pattern = args.need_text("regex")?;
     let groups = args.rest();
@@ -130,12 +132,12 @@ fn search(value: &Value, args: &mut Args) -> Result<Value, Error> {
 }
 
 /// Returns all matches: strings for a pattern with at most one group, otherwise tuples of strings.
-fn find_all(value: &Value, args: &mut Args) -> Result<Value, Error> {
+fn find_all(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let text = text_of(value)?;
     let pattern = args.need_text("regex")?;
     let multi_line = args.flag("multiline", false)?;
     let ignore_case = args.flag("ignorecase", false)?;
-    let flags = Flags { multi_line, ignore_case, dot_all: false };
+    let flags = RegexFlags { multi_line, ignore_case, dot_all: false };
     let pattern = Pattern::new(&pattern, flags).map_err(invalid)?;
     let count = pattern.groups().count();
     let found = pattern.find_all(&text).map_err(invalid)?;

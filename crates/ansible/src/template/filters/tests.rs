@@ -7,8 +7,8 @@ use k3sup_rs_core::vault;
 use minijinja::value::{Value, ValueKind};
 use minijinja::{Environment, Error};
 
-use super::{Args, add_test, invalid, is_yes, items_of, text_of};
-use crate::template::outside::Entry;
+use super::{FilterArgs, add_test, invalid, is_yes, items_of, text_of};
+use crate::template::lookup_context::PathMetadata;
 use crate::template::scope::outside;
 use crate::template::version::{compare_loose, compare_python, compare_semantic};
 
@@ -134,11 +134,11 @@ fn files(env: &mut Environment<'static>) {
     }
 }
 
-fn at(path: &Value, holds: impl Fn(&Entry) -> bool) -> Result<bool, Error> {
+fn at(path: &Value, holds: impl Fn(&PathMetadata) -> bool) -> Result<bool, Error> {
     Ok(outside()?.look(Path::new(&text_of(path)?)).is_some_and(|entry| holds(&entry)))
 }
 
-fn truthy(value: &Value, args: &mut Args) -> Result<bool, Error> {
+fn truthy(value: &Value, args: &mut FilterArgs) -> Result<bool, Error> {
     let convert = args.flag("convert_bool", false)?;
     Ok(match value.as_str() {
         Some(text) if convert => {
@@ -165,7 +165,7 @@ fn flag(result: &Value, name: &str) -> Result<bool, Error> {
 }
 
 /// Returns whether a string is a URI with one of the given schemes.
-fn address(value: &Value, args: &mut Args, any: bool) -> Result<bool, Error> {
+fn address(value: &Value, args: &mut FilterArgs, any: bool) -> Result<bool, Error> {
     let text = text_of(value)?;
     let scheme = text.split_once(':').map(|(scheme, _)| scheme.to_lowercase()).unwrap_or_default();
     let schemes = args.next("schemes")?;
@@ -174,7 +174,7 @@ fn address(value: &Value, args: &mut Args, any: bool) -> Result<bool, Error> {
     Ok(is_wanted && (any || !scheme.is_empty()))
 }
 
-fn version(value: &Value, args: &mut Args) -> Result<bool, Error> {
+fn version(value: &Value, args: &mut FilterArgs) -> Result<bool, Error> {
     let other = args.need_text("version")?;
     let operator = args.text("operator")?.unwrap_or_else(|| "==".to_owned());
     let strict = args.flag("strict", false)?;

@@ -3,7 +3,7 @@
 use minijinja::value::{Kwargs, Rest, Value, ValueKind};
 use minijinja::{Environment, Error, ErrorKind};
 
-use super::{Args, add_filter, invalid, is_yes, text_of};
+use super::{FilterArgs, add_filter, invalid, is_yes, text_of};
 
 pub(super) fn register(env: &mut Environment<'static>) {
     for name in ["default", "d", "ansible.builtin.default", "ansible.builtin.d"] {
@@ -32,13 +32,14 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "split", |value, args| {
         let text = text_of(value)?;
         let separator = args.text("sep")?;
-        let most = args.whole("maxsplit")?.and_then(|most| usize::try_from(most).ok());
-        Ok(split(&text, separator.as_deref(), most).into_iter().map(Value::from).collect())
+        let max_splits =
+            args.integer("maxsplit")?.and_then(|max_splits| usize::try_from(max_splits).ok());
+        Ok(split(&text, separator.as_deref(), max_splits).into_iter().map(Value::from).collect())
     });
     add_filter(env, "center", |value, args| {
         let text = text_of(value)?;
         let width =
-            args.whole("width")?.and_then(|width| usize::try_from(width).ok()).unwrap_or(80);
+            args.integer("width")?.and_then(|width| usize::try_from(width).ok()).unwrap_or(80);
         let missing = width.saturating_sub(text.chars().count());
         // Python puts the odd space on the left if the width is odd.
         let left = missing / 2 + (missing & width & 1);
@@ -78,7 +79,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     }
     add_filter(env, "replace", |value, args| {
         let (old, new) = (args.need_text("old")?, args.need_text("new")?);
-        let count = args.whole("count")?.and_then(|count| usize::try_from(count).ok());
+        let count = args.integer("count")?.and_then(|count| usize::try_from(count).ok());
         Ok(Value::from(text_of(value)?.replacen(&old, &new, count.unwrap_or(usize::MAX))))
     });
     add_filter(env, "indent", indent);
@@ -106,7 +107,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
 }
 
 /// Implements Jinja's `indent(width=4, first=false, blank=false)`.
-fn indent(value: &Value, args: &mut Args) -> Result<Value, Error> {
+fn indent(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let width = args.next("width")?.unwrap_or_else(|| Value::from(4));
     let (first, blank) = (args.flag("first", false)?, args.flag("blank", false)?);
     let before = match width.as_str() {
@@ -130,7 +131,7 @@ fn indent(value: &Value, args: &mut Args) -> Result<Value, Error> {
 
 /// Implements Jinja's `default(value='', boolean=false)`.
 fn default(value: Value, rest: Rest<Value>, named: Kwargs) -> Result<Value, Error> {
-    let mut args = Args::new(rest.0, named);
+    let mut args = FilterArgs::new(rest.0, named);
     // The fallback may be undefined as long as it is not used.
     let other = args.any("default_value")?;
     let also_empty = args.flag("boolean", false)?;
@@ -191,9 +192,9 @@ fn type_name(value: &Value) -> &'static str {
 pub(in crate::template) fn split(
     text: &str,
     separator: Option<&str>,
-    most: Option<usize>,
+    max_splits: Option<usize>,
 ) -> Vec<String> {
-    let pieces = most.map_or(usize::MAX, |most| most.saturating_add(1));
+    let pieces = max_splits.map_or(usize::MAX, |max_splits| max_splits.saturating_add(1));
     if let Some(separator) = separator.filter(|separator| !separator.is_empty()) {
         return text.splitn(pieces, separator).map(str::to_owned).collect();
     }
@@ -209,7 +210,7 @@ pub(in crate::template) fn split(
 }
 
 /// Formats text as a comment in the style of a language.
-fn comment(value: &Value, args: &mut Args) -> Result<Value, Error> {
+fn comment(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let text = text_of(value)?;
     let style = args.text("style")?.unwrap_or_else(|| "plain".to_owned());
     let (beginning, decoration, end) = match style.as_str() {
@@ -224,12 +225,12 @@ fn comment(value: &Value, args: &mut Args) -> Result<Value, Error> {
             )));
         }
     };
-    let mut part = |name: &str, usual: &str| -> Result<String, Error> {
+    let mut part = |name: &str, fallback: &str| -> Result<String, Error> {
         Ok(args
             .next(name)?
             .map(|value| text_of(&value))
             .transpose()?
-            .unwrap_or_else(|| usual.to_owned()))
+            .unwrap_or_else(|| fallback.to_owned()))
     };
     let decoration = part("decoration", decoration)?;
     let (newline, beginning, end) =
@@ -237,9 +238,9 @@ fn comment(value: &Value, args: &mut Args) -> Result<Value, Error> {
     let prefix = part("prefix", decoration.trim_end())?;
     let postfix = part("postfix", decoration.trim_end())?;
     let mut count = |name: &str| -> Result<usize, Error> {
-        Ok(args.whole(name)?.and_then(|count| usize::try_from(count).ok()).unwrap_or(1).min(1000))
+        Ok(args.integer(name)?.and_then(|count| usize::try_from(count).ok()).unwrap_or(1).min(1000))
     };
-    let (before, behind) = (count("prefix_count")?, count("postfix_count")?);
+    let (before, after) = (count("prefix_count")?, count("postfix_count")?);
     let mut out = String::new();
     if !beginning.is_empty() {
         out.extend([beginning.as_str(), newline.as_str()]);
@@ -255,7 +256,7 @@ fn comment(value: &Value, args: &mut Args) -> Result<Value, Error> {
         &format!("{decoration}{newline}"),
         &format!("{}{newline}", decoration.trim_end()),
     ));
-    out.push_str(&format!("{newline}{postfix}").repeat(behind));
+    out.push_str(&format!("{newline}{postfix}").repeat(after));
     if !end.is_empty() {
         out.extend([newline.as_str(), end.as_str()]);
     }
@@ -263,15 +264,15 @@ fn comment(value: &Value, args: &mut Args) -> Result<Value, Error> {
 }
 
 /// Implements Jinja's `truncate(length=255, killwords=false, end='...', leeway=5)`.
-fn truncate(value: &Value, args: &mut Args) -> Result<Value, Error> {
+fn truncate(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let text = text_of(value)?;
-    let size = |number: Option<i64>, usual: usize| {
-        number.and_then(|number| usize::try_from(number).ok()).unwrap_or(usual)
+    let size = |number: Option<i64>, fallback: usize| {
+        number.and_then(|number| usize::try_from(number).ok()).unwrap_or(fallback)
     };
-    let length = size(args.whole("length")?, 255);
+    let length = size(args.integer("length")?, 255);
     let kill_words = args.flag("killwords", false)?;
     let end = args.text("end")?.unwrap_or_else(|| "...".to_owned());
-    let leeway = size(args.whole("leeway")?, 5);
+    let leeway = size(args.integer("leeway")?, 5);
     if text.chars().count() <= length + leeway {
         return Ok(Value::from(text));
     }
@@ -284,10 +285,10 @@ fn truncate(value: &Value, args: &mut Args) -> Result<Value, Error> {
 }
 
 /// Implements Jinja's `wordwrap(width=79, break_long_words=true, wrapstring='\n')`.
-fn wordwrap(value: &Value, args: &mut Args) -> Result<Value, Error> {
+fn wordwrap(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let text = text_of(value)?;
     let width =
-        args.whole("width")?.and_then(|width| usize::try_from(width).ok()).unwrap_or(79).max(1);
+        args.integer("width")?.and_then(|width| usize::try_from(width).ok()).unwrap_or(79).max(1);
     let break_words = args.flag("break_long_words", true)?;
     let newline = args.text("wrapstring")?.unwrap_or_else(|| "\n".to_owned());
     args.flag("break_on_hyphens", true)?;
@@ -369,7 +370,7 @@ fn url_decoded(text: &str) -> String {
 }
 
 /// Returns the components of a URL, or the requested one.
-fn urlsplit(value: &Value, args: &mut Args) -> Result<Value, Error> {
+fn urlsplit(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let url = text_of(value)?;
     let (rest, fragment) = url.split_once('#').unwrap_or((&url, ""));
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -379,11 +380,11 @@ fn urlsplit(value: &Value, args: &mut Args) -> Result<Value, Error> {
     };
     let scheme = rest.split_once(':');
     let (scheme, rest) = scheme.as_ref().filter(is_scheme).copied().unwrap_or(("", rest));
-    let (place, path) = match rest.strip_prefix("//") {
+    let (netloc, path) = match rest.strip_prefix("//") {
         Some(rest) => rest.split_at(rest.find('/').unwrap_or(rest.len())),
         None => ("", rest),
     };
-    let (login, server) = place.rsplit_once('@').map_or((None, place), |(a, b)| (Some(a), b));
+    let (login, server) = netloc.rsplit_once('@').map_or((None, netloc), |(a, b)| (Some(a), b));
     let (user, password) = match login {
         Some(login) => {
             login.split_once(':').map_or((Some(login), None), |(a, b)| (Some(a), Some(b)))
@@ -398,7 +399,7 @@ fn urlsplit(value: &Value, args: &mut Args) -> Result<Value, Error> {
     let parts = [
         ("fragment", Value::from(fragment)),
         ("hostname", text(Some(host.to_lowercase().as_str()).filter(|host| !host.is_empty()))),
-        ("netloc", Value::from(place)),
+        ("netloc", Value::from(netloc)),
         ("password", text(password)),
         ("path", Value::from(path)),
         (

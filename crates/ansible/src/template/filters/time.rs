@@ -10,8 +10,8 @@ use chrono::{
 use minijinja::value::{DynObject, Kwargs, Object, ObjectRepr, Value};
 use minijinja::{Environment, Error, ErrorKind, State};
 
-use super::{Args, add_filter, invalid, text_of};
-use crate::template::forgiving::MINUS;
+use super::{FilterArgs, add_filter, invalid, text_of};
+use crate::template::lenient::MINUS;
 use crate::template::scope::outside;
 
 pub(super) fn register(env: &mut Environment<'static>) {
@@ -38,24 +38,25 @@ pub(super) fn register(env: &mut Environment<'static>) {
             NaiveDate::parse_from_str(&text, &format)
                 .map(|day| day.and_time(chrono::NaiveTime::MIN))
         });
-        time.map(|time| Value::from_object(Moment(time)))
+        time.map(|time| Value::from_object(DateTimeValue(time)))
             .map_err(|_| invalid(format!("`{text}` does not match the time format `{format}`")))
     });
     env.add_function("now", |named: Kwargs| {
-        let mut args = Args::new(Vec::new(), named);
+        let mut args = FilterArgs::new(Vec::new(), named);
         let (utc, format) = (args.flag("utc", false)?, args.text("fmt")?);
         args.end()?;
         let now = now()?;
         let now = if utc { now.with_timezone(&Utc.fix()) } else { now };
         match format {
             Some(format) => formatted(&format, now).map(Value::from),
-            None => Ok(Value::from_object(Moment(now.naive_local()))),
+            None => Ok(Value::from_object(DateTimeValue(now.naive_local()))),
         }
     });
     env.add_function(MINUS, |left: Value, right: Value| {
-        let moment = |value: &Value| value.downcast_object_ref::<Moment>().map(|moment| moment.0);
+        let moment =
+            |value: &Value| value.downcast_object_ref::<DateTimeValue>().map(|moment| moment.0);
         match (moment(&left), moment(&right)) {
-            (Some(left), Some(right)) => Ok(Value::from_object(Span(left - right))),
+            (Some(left), Some(right)) => Ok(Value::from_object(TimeDeltaValue(left - right))),
             _ => Err(invalid(format!(
                 "cannot compute the difference of a {} and a {}",
                 left.kind(),
@@ -87,16 +88,16 @@ fn formatted(format: &str, time: DateTime<FixedOffset>) -> Result<String, Error>
 
 /// A date and time without a time zone.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Moment(NaiveDateTime);
+struct DateTimeValue(NaiveDateTime);
 
-impl fmt::Debug for Moment {
+impl fmt::Debug for DateTimeValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let micros = if self.0.nanosecond() >= 1000 { "%.6f" } else { "" };
         write!(f, "{}", self.0.format(&format!("%Y-%m-%d %H:%M:%S{micros}")))
     }
 }
 
-impl Object for Moment {
+impl Object for DateTimeValue {
     fn repr(self: &Arc<Self>) -> ObjectRepr {
         ObjectRepr::Plain
     }
@@ -141,9 +142,9 @@ impl Object for Moment {
 }
 
 /// The difference between two times.
-struct Span(TimeDelta);
+struct TimeDeltaValue(TimeDelta);
 
-impl fmt::Debug for Span {
+impl fmt::Debug for TimeDeltaValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (days, rest) = (self.days(), self.0.num_seconds().rem_euclid(86_400));
         if days != 0 {
@@ -153,14 +154,14 @@ impl fmt::Debug for Span {
     }
 }
 
-impl Span {
+impl TimeDeltaValue {
     /// Returns the number of days, rounded down as in Python.
     fn days(&self) -> i64 {
         self.0.num_seconds().div_euclid(86_400)
     }
 }
 
-impl Object for Span {
+impl Object for TimeDeltaValue {
     fn repr(self: &Arc<Self>) -> ObjectRepr {
         ObjectRepr::Plain
     }

@@ -8,16 +8,16 @@ use k3sup_rs_core::vault;
 use minijinja::Error;
 use minijinja::value::{Value, ValueKind};
 
-use super::{Args, Call, invalid, items_of, outside};
+use super::{FilterArgs, LookupCall, invalid, items_of, outside};
 use crate::template::file::{TemplateFile, render};
-use crate::template::filters::{dirname, expand_home, join, normal, pairs_of, text_of};
+use crate::template::filters::{dirname, expand_home, join, normalize, pairs_of, text_of};
 use crate::template::header::Syntax;
 use crate::template::json::to_json;
-use crate::template::scope::Scope;
+use crate::template::scope::TemplateScope;
 use crate::template::vars::Var;
 
 /// Returns the directories to search for files, nearest first.
-pub(in crate::template) fn search_path(scope: &Scope) -> Vec<String> {
+pub(in crate::template) fn search_path(scope: &TemplateScope) -> Vec<String> {
     let path = scope.look_up("ansible_search_path").and_then(|path| items_of(&path).ok());
     let mut path: Vec<String> = path.into_iter().flatten().map(|part| part.to_string()).collect();
     let more = ["role_path", "playbook_dir"].into_iter().filter_map(|name| scope.look_up(name));
@@ -30,17 +30,17 @@ pub(in crate::template) fn search_path(scope: &Scope) -> Vec<String> {
 }
 
 /// Returns the base directory for relative paths that are not searched for.
-pub(super) fn base(scope: &Scope) -> String {
+pub(super) fn base(scope: &TemplateScope) -> String {
     scope.look_up("playbook_dir").map_or_else(|| ".".to_owned(), |path| path.to_string())
 }
 
 /// Finds the first existing path for `name`. `kind` is `files` or `templates`.
-fn find(scope: &Scope, kind: &str, name: &str) -> Result<Option<String>, Error> {
+fn find(scope: &TemplateScope, kind: &str, name: &str) -> Result<Option<String>, Error> {
     let outside = outside()?;
-    let is_there =
+    let exists =
         |path: &String| outside.look(Path::new(path)).is_some_and(|entry| entry.id != (0, 0));
     if name.starts_with(['/', '~']) {
-        return Ok(Some(normal(&expand_home(name)?)).filter(is_there));
+        return Ok(Some(normalize(&expand_home(name)?)).filter(exists));
     }
     let mut candidates = Vec::new();
     for path in search_path(scope) {
@@ -49,11 +49,11 @@ fn find(scope: &Scope, kind: &str, name: &str) -> Result<Option<String>, Error> 
         }
         candidates.push(join(&path, name));
     }
-    Ok(candidates.iter().map(|path| normal(path)).find(is_there))
+    Ok(candidates.iter().map(|path| normalize(path)).find(exists))
 }
 
 /// Reads a text file. An encrypted file is decrypted and marks the result as secret.
-pub(in crate::template) fn text(scope: &Scope, path: &str) -> Result<String, Error> {
+pub(in crate::template) fn text(scope: &TemplateScope, path: &str) -> Result<String, Error> {
     let bytes = outside()?.read(Path::new(path)).map_err(invalid)?;
     let bytes = bytes.ok_or_else(|| invalid(format!("{path} does not exist")))?;
     let text =
@@ -67,12 +67,12 @@ pub(in crate::template) fn text(scope: &Scope, path: &str) -> Result<String, Err
 }
 
 /// Finds and reads the file `name`.
-pub(super) fn found_text(scope: &Scope, kind: &str, name: &str) -> Result<String, Error> {
+pub(super) fn found_text(scope: &TemplateScope, kind: &str, name: &str) -> Result<String, Error> {
     text(scope, &found_path(scope, kind, name)?)
 }
 
 /// Returns the path of the file `name`, or an error if it is not found.
-fn found_path(scope: &Scope, kind: &str, name: &str) -> Result<String, Error> {
+fn found_path(scope: &TemplateScope, kind: &str, name: &str) -> Result<String, Error> {
     if let Some(path) = find(scope, kind, name)? {
         return Ok(path);
     }
@@ -82,7 +82,7 @@ fn found_path(scope: &Scope, kind: &str, name: &str) -> Result<String, Error> {
     )))
 }
 
-pub(super) fn file(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error> {
+pub(super) fn file(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Vec<Value>, Error> {
     let (left, right) = (args.flag("lstrip", false)?, args.flag("rstrip", true)?);
     let mut found = Vec::new();
     for name in call.texts()? {
@@ -93,12 +93,12 @@ pub(super) fn file(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error
     Ok(found)
 }
 
-pub(super) fn unvault(call: &Call<'_>, _: &mut Args) -> Result<Vec<Value>, Error> {
+pub(super) fn unvault(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Value>, Error> {
     let texts = call.texts()?.into_iter();
     texts.map(|name| found_text(call.scope, "files", &name).map(Value::from)).collect()
 }
 
-pub(super) fn template(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error> {
+pub(super) fn template(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Vec<Value>, Error> {
     let mut syntax = Syntax::default();
     for name in [
         "variable_start_string",
@@ -115,23 +115,23 @@ pub(super) fn template(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, E
     for ignored in ["convert_data", "jinja2_native"] {
         args.next(ignored)?;
     }
-    let mut own = BTreeMap::new();
+    let mut template_vars = BTreeMap::new();
     for (name, value) in more.map(|more| pairs_of(&more)).transpose()?.unwrap_or_default() {
-        own.insert(text_of(&name)?, Var::Plain(to_json(&value)?));
+        template_vars.insert(text_of(&name)?, Var::Plain(to_json(&value)?));
     }
     let mut found = Vec::new();
     for name in call.texts()? {
         let path = found_path(call.scope, "templates", &name)?;
         let file = TemplateFile { name: &name, path: &path, text: &text(call.scope, &path)? };
         let mut scope = call.scope.clone();
-        scope.vars.push(own.clone());
+        scope.vars.push(template_vars.clone());
         let text = render(scope, file, syntax.clone());
         found.push(text.map_err(|error| invalid(format!("{name}: {}", error.message)))?.into());
     }
     Ok(found)
 }
 
-pub(super) fn fileglob(call: &Call<'_>, _: &mut Args) -> Result<Vec<Value>, Error> {
+pub(super) fn fileglob(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Value>, Error> {
     let outside = outside()?;
     let mut found = Vec::new();
     for term in call.texts()? {
@@ -159,12 +159,12 @@ pub(super) fn fileglob(call: &Call<'_>, _: &mut Args) -> Result<Vec<Value>, Erro
 
 /// The candidates of `first_found`: each file combined with each path.
 #[derive(Default)]
-struct Search {
+struct FirstFoundSearch {
     files: Vec<String>,
     skip: bool,
 }
 
-impl Search {
+impl FirstFoundSearch {
     fn add(&mut self, term: &Value, paths: &[String]) -> Result<(), Error> {
         match term.kind() {
             ValueKind::Map => {
@@ -208,12 +208,15 @@ fn listed(value: &Value, separators: &[char]) -> Result<Vec<String>, Error> {
     Ok(parts.map(str::to_owned).collect())
 }
 
-pub(super) fn first_found(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error> {
+pub(super) fn first_found(
+    call: &LookupCall<'_>,
+    args: &mut FilterArgs,
+) -> Result<Vec<Value>, Error> {
     let none = Value::from(());
     let paths = listed(&args.next("paths")?.unwrap_or_else(|| none.clone()), &[',', ':', ';'])?;
     let files = listed(&args.next("files")?.unwrap_or(none), &[',', ';'])?;
     let skip = args.flag("skip", false)?;
-    let mut search = Search::default();
+    let mut search = FirstFoundSearch::default();
     for term in &call.terms {
         search.add(term, &paths)?;
     }

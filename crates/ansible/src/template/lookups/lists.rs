@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use minijinja::Error;
 use minijinja::value::{Tuple, Value, ValueKind};
 
-use super::{Args, Call, invalid, items_of, outside};
-use crate::template::filters::{below, columns, pairs_of, text_of};
+use super::{FilterArgs, LookupCall, invalid, items_of, outside};
+use crate::template::filters::{pairs_of, subelement_pairs, text_of, zip_lists};
 
 fn is_list(value: &Value) -> bool {
     matches!(value.kind(), ValueKind::Seq | ValueKind::Iterable)
@@ -21,16 +21,16 @@ fn flat(terms: &[Value]) -> Result<Vec<Value>, Error> {
     Ok(found)
 }
 
-pub(super) fn items(call: &Call<'_>, _: &mut Args) -> Result<Vec<Value>, Error> {
+pub(super) fn items(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Value>, Error> {
     flat(&call.terms)
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "all lookups share one signature")]
-pub(super) fn list(call: &Call<'_>, _: &mut Args) -> Result<Vec<Value>, Error> {
+pub(super) fn list(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Value>, Error> {
     Ok(call.terms.clone())
 }
 
-pub(super) fn flattened(call: &Call<'_>, _: &mut Args) -> Result<Vec<Value>, Error> {
+pub(super) fn flattened(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Value>, Error> {
     let mut found = call.terms.clone();
     while found.iter().any(is_list) {
         found = flat(&found)?;
@@ -38,7 +38,7 @@ pub(super) fn flattened(call: &Call<'_>, _: &mut Args) -> Result<Vec<Value>, Err
     Ok(found)
 }
 
-pub(super) fn dict(call: &Call<'_>, _: &mut Args) -> Result<Vec<Value>, Error> {
+pub(super) fn dict(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Value>, Error> {
     let mut found = Vec::new();
     for term in &call.terms {
         let pairs = pairs_of(term)?.into_iter();
@@ -47,12 +47,15 @@ pub(super) fn dict(call: &Call<'_>, _: &mut Args) -> Result<Vec<Value>, Error> {
     Ok(found)
 }
 
-pub(super) fn indexed_items(call: &Call<'_>, _: &mut Args) -> Result<Vec<Value>, Error> {
+pub(super) fn indexed_items(
+    call: &LookupCall<'_>,
+    _: &mut FilterArgs,
+) -> Result<Vec<Value>, Error> {
     let items = flat(&call.terms)?.into_iter().enumerate();
     Ok(items.map(|(at, item)| Value::from(Tuple::new(vec![Value::from(at), item]))).collect())
 }
 
-pub(super) fn nested(call: &Call<'_>, _: &mut Args) -> Result<Vec<Value>, Error> {
+pub(super) fn nested(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Value>, Error> {
     let mut all: Vec<Vec<Value>> = vec![Vec::new()];
     for term in &call.terms {
         let items = if is_list(term) { items_of(term)? } else { vec![term.clone()] };
@@ -74,19 +77,22 @@ pub(super) fn nested(call: &Call<'_>, _: &mut Args) -> Result<Vec<Value>, Error>
     Ok(all.into_iter().map(Value::from).collect())
 }
 
-pub(super) fn together(call: &Call<'_>, _: &mut Args) -> Result<Vec<Value>, Error> {
+pub(super) fn together(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Value>, Error> {
     let lists: Vec<Vec<Value>> = call.terms.iter().map(items_of).collect::<Result<_, _>>()?;
-    Ok(columns(&lists, true, &Value::from(())).into_iter().map(Value::from).collect())
+    Ok(zip_lists(&lists, true, &Value::from(())).into_iter().map(Value::from).collect())
 }
 
-pub(super) fn random_choice(call: &Call<'_>, _: &mut Args) -> Result<Vec<Value>, Error> {
+pub(super) fn random_choice(
+    call: &LookupCall<'_>,
+    _: &mut FilterArgs,
+) -> Result<Vec<Value>, Error> {
     let mut bytes = [0; 4];
     outside()?.random(&mut bytes).map_err(invalid)?;
     let chosen = u32::from_le_bytes(bytes) as usize % call.terms.len().max(1);
     Ok(call.terms.get(chosen).cloned().into_iter().collect())
 }
 
-pub(super) fn subelements(call: &Call<'_>, _: &mut Args) -> Result<Vec<Value>, Error> {
+pub(super) fn subelements(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Value>, Error> {
     let [elements, path, flags @ ..] = call.terms.as_slice() else {
         return Err(invalid("`subelements` takes a list and the name of a list in its items"));
     };
@@ -100,7 +106,7 @@ pub(super) fn subelements(call: &Call<'_>, _: &mut Args) -> Result<Vec<Value>, E
     };
     let path = text_of(path)?;
     let mut found = Vec::new();
-    for pair in below(elements, &path, skip_missing)? {
+    for pair in subelement_pairs(elements, &path, skip_missing)? {
         let [element, item] = pair.as_slice() else { continue };
         // Remove the sublist from its element.
         let rest = pairs_of(element)?.into_iter().filter(|(key, _)| key.as_str() != Some(&path));
@@ -109,7 +115,10 @@ pub(super) fn subelements(call: &Call<'_>, _: &mut Args) -> Result<Vec<Value>, E
     Ok(found)
 }
 
-pub(super) fn inventory_hostnames(call: &Call<'_>, _: &mut Args) -> Result<Vec<Value>, Error> {
+pub(super) fn inventory_hostnames(
+    call: &LookupCall<'_>,
+    _: &mut FilterArgs,
+) -> Result<Vec<Value>, Error> {
     let groups = call.scope.look_up("groups").unwrap_or_default();
     let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (name, hosts) in pairs_of(&groups)? {
@@ -135,26 +144,26 @@ struct Sequence {
     format: Option<String>,
 }
 
-pub(super) fn sequence(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error> {
+pub(super) fn sequence(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Vec<Value>, Error> {
     let given = Sequence {
-        start: args.whole("start")?,
-        end: args.whole("end")?,
-        count: args.whole("count")?,
-        stride: args.whole("stride")?,
+        start: args.integer("start")?,
+        end: args.integer("end")?,
+        count: args.integer("count")?,
+        stride: args.integer("stride")?,
         format: args.text("format")?,
     };
     let terms = if call.terms.is_empty() { vec![String::new()] } else { call.texts()? };
     let mut found = Vec::new();
     for term in terms {
-        let own = Sequence::read(&term)?;
-        let whole = Sequence {
-            start: own.start.or(given.start),
-            end: own.end.or(given.end),
-            count: own.count.or(given.count),
-            stride: own.stride.or(given.stride),
-            format: own.format.or_else(|| given.format.clone()),
+        let inline = Sequence::read(&term)?;
+        let sequence_args = Sequence {
+            start: inline.start.or(given.start),
+            end: inline.end.or(given.end),
+            count: inline.count.or(given.count),
+            stride: inline.stride.or(given.stride),
+            format: inline.format.or_else(|| given.format.clone()),
         };
-        found.extend(whole.items()?);
+        found.extend(sequence_args.items()?);
     }
     Ok(found)
 }
@@ -173,35 +182,35 @@ fn number(text: &str) -> Result<i64, Error> {
 
 impl Sequence {
     fn read(term: &str) -> Result<Self, Error> {
-        let mut whole = Self::default();
+        let mut sequence_args = Self::default();
         if term.contains('=') {
-            let (rest, options) = Call::options(term)?;
+            let (rest, options) = LookupCall::options(term)?;
             if let Some(word) = rest.first() {
                 return Err(invalid(format!("`{word}` is not `name=value`")));
             }
             for (name, value) in options {
                 match name.as_str() {
-                    "start" => whole.start = Some(number(&value)?),
-                    "end" => whole.end = Some(number(&value)?),
-                    "count" => whole.count = Some(number(&value)?),
-                    "stride" => whole.stride = Some(number(&value)?),
-                    "format" => whole.format = Some(value),
+                    "start" => sequence_args.start = Some(number(&value)?),
+                    "end" => sequence_args.end = Some(number(&value)?),
+                    "count" => sequence_args.count = Some(number(&value)?),
+                    "stride" => sequence_args.stride = Some(number(&value)?),
+                    "format" => sequence_args.format = Some(value),
                     _ => return Err(invalid(format!("unknown sequence option `{name}`"))),
                 }
             }
-            return Ok(whole);
+            return Ok(sequence_args);
         }
         if term.is_empty() {
-            return Ok(whole);
+            return Ok(sequence_args);
         }
         let (term, format) = term.split_once(':').map_or((term, None), |(a, b)| (a, Some(b)));
         let (term, stride) = term.split_once('/').map_or((term, None), |(a, b)| (a, Some(b)));
         let (start, end) = term.split_once('-').map_or((None, term), |(a, b)| (Some(a), b));
-        whole.start = start.map(number).transpose()?;
-        whole.end = Some(number(end)?);
-        whole.stride = stride.map(number).transpose()?;
-        whole.format = format.map(str::to_owned);
-        Ok(whole)
+        sequence_args.start = start.map(number).transpose()?;
+        sequence_args.end = Some(number(end)?);
+        sequence_args.stride = stride.map(number).transpose()?;
+        sequence_args.format = format.map(str::to_owned);
+        Ok(sequence_args)
     }
 
     fn items(&self) -> Result<Vec<Value>, Error> {

@@ -1,8 +1,8 @@
 //! Ansible's lookups: `lookup('file', …)`, `query(…)`, and the items of `with_…`.
 
+mod external;
 mod files;
 mod lists;
-mod outer;
 mod tables;
 
 pub(super) use files::{search_path, text as text_of_file};
@@ -12,29 +12,29 @@ use serde_json::{Map, Value as Json};
 
 use super::engine::{OMIT, evaluate_json, render_text};
 use super::error::{ErrorKind, TemplateError};
-use super::filters::{Args, invalid, items_of};
+use super::filters::{FilterArgs, invalid, items_of};
 use super::json::{from_json, to_json};
-use super::outside::Plugin;
-use super::scope::{Scope, current, outside};
+use super::lookup_context::PluginKind;
+use super::scope::{TemplateScope, current, outside};
 
 /// One invocation of a lookup.
-struct Call<'a> {
-    scope: &'a Scope,
+struct LookupCall<'a> {
+    scope: &'a TemplateScope,
     terms: Vec<Value>,
     /// Whether the lookup produces the items of a `with_…` loop.
     is_loop: bool,
 }
 
 /// Names and values.
-type Named = Vec<(String, String)>;
+type TermOptions = Vec<(String, String)>;
 
-type Lookup = fn(&Call<'_>, &mut Args) -> Result<Vec<Value>, Error>;
+type Lookup = fn(&LookupCall<'_>, &mut FilterArgs) -> Result<Vec<Value>, Error>;
 
 /// All lookups, by name.
 const LOOKUPS: [(&str, Lookup); 24] = [
     ("csvfile", tables::csvfile),
     ("dict", lists::dict),
-    ("env", outer::env),
+    ("env", external::env),
     ("file", files::file),
     ("fileglob", files::fileglob),
     ("first_found", files::first_found),
@@ -43,19 +43,19 @@ const LOOKUPS: [(&str, Lookup); 24] = [
     ("ini", tables::ini),
     ("inventory_hostnames", lists::inventory_hostnames),
     ("items", lists::items),
-    ("lines", outer::lines),
+    ("lines", external::lines),
     ("list", lists::list),
     ("nested", lists::nested),
-    ("password", outer::password),
-    ("pipe", outer::pipe),
+    ("password", external::password),
+    ("pipe", external::pipe),
     ("random_choice", lists::random_choice),
     ("sequence", lists::sequence),
     ("subelements", lists::subelements),
     ("template", files::template),
     ("together", lists::together),
     ("unvault", files::unvault),
-    ("url", outer::url),
-    ("vars", outer::vars),
+    ("url", external::url),
+    ("vars", external::vars),
 ];
 
 /// Lookups whose results come only from their terms or from variables. The results of all others
@@ -77,7 +77,7 @@ const KEEP_TRUST: [&str; 11] = [
 pub(super) fn register(env: &mut Environment<'static>) {
     env.add_function("lookup", |name: &str, terms: Rest<Value>, named: Kwargs| {
         let want_list = named.get::<Option<bool>>("wantlist")?.unwrap_or(false);
-        let found = ask(name, terms.0, named)?;
+        let found = call_lookup(name, terms.0, named)?;
         Ok::<_, Error>(match found {
             Some(found) if want_list => Value::from(found),
             Some(found) => joined(found),
@@ -88,7 +88,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     for function in ["query", "q"] {
         env.add_function(function, |name: &str, terms: Rest<Value>, named: Kwargs| {
             named.get::<Option<bool>>("wantlist")?;
-            Ok::<_, Error>(Value::from(ask(name, terms.0, named)?.unwrap_or_default()))
+            Ok::<_, Error>(Value::from(call_lookup(name, terms.0, named)?.unwrap_or_default()))
         });
     }
 }
@@ -106,22 +106,25 @@ fn joined(mut found: Vec<Value>) -> Value {
 }
 
 /// Runs a lookup. Returns `None` if it fails and errors are ignored.
-fn ask(name: &str, terms: Vec<Value>, named: Kwargs) -> Result<Option<Vec<Value>>, Error> {
-    let forgives =
+fn call_lookup(name: &str, terms: Vec<Value>, named: Kwargs) -> Result<Option<Vec<Value>>, Error> {
+    let ignores_errors =
         matches!(named.get::<Option<String>>("errors")?.as_deref(), Some("ignore" | "warn"));
     let scope = current()?;
-    let terms = terms.into_iter().map(|term| written(&scope, term)).collect::<Result<_, _>>()?;
-    let call = Call { scope: &scope, terms, is_loop: false };
-    match run(name, &call, &mut Args::new(Vec::new(), named)) {
-        Err(_) if forgives => Ok(None),
+    let terms = terms
+        .into_iter()
+        .map(|term| render_literal_term(&scope, term))
+        .collect::<Result<_, _>>()?;
+    let call = LookupCall { scope: &scope, terms, is_loop: false };
+    match run(name, &call, &mut FilterArgs::new(Vec::new(), named)) {
+        Err(_) if ignores_errors => Ok(None),
         result => result.map(Some),
     }
 }
 
 /// Renders a term that is a template, if the author wrote it as a literal in the expression.
-fn written(scope: &Scope, term: Value) -> Result<Value, Error> {
+fn render_literal_term(scope: &TemplateScope, term: Value) -> Result<Value, Error> {
     match term.as_str() {
-        Some(text) if text.contains("{{") && Scope::is_literal_in_source(text) => {
+        Some(text) if text.contains("{{") && TemplateScope::is_literal_in_source(text) => {
             let rendered = render_text(scope, text).map_err(|error| invalid(error.message))?;
             Ok(Value::from(rendered))
         }
@@ -129,7 +132,7 @@ fn written(scope: &Scope, term: Value) -> Result<Value, Error> {
     }
 }
 
-fn run(name: &str, call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error> {
+fn run(name: &str, call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Vec<Value>, Error> {
     let prefixes = ["ansible.builtin.", "community.general."];
     let short = prefixes.iter().find_map(|prefix| name.strip_prefix(prefix)).unwrap_or(name);
     if !KEEP_TRUST.contains(&short) {
@@ -141,10 +144,10 @@ fn run(name: &str, call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error
         return Ok(found);
     }
     if short == "varnames" {
-        return outer::varnames(call);
+        return external::varnames(call);
     }
     let outside = call.scope.vars.outside();
-    let of_project = outside.filter(|outside| outside.has_plugin(Plugin::Lookup, name));
+    let of_project = outside.filter(|outside| outside.has_plugin(PluginKind::Lookup, name));
     let Some(plugin) = of_project else {
         let known: Vec<&str> = LOOKUPS.iter().map(|(name, _)| *name).collect();
         return Err(invalid(
@@ -162,12 +165,16 @@ fn run(name: &str, call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error
     for (name, value) in args.all_named()? {
         named.insert(name, to_json(&value)?);
     }
-    let found = plugin.plugin(Plugin::Lookup, name, &terms, &named).map_err(invalid)?;
+    let found = plugin.plugin(PluginKind::Lookup, name, &terms, &named).map_err(invalid)?;
     items_of(&from_json(&found))
 }
 
 /// Returns the items of a `with_NAME: terms` loop.
-pub(super) fn with(scope: &Scope, name: &str, terms: &Json) -> Result<Vec<Json>, TemplateError> {
+pub(super) fn with(
+    scope: &TemplateScope,
+    name: &str,
+    terms: &Json,
+) -> Result<Vec<Json>, TemplateError> {
     let failed = |error: Error| scope.run.explain(&error);
     let terms = match terms {
         // Undefined entries in a list of candidate files are skipped.
@@ -176,7 +183,9 @@ pub(super) fn with(scope: &Scope, name: &str, terms: &Json) -> Result<Vec<Json>,
             for item in items {
                 match evaluate_json(scope, item) {
                     Ok(item) => kept.push(item),
-                    Err(error) if error.kind == ErrorKind::Undefined => scope.run.begin_again(),
+                    Err(error) if error.kind == ErrorKind::Undefined => {
+                        scope.run.clear_undefined_causes()
+                    }
                     Err(error) => return Err(error),
                 }
             }
@@ -191,20 +200,20 @@ pub(super) fn with(scope: &Scope, name: &str, terms: &Json) -> Result<Vec<Json>,
         ValueKind::Seq | ValueKind::Iterable => items_of(&terms).map_err(failed)?,
         _ => vec![terms],
     };
-    let call = Call { scope, terms, is_loop: true };
+    let call = LookupCall { scope, terms, is_loop: true };
     let named: Kwargs = std::iter::empty::<(&str, Value)>().collect();
-    let found = run(name, &call, &mut Args::new(Vec::new(), named)).map_err(failed)?;
+    let found = run(name, &call, &mut FilterArgs::new(Vec::new(), named)).map_err(failed)?;
     found.iter().map(to_json).collect::<Result<_, _>>().map_err(failed)
 }
 
-impl Call<'_> {
+impl LookupCall<'_> {
     fn texts(&self) -> Result<Vec<String>, Error> {
         self.terms.iter().map(super::filters::text_of).collect()
     }
 
     /// Splits a term into its plain words and its `key=value` options, as written in older
     /// playbooks.
-    fn options(term: &str) -> Result<(Vec<String>, Named), Error> {
+    fn options(term: &str) -> Result<(Vec<String>, TermOptions), Error> {
         let words = shell_words::split(term).map_err(|_| invalid("unclosed quote"))?;
         let mut rest = Vec::new();
         let mut options = Vec::new();

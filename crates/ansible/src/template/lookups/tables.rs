@@ -4,31 +4,31 @@ use minijinja::Error;
 use minijinja::value::Value;
 
 use super::files::found_text;
-use super::{Args, Call, invalid};
+use super::{FilterArgs, LookupCall, invalid};
 use crate::ini::Dialect;
-use crate::pattern::{Flags, Pattern};
+use crate::pattern::{Pattern, RegexFlags};
 
 /// The options written inside a term, as in older playbooks. They override keyword arguments.
-struct Options(Vec<(String, String)>);
+struct InlineOptions(Vec<(String, String)>);
 
-impl Options {
-    fn get(&self, args_value: Option<&String>, name: &str, usual: &str) -> String {
-        let own = self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value);
-        own.or(args_value).cloned().unwrap_or_else(|| usual.to_owned())
+impl InlineOptions {
+    fn get(&self, args_value: Option<&String>, name: &str, default: &str) -> String {
+        let inline = self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value);
+        inline.or(args_value).cloned().unwrap_or_else(|| default.to_owned())
     }
 }
 
 /// Splits a term into its key and options.
-fn key_of(term: &str) -> Result<(String, Options), Error> {
+fn key_of(term: &str) -> Result<(String, InlineOptions), Error> {
     if !term.contains('=') {
-        return Ok((term.to_owned(), Options(Vec::new())));
+        return Ok((term.to_owned(), InlineOptions(Vec::new())));
     }
-    let (rest, options) = Call::options(term)?;
+    let (rest, options) = LookupCall::options(term)?;
     let key = rest.first().ok_or_else(|| invalid("there is no key to look up"))?;
-    Ok((key.clone(), Options(options)))
+    Ok((key.clone(), InlineOptions(options)))
 }
 
-pub(super) fn csvfile(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error> {
+pub(super) fn csvfile(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Vec<Value>, Error> {
     let default = args.next("default")?;
     let [file, delimiter, col, keycol] =
         ["file", "delimiter", "col", "keycol"].map(|name| args.text(name));
@@ -36,17 +36,17 @@ pub(super) fn csvfile(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Er
     args.text("encoding")?;
     let mut found = Vec::new();
     for term in call.texts()? {
-        let (key, own) = key_of(&term)?;
-        let file = own.get(file.as_ref(), "file", "ansible.csv");
-        let delimiter = match own.get(delimiter.as_ref(), "delimiter", "TAB").as_str() {
+        let (key, inline) = key_of(&term)?;
+        let file = inline.get(file.as_ref(), "file", "ansible.csv");
+        let delimiter = match inline.get(delimiter.as_ref(), "delimiter", "TAB").as_str() {
             "TAB" | "\\t" => b'\t',
             other => *other.as_bytes().first().ok_or_else(|| invalid("`delimiter` is empty"))?,
         };
         let column = |text: String| {
             text.parse::<usize>().map_err(|_| invalid(format!("`{text}` is not a column number")))
         };
-        let value_column = column(own.get(col.as_ref(), "col", "1"))?;
-        let key_column = column(own.get(keycol.as_ref(), "keycol", "0"))?;
+        let value_column = column(inline.get(col.as_ref(), "col", "1"))?;
+        let key_column = column(inline.get(keycol.as_ref(), "keycol", "0"))?;
         let text = found_text(call.scope, "files", &file)?;
         let mut rows = csv::ReaderBuilder::new()
             .delimiter(delimiter)
@@ -70,7 +70,7 @@ pub(super) fn csvfile(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Er
     Ok(found)
 }
 
-pub(super) fn ini(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error> {
+pub(super) fn ini(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Vec<Value>, Error> {
     let default = args.next("default")?.unwrap_or_else(|| Value::from(""));
     let [file, section, kind] = ["file", "section", "type"].map(|name| args.text(name));
     let (file, section, kind) = (file?, section?, kind?);
@@ -82,19 +82,19 @@ pub(super) fn ini(call: &Call<'_>, args: &mut Args) -> Result<Vec<Value>, Error>
     args.flag("interpolation", true)?;
     let mut found = Vec::new();
     for term in call.texts()? {
-        let (key, own) = key_of(&term)?;
-        let file = own.get(file.as_ref(), "file", "ansible.ini");
-        let section = match own.get(kind.as_ref(), "type", "ini").as_str() {
+        let (key, inline) = key_of(&term)?;
+        let file = inline.get(file.as_ref(), "file", "ansible.ini");
+        let section = match inline.get(kind.as_ref(), "type", "ini").as_str() {
             "properties" => String::new(),
-            _ => own.get(section.as_ref(), "section", "global"),
+            _ => inline.get(section.as_ref(), "section", "global"),
         };
-        let by_pattern = by_pattern || own.get(None, "re", "").eq_ignore_ascii_case("true");
+        let by_pattern = by_pattern || inline.get(None, "re", "").eq_ignore_ascii_case("true");
         let text = found_text(call.scope, "files", &file)?;
         let entries = entries(&text, &section, case_sensitive);
         let entries =
             entries.ok_or_else(|| invalid(format!("{file} has no section `{section}`")))?;
         if by_pattern {
-            let pattern = Pattern::new(&key, Flags::default()).map_err(invalid)?;
+            let pattern = Pattern::new(&key, RegexFlags::default()).map_err(invalid)?;
             for (name, value) in entries {
                 let start = pattern.search(&name).map_err(invalid)?;
                 if start.and_then(|found| found.get(0).map(|all| all.start())) == Some(0) {

@@ -1,28 +1,28 @@
 use super::*;
 use crate::checks::Severity;
 
-fn probe(to: &str, port: u16, udp: bool, reached: Reached) -> ProbeSeen {
-    ProbeSeen { to: to.to_owned(), address: "10.0.0.9".to_owned(), port, udp, reached }
+fn probe(to: &str, port: u16, udp: bool, reached: ProbeOutcome) -> ProbeObservation {
+    ProbeObservation { to: to.to_owned(), address: "10.0.0.9".to_owned(), port, udp, reached }
 }
 
-fn server(probes: Vec<ProbeSeen>) -> HostSeen {
-    HostSeen {
+fn server(probes: Vec<ProbeObservation>) -> HostObservation {
+    HostObservation {
         name: "s1".to_owned(),
         role: Some(Role::Server),
         node_ip: Some("10.0.0.1".to_owned()),
         probes,
-        ..HostSeen::default()
+        ..HostObservation::default()
     }
 }
 
-const YES: Reached = Reached::Yes { rtt_us: 300 };
+const YES: ProbeOutcome = ProbeOutcome::Yes { rtt_us: 300 };
 
 #[test]
-fn who_must_reach_what_follows_from_the_roles() {
+fn required_ports_depend_on_the_roles() {
     let ports = |distribution, external, from, to| -> String {
-        let wiring = Wiring { distribution, external };
+        let wiring = NetworkTopology { distribution, external };
         let needs = wiring.needs(from, to, 6443).into_iter();
-        let text = |need: Need| format!("{}{}", need.port, if need.udp { "u" } else { "" });
+        let text = |need: RequiredPort| format!("{}{}", need.port, if need.udp { "u" } else { "" });
         needs.map(text).collect::<Vec<_>>().join(" ")
     };
     let (server, agent, balancer) = (Role::Server, Role::Agent, Role::LoadBalancer);
@@ -50,20 +50,20 @@ fn who_must_reach_what_follows_from_the_roles() {
 fn all_reached_is_good() {
     let host = server(vec![probe("s2", 2380, false, YES), probe("s3", 2380, false, YES)]);
     let findings = check(&host);
-    let told: Vec<(Severity, &str)> =
+    let results: Vec<(Severity, &str)> =
         findings.iter().map(|found| (found.severity, found.value.as_str())).collect();
-    assert_eq!(told, [(Severity::Good, "2/2"), (Severity::Good, "0.3 ms")]);
+    assert_eq!(results, [(Severity::Good, "2/2"), (Severity::Good, "0.3 ms")]);
     assert!(check(&server(Vec::new())).is_empty());
 }
 
 #[test]
-fn what_is_not_reached_names_pair_and_ports() {
+fn failed_probes_name_the_hosts_and_ports() {
     let host = server(vec![
-        probe("s2", 2379, false, Reached::TimedOut),
-        probe("s2", 2380, false, Reached::TimedOut),
+        probe("s2", 2379, false, ProbeOutcome::TimedOut),
+        probe("s2", 2380, false, ProbeOutcome::TimedOut),
         probe("s2", 6443, false, YES),
-        probe("s3", 2380, false, Reached::Refused),
-        probe("s3", 8472, true, Reached::TimedOut),
+        probe("s3", 2380, false, ProbeOutcome::Refused),
+        probe("s3", 8472, true, ProbeOutcome::TimedOut),
     ]);
     let findings = check(&host);
     let messages: Vec<&str> = findings.iter().map(|found| found.message.as_str()).collect();
@@ -85,24 +85,25 @@ fn what_is_not_reached_names_pair_and_ports() {
 }
 
 #[test]
-fn strangers_and_errors_are_told_apart() {
-    for (reached, words) in [
-        (Reached::Stranger, "an unexpected peer responds"),
-        (Reached::Failed("no route to host".to_owned()), "no route to host"),
+fn unexpected_peers_and_errors_are_distinguished() {
+    for (reached, expected_text) in [
+        (ProbeOutcome::Stranger, "an unexpected peer responds"),
+        (ProbeOutcome::Failed("no route to host".to_owned()), "no route to host"),
     ] {
         let found = check(&server(vec![probe("s2", 2380, false, reached)])).remove(0);
         assert_eq!(found.severity, Severity::Bad);
-        assert!(found.message.contains(words), "{}", found.message);
+        assert!(found.message.contains(expected_text), "{}", found.message);
     }
     // The kernel holds the port of K3s's tunnel, so it cannot be probed.
-    let busy = Reached::Failed("in use".to_owned());
+    let busy = ProbeOutcome::Failed("in use".to_owned());
     let host = server(vec![probe("s2", 8472, true, busy), probe("s2", 2380, false, YES)]);
     assert_eq!((check(&host)[0].severity, check(&host)[0].value.as_str()), (Severity::Good, "1/2"));
 }
 
 #[test]
-fn the_longest_round_trip_counts_of_each_hosts_shortest() {
-    let at = |to: &str, port, ms: u64| probe(to, port, false, Reached::Yes { rtt_us: ms * 1000 });
+fn slowest_peer_is_chosen_by_its_best_round_trip() {
+    let at =
+        |to: &str, port, ms: u64| probe(to, port, false, ProbeOutcome::Yes { rtt_us: ms * 1000 });
     let host = server(vec![at("s2", 2379, 90), at("s2", 2380, 2), at("s3", 2380, 51)]);
     assert_eq!(longest_rtt_us(&host), Some(("s3", 51_000)));
     let found = check(&host).pop().unwrap();

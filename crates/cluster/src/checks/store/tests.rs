@@ -20,26 +20,36 @@ fn view(members: Vec<MemberView>) -> ClusterView {
     ClusterView { leader_id: Some("s1id".to_owned()), members, ..ClusterView::default() }
 }
 
-fn server(name: &str) -> HostSeen {
+fn server(name: &str) -> HostObservation {
     let disk = Some(DiskView::default());
-    HostSeen { name: name.to_owned(), role: Some(Role::Server), disk, ..HostSeen::default() }
+    HostObservation {
+        name: name.to_owned(),
+        role: Some(Role::Server),
+        disk,
+        ..HostObservation::default()
+    }
 }
 
 /// Returns servers s1, s2 and s3, of which the first reports `view`.
-fn scene(view: Option<ClusterView>) -> Scene {
+fn scene(view: Option<ClusterView>) -> ClusterFacts {
     let mut hosts = ["s1", "s2", "s3"].map(server).to_vec();
     hosts[0].view = view;
-    Scene { hosts, now_unix_s: NOW, inventory: "inv.yaml".to_owned(), ..Scene::default() }
+    ClusterFacts {
+        hosts,
+        now_unix_s: NOW,
+        inventory: "inv.yaml".to_owned(),
+        ..ClusterFacts::default()
+    }
 }
 
-fn found(scene: &Scene, check: Check) -> Vec<Finding> {
+fn found(scene: &ClusterFacts, check: Check) -> Vec<Finding> {
     let all = super::check(scene, &Symptoms(&[])).into_iter();
     all.filter(|found| found.check == check).collect()
 }
 
 #[test]
 fn quorum_is_counted_in_healthy_voters() {
-    for (healthy, expected, words) in [
+    for (healthy, expected, expected_text) in [
         (vec![true], Severity::Good, ""),
         (vec![true, true, true], Severity::Good, ""),
         (vec![true, true, false], Severity::Warning, "2 of 3 voters are healthy, 2 are needed"),
@@ -50,12 +60,12 @@ fn quorum_is_counted_in_healthy_voters() {
         let members = healthy.iter().enumerate().map(|(n, up)| member(&format!("s{}", n + 1), *up));
         let found = found(&scene(Some(view(members.collect()))), Check::Quorum).remove(0);
         assert_eq!(found.severity, expected, "{healthy:?}");
-        assert!(found.message.contains(words), "{}", found.message);
+        assert!(found.message.contains(expected_text), "{}", found.message);
     }
 }
 
 #[test]
-fn silence_is_a_lost_cluster_or_none_at_all() {
+fn no_response_means_a_lost_or_missing_cluster() {
     let mut scene = scene(None);
     assert_eq!(found(&scene, Check::Quorum)[0].severity, Severity::Bad);
     scene.hosts.iter_mut().for_each(|host| host.disk = None);
@@ -68,10 +78,10 @@ fn silence_is_a_lost_cluster_or_none_at_all() {
 }
 
 #[test]
-fn a_member_that_is_down_is_told_with_its_cause() {
+fn down_member_is_reported_with_its_cause() {
     let members = vec![member("s1", true), member("s2", false), member("gone", true)];
     let mut scene = scene(Some(view(members.clone())));
-    let message = |scene: &Scene| {
+    let message = |scene: &ClusterFacts| {
         let found = found(scene, Check::Members).into_iter();
         let down: Vec<Finding> = found.filter(|found| found.value == "down").collect();
         assert_eq!(down.len(), 1);
@@ -96,19 +106,19 @@ fn a_member_that_is_down_is_told_with_its_cause() {
     scene.hosts[1].service =
         Some(ServiceFacts { exists: true, failed: true, ..ServiceFacts::default() });
     scene.hosts[1].last_words = Some("error: no space left on device".to_owned());
-    let (_, said) = message(&scene);
+    let (_, text) = message(&scene);
     assert!(
-        said.ends_with("its service failed; it last failed with: error: no space left on device"),
-        "{said}"
+        text.ends_with("its service failed; it last failed with: error: no space left on device"),
+        "{text}"
     );
     scene.hosts[1].view = Some(view(members));
     assert!(message(&scene).1.ends_with("the other members cannot reach it"));
-    let mut stranger = member("gone", false);
-    stranger.id = "abc".to_owned();
-    scene.hosts[0].view = Some(view(vec![member("s1", true), stranger]));
-    let (host, said) = message(&scene);
+    let mut unknown_member = member("gone", false);
+    unknown_member.id = "abc".to_owned();
+    scene.hosts[0].view = Some(view(vec![member("s1", true), unknown_member]));
+    let (host, text) = message(&scene);
     assert_eq!(host, None);
-    assert!(said.ends_with("its host is not in the inventory"), "{said}");
+    assert!(text.ends_with("its host is not in the inventory"), "{text}");
 }
 
 #[test]
@@ -145,12 +155,12 @@ fn lag_is_judged_by_etcds_limits_with_its_cause() {
         assert_eq!(found.severity, expected, "{lag}");
     }
     let slow = Finding::warning(Check::DiskSpeed, "", "its disk is slow").on("s2");
-    let found = behind("s2", 2_000, &Symptoms(&[slow]));
+    let found = check_lag("s2", 2_000, &Symptoms(&[slow]));
     assert_eq!(found.message, "its member is 2000 entries behind; likely because its disk is slow");
 }
 
 #[test]
-fn alarms_are_told_once_with_what_to_do() {
+fn alarms_are_reported_once_with_an_action() {
     let mut seen = view(vec![member("s1", true)]);
     seen.alarms = vec!["NOSPACE on member 1f".to_owned()];
     let mut scene = scene(Some(seen.clone()));
@@ -164,8 +174,10 @@ fn alarms_are_told_once_with_what_to_do() {
         "the alarm NOSPACE on member 1f is active: the store uses 1 MiB of 1 MiB"
     );
     assert!(alarms[0].action.as_ref().unwrap().contains("k3sup-rs defrag"));
-    let quiet =
-        Scene { hosts: vec![HostSeen { view: Some(view(vec![])), ..server("s1") }], ..scene };
+    let quiet = ClusterFacts {
+        hosts: vec![HostObservation { view: Some(view(vec![])), ..server("s1") }],
+        ..scene
+    };
     assert_eq!(found(&quiet, Check::Alarms)[0].severity, Severity::Good);
 }
 
@@ -180,11 +192,14 @@ fn a_store_near_its_quota_is_pointed_out_before_the_alarm() {
     ] {
         let counters =
             Counters { store_bytes: used << 20, quota_bytes: 100 << 20, ..Counters::default() };
-        let host = HostSeen { counters: Some(counters), ..server("s1") };
-        assert_eq!(quota(&Scene::default(), &host).unwrap().severity, expected, "{used}");
+        let host = HostObservation { counters: Some(counters), ..server("s1") };
+        assert_eq!(quota(&ClusterFacts::default(), &host).unwrap().severity, expected, "{used}");
     }
     assert!(
-        quota(&Scene::default(), &HostSeen { counters: Some(Counters::default()), ..server("s1") })
-            .is_none()
+        quota(
+            &ClusterFacts::default(),
+            &HostObservation { counters: Some(Counters::default()), ..server("s1") }
+        )
+        .is_none()
     );
 }

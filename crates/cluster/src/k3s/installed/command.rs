@@ -59,7 +59,7 @@ const ALIASES: &[(&str, &str)] = &[
 
 /// An unquoted word and its byte range in the source text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Word {
+struct ShellWord {
     text: String,
     at: Range<usize>,
 }
@@ -74,44 +74,44 @@ pub(super) struct Flag {
 
 /// A command line and the source text that contains it.
 #[derive(Clone, Debug)]
-pub(super) struct Command<'a> {
+pub(super) struct CommandLine<'a> {
     text: &'a str,
-    words: Vec<Word>,
+    words: Vec<ShellWord>,
     /// The index of the first flag, after the program and its subcommand.
     flags_at: usize,
 }
 
-impl<'a> Command<'a> {
+impl<'a> CommandLine<'a> {
     /// Parses the last command line of a unit or drop-in. Returns `None` if there is none, and an
     /// empty command if the file resets an earlier `ExecStart=`.
-    pub(super) fn of_unit(text: &'a str) -> Option<Self> {
+    pub(super) fn from_unit(text: &'a str) -> Option<Self> {
         let at = assignments(text, "ExecStart=").pop()?;
         Some(Self { text, words: words(text, at), flags_at: 2 })
     }
 
     /// Parses the command line of an OpenRC script: `command` and `command_args`, up to the output
     /// redirection.
-    pub(super) fn of_script(text: &'a str) -> Option<Self> {
+    pub(super) fn from_script(text: &'a str) -> Option<Self> {
         let value = |name: &str| {
             let start = text.find(&format!("\n{name}=\""))? + name.len() + 3;
             let end = closing_quote(text.get(start..)?)?;
             Some(words(text, start..start + end))
         };
         let arguments = value("command_args").unwrap_or_default();
-        let is_redirection = |word: &Word| word.text.starts_with(['>', '<']);
+        let is_redirection = |word: &ShellWord| word.text.starts_with(['>', '<']);
         let mut words = value("command")?;
         words.extend(arguments.into_iter().take_while(|word| !is_redirection(word)));
         Some(Self { text, words, flags_at: 2 })
     }
 
     /// Parses bare arguments, as a user types them.
-    pub(super) fn of_arguments(text: &'a str) -> Self {
+    pub(super) fn from_arguments(text: &'a str) -> Self {
         Self { text, words: words(text, 0..text.len()), flags_at: 0 }
     }
 
     /// Wraps arguments that are already split into words.
-    pub(super) fn of_words(arguments: &[String]) -> Self {
-        let word = |text: &String| Word { text: text.clone(), at: 0..0 };
+    pub(super) fn from_words(arguments: &[String]) -> Self {
+        let word = |text: &String| ShellWord { text: text.clone(), at: 0..0 };
         Self { text: "", words: arguments.iter().map(word).collect(), flags_at: 0 }
     }
 
@@ -135,13 +135,13 @@ impl<'a> Command<'a> {
         first.trim_start_matches(['-', '@', ':', '+', '!'])
     }
 
-    pub(super) fn verb(&self) -> &str {
+    pub(super) fn subcommand(&self) -> &str {
         self.words.get(1).map(|word| word.text.as_str()).unwrap_or_default()
     }
 
     /// Returns the words that are `NAME=value` assignments, as in `Environment=`.
     pub(super) fn pairs(&self) -> Vec<(String, String)> {
-        let pair = |word: &Word| {
+        let pair = |word: &ShellWord| {
             word.text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))
         };
         self.words.iter().filter_map(pair).collect()
@@ -199,8 +199,11 @@ fn takes_value(name: &str, next: &str) -> bool {
 
 /// Returns the text of a unit or an init script with the named flags removed from its command line.
 pub fn without_flags(text: &str, names: &[String]) -> String {
-    let command =
-        if text.starts_with("#!") { Command::of_script(text) } else { Command::of_unit(text) };
+    let command = if text.starts_with("#!") {
+        CommandLine::from_script(text)
+    } else {
+        CommandLine::from_unit(text)
+    };
     match command {
         Some(command) => command.without(|name| names.iter().any(|unwanted| unwanted == name)),
         None => text.to_owned(),
@@ -215,11 +218,11 @@ pub(super) fn assignments(text: &str, key: &str) -> Vec<Range<usize>> {
     let mut at = 0;
     for line in text.split_inclusive('\n') {
         let end = at + line.len();
-        let goes_on = line.trim_end().ends_with('\\');
+        let continues = line.trim_end().ends_with('\\');
         let indent = line.len() - line.trim_start().len();
         let start =
             open.or_else(|| line.trim_start().starts_with(key).then_some(at + indent + key.len()));
-        open = start.filter(|_| goes_on);
+        open = start.filter(|_| continues);
         if let (Some(start), None) = (start, open) {
             found.push(start..end);
         }
@@ -240,9 +243,9 @@ fn closing_quote(text: &str) -> Option<usize> {
 }
 
 /// Splits a part of `text` into words, with shell rules for quotes and backslashes.
-fn words(text: &str, part: Range<usize>) -> Vec<Word> {
+fn words(text: &str, part: Range<usize>) -> Vec<ShellWord> {
     let mut words = Vec::new();
-    let mut open: Option<Word> = None;
+    let mut open: Option<ShellWord> = None;
     let mut quote = None;
     let offset = part.start;
     let mut letters = text.get(part).unwrap_or_default().char_indices().peekable();
@@ -276,7 +279,7 @@ fn words(text: &str, part: Range<usize>) -> Vec<Word> {
             }
             _ => Some(letter),
         };
-        let word = open.get_or_insert_with(|| Word { text: String::new(), at: at..end });
+        let word = open.get_or_insert_with(|| ShellWord { text: String::new(), at: at..end });
         word.text.extend(added);
         word.at.end = end;
     }
@@ -290,7 +293,7 @@ mod tests {
 
     const UNIT: &str = "[Service]\nType=notify\nExecStart=/usr/local/bin/k3s \\\n    server \\\n\t'--cluster-init' \\\n\t'--tls-san' \\\n\t'api.example.com' \\\n\t'--node-label=a=b c' \\\n\t'-t' \\\n\t'it'\\''s' \\\n\nRestart=always\n";
 
-    fn flags(command: &Command<'_>) -> Vec<(String, String)> {
+    fn flags(command: &CommandLine<'_>) -> Vec<(String, String)> {
         command.flags().into_iter().map(|flag| (flag.name, flag.value)).collect()
     }
 
@@ -300,8 +303,8 @@ mod tests {
 
     #[test]
     fn the_flags_of_an_installers_unit_are_read() {
-        let command = Command::of_unit(UNIT).unwrap();
-        assert_eq!((command.program(), command.verb()), ("/usr/local/bin/k3s", "server"));
+        let command = CommandLine::from_unit(UNIT).unwrap();
+        assert_eq!((command.program(), command.subcommand()), ("/usr/local/bin/k3s", "server"));
         let expected = [
             ("cluster-init", "true"),
             ("tls-san", "api.example.com"),
@@ -312,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_goes_and_all_else_stays_as_it_is_written() {
+    fn removing_a_flag_preserves_the_rest() {
         let names = ["tls-san".to_owned(), "cluster-init".to_owned()];
         let expected = UNIT
             .replace("\t'--cluster-init' \\\n", "")
@@ -327,20 +330,20 @@ mod tests {
     #[test]
     fn an_openrc_script_has_its_command_in_two_places() {
         let script = "#!/sbin/openrc-run\n\nname=k3s\ncommand=\"/usr/local/bin/k3s\"\ncommand_args=\"server \\\n\t'--node-label' \\\n\t'a=b' \\\n    >>/var/log/k3s.log 2>&1\"\n\noutput_log=/var/log/k3s.log\n";
-        let command = Command::of_script(script).unwrap();
-        assert_eq!((command.program(), command.verb()), ("/usr/local/bin/k3s", "server"));
+        let command = CommandLine::from_script(script).unwrap();
+        assert_eq!((command.program(), command.subcommand()), ("/usr/local/bin/k3s", "server"));
         assert_eq!(flags(&command), owned(&[("node-label", "a=b")]));
         let less = without_flags(script, &["node-label".to_owned()]);
         assert_eq!(less, script.replace("\t'--node-label' \\\n\t'a=b' \\\n", ""));
     }
 
     #[test]
-    fn the_last_assignment_counts_and_an_empty_one_takes_back() {
+    fn last_assignment_wins_and_an_empty_one_resets() {
         let text = "ExecStart=\n  ExecStart=-/opt/k3s agent -v 2\n";
-        let command = Command::of_unit(text).unwrap();
-        assert_eq!((command.program(), command.verb()), ("/opt/k3s", "agent"));
+        let command = CommandLine::from_unit(text).unwrap();
+        assert_eq!((command.program(), command.subcommand()), ("/opt/k3s", "agent"));
         assert_eq!(flags(&command), owned(&[("v", "2")]));
-        assert_eq!(Command::of_unit("ExecStart=\n").unwrap().program(), "");
-        assert!(Command::of_unit("[Service]\nRestart=no\n").is_none());
+        assert_eq!(CommandLine::from_unit("ExecStart=\n").unwrap().program(), "");
+        assert!(CommandLine::from_unit("[Service]\nRestart=no\n").is_none());
     }
 }

@@ -2,18 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use super::command::Command;
+use super::command::CommandLine;
 
 /// Returns the file's text with `variables` set. Lines that already have the right value, and all
 /// other variables, are preserved verbatim.
 pub fn with_variables(text: &str, variables: &BTreeMap<String, String>) -> String {
-    let mut left = variables.clone();
+    let mut remaining = variables.clone();
     let mut lines = Vec::new();
     let mut changes = false;
     for line in text.lines() {
         let is_comment = line.trim_start().starts_with('#');
-        let said = Command::of_arguments(line.trim()).pairs().pop().filter(|_| !is_comment);
-        match said.and_then(|(name, value)| Some((left.remove(&name)?, name, value))) {
+        let existing =
+            CommandLine::from_arguments(line.trim()).pairs().pop().filter(|_| !is_comment);
+        match existing.and_then(|(name, value)| Some((remaining.remove(&name)?, name, value))) {
             Some((wanted, name, value)) if wanted != value => {
                 changes = true;
                 lines.push(assignment(&name, &wanted));
@@ -21,10 +22,10 @@ pub fn with_variables(text: &str, variables: &BTreeMap<String, String>) -> Strin
             _ => lines.push(line.to_owned()),
         }
     }
-    if !changes && left.is_empty() {
+    if !changes && remaining.is_empty() {
         return text.to_owned();
     }
-    lines.extend(left.iter().map(|(name, value)| assignment(name, value)));
+    lines.extend(remaining.iter().map(|(name, value)| assignment(name, value)));
     lines.into_iter().map(|line| line + "\n").collect()
 }
 
@@ -37,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_wanted_changes() {
+    fn only_requested_variables_change() {
         let text = "K3S_TOKEN='x y'\nHTTP_PROXY=http://a\n";
         let with = |pairs: &[(&str, &str)]| {
             let owned = pairs.iter().map(|(a, b)| ((*a).to_owned(), (*b).to_owned())).collect();

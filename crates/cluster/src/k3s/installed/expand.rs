@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::command::Command;
+use super::command::CommandLine;
 
 /// Returns the arguments that the process receives for the words of a unit's command line.
 ///
@@ -17,7 +17,7 @@ pub(super) fn arguments(
     let value = |name: &str| variables.get(name).map_or("", String::as_str);
     let expand = |word: &String| match word.strip_prefix('$') {
         Some(name) if !name.is_empty() && !name.starts_with(['{', '$']) => {
-            Command::of_arguments(value(name)).arguments()
+            CommandLine::from_arguments(value(name)).arguments()
         }
         _ => vec![with_variables(&with_specifiers(word, specifiers), value)],
     };

@@ -14,7 +14,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use command::Command;
+use command::CommandLine;
 pub use command::without_flags;
 pub use environment::with_variables;
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ pub use settings::{Settings, as_config, changes, of_arguments};
 use super::super::layout::Role;
 
 /// The header of every file that k3sup-rs writes.
-const OWN: &str = "# Written by k3sup-rs";
+const GENERATED_HEADER: &str = "# Written by k3sup-rs";
 
 /// The directories that systemd searches for units, highest priority first (systemd.unit(5)).
 const UNIT_DIRS: [&str; 5] = [
@@ -44,7 +44,7 @@ pub trait Files {
 
 /// An installation of K3s.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Installed {
+pub struct K3sInstallation {
     /// Whether the service runs a server rather than an agent.
     pub is_server: bool,
     /// Whether k3sup-rs wrote the unit, and therefore manages all files.
@@ -76,7 +76,7 @@ pub struct Installed {
 }
 
 /// Omits the fields that may contain secrets.
-impl fmt::Debug for Installed {
+impl fmt::Debug for K3sInstallation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Installed")
             .field("service", &self.service)
@@ -87,7 +87,7 @@ impl fmt::Debug for Installed {
     }
 }
 
-impl Installed {
+impl K3sInstallation {
     /// Returns the node's role.
     pub fn role(&self) -> Role {
         if self.is_server { Role::Server } else { Role::Agent }
@@ -110,27 +110,27 @@ impl Installed {
 
     /// Returns [`Self::arguments`] without the flags of these names, whichever alias they are given by.
     pub fn arguments_without(&self, names: &[&str]) -> Vec<String> {
-        Command::of_words(&self.arguments).words_without(names)
+        CommandLine::from_words(&self.arguments).words_without(names)
     }
 }
 
 /// Finds all K3s installations on a host, those with the default service names first. `root` is
 /// prepended to K3s's default paths; it is a lab host's directory, or else empty.
-pub fn find(files: &dyn Files, root: &str, hostname: &str) -> Vec<Installed> {
-    let machine = Machine { files, root, hostname };
-    let mut found: Vec<Installed> = machine.units().chain(machine.scripts()).collect();
+pub fn find(files: &dyn Files, root: &str, hostname: &str) -> Vec<K3sInstallation> {
+    let machine = InstallationScanner { files, root, hostname };
+    let mut found: Vec<K3sInstallation> = machine.units().chain(machine.scripts()).collect();
     found.sort_by_key(|installed| (installed.service.len(), installed.service.clone()));
     found
 }
 
-struct Machine<'a> {
+struct InstallationScanner<'a> {
     files: &'a dyn Files,
     root: &'a str,
     hostname: &'a str,
 }
 
-impl Machine<'_> {
-    fn units(&self) -> impl Iterator<Item = Installed> {
+impl InstallationScanner<'_> {
+    fn units(&self) -> impl Iterator<Item = K3sInstallation> {
         let mut units: BTreeMap<String, String> = BTreeMap::new();
         for directory in UNIT_DIRS {
             let directory = format!("{}{directory}", self.root);
@@ -145,18 +145,18 @@ impl Machine<'_> {
         units.into_iter().filter_map(move |(service, path)| self.unit(&service, path))
     }
 
-    fn unit(&self, service: &str, path: String) -> Option<Installed> {
+    fn unit(&self, service: &str, path: String) -> Option<K3sInstallation> {
         let mut texts = vec![(path.clone(), self.files.text(&path)?)];
         texts.extend(self.drop_ins(service));
         let own = texts.first().is_some_and(|(_, text)| is_own(text));
         // Use the last file that sets the command line.
-        let gives = |(_, text): &&(String, String)| Command::of_unit(text).is_some();
-        let command = texts.iter().rfind(gives)?.clone();
+        let sets_command = |(_, text): &&(String, String)| CommandLine::from_unit(text).is_some();
+        let command = texts.iter().rfind(sets_command)?.clone();
         let mut environment = BTreeMap::new();
         for (_, text) in &texts {
             for at in command::assignments(text, "Environment=") {
                 let words = text.get(at).unwrap_or_default();
-                environment.extend(Command::of_arguments(words).pairs());
+                environment.extend(CommandLine::from_arguments(words).pairs());
             }
         }
         for (_, text) in &texts {
@@ -167,13 +167,20 @@ impl Machine<'_> {
                     .extend(self.environment(&file.replace("%n", &format!("{service}.service"))));
             }
         }
-        let parsed = Command::of_unit(&command.1)?;
+        let parsed = CommandLine::from_unit(&command.1)?;
         let unit = format!("{service}.service");
         let specifiers =
             [('n', unit.as_str()), ('N', service), ('p', service), ('H', self.hostname)];
         let arguments = expand::arguments(&parsed.arguments(), &specifiers, &environment);
-        let kept_in = format!("{path}.env");
-        self.installed(service, path, own, (&command, &parsed), (arguments, environment), kept_in)
+        let environment_file = format!("{path}.env");
+        self.installed(
+            service,
+            path,
+            own,
+            (&command, &parsed),
+            (arguments, environment),
+            environment_file,
+        )
     }
 
     /// Returns a unit's drop-ins, sorted by name. For duplicate names, the first directory wins.
@@ -182,7 +189,7 @@ impl Machine<'_> {
         for directory in UNIT_DIRS {
             let directory = format!("{}{directory}/{service}.service.d", self.root);
             for name in self.files.names(&directory) {
-                if has_ending(&name, &["conf"]) {
+                if has_extension(&name, &["conf"]) {
                     let path = format!("{directory}/{name}");
                     drop_ins.entry(name).or_insert(path);
                 }
@@ -192,7 +199,7 @@ impl Machine<'_> {
         drop_ins.into_values().filter_map(read)
     }
 
-    fn scripts(&self) -> impl Iterator<Item = Installed> {
+    fn scripts(&self) -> impl Iterator<Item = K3sInstallation> {
         let directory = format!("{}/etc/init.d", self.root);
         let names = self.files.names(&directory);
         names.into_iter().filter_map(move |name| {
@@ -200,13 +207,13 @@ impl Machine<'_> {
             let path = format!("{directory}/{name}");
             let text = self.files.text(&path)?;
             let own = is_own(&text);
-            let kept_in = format!("{}/etc/rancher/k3s/{service}.env", self.root);
+            let environment_file = format!("{}/etc/rancher/k3s/{service}.env", self.root);
             let mut environment = self.environment(&format!("{}/etc/environment", self.root));
-            environment.extend(self.environment(&kept_in));
+            environment.extend(self.environment(&environment_file));
             let command = (path.clone(), text);
-            let parsed = Command::of_script(&command.1)?;
+            let parsed = CommandLine::from_script(&command.1)?;
             let launch = (parsed.arguments(), environment);
-            self.installed(service, path, own, (&command, &parsed), launch, kept_in)
+            self.installed(service, path, own, (&command, &parsed), launch, environment_file)
         })
     }
 
@@ -215,7 +222,7 @@ impl Machine<'_> {
         let text = self.files.text(path).unwrap_or_default();
         let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
         let lines = lines.map(|line| line.strip_prefix("export ").unwrap_or(line));
-        lines.flat_map(|line| Command::of_arguments(line).pairs()).collect()
+        lines.flat_map(|line| CommandLine::from_arguments(line).pairs()).collect()
     }
 
     fn installed(
@@ -223,28 +230,29 @@ impl Machine<'_> {
         service: &str,
         unit_file: String,
         is_own: bool,
-        (command, parsed): (&(String, String), &Command<'_>),
+        (command, parsed): (&(String, String), &CommandLine<'_>),
         (arguments, environment): (Vec<String>, BTreeMap<String, String>),
         environment_file: String,
-    ) -> Option<Installed> {
+    ) -> Option<K3sInstallation> {
         let name = parsed.program().rsplit('/').next().unwrap_or_default();
-        let is_server = parsed.verb() == "server";
-        if !(name == "k3s" || name.starts_with("k3s-")) || !(is_server || parsed.verb() == "agent")
+        let is_server = parsed.subcommand() == "server";
+        if !(name == "k3s" || name.starts_with("k3s-"))
+            || !(is_server || parsed.subcommand() == "agent")
         {
             return None;
         }
-        let flags = Command::of_words(&arguments).flags();
+        let flags = CommandLine::from_words(&arguments).flags();
         let given = flags.iter().find(|flag| flag.name == "config").map(|flag| flag.value.clone());
         let config_file = environment
             .get("K3S_CONFIG_FILE")
             .cloned()
             .or(given)
             .unwrap_or_else(|| format!("{}/etc/rancher/k3s/config.yaml", self.root));
-        let mut settings = self.files_of(&config_file, is_own);
+        let mut settings = self.settings_from_files(&config_file, is_own);
         settings::add_flags(&mut settings, &flags);
         settings::add_environment(&mut settings, &environment);
         let environment_text = self.files.text(&environment_file).unwrap_or_default();
-        let mut installed = Installed {
+        let mut installed = K3sInstallation {
             is_server,
             is_own,
             service: service.to_owned(),
@@ -263,21 +271,21 @@ impl Machine<'_> {
         Some(installed)
     }
 
-    fn files_of(&self, config_file: &str, with_own: bool) -> Settings {
+    fn settings_from_files(&self, config_file: &str, with_own: bool) -> Settings {
         let drop_ins = format!("{config_file}.d");
         let mut names = self.files.names(&drop_ins);
-        names.retain(|name| has_ending(name, &["yaml", "yml"]));
+        names.retain(|name| has_extension(name, &["yaml", "yml"]));
         let mut paths = vec![config_file.to_owned()];
         paths.extend(names.iter().map(|name| format!("{drop_ins}/{name}")));
         let read = |path: String| self.files.text(&path).map(|text| (path, text));
         let mut texts: Vec<(String, String)> = paths.into_iter().filter_map(read).collect();
         // Drop-ins written by k3sup-rs only reflect an earlier inventory.
         texts.retain(|(path, text)| with_own || path == config_file || !self::is_own(text));
-        settings::of_files(texts.iter().map(|(path, text)| (path.as_str(), text.as_str())))
+        settings::from_files(texts.iter().map(|(path, text)| (path.as_str(), text.as_str())))
     }
 
     /// Derives the node name as K3s does (`pkg/agent/config/config.go`).
-    fn node_name(&self, installed: &Installed) -> String {
+    fn node_name(&self, installed: &K3sInstallation) -> String {
         let name = installed.setting("node-name").unwrap_or(self.hostname).to_lowercase();
         let id = installed.is_on("with-node-id").then(|| {
             self.files.text(&format!("{}/etc/rancher/node/id", self.root)).unwrap_or_default()
@@ -297,11 +305,11 @@ fn service_name(name: &str) -> Option<&str> {
 }
 
 /// Returns whether a file name has one of these extensions, ignoring case.
-fn has_ending(name: &str, endings: &[&str]) -> bool {
+fn has_extension(name: &str, endings: &[&str]) -> bool {
     let found = name.rsplit_once('.').map(|(_, ending)| ending.to_ascii_lowercase());
     found.is_some_and(|found| endings.contains(&found.as_str()))
 }
 
 fn is_own(text: &str) -> bool {
-    text.lines().take(2).any(|line| line.starts_with(OWN))
+    text.lines().take(2).any(|line| line.starts_with(GENERATED_HEADER))
 }

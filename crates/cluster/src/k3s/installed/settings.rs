@@ -8,7 +8,7 @@ use k3sup_rs_core::yaml;
 use serde_json::{Map, Value as Json};
 
 use super::super::flags::unknown_setting_warning;
-use super::command::{Command, Flag};
+use super::command::{CommandLine, Flag};
 
 /// The values of each setting: several for a list, otherwise one.
 pub type Settings = BTreeMap<String, Vec<String>>;
@@ -39,7 +39,7 @@ const LISTS: &[&str] = &[
 ];
 
 /// List settings whose values may be comma-separated.
-const COMMAS: &[&str] = &[
+const COMMA_SEPARATED: &[&str] = &[
     "cluster-cidr",
     "cluster-dns",
     "disable",
@@ -50,7 +50,7 @@ const COMMAS: &[&str] = &[
 ];
 
 /// The setting for the names and addresses in a server's certificate. Extra entries are harmless.
-const CERTIFIED: &str = "tls-san";
+const TLS_SAN: &str = "tls-san";
 
 /// Environment variables and the settings that they correspond to.
 const ENVIRONMENT: &[(&str, &str)] = &[
@@ -85,12 +85,12 @@ const ENVIRONMENT: &[(&str, &str)] = &[
 
 /// Reads the settings of configuration files, in K3s's order. A file that is not a YAML mapping is
 /// skipped, because K3s would not run with it.
-pub(super) fn of_files<'a>(files: impl Iterator<Item = (&'a str, &'a str)>) -> Settings {
+pub(super) fn from_files<'a>(files: impl Iterator<Item = (&'a str, &'a str)>) -> Settings {
     let mut settings = Settings::new();
     for (name, text) in files {
         let Ok(document) = yaml::parse(name, text) else { continue };
         for entry in document.root().as_map().unwrap_or_default() {
-            let values = texts(&entry.value.to_json());
+            let values = to_arguments(&entry.value.to_json());
             match entry.key.strip_suffix('+') {
                 Some(key) => settings.entry(key.to_owned()).or_default().extend(values),
                 None => drop(settings.insert(entry.key.to_string(), values)),
@@ -126,7 +126,7 @@ pub(super) fn add_environment(settings: &mut Settings, environment: &BTreeMap<St
 /// Parses user-typed arguments into the form of `config`.
 pub fn of_arguments(arguments: &str) -> Map<String, Json> {
     let mut settings = Settings::new();
-    add_flags(&mut settings, &Command::of_arguments(arguments).flags());
+    add_flags(&mut settings, &CommandLine::from_arguments(arguments).flags());
     as_config(&settings)
 }
 
@@ -151,12 +151,13 @@ pub fn as_config(settings: &Settings) -> Map<String, Json> {
 pub fn changes(wanted: &Map<String, Json>, settings: &Settings) -> Map<String, Json> {
     let change = |(key, value): (&String, &Json)| {
         let name = key.strip_suffix('+').unwrap_or(key);
-        let said = canonical(name, &texts(value));
-        let there = settings.get(name).map(|values| canonical(name, values)).unwrap_or_default();
-        if !key.ends_with('+') && name != CERTIFIED {
-            return (said != there).then(|| (key.clone(), value.clone()));
+        let desired = canonical(name, &to_arguments(value));
+        let current = settings.get(name).map(|values| canonical(name, values)).unwrap_or_default();
+        if !key.ends_with('+') && name != TLS_SAN {
+            return (desired != current).then(|| (key.clone(), value.clone()));
         }
-        let missing: Vec<String> = said.into_iter().filter(|item| !there.contains(item)).collect();
+        let missing: Vec<String> =
+            desired.into_iter().filter(|item| !current.contains(item)).collect();
         (!missing.is_empty()).then(|| (format!("{name}+"), missing.into()))
     };
     wanted.iter().filter_map(change).collect()
@@ -164,7 +165,7 @@ pub fn changes(wanted: &Map<String, Json>, settings: &Settings) -> Map<String, J
 
 /// Normalizes values so that equivalent ones compare equal.
 fn canonical(name: &str, values: &[String]) -> Vec<String> {
-    let commas = COMMAS.contains(&name);
+    let commas = COMMA_SEPARATED.contains(&name);
     let mut items: Vec<&str> = if commas {
         values.iter().flat_map(|value| value.split(',')).map(str::trim).collect()
     } else {
@@ -182,11 +183,11 @@ fn canonical(name: &str, values: &[String]) -> Vec<String> {
 }
 
 /// Converts a YAML value to argument strings as K3s does.
-fn texts(value: &Json) -> Vec<String> {
+fn to_arguments(value: &Json) -> Vec<String> {
     match value {
         Json::Null => vec![String::new()],
         Json::String(text) => vec![text.clone()],
-        Json::Array(items) => items.iter().flat_map(texts).collect(),
+        Json::Array(items) => items.iter().flat_map(to_arguments).collect(),
         other => vec![other.to_string()],
     }
 }
@@ -210,8 +211,9 @@ mod tests {
             ("config.yaml.d/a.yaml", "tls-san+: [b]\nnode-label:\n- x=1\n"),
             ("config.yaml.d/b.yaml", "node-label: y=2\n"),
         ];
-        let mut settings = of_files(files.into_iter());
-        let command = Command::of_arguments("--tls-san c,d --flannel-backend host-gw --debug");
+        let mut settings = from_files(files.into_iter());
+        let command =
+            CommandLine::from_arguments("--tls-san c,d --flannel-backend host-gw --debug");
         add_flags(&mut settings, &command.flags());
         let environment = [("K3S_URL", "https://a:6443"), ("K3S_DEBUG", "false")];
         let owned = environment.map(|(a, b)| (a.to_owned(), b.to_owned()));
@@ -220,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn who_counts_first_is_as_in_k3s() {
+    fn precedence_matches_k3s() {
         let expected = json!({
             "debug": true, "flannel-backend": "host-gw", "node-label": ["y=2"],
             "server": "https://a:6443", "tls-san": ["a", "b", "c,d"], "write-kubeconfig-mode": "0644",
@@ -229,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_so_already_is_no_change() {
+    fn satisfied_settings_are_not_changes() {
         let same = json!({
             "tls-san": ["d", "c", "b", "a"], "write-kubeconfig-mode": 644, "flannel-backend": "host-gw",
             "tls-san+": ["a"], "secrets-encryption": false, "tls-san-security": true, "disable": [],

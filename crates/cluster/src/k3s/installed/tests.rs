@@ -3,15 +3,15 @@
 use super::*;
 
 /// File contents by path.
-struct Disk(BTreeMap<String, String>);
+struct FakeFiles(BTreeMap<String, String>);
 
-impl Disk {
+impl FakeFiles {
     fn new(files: &[(&str, &str)]) -> Self {
         Self(files.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned())).collect())
     }
 }
 
-impl Files for Disk {
+impl Files for FakeFiles {
     fn text(&self, path: &str) -> Option<String> {
         self.0.get(path).cloned()
     }
@@ -37,7 +37,7 @@ fn unit(name: &str, command: &str) -> String {
 fn the_installer_puts_flags_into_the_unit_and_the_token_into_the_environment() {
     let text =
         unit("k3s", "    server \\\n\t'--cluster-init' \\\n\t'--tls-san' \\\n\t'10.0.0.9' \\\n");
-    let disk = Disk::new(&[
+    let disk = FakeFiles::new(&[
         ("/etc/systemd/system/k3s.service", &text),
         ("/etc/systemd/system/k3s.service.env", "K3S_TOKEN='it is mine'\n"),
         (
@@ -60,7 +60,7 @@ fn the_installer_puts_flags_into_the_unit_and_the_token_into_the_environment() {
 #[test]
 fn k3s_ansible_puts_settings_into_the_configuration_file() {
     let agent = unit("k3s-agent", "    agent \\\n\t'--server' \\\n\t'https://10.0.0.1:6443' \\\n");
-    let disk = Disk::new(&[
+    let disk = FakeFiles::new(&[
         ("/etc/systemd/system/k3s.service", &unit("k3s", "    server \\\n")),
         (
             "/etc/rancher/k3s/config.yaml",
@@ -79,9 +79,9 @@ fn k3s_ansible_puts_settings_into_the_configuration_file() {
 }
 
 #[test]
-fn a_drop_in_may_give_another_command_line_and_the_name_may_be_ones_own() {
+fn drop_in_overrides_the_command_line_of_a_custom_service() {
     let drop_in = "[Service]\nEnvironment=\"K3S_NODE_NAME=Left\" A=b\nExecStart=\nExecStart=/opt/bin/k3s server --data-dir /data --with-node-id -c /etc/k3s.yaml\n";
-    let disk = Disk::new(&[
+    let disk = FakeFiles::new(&[
         ("/etc/systemd/system/k3s-left.service", &unit("k3s-left", "    server \\\n")),
         ("/etc/systemd/system/k3s-left.service.d/override.conf", drop_in),
         ("/etc/rancher/node/id", "0123abcd\n"),
@@ -96,9 +96,9 @@ fn a_drop_in_may_give_another_command_line_and_the_name_may_be_ones_own() {
 }
 
 #[test]
-fn openrc_keeps_it_elsewhere() {
+fn openrc_installation_is_found() {
     let script = "#!/sbin/openrc-run\n\nname=k3s-agent\ncommand=\"/usr/local/bin/k3s\"\ncommand_args=\"agent \\\n    >>/var/log/k3s-agent.log 2>&1\"\n";
-    let disk = Disk::new(&[
+    let disk = FakeFiles::new(&[
         ("/etc/init.d/k3s-agent", script),
         ("/etc/rancher/k3s/k3s-agent.env", "K3S_URL='https://10.0.0.1:6443'\nexport K3S_TOKEN=x\n"),
     ]);
@@ -112,10 +112,10 @@ fn openrc_keeps_it_elsewhere() {
 }
 
 #[test]
-fn what_this_program_wrote_is_known_as_such() {
+fn generated_files_are_recognized() {
     let text = format!("# Written by k3sup-rs, as K3s's own.\n{}", unit("k3s", "    server \\\n"));
     let config = "# Written by k3sup-rs.\nnode-name: s1\n";
-    let disk = Disk::new(&[
+    let disk = FakeFiles::new(&[
         ("/lab/s1/etc/systemd/system/k3s.service", &text),
         ("/lab/s1/etc/rancher/k3s/config.yaml", config),
     ]);
@@ -128,7 +128,7 @@ fn what_this_program_wrote_is_known_as_such() {
 fn variables_and_specifiers_in_the_command_line_are_expanded() {
     let command =
         "    server $K3S_ARGS $UNSET --node-name=%H --node-label=rack=${RACK} --tls-san=100%%$$\n";
-    let disk = Disk::new(&[
+    let disk = FakeFiles::new(&[
         ("/etc/systemd/system/k3s.service", &unit("k3s", command)),
         ("/etc/default/k3s", "K3S_ARGS='--data-dir /data -i 10.0.0.7'\nRACK='r 1'\n"),
     ]);
@@ -149,7 +149,7 @@ fn variables_and_specifiers_in_the_command_line_are_expanded() {
 #[test]
 fn an_unknown_switch_does_not_hide_the_flag_after_it() {
     let command = "    server --future-switch --data-dir /data --kubelet-arg --v=2\n";
-    let disk = Disk::new(&[("/etc/systemd/system/k3s.service", &unit("k3s", command))]);
+    let disk = FakeFiles::new(&[("/etc/systemd/system/k3s.service", &unit("k3s", command))]);
     let k3s = &find(&disk, "", "s1")[0];
     assert!(k3s.is_on("future-switch"));
     assert_eq!((k3s.data_dir(), k3s.setting("kubelet-arg")), (Some("/data"), Some("--v=2")));

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use k3sup_rs_cluster::k3s::installed::Installed;
+use k3sup_rs_cluster::k3s::installed::K3sInstallation;
 use k3sup_rs_cluster::layout::K3sNode;
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
 
@@ -60,7 +60,7 @@ impl Invocation {
     pub(super) fn new(
         supported: &SupportedFlags,
         node: &K3sNode,
-        installed: &Installed,
+        installed: &K3sInstallation,
         s3: Option<&S3Settings>,
     ) -> Self {
         let mut call = Self::default();
@@ -100,7 +100,7 @@ impl Invocation {
 
 /// Returns the URL at which K3s itself reaches its supervisor (`BindAddressOrLoopback` in
 /// `pkg/daemons/config/types.go`).
-fn supervisor_url(installed: &Installed) -> String {
+fn supervisor_url(installed: &K3sInstallation) -> String {
     let port = |name| installed.setting(name)?.parse::<u16>().ok().filter(|port| *port != 0);
     let port = port("supervisor-port").or(port("https-listen-port")).unwrap_or(SUPERVISOR_PORT);
     let bound = installed.setting("bind-address").and_then(|text| text.parse::<IpAddr>().ok());
@@ -128,9 +128,12 @@ mod tests {
         --s3-secret-key value, --etcd-s3-secret-key value  e\n   \
         --s3-retention value, --etcd-s3-retention value  f\n";
 
-    fn installed(settings: &[(&str, &str)]) -> Installed {
+    fn installed(settings: &[(&str, &str)]) -> K3sInstallation {
         let pair = |(name, value): &(&str, &str)| ((*name).to_owned(), vec![(*value).to_owned()]);
-        Installed { settings: settings.iter().map(pair).collect(), ..Installed::default() }
+        K3sInstallation {
+            settings: settings.iter().map(pair).collect(),
+            ..K3sInstallation::default()
+        }
     }
 
     fn call(help: &str) -> Invocation {
@@ -144,7 +147,7 @@ mod tests {
             ("log", "/var/log/k3s"),
             ("server", "https://peer:6443"),
         ]);
-        let s3 = S3Settings::of(&installed);
+        let s3 = S3Settings::from_installation(&installed);
         Invocation::new(&SupportedFlags::parse(help), &node, &installed, s3.as_ref())
     }
 

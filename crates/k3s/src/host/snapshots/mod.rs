@@ -2,21 +2,21 @@
 
 mod command;
 mod s3;
-mod standing;
+mod status;
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use command::{Invocation, SupportedFlags};
-use k3sup_rs_cluster::k3s::diagnose::telling_lines;
-use k3sup_rs_cluster::k3s::installed::Installed;
+use k3sup_rs_cluster::k3s::diagnose::log_excerpt;
+use k3sup_rs_cluster::k3s::installed::K3sInstallation;
 use k3sup_rs_cluster::layout::K3sNode;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{CommandSpec, HostError, SavedSnapshot};
 use k3sup_rs_executor::{blocking, commands};
 use regex::Regex;
 use s3::S3Settings;
-pub use standing::standing;
+pub use status::snapshot_status;
 
 use super::settings::effective;
 
@@ -34,7 +34,7 @@ pub async fn save(
 ) -> HostResult<SavedSnapshot> {
     let command = Subcommand::probe(lab_root, node, "save").await?;
     let mut s3_error = None;
-    if let Some(s3) = S3Settings::of(&command.installed) {
+    if let Some(s3) = S3Settings::from_installation(&command.installed) {
         let saved = match s3.resolve(node).await {
             Ok(s3) => command.save(base, Some(&s3)).await,
             Err(why) => Err(why),
@@ -57,14 +57,14 @@ pub async fn delete(lab_root: Option<&Path>, node: &K3sNode, name: &str) -> Host
     if succeeded {
         return Ok(());
     }
-    Err(HostError::other(format!("K3s cannot delete {name}: {}", telling_lines(&log, ERROR_LINES))))
+    Err(HostError::other(format!("K3s cannot delete {name}: {}", log_excerpt(&log, ERROR_LINES))))
 }
 
 /// One subcommand of the host's `k3s etcd-snapshot`.
 struct Subcommand<'a> {
     node: &'a K3sNode,
     name: &'static str,
-    installed: Installed,
+    installed: K3sInstallation,
     supported: SupportedFlags,
 }
 
@@ -82,7 +82,7 @@ impl<'a> Subcommand<'a> {
         let (_, help) = execute(node, name, help.into(), Vec::new()).await?;
         let supported = SupportedFlags::parse(&help);
         if !supported.has("data-dir") {
-            let output = telling_lines(&help, ERROR_LINES);
+            let output = log_excerpt(&help, ERROR_LINES);
             let message = format!("{} has no `etcd-snapshot {name}`: {output}", node.binary);
             return Err(HostError::other(message));
         }
@@ -117,26 +117,26 @@ impl<'a> Subcommand<'a> {
             .into_iter()
             .flat_map(|name| ["", ".zip"].map(|ending| format!("{directory}/{name}{ending}")));
         let Some(path) = paths.into_iter().find(|path| Path::new(path).is_file()) else {
-            return Err(telling_lines(&log, ERROR_LINES));
+            return Err(log_excerpt(&log, ERROR_LINES));
         };
         let s3_error = (s3.is_some() && !is_uploaded(&log)).then(|| {
             if succeeded {
                 "the upload failed; K3s's log has the reason".to_owned()
             } else {
-                telling_lines(&log, ERROR_LINES)
+                log_excerpt(&log, ERROR_LINES)
             }
         });
         Ok(SavedSnapshot { path, s3_error })
     }
 }
 
-async fn settings(lab_root: Option<&Path>, node: &K3sNode) -> HostResult<Installed> {
+async fn settings(lab_root: Option<&Path>, node: &K3sNode) -> HostResult<K3sInstallation> {
     let (lab_root, node) = (lab_root.map(Path::to_owned), node.clone());
     blocking(move || effective(lab_root.as_deref(), &node)).await
 }
 
 /// Returns the directory of the server's snapshots.
-fn directory(node: &K3sNode, installed: &Installed) -> String {
+fn directory(node: &K3sNode, installed: &K3sInstallation) -> String {
     let default = || format!("{}/server/db/snapshots", node.data_dir);
     installed.setting("etcd-snapshot-dir").map_or_else(default, str::to_owned)
 }

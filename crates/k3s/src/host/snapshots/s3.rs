@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use k3sup_rs_cluster::k3s::installed::Installed;
+use k3sup_rs_cluster::k3s::installed::K3sInstallation;
 use k3sup_rs_cluster::layout::K3sNode;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::config::S3Config;
-use k3sup_rs_node::node::wire::Sent;
+use k3sup_rs_node::node::wire::WireSecret;
 use serde_json::{Value as Json, json};
 
 use crate::host::kubectl_with_input;
@@ -23,7 +23,7 @@ pub(super) struct S3Settings(BTreeMap<String, String>);
 
 impl S3Settings {
     /// Returns the server's S3 settings, or `None` if it does not use S3.
-    pub(super) fn of(installed: &Installed) -> Option<Self> {
+    pub(super) fn from_installation(installed: &K3sInstallation) -> Option<Self> {
         let names = installed.settings.keys().filter(|name| is_s3_setting(name));
         let pairs = names.filter_map(|name| Some((name.clone(), installed.setting(name)?.into())));
         installed.is_on("etcd-s3").then(|| Self(pairs.collect()))
@@ -45,8 +45,8 @@ impl S3Settings {
             skip_ssl_verify: is_on("skip-ssl-verify"),
             insecure: is_on("insecure"),
             access_key: text("access-key"),
-            secret_key: Sent(Secret::new(text("secret-key"))),
-            session_token: Sent(Secret::new(text("session-token"))),
+            secret_key: WireSecret(Secret::new(text("secret-key"))),
+            session_token: WireSecret(Secret::new(text("session-token"))),
             bucket: text("bucket"),
             bucket_lookup_type: get("bucket-lookup-type").unwrap_or(default.bucket_lookup_type),
             region: get("region").unwrap_or(default.region),

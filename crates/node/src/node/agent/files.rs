@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_core::pki::inspect::Facts;
+use k3sup_rs_core::pki::inspect::CertificateInfo;
 use k3sup_rs_core::pki::{KeyPairPem, files, token};
 use k3sup_rs_core::secret::Secret;
 
@@ -32,13 +32,13 @@ impl AgentFiles {
         files::private_directory(&dir)?;
         files::private_directory(&dir.join("etc"))?;
         let path = dir.join(LOCAL_TOKEN_FILE);
-        let kept = files::read_private(&path)?.filter(|text| !text.trim().is_empty());
-        let local_token = if let Some(text) = kept {
+        let existing = files::read_private(&path)?.filter(|text| !text.trim().is_empty());
+        let local_token = if let Some(text) = existing {
             Secret::new(text.trim())
         } else {
-            let made = token::generate_password().map_err(io::Error::other)?;
-            files::write_private(&path, made.expose().as_bytes())?;
-            made
+            let generated = token::generate_password().map_err(io::Error::other)?;
+            files::write_private(&path, generated.expose().as_bytes())?;
+            generated
         };
         Ok(Self { dir, local_token, password: data.node_password() })
     }
@@ -64,15 +64,15 @@ impl AgentFiles {
 
     /// Saves the credentials from registration. The certificate is written last, so its presence
     /// implies that the rest exists.
-    pub(super) fn keep(&self, ca: &str, pair: &KeyPairPem) -> io::Result<()> {
+    pub(super) fn save_credentials(&self, ca: &str, pair: &KeyPairPem) -> io::Result<()> {
         files::write_private(&self.dir.join(CA), ca.as_bytes())?;
         files::write_private(&self.dir.join(KEY), pair.key.expose().as_bytes())?;
         files::write_private(&self.dir.join(CERTIFICATE), pair.certificate.as_bytes())
     }
 
     /// Parses the certificate, for the status.
-    pub(super) fn facts(&self) -> Option<Facts> {
-        Facts::from_pem(&std::fs::read_to_string(self.dir.join(CERTIFICATE)).ok()?).ok()
+    pub(super) fn certificate_info(&self) -> Option<CertificateInfo> {
+        CertificateInfo::from_pem(&std::fs::read_to_string(self.dir.join(CERTIFICATE)).ok()?).ok()
     }
 }
 

@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::Shared;
+use super::AgentState;
 
 /// The maximum lifetime of a connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -36,7 +36,7 @@ pub(super) async fn bind(address: SocketAddr) -> Result<TcpListener, Failure> {
     })
 }
 
-pub(super) async fn serve(listener: TcpListener, shared: Arc<Shared>, stop: CancellationToken) {
+pub(super) async fn serve(listener: TcpListener, shared: Arc<AgentState>, stop: CancellationToken) {
     let router = Router::new()
         .route("/livez", get(async || "ok"))
         .route("/readyz", get(readyz))
@@ -68,15 +68,15 @@ pub(super) async fn serve(listener: TcpListener, shared: Arc<Shared>, stop: Canc
     }
 }
 
-async fn readyz(State(shared): State<Arc<Shared>>) -> Response {
-    match shared.standing() {
+async fn readyz(State(shared): State<Arc<AgentState>>) -> Response {
+    match shared.readiness() {
         Ok(()) => "ok".into_response(),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason).into_response(),
     }
 }
 
 /// Returns whether the caller presented the secret from the data directory.
-fn is_local(shared: &Shared, headers: &HeaderMap) -> bool {
+fn is_local(shared: &AgentState, headers: &HeaderMap) -> bool {
     let offered = headers
         .get(header::AUTHORIZATION)
         .and_then(|value| value.to_str().ok())
@@ -84,20 +84,20 @@ fn is_local(shared: &Shared, headers: &HeaderMap) -> bool {
     offered.map(Secret::from).as_ref() == Some(&shared.files.local_token)
 }
 
-fn stranger() -> Response {
+fn unauthorized() -> Response {
     (StatusCode::UNAUTHORIZED, "the local token is needed").into_response()
 }
 
-async fn status(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> Response {
+async fn status(State(shared): State<Arc<AgentState>>, headers: HeaderMap) -> Response {
     if !is_local(&shared, &headers) {
-        return stranger();
+        return unauthorized();
     }
     axum::Json(view(&shared).await).into_response()
 }
 
-async fn rotate(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> Response {
+async fn rotate(State(shared): State<Arc<AgentState>>, headers: HeaderMap) -> Response {
     if !is_local(&shared, &headers) {
-        return stranger();
+        return unauthorized();
     }
     match shared.certify(true).await {
         Ok(()) => axum::Json(()).into_response(),
@@ -106,15 +106,15 @@ async fn rotate(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> Respon
 }
 
 /// Returns a server's view of the cluster, with this node's own readiness.
-async fn view(shared: &Shared) -> ClusterView {
-    let answer = shared.ask("GET", "/v1-k3sup/status").await;
-    let told = answer.ok().filter(|answer| answer.status == 200);
-    let told = told.and_then(|answer| answer.json::<ClusterView>().ok());
-    let standing = match &told {
-        Some(_) => shared.standing(),
+async fn view(shared: &AgentState) -> ClusterView {
+    let response = shared.request("GET", "/v1-k3sup/status").await;
+    let server_view = response.ok().filter(|response| response.status == 200);
+    let server_view = server_view.and_then(|response| response.json::<ClusterView>().ok());
+    let readiness = match &server_view {
+        Some(_) => shared.readiness(),
         None => Err("no server responds".to_owned()),
     };
-    let certificate = shared.files.facts().map(|facts| CertificateView {
+    let certificate = shared.files.certificate_info().map(|facts| CertificateView {
         file: "agent/client.crt".to_owned(),
         subject: facts.common_name,
         issuer: facts.issuer,
@@ -123,10 +123,10 @@ async fn view(shared: &Shared) -> ClusterView {
     ClusterView {
         member_id: String::new(),
         node_name: shared.config.node.name.clone(),
-        ready: standing.is_ok(),
-        not_ready_reason: standing.err(),
+        ready: readiness.is_ok(),
+        not_ready_reason: readiness.err(),
         ca_hash: split(&shared.ca.lock()).first().map(|ca| ca_hash(ca)).unwrap_or_default(),
         certificates: certificate.into_iter().collect(),
-        ..told.unwrap_or_default()
+        ..server_view.unwrap_or_default()
     }
 }

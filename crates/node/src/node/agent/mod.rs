@@ -19,15 +19,17 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::balancer::{self, Ask, Balancer, Forward, Health, Pool, Saved};
+use super::balancer::{
+    self, BackendHealth, Balancer, HealthProbe, PortForward, SavedServerList, ServerPool,
+};
 use super::config::AgentConfig;
 use super::context::HEARTBEAT_INTERVAL;
 use super::host;
-use super::http::{Answer, Connector, HttpError};
-use super::wire::Servers;
+use super::http::{Connector, HttpError, SupervisorResponse};
+use super::wire::SupervisorList;
 
 /// The timeout for a request to one server.
-const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The delay before a retry.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,20 +42,20 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A running agent.
 pub struct Agent {
-    shared: Arc<Shared>,
+    shared: Arc<AgentState>,
     balancer: Balancer,
     stop: CancellationToken,
     tasks: TaskTracker,
 }
 
 /// The connector for readiness checks of servers, which is available once a CA is known.
-type Trust = Arc<Mutex<Option<Connector>>>;
+type SharedProbeConnector = Arc<Mutex<Option<Connector>>>;
 
 /// The state shared by the agent's tasks.
-struct Shared {
+struct AgentState {
     config: AgentConfig,
     files: AgentFiles,
-    pool: Arc<Pool>,
+    pool: Arc<ServerPool>,
     /// The supervisors' port, the same on all servers.
     port: u16,
     /// The trusted server CAs, as PEM.
@@ -61,10 +63,10 @@ struct Shared {
     /// The connector that presents the agent's certificate.
     connector: Mutex<Connector>,
     /// The connector without a client certificate.
-    trust: Trust,
+    probe_connector: SharedProbeConnector,
     /// The fingerprint of the servers' CAs at this agent's last registration.
-    mark: Mutex<String>,
-    heard: Mutex<Option<Instant>>,
+    ca_fingerprint: Mutex<String>,
+    last_heartbeat: Mutex<Option<Instant>>,
 }
 
 impl Agent {
@@ -74,47 +76,48 @@ impl Agent {
     /// error.
     pub fn start(config: AgentConfig) -> BoxFuture<'static, Result<Self, Failure>> {
         // Boxed so that the future is compiled in this crate rather than in the caller's.
-        Box::pin(Self::begin(config))
+        Box::pin(Self::start_inner(config))
     }
 
-    async fn begin(config: AgentConfig) -> Result<Self, Failure> {
-        let files = AgentFiles::open(&config.node.data_dir).map_err(|error| broken(&error))?;
+    async fn start_inner(config: AgentConfig) -> Result<Self, Failure> {
+        let files = AgentFiles::open(&config.node.data_dir).map_err(|error| to_failure(&error))?;
         host::check_ports(&ports(&config))?;
         let known = balancer::load(&files.servers(), &url(&config));
         let default = config.node.server.as_ref().map(|server| server.host.as_str());
-        let pool = Arc::new(Pool::new(hosts(&known), default));
-        let trust = Trust::default();
+        let pool = Arc::new(ServerPool::new(hosts(&known), default));
+        let trust = SharedProbeConnector::default();
         let mut balancer = match known.iter().find_map(|authority| port_of(authority)) {
-            Some(port) => Some(open(&config, port, &pool, &trust).await?),
+            Some(port) => Some(start_balancer(&config, port, &pool, &trust).await?),
             None => None,
         };
-        let entered = register::enter(&config, &files, &known).await?;
-        *trust.lock() = Some(asker(&entered.ca)?);
+        let registration = register::register(&config, &files, &known).await?;
+        *trust.lock() = Some(anonymous_connector(&registration.ca)?);
 
-        let supervisors = &entered.servers.supervisors;
-        let told = supervisors.iter().chain(&known).find_map(|authority| port_of(authority));
+        let supervisors = &registration.servers.supervisors;
+        let reported_port =
+            supervisors.iter().chain(&known).find_map(|authority| port_of(authority));
         let configured = config.node.server.as_ref().map(|server| server.port);
-        let port = told.or(configured).unwrap_or(SUPERVISOR_PORT);
+        let port = reported_port.or(configured).unwrap_or(SUPERVISOR_PORT);
         let balancer = match balancer.take() {
             Some(balancer) => balancer,
-            None => open(&config, port, &pool, &trust).await?,
+            None => start_balancer(&config, port, &pool, &trust).await?,
         };
-        let shared = Arc::new(Shared {
-            connector: Mutex::new(connector(&entered.ca, &entered.pair)?),
-            heard: Mutex::new(Some(Instant::now())),
+        let shared = Arc::new(AgentState {
+            connector: Mutex::new(connector(&registration.ca, &registration.pair)?),
+            last_heartbeat: Mutex::new(Some(Instant::now())),
             port,
-            ca: Mutex::new(entered.ca),
-            trust,
-            mark: Mutex::new(entered.servers.trust.clone()),
+            ca: Mutex::new(registration.ca),
+            probe_connector: trust,
+            ca_fingerprint: Mutex::new(registration.servers.trust.clone()),
             pool,
             files,
             config,
         });
-        shared.learn(&entered.servers);
+        shared.update_servers(&registration.servers);
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         let listener = health::bind(health_address(shared.config.bind_address)).await?;
         tasks.spawn(health::serve(listener, Arc::clone(&shared), stop.clone()));
-        tasks.spawn(beat(Arc::clone(&shared), stop.clone()));
+        tasks.spawn(run_heartbeats(Arc::clone(&shared), stop.clone()));
         let (renewed, stopped) = (Arc::clone(&shared), stop.clone());
         tasks.spawn(async move { stopped.run_until_cancelled(renew(&renewed)).await });
         Ok(Self { shared, balancer, stop, tasks })
@@ -134,9 +137,9 @@ impl Agent {
     }
 }
 
-impl Shared {
+impl AgentState {
     /// Sends a request to the servers in the balancer's order until one responds.
-    async fn ask(&self, method: &str, path: &str) -> Result<Answer, HttpError> {
+    async fn request(&self, method: &str, path: &str) -> Result<SupervisorResponse, HttpError> {
         let connector = self.connector.lock().clone();
         let mut last = HttpError::Broken("no server is known".to_owned());
         for host in self.pool.candidates() {
@@ -153,7 +156,7 @@ impl Shared {
     }
 
     /// Updates the server list, and saves it to disk if it changed.
-    fn learn(&self, servers: &Servers) {
+    fn update_servers(&self, servers: &SupervisorList) {
         if servers.supervisors.is_empty() {
             return;
         }
@@ -162,15 +165,16 @@ impl Shared {
         if balancer::load(&path, &url) == servers.supervisors {
             return;
         }
-        let saved = Saved { server_url: url, server_addresses: servers.supervisors.clone() };
+        let saved =
+            SavedServerList { server_url: url, server_addresses: servers.supervisors.clone() };
         if let Err(error) = balancer::save(&path, &saved) {
             tracing::warn!(%error, "cannot save the server list");
         }
     }
 
     /// Returns `Ok` if the agent is ready, or else the reason.
-    fn standing(&self) -> Result<(), String> {
-        match *self.heard.lock() {
+    fn readiness(&self) -> Result<(), String> {
+        match *self.last_heartbeat.lock() {
             Some(heard) if heard.elapsed() <= STALE_AFTER => Ok(()),
             _ => Err("no server responds to its heartbeats".to_owned()),
         }
@@ -181,11 +185,11 @@ impl Shared {
     }
 
     /// Registers again after the node was deleted while running.
-    async fn enter_again(&self) -> Result<(), Failure> {
+    async fn reregister(&self) -> Result<(), Failure> {
         let servers = self.authorities();
         let ca = self.ca.lock().clone();
-        let entered = register::again(&self.config, &self.files, &ca, &servers).await?;
-        self.take_up(&entered)
+        let registration = register::reregister(&self.config, &self.files, &ca, &servers).await?;
+        self.apply_registration(&registration)
     }
 
     /// Obtains a new certificate if the current one expires soon.
@@ -199,33 +203,37 @@ impl Shared {
     /// Obtains a new certificate and the current CAs.
     async fn certify(&self, rekey: bool) -> Result<(), Failure> {
         let servers = self.authorities();
-        let entered = register::renew(&self.config, &self.files, &servers, rekey).await?;
-        self.take_up(&entered)
+        let registration = register::renew(&self.config, &self.files, &servers, rekey).await?;
+        self.apply_registration(&registration)
     }
 
-    fn take_up(&self, entered: &register::Entered) -> Result<(), Failure> {
-        *self.connector.lock() = connector(&entered.ca, &entered.pair)?;
-        *self.trust.lock() = Some(asker(&entered.ca)?);
-        self.ca.lock().clone_from(&entered.ca);
-        self.mark.lock().clone_from(&entered.servers.trust);
-        self.learn(&entered.servers);
+    fn apply_registration(
+        &self,
+        registration: &register::AgentRegistration,
+    ) -> Result<(), Failure> {
+        *self.connector.lock() = connector(&registration.ca, &registration.pair)?;
+        *self.probe_connector.lock() = Some(anonymous_connector(&registration.ca)?);
+        self.ca.lock().clone_from(&registration.ca);
+        self.ca_fingerprint.lock().clone_from(&registration.servers.trust);
+        self.update_servers(&registration.servers);
         Ok(())
     }
 
-    async fn beat(&self) -> Result<(), String> {
-        let answer = self.ask("POST", "/v1-k3sup/heartbeat").await;
+    async fn send_heartbeat(&self) -> Result<(), String> {
+        let answer = self.request("POST", "/v1-k3sup/heartbeat").await;
         let answer = answer.map_err(|error| error.to_string())?;
         match answer.status {
             200 => {
-                let servers: Servers = answer.json().map_err(|error| error.to_string())?;
-                self.learn(&servers);
-                let other = !servers.trust.is_empty() && *self.mark.lock() != servers.trust;
-                if other {
+                let servers: SupervisorList = answer.json().map_err(|error| error.to_string())?;
+                self.update_servers(&servers);
+                let cas_changed =
+                    !servers.trust.is_empty() && *self.ca_fingerprint.lock() != servers.trust;
+                if cas_changed {
                     tracing::info!("the cluster's CAs have changed: registering again");
                     self.certify(false).await.map_err(|failure| failure.message)?;
                 }
             }
-            401 | 403 | 410 => self.enter_again().await.map_err(|failure| failure.message)?,
+            401 | 403 | 410 => self.reregister().await.map_err(|failure| failure.message)?,
             status => {
                 return Err(format!(
                     "the server responded with status {status}: {}",
@@ -233,18 +241,18 @@ impl Shared {
                 ));
             }
         }
-        *self.heard.lock() = Some(Instant::now());
+        *self.last_heartbeat.lock() = Some(Instant::now());
         Ok(())
     }
 }
 
 /// Sends heartbeats until `stop` is cancelled.
-async fn beat(shared: Arc<Shared>, stop: CancellationToken) {
+async fn run_heartbeats(shared: Arc<AgentState>, stop: CancellationToken) {
     let work = async {
         let mut wait = HEARTBEAT_INTERVAL;
         loop {
             tokio::time::sleep(wait).await;
-            wait = match shared.beat().await {
+            wait = match shared.send_heartbeat().await {
                 Ok(()) => HEARTBEAT_INTERVAL,
                 Err(error) => {
                     tracing::info!("Waiting for a server: {error}");
@@ -260,7 +268,7 @@ async fn beat(shared: Arc<Shared>, stop: CancellationToken) {
 }
 
 /// Checks once a day whether the certificate needs renewal.
-async fn renew(shared: &Shared) {
+async fn renew(shared: &AgentState) {
     loop {
         if let Err(failure) = shared.renew().await {
             tracing::warn!("cannot renew the certificate: {}", failure.message);
@@ -270,46 +278,46 @@ async fn renew(shared: &Shared) {
 }
 
 /// Opens the local ports.
-async fn open(
+async fn start_balancer(
     config: &AgentConfig,
     port: u16,
-    pool: &Arc<Pool>,
-    trust: &Trust,
+    pool: &Arc<ServerPool>,
+    trust: &SharedProbeConnector,
 ) -> Result<Balancer, Failure> {
     let listen = |port| SocketAddr::new(config.bind_address, port);
     let forwards = [
-        Forward { listen: listen(config.lb_server_port), server_port: port },
-        Forward { listen: listen(CLIENT_PORT), server_port: CLIENT_PORT },
+        PortForward { listen: listen(config.lb_server_port), server_port: port },
+        PortForward { listen: listen(CLIENT_PORT), server_port: CLIENT_PORT },
     ];
-    let ask = ask(port, Trust::clone(trust));
-    Balancer::start(&forwards, Arc::clone(pool), ask).await.map_err(|error| broken(&error))
+    let ask = readiness_probe(port, SharedProbeConnector::clone(trust));
+    Balancer::start(&forwards, Arc::clone(pool), ask).await.map_err(|error| to_failure(&error))
 }
 
 /// Returns a probe of a server's `/readyz`. Until the CA is known, servers cannot be probed and all
 /// count as ready.
-fn ask(port: u16, trust: Trust) -> Ask {
+fn readiness_probe(port: u16, trust: SharedProbeConnector) -> HealthProbe {
     Arc::new(move |host| {
         let connector = trust.lock().clone();
         Box::pin(async move {
-            let Some(connector) = connector else { return Health::Ready };
+            let Some(connector) = connector else { return BackendHealth::Ready };
             match connector.ask(&authority(&host, port), "GET", "/readyz", None, b"").await {
-                Ok(answer) if answer.status == 200 => Health::Ready,
-                Ok(_) => Health::Unready,
-                Err(_) => Health::Silent,
+                Ok(answer) if answer.status == 200 => BackendHealth::Ready,
+                Ok(_) => BackendHealth::Unready,
+                Err(_) => BackendHealth::Silent,
             }
         })
     })
 }
 
 /// Builds a connector without the agent's certificate; readiness needs no authentication.
-fn asker(ca: &str) -> Result<Connector, Failure> {
-    let config = tls::client(ca, None, &[]).map_err(|error| broken(&error))?;
-    Ok(Connector::tls(config, ASK_TIMEOUT))
+fn anonymous_connector(ca: &str) -> Result<Connector, Failure> {
+    let config = tls::client(ca, None, &[]).map_err(|error| to_failure(&error))?;
+    Ok(Connector::tls(config, REQUEST_TIMEOUT))
 }
 
 fn connector(ca: &str, pair: &KeyPairPem) -> Result<Connector, Failure> {
-    let config = tls::client(ca, Some(pair), &[]).map_err(|error| broken(&error))?;
-    Ok(Connector::tls(config, ASK_TIMEOUT))
+    let config = tls::client(ca, Some(pair), &[]).map_err(|error| to_failure(&error))?;
+    Ok(Connector::tls(config, REQUEST_TIMEOUT))
 }
 
 /// Returns the registration address, to which the saved server list belongs.
@@ -346,6 +354,6 @@ fn authority(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-fn broken(error: &dyn std::error::Error) -> Failure {
+fn to_failure(error: &dyn std::error::Error) -> Failure {
     Failure::new(ExitCode::Error, chain(error))
 }

@@ -5,33 +5,33 @@ use std::time::Duration;
 use http::HeaderValue;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::authority::{fresh_key, public_key};
-use k3sup_rs_core::pki::inspect::Facts;
+use k3sup_rs_core::pki::inspect::CertificateInfo;
 use k3sup_rs_core::pki::token::{AGENT_USER, SERVER_USER};
 use k3sup_rs_core::pki::tree::RENEW_DAYS;
 use k3sup_rs_core::pki::{KeyPairPem, PkiError, Token, TokenError, tls};
 use k3sup_rs_core::secret::Secret;
 
 use super::files::AgentFiles;
-use super::{RETRY_INTERVAL, broken};
+use super::{RETRY_INTERVAL, to_failure};
 use crate::node::config::{AgentConfig, ServerUrl};
 use crate::node::host;
-use crate::node::http::{Answer, Connector, HttpError, basic};
+use crate::node::http::{Connector, HttpError, SupervisorResponse, basic};
 use crate::node::records::unix_now;
 use crate::node::trust::{self, TrustError};
-use crate::node::wire::{PROTOCOL, RegisterAnswer, RegisterRequest, Sent, Servers};
+use crate::node::wire::{PROTOCOL, RegisterRequest, RegisterResponse, SupervisorList, WireSecret};
 
 /// The timeout for one server, which has to hash a password and write to the store.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The result of a successful registration.
-pub(super) struct Entered {
+pub(super) struct AgentRegistration {
     pub(super) ca: String,
     pub(super) pair: KeyPairPem,
-    pub(super) servers: Servers,
+    pub(super) servers: SupervisorList,
 }
 
 /// A verified CA, and the credentials that the agent presents to servers.
-struct Credentials {
+struct RegistrationCredentials {
     ca: String,
     connector: Connector,
     /// The authorization headers, tried in order while the server rejects the token. Empty when a
@@ -42,14 +42,14 @@ struct Credentials {
 }
 
 /// The reason that registration with one server failed.
-enum Attempt {
+enum RegisterAttemptError {
     /// A retry, or another server, may succeed.
     Again(String),
     /// No server will accept the agent.
     Final(Failure),
 }
 
-impl From<Failure> for Attempt {
+impl From<Failure> for RegisterAttemptError {
     fn from(failure: Failure) -> Self {
         Self::Final(failure)
     }
@@ -57,11 +57,11 @@ impl From<Failure> for Attempt {
 
 /// Registers with the first known or configured server that responds, waiting indefinitely for one.
 /// A wrong token, a different cluster or a name that is already taken is an error.
-pub(super) async fn enter(
+pub(super) async fn register(
     config: &AgentConfig,
     files: &AgentFiles,
     known: &[String],
-) -> Result<Entered, Failure> {
+) -> Result<AgentRegistration, Failure> {
     let configured = config.node.server.as_ref().map(ServerUrl::authority);
     let mut candidates = known.to_vec();
     candidates.extend(configured.filter(|server| !known.contains(server)));
@@ -69,12 +69,12 @@ pub(super) async fn enter(
     loop {
         // Read the token on every attempt, because it may be rotated in the meantime.
         let token = token(config)?;
-        let kept = kept(files, token.as_ref())?;
+        let kept = saved_credentials(files, token.as_ref())?;
         for authority in &candidates {
             match try_one(config, files, authority, token.as_ref(), kept.as_ref()).await {
-                Ok(entered) => return Ok(entered),
-                Err(Attempt::Final(failure)) => return Err(failure),
-                Err(Attempt::Again(message)) => {
+                Ok(registration) => return Ok(registration),
+                Err(RegisterAttemptError::Final(failure)) => return Err(failure),
+                Err(RegisterAttemptError::Again(message)) => {
                     if tries.is_multiple_of(10) {
                         tracing::info!("Waiting for {authority}: {message}");
                     }
@@ -87,23 +87,24 @@ pub(super) async fn enter(
 }
 
 /// Registers again with the token, for a node that was deleted while running.
-pub(super) async fn again(
+pub(super) async fn reregister(
     config: &AgentConfig,
     files: &AgentFiles,
     ca: &str,
     servers: &[String],
-) -> Result<Entered, Failure> {
+) -> Result<AgentRegistration, Failure> {
     let Some(token) = token(config)? else {
         let message = "the cluster does not know this node any more, and there is no token";
         return Err(Failure::new(ExitCode::Error, message).hint("set --token-file"));
     };
-    let credentials = by_token(ca.to_owned(), &token).map_err(|error| broken(&error))?;
-    at_one_of(config, files, servers, &credentials).await
+    let credentials =
+        token_credentials(ca.to_owned(), &token).map_err(|error| to_failure(&error))?;
+    register_at_any(config, files, servers, &credentials).await
 }
 
 /// Returns whether the certificate on disk is due for renewal.
 pub(super) fn is_due(files: &AgentFiles) -> bool {
-    files.facts().is_some_and(|facts| facts.days_left(unix_now()) < RENEW_DAYS)
+    files.certificate_info().is_some_and(|facts| facts.days_left(unix_now()) < RENEW_DAYS)
 }
 
 /// Registers again with the current certificate to obtain a new one, for a new key if `rekey` is
@@ -113,26 +114,28 @@ pub(super) async fn renew(
     files: &AgentFiles,
     servers: &[String],
     rekey: bool,
-) -> Result<Entered, Failure> {
-    let credentials = kept(files, None)?;
+) -> Result<AgentRegistration, Failure> {
+    let credentials = saved_credentials(files, None)?;
     let mut credentials =
         credentials.ok_or_else(|| Failure::new(ExitCode::Error, "there is no certificate"))?;
     credentials.rekey = rekey;
-    at_one_of(config, files, servers, &credentials).await
+    register_at_any(config, files, servers, &credentials).await
 }
 
-async fn at_one_of(
+async fn register_at_any(
     config: &AgentConfig,
     files: &AgentFiles,
     servers: &[String],
-    credentials: &Credentials,
-) -> Result<Entered, Failure> {
+    credentials: &RegistrationCredentials,
+) -> Result<AgentRegistration, Failure> {
     let mut last = Failure::new(ExitCode::Error, "no server is known");
     for authority in servers {
         match send(config, files, authority, credentials).await {
-            Ok(entered) => return Ok(entered),
-            Err(Attempt::Final(failure)) => return Err(failure),
-            Err(Attempt::Again(message)) => last = Failure::new(ExitCode::Error, message),
+            Ok(registration) => return Ok(registration),
+            Err(RegisterAttemptError::Final(failure)) => return Err(failure),
+            Err(RegisterAttemptError::Again(message)) => {
+                last = Failure::new(ExitCode::Error, message)
+            }
         }
     }
     Err(last)
@@ -144,9 +147,12 @@ fn token(config: &AgentConfig) -> Result<Option<Token>, Failure> {
 }
 
 /// Loads the CA and certificate of an earlier run, unless the token is for another cluster.
-fn kept(files: &AgentFiles, token: Option<&Token>) -> Result<Option<Credentials>, Failure> {
-    let ca = files.ca().map_err(|error| broken(&error))?;
-    let pair = files.pair().map_err(|error| broken(&error))?;
+fn saved_credentials(
+    files: &AgentFiles,
+    token: Option<&Token>,
+) -> Result<Option<RegistrationCredentials>, Failure> {
+    let ca = files.ca().map_err(|error| to_failure(&error))?;
+    let pair = files.pair().map_err(|error| to_failure(&error))?;
     let Some((ca, pair)) = ca.zip(pair) else { return Ok(None) };
     // A short token has no hash, so it cannot contradict a previously verified CA.
     let wrong = |token: &Token| matches!(token.check_any_ca(&ca), Err(TokenError::WrongCa { .. }));
@@ -154,9 +160,9 @@ fn kept(files: &AgentFiles, token: Option<&Token>) -> Result<Option<Credentials>
     if other {
         return Ok(None);
     }
-    let config = tls::client(&ca, Some(&pair), &[]).map_err(|error| broken(&error))?;
+    let config = tls::client(&ca, Some(&pair), &[]).map_err(|error| to_failure(&error))?;
     let connector = Connector::tls(config, TIMEOUT);
-    Ok(Some(Credentials { ca, connector, authorization: Vec::new(), rekey: false }))
+    Ok(Some(RegistrationCredentials { ca, connector, authorization: Vec::new(), rekey: false }))
 }
 
 async fn try_one(
@@ -164,12 +170,12 @@ async fn try_one(
     files: &AgentFiles,
     authority: &str,
     token: Option<&Token>,
-    kept: Option<&Credentials>,
-) -> Result<Entered, Attempt> {
-    if let Some(credentials) = kept {
+    saved_credentials: Option<&RegistrationCredentials>,
+) -> Result<AgentRegistration, RegisterAttemptError> {
+    if let Some(credentials) = saved_credentials {
         match send(config, files, authority, credentials).await {
             // The node was deleted or its certificate has expired, but the token may still work.
-            Err(Attempt::Final(_)) if token.is_some() => {}
+            Err(RegisterAttemptError::Final(_)) if token.is_some() => {}
             other => return other,
         }
     }
@@ -178,20 +184,22 @@ async fn try_one(
     };
     let trusted = match trust::establish(authority, token).await {
         Ok(trusted) => trusted,
-        Err(error) if error.is_passing() => return Err(Attempt::Again(error.to_string())),
+        Err(error) if error.is_transient() => {
+            return Err(RegisterAttemptError::Again(error.to_string()));
+        }
         Err(TrustError::Pin(error)) => {
             let message = format!("{authority}: {error}");
             return Err(Failure::new(ExitCode::BadInput, message).into());
         }
-        Err(error) => return Err(broken(&error).into()),
+        Err(error) => return Err(to_failure(&error).into()),
     };
-    let credentials = by_token(trusted.ca, token).map_err(|error| broken(&error))?;
+    let credentials = token_credentials(trusted.ca, token).map_err(|error| to_failure(&error))?;
     send(config, files, authority, &credentials).await
 }
 
 /// Builds credentials from a token. A full token names its user; a short token may hold either the
 /// agent or the server secret.
-fn by_token(ca: String, token: &Token) -> Result<Credentials, PkiError> {
+fn token_credentials(ca: String, token: &Token) -> Result<RegistrationCredentials, PkiError> {
     let users: &[&str] = match token.user.as_str() {
         SERVER_USER => &[SERVER_USER],
         AGENT_USER => &[AGENT_USER],
@@ -199,46 +207,51 @@ fn by_token(ca: String, token: &Token) -> Result<Credentials, PkiError> {
     };
     let authorization = users.iter().map(|user| basic(user, &token.password)).collect();
     let connector = Connector::tls(tls::client(&ca, None, &[])?, TIMEOUT);
-    Ok(Credentials { ca, connector, authorization, rekey: false })
+    Ok(RegistrationCredentials { ca, connector, authorization, rekey: false })
 }
 
 async fn send(
     config: &AgentConfig,
     files: &AgentFiles,
     authority: &str,
-    credentials: &Credentials,
-) -> Result<Entered, Attempt> {
-    let (key, public_key) =
-        if credentials.rekey { fresh_key().map_err(|error| broken(&error))? } else { key(files)? };
+    credentials: &RegistrationCredentials,
+) -> Result<AgentRegistration, RegisterAttemptError> {
+    let (key, public_key) = if credentials.rekey {
+        fresh_key().map_err(|error| to_failure(&error))?
+    } else {
+        key(files)?
+    };
     let request = RegisterRequest {
         protocol: PROTOCOL,
         about: host::about(&config.node),
-        password: Sent(host::node_password(&files.password)?),
+        password: WireSecret(host::node_password(&files.password)?),
         public_key,
     };
-    let body = Secret::new(serde_json::to_string(&request).map_err(|error| broken(&error))?);
-    let answer = match ask(authority, credentials, &body).await {
+    let body = Secret::new(serde_json::to_string(&request).map_err(|error| to_failure(&error))?);
+    let answer = match post_registration(authority, credentials, &body).await {
         Ok(answer) if answer.status == 200 => answer,
-        Ok(answer) if answer.status >= 500 => return Err(Attempt::Again(answer.text())),
+        Ok(answer) if answer.status >= 500 => {
+            return Err(RegisterAttemptError::Again(answer.text()));
+        }
         Ok(answer) => {
             let message = format!("{authority} refuses: {}", answer.text());
             return Err(Failure::new(ExitCode::Error, message).into());
         }
-        Err(error) => return Err(Attempt::Again(error.to_string())),
+        Err(error) => return Err(RegisterAttemptError::Again(error.to_string())),
     };
-    let answer: RegisterAnswer = answer.json().map_err(|error| broken(&error))?;
+    let answer: RegisterResponse = answer.json().map_err(|error| to_failure(&error))?;
     let pair = KeyPairPem { certificate: answer.certificate, key };
     // The new CA arrived over a connection verified with the previous one.
     let ca = Some(answer.ca).filter(|ca| !ca.is_empty()).unwrap_or_else(|| credentials.ca.clone());
-    files.keep(&ca, &pair).map_err(|error| broken(&error))?;
-    Ok(Entered { ca, pair, servers: answer.servers })
+    files.save_credentials(&ca, &pair).map_err(|error| to_failure(&error))?;
+    Ok(AgentRegistration { ca, pair, servers: answer.servers })
 }
 
-async fn ask(
+async fn post_registration(
     authority: &str,
-    credentials: &Credentials,
+    credentials: &RegistrationCredentials,
     body: &Secret,
-) -> Result<Answer, HttpError> {
+) -> Result<SupervisorResponse, HttpError> {
     let body = body.expose().as_bytes();
     let post = async |value| {
         credentials.connector.ask(authority, "POST", "/v1-k3sup/register", value, body).await
@@ -258,9 +271,9 @@ async fn ask(
 /// Returns a private key and its public key: the key on disk unless its certificate is due for
 /// renewal, or else a new one.
 fn key(files: &AgentFiles) -> Result<(Secret, String), Failure> {
-    let pair = files.pair().map_err(|error| broken(&error))?;
+    let pair = files.pair().map_err(|error| to_failure(&error))?;
     let lasts = |pair: &KeyPairPem| {
-        let facts = Facts::from_pem(&pair.certificate);
+        let facts = CertificateInfo::from_pem(&pair.certificate);
         facts.is_ok_and(|facts| facts.days_left(unix_now()) >= RENEW_DAYS)
     };
     if let Some(pair) = pair.filter(lasts)
@@ -268,5 +281,5 @@ fn key(files: &AgentFiles) -> Result<(Secret, String), Failure> {
     {
         return Ok((pair.key, public));
     }
-    fresh_key().map_err(|error| broken(&error))
+    fresh_key().map_err(|error| to_failure(&error))
 }

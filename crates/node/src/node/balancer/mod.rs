@@ -16,25 +16,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
-pub use pool::Pool;
-pub use state::{Saved, load, save};
+pub use pool::ServerPool;
+pub use state::{SavedServerList, load, save};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 /// The timeout for dialing a server.
-const DIAL_LIMIT: Duration = Duration::from_secs(2);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The interval at which each server is dialed to check that it is reachable.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The interval at which each server's readiness is probed.
-const ASK_INTERVAL: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A server's health, ordered from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Health {
+pub enum BackendHealth {
     /// The server does not respond, although it may accept connections.
     Silent,
     /// The server responds that it is not ready.
@@ -45,11 +45,11 @@ pub enum Health {
 
 /// A probe of the health of the server at an address (without port). It must enforce its own
 /// timeout.
-pub type Ask = Arc<dyn Fn(String) -> BoxFuture<'static, Health> + Send + Sync>;
+pub type HealthProbe = Arc<dyn Fn(String) -> BoxFuture<'static, BackendHealth> + Send + Sync>;
 
 /// A local listen address and the server port that it forwards to.
 #[derive(Clone, Debug)]
-pub struct Forward {
+pub struct PortForward {
     /// The address that clients connect to.
     pub listen: SocketAddr,
     /// The port on the servers.
@@ -80,9 +80,9 @@ impl Balancer {
     /// # Errors
     /// Fails if a port is in use.
     pub async fn start(
-        forwards: &[Forward],
-        pool: Arc<Pool>,
-        ask: Ask,
+        forwards: &[PortForward],
+        pool: Arc<ServerPool>,
+        probe: HealthProbe,
     ) -> Result<Self, ListenError> {
         let mut tasks = JoinSet::new();
         let mut addresses = Vec::new();
@@ -93,8 +93,8 @@ impl Balancer {
             tasks.spawn(accept(listener, forward.server_port, Arc::clone(&pool)));
         }
         let port = forwards.first().map_or(0, |forward| forward.server_port);
-        tasks.spawn(check(Arc::clone(&pool), port));
-        tasks.spawn(judge(pool, ask));
+        tasks.spawn(check_connectivity(Arc::clone(&pool), port));
+        tasks.spawn(probe_health(pool, probe));
         Ok(Self { tasks, addresses })
     }
 
@@ -109,13 +109,13 @@ impl Balancer {
     }
 }
 
-async fn accept(listener: TcpListener, port: u16, pool: Arc<Pool>) {
+async fn accept(listener: TcpListener, port: u16, pool: Arc<ServerPool>) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((client, _)) => {
-                    connections.spawn(carry(client, port, Arc::clone(&pool)));
+                    connections.spawn(proxy_connection(client, port, Arc::clone(&pool)));
                 }
                 // Out of file descriptors, for example: others may be freed soon.
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
@@ -128,7 +128,7 @@ async fn accept(listener: TcpListener, port: u16, pool: Arc<Pool>) {
 /// Dials servers, starting with the active one, until one accepts. Then forwards bytes until either
 /// side closes or the server becomes unhealthy. If no server is live, the client connection is
 /// closed.
-async fn carry(mut client: TcpStream, port: u16, pool: Arc<Pool>) {
+async fn proxy_connection(mut client: TcpStream, port: u16, pool: Arc<ServerPool>) {
     for server in pool.candidates() {
         let Some(mut upstream) = dial(&server, port).await else {
             pool.failed(&server);
@@ -147,11 +147,11 @@ async fn carry(mut client: TcpStream, port: u16, pool: Arc<Pool>) {
 }
 
 async fn dial(server: &str, port: u16) -> Option<TcpStream> {
-    tokio::time::timeout(DIAL_LIMIT, TcpStream::connect((server, port))).await.ok()?.ok()
+    tokio::time::timeout(DIAL_TIMEOUT, TcpStream::connect((server, port))).await.ok()?.ok()
 }
 
 /// Periodically checks whether each server accepts connections.
-async fn check(pool: Arc<Pool>, port: u16) {
+async fn check_connectivity(pool: Arc<ServerPool>, port: u16) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let servers = pool.candidates();
@@ -164,13 +164,13 @@ async fn check(pool: Arc<Pool>, port: u16) {
 
 /// Periodically probes the health of each server. The default address is skipped, because it may be
 /// a load balancer.
-async fn judge(pool: Arc<Pool>, ask: Ask) {
+async fn probe_health(pool: Arc<ServerPool>, probe: HealthProbe) {
     loop {
-        tokio::time::sleep(ASK_INTERVAL).await;
+        tokio::time::sleep(PROBE_INTERVAL).await;
         let servers = pool.servers();
-        let answers = join_all(servers.iter().map(|server| ask(server.clone()))).await;
-        let found: Vec<_> = servers.into_iter().zip(answers).collect();
-        pool.judge(&found);
+        let answers = join_all(servers.iter().map(|server| probe(server.clone()))).await;
+        let results: Vec<_> = servers.into_iter().zip(answers).collect();
+        pool.apply_health(&results);
     }
 }
 

@@ -3,25 +3,25 @@
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::Health;
+use super::BackendHealth;
 
 /// The servers' addresses (host names or IP addresses, without port) and their health.
 #[derive(Debug)]
-pub struct Pool {
-    inner: Mutex<Inner>,
+pub struct ServerPool {
+    inner: Mutex<PoolState>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
-    servers: Vec<Server>,
+struct PoolState {
+    servers: Vec<PooledServer>,
     /// The registration address. It is tried last, because it may be a load balancer or a removed
     /// server.
-    default: Option<Server>,
+    default: Option<PooledServer>,
     active: Option<String>,
 }
 
 #[derive(Debug)]
-struct Server {
+struct PooledServer {
     name: String,
     /// Whether the server can be dialed.
     healthy: bool,
@@ -31,7 +31,7 @@ struct Server {
     connections: CancellationToken,
 }
 
-impl Server {
+impl PooledServer {
     fn new(name: &str) -> Self {
         let connections = CancellationToken::new();
         Self { name: name.to_owned(), healthy: true, fit: true, connections }
@@ -47,12 +47,12 @@ impl Server {
     }
 }
 
-impl Pool {
+impl ServerPool {
     /// Creates a pool of these servers. `default` is the agent's registration address.
     pub fn new<S: AsRef<str>>(servers: impl IntoIterator<Item = S>, default: Option<&str>) -> Self {
-        let servers = servers.into_iter().map(|name| Server::new(name.as_ref())).collect();
-        let default = default.map(Server::new);
-        Self { inner: Mutex::new(Inner { servers, default, active: None }) }
+        let servers = servers.into_iter().map(|name| PooledServer::new(name.as_ref())).collect();
+        let default = default.map(PooledServer::new);
+        Self { inner: Mutex::new(PoolState { servers, default, active: None }) }
     }
 
     /// Replaces the server list. Remaining servers keep their health and connections; removed ones
@@ -66,7 +66,8 @@ impl Pool {
         let mut old = std::mem::take(&mut inner.servers);
         for name in names {
             let known = old.iter().position(|server| server.name == *name);
-            let server = known.map_or_else(|| Server::new(name), |index| old.swap_remove(index));
+            let server =
+                known.map_or_else(|| PooledServer::new(name), |index| old.swap_remove(index));
             inner.servers.push(server);
         }
         for mut gone in old {
@@ -91,7 +92,7 @@ impl Pool {
     /// healthy ones, and finally the default.
     pub fn candidates(&self) -> Vec<String> {
         let inner = self.inner.lock();
-        let is_active = |server: &&Server| inner.active.as_ref() == Some(&server.name);
+        let is_active = |server: &&PooledServer| inner.active.as_ref() == Some(&server.name);
         let active = inner.servers.iter().filter(is_active);
         let rest = || inner.servers.iter().filter(|server| !is_active(server));
         let healthy = rest().filter(|server| server.healthy && server.fit);
@@ -130,13 +131,13 @@ impl Pool {
 
     /// Applies the results of the health probes. Servers in worse health than the best lose their
     /// connections. If none responds, nothing changes, because the fault may be local.
-    pub(super) fn judge(&self, found: &[(String, Health)]) {
-        let best = found.iter().map(|(_, health)| *health).max().unwrap_or(Health::Silent);
-        if best == Health::Silent {
+    pub(super) fn apply_health(&self, results: &[(String, BackendHealth)]) {
+        let best = results.iter().map(|(_, health)| *health).max().unwrap_or(BackendHealth::Silent);
+        if best == BackendHealth::Silent {
             return;
         }
         let mut inner = self.inner.lock();
-        for (name, health) in found {
+        for (name, health) in results {
             let Some(server) = inner.find(name) else { continue };
             server.fit = *health == best;
             if server.fit {
@@ -161,8 +162,8 @@ impl Pool {
     }
 }
 
-impl Inner {
-    fn find(&mut self, name: &str) -> Option<&mut Server> {
+impl PoolState {
+    fn find(&mut self, name: &str) -> Option<&mut PooledServer> {
         self.servers.iter_mut().chain(self.default.as_mut()).find(|server| server.name == name)
     }
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Saved {
+pub struct SavedServerList {
     /// The registration address from which the list was learned. A different address invalidates
     /// the list.
     #[serde(rename = "ServerURL")]
@@ -23,7 +23,7 @@ pub struct Saved {
 /// counts as empty, and the list is learned again.
 pub fn load(path: &Path, server_url: &str) -> Vec<String> {
     let text = std::fs::read(path).unwrap_or_default();
-    let saved: Saved = serde_json::from_slice(&text).unwrap_or_default();
+    let saved: SavedServerList = serde_json::from_slice(&text).unwrap_or_default();
     if saved.server_url == server_url { saved.server_addresses } else { Vec::new() }
 }
 
@@ -31,6 +31,6 @@ pub fn load(path: &Path, server_url: &str) -> Vec<String> {
 ///
 /// # Errors
 /// Fails if the file cannot be written.
-pub fn save(path: &Path, saved: &Saved) -> io::Result<()> {
+pub fn save(path: &Path, saved: &SavedServerList) -> io::Result<()> {
     write_atomic(path, &serde_json::to_vec_pretty(saved)?)
 }

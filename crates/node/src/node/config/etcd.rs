@@ -52,7 +52,8 @@ impl EtcdArgs {
             found.ok_or_else(|| format!("etcd-arg {key} must be a number above 0, found `{value}`"))
         };
         let span = || duration(value.trim()).map_err(|error| format!("etcd-arg {key}: {error}"));
-        let fits = |set: Result<(), String>| set.map_err(|why| format!("etcd-arg {key}: {why}"));
+        let with_key =
+            |set: Result<(), String>| set.map_err(|why| format!("etcd-arg {key}: {why}"));
         match key.trim_start_matches('-') {
             "heartbeat-interval" => self.heartbeat_interval = Duration::from_millis(number()?),
             "election-timeout" => self.election_timeout = Duration::from_millis(number()?),
@@ -61,9 +62,9 @@ impl EtcdArgs {
             "watch-progress-notify-interval" | "experimental-watch-progress-notify-interval" => {
                 self.progress_notify_interval = span()?;
             }
-            "max-txn-ops" => fits(self.limits.set_txn_ops(number()?))?,
-            "max-request-bytes" => fits(self.limits.set_request_bytes(number()?))?,
-            "max-concurrent-streams" => fits(self.limits.set_streams(number()?))?,
+            "max-txn-ops" => with_key(self.limits.set_txn_ops(number()?))?,
+            "max-request-bytes" => with_key(self.limits.set_request_bytes(number()?))?,
+            "max-concurrent-streams" => with_key(self.limits.set_streams(number()?))?,
             "grpc-keepalive-interval" => {
                 self.limits.set_keepalive(span()?, self.limits.keepalive_timeout);
             }

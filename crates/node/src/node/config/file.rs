@@ -5,19 +5,23 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use k3sup_rs_core::yaml;
-use k3sup_rs_core::yaml::{Entry, Finding, Mark, Node, Value, did_you_mean};
+use k3sup_rs_core::yaml::{Entry, Node, SourceDiagnostic, SourcePosition, Value, did_you_mean};
 
-use super::schema::{Command, FLAGS, Flag, K3S_ONLY, Kind, refusal};
-use super::source::{Given, Origin, Values};
+use super::schema::{FLAGS, K3S_ONLY, NodeCommand, NodeFlag, NodeFlagKind, refusal};
+use super::source::{ConfigOrigin, ConfigValues, SourcedValue};
 
 /// Reads `path` and `path.d/*.yaml`. If `required` is set, the file or a drop-in must exist;
 /// otherwise a missing file yields no values.
 ///
 /// Returns all findings at once, each with file and line: unknown keys, unsupported K3s keys, and
 /// values of the wrong type.
-pub fn read(path: &Path, command: Command, required: bool) -> Result<Values, Vec<Finding>> {
+pub fn read(
+    path: &Path,
+    command: NodeCommand,
+    required: bool,
+) -> Result<ConfigValues, Vec<SourceDiagnostic>> {
     let drop_ins = drop_ins(path).map_err(|error| unreadable(path, &error))?;
-    let mut values = Values::default();
+    let mut values = ConfigValues::default();
     let mut findings = Vec::new();
     match std::fs::read(path) {
         Ok(bytes) => merge(&mut values, &mut findings, path, &bytes, command),
@@ -58,11 +62,11 @@ fn drop_ins(path: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 fn merge(
-    values: &mut Values,
-    findings: &mut Vec<Finding>,
+    values: &mut ConfigValues,
+    findings: &mut Vec<SourceDiagnostic>,
     path: &Path,
     bytes: &[u8],
-    command: Command,
+    command: NodeCommand,
 ) {
     let name = path.display().to_string();
     let root = match yaml::parse_bytes(&name, bytes) {
@@ -74,13 +78,17 @@ fn merge(
         Err(error) => return findings.push(error),
     };
     for entry in entries {
-        if let Err(finding) = take(values, entry, command) {
+        if let Err(finding) = apply_entry(values, entry, command) {
             findings.push(finding);
         }
     }
 }
 
-fn take(values: &mut Values, entry: &Entry, command: Command) -> Result<(), Finding> {
+fn apply_entry(
+    values: &mut ConfigValues,
+    entry: &Entry,
+    command: NodeCommand,
+) -> Result<(), SourceDiagnostic> {
     let (key, appends) = match entry.key.strip_suffix('+') {
         Some(key) => (key, true),
         None => (&*entry.key, false),
@@ -88,10 +96,10 @@ fn take(values: &mut Values, entry: &Entry, command: Command) -> Result<(), Find
     let Some(flag) = command.flag(key) else {
         return Err(unknown(command, key, &entry.key_mark));
     };
-    let given = texts(flag, &entry.value)?;
+    let given = entry_values(flag, &entry.value)?;
     if !appends {
         values.set(flag.name, given);
-    } else if matches!(flag.kind, Kind::List | Kind::Repeated) {
+    } else if matches!(flag.kind, NodeFlagKind::List | NodeFlagKind::Repeated) {
         values.append(flag.name, given);
     } else {
         let message = format!("`{key}+` appends, but `{key}` takes one value");
@@ -100,7 +108,7 @@ fn take(values: &mut Values, entry: &Entry, command: Command) -> Result<(), Find
     Ok(())
 }
 
-fn unknown(command: Command, key: &str, mark: &Mark) -> Finding {
+fn unknown(command: NodeCommand, key: &str, mark: &SourcePosition) -> SourceDiagnostic {
     let finding = mark.finding(refusal(command, key));
     if K3S_ONLY.contains(&key) {
         return finding.hint("remove it; it has no effect on this node");
@@ -113,9 +121,11 @@ fn unknown(command: Command, key: &str, mark: &Mark) -> Finding {
 }
 
 /// Returns the values of a key as strings.
-fn texts(flag: &Flag, node: &Node) -> Result<Vec<Given>, Finding> {
+fn entry_values(flag: &NodeFlag, node: &Node) -> Result<Vec<SourcedValue>, SourceDiagnostic> {
     let nodes = match &node.value {
-        Value::Seq(items) if matches!(flag.kind, Kind::List | Kind::Repeated) => items.as_slice(),
+        Value::Seq(items) if matches!(flag.kind, NodeFlagKind::List | NodeFlagKind::Repeated) => {
+            items.as_slice()
+        }
         Value::Seq(_) => {
             return Err(node.finding(format!("`{}` takes one value, found a list", flag.name)));
         }
@@ -123,16 +133,18 @@ fn texts(flag: &Flag, node: &Node) -> Result<Vec<Given>, Finding> {
         _ => std::slice::from_ref(node),
     };
     let given = |node: &Node| {
-        scalar(flag, node)
-            .map(|text| Given { text: text.into(), origin: Origin::File(node.mark.clone()) })
+        scalar(flag, node).map(|text| SourcedValue {
+            text: text.into(),
+            origin: ConfigOrigin::File(node.mark.clone()),
+        })
     };
     nodes.iter().map(given).collect()
 }
 
-fn scalar(flag: &Flag, node: &Node) -> Result<String, Finding> {
+fn scalar(flag: &NodeFlag, node: &Node) -> Result<String, SourceDiagnostic> {
     match &node.value {
         Value::String(text) => Ok(text.clone()),
-        Value::Bool(_) | Value::Int(_) | Value::Float(_) if flag.kind == Kind::Quoted => {
+        Value::Bool(_) | Value::Int(_) | Value::Float(_) if flag.kind == NodeFlagKind::Quoted => {
             let message = format!("`{}` must be text, found {}", flag.name, node.kind());
             Err(node.finding(message).hint("put it in quotes, or YAML will reinterpret it"))
         }
@@ -145,7 +157,7 @@ fn scalar(flag: &Flag, node: &Node) -> Result<String, Finding> {
     }
 }
 
-fn unreadable(path: &Path, error: &io::Error) -> Vec<Finding> {
-    let mark = Mark::new(path.display().to_string(), 1, 1);
+fn unreadable(path: &Path, error: &io::Error) -> Vec<SourceDiagnostic> {
+    let mark = SourcePosition::new(path.display().to_string(), 1, 1);
     vec![mark.finding(format!("cannot be read: {error}"))]
 }

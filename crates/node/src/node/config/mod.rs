@@ -25,9 +25,9 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::yaml;
 pub use parse::ServerUrl;
-pub use schema::Command;
+pub use schema::NodeCommand;
 pub use snapshots::{S3Config, SnapshotConfig};
-pub use source::Values;
+pub use source::ConfigValues;
 
 /// An invalid configuration, with all findings.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -189,11 +189,11 @@ pub fn default_file() -> PathBuf {
 /// Merges the sources for `command`, and returns the values and the file's path. `config` is the
 /// `--config` flag; as in K3s, `K3S_CONFIG_FILE` overrides it.
 pub fn gather(
-    command: Command,
-    command_line: Values,
+    command: NodeCommand,
+    command_line: ConfigValues,
     config: Option<&Path>,
     environment: impl Fn(&str) -> Option<String>,
-) -> Result<(Values, PathBuf), ConfigError> {
+) -> Result<(ConfigValues, PathBuf), ConfigError> {
     let named = environment("K3S_CONFIG_FILE")
         .filter(|path| !path.is_empty())
         .map(PathBuf::from)
@@ -210,15 +210,15 @@ pub fn gather(
     let file = file::read(&path, command, required).map_err(|findings| {
         ConfigError(yaml::report(&findings).lines().map(str::to_owned).collect())
     })?;
-    let environment = Values::from_environment(command, environment);
+    let environment = ConfigValues::from_environment(command, environment);
     Ok((command_line.over(file).over(environment), path))
 }
 
 impl ServerConfig {
     /// Validates the merged values and applies defaults. By default, the client bundle is written
     /// next to `config_file`.
-    pub fn from_values(values: &Values, config_file: &Path) -> Result<Self, ConfigError> {
-        let mut reader = parse::Reader::new(values);
+    pub fn from_values(values: &ConfigValues, config_file: &Path) -> Result<Self, ConfigError> {
+        let mut reader = parse::ConfigValueReader::new(values);
         let node = reader.node();
         let bind_address = reader.address("bind-address");
         let advertise_address = reader.address("advertise-address");
@@ -253,8 +253,8 @@ impl ServerConfig {
 impl AgentConfig {
     /// Validates the merged values and applies defaults. If `registered` is set, the agent has a
     /// certificate from an earlier run and needs no token.
-    pub fn from_values(values: &Values, registered: bool) -> Result<Self, ConfigError> {
-        let mut reader = parse::Reader::new(values);
+    pub fn from_values(values: &ConfigValues, registered: bool) -> Result<Self, ConfigError> {
+        let mut reader = parse::ConfigValueReader::new(values);
         let node = reader.node();
         if node.token.is_none() && !registered {
             reader.refuse("--token is required".to_owned());
@@ -272,7 +272,7 @@ impl AgentConfig {
     }
 
     /// Returns the data directory, without validating the other values.
-    pub fn data_dir(values: &Values) -> PathBuf {
-        parse::Reader::new(values).data_dir()
+    pub fn data_dir(values: &ConfigValues) -> PathBuf {
+        parse::ConfigValueReader::new(values).data_dir()
     }
 }

@@ -10,7 +10,7 @@ use k3sup_rs_core::secret::Secret;
 
 use super::etcd::EtcdArgs;
 use super::schema::FLAGS;
-use super::source::{Given, Values, split};
+use super::source::{ConfigValues, SourcedValue, split};
 use super::{ConfigError, NodeConfig};
 
 /// The valid taint effects.
@@ -64,13 +64,13 @@ impl fmt::Display for ServerUrl {
 }
 
 /// Reads typed values and collects errors.
-pub(super) struct Reader<'a> {
-    values: &'a Values,
+pub(super) struct ConfigValueReader<'a> {
+    values: &'a ConfigValues,
     errors: Vec<String>,
 }
 
-impl<'a> Reader<'a> {
-    pub(super) fn new(values: &'a Values) -> Self {
+impl<'a> ConfigValueReader<'a> {
+    pub(super) fn new(values: &'a ConfigValues) -> Self {
         Self { values, errors: Vec::new() }
     }
 
@@ -83,7 +83,7 @@ impl<'a> Reader<'a> {
         self.errors.push(message);
     }
 
-    fn refuse_at(&mut self, given: &Given, message: &str) {
+    fn refuse_at(&mut self, given: &SourcedValue, message: &str) {
         self.errors.push(format!("{}: {message}", given.origin));
     }
 
@@ -108,7 +108,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the last value. As in K3s, an empty value counts as unset.
-    fn text(&self, name: &str) -> Option<&'a Given> {
+    fn text(&self, name: &str) -> Option<&'a SourcedValue> {
         self.values.last(name).filter(|given| !given.text.is_empty())
     }
 
@@ -318,10 +318,10 @@ fn is_node_name(name: &str) -> bool {
 /// Returns the address of the default route's interface, or loopback if there is none. Only looks
 /// up a route in the kernel; no packet is sent.
 fn default_route_address() -> IpAddr {
-    let asked = || -> std::io::Result<IpAddr> {
+    let lookup = || -> std::io::Result<IpAddr> {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
         socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9))?;
         Ok(socket.local_addr()?.ip())
     };
-    asked().unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
+    lookup().unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
 }

@@ -2,7 +2,7 @@
 
 /// The kind of value that a flag takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum NodeFlagKind {
     /// No value, or `true`/`false`.
     Switch,
     /// One value.
@@ -17,7 +17,7 @@ pub enum Kind {
 
 /// One flag of `server` or `agent`.
 #[derive(Clone, Copy, Debug)]
-pub struct Flag {
+pub struct NodeFlag {
     /// The long name, which is also the key in the configuration file.
     pub name: &'static str,
     /// The short name, which is also accepted as a key in the configuration file.
@@ -25,14 +25,14 @@ pub struct Flag {
     /// The environment variable that sets the flag.
     pub env: Option<&'static str>,
     /// The kind of value.
-    pub kind: Kind,
+    pub kind: NodeFlagKind,
     /// The commands that accept the flag.
-    pub commands: Commands,
+    pub commands: FlagScope,
 }
 
 /// The commands that accept a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Commands {
+pub enum FlagScope {
     /// `server` and `agent`.
     Both,
     /// `server`.
@@ -43,20 +43,20 @@ pub enum Commands {
 
 /// A command that reads the configuration file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Command {
+pub enum NodeCommand {
     /// `server`
     Server,
     /// `agent`
     Agent,
 }
 
-impl Command {
+impl NodeCommand {
     /// Returns whether the command accepts `flag`.
-    pub fn has(self, flag: &Flag) -> bool {
+    pub fn has(self, flag: &NodeFlag) -> bool {
         match flag.commands {
-            Commands::Both => true,
-            Commands::Server => self == Self::Server,
-            Commands::Agent => self == Self::Agent,
+            FlagScope::Both => true,
+            FlagScope::Server => self == Self::Server,
+            FlagScope::Agent => self == Self::Agent,
         }
     }
 
@@ -69,7 +69,7 @@ impl Command {
     }
 
     /// Returns the flag for a key of the configuration file.
-    pub fn flag(self, key: &str) -> Option<&'static Flag> {
+    pub fn flag(self, key: &str) -> Option<&'static NodeFlag> {
         FLAGS.iter().filter(|flag| self.has(flag)).find(|flag| {
             flag.name == key || flag.short.is_some_and(|short| key.chars().eq([short]))
         })
@@ -80,70 +80,94 @@ const fn flag(
     name: &'static str,
     short: Option<char>,
     env: Option<&'static str>,
-    kind: Kind,
-    commands: Commands,
-) -> Flag {
-    Flag { name, short, env, kind, commands }
+    kind: NodeFlagKind,
+    commands: FlagScope,
+) -> NodeFlag {
+    NodeFlag { name, short, env, kind, commands }
 }
 
 /// The supported flags. `config` is not listed, because it cannot appear in the file that it names.
-pub const FLAGS: &[Flag] = &[
-    flag("token", Some('t'), Some("K3S_TOKEN"), Kind::Quoted, Commands::Both),
-    flag("token-file", None, Some("K3S_TOKEN_FILE"), Kind::Text, Commands::Both),
-    flag("agent-token", None, Some("K3S_AGENT_TOKEN"), Kind::Quoted, Commands::Server),
-    flag("agent-token-file", None, Some("K3S_AGENT_TOKEN_FILE"), Kind::Text, Commands::Server),
-    flag("server", Some('s'), Some("K3S_URL"), Kind::Text, Commands::Both),
-    flag("cluster-init", None, Some("K3S_CLUSTER_INIT"), Kind::Switch, Commands::Server),
-    flag("cluster-reset", None, Some("K3S_CLUSTER_RESET"), Kind::Switch, Commands::Server),
-    flag("cluster-reset-restore-path", None, None, Kind::Text, Commands::Server),
-    flag("data-dir", Some('d'), Some("K3S_DATA_DIR"), Kind::Text, Commands::Both),
-    flag("bind-address", None, None, Kind::Text, Commands::Both),
-    flag("https-listen-port", None, None, Kind::Text, Commands::Server),
-    flag("advertise-address", None, None, Kind::Text, Commands::Server),
-    flag("tls-san", None, None, Kind::List, Commands::Server),
-    flag("node-name", None, Some("K3S_NODE_NAME"), Kind::Text, Commands::Both),
-    flag("node-ip", Some('i'), None, Kind::List, Commands::Both),
-    flag("node-label", None, None, Kind::Repeated, Commands::Both),
-    flag("node-taint", None, None, Kind::Repeated, Commands::Both),
+pub const FLAGS: &[NodeFlag] = &[
+    flag("token", Some('t'), Some("K3S_TOKEN"), NodeFlagKind::Quoted, FlagScope::Both),
+    flag("token-file", None, Some("K3S_TOKEN_FILE"), NodeFlagKind::Text, FlagScope::Both),
+    flag("agent-token", None, Some("K3S_AGENT_TOKEN"), NodeFlagKind::Quoted, FlagScope::Server),
+    flag(
+        "agent-token-file",
+        None,
+        Some("K3S_AGENT_TOKEN_FILE"),
+        NodeFlagKind::Text,
+        FlagScope::Server,
+    ),
+    flag("server", Some('s'), Some("K3S_URL"), NodeFlagKind::Text, FlagScope::Both),
+    flag("cluster-init", None, Some("K3S_CLUSTER_INIT"), NodeFlagKind::Switch, FlagScope::Server),
+    flag("cluster-reset", None, Some("K3S_CLUSTER_RESET"), NodeFlagKind::Switch, FlagScope::Server),
+    flag("cluster-reset-restore-path", None, None, NodeFlagKind::Text, FlagScope::Server),
+    flag("data-dir", Some('d'), Some("K3S_DATA_DIR"), NodeFlagKind::Text, FlagScope::Both),
+    flag("bind-address", None, None, NodeFlagKind::Text, FlagScope::Both),
+    flag("https-listen-port", None, None, NodeFlagKind::Text, FlagScope::Server),
+    flag("advertise-address", None, None, NodeFlagKind::Text, FlagScope::Server),
+    flag("tls-san", None, None, NodeFlagKind::List, FlagScope::Server),
+    flag("node-name", None, Some("K3S_NODE_NAME"), NodeFlagKind::Text, FlagScope::Both),
+    flag("node-ip", Some('i'), None, NodeFlagKind::List, FlagScope::Both),
+    flag("node-label", None, None, NodeFlagKind::Repeated, FlagScope::Both),
+    flag("node-taint", None, None, NodeFlagKind::Repeated, FlagScope::Both),
     flag(
         "write-kubeconfig",
         Some('o'),
         Some("K3S_KUBECONFIG_OUTPUT"),
-        Kind::Text,
-        Commands::Server,
+        NodeFlagKind::Text,
+        FlagScope::Server,
     ),
     flag(
         "write-kubeconfig-mode",
         None,
         Some("K3S_KUBECONFIG_MODE"),
-        Kind::Quoted,
-        Commands::Server,
+        NodeFlagKind::Quoted,
+        FlagScope::Server,
     ),
-    flag("etcd-arg", None, None, Kind::Repeated, Commands::Server),
-    flag("etcd-disable-snapshots", None, None, Kind::Switch, Commands::Server),
-    flag("etcd-snapshot-schedule-cron", None, None, Kind::Text, Commands::Server),
-    flag("etcd-snapshot-retention", None, None, Kind::Text, Commands::Server),
-    flag("etcd-snapshot-dir", None, None, Kind::Text, Commands::Server),
-    flag("etcd-snapshot-name", None, None, Kind::Text, Commands::Server),
-    flag("etcd-snapshot-compress", None, None, Kind::Switch, Commands::Server),
-    flag("etcd-s3", None, None, Kind::Switch, Commands::Server),
-    flag("etcd-s3-endpoint", None, None, Kind::Text, Commands::Server),
-    flag("etcd-s3-endpoint-ca", None, None, Kind::Text, Commands::Server),
-    flag("etcd-s3-skip-ssl-verify", None, None, Kind::Switch, Commands::Server),
-    flag("etcd-s3-insecure", None, None, Kind::Switch, Commands::Server),
-    flag("etcd-s3-access-key", None, Some("AWS_ACCESS_KEY_ID"), Kind::Quoted, Commands::Server),
-    flag("etcd-s3-secret-key", None, Some("AWS_SECRET_ACCESS_KEY"), Kind::Quoted, Commands::Server),
-    flag("etcd-s3-session-token", None, Some("AWS_SESSION_TOKEN"), Kind::Quoted, Commands::Server),
-    flag("etcd-s3-bucket", None, None, Kind::Text, Commands::Server),
-    flag("etcd-s3-bucket-lookup-type", None, None, Kind::Text, Commands::Server),
-    flag("etcd-s3-region", None, None, Kind::Text, Commands::Server),
-    flag("etcd-s3-folder", None, None, Kind::Text, Commands::Server),
-    flag("etcd-s3-retention", None, None, Kind::Text, Commands::Server),
-    flag("etcd-s3-proxy", None, None, Kind::Text, Commands::Server),
-    flag("etcd-s3-timeout", None, None, Kind::Text, Commands::Server),
-    flag("lb-server-port", None, Some("K3S_LB_SERVER_PORT"), Kind::Text, Commands::Agent),
-    flag("debug", None, Some("K3S_DEBUG"), Kind::Switch, Commands::Both),
-    flag("log", Some('l'), None, Kind::Text, Commands::Both),
+    flag("etcd-arg", None, None, NodeFlagKind::Repeated, FlagScope::Server),
+    flag("etcd-disable-snapshots", None, None, NodeFlagKind::Switch, FlagScope::Server),
+    flag("etcd-snapshot-schedule-cron", None, None, NodeFlagKind::Text, FlagScope::Server),
+    flag("etcd-snapshot-retention", None, None, NodeFlagKind::Text, FlagScope::Server),
+    flag("etcd-snapshot-dir", None, None, NodeFlagKind::Text, FlagScope::Server),
+    flag("etcd-snapshot-name", None, None, NodeFlagKind::Text, FlagScope::Server),
+    flag("etcd-snapshot-compress", None, None, NodeFlagKind::Switch, FlagScope::Server),
+    flag("etcd-s3", None, None, NodeFlagKind::Switch, FlagScope::Server),
+    flag("etcd-s3-endpoint", None, None, NodeFlagKind::Text, FlagScope::Server),
+    flag("etcd-s3-endpoint-ca", None, None, NodeFlagKind::Text, FlagScope::Server),
+    flag("etcd-s3-skip-ssl-verify", None, None, NodeFlagKind::Switch, FlagScope::Server),
+    flag("etcd-s3-insecure", None, None, NodeFlagKind::Switch, FlagScope::Server),
+    flag(
+        "etcd-s3-access-key",
+        None,
+        Some("AWS_ACCESS_KEY_ID"),
+        NodeFlagKind::Quoted,
+        FlagScope::Server,
+    ),
+    flag(
+        "etcd-s3-secret-key",
+        None,
+        Some("AWS_SECRET_ACCESS_KEY"),
+        NodeFlagKind::Quoted,
+        FlagScope::Server,
+    ),
+    flag(
+        "etcd-s3-session-token",
+        None,
+        Some("AWS_SESSION_TOKEN"),
+        NodeFlagKind::Quoted,
+        FlagScope::Server,
+    ),
+    flag("etcd-s3-bucket", None, None, NodeFlagKind::Text, FlagScope::Server),
+    flag("etcd-s3-bucket-lookup-type", None, None, NodeFlagKind::Text, FlagScope::Server),
+    flag("etcd-s3-region", None, None, NodeFlagKind::Text, FlagScope::Server),
+    flag("etcd-s3-folder", None, None, NodeFlagKind::Text, FlagScope::Server),
+    flag("etcd-s3-retention", None, None, NodeFlagKind::Text, FlagScope::Server),
+    flag("etcd-s3-proxy", None, None, NodeFlagKind::Text, FlagScope::Server),
+    flag("etcd-s3-timeout", None, None, NodeFlagKind::Text, FlagScope::Server),
+    flag("lb-server-port", None, Some("K3S_LB_SERVER_PORT"), NodeFlagKind::Text, FlagScope::Agent),
+    flag("debug", None, Some("K3S_DEBUG"), NodeFlagKind::Switch, FlagScope::Both),
+    flag("log", Some('l'), None, NodeFlagKind::Text, FlagScope::Both),
 ];
 
 /// The flags of `k3s server` and `k3s agent` that this node lacks. They are rejected by name, so
@@ -230,11 +254,11 @@ pub const K3S_ONLY: &[&str] = &[
 
 /// Returns the keys that are valid only in a server's file.
 pub fn server_keys() -> impl Iterator<Item = &'static str> {
-    FLAGS.iter().filter(|flag| flag.commands == Commands::Server).map(|flag| flag.name)
+    FLAGS.iter().filter(|flag| flag.commands == FlagScope::Server).map(|flag| flag.name)
 }
 
 /// Returns the error message for a `key` that the command does not accept.
-pub fn refusal(command: Command, key: &str) -> String {
+pub fn refusal(command: NodeCommand, key: &str) -> String {
     if K3S_ONLY.binary_search(&key).is_ok() {
         return format!("--{key} is a K3s flag that this node does not have");
     }

@@ -9,8 +9,8 @@ use k3sup_rs_cluster::snapshots::schedule::{Schedule, duration};
 use k3sup_rs_core::secret::Secret;
 use serde::{Deserialize, Serialize};
 
-use super::parse::Reader;
-use crate::node::wire::Sent;
+use super::parse::ConfigValueReader;
+use crate::node::wire::WireSecret;
 
 /// The default snapshot schedule, as in K3s.
 const SCHEDULE_DEFAULT: &str = "0 */12 * * *";
@@ -56,9 +56,9 @@ pub struct S3Config {
     /// The access key ID.
     pub access_key: String,
     /// The secret access key.
-    pub secret_key: Sent,
+    pub secret_key: WireSecret,
     /// The session token for temporary credentials.
-    pub session_token: Sent,
+    pub session_token: WireSecret,
     /// Bucket.
     pub bucket: String,
     /// `auto`, `dns` or `path`: whether the bucket is in the host name.
@@ -83,8 +83,8 @@ impl Default for S3Config {
             skip_ssl_verify: false,
             insecure: false,
             access_key: String::new(),
-            secret_key: Sent(Secret::default()),
-            session_token: Sent(Secret::default()),
+            secret_key: WireSecret(Secret::default()),
+            session_token: WireSecret(Secret::default()),
             bucket: String::new(),
             bucket_lookup_type: "auto".to_owned(),
             region: "us-east-1".to_owned(),
@@ -110,7 +110,7 @@ impl Default for SnapshotConfig {
 }
 
 impl SnapshotConfig {
-    pub(super) fn read(reader: &mut Reader<'_>) -> Self {
+    pub(super) fn read(reader: &mut ConfigValueReader<'_>) -> Self {
         let default = Self::default();
         let disabled = reader.switch("etcd-disable-snapshots");
         let text = reader.string("etcd-snapshot-schedule-cron");
@@ -126,12 +126,12 @@ impl SnapshotConfig {
         if let Err(error) = check_base(&name) {
             reader.refuse(format!("--etcd-snapshot-name `{name}` {error}"));
         }
-        let kept = reader.count("etcd-snapshot-retention");
-        let s3 = reader.switch("etcd-s3").then(|| S3Config::read(reader, kept));
+        let local_retention = reader.count("etcd-snapshot-retention");
+        let s3 = reader.switch("etcd-s3").then(|| S3Config::read(reader, local_retention));
         Self {
             schedule: schedule.filter(|_| !disabled),
             name,
-            retention: kept.unwrap_or(default.retention),
+            retention: local_retention.unwrap_or(default.retention),
             dir: reader.path("etcd-snapshot-dir"),
             compress: reader.switch("etcd-snapshot-compress"),
             s3,
@@ -142,9 +142,9 @@ impl SnapshotConfig {
 impl S3Config {
     /// Reads the S3 settings. `kept` is the local retention, if set; as in K3s, it also applies to
     /// S3 unless that has its own.
-    fn read(reader: &mut Reader<'_>, kept: Option<usize>) -> Self {
+    fn read(reader: &mut ConfigValueReader<'_>, local_retention: Option<usize>) -> Self {
         let default = Self::default();
-        let text = |reader: &Reader<'_>, name: &str, or: &str| {
+        let text = |reader: &ConfigValueReader<'_>, name: &str, or: &str| {
             reader.string(name).unwrap_or_else(|| or.to_owned())
         };
         let timeout = reader.string("etcd-s3-timeout").map(|text| duration(&text));
@@ -152,9 +152,9 @@ impl S3Config {
             reader.refuse(format!("--etcd-s3-timeout: {error}"));
             None
         });
-        let retention = reader.count("etcd-s3-retention").or(kept);
-        let secret = |reader: &Reader<'_>, name: &str| {
-            Sent(reader.string(name).map(Secret::new).unwrap_or_default())
+        let retention = reader.count("etcd-s3-retention").or(local_retention);
+        let secret = |reader: &ConfigValueReader<'_>, name: &str| {
+            WireSecret(reader.string(name).map(Secret::new).unwrap_or_default())
         };
         let config = Self {
             endpoint: text(reader, "etcd-s3-endpoint", &default.endpoint),

@@ -5,22 +5,22 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_core::yaml::Mark;
+use k3sup_rs_core::yaml::SourcePosition;
 
-use super::schema::{Command, FLAGS, Flag, Kind};
+use super::schema::{FLAGS, NodeCommand, NodeFlag, NodeFlagKind};
 
 /// The origin of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum ConfigOrigin {
     /// On the command line.
     CommandLine,
     /// In a file.
-    File(Mark),
+    File(SourcePosition),
     /// In the environment variable of this name.
     Environment(&'static str),
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for ConfigOrigin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::CommandLine => f.write_str("command line"),
@@ -32,35 +32,35 @@ impl fmt::Display for Origin {
 
 /// A raw value with its origin. Any value may be a secret, so none is printed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Given {
+pub struct SourcedValue {
     /// The text.
     pub text: Secret,
     /// The origin of the value.
-    pub origin: Origin,
+    pub origin: ConfigOrigin,
 }
 
 /// The values of one or all sources, as an ordered list per flag name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Values(BTreeMap<&'static str, Vec<Given>>);
+pub struct ConfigValues(BTreeMap<&'static str, Vec<SourcedValue>>);
 
-impl Values {
+impl ConfigValues {
     /// Returns all values of a flag; empty if it is unset.
-    pub fn all(&self, name: &str) -> &[Given] {
+    pub fn all(&self, name: &str) -> &[SourcedValue] {
         self.0.get(name).map_or(&[], Vec::as_slice)
     }
 
     /// Returns the effective value of a single-valued flag, which is the last one.
-    pub fn last(&self, name: &str) -> Option<&Given> {
+    pub fn last(&self, name: &str) -> Option<&SourcedValue> {
         self.all(name).last()
     }
 
     /// Sets all values of a flag. Even an empty list overrides lower-precedence sources.
-    pub fn set(&mut self, name: &'static str, values: Vec<Given>) {
+    pub fn set(&mut self, name: &'static str, values: Vec<SourcedValue>) {
         self.0.insert(name, values);
     }
 
     /// Adds values to a flag.
-    pub fn append(&mut self, name: &'static str, values: Vec<Given>) {
+    pub fn append(&mut self, name: &'static str, values: Vec<SourcedValue>) {
         self.0.entry(name).or_default().extend(values);
     }
 
@@ -71,7 +71,10 @@ impl Values {
         let mut values = Self::default();
         for (name, texts) in given {
             if !texts.is_empty() {
-                let given = |text: &str| Given { text: text.into(), origin: Origin::CommandLine };
+                let given = |text: &str| SourcedValue {
+                    text: text.into(),
+                    origin: ConfigOrigin::CommandLine,
+                };
                 values.set(name, texts.into_iter().map(given).collect());
             }
         }
@@ -80,13 +83,14 @@ impl Values {
 
     /// Collects the environment values for the flags of `command`. An empty variable counts as
     /// unset.
-    pub fn from_environment(command: Command, read: impl Fn(&str) -> Option<String>) -> Self {
+    pub fn from_environment(command: NodeCommand, read: impl Fn(&str) -> Option<String>) -> Self {
         let mut values = Self::default();
         for flag in FLAGS.iter().filter(|flag| command.has(flag)) {
             if let Some(name) = flag.env
                 && let Some(text) = read(name).filter(|text| !text.is_empty())
             {
-                let given = Given { text: text.into(), origin: Origin::Environment(name) };
+                let given =
+                    SourcedValue { text: text.into(), origin: ConfigOrigin::Environment(name) };
                 values.set(flag.name, vec![given]);
             }
         }
@@ -104,9 +108,9 @@ impl Values {
 }
 
 /// Splits `text` at commas if `flag` is a comma-separated list.
-pub(crate) fn split(flag: &Flag, text: &str) -> Vec<String> {
+pub(crate) fn split(flag: &NodeFlag, text: &str) -> Vec<String> {
     match flag.kind {
-        Kind::List => text
+        NodeFlagKind::List => text
             .split(',')
             .map(str::trim)
             .filter(|part| !part.is_empty())

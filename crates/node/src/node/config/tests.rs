@@ -11,7 +11,7 @@ fn merged(
     drop_ins: &[(&str, &str)],
     line: &[(&'static str, Vec<&str>)],
     environment: &[(&str, &str)],
-) -> Result<Values, ConfigError> {
+) -> Result<ConfigValues, ConfigError> {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("config.yaml");
     if let Some(text) = base {
@@ -21,14 +21,14 @@ fn merged(
     for (name, text) in drop_ins {
         std::fs::write(directory.path().join("config.yaml.d").join(name), text).unwrap();
     }
-    let line = Values::from_command_line(line.iter().cloned());
+    let line = ConfigValues::from_command_line(line.iter().cloned());
     let read = |name: &str| {
         environment.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned())
     };
-    gather(Command::Server, line, Some(&file), read).map(|(values, _)| values)
+    gather(NodeCommand::Server, line, Some(&file), read).map(|(values, _)| values)
 }
 
-fn texts(values: &Values, name: &str) -> Vec<String> {
+fn texts(values: &ConfigValues, name: &str) -> Vec<String> {
     values.all(name).iter().map(|given| given.text.expose().to_owned()).collect()
 }
 
@@ -88,7 +88,7 @@ fn drop_ins_alone_are_enough_and_a_named_file_must_be_there() {
 }
 
 #[test]
-fn what_is_not_understood_is_refused_with_its_line() {
+fn invalid_keys_are_refused_with_their_line() {
     let cases = [
         ("a: 1\n", ":1:1: unknown key `a`"),
         (
@@ -116,7 +116,7 @@ fn what_is_not_understood_is_refused_with_its_line() {
 }
 
 #[test]
-fn all_findings_come_at_once_and_no_secret_is_in_them() {
+fn all_findings_are_reported_without_secrets() {
     let text = "token: hunter2\nfoo: 1\ndisable: [traefik]\n";
     let error = merged(Some(text), &[("1.yaml", "bar: hunter2")], &[], &[]).unwrap_err();
     assert_eq!(error.0.len(), 3, "{error}");
@@ -144,7 +144,7 @@ fn defaults_are_k3s_ones() {
 }
 
 #[test]
-fn values_are_checked_where_they_were_given() {
+fn invalid_values_are_reported_with_their_origin() {
     let cases = [
         ("server: http://x:1", "only https:// URLs are supported, invalid scheme: http://x:1"),
         ("server: https://u:p@x:1", "invalid server URL"),
@@ -185,11 +185,11 @@ fn a_token_file_wins_over_a_token() {
 
 #[test]
 fn an_agent_needs_a_server_and_a_token() {
-    let values = Values::from_command_line([("node-name", vec!["a1"])]);
+    let values = ConfigValues::from_command_line([("node-name", vec!["a1"])]);
     let error = AgentConfig::from_values(&values, false).unwrap_err();
     assert_eq!(error.0, ["--token is required", "--server is required"]);
     let line = [("node-name", vec!["a1"]), ("server", vec!["https://[::1]:6443"])];
-    let config = AgentConfig::from_values(&Values::from_command_line(line), true).unwrap();
+    let config = AgentConfig::from_values(&ConfigValues::from_command_line(line), true).unwrap();
     assert_eq!(config.node.server.unwrap().authority(), "[::1]:6443");
 }
 

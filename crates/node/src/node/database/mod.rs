@@ -10,7 +10,7 @@ mod bump;
 mod read;
 mod schema;
 mod status;
-mod tell;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -21,12 +21,12 @@ use std::os::unix::fs::FileExt as _;
 
 pub use bump::bump_revision;
 use k3sup_rs_store::store::bolt::BoltError;
-pub use k3sup_rs_store::store::bolt::looks_like_one;
+pub use k3sup_rs_store::store::bolt::is_bolt_file;
 use k3sup_rs_store::store::state::ImportError;
 pub(crate) use read::load;
 use sha2::{Digest as _, Sha256};
-pub use status::{Status, status};
-pub(crate) use tell::tell;
+pub use status::{DatabaseStatus, status};
+pub(crate) use summary::summarize;
 pub(crate) use write::write;
 
 /// The alignment of an etcd database. A snapshot has a SHA-256 appended after it (etcd
@@ -84,7 +84,7 @@ pub enum DatabaseError {
 
 /// The extent of a database within a file, excluding any trailing hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Body {
+pub struct DatabaseExtent {
     /// The size of the database.
     pub(crate) bytes: u64,
     /// Whether a trailing SHA-256 was present and verified.
@@ -92,22 +92,22 @@ pub struct Body {
 }
 
 /// Finds the database in a file and checks its hash.
-pub fn body(file: &File, check: HashCheck) -> Result<Body, DatabaseError> {
+pub fn body(file: &File, check: HashCheck) -> Result<DatabaseExtent, DatabaseError> {
     let bytes = file.metadata()?.len();
     match bytes % ALIGN {
         0 if check == HashCheck::Needed => Err(DatabaseError::NoHash),
-        0 => Ok(Body { bytes, is_hashed: false }),
+        0 => Ok(DatabaseExtent { bytes, is_hashed: false }),
         HASH_BYTES => {
             let covered = bytes - HASH_BYTES;
             if check == HashCheck::Skipped {
-                return Ok(Body { bytes: covered, is_hashed: false });
+                return Ok(DatabaseExtent { bytes: covered, is_hashed: false });
             }
             let mut expected = [0; 32];
             file.read_exact_at(&mut expected, covered)?;
             if hash(file, covered)? != expected {
                 return Err(DatabaseError::Hash);
             }
-            Ok(Body { bytes: covered, is_hashed: true })
+            Ok(DatabaseExtent { bytes: covered, is_hashed: true })
         }
         _ => Err(DatabaseError::Size),
     }

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use k3sup_rs_core::limits::LEASE_TTL_SECONDS_MAX;
-use k3sup_rs_store::raft::reset::Loaded;
+use k3sup_rs_store::raft::reset::LoadedState;
 use k3sup_rs_store::rpc::convert;
 use k3sup_rs_store::rpc::pb::{etcdserverpb, mvccpb};
 use k3sup_rs_store::store::auth::{Auth, User};
 use k3sup_rs_store::store::bolt::Database;
 use k3sup_rs_store::store::lease::Lease;
-use k3sup_rs_store::store::mvcc::Numbers;
-use k3sup_rs_store::store::state::{Applied, Assembly, Header, Piece};
+use k3sup_rs_store::store::mvcc::VersionMeta;
+use k3sup_rs_store::store::state::{AppliedPosition, DecodedRecord, Header, StateBuilder};
 use k3sup_rs_store::store::types::{ClusterId, MemberRecord, Revision};
 
 use super::schema::{self, LeaseRecord, RoleRecord, UserRecord};
@@ -24,41 +24,42 @@ const NUMBER_MAX: u64 = u64::MAX / 2;
 
 /// Reads a whole database: keys with all their revisions, leases, users and alarms. Only the IDs of
 /// the members are kept, so that a reset knows which ones to remove. Blocks on disk I/O.
-pub(crate) fn load(file: &File, check: HashCheck) -> Result<Loaded, DatabaseError> {
+pub(crate) fn load(file: &File, check: HashCheck) -> Result<LoadedState, DatabaseError> {
     let body = body(file, check)?;
     let mut database = Database::open(file, body.bytes)?;
-    let mut reading = Reading::new();
+    let mut loader = DatabaseLoader::new();
     let mut has_keys = false;
     for bucket in database.buckets()? {
         let name = std::str::from_utf8(&bucket.name).unwrap_or_default();
-        let take: Take = match name {
-            schema::KEY => Reading::key,
-            schema::META => Reading::meta,
-            schema::LEASE => Reading::lease,
-            schema::ALARM => Reading::alarm,
-            schema::MEMBERS => Reading::member,
-            schema::AUTH => Reading::auth,
-            schema::USERS => Reading::user,
-            schema::ROLES => Reading::role,
-            schema::OWN => Reading::own,
+        let handler: PairHandler = match name {
+            schema::KEY => DatabaseLoader::key,
+            schema::META => DatabaseLoader::meta,
+            schema::LEASE => DatabaseLoader::lease,
+            schema::ALARM => DatabaseLoader::alarm,
+            schema::MEMBERS => DatabaseLoader::member,
+            schema::AUTH => DatabaseLoader::auth,
+            schema::USERS => DatabaseLoader::user,
+            schema::ROLES => DatabaseLoader::role,
+            schema::K3SUP => DatabaseLoader::k3sup_record,
             _ => continue,
         };
         has_keys |= name == schema::KEY;
-        database.pairs(&bucket, |key, value| take(&mut reading, key, value))?;
+        database.pairs(&bucket, |key, value| handler(&mut loader, key, value))?;
     }
     if !has_keys {
         return Err(DatabaseError::NoKeys);
     }
-    reading.finish()
+    loader.finish()
 }
 
 /// Creates the error for an invalid entry in `bucket`.
-fn wrong(bucket: &'static str, why: impl Into<String>) -> DatabaseError {
+fn content_error(bucket: &'static str, why: impl Into<String>) -> DatabaseError {
     DatabaseError::Content { bucket, why: why.into() }
 }
 
 fn number(bucket: &'static str, value: &[u8]) -> Result<u64, DatabaseError> {
-    let bytes = value.try_into().map_err(|_| wrong(bucket, "a number is not eight bytes long"))?;
+    let bytes =
+        value.try_into().map_err(|_| content_error(bucket, "a number is not eight bytes long"))?;
     Ok(u64::from_be_bytes(bytes))
 }
 
@@ -67,41 +68,41 @@ fn message<M: prost::Message + Default>(
     bucket: &'static str,
     value: &[u8],
 ) -> Result<M, DatabaseError> {
-    M::decode(value).map_err(|error| wrong(bucket, error.to_string()))
+    M::decode(value).map_err(|error| content_error(bucket, error.to_string()))
 }
 
 fn text(bucket: &'static str, bytes: Vec<u8>) -> Result<String, DatabaseError> {
-    String::from_utf8(bytes).map_err(|_| wrong(bucket, "a name is not UTF-8"))
+    String::from_utf8(bytes).map_err(|_| content_error(bucket, "a name is not UTF-8"))
 }
 
 /// A handler for one key-value pair of a bucket.
-type Take = fn(&mut Reading, &[u8], &[u8]) -> Result<(), DatabaseError>;
+type PairHandler = fn(&mut DatabaseLoader, &[u8], &[u8]) -> Result<(), DatabaseError>;
 
 /// The partial state built while reading a database.
-struct Reading {
-    assembly: Assembly,
+struct DatabaseLoader {
+    assembly: StateBuilder,
     auth: Auth,
     /// The newest revision of any key, or 1 if there are no keys, as in etcd.
     revision: Revision,
     compact_revision: Revision,
-    applied: Applied,
+    applied: AppliedPosition,
     cluster: ClusterId,
 }
 
-impl Reading {
+impl DatabaseLoader {
     fn new() -> Self {
         Self {
-            assembly: Assembly::default(),
+            assembly: StateBuilder::default(),
             auth: Auth::default(),
             revision: 1,
             compact_revision: -1,
-            applied: Applied::default(),
+            applied: AppliedPosition::default(),
             cluster: 0,
         }
     }
 
     fn key(&mut self, at: &[u8], value: &[u8]) -> Result<(), DatabaseError> {
-        let bad = |why: &str| wrong(schema::KEY, why);
+        let bad = |why: &str| content_error(schema::KEY, why);
         let (modified, sub, is_tombstone) =
             schema::parse_revision(at).ok_or_else(|| bad("a key is not a revision"))?;
         self.revision = self.revision.max(modified);
@@ -111,8 +112,8 @@ impl Reading {
         }
         let pair: mvccpb::KeyValue = message(schema::KEY, value)?;
         if is_tombstone {
-            let numbers = Numbers::tombstone(modified, sub);
-            self.assembly.add(Piece::Version(pair.key, numbers, Bytes::new()));
+            let numbers = VersionMeta::tombstone(modified, sub);
+            self.assembly.add(DecodedRecord::Version(pair.key, numbers, Bytes::new()));
             return Ok(());
         }
         let is_right = pair.mod_revision == modified
@@ -121,14 +122,14 @@ impl Reading {
         if !is_right {
             return Err(bad(&format!("revision {modified} holds an entry of another revision")));
         }
-        let numbers = Numbers {
+        let numbers = VersionMeta {
             modified,
             sub,
             created: pair.create_revision,
             number: pair.version,
             lease: pair.lease,
         };
-        self.assembly.add(Piece::Version(pair.key, numbers, pair.value));
+        self.assembly.add(DecodedRecord::Version(pair.key, numbers, pair.value));
         Ok(())
     }
 
@@ -138,7 +139,7 @@ impl Reading {
             if number <= NUMBER_MAX {
                 Ok(number)
             } else {
-                Err(wrong(schema::META, "a number is out of range"))
+                Err(content_error(schema::META, "a number is out of range"))
             }
         };
         match std::str::from_utf8(name).unwrap_or_default() {
@@ -147,7 +148,7 @@ impl Reading {
             // etcd would finish a scheduled compaction at startup, so treat it as finished.
             schema::COMPACT_FINISHED | schema::COMPACT_SCHEDULED => {
                 let (revision, ..) = schema::parse_revision(value)
-                    .ok_or_else(|| wrong(schema::META, "a compaction has no revision"))?;
+                    .ok_or_else(|| content_error(schema::META, "a compaction has no revision"))?;
                 if revision > 0 {
                     self.compact_revision = self.compact_revision.max(revision);
                 }
@@ -161,24 +162,24 @@ impl Reading {
         let LeaseRecord { id, ttl, remaining } = message(schema::LEASE, value)?;
         let seconds = 0..=LEASE_TTL_SECONDS_MAX;
         if id == 0 || !seconds.contains(&ttl) || !seconds.contains(&remaining) {
-            return Err(wrong(schema::LEASE, format!("lease {id:x} lasts {ttl} seconds")));
+            return Err(content_error(schema::LEASE, format!("lease {id:x} lasts {ttl} seconds")));
         }
-        self.assembly.add(Piece::Lease(id, Lease::new(ttl, remaining)));
+        self.assembly.add(DecodedRecord::Lease(id, Lease::new(ttl, remaining)));
         Ok(())
     }
 
     fn alarm(&mut self, key: &[u8], _: &[u8]) -> Result<(), DatabaseError> {
         let found: etcdserverpb::AlarmMember = message(schema::ALARM, key)?;
         if let Some(kind) = convert::alarm_kind(found.alarm()) {
-            self.assembly.add(Piece::Alarm(found.member_id, kind));
+            self.assembly.add(DecodedRecord::Alarm(found.member_id, kind));
         }
         Ok(())
     }
 
     fn member(&mut self, key: &[u8], _: &[u8]) -> Result<(), DatabaseError> {
         let id = std::str::from_utf8(key).ok().and_then(|hex| u64::from_str_radix(hex, 16).ok());
-        let id = id.ok_or_else(|| wrong(schema::MEMBERS, "a member has an invalid ID"))?;
-        self.assembly.add(Piece::Member(MemberRecord { id, ..MemberRecord::default() }));
+        let id = id.ok_or_else(|| content_error(schema::MEMBERS, "a member has an invalid ID"))?;
+        self.assembly.add(DecodedRecord::Member(MemberRecord { id, ..MemberRecord::default() }));
         Ok(())
     }
 
@@ -207,33 +208,33 @@ impl Reading {
         let role: RoleRecord = message(schema::ROLES, value)?;
         let permissions: Option<Vec<_>> =
             role.permissions.into_iter().map(convert::permission).collect();
-        let mut permissions =
-            permissions.ok_or_else(|| wrong(schema::ROLES, "a permission has an unknown type"))?;
+        let mut permissions = permissions
+            .ok_or_else(|| content_error(schema::ROLES, "a permission has an unknown type"))?;
         permissions.sort_by(|one, other| one.range.key.cmp(&other.range.key));
         self.auth.roles.insert(text(schema::ROLES, role.name)?, permissions);
         Ok(())
     }
 
-    fn own(&mut self, key: &[u8], value: &[u8]) -> Result<(), DatabaseError> {
-        let key = text(schema::OWN, key.to_vec())?;
-        if key == schema::OWN_CLUSTER {
-            self.cluster = number(schema::OWN, value)?;
-        } else if let Some(name) = key.strip_prefix(schema::OWN_SYSTEM) {
+    fn k3sup_record(&mut self, key: &[u8], value: &[u8]) -> Result<(), DatabaseError> {
+        let key = text(schema::K3SUP, key.to_vec())?;
+        if key == schema::K3SUP_CLUSTER {
+            self.cluster = number(schema::K3SUP, value)?;
+        } else if let Some(name) = key.strip_prefix(schema::K3SUP_SYSTEM) {
             let value = Bytes::copy_from_slice(value);
-            self.assembly.add(Piece::System(name.to_owned(), value));
+            self.assembly.add(DecodedRecord::System(name.to_owned(), value));
         }
         Ok(())
     }
 
-    fn finish(mut self) -> Result<Loaded, DatabaseError> {
-        self.assembly.add(Piece::Auth(Box::new(self.auth)));
+    fn finish(mut self) -> Result<LoadedState, DatabaseError> {
+        self.assembly.add(DecodedRecord::Auth(Box::new(self.auth)));
         // As in etcd, the revision is at least the compacted revision.
         let revision = self.revision.max(self.compact_revision);
         let compact_revision = self.compact_revision;
         let term = self.applied.term;
         let header = Header { revision, compact_revision, applied: self.applied, membership: None };
-        self.assembly.add(Piece::Header(header));
+        self.assembly.add(DecodedRecord::Header(header));
         let state = Arc::new(self.assembly.finish()?);
-        Ok(Loaded { state, cluster: self.cluster, term })
+        Ok(LoadedState { state, cluster: self.cluster, term })
     }
 }

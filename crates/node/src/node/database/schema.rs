@@ -27,7 +27,7 @@ pub(super) const USERS: &str = "authUsers";
 /// Roles by name.
 pub(super) const ROLES: &str = "authRoles";
 /// Data specific to k3sup-rs, which etcd ignores; see docs/storage.md.
-pub(super) const OWN: &str = "k3sup";
+pub(super) const K3SUP: &str = "k3sup";
 
 /// In [`META`]: the last applied log entry's index and term, 8 bytes each.
 pub(super) const INDEX: &str = "consistent_index";
@@ -46,10 +46,10 @@ pub(super) const DOWNGRADE: &str = "downgrade";
 /// The values that etcd 3.5 writes for those keys.
 pub(super) const CLUSTER_VERSION_WRITTEN: &str = "3.5.0";
 pub(super) const NO_DOWNGRADE: &str = r#"{"target-version":"","enabled":false}"#;
-/// In [`OWN`]: the cluster ID, the file's creation time, and the prefix of system records.
-pub(super) const OWN_CLUSTER: &str = "cluster";
-pub(super) const OWN_CREATED: &str = "created";
-pub(super) const OWN_SYSTEM: &str = "system/";
+/// In [`K3SUP`]: the cluster ID, the file's creation time, and the prefix of system records.
+pub(super) const K3SUP_CLUSTER: &str = "cluster";
+pub(super) const K3SUP_CREATED: &str = "created";
+pub(super) const K3SUP_SYSTEM: &str = "system/";
 
 /// The length of an encoded revision.
 const REVISION_BYTES: usize = 17;

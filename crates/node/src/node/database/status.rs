@@ -1,16 +1,16 @@
 //! Computes the output of `etcdutl snapshot status` as etcd does
-//! (`etcdutl/snapshot/v3_snapshot.go`, `Status`).
+//! (`etcdutl/snapshot/v3_snapshot.go`, `DatabaseStatus`).
 
 use std::fs::File;
 
 use k3sup_rs_store::store::bolt::{BoltError, Database};
 use k3sup_rs_store::store::types::Revision;
 
-use super::{Body, DatabaseError, schema};
+use super::{DatabaseError, DatabaseExtent, schema};
 
 /// The summary numbers of a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Status {
+pub struct DatabaseStatus {
     /// CRC-32C of all buckets' names, keys and values.
     pub hash: u32,
     /// The newest revision.
@@ -22,9 +22,10 @@ pub struct Status {
 }
 
 /// Reads a whole database and returns its status. Blocks on disk I/O.
-pub fn status(file: &File, body: Body) -> Result<Status, DatabaseError> {
+pub fn status(file: &File, body: DatabaseExtent) -> Result<DatabaseStatus, DatabaseError> {
     let mut database = Database::open(file, body.bytes)?;
-    let mut status = Status { hash: 0, revision: 0, total_keys: 0, bytes: database.bytes() };
+    let mut status =
+        DatabaseStatus { hash: 0, revision: 0, total_keys: 0, bytes: database.bytes() };
     for bucket in database.buckets()? {
         status.hash = crc32c::crc32c_append(status.hash, &bucket.name);
         let has_revisions = bucket.name == schema::KEY.as_bytes();

@@ -18,11 +18,11 @@ use super::*;
 
 const CLUSTER: u64 = 0xC1_u64;
 
-fn load(file: &File) -> Result<k3sup_rs_store::raft::reset::Loaded, DatabaseError> {
+fn load(file: &File) -> Result<k3sup_rs_store::raft::reset::LoadedState, DatabaseError> {
     super::load(file, HashCheck::IfThere)
 }
 
-fn body(file: &File) -> Result<Body, DatabaseError> {
+fn body(file: &File) -> Result<DatabaseExtent, DatabaseError> {
     super::body(file, HashCheck::IfThere)
 }
 
@@ -129,7 +129,7 @@ fn assert_same(one: &State, other: &State) {
 }
 
 #[test]
-fn out_and_in_again_it_is_the_same() {
+fn state_round_trips() {
     for (keys, compact) in [(0, None), (10, None), (300, None), (300, Some(100)), (300, Some(303))]
     {
         let state = filled(keys, compact);
@@ -156,7 +156,7 @@ fn many_keys_keep_their_order() {
 }
 
 #[test]
-fn it_is_of_its_moment() {
+fn dump_is_a_point_in_time_view() {
     let state = filled(100, Some(30));
     let dump = state.dump();
     let before = state.hash_kv(0).unwrap();
@@ -173,7 +173,7 @@ fn it_is_of_its_moment() {
 }
 
 #[test]
-fn members_are_known_by_number() {
+fn member_ids_are_preserved() {
     let member = MemberRecord { id: 0xAB, name: "one".into(), ..MemberRecord::default() };
     let state = state_of([Command::MemberPut(member)]);
     let members = load(&database_of(&state)).unwrap().state.members();
@@ -181,7 +181,7 @@ fn members_are_known_by_number() {
 }
 
 #[test]
-fn a_hash_behind_it_is_checked() {
+fn trailing_hash_is_checked() {
     let database = content(&database_of(&filled(50, None)));
     let mut hashed = [&database[..], &Sha256::digest(&database)].concat();
     assert!(body(&file_of(&hashed)).unwrap().is_hashed);
@@ -197,7 +197,7 @@ fn a_hash_behind_it_is_checked() {
 }
 
 #[test]
-fn it_is_told_what_is_in_it() {
+fn summary_describes_the_content() {
     let key = "cluster/settings".to_owned();
     let state = state_of([
         Command::Put(put("/bootstrap/0a0b", "x", 0)),
@@ -212,12 +212,12 @@ fn it_is_told_what_is_in_it() {
         Command::SystemPut { key, value: Some(Bytes::from_static(b"{}")), expect: None },
     ]);
     let file = database_of(&state);
-    let told = tell(&file, body(&file).unwrap(), &["cluster/settings"]).unwrap();
-    assert_eq!((told.revision, told.keys, told.cluster), (10, 4, Some(CLUSTER)));
-    assert_eq!(told.bootstrap, ["0c0d"]);
-    assert_eq!(told.k3s.as_deref(), Some("v1.34.1+k3s1"));
-    assert_eq!(told.system.get("cluster/settings").map(|value| &value[..]), Some(&b"{}"[..]));
-    assert!(told.created_unix_ms.is_some());
+    let summary = summarize(&file, body(&file).unwrap(), &["cluster/settings"]).unwrap();
+    assert_eq!((summary.revision, summary.keys, summary.cluster), (10, 4, Some(CLUSTER)));
+    assert_eq!(summary.bootstrap, ["0c0d"]);
+    assert_eq!(summary.k3s.as_deref(), Some("v1.34.1+k3s1"));
+    assert_eq!(summary.system.get("cluster/settings").map(|value| &value[..]), Some(&b"{}"[..]));
+    assert!(summary.created_unix_ms.is_some());
 }
 
 #[test]
@@ -290,7 +290,7 @@ proptest! {
         }
         let file = file_of(&bytes);
         if load(&file).is_ok() {
-            prop_assert!(tell(&file, body(&file).unwrap(), &[]).is_ok());
+            prop_assert!(summarize(&file, body(&file).unwrap(), &[]).is_ok());
         }
         if cut.is_some_and(|cut| cut * 512 < CONTENT.len()) {
             prop_assert!(load(&file).is_err(), "the database is truncated");

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, BufWriter};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use k3sup_rs_store::raft::snapfile::{Standing, standing};
+use k3sup_rs_store::raft::snapfile::{MembershipSummary, membership_summary};
 use k3sup_rs_store::rpc::convert;
 use k3sup_rs_store::rpc::pb::authpb::UserAddOptions;
 use k3sup_rs_store::store::auth::User;
@@ -24,7 +24,7 @@ type Database = Writer<BufWriter<File>>;
 /// Writes a point-in-time dump of the state of `cluster` into `file`, which must be empty. Does not
 /// sync. Blocks on disk I/O.
 pub(crate) fn write(file: File, cluster: ClusterId, dump: &Dump) -> io::Result<()> {
-    let standing = standing(dump.membership.as_ref())?;
+    let membership = membership_summary(dump.membership.as_ref())?;
     let mut out = Writer::new(BufWriter::with_capacity(BUFFER_BYTES, file))?;
     // Buckets must be written in name order.
     alarms(&mut out, dump)?;
@@ -33,15 +33,15 @@ pub(crate) fn write(file: File, cluster: ClusterId, dump: &Dump) -> io::Result<(
     let version = schema::CLUSTER_VERSION_WRITTEN.as_bytes();
     out.put(schema::CLUSTER_VERSION.as_bytes(), version)?;
     out.put(schema::DOWNGRADE.as_bytes(), schema::NO_DOWNGRADE.as_bytes())?;
-    own(&mut out, cluster, dump)?;
+    k3sup_bucket(&mut out, cluster, dump)?;
     out.bucket(schema::KEY)?;
     dump.versions(|version| {
         let at = schema::revision_key(version.modified, version.sub, version.is_tombstone());
         out.put(&at, &schema::pair(version).encode_to_vec())
     })?;
     leases(&mut out, dump)?;
-    members(&mut out, dump, &standing)?;
-    meta(&mut out, dump, &standing)?;
+    members(&mut out, dump, &membership)?;
+    meta(&mut out, dump, &membership)?;
     out.finish()?;
     Ok(())
 }
@@ -85,14 +85,14 @@ fn user_record(name: &str, user: &User) -> UserRecord {
 }
 
 /// Writes the k3sup-rs bucket, which etcd ignores.
-fn own(out: &mut Database, cluster: ClusterId, dump: &Dump) -> io::Result<()> {
-    out.bucket(schema::OWN)?;
-    out.put(schema::OWN_CLUSTER.as_bytes(), &cluster.to_be_bytes())?;
+fn k3sup_bucket(out: &mut Database, cluster: ClusterId, dump: &Dump) -> io::Result<()> {
+    out.bucket(schema::K3SUP)?;
+    out.put(schema::K3SUP_CLUSTER.as_bytes(), &cluster.to_be_bytes())?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-    out.put(schema::OWN_CREATED.as_bytes(), &now.to_be_bytes())?;
+    out.put(schema::K3SUP_CREATED.as_bytes(), &now.to_be_bytes())?;
     for (name, value) in &dump.system {
-        out.put([schema::OWN_SYSTEM, name.as_str()].concat().as_bytes(), value)?;
+        out.put([schema::K3SUP_SYSTEM, name.as_str()].concat().as_bytes(), value)?;
     }
     Ok(())
 }
@@ -105,14 +105,14 @@ fn leases(out: &mut Database, dump: &Dump) -> io::Result<()> {
     put_all(out, dump.leases.iter().map(lease).collect())
 }
 
-fn members(out: &mut Database, dump: &Dump, standing: &Standing) -> io::Result<()> {
+fn members(out: &mut Database, dump: &Dump, membership: &MembershipSummary) -> io::Result<()> {
     out.bucket(schema::MEMBERS)?;
     let mut members = BTreeMap::new();
     for member in &dump.members {
         let json = MemberJson {
             id: member.id,
             peer_urls: &member.peer_urls,
-            is_learner: standing.learners.contains(&member.id),
+            is_learner: membership.learners.contains(&member.id),
             name: &member.name,
             client_urls: &member.client_urls,
         };
@@ -121,13 +121,13 @@ fn members(out: &mut Database, dump: &Dump, standing: &Standing) -> io::Result<(
     put_all(out, members)?;
     out.bucket(schema::MEMBERS_REMOVED)?;
     let removed = |id: &MemberId| (format!("{id:x}").into_bytes(), b"removed".to_vec());
-    put_all(out, standing.removed.iter().map(removed).collect())
+    put_all(out, membership.removed.iter().map(removed).collect())
 }
 
-fn meta(out: &mut Database, dump: &Dump, standing: &Standing) -> io::Result<()> {
+fn meta(out: &mut Database, dump: &Dump, membership: &MembershipSummary) -> io::Result<()> {
     out.bucket(schema::META)?;
     let (index, term) = dump.applied;
-    let Standing { voters, learners, .. } = standing;
+    let MembershipSummary { voters, learners, .. } = membership;
     let conf_state = ConfState { voters, learners, auto_leave: false };
     out.put(schema::CONF_STATE.as_bytes(), &serde_json::to_vec(&conf_state)?)?;
     out.put(schema::INDEX.as_bytes(), &index.to_be_bytes())?;

@@ -7,7 +7,7 @@ use k3sup_rs_store::raft::api::RaftStatus;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
-use super::keeper::{KeepError, Keeper, Outcome, Wish};
+use super::manager::{SnapshotManager, SnapshotManagerError, SnapshotOptions, SnapshotOutcome};
 use crate::node::config::S3Config;
 
 /// A snapshot request.
@@ -15,7 +15,7 @@ use crate::node::config::S3Config;
 #[serde(default, rename_all = "camelCase")]
 pub struct SnapshotRequest {
     /// The operation to perform.
-    pub operation: Operation,
+    pub operation: SnapshotOperation,
     /// The base name of a new snapshot, or the names to delete.
     pub name: Vec<String>,
     /// Directory on the server.
@@ -33,7 +33,7 @@ pub struct SnapshotRequest {
 /// A snapshot operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Operation {
+pub enum SnapshotOperation {
     /// Take a snapshot.
     Save,
     /// List the snapshots.
@@ -48,7 +48,7 @@ pub enum Operation {
 /// The response to every operation except a list.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct SnapshotAnswer {
+pub struct SnapshotApiResponse {
     /// Names of new snapshots.
     pub created: Vec<String>,
     /// Names of deleted snapshots.
@@ -83,39 +83,40 @@ pub struct SnapshotList {
 /// # Errors
 /// Returns the error of the underlying operation.
 pub async fn answer(
-    keeper: &Keeper,
+    keeper: &SnapshotManager,
     request: SnapshotRequest,
     status: &RaftStatus,
-) -> Result<Json, KeepError> {
+) -> Result<Json, SnapshotManagerError> {
     let s3 = match (request.without_s3, request.s3) {
         (true, _) => Some(None),
         (false, Some(s3)) => Some(Some(s3)),
         (false, None) => None,
     };
     let base = match request.operation {
-        Operation::Delete => None,
+        SnapshotOperation::Delete => None,
         _ => request.name.first().filter(|name| !name.is_empty()).cloned(),
     };
     let dir = request.dir.filter(|dir| !dir.is_empty()).map(PathBuf::from);
-    let wish = Wish { base, dir, compress: request.compress, s3 };
+    let options = SnapshotOptions { base, dir, compress: request.compress, s3 };
     let outcome = match request.operation {
-        Operation::List => {
-            let (snapshots, problems) = keeper.list(&wish).await?;
+        SnapshotOperation::List => {
+            let (snapshots, problems) = keeper.list(&options).await?;
             return to_json(&list(snapshots, problems));
         }
         // As in K3s, saving never prunes, even if a retention is given.
-        Operation::Save => keeper.save(&wish, status).await?,
-        Operation::Prune => keeper.prune(request.retention, &wish).await?,
-        Operation::Delete => keeper.delete(&request.name, &wish).await?,
+        SnapshotOperation::Save => keeper.save(&options, status).await?,
+        SnapshotOperation::Prune => keeper.prune(request.retention, &options).await?,
+        SnapshotOperation::Delete => keeper.delete(&request.name, &options).await?,
     };
-    let Outcome { created, deleted, problems } = outcome;
+    let SnapshotOutcome { created, deleted, problems } = outcome;
     let mut names: Vec<String> = created.iter().map(|view| view.name.clone()).collect();
     names.dedup();
-    to_json(&SnapshotAnswer { created: names, deleted, problems, snapshots: created })
+    to_json(&SnapshotApiResponse { created: names, deleted, problems, snapshots: created })
 }
 
-fn to_json<T: Serialize>(value: &T) -> Result<Json, KeepError> {
-    serde_json::to_value(value).map_err(|error| KeepError::Disk(std::io::Error::other(error)))
+fn to_json<T: Serialize>(value: &T) -> Result<Json, SnapshotManagerError> {
+    serde_json::to_value(value)
+        .map_err(|error| SnapshotManagerError::Disk(std::io::Error::other(error)))
 }
 
 /// Builds a list in K3s's format.
@@ -132,11 +133,11 @@ pub fn list(snapshots: Vec<SnapshotView>, problems: Vec<String>) -> SnapshotList
 
 fn item(view: &SnapshotView) -> Json {
     let in_s3 = view.location.starts_with("s3://");
-    let place = if in_s3 { "s3" } else { "local" };
+    let location_kind = if in_s3 { "s3" } else { "local" };
     let mut item = json!({
         "kind": "ETCDSnapshotFile",
         "apiVersion": "k3s.cattle.io/v1",
-        "metadata": { "name": format!("{place}-{}", view.name) },
+        "metadata": { "name": format!("{location_kind}-{}", view.name) },
         "spec": {
             "snapshotName": view.name,
             "nodeName": if in_s3 { "s3" } else { view.node.as_str() },

@@ -19,7 +19,7 @@ use k3sup_rs_core::secret::Secret;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use crate::node::wire::Sent;
+use crate::node::wire::WireSecret;
 
 /// First bytes of a bundle's content.
 const MAGIC: [u8; 8] = *b"k3supBDL";
@@ -37,7 +37,7 @@ const CHUNK_BYTES: usize = 256 * 1024;
 
 /// A bundle's description of its snapshot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Manifest {
+pub struct BundleManifest {
     /// Format of the bundle.
     pub format: u32,
     /// The cluster's name in its inventory.
@@ -57,10 +57,10 @@ pub struct Manifest {
     /// The SHA-256 of the cluster's CA, if a server reported it.
     pub ca_hash: Option<String>,
     /// The cluster's token, without which a K3s snapshot is useless.
-    pub token: Option<Sent>,
+    pub token: Option<WireSecret>,
 }
 
-impl Manifest {
+impl BundleManifest {
     /// Creates a manifest in the current format for `snapshot` of the cluster `name`.
     pub fn new(name: &str, distribution: Distribution, snapshot: SnapshotView) -> Self {
         Self {
@@ -80,7 +80,7 @@ impl Manifest {
 
 /// The key with which a bundle is encrypted or decrypted.
 #[derive(Clone, Debug)]
-pub enum Key {
+pub enum BundleCryptoKey {
     /// A passphrase.
     Passphrase(Secret),
     /// `age1…` recipients for encryption, or `AGE-SECRET-KEY-1…` lines for decryption.
@@ -112,9 +112,9 @@ pub enum BundleError {
 
 /// Returns whether a file is encrypted with `age`, judging by its first bytes.
 pub fn is_sealed(path: &Path) -> io::Result<bool> {
-    let mut begin = Vec::new();
-    File::open(path)?.take(AGE_MAGIC.len() as u64).read_to_end(&mut begin)?;
-    Ok(begin == AGE_MAGIC)
+    let mut header = Vec::new();
+    File::open(path)?.take(AGE_MAGIC.len() as u64).read_to_end(&mut header)?;
+    Ok(header == AGE_MAGIC)
 }
 
 /// Durably writes a bundle of `snapshot` to the new file `path`, with mode 0600.
@@ -123,13 +123,13 @@ pub fn is_sealed(path: &Path) -> io::Result<bool> {
 /// On failure, no new file is left behind.
 pub fn seal(
     path: &Path,
-    manifest: &Manifest,
+    manifest: &BundleManifest,
     snapshot: &mut dyn Read,
-    key: &Key,
+    key: &BundleCryptoKey,
 ) -> Result<(), BundleError> {
     let encryptor = encryptor(key)?;
     let file = create_private_file(path)?;
-    let sealed = fill(file, encryptor, manifest, snapshot);
+    let sealed = write_encrypted(file, encryptor, manifest, snapshot);
     if sealed.is_err() {
         // Report the original error, not a cleanup failure.
         let _ = std::fs::remove_file(path);
@@ -138,10 +138,10 @@ pub fn seal(
     Ok(sync_dir(parent(path))?)
 }
 
-fn fill(
+fn write_encrypted(
     file: File,
     encryptor: Encryptor,
-    manifest: &Manifest,
+    manifest: &BundleManifest,
     snapshot: &mut dyn Read,
 ) -> Result<(), BundleError> {
     let text = serde_json::to_vec(manifest).map_err(io::Error::other)?;
@@ -160,12 +160,12 @@ fn fill(
     Ok(file.sync_all()?)
 }
 
-fn encryptor(key: &Key) -> Result<Encryptor, BundleError> {
+fn encryptor(key: &BundleCryptoKey) -> Result<Encryptor, BundleError> {
     match key {
-        Key::Passphrase(text) => {
+        BundleCryptoKey::Passphrase(text) => {
             Ok(Encryptor::with_user_passphrase(SecretString::from(text.expose().to_owned())))
         }
-        Key::Keys(keys) => {
+        BundleCryptoKey::Keys(keys) => {
             let recipients = keys.iter().map(|key| {
                 let text = key.expose().trim();
                 x25519::Recipient::from_str(text).map_err(|_| BundleError::Key(text.to_owned()))
@@ -185,34 +185,34 @@ fn encryptor(key: &Key) -> Result<Encryptor, BundleError> {
 /// On failure, no new file is left behind.
 pub fn open(
     path: &Path,
-    key: &Key,
-    place: impl FnOnce(&Manifest) -> std::path::PathBuf,
-) -> Result<Manifest, BundleError> {
+    key: &BundleCryptoKey,
+    destination: impl FnOnce(&BundleManifest) -> std::path::PathBuf,
+) -> Result<BundleManifest, BundleError> {
     let input = BufReader::with_capacity(CHUNK_BYTES, File::open(path)?);
     let decryptor =
         Decryptor::new_buffered(input).map_err(|error| BundleError::Content(error.to_string()))?;
     let mut content = decrypt(decryptor, key)?;
     let manifest = read_manifest(&mut content)?;
-    let place = place(&manifest);
-    let mut file = create_private_file(&place)?;
+    let destination = destination(&manifest);
+    let mut file = create_private_file(&destination)?;
     let copied = copy(&mut content, &mut file, &manifest);
     if copied.is_err() {
-        let _ = std::fs::remove_file(&place);
+        let _ = std::fs::remove_file(&destination);
     }
     copied.map(|()| manifest)
 }
 
 fn decrypt<R: io::BufRead>(
     decryptor: Decryptor<R>,
-    key: &Key,
+    key: &BundleCryptoKey,
 ) -> Result<age::stream::StreamReader<R>, BundleError> {
     let sealed = |error: age::DecryptError| BundleError::Sealed(error.to_string());
     match (key, decryptor.is_scrypt()) {
-        (Key::Passphrase(text), true) => {
+        (BundleCryptoKey::Passphrase(text), true) => {
             let identity = scrypt::Identity::new(SecretString::from(text.expose().to_owned()));
             decryptor.decrypt(std::iter::once(&identity as &dyn age::Identity)).map_err(sealed)
         }
-        (Key::Keys(lines), false) => {
+        (BundleCryptoKey::Keys(lines), false) => {
             let own = lines.iter().map(|line| line.expose().trim());
             let own = own.filter(|line| !line.is_empty() && !line.starts_with('#'));
             let identities = own.map(|line| {
@@ -228,11 +228,11 @@ fn decrypt<R: io::BufRead>(
     }
 }
 
-fn read_manifest(content: &mut impl Read) -> Result<Manifest, BundleError> {
-    let cut = |error: io::Error| BundleError::Content(error.to_string());
-    let mut begin = [0; 12];
-    content.read_exact(&mut begin).map_err(cut)?;
-    let (magic, length) = begin.split_at(MAGIC.len());
+fn read_manifest(content: &mut impl Read) -> Result<BundleManifest, BundleError> {
+    let content_error = |error: io::Error| BundleError::Content(error.to_string());
+    let mut header = [0; 12];
+    content.read_exact(&mut header).map_err(content_error)?;
+    let (magic, length) = header.split_at(MAGIC.len());
     if magic != MAGIC {
         return Err(BundleError::Content("the bundle header is missing".to_owned()));
     }
@@ -241,28 +241,32 @@ fn read_manifest(content: &mut impl Read) -> Result<Manifest, BundleError> {
         return Err(BundleError::Content("its manifest is too long".to_owned()));
     }
     let mut text = zeroize::Zeroizing::new(Vec::new());
-    content.take(u64::from(length)).read_to_end(&mut text).map_err(cut)?;
+    content.take(u64::from(length)).read_to_end(&mut text).map_err(content_error)?;
     let format = serde_json::from_slice::<serde_json::Value>(&text).ok();
     let format = format.and_then(|value| value.get("format")?.as_u64()).unwrap_or(0);
     if format > u64::from(FORMAT) {
         return Err(BundleError::Newer(u32::try_from(format).unwrap_or(u32::MAX)));
     }
     serde_json::from_slice(&text).map_err(|error| {
-        let place = format!("line {} column {}", error.line(), error.column());
-        BundleError::Content(format!("its manifest cannot be read at {place}"))
+        let position = format!("line {} column {}", error.line(), error.column());
+        BundleError::Content(format!("its manifest cannot be read at {position}"))
     })
 }
 
 /// Copies the expected number of bytes and verifies their hash.
-fn copy(content: &mut impl Read, file: &mut File, manifest: &Manifest) -> Result<(), BundleError> {
-    let cut = |error: io::Error| BundleError::Content(error.to_string());
+fn copy(
+    content: &mut impl Read,
+    file: &mut File,
+    manifest: &BundleManifest,
+) -> Result<(), BundleError> {
+    let content_error = |error: io::Error| BundleError::Content(error.to_string());
     let expected = manifest.snapshot.bytes;
     let mut content = content.take(expected.saturating_add(1));
     let mut hash = Sha256::new();
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut written = 0;
     loop {
-        let read = content.read(&mut chunk).map_err(cut)?;
+        let read = content.read(&mut chunk).map_err(content_error)?;
         let Some(bytes @ [_, ..]) = chunk.get(..read) else { break };
         hash.update(bytes);
         file.write_all(bytes)?;
@@ -286,15 +290,15 @@ mod tests {
 
     const CONTENT: &[u8] = b"the snapshot, byte by byte";
 
-    fn manifest() -> Manifest {
+    fn manifest() -> BundleManifest {
         let snapshot = SnapshotView {
             name: "on-demand-s1-7".to_owned(),
             bytes: CONTENT.len() as u64,
             sha256: Some(hex::encode(Sha256::digest(CONTENT))),
             ..SnapshotView::default()
         };
-        let token = Some(Sent(Secret::new("hunter2")));
-        Manifest { token, ..Manifest::new("c1", Distribution::K3s, snapshot) }
+        let token = Some(WireSecret(Secret::new("hunter2")));
+        BundleManifest { token, ..BundleManifest::new("c1", Distribution::K3s, snapshot) }
     }
 
     fn home() -> (tempfile::TempDir, PathBuf, PathBuf) {
@@ -304,10 +308,10 @@ mod tests {
     }
 
     #[test]
-    fn it_comes_back_as_it_was_with_the_right_key_only() {
+    fn round_trips_only_with_the_right_key() {
         let (_home, bundle, out) = home();
         let identity = x25519::Identity::generate();
-        let recipient = Key::Keys(vec![Secret::new(identity.to_public().to_string())]);
+        let recipient = BundleCryptoKey::Keys(vec![Secret::new(identity.to_public().to_string())]);
         seal(&bundle, &manifest(), &mut &*CONTENT, &recipient).unwrap();
         assert!(is_sealed(&bundle).unwrap());
         assert_eq!(std::fs::metadata(&bundle).unwrap().permissions().mode() & 0o777, 0o600);
@@ -317,9 +321,9 @@ mod tests {
         let other = x25519::Identity::generate();
         let keys = |identity: &x25519::Identity| {
             let text = identity.to_string().expose_secret().to_owned();
-            Key::Keys(vec![Secret::new("# a comment"), Secret::new(text)])
+            BundleCryptoKey::Keys(vec![Secret::new("# a comment"), Secret::new(text)])
         };
-        for wrong in [keys(&other), Key::Passphrase(Secret::new("x"))] {
+        for wrong in [keys(&other), BundleCryptoKey::Passphrase(Secret::new("x"))] {
             let error = open(&bundle, &wrong, |_| out.clone()).unwrap_err();
             assert!(matches!(error, BundleError::Sealed(_)), "{error}");
             assert!(!out.exists());
@@ -333,16 +337,16 @@ mod tests {
 
     #[test]
     #[ignore = "slow: run `cargo xtask test`"]
-    fn a_passphrase_opens_what_it_closed_and_damage_is_noticed() {
+    fn passphrase_round_trips_and_damage_is_detected() {
         let (_home, bundle, out) = home();
-        let key = Key::Passphrase(Secret::new("correct horse"));
+        let key = BundleCryptoKey::Passphrase(Secret::new("correct horse"));
         seal(&bundle, &manifest(), &mut &*CONTENT, &key).unwrap();
-        let wrong = Key::Passphrase(Secret::new("battery"));
+        let wrong = BundleCryptoKey::Passphrase(Secret::new("battery"));
         assert!(open(&bundle, &wrong, |_| out.clone()).is_err());
         let content = std::fs::read(&bundle).unwrap();
-        for cut in [content.len() - 1, content.len() / 2, 10] {
-            std::fs::write(&bundle, &content[..cut]).unwrap();
-            assert!(open(&bundle, &key, |_| out.clone()).is_err(), "{cut}");
+        for content_error in [content.len() - 1, content.len() / 2, 10] {
+            std::fs::write(&bundle, &content[..content_error]).unwrap();
+            assert!(open(&bundle, &key, |_| out.clone()).is_err(), "{content_error}");
             assert!(!out.exists());
         }
         std::fs::write(&bundle, &content).unwrap();
@@ -353,15 +357,17 @@ mod tests {
     fn a_bundle_that_lies_about_its_snapshot_is_refused() {
         let (_home, bundle, out) = home();
         let identity = x25519::Identity::generate();
-        let recipient = Key::Keys(vec![Secret::new(identity.to_public().to_string())]);
+        let recipient = BundleCryptoKey::Keys(vec![Secret::new(identity.to_public().to_string())]);
         let short = seal(&bundle, &manifest(), &mut &CONTENT[1..], &recipient);
         assert!(short.is_err() && !bundle.exists());
         let mut lie = manifest();
         lie.snapshot.sha256 = Some("00".repeat(32));
         seal(&bundle, &lie, &mut &*CONTENT, &recipient).unwrap();
-        let key = Key::Keys(vec![Secret::new(identity.to_string().expose_secret().to_owned())]);
+        let key = BundleCryptoKey::Keys(vec![Secret::new(
+            identity.to_string().expose_secret().to_owned(),
+        )]);
         assert!(matches!(open(&bundle, &key, |_| out.clone()), Err(BundleError::Content(_))));
-        let newer = Manifest { format: 2, ..manifest() };
+        let newer = BundleManifest { format: 2, ..manifest() };
         std::fs::remove_file(&bundle).unwrap();
         seal(&bundle, &newer, &mut &*CONTENT, &recipient).unwrap();
         assert!(matches!(open(&bundle, &key, |_| out.clone()), Err(BundleError::Newer(2))));

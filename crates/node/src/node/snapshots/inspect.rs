@@ -17,7 +17,7 @@ use rustix::fs::OFlags;
 use zip::ZipArchive;
 
 use super::super::database::{self, HashCheck};
-use super::super::records::{SETTINGS, Settings, unix_now};
+use super::super::records::{ClusterSettingsRecord, SETTINGS, unix_now};
 
 /// The first bytes of a zip archive.
 const ZIP_MAGIC: [u8; 4] = *b"PK\x03\x04";
@@ -30,7 +30,7 @@ const FREE_BYTES_KEPT: u64 = 64 * 1024 * 1024;
 ///
 /// # Errors
 /// Fails if the file does not exist or cannot be opened.
-pub fn glance(path: &Path) -> io::Result<SnapshotView> {
+pub fn read_metadata(path: &Path) -> io::Result<SnapshotView> {
     let (file, mut view) = open(path)?;
     if !view.compressed
         && let Err(problem) = describe(&file, path, &mut view)
@@ -40,7 +40,7 @@ pub fn glance(path: &Path) -> io::Result<SnapshotView> {
     Ok(view)
 }
 
-/// Like [`glance`], but reads and verifies the whole file, as a restore would.
+/// Like [`read_metadata`], but reads and verifies the whole file, as a restore would.
 ///
 /// # Errors
 /// Fails if the file does not exist or cannot be read.
@@ -98,16 +98,16 @@ fn open(path: &Path) -> io::Result<(File, SnapshotView)> {
 
 /// Reads the header of an uncompressed file into `view`.
 fn describe(file: &File, path: &Path, view: &mut SnapshotView) -> Result<(), String> {
-    if database::looks_like_one(file) {
+    if database::is_bolt_file(file) {
         view.format = SnapshotFormat::Etcd;
         return Ok(());
     }
     let header = peek(file, path).map_err(|error| chain(&error))?;
-    note(view, &header);
+    apply_header(view, &header);
     Ok(())
 }
 
-fn note(view: &mut SnapshotView, header: &SnapshotHeader) {
+fn apply_header(view: &mut SnapshotView, header: &SnapshotHeader) {
     view.format = SnapshotFormat::Embedded;
     view.cluster_id = format!("{:x}", header.cluster_id);
     view.revision = header.revision;
@@ -119,11 +119,11 @@ fn note(view: &mut SnapshotView, header: &SnapshotHeader) {
 
 /// Reads and verifies a whole uncompressed file.
 fn check(file: &File, path: &Path, view: &mut SnapshotView) -> Result<(), String> {
-    if database::looks_like_one(file) {
+    if database::is_bolt_file(file) {
         return check_etcd(file, view);
     }
     let reader = SnapshotReader::over(file, path).map_err(|error| chain(&error))?;
-    note(view, &reader.info().header);
+    apply_header(view, &reader.info().header);
     let checked = snapfile::check(reader, &[SETTINGS]);
     let (_, checked) = checked.map_err(|error| error.to_string())?;
     view.keys = Some(checked.keys);
@@ -136,21 +136,21 @@ fn check_etcd(file: &File, view: &mut SnapshotView) -> Result<(), String> {
     view.format = SnapshotFormat::Etcd;
     let body = database::body(file, HashCheck::IfThere).map_err(|error| chain(&error))?;
     view.unhashed = !body.is_hashed;
-    let told = database::tell(file, body, &[SETTINGS]).map_err(|error| chain(&error))?;
-    view.revision = told.revision;
-    view.keys = Some(told.keys);
-    view.bootstrap_keys = told.bootstrap;
-    view.k3s = told.k3s;
-    view.cluster_id = told.cluster.map(|id| format!("{id:x}")).unwrap_or_default();
-    if let Some(created) = told.created_unix_ms {
+    let summary = database::summarize(file, body, &[SETTINGS]).map_err(|error| chain(&error))?;
+    view.revision = summary.revision;
+    view.keys = Some(summary.keys);
+    view.bootstrap_keys = summary.bootstrap;
+    view.k3s = summary.k3s;
+    view.cluster_id = summary.cluster.map(|id| format!("{id:x}")).unwrap_or_default();
+    if let Some(created) = summary.created_unix_ms {
         view.created_unix_s = created / 1000;
     }
-    view.token_hash = token_hash(told.system.get(SETTINGS));
+    view.token_hash = token_hash(summary.system.get(SETTINGS));
     Ok(())
 }
 
 fn token_hash(settings: Option<&Bytes>) -> Option<String> {
-    let settings: Settings = serde_json::from_slice(settings?).ok()?;
+    let settings: ClusterSettingsRecord = serde_json::from_slice(settings?).ok()?;
     Some(settings.server_secret)
 }
 
@@ -164,7 +164,7 @@ fn unpack(file: &File, path: &Path) -> Result<File, String> {
         return Err(format!("the zip archive holds {} files instead of one", archive.len()));
     }
     let mut entry = archive.by_index(0).map_err(|error| damaged(&error))?;
-    let (directory, room) = room_beside(path);
+    let (directory, room) = unpack_dir(path);
     let size = entry.size();
     if size > room {
         return Err(format!(
@@ -185,7 +185,7 @@ fn unpack(file: &File, path: &Path) -> Result<File, String> {
 }
 
 /// Returns a directory for unpacking `path`, and the number of bytes available there.
-fn room_beside(path: &Path) -> (std::path::PathBuf, u64) {
+fn unpack_dir(path: &Path) -> (std::path::PathBuf, u64) {
     let beside = parent(path);
     let writable = rustix::fs::access(beside, rustix::fs::Access::WRITE_OK).is_ok();
     let directory = if writable { beside.to_owned() } else { std::env::temp_dir() };

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_store::raft::reset;
-use k3sup_rs_store::raft::reset::{Loaded, Source};
+use k3sup_rs_store::raft::reset::{LoadedState, ResetSource};
 
 use super::super::database::{self, HashCheck};
 use super::inspect::content;
@@ -15,13 +15,13 @@ use super::inspect::content;
 ///
 /// # Errors
 /// Fails if the file is not a snapshot, is corrupt, or cannot be read.
-pub(crate) fn load(path: &Path, check: HashCheck) -> Result<Loaded, Failure> {
+pub(crate) fn load(path: &Path, check: HashCheck) -> Result<LoadedState, Failure> {
     let file = content(path).map_err(|why| Failure::new(ExitCode::BadInput, why))?;
-    if database::looks_like_one(&file) {
+    if database::is_bolt_file(&file) {
         return database::load(&file, check).map_err(|error| {
             Failure::new(ExitCode::Error, format!("{}: {}", path.display(), chain(&error)))
         });
     }
-    reset::load(Source::Snapshot(&file, path))
+    reset::load(ResetSource::Snapshot(&file, path))
         .map_err(|error| Failure::new(ExitCode::Error, chain(&error)))
 }

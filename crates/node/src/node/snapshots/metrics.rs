@@ -7,11 +7,11 @@ use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{IntGauge, Opts};
 
-use super::keeper::Keeper;
+use super::manager::SnapshotManager;
 
 /// A collector that reads the snapshot manager on each scrape.
 pub(crate) struct SnapshotMetrics {
-    keeper: Arc<Keeper>,
+    keeper: Arc<SnapshotManager>,
     last: IntGauge,
     uploaded: IntGauge,
     overdue: IntGauge,
@@ -24,7 +24,7 @@ impl SnapshotMetrics {
     ///
     /// # Errors
     /// Never fails in practice, because the metric names are fixed.
-    pub(crate) fn new(keeper: Arc<Keeper>) -> prometheus::Result<Self> {
+    pub(crate) fn new(keeper: Arc<SnapshotManager>) -> prometheus::Result<Self> {
         let gauge = |name: &str, help: &str| IntGauge::with_opts(Opts::new(name, help));
         Ok(Self {
             keeper,
@@ -62,12 +62,12 @@ impl Collector for SnapshotMetrics {
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
-        let standing = self.keeper.standing();
+        let status = self.keeper.snapshot_status();
         let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-        self.last.set(number(standing.last_unix_s.unwrap_or(0)));
-        self.uploaded.set(number(standing.uploaded_unix_s.unwrap_or(0)));
-        self.overdue.set(i64::from(standing.overdue));
-        self.missing.set(i64::from(standing.not_in_s3.is_some()));
+        self.last.set(number(status.last_unix_s.unwrap_or(0)));
+        self.uploaded.set(number(status.uploaded_unix_s.unwrap_or(0)));
+        self.overdue.set(i64::from(status.overdue));
+        self.missing.set(i64::from(status.not_in_s3.is_some()));
         self.failures.set(number(self.keeper.failures()));
         self.gauges().into_iter().flat_map(Collector::collect).collect()
     }

@@ -1,22 +1,22 @@
 //! A server's snapshots: saving, inspection, retention and deletion.
 //!
 //! [`inspect`] examines files, including those of another distribution, without a running node.
-//! [`keeper`] takes and prunes snapshots, [`mod@s3`] stores copies, `copies` uploads them,
+//! [`manager`] takes and prunes snapshots, [`mod@s3`] stores copies, `copies` uploads them,
 //! `schedule` triggers scheduled snapshots, and [`api`] exposes the operations through the
 //! supervisor.
 
 pub mod api;
 pub mod bundle;
-mod copies;
 pub mod inspect;
-pub mod keeper;
 pub(crate) mod load;
+pub mod manager;
 pub(crate) mod metrics;
 pub mod s3;
 pub(crate) mod schedule;
 mod take;
 #[cfg(test)]
 mod tests;
+mod uploads;
 
 use std::io::Read as _;
 use std::path::Path;
@@ -24,12 +24,12 @@ use std::path::Path;
 use k3sup_rs_cluster::snapshots::SnapshotView;
 
 /// The maximum size of a snapshot's metadata file, in bytes.
-const NOTE_BYTES_MAX: u64 = 64 * 1024;
+const METADATA_BYTES_MAX: u64 = 64 * 1024;
 
 /// Reads the recorded metadata of a snapshot from the file `note`. Returns `None` if it is missing
 /// or unreadable.
-pub fn noted(note: &Path) -> Option<SnapshotView> {
+pub fn read_recorded_metadata(note: &Path) -> Option<SnapshotView> {
     let mut text = Vec::new();
-    std::fs::File::open(note).ok()?.take(NOTE_BYTES_MAX).read_to_end(&mut text).ok()?;
+    std::fs::File::open(note).ok()?.take(METADATA_BYTES_MAX).read_to_end(&mut text).ok()?;
     serde_json::from_slice(&text).ok()
 }

@@ -7,17 +7,17 @@ use chrono::{DateTime, Local};
 use k3sup_rs_cluster::snapshots::schedule::Schedule;
 use k3sup_rs_store::raft::api::Consensus;
 
-use super::keeper::{KeepError, Keeper};
+use super::manager::{SnapshotManager, SnapshotManagerError};
 use crate::node::records::unix_now;
 
 /// The maximum jitter between servers with the same schedule, in milliseconds, as in K3s.
 const JITTER_MS: u64 = 5000;
 
 /// The interval at which the clock is checked, because it may be adjusted.
-const LOOK_INTERVAL: Duration = Duration::from_secs(15);
+const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The delay before a failed S3 upload is retried, in seconds.
-const AGAIN_SECONDS: u64 = 600;
+const UPLOAD_RETRY_SECONDS: u64 = 600;
 
 /// The time that a snapshot may take before it counts as overdue, in seconds.
 const GRACE_SECONDS: u64 = 600;
@@ -38,30 +38,30 @@ pub(crate) fn is_overdue(schedule: &Schedule, since_unix_s: u64, now_unix_s: u64
 
 /// Takes scheduled snapshots until the future is dropped. Returns immediately if there is no
 /// schedule.
-pub(crate) async fn keep(keeper: Arc<Keeper>, consensus: Arc<dyn Consensus>) {
+pub(crate) async fn run_schedule(keeper: Arc<SnapshotManager>, consensus: Arc<dyn Consensus>) {
     let Some(schedule) = keeper.config().schedule.clone() else { return };
     // Upload any snapshots that the server did not upload before it stopped.
     keeper.catch_up().await;
-    let mut again = unix_now() + AGAIN_SECONDS;
+    let mut next_retry = unix_now() + UPLOAD_RETRY_SECONDS;
     loop {
         let Some(due) = next(&schedule, unix_now()) else {
             tracing::warn!("the snapshot schedule {schedule} has no future occurrence");
             return;
         };
         while unix_now() < due {
-            if keeper.owes() && unix_now() >= again {
+            if keeper.has_pending_uploads() && unix_now() >= next_retry {
                 keeper.catch_up().await;
-                again = unix_now() + AGAIN_SECONDS;
+                next_retry = unix_now() + UPLOAD_RETRY_SECONDS;
             }
             let left = Duration::from_secs(due.saturating_sub(unix_now()));
-            tokio::time::sleep(left.min(LOOK_INTERVAL)).await;
+            tokio::time::sleep(left.min(CLOCK_POLL_INTERVAL)).await;
         }
         let jitter = rand::random_range(0..JITTER_MS);
         tokio::time::sleep(Duration::from_millis(jitter)).await;
         let status = consensus.status().borrow().clone();
         match keeper.tick(&status).await {
             Ok(()) => {}
-            Err(error @ (KeepError::Busy | KeepError::Learner)) => {
+            Err(error @ (SnapshotManagerError::Busy | SnapshotManagerError::Learner)) => {
                 tracing::info!("scheduled snapshot skipped: {error}");
             }
             Err(error) => tracing::error!("scheduled snapshot failed: {error}"),

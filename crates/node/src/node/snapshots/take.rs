@@ -13,7 +13,7 @@ use k3sup_rs_store::store::types::ClusterId;
 use zip::write::SimpleFileOptions;
 
 use super::inspect::inspect;
-use super::keeper::KeepError;
+use super::manager::SnapshotManagerError;
 use crate::node::records::unix_now;
 
 /// The disk space to leave free after a snapshot, because the server's Raft log is often on the
@@ -21,7 +21,7 @@ use crate::node::records::unix_now;
 const FREE_BYTES_KEPT: u64 = 256 * 1024 * 1024;
 
 /// The parameters of one snapshot, which is taken on a blocking thread.
-pub(super) struct Job {
+pub(super) struct SnapshotJob {
     pub(super) dir: PathBuf,
     pub(super) metadata: PathBuf,
     pub(super) node: String,
@@ -31,8 +31,8 @@ pub(super) struct Job {
     pub(super) state: Arc<State>,
 }
 
-impl Job {
-    pub(super) fn run(self) -> Result<SnapshotView, KeepError> {
+impl SnapshotJob {
+    pub(super) fn run(self) -> Result<SnapshotView, SnapshotManagerError> {
         self.check_room()?;
         let path = self.free_name();
         if self.compress {
@@ -43,7 +43,7 @@ impl Job {
         let mut view = inspect(&path)?;
         if let Some(problem) = view.problem {
             std::fs::remove_file(&path)?;
-            return Err(KeepError::Wrong(problem));
+            return Err(SnapshotManagerError::Wrong(problem));
         }
         view.node.clone_from(&self.node);
         create_private_dir(&self.metadata)?;
@@ -65,19 +65,19 @@ impl Job {
         }
     }
 
-    fn check_room(&self) -> Result<(), KeepError> {
+    fn check_room(&self) -> Result<(), SnapshotManagerError> {
         let found = rustix::fs::statvfs(&self.dir).map_err(io::Error::from)?;
         let free = found.f_bavail.saturating_mul(found.f_frsize);
         let wanted = self.state.size_bytes().total.saturating_add(FREE_BYTES_KEPT);
         if free >= wanted {
             return Ok(());
         }
-        Err(KeepError::NoRoom { dir: self.dir.display().to_string(), free, wanted })
+        Err(SnapshotManagerError::NoRoom { dir: self.dir.display().to_string(), free, wanted })
     }
 
     /// Writes the snapshot as the only file of a zip archive, which is renamed into place after
     /// verification.
-    fn write_zip(&self, path: &Path) -> Result<(), KeepError> {
+    fn write_zip(&self, path: &Path) -> Result<(), SnapshotManagerError> {
         // The directory is removed on every exit path.
         let work = tempfile::Builder::new().prefix(".snapshot-").tempdir_in(&self.dir)?;
         let name = path.file_stem().unwrap_or_default();
@@ -93,7 +93,7 @@ impl Job {
         let file = buffered.into_inner().map_err(io::IntoInnerError::into_error)?;
         file.sync_all()?;
         if let Some(problem) = inspect(&part)?.problem {
-            return Err(KeepError::Wrong(problem));
+            return Err(SnapshotManagerError::Wrong(problem));
         }
         std::fs::rename(&part, path)?;
         sync_dir(&self.dir)?;

@@ -14,20 +14,20 @@ use k3sup_rs_store::store::state::State;
 use k3sup_rs_store::store::types::{Command, Put};
 use sha2::{Digest as _, Sha256};
 
-use super::inspect::{glance, inspect};
-use super::keeper::{Keeper, Wish};
+use super::inspect::{inspect, read_metadata};
+use super::manager::{SnapshotManager, SnapshotOptions};
 use crate::node::config::{S3Config, SnapshotConfig};
 use crate::node::identity::DataDir;
-use crate::node::records::{SETTINGS, Settings};
+use crate::node::records::{ClusterSettingsRecord, SETTINGS};
 use crate::node::secrets;
-use crate::node::wire::Sent;
+use crate::node::wire::WireSecret;
 
 /// Returns a state with `keys` keys and the settings of a cluster whose secret is `secret`.
 fn state(keys: u32, secret: &str) -> Arc<State> {
     let state = Arc::new(State::new());
-    let settings = Settings {
+    let settings = ClusterSettingsRecord {
         server_secret: secrets::hash(&Secret::new(secret)).unwrap(),
-        ..Settings::default()
+        ..ClusterSettingsRecord::default()
     };
     let value = Some(Bytes::from(serde_json::to_vec(&settings).unwrap()));
     let begin = Command::SystemPut { key: SETTINGS.to_owned(), value, expect: None };
@@ -67,7 +67,7 @@ fn problem(path: &Path) -> String {
 }
 
 #[test]
-fn a_good_one_says_all_that_a_restore_asks() {
+fn valid_snapshot_yields_all_restore_metadata() {
     let (home, path) = home();
     snapfile::write(&path, 0xC1, state(40, "hunter2").export()).unwrap();
     let view = inspect(&path).unwrap();
@@ -79,7 +79,7 @@ fn a_good_one_says_all_that_a_restore_asks() {
     let hash = view.token_hash.clone().unwrap();
     assert!(secrets::matches(&hash, &Secret::new("hunter2")));
     assert!(!secrets::matches(&hash, &Secret::new("hunter3")));
-    let shown = glance(&path).unwrap();
+    let shown = read_metadata(&path).unwrap();
     assert_eq!((shown.revision, shown.bytes, shown.sha256), (41, view.bytes, None));
 
     let zipped = home.path().join("on-demand-s1-1700000001.zip");
@@ -108,7 +108,7 @@ fn damage_anywhere_is_seen() {
 }
 
 #[test]
-fn a_file_that_is_none_is_refused_by_what_it_is() {
+fn non_snapshots_are_refused_with_the_reason() {
     let (_home, path) = home();
     std::fs::write(&path, vec![b'x'; 5000]).unwrap();
     assert!(problem(&path).contains("is not a snapshot of k3sup-rs"));
@@ -174,7 +174,7 @@ fn an_archive_that_is_not_one_snapshot_is_refused() {
 }
 
 #[test]
-fn a_pipe_or_a_link_in_its_place_holds_nobody_up() {
+fn fifos_and_links_are_refused_without_blocking() {
     let (home, path) = home();
     std::os::unix::fs::symlink("/dev/zero", &path).unwrap();
     inspect(&path).unwrap_err();
@@ -192,25 +192,25 @@ fn a_pipe_or_a_link_in_its_place_holds_nobody_up() {
 }
 
 /// Returns a snapshot manager for a state with a few keys, with its files under `home`.
-fn keeper(home: &Path, config: SnapshotConfig) -> Keeper {
-    Keeper::new("s1", 0xC1, state(20, "x"), &DataDir::new(home), config)
+fn keeper(home: &Path, config: SnapshotConfig) -> SnapshotManager {
+    SnapshotManager::new("s1", 0xC1, state(20, "x"), &DataDir::new(home), config)
 }
 
 fn voter() -> RaftStatus {
     RaftStatus { id: 1, voters: vec![1], leader: Some(1), ..RaftStatus::default() }
 }
 
-fn wish(base: &str) -> Wish {
-    Wish { base: Some(base.to_owned()), ..Wish::default() }
+fn options_with_base(base: &str) -> SnapshotOptions {
+    SnapshotOptions { base: Some(base.to_owned()), ..SnapshotOptions::default() }
 }
 
 #[tokio::test]
 async fn what_is_saved_is_private_verified_and_listed() {
     let home = tempfile::tempdir().unwrap();
     let keeper = keeper(home.path(), SnapshotConfig::default());
-    assert_eq!(keeper.standing().last, None);
-    let plain = keeper.save(&Wish::default(), &voter()).await.unwrap().created.remove(0);
-    let zipped = Wish { compress: Some(true), ..wish("zipped") };
+    assert_eq!(keeper.snapshot_status().last, None);
+    let plain = keeper.save(&SnapshotOptions::default(), &voter()).await.unwrap().created.remove(0);
+    let zipped = SnapshotOptions { compress: Some(true), ..options_with_base("zipped") };
     let zipped = keeper.save(&zipped, &voter()).await.unwrap().created.remove(0);
     for view in [&plain, &zipped] {
         assert_eq!((view.revision, view.keys, &view.problem), (21, Some(20), &None));
@@ -221,7 +221,7 @@ async fn what_is_saved_is_private_verified_and_listed() {
         assert!(path.contains("/server/db/snapshots/"), "{path}");
     }
     assert!(plain.name.starts_with("on-demand-s1-") && zipped.name.contains(".zip"));
-    let (listed, problems) = keeper.list(&Wish::default()).await.unwrap();
+    let (listed, problems) = keeper.list(&SnapshotOptions::default()).await.unwrap();
     assert!(problems.is_empty());
     assert_eq!(listed.len(), 2);
     assert!(listed.iter().all(|view| view.verified_unix_s.is_some() && view.revision == 21));
@@ -229,87 +229,91 @@ async fn what_is_saved_is_private_verified_and_listed() {
     assert_eq!(left, 2, "no part of a file is left");
     // A restarted server finds the newest snapshot.
     let again = self::keeper(home.path(), SnapshotConfig::default());
-    assert!(again.standing().last.is_some());
-    assert!(!again.standing().overdue);
+    assert!(again.snapshot_status().last.is_some());
+    assert!(!again.snapshot_status().overdue);
 }
 
 #[tokio::test]
-async fn two_in_one_second_have_names_of_their_own() {
+async fn snapshots_in_one_second_get_unique_names() {
     let home = tempfile::tempdir().unwrap();
     let keeper = keeper(home.path(), SnapshotConfig::default());
     let mut names = std::collections::BTreeSet::new();
     for _ in 0..3 {
-        names
-            .insert(keeper.save(&Wish::default(), &voter()).await.unwrap().created[0].name.clone());
+        names.insert(
+            keeper.save(&SnapshotOptions::default(), &voter()).await.unwrap().created[0]
+                .name
+                .clone(),
+        );
     }
     assert_eq!(names.len(), 3);
 }
 
 #[tokio::test]
-async fn what_cannot_be_meant_is_refused_and_leaves_nothing() {
+async fn invalid_requests_are_refused_without_side_effects() {
     let home = tempfile::tempdir().unwrap();
     let keeper = keeper(home.path(), SnapshotConfig::default());
     for base in ["", "../x", "a/b", ".x", "-x"] {
-        keeper.save(&wish(base), &voter()).await.unwrap_err();
+        keeper.save(&options_with_base(base), &voter()).await.unwrap_err();
     }
     let learner = RaftStatus { id: 2, learners: vec![2], voters: vec![1], ..RaftStatus::default() };
-    let refused = keeper.save(&Wish::default(), &learner).await.unwrap_err();
+    let refused = keeper.save(&SnapshotOptions::default(), &learner).await.unwrap_err();
     assert!(refused.to_string().contains("not supported for learner"));
-    let elsewhere = Wish { dir: Some("/nonexistent".into()), ..Wish::default() };
+    let elsewhere =
+        SnapshotOptions { dir: Some("/nonexistent".into()), ..SnapshotOptions::default() };
     assert!(keeper.save(&elsewhere, &voter()).await.unwrap_err().to_string().contains("directory"));
     for names in [vec![], vec!["../../etc/passwd".to_owned()], vec!["identity.json".to_owned()]] {
-        keeper.delete(&names, &Wish::default()).await.unwrap_err();
+        keeper.delete(&names, &SnapshotOptions::default()).await.unwrap_err();
     }
-    assert!(keeper.list(&Wish::default()).await.unwrap().0.is_empty());
+    assert!(keeper.list(&SnapshotOptions::default()).await.unwrap().0.is_empty());
 }
 
 #[tokio::test]
-async fn the_schedule_keeps_as_many_as_it_says_and_only_its_own() {
+async fn retention_prunes_only_scheduled_snapshots() {
     let home = tempfile::tempdir().unwrap();
     let config = SnapshotConfig { retention: 2, ..SnapshotConfig::default() };
     let keeper = keeper(home.path(), config);
-    keeper.save(&Wish::default(), &voter()).await.unwrap();
-    keeper.save(&wish("etcd-snapshot-extra"), &voter()).await.unwrap();
+    keeper.save(&SnapshotOptions::default(), &voter()).await.unwrap();
+    keeper.save(&options_with_base("etcd-snapshot-extra"), &voter()).await.unwrap();
     for _ in 0..4 {
         keeper.tick(&voter()).await.unwrap();
     }
-    let (listed, _) = keeper.list(&Wish::default()).await.unwrap();
+    let (listed, _) = keeper.list(&SnapshotOptions::default()).await.unwrap();
     let count = |base: &str| listed.iter().filter(|view| view.name.starts_with(base)).count();
     assert_eq!(count("etcd-snapshot-s1"), 2);
     assert_eq!((count("etcd-snapshot-extra"), count("on-demand")), (1, 1));
     let notes = std::fs::read_dir(home.path().join("server/db/.metadata")).unwrap().count();
     assert_eq!(notes, 4);
     let names: Vec<String> = listed.iter().map(|view| view.name.clone()).collect();
-    let mut asked = names.clone();
-    asked.push("on-demand-s1-1".to_owned());
-    let outcome = keeper.delete(&asked, &Wish::default()).await.unwrap();
+    let mut requested = names.clone();
+    requested.push("on-demand-s1-1".to_owned());
+    let outcome = keeper.delete(&requested, &SnapshotOptions::default()).await.unwrap();
     assert_eq!(outcome.deleted, names);
     assert_eq!(outcome.problems, ["Snapshot on-demand-s1-1 not found."]);
 }
 
 #[tokio::test]
-async fn without_s3_the_local_one_stands_and_the_failure_is_told() {
+async fn s3_failure_keeps_the_local_snapshot_and_is_reported() {
     let home = tempfile::tempdir().unwrap();
     let s3 = S3Config {
         // Nothing listens there.
         endpoint: "127.0.0.1:1".to_owned(),
         bucket: "b".to_owned(),
         access_key: "key".to_owned(),
-        secret_key: Sent(Secret::new("hunter2")),
+        secret_key: WireSecret(Secret::new("hunter2")),
         insecure: true,
         timeout: std::time::Duration::from_secs(3),
         ..S3Config::default()
     };
     let config = SnapshotConfig { s3: Some(s3), ..SnapshotConfig::default() };
     let keeper = keeper(home.path(), config);
-    let outcome = keeper.save(&Wish::default(), &voter()).await.unwrap();
+    let outcome = keeper.save(&SnapshotOptions::default(), &voter()).await.unwrap();
     assert_eq!((outcome.created.len(), outcome.problems.len()), (1, 1));
     assert!(!outcome.problems[0].contains("hunter2"));
-    let standing = keeper.standing();
-    assert!(standing.last.is_some() && standing.problem.is_some());
+    let status = keeper.snapshot_status();
+    assert!(status.last.is_some() && status.problem.is_some());
     assert_eq!(keeper.failures(), 1);
-    let (listed, problems) = keeper.list(&Wish::default()).await.unwrap();
+    let (listed, problems) = keeper.list(&SnapshotOptions::default()).await.unwrap();
     assert_eq!((listed.len(), problems.len()), (1, 1));
-    let left_out = Wish { s3: Some(None), ..Wish::default() };
+    let left_out = SnapshotOptions { s3: Some(None), ..SnapshotOptions::default() };
     assert!(keeper.save(&left_out, &voter()).await.unwrap().problems.is_empty());
 }

@@ -8,49 +8,49 @@ use std::time::Instant;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, StatusCode, header};
-use k3sup_rs_core::pki::inspect::Facts;
+use k3sup_rs_core::pki::inspect::CertificateInfo;
 use k3sup_rs_core::pki::token::{AGENT_USER, SERVER_USER};
 use k3sup_rs_core::pki::tree::{ADMIN_GROUP, NODE_GROUP, NODE_PREFIX, SERVER_GROUP};
 use k3sup_rs_core::secret::Secret;
 use zeroize::Zeroizing;
 
-use super::super::context::Context;
+use super::super::context::ServerContext;
 use super::super::secrets;
-use super::routes::Refusal;
+use super::routes::SupervisorError;
 
 /// The origin of a request.
 #[derive(Clone, Debug)]
-pub(super) struct Origin {
+pub(super) struct RequestOrigin {
     /// The source address.
     pub(super) source: IpAddr,
     /// The client certificate, verified by TLS.
-    pub(super) certificate: Option<Arc<Facts>>,
+    pub(super) certificate: Option<Arc<CertificateInfo>>,
     /// The handle for keeping the connection open.
-    pub(super) patience: Patience,
+    pub(super) long_requests: LongRequests,
 }
 
 /// Counts the in-flight requests that keep their connection open past its normal timeout.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Patience(Arc<AtomicUsize>);
+pub(super) struct LongRequests(Arc<AtomicUsize>);
 
 /// A guard for one such request.
 #[derive(Debug)]
-pub(super) struct Taken(Arc<AtomicUsize>);
+pub(super) struct LongRequestGuard(Arc<AtomicUsize>);
 
-impl Patience {
+impl LongRequests {
     /// Registers a long request until the returned guard is dropped.
-    pub(super) fn take(&self) -> Taken {
+    pub(super) fn register(&self) -> LongRequestGuard {
         self.0.fetch_add(1, Ordering::Relaxed);
-        Taken(Arc::clone(&self.0))
+        LongRequestGuard(Arc::clone(&self.0))
     }
 
     /// Returns whether a long request is in flight.
-    pub(super) fn is_taken(&self) -> bool {
+    pub(super) fn any_in_flight(&self) -> bool {
         self.0.load(Ordering::Relaxed) > 0
     }
 }
 
-impl Drop for Taken {
+impl Drop for LongRequestGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -75,12 +75,12 @@ pub(super) enum Caller {
 
 impl Caller {
     /// Returns whether the caller may change members and nodes.
-    pub(super) fn administers(&self) -> bool {
+    pub(super) fn can_administer(&self) -> bool {
         matches!(self, Self::Admin | Self::ServerToken)
     }
 
     /// Returns whether the caller may read the cluster status.
-    pub(super) fn reads(&self) -> bool {
+    pub(super) fn can_read(&self) -> bool {
         !matches!(self, Self::Anonymous | Self::AgentToken)
     }
 }
@@ -88,10 +88,10 @@ impl Caller {
 /// Authenticates the caller. A wrong secret yields a delayed error; a request without credentials
 /// is anonymous.
 pub(super) async fn identify(
-    context: &Arc<Context>,
-    origin: &Origin,
+    context: &Arc<ServerContext>,
+    origin: &RequestOrigin,
     headers: &HeaderMap,
-) -> Result<Caller, Refusal> {
+) -> Result<Caller, SupervisorError> {
     if let Some(caller) = origin.certificate.as_deref().and_then(by_certificate) {
         return Ok(caller);
     }
@@ -101,7 +101,7 @@ pub(super) async fn identify(
     };
     let Some(settings) = context.records.settings() else {
         let message = "the cluster has not written its settings yet";
-        return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message));
+        return Err(SupervisorError::new(StatusCode::SERVICE_UNAVAILABLE, message));
     };
     // Hashing takes milliseconds, so keep it off the async worker threads.
     let found = tokio::task::spawn_blocking(move || {
@@ -125,14 +125,14 @@ pub(super) async fn identify(
     }
 }
 
-async fn denied(context: &Context, origin: &Origin) -> Refusal {
+async fn denied(context: &ServerContext, origin: &RequestOrigin) -> SupervisorError {
     let delay = context.guard.failed(origin.source, Instant::now());
     tracing::warn!(source = %origin.source, "a wrong token was offered");
     tokio::time::sleep(delay).await;
-    Refusal::new(StatusCode::UNAUTHORIZED, "the token is not valid for this cluster")
+    SupervisorError::new(StatusCode::UNAUTHORIZED, "the token is not valid for this cluster")
 }
 
-fn by_certificate(facts: &Facts) -> Option<Caller> {
+fn by_certificate(facts: &CertificateInfo) -> Option<Caller> {
     match facts.organization.as_str() {
         ADMIN_GROUP => Some(Caller::Admin),
         SERVER_GROUP => Some(Caller::Server),

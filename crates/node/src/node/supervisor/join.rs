@@ -7,50 +7,53 @@ use http::StatusCode;
 use k3sup_rs_store::raft::api::ConsensusError;
 use k3sup_rs_store::store::types::MemberRecord;
 
-use super::super::context::Context;
+use super::super::context::ServerContext;
 use super::super::join::member_name;
 use super::super::records::NodeRecord;
 use super::super::secrets;
-use super::super::wire::{JoinAnswer, JoinRequest};
-use super::nodes::{check_about, record, unwritten};
+use super::super::wire::{JoinRequest, JoinResponse};
+use super::nodes::{record, unavailable, validate_node_info};
 use super::rotation;
-use super::routes::Refusal;
+use super::routes::SupervisorError;
 
 /// K3s's message for a node name that another member already has.
 const DUPLICATE: &str = "etcd cluster join failed: duplicate node name found, please use a unique \
     name for this node";
 
 /// Admits a server as a learner that becomes a voter once it has caught up.
-pub(super) async fn admit(context: &Context, request: JoinRequest) -> Result<JoinAnswer, Refusal> {
-    check_about(request.protocol, &request.about)?;
+pub(super) async fn admit(
+    context: &ServerContext,
+    request: JoinRequest,
+) -> Result<JoinResponse, SupervisorError> {
+    validate_node_info(request.protocol, &request.about)?;
     let expected = member_name(&request.about.name, request.member_id);
     if request.member_id == 0 || request.member_name != expected {
         let message = format!("a member with this ID must be named {expected}");
-        return Err(Refusal::new(StatusCode::BAD_REQUEST, message));
+        return Err(SupervisorError::new(StatusCode::BAD_REQUEST, message));
     }
     check_critical(context, &request).await?;
     // The checks below must see what was committed before.
-    context.consensus.read_barrier().await.map_err(unwritten)?;
+    context.consensus.read_barrier().await.map_err(unavailable)?;
     // Refuse during a CA rollover: the CAs given to a joining server must be the final ones.
-    let standing = rotation::standing(context)?;
-    if standing.next.is_some() || standing.previous.is_some() {
+    let rollover = rotation::rollover_status(context)?;
+    if rollover.next.is_some() || rollover.previous.is_some() {
         let message =
             "a CA roll-over is under way; finish it with `k3sup-rs certificate rotate-ca`";
-        return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message));
+        return Err(SupervisorError::new(StatusCode::SERVICE_UNAVAILABLE, message));
     }
     let name = request.about.name.clone();
-    let seen = context.records.node(&name);
-    check_name(context, &request, seen.as_ref())?;
+    let existing = context.records.node(&name);
+    check_name(context, &request, existing.as_ref())?;
 
     add(context, &request).await?;
 
-    let mut node = record(request.about, request.password.0, seen.as_ref()).await?;
+    let mut node = record(request.about, request.password.0, existing.as_ref()).await?;
     node.member_id = format!("{:x}", request.member_id);
     node.supervisor_url = request.supervisor_url;
-    if seen.as_ref() != Some(&node) {
-        context.records.put_node(&name, &node, seen.as_ref()).await.map_err(unwritten)?;
+    if existing.as_ref() != Some(&node) {
+        context.records.put_node(&name, &node, existing.as_ref()).await.map_err(unavailable)?;
     }
-    Ok(JoinAnswer {
+    Ok(JoinResponse {
         cluster_id: context.identity.cluster_id,
         authorities: (&*context.keys.authorities()).into(),
         supersedes: context.identity.supersedes.clone(),
@@ -59,15 +62,18 @@ pub(super) async fn admit(context: &Context, request: JoinRequest) -> Result<Joi
 }
 
 /// Refuses a server whose must-match flags differ, and names each with both values.
-async fn check_critical(context: &Context, request: &JoinRequest) -> Result<(), Refusal> {
+async fn check_critical(
+    context: &ServerContext,
+    request: &JoinRequest,
+) -> Result<(), SupervisorError> {
     let Some(settings) = context.records.settings() else {
         let message = "the cluster has not written its settings yet";
-        return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message));
+        return Err(SupervisorError::new(StatusCode::SERVICE_UNAVAILABLE, message));
     };
     let theirs = |flag: &str| {
         request.critical.iter().find(|(name, _)| name == flag).map(|(_, value)| value.as_str())
     };
-    let mut wrong: Vec<String> = context
+    let mut mismatches: Vec<String> = context
         .critical
         .iter()
         .filter(|(flag, value)| theirs(flag) != Some(value))
@@ -84,29 +90,30 @@ async fn check_critical(context: &Context, request: &JoinRequest) -> Result<(), 
         let hash = settings.agent_secret.unwrap_or(settings.server_secret);
         let same = tokio::task::spawn_blocking(move || secrets::matches(&hash, &token)).await;
         if !same.unwrap_or(false) {
-            wrong.push("critical configuration mismatched: agent-token".to_owned());
+            mismatches.push("critical configuration mismatched: agent-token".to_owned());
         }
     }
-    if wrong.is_empty() {
+    if mismatches.is_empty() {
         return Ok(());
     }
-    wrong.push("critical configuration value mismatch between servers".to_owned());
-    Err(Refusal::new(StatusCode::CONFLICT, wrong.join("\n")))
+    mismatches.push("critical configuration value mismatch between servers".to_owned());
+    Err(SupervisorError::new(StatusCode::CONFLICT, mismatches.join("\n")))
 }
 
 /// Refuses a node name that belongs to another member or to an agent. A server whose member was
 /// removed may rejoin under its name.
 fn check_name(
-    context: &Context,
+    context: &ServerContext,
     request: &JoinRequest,
-    seen: Option<&NodeRecord>,
-) -> Result<(), Refusal> {
+    existing: Option<&NodeRecord>,
+) -> Result<(), SupervisorError> {
     let name = &request.about.name;
-    let refuse =
-        |who: String| Err(Refusal::new(StatusCode::CONFLICT, format!("{DUPLICATE}: {who}")));
+    let refuse = |who: String| {
+        Err(SupervisorError::new(StatusCode::CONFLICT, format!("{DUPLICATE}: {who}")))
+    };
     let belongs = |member: &MemberRecord| {
         let node = member.name.rsplit_once('-').map(|(node, _)| node);
-        let recorded = seen.is_some_and(|node| node.member_id == format!("{:x}", member.id));
+        let recorded = existing.is_some_and(|node| node.member_id == format!("{:x}", member.id));
         recorded || node == Some(name)
     };
     let members = context.state.members();
@@ -118,7 +125,7 @@ fn check_name(
             other.id, other.name
         ));
     }
-    match seen {
+    match existing {
         Some(node) if !node.is_server() => {
             refuse(format!("{name} is an agent; delete that node first"))
         }
@@ -126,7 +133,7 @@ fn check_name(
     }
 }
 
-async fn add(context: &Context, request: &JoinRequest) -> Result<(), Refusal> {
+async fn add(context: &ServerContext, request: &JoinRequest) -> Result<(), SupervisorError> {
     let member = MemberRecord {
         id: request.member_id,
         name: request.member_name.clone(),
@@ -136,7 +143,7 @@ async fn add(context: &Context, request: &JoinRequest) -> Result<(), Refusal> {
     if let Some(known) = context.state.member(member.id) {
         let same = known.peer_urls == member.peer_urls;
         let other = "the member ID is already in use with another address";
-        return if same { Ok(()) } else { Err(Refusal::new(StatusCode::GONE, other)) };
+        return if same { Ok(()) } else { Err(SupervisorError::new(StatusCode::GONE, other)) };
     }
     let id = format!("{:x}", member.id);
     tracing::info!(
@@ -148,13 +155,13 @@ async fn add(context: &Context, request: &JoinRequest) -> Result<(), Refusal> {
         Ok(()) => Ok(()),
         // IDs are never reused, and this one belonged to a removed member.
         Err(ConsensusError::MemberExists) => {
-            Err(Refusal::new(StatusCode::GONE, format!("member {id} was removed")))
+            Err(SupervisorError::new(StatusCode::GONE, format!("member {id} was removed")))
         }
         Err(error @ ConsensusError::PeerUrlExists) => {
             let text =
                 format!("{error}: another member is reached at {}", request.peer_urls.join(", "));
-            Err(Refusal::new(StatusCode::CONFLICT, text))
+            Err(SupervisorError::new(StatusCode::CONFLICT, text))
         }
-        Err(error) => Err(unwritten(error)),
+        Err(error) => Err(unavailable(error)),
     }
 }

@@ -18,11 +18,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use caller::{Origin, Patience};
+use caller::{LongRequests, RequestOrigin};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
-use k3sup_rs_core::pki::inspect::Facts;
+use k3sup_rs_core::pki::inspect::CertificateInfo;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt;
 
-use super::context::{Context, canonical};
+use super::context::{ServerContext, canonical};
 
 /// The timeout for a TLS handshake, and for a request's headers.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,18 +49,18 @@ const STOP_GRACE: Duration = Duration::from_secs(2);
 pub async fn serve(
     listeners: Vec<TcpListener>,
     tls: Arc<rustls::ServerConfig>,
-    context: Arc<Context>,
+    context: Arc<ServerContext>,
     stop: CancellationToken,
 ) {
     let tracker = TaskTracker::new();
-    let door = Door {
+    let supervisor = SupervisorService {
         router: routes::router(context),
         acceptor: TlsAcceptor::from(tls),
         connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
         stop: stop.clone(),
     };
     for listener in listeners {
-        tracker.spawn(accept(listener, door.clone(), tracker.clone()));
+        tracker.spawn(accept(listener, supervisor.clone(), tracker.clone()));
     }
     stop.cancelled().await;
     tracker.close();
@@ -69,26 +69,26 @@ pub async fn serve(
 }
 
 #[derive(Clone)]
-struct Door {
+struct SupervisorService {
     router: Router,
     acceptor: TlsAcceptor,
     connections: Arc<Semaphore>,
     stop: CancellationToken,
 }
 
-async fn accept(listener: TcpListener, door: Door, tracker: TaskTracker) {
+async fn accept(listener: TcpListener, supervisor: SupervisorService, tracker: TaskTracker) {
     loop {
-        let Ok(permit) = Arc::clone(&door.connections).acquire_owned().await else { return };
+        let Ok(permit) = Arc::clone(&supervisor.connections).acquire_owned().await else { return };
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
-            () = door.stop.cancelled() => return,
+            () = supervisor.stop.cancelled() => return,
         };
         match accepted {
             Ok((stream, address)) => {
-                let (door, source) = (door.clone(), canonical(address.ip()));
+                let (supervisor, source) = (supervisor.clone(), canonical(address.ip()));
                 tracker.spawn(async move {
                     let _permit = permit;
-                    if let Err(error) = door.carry(stream, source).await {
+                    if let Err(error) = supervisor.handle_connection(stream, source).await {
                         tracing::debug!(%source, %error, "a supervisor connection ended");
                     }
                 });
@@ -99,8 +99,12 @@ async fn accept(listener: TcpListener, door: Door, tracker: TaskTracker) {
     }
 }
 
-impl Door {
-    async fn carry(self, stream: TcpStream, source: std::net::IpAddr) -> Result<(), String> {
+impl SupervisorService {
+    async fn handle_connection(
+        self,
+        stream: TcpStream,
+        source: std::net::IpAddr,
+    ) -> Result<(), String> {
         stream.set_nodelay(true).map_err(|error| error.to_string())?;
         let stream = timeout(HANDSHAKE_TIMEOUT, self.acceptor.accept(stream))
             .await
@@ -109,10 +113,10 @@ impl Door {
         let certificates = stream.get_ref().1.peer_certificates();
         let certificate = certificates
             .and_then(|chain| chain.first())
-            .and_then(|leaf| Facts::from_der(leaf).ok());
-        let patience = Patience::default();
+            .and_then(|leaf| CertificateInfo::from_der(leaf).ok());
+        let long_requests = LongRequests::default();
         let certificate = certificate.map(Arc::new);
-        let origin = Origin { source, certificate, patience: patience.clone() };
+        let origin = RequestOrigin { source, certificate, long_requests: long_requests.clone() };
         let service = self.router.map_request(move |mut request: http::Request<_>| {
             request.extensions_mut().insert(origin.clone());
             request
@@ -134,7 +138,7 @@ impl Door {
                     connection.as_mut().graceful_shutdown();
                 }
                 () = end.as_mut() => {
-                    if !patience.is_taken() {
+                    if !long_requests.any_in_flight() {
                         return Err("the connection exceeded its maximum lifetime".to_owned());
                     }
                     end.as_mut().reset(tokio::time::Instant::now() + CONNECTION_TIMEOUT);

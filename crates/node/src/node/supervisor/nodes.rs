@@ -3,19 +3,19 @@
 use http::StatusCode;
 use k3sup_rs_core::pki::token::ca_hash;
 use k3sup_rs_core::pki::tree::{NODE_GROUP, NODE_PREFIX};
-use k3sup_rs_core::pki::{Leaf, Purpose};
+use k3sup_rs_core::pki::{CertificatePurpose, LeafSpec};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_store::raft::api::ConsensusError;
 use serde::Deserialize;
 
-use super::super::context::Context;
+use super::super::context::ServerContext;
 use super::super::records::{NodeRecord, unix_now};
 use super::super::secrets;
 use super::super::wire::{
-    About, PROTOCOL, RegisterAnswer, RegisterRequest, Servers, TEXT_BYTES_MAX,
+    NodeInfo, PROTOCOL, RegisterRequest, RegisterResponse, SupervisorList, TEXT_BYTES_MAX,
 };
 use super::caller::Caller;
-use super::routes::Refusal;
+use super::routes::SupervisorError;
 
 /// The maximum number of labels, and separately of taints, per node.
 const LABELS_MAX: usize = 256;
@@ -38,8 +38,8 @@ pub(super) struct NodeDelete {
 }
 
 /// Validates the protocol version and the size of a node's information.
-pub(super) fn check_about(protocol: u32, about: &About) -> Result<(), Refusal> {
-    let bad = |message: String| Refusal::new(StatusCode::BAD_REQUEST, message);
+pub(super) fn validate_node_info(protocol: u32, about: &NodeInfo) -> Result<(), SupervisorError> {
+    let bad = |message: String| SupervisorError::new(StatusCode::BAD_REQUEST, message);
     if protocol != PROTOCOL {
         let other = &about.version;
         return Err(bad(format!(
@@ -61,11 +61,11 @@ pub(super) fn check_about(protocol: u32, about: &About) -> Result<(), Refusal> {
 /// Builds a node's record from its current information. A node that registered before keeps its
 /// creation time.
 pub(super) async fn record(
-    about: About,
+    about: NodeInfo,
     password: Secret,
-    seen: Option<&NodeRecord>,
-) -> Result<NodeRecord, Refusal> {
-    let password = match seen.filter(|node| !node.password.is_empty()).cloned() {
+    existing: Option<&NodeRecord>,
+) -> Result<NodeRecord, SupervisorError> {
+    let password = match existing.filter(|node| !node.password.is_empty()).cloned() {
         Some(node) if matches(node.password.clone(), password.clone()).await => node.password,
         _ => hash(password).await?,
     };
@@ -75,7 +75,7 @@ pub(super) async fn record(
         password,
         version: about.version,
         internal_ip: about.internal_ip,
-        created_unix_s: seen.map_or_else(unix_now, |node| node.created_unix_s),
+        created_unix_s: existing.map_or_else(unix_now, |node| node.created_unix_s),
         os_image: about.os_image,
         kernel: about.kernel,
         labels: about.labels,
@@ -92,20 +92,23 @@ async fn matches(hashed: String, password: Secret) -> bool {
     tokio::task::spawn_blocking(move || secrets::matches(&hashed, &password)).await.unwrap_or(false)
 }
 
-async fn hash(password: Secret) -> Result<String, Refusal> {
+async fn hash(password: Secret) -> Result<String, SupervisorError> {
     let hashed = tokio::task::spawn_blocking(move || secrets::hash(&password)).await;
     hashed.ok().and_then(Result::ok).ok_or_else(|| {
-        Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "the node password cannot be hashed")
+        SupervisorError::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "the node password cannot be hashed",
+        )
     })
 }
 
 /// Registers an agent and signs a certificate for its key.
 pub(super) async fn register(
-    context: &Context,
+    context: &ServerContext,
     caller: &Caller,
     request: RegisterRequest,
-) -> Result<RegisterAnswer, Refusal> {
-    check_about(request.protocol, &request.about)?;
+) -> Result<RegisterResponse, SupervisorError> {
+    validate_node_info(request.protocol, &request.about)?;
     let name = request.about.name.clone();
     let allowed = match caller {
         Caller::AgentToken | Caller::ServerToken => true,
@@ -113,78 +116,88 @@ pub(super) async fn register(
         _ => false,
     };
     if !allowed {
-        return Err(Refusal::new(
+        return Err(SupervisorError::new(
             StatusCode::FORBIDDEN,
             "these credentials do not permit this request",
         ));
     }
-    let leaf = Leaf {
+    let leaf = LeafSpec {
         common_name: format!("{NODE_PREFIX}{name}"),
         organization: Some(NODE_GROUP.to_owned()),
         sans: Vec::new(),
-        purpose: Purpose::Client,
+        purpose: CertificatePurpose::Client,
     };
     let signed = context.keys.authorities().client.issue_for_public_key(&leaf, &request.public_key);
     let certificate = signed.map_err(|error| {
-        Refusal::new(StatusCode::BAD_REQUEST, format!("the public key is not usable: {error}"))
+        SupervisorError::new(
+            StatusCode::BAD_REQUEST,
+            format!("the public key is not usable: {error}"),
+        )
     })?;
 
-    let seen = context.records.node(&name);
-    if let Some(node) = &seen {
+    let existing = context.records.node(&name);
+    if let Some(node) = &existing {
         let duplicate = node.is_server() || !owns(node, &request.password.0).await;
         if duplicate {
             tracing::warn!(node = name, "unable to verify password for node");
-            return Err(Refusal::new(StatusCode::FORBIDDEN, PASSWORD_REJECTED));
+            return Err(SupervisorError::new(StatusCode::FORBIDDEN, PASSWORD_REJECTED));
         }
     }
-    let node = record(request.about, request.password.0, seen.as_ref()).await?;
-    if seen.as_ref() != Some(&node) {
-        context.records.put_node(&name, &node, seen.as_ref()).await.map_err(unwritten)?;
+    let node = record(request.about, request.password.0, existing.as_ref()).await?;
+    if existing.as_ref() != Some(&node) {
+        context.records.put_node(&name, &node, existing.as_ref()).await.map_err(unavailable)?;
     }
-    context.heard_of(&name);
+    context.record_heartbeat(&name);
     // Write the first heartbeat immediately, so that a registered agent is ready. Merge the
     // recorded heartbeats first, in case this server has just restarted.
-    context.remember();
-    let pulse = context.take_pulse();
-    context.records.put_heartbeats(&context.node_name, &pulse).await.map_err(unwritten)?;
-    let ca = context.keys.believed().server.clone();
-    Ok(RegisterAnswer { certificate, ca, servers: servers(context) })
+    context.load_heartbeats();
+    let heartbeats = context.collect_heartbeats();
+    context.records.put_heartbeats(&context.node_name, &heartbeats).await.map_err(unavailable)?;
+    let ca = context.keys.trusted_cas().server.clone();
+    Ok(RegisterResponse { certificate, ca, servers: servers(context) })
 }
 
 /// Records an agent's heartbeat and returns the current servers.
-pub(super) fn heartbeat(context: &Context, caller: &Caller) -> Result<Servers, Refusal> {
+pub(super) fn heartbeat(
+    context: &ServerContext,
+    caller: &Caller,
+) -> Result<SupervisorList, SupervisorError> {
     let Caller::Node(name) = caller else {
-        return Err(Refusal::new(
+        return Err(SupervisorError::new(
             StatusCode::FORBIDDEN,
             "these credentials do not permit this request",
         ));
     };
     match context.records.node(name) {
         Some(node) if !node.is_server() => {
-            context.heard_of(name);
+            context.record_heartbeat(name);
             Ok(servers(context))
         }
         // The node was deleted and must register again with a token.
-        _ => Err(Refusal::new(StatusCode::GONE, "this node is not registered")),
+        _ => Err(SupervisorError::new(StatusCode::GONE, "this node is not registered")),
     }
 }
 
-fn servers(context: &Context) -> Servers {
-    let (believed, signing) = (context.keys.believed(), context.keys.authorities());
-    let trust = ca_hash(&format!("{}{}", believed.server, signing.client.certificate()));
-    Servers { supervisors: context.records.supervisors(), trust }
+fn servers(context: &ServerContext) -> SupervisorList {
+    let (trusted, signing) = (context.keys.trusted_cas(), context.keys.authorities());
+    let trust = ca_hash(&format!("{}{}", trusted.server, signing.client.certificate()));
+    SupervisorList { supervisors: context.records.supervisors(), trust }
 }
 
 /// Removes a member and its node's record. A missing member is not an error.
-pub(super) async fn remove_member(context: &Context, request: MemberRemove) -> Result<(), Refusal> {
-    let id = u64::from_str_radix(&request.member_id, 16)
-        .map_err(|_| Refusal::new(StatusCode::BAD_REQUEST, "member_id must be a number in hex"))?;
+pub(super) async fn remove_member(
+    context: &ServerContext,
+    request: MemberRemove,
+) -> Result<(), SupervisorError> {
+    let id = u64::from_str_radix(&request.member_id, 16).map_err(|_| {
+        SupervisorError::new(StatusCode::BAD_REQUEST, "member_id must be a number in hex")
+    })?;
     let name = context.state.member(id).map(|member| member.name).unwrap_or_default();
     let node = context.node_of_member(id, &name);
     match context.consensus.member_remove(id).await {
         Ok(()) => tracing::info!(member = request.member_id, name, "member removed"),
         Err(ConsensusError::MemberNotFound) => {}
-        Err(error) => return Err(unwritten(error)),
+        Err(error) => return Err(unavailable(error)),
     }
     let hex = format!("{id:x}");
     if context.records.node(&node).is_some_and(|record| record.member_id == hex) {
@@ -194,16 +207,19 @@ pub(super) async fn remove_member(context: &Context, request: MemberRemove) -> R
 }
 
 /// Transfers leadership to another voter if this member is the leader.
-pub(super) async fn hand_over(context: &Context) -> Result<(), Refusal> {
+pub(super) async fn hand_over(context: &ServerContext) -> Result<(), SupervisorError> {
     match context.consensus.transfer_leader(None).await {
         Ok(()) | Err(ConsensusError::NotLeader) => Ok(()),
-        Err(error) => Err(unwritten(error)),
+        Err(error) => Err(unavailable(error)),
     }
 }
 
 /// Deletes a node's record, which releases its name. A server's member must be removed first,
 /// because a member without a node would be invisible.
-pub(super) async fn delete_node(context: &Context, request: NodeDelete) -> Result<(), Refusal> {
+pub(super) async fn delete_node(
+    context: &ServerContext,
+    request: NodeDelete,
+) -> Result<(), SupervisorError> {
     if let Some(node) = context.records.node(&request.name)
         && let Ok(id) = u64::from_str_radix(&node.member_id, 16)
         && context.state.member(id).is_some()
@@ -212,23 +228,23 @@ pub(super) async fn delete_node(context: &Context, request: NodeDelete) -> Resul
             "{} is member {} of the cluster: remove the member first",
             request.name, node.member_id
         );
-        return Err(Refusal::new(StatusCode::CONFLICT, message));
+        return Err(SupervisorError::new(StatusCode::CONFLICT, message));
     }
     delete(context, &request.name).await
 }
 
-async fn delete(context: &Context, name: &str) -> Result<(), Refusal> {
+async fn delete(context: &ServerContext, name: &str) -> Result<(), SupervisorError> {
     // Merge the deleted server's heartbeats before removing them, so that agents known only to it
     // stay ready.
-    context.remember();
+    context.load_heartbeats();
     context.forget(name);
-    let pulse = context.take_pulse();
-    context.records.put_heartbeats(&context.node_name, &pulse).await.map_err(unwritten)?;
-    context.records.delete_node(name).await.map_err(unwritten)?;
-    context.records.delete_heartbeats(name).await.map_err(unwritten)
+    let heartbeats = context.collect_heartbeats();
+    context.records.put_heartbeats(&context.node_name, &heartbeats).await.map_err(unavailable)?;
+    context.records.delete_node(name).await.map_err(unavailable)?;
+    context.records.delete_heartbeats(name).await.map_err(unavailable)
 }
 
 /// Converts a failed proposal into a retryable error.
-pub(super) fn unwritten(error: impl std::fmt::Display) -> Refusal {
-    Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("etcdserver: {error}"))
+pub(super) fn unavailable(error: impl std::fmt::Display) -> SupervisorError {
+    SupervisorError::new(StatusCode::SERVICE_UNAVAILABLE, format!("etcdserver: {error}"))
 }

@@ -12,12 +12,12 @@ use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use serde::de::DeserializeOwned;
 
-use super::super::context::Context;
+use super::super::context::ServerContext;
 use super::super::records::unix_now;
-use super::super::snapshots::keeper::KeepError;
+use super::super::snapshots::manager::SnapshotManagerError;
 use super::super::snapshots::{self};
 use super::super::view;
-use super::caller::{Caller, Origin, identify};
+use super::caller::{Caller, RequestOrigin, identify};
 use super::{join, nodes, rotation};
 
 /// Largest request body, in bytes.
@@ -28,34 +28,34 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An error response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct SupervisorError {
     pub(super) status: StatusCode,
     pub(super) message: String,
 }
 
-impl Refusal {
+impl SupervisorError {
     pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
         Self { status, message: message.into() }
     }
 }
 
-impl IntoResponse for Refusal {
+impl IntoResponse for SupervisorError {
     fn into_response(self) -> Response {
         (self.status, format!("{}\n", self.message)).into_response()
     }
 }
 
-type Shared = State<Arc<Context>>;
-type Answer<T> = Result<Json<T>, Refusal>;
+type ContextState = State<Arc<ServerContext>>;
+type JsonResult<T> = Result<Json<T>, SupervisorError>;
 
 /// Builds the router with all routes.
-pub(super) fn router(context: Arc<Context>) -> Router {
-    let known = Router::new()
+pub(super) fn router(context: Arc<ServerContext>) -> Router {
+    let authenticated = Router::new()
         .route("/v1-k3sup/config", get(config))
         .route("/v1-k3sup/status", get(status))
         .route("/v1-k3sup/members", get(members))
         .route("/v1-k3sup/nodes", get(node_list))
-        .route("/v1-k3sup/self", get(own))
+        .route("/v1-k3sup/self", get(member_self))
         .route("/v1-k3sup/join", post(join_server))
         .route("/v1-k3sup/register", post(register))
         .route("/v1-k3sup/heartbeat", post(heartbeat))
@@ -64,11 +64,11 @@ pub(super) fn router(context: Arc<Context>) -> Router {
         .route("/v1-k3sup/node-delete", post(node_delete))
         .route("/v1-k3sup/certificate-rotate", post(certificate_rotate))
         .route("/v1-k3sup/token", put(token_rotate))
-        .route("/v1-k3sup/ca", get(ca_standing).post(ca_step))
+        .route("/v1-k3sup/ca", get(ca_status).post(ca_step))
         .route("/v1-k3sup/ca-next", get(ca_next))
         .layer(middleware::from_fn_with_state(Arc::clone(&context), authenticate));
     // Snapshots of a large store can exceed the request timeout, so only the S3 timeout applies.
-    let patient = Router::new()
+    let long_running = Router::new()
         .route("/db/snapshot", post(snapshot))
         .layer(middleware::from_fn_with_state(Arc::clone(&context), authenticate))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX));
@@ -77,34 +77,34 @@ pub(super) fn router(context: Arc<Context>) -> Router {
         .route("/ping", get(async || "pong"))
         .route("/livez", get(async || "ok"))
         .route("/readyz", get(readyz))
-        .merge(known)
+        .merge(authenticated)
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(middleware::from_fn(limit_time))
-        .merge(patient)
+        .merge(long_running)
         .with_state(context)
 }
 
 async fn limit_time(request: Request, next: Next) -> Response {
     match tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await {
         Ok(response) => response,
-        Err(_) => {
-            Refusal::new(StatusCode::GATEWAY_TIMEOUT, "the request timed out").into_response()
-        }
+        Err(_) => SupervisorError::new(StatusCode::GATEWAY_TIMEOUT, "the request timed out")
+            .into_response(),
     }
 }
 
 async fn authenticate(
-    State(context): Shared,
-    Extension(origin): Extension<Origin>,
+    State(context): ContextState,
+    Extension(origin): Extension<RequestOrigin>,
     headers: HeaderMap,
     mut request: Request,
     next: Next,
 ) -> Response {
     match identify(&context, &origin, &headers).await {
-        Ok(Caller::Anonymous) => {
-            Refusal::new(StatusCode::UNAUTHORIZED, "a client certificate or a token is needed")
-                .into_response()
-        }
+        Ok(Caller::Anonymous) => SupervisorError::new(
+            StatusCode::UNAUTHORIZED,
+            "a client certificate or a token is needed",
+        )
+        .into_response(),
         Ok(caller) => {
             request.extensions_mut().insert(caller);
             next.run(request).await
@@ -113,182 +113,192 @@ async fn authenticate(
     }
 }
 
-fn allow(allowed: bool) -> Result<(), Refusal> {
-    let refused =
-        || Refusal::new(StatusCode::FORBIDDEN, "these credentials do not permit this request");
+fn allow(allowed: bool) -> Result<(), SupervisorError> {
+    let refused = || {
+        SupervisorError::new(StatusCode::FORBIDDEN, "these credentials do not permit this request")
+    };
     if allowed { Ok(()) } else { Err(refused()) }
 }
 
-fn body<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, Refusal> {
+fn body<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, SupervisorError> {
     // The parser's message may quote a secret from the input, so report only the position.
     serde_json::from_slice(bytes).map_err(|error| {
-        let place = format!("line {} column {}", error.line(), error.column());
-        Refusal::new(StatusCode::BAD_REQUEST, format!("the request cannot be read at {place}"))
+        let position = format!("line {} column {}", error.line(), error.column());
+        SupervisorError::new(
+            StatusCode::BAD_REQUEST,
+            format!("the request cannot be read at {position}"),
+        )
     })
 }
 
-async fn cacerts(State(context): Shared) -> String {
+async fn cacerts(State(context): ContextState) -> String {
     context.keys.authorities().server.certificate().to_owned()
 }
 
-async fn readyz(State(context): Shared) -> Response {
+async fn readyz(State(context): ContextState) -> Response {
     match context.ready().await {
         Ok(()) => "ok".into_response(),
-        Err(reason) => Refusal::new(StatusCode::SERVICE_UNAVAILABLE, reason).into_response(),
+        Err(reason) => {
+            SupervisorError::new(StatusCode::SERVICE_UNAVAILABLE, reason).into_response()
+        }
     }
 }
 
-async fn config(State(context): Shared) -> Answer<Vec<(String, String)>> {
+async fn config(State(context): ContextState) -> JsonResult<Vec<(String, String)>> {
     Ok(Json(context.critical.clone()))
 }
 
 async fn status(
-    State(context): Shared,
+    State(context): ContextState,
     Extension(caller): Extension<Caller>,
-) -> Answer<k3sup_rs_cluster::view::ClusterView> {
-    allow(caller.reads())?;
+) -> JsonResult<k3sup_rs_cluster::view::ClusterView> {
+    allow(caller.can_read())?;
     Ok(Json(view::cluster(&context).await))
 }
 
 async fn members(
-    State(context): Shared,
+    State(context): ContextState,
     Extension(caller): Extension<Caller>,
-) -> Answer<Vec<k3sup_rs_cluster::view::MemberView>> {
-    allow(caller.reads())?;
+) -> JsonResult<Vec<k3sup_rs_cluster::view::MemberView>> {
+    allow(caller.can_read())?;
     Ok(Json(view::members(&context).await))
 }
 
 async fn node_list(
-    State(context): Shared,
+    State(context): ContextState,
     Extension(caller): Extension<Caller>,
-) -> Answer<Vec<k3sup_rs_cluster::view::NodeView>> {
-    allow(caller.reads())?;
+) -> JsonResult<Vec<k3sup_rs_cluster::view::NodeView>> {
+    allow(caller.can_read())?;
     Ok(Json(context.records.views(unix_now())))
 }
 
-async fn own(
-    State(context): Shared,
+async fn member_self(
+    State(context): ContextState,
     Extension(caller): Extension<Caller>,
-) -> Answer<super::super::wire::MemberSelf> {
-    allow(caller.reads())?;
-    Ok(Json(view::own(&context)))
+) -> JsonResult<super::super::wire::MemberStatusReport> {
+    allow(caller.can_read())?;
+    Ok(Json(view::own_status(&context)))
 }
 
 async fn join_server(
-    State(context): Shared,
+    State(context): ContextState,
     Extension(caller): Extension<Caller>,
     bytes: Bytes,
-) -> Answer<super::super::wire::JoinAnswer> {
+) -> JsonResult<super::super::wire::JoinResponse> {
     allow(caller == Caller::ServerToken)?;
     join::admit(&context, body(&bytes)?).await.map(Json)
 }
 
 async fn register(
-    State(context): Shared,
+    State(context): ContextState,
     Extension(caller): Extension<Caller>,
     bytes: Bytes,
-) -> Answer<super::super::wire::RegisterAnswer> {
+) -> JsonResult<super::super::wire::RegisterResponse> {
     nodes::register(&context, &caller, body(&bytes)?).await.map(Json)
 }
 
 async fn heartbeat(
-    State(context): Shared,
+    State(context): ContextState,
     Extension(caller): Extension<Caller>,
-) -> Answer<super::super::wire::Servers> {
+) -> JsonResult<super::super::wire::SupervisorList> {
     nodes::heartbeat(&context, &caller).map(Json)
 }
 
 async fn snapshot(
-    State(context): Shared,
+    State(context): ContextState,
     Extension(caller): Extension<Caller>,
-    Extension(origin): Extension<Origin>,
+    Extension(origin): Extension<RequestOrigin>,
     bytes: Bytes,
-) -> Answer<serde_json::Value> {
-    allow(caller.administers())?;
+) -> JsonResult<serde_json::Value> {
+    allow(caller.can_administer())?;
     let Some(keeper) = &context.snapshots else {
         let message = "this server takes no snapshots";
-        return Err(Refusal::new(StatusCode::NOT_IMPLEMENTED, message));
+        return Err(SupervisorError::new(StatusCode::NOT_IMPLEMENTED, message));
     };
-    let _long = origin.patience.take();
+    let _long = origin.long_requests.register();
     let status = context.consensus.status().borrow().clone();
     let done = snapshots::api::answer(keeper, body(&bytes)?, &status).await;
     done.map(Json).map_err(|error| {
         let status = match &error {
-            KeepError::Request(_) | KeepError::Learner => StatusCode::BAD_REQUEST,
-            KeepError::Busy => StatusCode::CONFLICT,
-            KeepError::NoRoom { .. } => StatusCode::INSUFFICIENT_STORAGE,
-            KeepError::Disk(_) | KeepError::Wrong(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            SnapshotManagerError::Request(_) | SnapshotManagerError::Learner => {
+                StatusCode::BAD_REQUEST
+            }
+            SnapshotManagerError::Busy => StatusCode::CONFLICT,
+            SnapshotManagerError::NoRoom { .. } => StatusCode::INSUFFICIENT_STORAGE,
+            SnapshotManagerError::Disk(_) | SnapshotManagerError::Wrong(_) => {
+                StatusCode::INTERNAL_SERVER_ERROR
+            }
         };
-        Refusal::new(status, error.to_string())
+        SupervisorError::new(status, error.to_string())
     })
 }
 
 async fn member_remove(
-    State(context): Shared,
+    State(context): ContextState,
     Extension(caller): Extension<Caller>,
     bytes: Bytes,
-) -> Answer<()> {
-    allow(caller.administers())?;
+) -> JsonResult<()> {
+    allow(caller.can_administer())?;
     nodes::remove_member(&context, body(&bytes)?).await.map(Json)
 }
 
 async fn leader_hand_over(
-    State(context): Shared,
+    State(context): ContextState,
     Extension(caller): Extension<Caller>,
-) -> Answer<()> {
-    allow(caller.administers())?;
+) -> JsonResult<()> {
+    allow(caller.can_administer())?;
     nodes::hand_over(&context).await.map(Json)
 }
 
 async fn node_delete(
-    State(context): Shared,
+    State(context): ContextState,
     Extension(caller): Extension<Caller>,
     bytes: Bytes,
-) -> Answer<()> {
-    allow(caller.administers())?;
+) -> JsonResult<()> {
+    allow(caller.can_administer())?;
     nodes::delete_node(&context, body(&bytes)?).await.map(Json)
 }
 
 async fn certificate_rotate(
-    State(context): Shared,
+    State(context): ContextState,
     Extension(caller): Extension<Caller>,
-) -> Answer<()> {
-    allow(caller.administers())?;
+) -> JsonResult<()> {
+    allow(caller.can_administer())?;
     rotation::certificates(&context).await.map(Json)
 }
 
 async fn token_rotate(
-    State(context): Shared,
+    State(context): ContextState,
     Extension(caller): Extension<Caller>,
     bytes: Bytes,
-) -> Answer<()> {
-    allow(caller.administers())?;
+) -> JsonResult<()> {
+    allow(caller.can_administer())?;
     rotation::token(&context, body(&bytes)?).await.map(Json)
 }
 
-async fn ca_standing(
-    State(context): Shared,
+async fn ca_status(
+    State(context): ContextState,
     Extension(caller): Extension<Caller>,
-) -> Answer<super::super::keys::Standing> {
-    allow(caller.reads())?;
-    rotation::standing(&context).map(Json)
+) -> JsonResult<super::super::keys::CaRolloverStatus> {
+    allow(caller.can_read())?;
+    rotation::rollover_status(&context).map(Json)
 }
 
 /// Returns the new CAs with their keys. Restricted to servers, which hold CA keys anyway.
 async fn ca_next(
-    State(context): Shared,
+    State(context): ContextState,
     Extension(caller): Extension<Caller>,
-) -> Answer<super::super::wire::SentAuthorities> {
+) -> JsonResult<super::super::wire::WireAuthorities> {
     allow(matches!(caller, Caller::Server | Caller::ServerToken))?;
     rotation::upcoming(&context).map(Json)
 }
 
 async fn ca_step(
-    State(context): Shared,
+    State(context): ContextState,
     Extension(caller): Extension<Caller>,
     bytes: Bytes,
-) -> Answer<super::super::keys::Standing> {
-    allow(caller.administers())?;
+) -> JsonResult<super::super::keys::CaRolloverStatus> {
+    allow(caller.can_administer())?;
     let step: rotation::CaStep = body(&bytes)?;
     rotation::step(&context, step.stage).await.map(Json)
 }

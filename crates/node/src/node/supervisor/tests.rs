@@ -5,41 +5,43 @@ use std::time::Duration;
 use http::HeaderValue;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::pki::authority::fresh_key;
-use k3sup_rs_core::pki::{KeyPairPem, Token, TokenError, Tree, tls};
+use k3sup_rs_core::pki::{KeyPairPem, TlsDirectory, Token, TokenError, tls};
 use k3sup_rs_core::secret::Secret;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use super::super::fake::{Lone, lone};
-use super::super::http::{Answer, Connector, HttpError, basic};
+use super::super::fake::{FakeServer, fake_server};
+use super::super::http::{Connector, HttpError, SupervisorResponse, basic};
 use super::super::join::member_name;
 use super::super::records::unix_now;
 use super::super::trust::{self, TrustError};
-use super::super::wire::{About, JoinAnswer, JoinRequest, PROTOCOL, RegisterRequest, Sent};
+use super::super::wire::{
+    JoinRequest, JoinResponse, NodeInfo, PROTOCOL, RegisterRequest, WireSecret,
+};
 use super::*;
 
 /// A generous timeout, because the tests run concurrently on small machines.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A supervisor that listens on its own port until it is dropped.
-struct Running {
-    lone: Lone,
+struct TestSupervisor {
+    server: FakeServer,
     authority: String,
     stop: CancellationToken,
     _directory: tempfile::TempDir,
 }
 
-impl Drop for Running {
+impl Drop for TestSupervisor {
     fn drop(&mut self) {
         self.stop.cancel();
     }
 }
 
-async fn running() -> Running {
+async fn running() -> TestSupervisor {
     let directory = tempfile::tempdir().unwrap();
-    let lone = lone(directory.path()).await;
+    let lone = fake_server(directory.path()).await;
     let client_ca = lone.context.keys.authorities().client.certificate().to_owned();
     let config =
         tls::server(&lone.leaves.serving, &client_ca, tls::ClientAuth::Optional, &tls::ALPN_HTTP);
@@ -48,30 +50,35 @@ async fn running() -> Running {
     let stop = CancellationToken::new();
     let context = Arc::clone(&lone.context);
     tokio::spawn(serve(vec![listener], config.unwrap(), context, stop.clone()));
-    Running { lone, authority, stop, _directory: directory }
+    TestSupervisor { server: lone, authority, stop, _directory: directory }
 }
 
-impl Running {
+impl TestSupervisor {
     fn connector(&self, pair: Option<&KeyPairPem>) -> Connector {
-        let ca = self.lone.context.keys.authorities().server.certificate().to_owned();
-        Connector::tls(tls::client(&ca, pair, &[]).unwrap(), PATIENCE)
+        let ca = self.server.context.keys.authorities().server.certificate().to_owned();
+        Connector::tls(tls::client(&ca, pair, &[]).unwrap(), TEST_TIMEOUT)
     }
 
-    async fn get(&self, path: &str, authorization: Option<HeaderValue>) -> Answer {
-        let asked = self.connector(None);
-        asked.ask(&self.authority, "GET", path, authorization.as_ref(), b"").await.unwrap()
+    async fn get(&self, path: &str, authorization: Option<HeaderValue>) -> SupervisorResponse {
+        let request = self.connector(None);
+        request.ask(&self.authority, "GET", path, authorization.as_ref(), b"").await.unwrap()
     }
 
-    async fn post(&self, path: &str, authorization: HeaderValue, body: String) -> Answer {
-        let asked = self.connector(None);
+    async fn post(
+        &self,
+        path: &str,
+        authorization: HeaderValue,
+        body: String,
+    ) -> SupervisorResponse {
+        let request = self.connector(None);
         let answer =
-            asked.ask(&self.authority, "POST", path, Some(&authorization), body.as_bytes());
+            request.ask(&self.authority, "POST", path, Some(&authorization), body.as_bytes());
         answer.await.unwrap()
     }
 
-    async fn admin_post(&self, path: &str, body: &str) -> Answer {
-        let asked = self.connector(Some(&self.lone.leaves.admin));
-        asked.ask(&self.authority, "POST", path, None, body.as_bytes()).await.unwrap()
+    async fn admin_post(&self, path: &str, body: &str) -> SupervisorResponse {
+        let request = self.connector(Some(&self.server.leaves.admin));
+        request.ask(&self.authority, "POST", path, None, body.as_bytes()).await.unwrap()
     }
 }
 
@@ -83,15 +90,15 @@ fn agent_token() -> HeaderValue {
     basic("node", &Secret::new("ag3nt"))
 }
 
-fn about(name: &str) -> About {
-    About { name: name.into(), version: "v1".into(), ..About::default() }
+fn about(name: &str) -> NodeInfo {
+    NodeInfo { name: name.into(), version: "v1".into(), ..NodeInfo::default() }
 }
 
 fn join(name: &str, id: u64) -> JoinRequest {
     JoinRequest {
         protocol: PROTOCOL,
         about: about(name),
-        password: Sent(Secret::new(format!("password of {name}"))),
+        password: WireSecret(Secret::new(format!("password of {name}"))),
         member_id: id,
         member_name: member_name(name, id),
         peer_urls: vec![format!("https://127.0.0.{id}:2380")],
@@ -107,23 +114,23 @@ fn registration(name: &str, password: &str) -> (String, Secret) {
     let request = RegisterRequest {
         protocol: PROTOCOL,
         about: about(name),
-        password: Sent(Secret::new(password)),
+        password: WireSecret(Secret::new(password)),
         public_key,
     };
     (serde_json::to_string(&request).unwrap(), key)
 }
 
-async fn asked_to_join(running: &Running, request: &JoinRequest) -> (u16, String) {
+async fn request_join(running: &TestSupervisor, request: &JoinRequest) -> (u16, String) {
     let body = serde_json::to_string(request).unwrap();
     let answer = running.post("/v1-k3sup/join", server_token(), body).await;
     (answer.status, answer.text())
 }
 
 #[tokio::test]
-async fn open_paths_answer_anybody_and_the_others_do_not() {
+async fn only_public_paths_allow_anonymous_access() {
     let running = running().await;
     let ca = running.get("/cacerts", None).await;
-    assert_eq!(ca.body, running.lone.context.keys.authorities().server.certificate().to_owned());
+    assert_eq!(ca.body, running.server.context.keys.authorities().server.certificate().to_owned());
     for (path, text) in [("/ping", "pong"), ("/livez", "ok"), ("/readyz", "ok")] {
         let answer = running.get(path, None).await;
         assert_eq!((answer.status, answer.text().as_str()), (200, text), "{path}");
@@ -139,107 +146,110 @@ async fn open_paths_answer_anybody_and_the_others_do_not() {
 }
 
 #[tokio::test]
-async fn the_view_says_how_the_cluster_stands() {
+async fn status_reports_the_cluster_view() {
     let running = running().await;
-    let admin = running.connector(Some(&running.lone.leaves.admin));
+    let admin = running.connector(Some(&running.server.leaves.admin));
     let answer = admin.ask(&running.authority, "GET", "/v1-k3sup/status", None, b"").await.unwrap();
     let view: ClusterView = answer.json().unwrap();
     assert!(view.ready, "{view:?}");
     assert_eq!((view.cluster_id.as_str(), view.member_id.as_str()), ("c1", "1"));
     assert_eq!(view.leader_id.as_deref(), Some("1"));
-    assert_eq!(view.ca_hash, running.lone.token.ca_hash.clone().unwrap());
+    assert_eq!(view.ca_hash, running.server.token.ca_hash.clone().unwrap());
     assert_eq!(view.certificates.len(), 7);
     assert!(view.members[0].healthy && view.members[0].voter);
 }
 
 #[tokio::test]
-async fn a_server_joins_once_however_often_it_asks() {
+async fn join_is_idempotent() {
     let running = running().await;
     let request = join("server2", 2);
     for _ in 0..2 {
-        let (status, text) = asked_to_join(&running, &request).await;
+        let (status, text) = request_join(&running, &request).await;
         assert_eq!(status, 200, "{text}");
-        let answer: JoinAnswer = serde_json::from_str(&text).unwrap();
+        let answer: JoinResponse = serde_json::from_str(&text).unwrap();
         assert_eq!(answer.cluster_id, 0xc1);
         assert_eq!(answer.members, ["server1-00000001", "server2-00000002"]);
     }
-    let node = running.lone.context.records.node("server2").unwrap();
+    let node = running.server.context.records.node("server2").unwrap();
     assert_eq!((node.member_id.as_str(), node.is_server()), ("2", true));
 }
 
 #[tokio::test]
 async fn a_join_that_would_do_harm_is_refused_with_the_reason() {
     let running = running().await;
-    assert_eq!(asked_to_join(&running, &join("server2", 2)).await.0, 200);
+    assert_eq!(request_join(&running, &join("server2", 2)).await.0, 200);
 
     let mut slow = join("server3", 3);
     slow.critical[0].1 = "500".into();
-    let (status, text) = asked_to_join(&running, &slow).await;
+    let (status, text) = request_join(&running, &slow).await;
     assert_eq!(status, 409);
     let expected = "critical configuration mismatched: etcd-arg=heartbeat-interval: the cluster has \
                     100, this server has 500";
     assert!(text.starts_with(expected), "{text}");
 
     let mut other_token = join("server3", 3);
-    other_token.agent_token = Some(Sent(Secret::new("other")));
-    let (status, text) = asked_to_join(&running, &other_token).await;
+    other_token.agent_token = Some(WireSecret(Secret::new("other")));
+    let (status, text) = request_join(&running, &other_token).await;
     assert_eq!(status, 409);
     assert!(text.contains("agent-token") && !text.contains("ag3nt"), "{text}");
 
-    let (status, text) = asked_to_join(&running, &join("server2", 7)).await;
+    let (status, text) = request_join(&running, &join("server2", 7)).await;
     assert_eq!(status, 409);
     assert!(text.contains("duplicate node name found") && text.contains("member 2"), "{text}");
 
     let mut old = join("server3", 3);
     old.protocol = 0;
-    assert_eq!(asked_to_join(&running, &old).await.0, 400);
+    assert_eq!(request_join(&running, &old).await.0, 400);
     let mut unnamed = join("server3", 3);
     unnamed.member_name = "server1-00000003".into();
-    assert_eq!(asked_to_join(&running, &unnamed).await.0, 400);
+    assert_eq!(request_join(&running, &unnamed).await.0, 400);
 
     let body = serde_json::to_string(&join("server3", 3)).unwrap();
     let as_agent = running.post("/v1-k3sup/join", agent_token(), body).await;
     assert_eq!(as_agent.status, 403);
-    assert_eq!(running.lone.context.state.members().len(), 2);
+    assert_eq!(running.server.context.state.members().len(), 2);
 }
 
 #[tokio::test]
-async fn a_removed_server_comes_back_under_a_fresh_number_only() {
+async fn removed_server_rejoins_only_with_a_new_id() {
     let running = running().await;
-    assert_eq!(asked_to_join(&running, &join("server2", 2)).await.0, 200);
+    assert_eq!(request_join(&running, &join("server2", 2)).await.0, 200);
     let removed = running.admin_post("/v1-k3sup/member-remove", r#"{"member_id":"2"}"#).await;
     assert_eq!(removed.status, 200);
-    assert_eq!(running.lone.context.records.node("server2"), None);
+    assert_eq!(running.server.context.records.node("server2"), None);
     let again = running.admin_post("/v1-k3sup/member-remove", r#"{"member_id":"2"}"#).await;
     assert_eq!(again.status, 200);
-    assert_eq!(asked_to_join(&running, &join("server2", 2)).await.0, 410);
-    assert_eq!(asked_to_join(&running, &join("server2", 9)).await.0, 200);
+    assert_eq!(request_join(&running, &join("server2", 2)).await.0, 410);
+    assert_eq!(request_join(&running, &join("server2", 9)).await.0, 200);
 }
 
 #[tokio::test]
-async fn what_a_removed_server_heard_of_agents_still_counts() {
+async fn heartbeats_survive_server_removal() {
     let running = running().await;
-    assert_eq!(asked_to_join(&running, &join("server2", 2)).await.0, 200);
-    let records = &running.lone.context.records;
-    let heard = unix_now();
-    records.put_heartbeats("server2", &[("agent1".to_owned(), heard)].into()).await.unwrap();
+    assert_eq!(request_join(&running, &join("server2", 2)).await.0, 200);
+    let records = &running.server.context.records;
+    let heartbeat_time = unix_now();
+    records
+        .put_heartbeats("server2", &[("agent1".to_owned(), heartbeat_time)].into())
+        .await
+        .unwrap();
     let removed = running.admin_post("/v1-k3sup/member-remove", r#"{"member_id":"2"}"#).await;
     assert_eq!(removed.status, 200);
-    assert_eq!(records.heartbeats().get("agent1"), Some(&heard));
+    assert_eq!(records.heartbeats().get("agent1"), Some(&heartbeat_time));
 }
 
 #[tokio::test]
-async fn an_agent_registers_under_a_name_that_stays_its_own() {
+async fn agent_name_is_protected_by_its_password() {
     let running = running().await;
     let (body, key) = registration("agent1", "mine");
     let answer = running.post("/v1-k3sup/register", agent_token(), body).await;
     assert_eq!(answer.status, 200, "{}", answer.text());
-    let answer: super::super::wire::RegisterAnswer = answer.json().unwrap();
+    let answer: super::super::wire::RegisterResponse = answer.json().unwrap();
     let pair = KeyPairPem { certificate: answer.certificate, key };
     let agent = running.connector(Some(&pair));
     let beat = agent.ask(&running.authority, "POST", "/v1-k3sup/heartbeat", None, b"").await;
     assert_eq!(beat.unwrap().status, 200);
-    let views = running.lone.context.records.views(super::super::records::unix_now());
+    let views = running.server.context.records.views(super::super::records::unix_now());
     let view = views.iter().find(|node| node.name == "agent1").unwrap();
     assert!(view.ready && view.roles.is_empty());
 
@@ -266,14 +276,14 @@ async fn an_agent_registers_under_a_name_that_stays_its_own() {
 #[tokio::test]
 async fn a_server_is_not_deleted_while_its_member_is_there() {
     let running = running().await;
-    assert_eq!(asked_to_join(&running, &join("server2", 2)).await.0, 200);
+    assert_eq!(request_join(&running, &join("server2", 2)).await.0, 200);
     let answer = running.admin_post("/v1-k3sup/node-delete", r#"{"name":"server2"}"#).await;
     assert_eq!(answer.status, 409);
     assert!(answer.text().contains("remove the member first"));
 }
 
 #[tokio::test]
-async fn too_much_and_nonsense_are_refused_without_an_echo() {
+async fn oversized_and_malformed_bodies_are_refused_without_echo() {
     let running = running().await;
     let large = "x".repeat(300 * 1024);
     assert_eq!(running.post("/v1-k3sup/join", server_token(), large).await.status, 413);
@@ -286,23 +296,24 @@ async fn too_much_and_nonsense_are_refused_without_an_echo() {
 async fn certificates_of_another_cluster_are_refused() {
     let running = running().await;
     let directory = tempfile::tempdir().unwrap();
-    let other = lone(directory.path()).await;
-    let stranger = running.connector(Some(&other.leaves.admin));
-    let asked = stranger.ask(&running.authority, "GET", "/v1-k3sup/status", None, b"").await;
-    assert!(asked.is_err(), "{asked:?}");
+    let other = fake_server(directory.path()).await;
+    let foreign_client = running.connector(Some(&other.leaves.admin));
+    let request =
+        foreign_client.ask(&running.authority, "GET", "/v1-k3sup/status", None, b"").await;
+    assert!(request.is_err(), "{request:?}");
 
     let ca = other.context.keys.authorities().server.certificate().to_owned();
-    let believer = Connector::tls(tls::client(&ca, None, &[]).unwrap(), PATIENCE);
-    let asked = believer.ask(&running.authority, "GET", "/ping", None, b"").await;
-    assert!(matches!(asked, Err(HttpError::Tls(_))), "{asked:?}");
+    let other_client = Connector::tls(tls::client(&ca, None, &[]).unwrap(), TEST_TIMEOUT);
+    let request = other_client.ask(&running.authority, "GET", "/ping", None, b"").await;
+    assert!(matches!(request, Err(HttpError::Tls(_))), "{request:?}");
 }
 
 /// Starts a man-in-the-middle server with its own CA, which records everything it receives.
-async fn in_the_middle() -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
+async fn mitm_server() -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
     let directory = tempfile::tempdir().unwrap();
-    let lone = lone(directory.path()).await;
+    let lone = fake_server(directory.path()).await;
     let ca = lone.context.keys.authorities().server.certificate().to_owned();
-    let client_ca = Tree::new(directory.path()).authorities().unwrap().unwrap().client;
+    let client_ca = TlsDirectory::new(directory.path()).authorities().unwrap().unwrap().client;
     let config = tls::server(
         &lone.leaves.serving,
         client_ca.certificate(),
@@ -333,21 +344,21 @@ async fn in_the_middle() -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
 #[tokio::test]
 async fn a_man_in_the_middle_sees_no_secret() {
     let running = running().await;
-    let token = &running.lone.token;
+    let token = &running.server.token;
     trust::establish(&running.authority, token).await.unwrap();
 
-    let (address, seen) = in_the_middle().await;
+    let (address, seen) = mitm_server().await;
     let refused = trust::establish(&address.to_string(), token).await.map(drop).unwrap_err();
     assert!(matches!(refused, TrustError::Pin(TokenError::WrongCa { .. })), "{refused}");
-    assert!(!refused.is_passing());
+    assert!(!refused.is_transient());
     let seen = String::from_utf8_lossy(&seen.lock()).to_lowercase();
     assert!(seen.starts_with("get /cacerts "), "{seen}");
     assert!(!seen.contains("authorization") && !seen.contains("s3cret"), "{seen}");
 }
 
 #[tokio::test]
-async fn a_token_without_a_pin_asks_nobody() {
-    let (address, seen) = in_the_middle().await;
+async fn token_without_a_ca_hash_sends_no_request() {
+    let (address, seen) = mitm_server().await;
     let short = Token::parse("s3cret").unwrap();
     let refused = trust::establish(&address.to_string(), &short).await.map(drop).unwrap_err();
     assert!(matches!(refused, TrustError::Pin(TokenError::NoHash)), "{refused}");
@@ -357,8 +368,8 @@ async fn a_token_without_a_pin_asks_nobody() {
 #[tokio::test]
 async fn the_store_does_not_hold_the_token() {
     let running = running().await;
-    assert_eq!(asked_to_join(&running, &join("server2", 2)).await.0, 200);
-    for (key, value) in running.lone.context.state.system_prefix("") {
+    assert_eq!(request_join(&running, &join("server2", 2)).await.0, 200);
+    for (key, value) in running.server.context.state.system_prefix("") {
         let value = String::from_utf8_lossy(&value).into_owned();
         for secret in ["s3cret", "ag3nt", "password of"] {
             assert!(!value.contains(secret), "{key}: {value}");

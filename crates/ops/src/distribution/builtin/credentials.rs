@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_node::node::supervisor::rotation::Stage;
+use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
 
 use super::Builtin;
 use crate::certificate::{CaRotation, RotateCaRequest};
@@ -62,7 +62,7 @@ impl Credentials for Builtin {
         context.observer().notice(&format!(
             "\nAll nodes now trust both the old and the new CAs. {ca} contains both."
         ))?;
-        if request.until == Some(Stage::Trust) {
+        if request.until == Some(CaRolloverStage::Trust) {
             return Ok(CaRotation::StoppedAfterTrust);
         }
         context.confirm(&format!(
@@ -73,7 +73,7 @@ impl Credentials for Builtin {
         context
             .observer()
             .notice("\nAll servers now present certificates signed by the new CAs.")?;
-        if request.until == Some(Stage::Sign) {
+        if request.until == Some(CaRolloverStage::Sign) {
             return Ok(CaRotation::StoppedAfterSign);
         }
         context.confirm(&format!(

@@ -2,9 +2,9 @@
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::protocol::{Measure, StoreEndpoint};
+use k3sup_rs_cluster::protocol::{MeasureRequest, StoreEndpoint};
 use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::Builtin;
 use crate::distribution::inspect::{Inspect, node_address};
@@ -17,14 +17,14 @@ impl Inspect for Builtin {
         StoreEndpoint { data_dir, is_k3s: false, addresses: node_address(server), retry_ms }
     }
 
-    fn log_request(&self, service: String) -> Measure {
-        Measure::NodeLog { service, is_k3s: false }
+    fn log_request(&self, service: String) -> MeasureRequest {
+        MeasureRequest::NodeLog { service, is_k3s: false }
     }
 
     async fn add_snapshot_status(
         &self,
         _inventory: &Inventory,
-        _reach: &Reach,
+        _reach: &InventoryConnector,
         _view: &mut ClusterView,
     ) {
     }

@@ -2,14 +2,14 @@
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::template::Vars;
-use k3sup_rs_cluster::fence::{FENCE, Fence, Operation, aside};
+use k3sup_rs_cluster::fence::{FENCE, Fence, FenceOperation, backup_dir_name};
 use k3sup_rs_cluster::protocol::{Change, CommandSpec, Read};
-use k3sup_rs_cluster::restore::{Intent, Seen};
+use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
 use k3sup_rs_cluster::snapshots::SnapshotView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_runner::Place;
+use k3sup_rs_runner::NodeLocation;
 
 use super::Builtin;
 use crate::distribution::restore::{RestoreChecks, RestoreState, RestoreSteps};
@@ -25,7 +25,7 @@ impl RestoreChecks for Builtin {
         &self,
         _job: &RestoreJob<'_>,
         _servers: &mut RestoreServers<'_>,
-        _seen: &[Seen],
+        _seen: &[RestoreServerState],
         _first: &str,
         _is_recovery: bool,
     ) -> Result<(), Failure> {
@@ -41,7 +41,7 @@ impl RestoreChecks for Builtin {
         &self,
         _job: &RestoreJob<'_>,
         _servers: &mut RestoreServers<'_>,
-        _seen: &[Seen],
+        _seen: &[RestoreServerState],
         _snapshot: &SnapshotView,
     ) -> Result<(), Failure> {
         Ok(())
@@ -51,7 +51,7 @@ impl RestoreChecks for Builtin {
         &self,
         _job: &RestoreJob<'_>,
         _servers: &mut RestoreServers<'_>,
-        _seen: &[Seen],
+        _seen: &[RestoreServerState],
     ) -> Result<(), Failure> {
         Ok(())
     }
@@ -66,7 +66,7 @@ impl RestoreChecks for Builtin {
 
 #[async_trait(?Send)]
 impl RestoreState for Builtin {
-    fn apply_inventory(&self, _place: &mut Place, _vars: &Vars) {}
+    fn apply_inventory(&self, _place: &mut NodeLocation, _vars: &Vars) {}
 
     fn runs_store(&self, _server: &RestoreServer) -> bool {
         true
@@ -76,18 +76,18 @@ impl RestoreState for Builtin {
         None
     }
 
-    fn identify_cluster(&self, _server: &RestoreServer, _seen: &mut Seen) {}
+    fn identify_cluster(&self, _server: &RestoreServer, _seen: &mut RestoreServerState) {}
 
     async fn record_old_cluster(
         &self,
         _servers: &mut RestoreServers<'_>,
-        _intent: &Intent,
-        _seen: &[Seen],
+        _intent: &RestoreIntent,
+        _seen: &[RestoreServerState],
         _fence: &mut Fence,
     ) {
     }
 
-    fn restored_cluster_id(&self, _intent: &Intent, server: &RestoreServer) -> String {
+    fn restored_cluster_id(&self, _intent: &RestoreIntent, server: &RestoreServer) -> String {
         server.view.as_ref().map(|view| view.cluster_id.clone()).unwrap_or_default()
     }
 
@@ -132,7 +132,7 @@ impl RestoreSteps for Builtin {
         &self,
         _execution: &Execution<'_>,
         _servers: &mut RestoreServers<'_>,
-        _seen: &[Seen],
+        _seen: &[RestoreServerState],
         _has_snapshot: bool,
     ) -> Result<(), Failure> {
         Ok(())
@@ -146,11 +146,11 @@ impl RestoreSteps for Builtin {
         &self,
         execution: &Execution<'_>,
         servers: &mut RestoreServers<'_>,
-        _seen: &[Seen],
+        _seen: &[RestoreServerState],
         name: &str,
     ) -> Result<(), Failure> {
         // A server that recovers from its own data is installed already.
-        if execution.intent.operation != Operation::Recover {
+        if execution.intent.operation != FenceOperation::Recover {
             execution.install(servers, name, None).await?;
         }
         let server = servers.get(name)?;
@@ -158,14 +158,14 @@ impl RestoreSteps for Builtin {
     }
 
     async fn set_aside(&self, server: &mut RestoreServer, fence: &Fence) -> Result<(), Failure> {
-        server.move_store(&aside(fence.stamp())).await
+        server.move_store(&backup_dir_name(fence.stamp())).await
     }
 
     async fn bring_back(
         &self,
         execution: &Execution<'_>,
         server: &mut RestoreServer,
-        seen: &[Seen],
+        seen: &[RestoreServerState],
     ) -> Result<(), Failure> {
         let host = seen.iter().find(|host| host.name == server.name);
         if host.is_some_and(|host| host.disk.is_some()) {
@@ -173,7 +173,8 @@ impl RestoreSteps for Builtin {
             server.move_store(&format!("etcd-undone-{}-{now}", execution.fence.stamp())).await?;
         }
         if host.is_some_and(|host| host.aside) {
-            let from = server.data(&format!("server/db/{}", aside(execution.fence.stamp())));
+            let from =
+                server.data(&format!("server/db/{}", backup_dir_name(execution.fence.stamp())));
             let to = server.data("server/db/etcd");
             server.change(vec![Change::Move { from, to }]).await?;
         }
@@ -223,7 +224,7 @@ fn reset_command(execution: &Execution<'_>, server: &RestoreServer) -> CommandSp
     add("--config", &layout.config_file);
     // Clear the join address: this server is now the first member.
     add("--server", "");
-    if execution.intent.operation != Operation::Recover {
+    if execution.intent.operation != FenceOperation::Recover {
         add("--token-file", &layout.token_file);
     }
     if !execution.fence.path.is_empty() {

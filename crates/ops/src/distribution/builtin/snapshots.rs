@@ -2,7 +2,7 @@
 
 use k3sup_rs_cluster::protocol::{Change, CommandSpec};
 use k3sup_rs_cluster::snapshots::schedule::Schedule;
-use k3sup_rs_runner::Place;
+use k3sup_rs_runner::NodeLocation;
 
 use super::Builtin;
 use crate::distribution::snapshots::Snapshots;
@@ -19,11 +19,11 @@ impl Snapshots for Builtin {
         Ok(())
     }
 
-    fn snapshot_metadata_dir(&self, place: &Place, _root: &str) -> String {
+    fn snapshot_metadata_dir(&self, place: &NodeLocation, _root: &str) -> String {
         format!("{}/server/db/.metadata", place.layout.data_dir)
     }
 
-    fn save_snapshot_request(&self, place: &Place, base: &str) -> Vec<Change> {
+    fn save_snapshot_request(&self, place: &NodeLocation, base: &str) -> Vec<Change> {
         let (layout, server) = (&place.layout, format!("https://{}", place.supervisor));
         let command = [&layout.binary, "etcd-snapshot", "save", "--name", base];
         let target = ["--data-dir", &layout.data_dir, "--etcd-server", &server];
@@ -35,7 +35,7 @@ impl Snapshots for Builtin {
         })]
     }
 
-    fn forget_snapshot_request(&self, _place: &Place, _name: &str) -> Option<Change> {
+    fn forget_snapshot_request(&self, _place: &NodeLocation, _name: &str) -> Option<Change> {
         None
     }
 }

@@ -2,9 +2,9 @@
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;
-use k3sup_rs_cluster::rolling::skew::{Store, Version};
+use k3sup_rs_cluster::rolling::skew::{SkewDatastore, Version};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::Builtin;
 use crate::Context;
@@ -29,15 +29,15 @@ impl Upgrade for Builtin {
         Ok(UpgradeTarget { version: Some(version), follow_up })
     }
 
-    fn datastore(&self, _inventory: &Inventory) -> Store {
-        Store::Own
+    fn datastore(&self, _inventory: &Inventory) -> SkewDatastore {
+        SkewDatastore::Own
     }
 
     async fn check_joining_version(
         &self,
         _context: &Context,
         _inventory: &Inventory,
-        _reach: &Reach,
+        _reach: &InventoryConnector,
     ) -> Result<(), Failure> {
         Ok(())
     }

@@ -11,8 +11,8 @@ use k3sup_rs_cluster::safety::node_of;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::limits::CLIENT_PORT;
-use k3sup_rs_distribution::settings::{said_address, server_url};
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_distribution::settings::{configured_address, server_url};
+use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_store::rpc::client::{Client, TlsFiles, connect};
 use k3sup_rs_store::rpc::pb::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, StatusRequest,
@@ -31,16 +31,16 @@ const PREFIX: &str = "k3sup-verify/";
 const PREFIX_END: &str = "k3sup-verify0";
 
 /// The timeout of one write attempt, after which the next member is tried.
-const TRY: Duration = Duration::from_secs(2);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The interval between leader queries.
 const LEADER_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The timeout of each request in the final verification.
-const LOOK: Duration = Duration::from_secs(60);
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The maximum number of keys in one response.
-const PAGE: i64 = 5000;
+const PAGE_SIZE: i64 = 5000;
 
 #[async_trait(?Send)]
 impl Verify for Builtin {
@@ -48,7 +48,7 @@ impl Verify for Builtin {
         &self,
         inventory: &Inventory,
         view: &ClusterView,
-        _reach: &Reach,
+        _reach: &InventoryConnector,
     ) -> Result<Box<dyn Workload>, Failure> {
         let by_node: BTreeMap<&str, &[String]> = view
             .members
@@ -56,12 +56,17 @@ impl Verify for Builtin {
             .map(|member| (node_of(&member.name), member.client_urls.as_slice()))
             .collect();
         let engine = Engine::new();
-        let own = |host: &Host| match by_node.get(host.name.as_str()) {
+        let member_urls = |host: &Host| match by_node.get(host.name.as_str()) {
             Some(urls) if !urls.is_empty() => urls.to_vec(),
-            _ => vec![server_url(&said_address(&engine, &host.name, &host.vars), CLIENT_PORT)],
+            _ => {
+                vec![server_url(&configured_address(&engine, &host.name, &host.vars), CLIENT_PORT)]
+            }
         };
         let tls = TlsFiles::in_bundle(&cluster_state::directory(&inventory.cluster_name)?);
-        Ok(Box::new(EtcdWorkload { tls, endpoints: Endpoints::new(inventory, CLIENT_PORT, own) }))
+        Ok(Box::new(EtcdWorkload {
+            tls,
+            endpoints: Endpoints::new(inventory, CLIENT_PORT, member_urls),
+        }))
     }
 }
 
@@ -94,7 +99,7 @@ impl Workload for EtcdWorkload {
     async fn watch_leader(
         &self,
         _inventory: &Inventory,
-        _reach: &Reach,
+        _reach: &InventoryConnector,
         state: DrillState,
     ) -> Result<BoxFuture<'static, ()>, Failure> {
         let servers = self.endpoints.servers.iter();
@@ -105,7 +110,7 @@ impl Workload for EtcdWorkload {
     async fn compare_members(
         &self,
         _inventory: &Inventory,
-        _reach: &Reach,
+        _reach: &InventoryConnector,
         view: &ClusterView,
     ) -> Result<Comparison, String> {
         let mut members = MemberHashes::default();
@@ -146,7 +151,7 @@ impl StoreClient for EtcdClient {
         let mut kv = self.0.kv.clone();
         let (name, value) = (format!("{PREFIX}{key}").into(), key.to_owned().into());
         let request = PutRequest { key: name, value, ..PutRequest::default() };
-        matches!(timeout(TRY, kv.put(request)).await, Ok(Ok(_)))
+        matches!(timeout(ATTEMPT_TIMEOUT, kv.put(request)).await, Ok(Ok(_)))
     }
 
     async fn all(&self) -> Result<BTreeMap<String, String>, String> {
@@ -156,11 +161,11 @@ impl StoreClient for EtcdClient {
             let request = RangeRequest {
                 key: from.clone().into(),
                 range_end: PREFIX_END.into(),
-                limit: PAGE,
+                limit: PAGE_SIZE,
                 ..RangeRequest::default()
             };
             let mut kv = self.0.kv.clone();
-            let answer = look(kv.range(request)).await?;
+            let answer = call_with_timeout(kv.range(request)).await?;
             for pair in &answer.kvs {
                 let name = String::from_utf8_lossy(&pair.key);
                 let value = String::from_utf8_lossy(&pair.value).into_owned();
@@ -179,7 +184,7 @@ impl StoreClient for EtcdClient {
             range_end: PREFIX_END.into(),
             ..DeleteRangeRequest::default()
         };
-        look(kv.delete_range(request)).await.map(drop)
+        call_with_timeout(kv.delete_range(request)).await.map(drop)
     }
 }
 
@@ -188,8 +193,8 @@ async fn watch_leader(members: Vec<EtcdClient>, state: DrillState) {
     while !state.is_over() {
         for member in &members {
             let mut maintenance = member.0.maintenance.clone();
-            let asked = timeout(LEADER_INTERVAL, maintenance.status(StatusRequest {})).await;
-            let Ok(Ok(answer)) = asked else { continue };
+            let response = timeout(LEADER_INTERVAL, maintenance.status(StatusRequest {})).await;
+            let Ok(Ok(answer)) = response else { continue };
             let status = answer.into_inner();
             if status.leader != 0 {
                 state.record_leader(status.raft_term, format!("{:x}", status.leader));
@@ -199,10 +204,10 @@ async fn watch_leader(members: Vec<EtcdClient>, state: DrillState) {
     }
 }
 
-async fn look<T>(
+async fn call_with_timeout<T>(
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T, String> {
-    match timeout(LOOK, call).await {
+    match timeout(VERIFY_TIMEOUT, call).await {
         Ok(Ok(answer)) => Ok(answer.into_inner()),
         Ok(Err(status)) => Err(status.message().to_owned()),
         Err(_) => Err("no answer".to_owned()),

@@ -59,7 +59,7 @@ impl Credentials for K3s {
         context.confirm(&format!("Replace the CAs of cluster {cluster} and restart its nodes?"))?;
         // This also fails if a node is offline, whose token would still name the old CA.
         run(&preconditions_only(context), ROTATE_CA).await?;
-        cluster_state::forget_ca(cluster)?;
+        cluster_state::strip_ca_hash(cluster)?;
         run(context, ROTATE_CA).await?;
         run(context, "restart.yml").await?;
         self.store_credentials(&run(context, "certificate-rotate-ca-end.yml").await?).await?;
@@ -84,13 +84,16 @@ impl Credentials for K3s {
         }
         let run = PlaybookRun::new(token::PLAYBOOK, Purpose::Tend).with_token(Secret::default());
         let summary = run.run(&preconditions_only(context)).await?.summary;
-        let away: Vec<&str> = inventory
+        let unreachable_servers: Vec<&str> = inventory
             .servers()
             .map(|server| server.name.as_str())
-            .filter(|name| summary.unreachable.iter().any(|away| away == name))
+            .filter(|name| {
+                summary.unreachable.iter().any(|unreachable_servers| unreachable_servers == name)
+            })
             .collect();
-        if !away.is_empty() {
-            let message = format!("cannot reach {}: nothing was changed", away.join(", "));
+        if !unreachable_servers.is_empty() {
+            let message =
+                format!("cannot reach {}: nothing was changed", unreachable_servers.join(", "));
             return Err(Failure::new(ExitCode::Unreachable, message).hint(
             "a server that keeps the old token could not start again: bring it back or `remove` it",
         ));

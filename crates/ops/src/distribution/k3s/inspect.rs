@@ -5,10 +5,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};
-use k3sup_rs_cluster::protocol::{Measure, Measured, StoreEndpoint};
-use k3sup_rs_cluster::snapshots::SnapshotStanding;
+use k3sup_rs_cluster::protocol::{MeasureRequest, MeasureResult, StoreEndpoint};
+use k3sup_rs_cluster::snapshots::ServerSnapshotStatus;
 use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::reach::InventoryConnector;
 
 use super::K3s;
 use crate::distribution::inspect::{Inspect, node_address};
@@ -29,14 +29,14 @@ impl Inspect for K3s {
         StoreEndpoint { data_dir, is_k3s: true, addresses, retry_ms }
     }
 
-    fn log_request(&self, service: String) -> Measure {
-        Measure::NodeLog { service, is_k3s: true }
+    fn log_request(&self, service: String) -> MeasureRequest {
+        MeasureRequest::NodeLog { service, is_k3s: true }
     }
 
     async fn add_snapshot_status(
         &self,
         inventory: &Inventory,
-        reach: &Reach,
+        reach: &InventoryConnector,
         view: &mut ClusterView,
     ) {
         if !view.members.is_empty() {
@@ -50,18 +50,18 @@ impl Inspect for K3s {
 /// respond.
 async fn newest_snapshots(
     inventory: &Inventory,
-    reach: &Reach,
+    reach: &InventoryConnector,
     host: &Host,
-) -> Option<SnapshotStanding> {
+) -> Option<ServerSnapshotStatus> {
     let ask = async {
         let mut server = ServerSession::open(inventory, reach, host).await.ok()?;
         let node = server.place.k3s.clone()?;
-        server.measure(Measure::K3sSnapshots(node)).await.ok()
+        server.measure(MeasureRequest::K3sSnapshots(node)).await.ok()
     };
-    let Measured::Snapshots(standing) =
+    let MeasureResult::Snapshots(standing) =
         tokio::time::timeout(SNAPSHOTS_TIMEOUT, ask).await.ok()??
     else {
         return None;
     };
-    Some(SnapshotStanding { node: host.name.clone(), ..*standing? })
+    Some(ServerSnapshotStatus { node: host.name.clone(), ..*standing? })
 }

@@ -2,32 +2,32 @@
 
 use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::snapshots::endpoint::host_and_port;
-use k3sup_rs_cluster::snapshots::schedule::k3s_takes;
-use k3sup_rs_runner::Place;
+use k3sup_rs_cluster::snapshots::schedule::check_k3s_schedule;
+use k3sup_rs_runner::NodeLocation;
 
 use super::K3s;
 use crate::distribution::snapshots::Snapshots;
 
 impl Snapshots for K3s {
     fn check_schedule(&self, schedule: &str) -> Result<(), String> {
-        k3s_takes(schedule)
+        check_k3s_schedule(schedule)
     }
 
     fn check_s3_endpoint(&self, endpoint: &str) -> Result<(), String> {
         host_and_port(endpoint).map(drop)
     }
 
-    fn snapshot_metadata_dir(&self, _place: &Place, root: &str) -> String {
+    fn snapshot_metadata_dir(&self, _place: &NodeLocation, root: &str) -> String {
         // K3s reads the metadata next to its snapshots, and has a format of its own for it.
         format!("{root}/var/lib/k3sup-rs/snapshots")
     }
 
-    fn save_snapshot_request(&self, place: &Place, base: &str) -> Vec<Change> {
+    fn save_snapshot_request(&self, place: &NodeLocation, base: &str) -> Vec<Change> {
         let save = |node| Change::SaveK3sSnapshot { node, base: base.to_owned() };
         place.k3s.clone().map(save).into_iter().collect()
     }
 
-    fn forget_snapshot_request(&self, place: &Place, name: &str) -> Option<Change> {
+    fn forget_snapshot_request(&self, place: &NodeLocation, name: &str) -> Option<Change> {
         place.k3s.clone().map(|node| Change::DeleteK3sSnapshot { node, name: name.to_owned() })
     }
 }

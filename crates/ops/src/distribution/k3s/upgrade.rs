@@ -6,11 +6,11 @@ use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::{Engine, Var};
 use k3sup_rs_cluster::rolling::skew;
-use k3sup_rs_cluster::rolling::skew::{Store, Version};
+use k3sup_rs_cluster::rolling::skew::{SkewDatastore, Version};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_k3s::{Named, k3s_named, k3s_newest};
+use k3sup_rs_k3s::{PinnedK3s, k3s_named, k3s_newest};
 use k3sup_rs_runner::k3s_versions;
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::reach::InventoryConnector;
 use serde_json::Value as Json;
 
 use super::K3s;
@@ -32,7 +32,8 @@ impl Upgrade for K3s {
         to: Option<&str>,
     ) -> Result<UpgradeTarget, Failure> {
         let sources = ["k3s_version", "k3s_binary", "k3s_bin_dir"];
-        let is_pinned = sources.iter().any(|name| said(inventory, name) != Ok(Json::Null));
+        let is_pinned =
+            sources.iter().any(|name| eval_server_var(inventory, name) != Ok(Json::Null));
         if to.is_some() && names_old_images(inventory) {
             context.warning(
                 "warning: --to names only the binary, and the inventory's air-gap images may be those \
@@ -43,11 +44,11 @@ impl Upgrade for K3s {
         Ok(UpgradeTarget { version, follow_up: is_pinned.then_some(FollowUp::UpdateInventory) })
     }
 
-    fn datastore(&self, inventory: &Inventory) -> Store {
-        if said(inventory, "datastore_endpoint") == Ok(Json::Null) {
-            Store::Etcd
+    fn datastore(&self, inventory: &Inventory) -> SkewDatastore {
+        if eval_server_var(inventory, "datastore_endpoint") == Ok(Json::Null) {
+            SkewDatastore::Etcd
         } else {
-            Store::Other
+            SkewDatastore::Other
         }
     }
 
@@ -55,11 +56,12 @@ impl Upgrade for K3s {
         &self,
         context: &Context,
         inventory: &Inventory,
-        reach: &Reach,
+        reach: &InventoryConnector,
     ) -> Result<(), Failure> {
         let job = read_only_job(inventory, None, reach)?;
         let (store, nodes) = k3s_versions(job, &mut WarningSink(context)).await?;
-        skew::judge(store, &nodes).map_err(|finding| refused(&finding).hint("nothing was changed"))
+        skew::check_version_skew(store, &nodes)
+            .map_err(|finding| refused(&finding).hint("nothing was changed"))
     }
 }
 
@@ -73,19 +75,19 @@ fn names_old_images(inventory: &Inventory) -> bool {
         let mut files = std::fs::read_dir(directory).into_iter().flatten().flatten();
         files.any(|file| file.file_name().to_string_lossy().starts_with("k3s-airgap-images"))
     };
-    let value = |name| said(inventory, name).unwrap_or_default();
+    let value = |name| eval_server_var(inventory, name).unwrap_or_default();
     !value("k3s_airgap_images").is_null() || value("k3s_bin_dir").as_str().is_some_and(has_archive)
 }
 
 /// Evaluates the variable `name` for the first server. Extra variables take precedence.
-fn said(inventory: &Inventory, name: &str) -> Result<Json, String> {
+fn eval_server_var(inventory: &Inventory, name: &str) -> Result<Json, String> {
     if let Some(Var::Plain(value)) = inventory.extra.get(name) {
         return Ok(value.clone());
     }
     let Some(host) = inventory.servers().next() else { return Ok(Json::Null) };
     let template = Json::from(format!("{{{{ {name} | default(none) }}}}"));
-    let found = Engine::new().evaluate(&template, &host.vars);
-    found.map(|found| found.value).map_err(|error| error.to_string())
+    let evaluated = Engine::new().evaluate(&template, &host.vars);
+    evaluated.map(|evaluated| evaluated.value).map_err(|error| error.to_string())
 }
 
 /// Selects K3s from a file, a version, a channel or the inventory, and returns its version if
@@ -94,7 +96,7 @@ async fn select_release(
     inventory: &mut Inventory,
     to: Option<&str>,
 ) -> Result<Option<String>, Failure> {
-    let Some(to) = to else { return newest(inventory).await };
+    let Some(to) = to else { return resolve_inventory_version(inventory).await };
     let bad = |why: String| Failure::new(ExitCode::BadInput, why);
     if Path::new(to).is_file() {
         let path = std::fs::canonicalize(to).map_err(|error| bad(format!("{to}: {error}")))?;
@@ -123,7 +125,7 @@ async fn select_release(
             inventory.set_extra(other, Json::Null);
         }
         inventory.set_extra("k3s_channel", to);
-        return newest(inventory).await;
+        return resolve_inventory_version(inventory).await;
     }
     inventory.set_extra("k3s_version", to);
     Ok(Some(to.to_owned()))
@@ -131,20 +133,20 @@ async fn select_release(
 
 /// Returns the version that the inventory specifies, or else the newest of its channel, which is
 /// then pinned for all nodes.
-async fn newest(inventory: &mut Inventory) -> Result<Option<String>, Failure> {
-    let known = |name: &str| match name {
+async fn resolve_inventory_version(inventory: &mut Inventory) -> Result<Option<String>, Failure> {
+    let lookup = |name: &str| match name {
         // The control node resolves the channel, regardless of who downloads.
         "k3s_download" => Ok(Json::Null),
-        _ => said(inventory, name),
+        _ => eval_server_var(inventory, name),
     };
     // The hosts' architecture is not known yet; the binary for it has the same version.
-    match k3s_named(known, std::env::consts::ARCH) {
-        Ok(Named::File(version)) => return Ok(version),
-        Ok(Named::Release(version)) => return Ok(Some(version)),
-        Ok(Named::Nothing) => {}
+    match k3s_named(lookup, std::env::consts::ARCH) {
+        Ok(PinnedK3s::File(version)) => return Ok(version),
+        Ok(PinnedK3s::Release(version)) => return Ok(Some(version)),
+        Ok(PinnedK3s::Nothing) => {}
         Err(_) => return Ok(None),
     }
-    let version = k3s_newest(known).await?;
+    let version = k3s_newest(lookup).await?;
     inventory.set_extra("k3s_channel", Json::Null);
     inventory.set_extra("k3s_version", version.as_str());
     Ok(Some(version))

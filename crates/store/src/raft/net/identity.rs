@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use super::super::types::MemberNode;
 use super::traffic::Traffic;
-use super::wire::{Hello, Lane, Refusal, VERSION, Welcome};
+use super::wire::{HandshakeRefusal, Hello, Lane, VERSION, Welcome};
 use crate::store::types::{ClusterId, MemberId};
 
 /// The identity in a peer's leaf certificate. If both fields are `None`, the certificate is valid
@@ -54,7 +54,7 @@ pub(crate) struct Roster {
 }
 
 /// This member's identity and known peers, shared by all connections.
-pub(crate) struct Context {
+pub(crate) struct PeerContext {
     pub(crate) id: MemberId,
     pub(crate) name: String,
     pub(crate) cluster: ClusterId,
@@ -68,12 +68,12 @@ pub(crate) struct Context {
     /// Set when a peer reports that another cluster replaced this one.
     pub(crate) superseded: watch::Sender<Option<ClusterId>>,
     /// Notified when a peer connects, since an unreachable peer may be back online.
-    pub(crate) greeted: tokio::sync::Notify,
+    pub(crate) peer_connected: tokio::sync::Notify,
     /// The observer of peer traffic.
     pub(crate) traffic: Arc<dyn Traffic>,
 }
 
-impl Context {
+impl PeerContext {
     /// Builds the first frame of a connection to `to`.
     pub(crate) fn hello(&self, to: MemberId, lane: Lane) -> Hello {
         Hello {
@@ -91,23 +91,23 @@ impl Context {
         &self,
         hello: &Hello,
         certificates: Option<&[CertificateDer<'_>]>,
-    ) -> Result<Welcome, Refusal> {
+    ) -> Result<Welcome, HandshakeRefusal> {
         if hello.version != VERSION {
-            return Err(Refusal::Version(VERSION));
+            return Err(HandshakeRefusal::Version(VERSION));
         }
         if hello.cluster != self.cluster {
             return Err(if self.supersedes.contains(&hello.cluster) {
-                Refusal::Superseded(self.cluster)
+                HandshakeRefusal::Superseded(self.cluster)
             } else {
-                Refusal::Cluster
+                HandshakeRefusal::Cluster
             });
         }
         if hello.to != self.id || hello.from == self.id {
-            return Err(Refusal::Member(self.id));
+            return Err(HandshakeRefusal::Member(self.id));
         }
-        self.certificate_fits(certificates, hello.from, &hello.name)?;
+        self.verify_certificate(certificates, hello.from, &hello.name)?;
         if self.is_removed(hello.from) {
-            return Err(Refusal::Removed);
+            return Err(HandshakeRefusal::Removed);
         }
         Ok(Welcome { id: self.id, name: self.name.clone() })
     }
@@ -119,11 +119,11 @@ impl Context {
         to: MemberId,
         welcome: &Welcome,
         certificates: Option<&[CertificateDer<'_>]>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), HandshakeRefusal> {
         if welcome.id != to {
-            return Err(Refusal::Member(welcome.id));
+            return Err(HandshakeRefusal::Member(welcome.id));
         }
-        self.certificate_fits(certificates, to, &welcome.name)
+        self.verify_certificate(certificates, to, &welcome.name)
     }
 
     /// Whether a member is known to be removed.
@@ -131,16 +131,16 @@ impl Context {
         self.roster.load().removed.contains(&id)
     }
 
-    fn certificate_fits(
+    fn verify_certificate(
         &self,
         certificates: Option<&[CertificateDer<'_>]>,
         id: MemberId,
         name: &str,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), HandshakeRefusal> {
         let Some(identify) = self.tls.as_ref().and_then(|tls| tls.identify.as_ref()) else {
             return Ok(());
         };
-        let refuse = |why: String| Err(Refusal::Certificate(why));
+        let refuse = |why: String| Err(HandshakeRefusal::Certificate(why));
         let Some(leaf) = certificates.and_then(<[_]>::first) else {
             return refuse("no certificate was presented".to_owned());
         };
@@ -156,7 +156,7 @@ impl Context {
         let roster = self.roster.load();
         let known = roster.nodes.get(&id).map_or("", |node| node.name.as_str());
         for expected in [name, known] {
-            if !expected.is_empty() && !name_fits(&claimed, expected) {
+            if !expected.is_empty() && !name_matches(&claimed, expected) {
                 return refuse(format!("it was issued to {claimed}, not to {expected}"));
             }
         }
@@ -169,7 +169,7 @@ impl Context {
 
 /// Returns whether the name in a certificate matches a member name, either exactly or without the
 /// member name's `-<8 hex>` suffix.
-fn name_fits(claimed: &str, member: &str) -> bool {
+fn name_matches(claimed: &str, member: &str) -> bool {
     claimed == member
         || member.strip_prefix(claimed).and_then(|rest| rest.strip_prefix('-')).is_some_and(
             |suffix| suffix.len() == 8 && suffix.bytes().all(|byte| byte.is_ascii_hexdigit()),
@@ -178,15 +178,15 @@ fn name_fits(claimed: &str, member: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::name_fits;
+    use super::name_matches;
 
     #[test]
-    fn a_node_name_fits_its_members_only() {
-        assert!(name_fits("server1", "server1"));
-        assert!(name_fits("server1", "server1-0a1b2c3d"));
-        assert!(!name_fits("server1", "server10-0a1b2c3d"));
-        assert!(!name_fits("server", "server-1-0a1b2c3d"));
-        assert!(!name_fits("server1", "server1-0a1b2c3"));
-        assert!(!name_fits("server1", "server1-0a1b2c3z"));
+    fn node_name_matches_only_its_members() {
+        assert!(name_matches("server1", "server1"));
+        assert!(name_matches("server1", "server1-0a1b2c3d"));
+        assert!(!name_matches("server1", "server10-0a1b2c3d"));
+        assert!(!name_matches("server", "server-1-0a1b2c3d"));
+        assert!(!name_matches("server1", "server1-0a1b2c3"));
+        assert!(!name_matches("server1", "server1-0a1b2c3z"));
     }
 }

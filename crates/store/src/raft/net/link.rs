@@ -24,9 +24,11 @@ use tokio_util::either::Either;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::super::types::MemberNode;
-use super::identity::{Context, PeerTls};
+use super::identity::{PeerContext, PeerTls};
 use super::outbox::Outbox;
-use super::wire::{self, About, Frame, Kind, Lane, Refusal, VERSION, Welcome};
+use super::wire::{
+    self, ClusterInfo, Frame, HandshakeRefusal, Lane, PeerFrameKind, VERSION, Welcome,
+};
 use crate::store::types::MemberId;
 
 /// The total timeout for connecting, TLS and the peer handshake.
@@ -57,17 +59,17 @@ pub(crate) enum CallError {
 }
 
 /// The body of a peer's response, or the error.
-pub(crate) type Answer = Result<Bytes, CallError>;
+pub(crate) type CallResult = Result<Bytes, CallError>;
 
-struct Call {
+struct QueuedCall {
     id: u64,
     frame: Bytes,
-    reply: oneshot::Sender<Answer>,
+    reply: oneshot::Sender<CallResult>,
 }
 
 /// A handle on the connection; dropping it closes the connection.
 pub(crate) struct Link {
-    calls: mpsc::UnboundedSender<Call>,
+    calls: mpsc::UnboundedSender<QueuedCall>,
     next_id: AtomicU64,
     node: MemberNode,
     _task: AbortOnDropHandle<()>,
@@ -76,7 +78,7 @@ pub(crate) struct Link {
 impl Link {
     /// Creates a link that connects on first use.
     pub(crate) fn new(
-        context: Arc<Context>,
+        context: Arc<PeerContext>,
         target: MemberId,
         node: &MemberNode,
         lane: Lane,
@@ -104,35 +106,35 @@ impl Link {
 
     /// Queues a frame built with an ID from [`Self::next_id`]. Frames are sent in call order. The
     /// receiver fails only if the link was dropped.
-    pub(crate) fn send(&self, id: u64, frame: Bytes) -> oneshot::Receiver<Answer> {
-        let (reply, answer) = oneshot::channel();
-        if let Err(unsent) = self.calls.send(Call { id, frame, reply }) {
+    pub(crate) fn send(&self, id: u64, frame: Bytes) -> oneshot::Receiver<CallResult> {
+        let (reply, response) = oneshot::channel();
+        if let Err(unsent) = self.calls.send(QueuedCall { id, frame, reply }) {
             let _ = unsent.0.reply.send(Err(CallError::NotSent("the link is closed".into())));
         }
-        answer
+        response
     }
 
     /// Sends a frame and waits for the response.
-    pub(crate) async fn call(&self, id: u64, frame: Bytes) -> Answer {
+    pub(crate) async fn call(&self, id: u64, frame: Bytes) -> CallResult {
         self.send(id, frame).await.unwrap_or(Err(CallError::Lost))
     }
 
     /// Pings the member.
-    pub(crate) async fn ping(&self) -> Answer {
+    pub(crate) async fn ping(&self) -> CallResult {
         let id = self.next_id();
-        self.call(id, wire::frame_raw(Kind::Ping, id, &[])).await
+        self.call(id, wire::frame_raw(PeerFrameKind::Ping, id, &[])).await
     }
 
     /// Makes sure that the connection is open or being opened.
     pub(crate) fn warm(&self) {
         let id = self.next_id();
-        drop(self.send(id, wire::frame_raw(Kind::Ping, id, &[])));
+        drop(self.send(id, wire::frame_raw(PeerFrameKind::Ping, id, &[])));
     }
 }
 
 /// The connection parameters of a link's task.
 struct Dialer {
-    context: Arc<Context>,
+    context: Arc<PeerContext>,
     target: MemberId,
     addresses: Vec<String>,
     lane: Lane,
@@ -141,7 +143,7 @@ struct Dialer {
 type Stream = Either<TcpStream, TlsStream<TcpStream>>;
 
 impl Dialer {
-    async fn run(self, mut calls: mpsc::UnboundedReceiver<Call>) {
+    async fn run(self, mut calls: mpsc::UnboundedReceiver<QueuedCall>) {
         let mut backoff = BACKOFF_MIN;
         while let Some(first) = calls.recv().await {
             match self.connect().await {
@@ -154,12 +156,12 @@ impl Dialer {
                     tracing::debug!(peer = self.target, lane = ?self.lane, %error, "cannot connect to peer");
                     let why: Arc<str> =
                         format!("member {:x} cannot be reached: {error}", self.target).into();
-                    let refuse = |call: Call| {
+                    let refuse = |call: QueuedCall| {
                         self.context.traffic.send_failed(self.target);
                         let _ = call.reply.send(Err(CallError::NotSent(why.clone())));
                     };
                     refuse(first);
-                    let wait = timeout(backoff, self.context.greeted.notified());
+                    let wait = timeout(backoff, self.context.peer_connected.notified());
                     tokio::pin!(wait);
                     loop {
                         tokio::select! {
@@ -196,7 +198,7 @@ impl Dialer {
     async fn connect_to(&self, address: &str) -> io::Result<Stream> {
         let mut stream = open(address, self.context.tls.as_ref()).await?;
         let hello = self.context.hello(self.target, self.lane);
-        stream.write_all(&wire::frame_of(Kind::Hello, 0, &hello)?).await?;
+        stream.write_all(&wire::encode_frame(PeerFrameKind::Hello, 0, &hello)?).await?;
         stream.flush().await?;
         let mut frames = FramedRead::new(&mut stream, wire::codec());
         let bytes = frames.next().await.ok_or(io::ErrorKind::UnexpectedEof)??;
@@ -206,28 +208,30 @@ impl Dialer {
                 "the peer sent unexpected data after the handshake",
             ));
         }
-        self.greeted(&wire::parse(bytes)?, &stream)?;
+        self.check_handshake(&wire::parse(bytes)?, &stream)?;
         Ok(stream)
     }
 
     /// Checks the peer's handshake response.
-    fn greeted(&self, frame: &Frame, stream: &Stream) -> io::Result<()> {
-        let denied = |refusal: Refusal| io::Error::new(io::ErrorKind::PermissionDenied, refusal);
+    fn check_handshake(&self, frame: &Frame, stream: &Stream) -> io::Result<()> {
+        let denied =
+            |refusal: HandshakeRefusal| io::Error::new(io::ErrorKind::PermissionDenied, refusal);
         match frame.kind {
-            Kind::Welcome => {
-                let welcome: Welcome = wire::body_of(&frame.body)?;
+            PeerFrameKind::Welcome => {
+                let welcome: Welcome = wire::decode_body(&frame.body)?;
                 let certificates = match stream {
                     Either::Left(_) => None,
                     Either::Right(tls) => tls.get_ref().1.peer_certificates(),
                 };
                 self.context.accept(self.target, &welcome, certificates).map_err(denied)
             }
-            Kind::Refused => {
-                let refusal: Refusal = wire::body_of(&frame.body)?;
-                if refusal == Refusal::Removed && !self.context.removed.send_replace(true) {
+            PeerFrameKind::Refused => {
+                let refusal: HandshakeRefusal = wire::decode_body(&frame.body)?;
+                if refusal == HandshakeRefusal::Removed && !self.context.removed.send_replace(true)
+                {
                     tracing::warn!(peer = self.target, "this member was removed from the cluster");
                 }
-                if let Refusal::Superseded(by) = refusal {
+                if let HandshakeRefusal::Superseded(by) = refusal {
                     self.context.superseded.send_replace(Some(by));
                 }
                 Err(denied(refusal))
@@ -253,39 +257,39 @@ async fn open(address: &str, tls: Option<&PeerTls>) -> io::Result<Stream> {
 }
 
 /// Queries the peer at `host:port` for its cluster ID and members.
-pub async fn who_is_there(address: &str, tls: Option<&PeerTls>) -> io::Result<About> {
-    let asked = async {
+pub async fn fetch_cluster_info(address: &str, tls: Option<&PeerTls>) -> io::Result<ClusterInfo> {
+    let request = async {
         let mut stream = open(address, tls).await?;
-        stream.write_all(&wire::frame_of(Kind::WhoIsThere, 0, &VERSION)?).await?;
+        stream.write_all(&wire::encode_frame(PeerFrameKind::WhoIsThere, 0, &VERSION)?).await?;
         stream.flush().await?;
         let mut frames = FramedRead::new(&mut stream, wire::codec());
         let bytes = frames.next().await.ok_or(io::ErrorKind::UnexpectedEof)??;
         let frame = wire::parse(bytes)?;
         match frame.kind {
-            Kind::Reply => Ok(wire::body_of(&frame.body)?),
+            PeerFrameKind::Reply => Ok(wire::decode_body(&frame.body)?),
             _ => Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 "unexpected response to the cluster info request",
             )),
         }
     };
-    timeout(CONNECT_TIMEOUT, asked).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
+    timeout(CONNECT_TIMEOUT, request).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
 }
 
 /// Checks with the peers, before this member participates in Raft, whether its cluster has been
 /// replaced. Peers that do not respond within [`PROBE_TIMEOUT`] are ignored.
-pub(crate) async fn probe(context: &Arc<Context>, peers: Vec<(MemberId, Vec<String>)>) {
-    let asked = peers.into_iter().map(|(target, addresses)| {
+pub(crate) async fn probe(context: &Arc<PeerContext>, peers: Vec<(MemberId, Vec<String>)>) {
+    let probes = peers.into_iter().map(|(target, addresses)| {
         let dialer = Dialer { context: context.clone(), target, addresses, lane: Lane::Urgent };
         async move { drop(timeout(PROBE_TIMEOUT, dialer.connect()).await) }
     });
-    futures::future::join_all(asked).await;
+    futures::future::join_all(probes).await;
 }
 
 /// The requests that await a response, and the send time of the outstanding ping.
 #[derive(Default)]
-struct Pending {
-    replies: Mutex<HashMap<u64, oneshot::Sender<Answer>>>,
+struct PendingCalls {
+    replies: Mutex<HashMap<u64, oneshot::Sender<CallResult>>>,
     pinged: Mutex<Option<Instant>>,
 }
 
@@ -294,19 +298,19 @@ impl Dialer {
     async fn drive(
         &self,
         stream: Stream,
-        first: Call,
-        calls: &mut mpsc::UnboundedReceiver<Call>,
+        first: QueuedCall,
+        calls: &mut mpsc::UnboundedReceiver<QueuedCall>,
     ) -> io::Error {
         let traffic = &*self.context.traffic;
-        let _presence = (self.lane == Lane::Urgent).then(|| Presence::new(self));
+        let _presence = (self.lane == Lane::Urgent).then(|| ConnectedGuard::new(self));
         let (reader, writer) = tokio::io::split(stream);
-        let pending = Pending::default();
+        let pending = PendingCalls::default();
         let opened = Instant::now();
-        let heard = AtomicU64::new(0);
+        let last_received_ms = AtomicU64::new(0);
         let elapsed = || u64::try_from(opened.elapsed().as_millis()).unwrap_or(u64::MAX);
         let on_frame = |bytes: usize| {
             traffic.received(self.target, bytes);
-            heard.store(elapsed(), Ordering::Relaxed);
+            last_received_ms.store(elapsed(), Ordering::Relaxed);
         };
         let on_ping = |took: Duration| {
             if self.lane == Lane::Urgent {
@@ -316,7 +320,7 @@ impl Dialer {
         let result = tokio::select! {
             result = read(reader, &pending, on_frame, on_ping) => result,
             result = write(writer, first, calls, &pending, |n| traffic.sent(self.target, n)) => result,
-            () = silent(|| elapsed().saturating_sub(heard.load(Ordering::Relaxed))) => {
+            () = wait_for_silence(|| elapsed().saturating_sub(last_received_ms.load(Ordering::Relaxed))) => {
                 Err(io::Error::new(io::ErrorKind::TimedOut, "the peer stopped responding"))
             }
         };
@@ -331,16 +335,16 @@ impl Dialer {
 }
 
 /// A guard that reports a peer as connected until it is dropped.
-struct Presence<'a>(&'a Dialer);
+struct ConnectedGuard<'a>(&'a Dialer);
 
-impl<'a> Presence<'a> {
+impl<'a> ConnectedGuard<'a> {
     fn new(dialer: &'a Dialer) -> Self {
         dialer.context.traffic.connected(dialer.target);
         Self(dialer)
     }
 }
 
-impl Drop for Presence<'_> {
+impl Drop for ConnectedGuard<'_> {
     fn drop(&mut self) {
         self.0.context.traffic.disconnected(self.0.target);
     }
@@ -348,7 +352,7 @@ impl Drop for Presence<'_> {
 
 async fn read(
     reader: impl AsyncRead + Unpin,
-    pending: &Pending,
+    pending: &PendingCalls,
     on_frame: impl Fn(usize),
     on_ping: impl Fn(Duration),
 ) -> io::Result<()> {
@@ -363,23 +367,23 @@ async fn read(
             continue;
         }
         let Some(reply) = pending.replies.lock().remove(&frame.id) else { continue };
-        let answer = match frame.kind {
-            Kind::Reply => Ok(frame.body),
-            Kind::Failed => {
+        let response = match frame.kind {
+            PeerFrameKind::Reply => Ok(frame.body),
+            PeerFrameKind::Failed => {
                 Err(CallError::Failed(String::from_utf8_lossy(&frame.body).into_owned()))
             }
             _ => return Err(io::Error::new(io::ErrorKind::InvalidData, "expected a reply frame")),
         };
-        let _ = reply.send(answer);
+        let _ = reply.send(response);
     }
     Ok(())
 }
 
 async fn write(
     writer: impl AsyncWrite + Unpin,
-    first: Call,
-    calls: &mut mpsc::UnboundedReceiver<Call>,
-    pending: &Pending,
+    first: QueuedCall,
+    calls: &mut mpsc::UnboundedReceiver<QueuedCall>,
+    pending: &PendingCalls,
     sent: impl Fn(usize),
 ) -> io::Result<()> {
     let mut ping = interval(PING_INTERVAL);
@@ -392,7 +396,7 @@ async fn write(
             tokio::select! {
                 call = calls.recv() => next = call,
                 _ = ping.tick() => {
-                    let frame = wire::frame_raw(Kind::Ping, PING_ID, &[]);
+                    let frame = wire::frame_raw(PeerFrameKind::Ping, PING_ID, &[]);
                     pending.pinged.lock().get_or_insert_with(Instant::now);
                     outbox.push(&frame).await?;
                     sent(outbox.flush().await?);
@@ -411,7 +415,7 @@ async fn write(
 }
 
 /// Completes when the peer has been silent for too long.
-async fn silent(silence: impl Fn() -> u64) {
+async fn wait_for_silence(silence: impl Fn() -> u64) {
     let limit = u64::try_from(SILENCE_MAX.as_millis()).unwrap_or(u64::MAX);
     while silence() < limit {
         sleep(PING_INTERVAL / 2).await;

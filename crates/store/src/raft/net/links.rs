@@ -6,19 +6,19 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::super::types::MemberNode;
-use super::identity::Context;
+use super::identity::PeerContext;
 use super::link::Link;
 use super::wire::Lane;
 use crate::store::types::MemberId;
 
 /// The connections of this member to its peers.
 pub(crate) struct Links {
-    pub(crate) context: Arc<Context>,
+    pub(crate) context: Arc<PeerContext>,
     open: Mutex<HashMap<(MemberId, Lane), Arc<Link>>>,
 }
 
 impl Links {
-    pub(crate) fn new(context: Arc<Context>) -> Self {
+    pub(crate) fn new(context: Arc<PeerContext>) -> Self {
         Self { context, open: Mutex::default() }
     }
 
@@ -47,7 +47,7 @@ impl Links {
 
     /// Opens the links that elections and client requests need in advance, and closes links to
     /// removed members.
-    pub(crate) fn tend(&self) {
+    pub(crate) fn maintain(&self) {
         let roster = self.context.roster.load_full();
         self.open.lock().retain(|(target, _), _| roster.nodes.contains_key(target));
         for (target, node) in &roster.nodes {

@@ -22,11 +22,11 @@ use tokio::sync::oneshot;
 
 use super::super::snapshot::SnapshotFile;
 use super::super::types::{LogId, MemberNode, TypeConfig, Vote};
-use super::link::{Answer, CallError, Link};
+use super::link::{CallError, CallResult, Link};
 use super::links::Links;
 use super::server::SnapshotHead;
-use super::traffic::{Passage, Way};
-use super::wire::{self, Kind, Lane, WireError};
+use super::traffic::{SnapshotTransfer, TrafficDirection};
+use super::wire::{self, Lane, PeerFrameKind, WireError};
 use crate::store::types::MemberId;
 
 /// The maximum number of append requests in flight to one peer.
@@ -74,48 +74,54 @@ impl Peer {
     }
 
     /// Sends a request on the urgent lane and returns the response, both encoded with postcard.
-    async fn ask<Q: Serialize, A: DeserializeOwned>(
+    async fn request<Q: Serialize, A: DeserializeOwned>(
         &self,
-        kind: Kind,
-        question: &Q,
+        kind: PeerFrameKind,
+        request: &Q,
     ) -> Result<A, RpcError> {
         let link = self.link(Lane::Urgent);
         let id = link.next_id();
-        let frame = wire::frame_of(kind, id, question).map_err(|error| garbled(&error))?;
-        let body = link.call(id, frame).await.map_err(|error| failed(&error))?;
-        wire::body_of(&body).map_err(|error| garbled(&error))
+        let frame = wire::encode_frame(kind, id, request).map_err(|error| malformed(&error))?;
+        let body = link.call(id, frame).await.map_err(|error| to_rpc_error(&error))?;
+        wire::decode_body(&body).map_err(|error| malformed(&error))
     }
 
-    async fn send_snapshot(&self, vote: Vote, snapshot: Snapshot) -> Result<Vote, SendError> {
+    async fn send_snapshot(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot,
+    ) -> Result<Vote, SnapshotSendError> {
         let link = self.link(Lane::Snapshot);
         let call = |kind, body: &[u8]| {
             let id = link.next_id();
-            answer(link.send(id, wire::frame_raw(kind, id, body)))
+            await_response(link.send(id, wire::frame_raw(kind, id, body)))
         };
         let file = &snapshot.snapshot;
         let length = file.length()?;
         let head = SnapshotHead { vote, meta: snapshot.meta, length };
         let head = postcard::to_stdvec(&head).map_err(WireError::Body)?;
-        call(Kind::SnapshotBegin, &head).await?;
+        call(PeerFrameKind::SnapshotBegin, &head).await?;
         let mut sent = VecDeque::new();
         let mut offset = 0;
         while offset < length {
             if sent.len() == SNAPSHOT_WINDOW
                 && let Some(oldest) = sent.pop_front()
             {
-                answer(oldest).await?;
+                await_response(oldest).await?;
             }
             let left = usize::try_from(length - offset).unwrap_or(usize::MAX);
             let chunk = file.read(offset, left.min(SNAPSHOT_CHUNK_BYTES)).await?;
             offset += chunk.len() as u64;
             let id = link.next_id();
-            sent.push_back(link.send(id, wire::frame_raw(Kind::SnapshotChunk, id, &chunk)));
+            sent.push_back(
+                link.send(id, wire::frame_raw(PeerFrameKind::SnapshotChunk, id, &chunk)),
+            );
         }
         for queued in sent {
-            answer(queued).await?;
+            await_response(queued).await?;
         }
-        let body = call(Kind::SnapshotEnd, &[]).await?;
-        Ok(wire::body_of(&body)?)
+        let body = call(PeerFrameKind::SnapshotEnd, &[]).await?;
+        Ok(wire::decode_body(&body)?)
     }
 }
 
@@ -129,9 +135,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
         let link = self.link(self.append_lane);
         let id = link.next_id();
-        let frame = wire::append_frame(id, &rpc).map_err(|error| garbled(&error))?;
-        let body = link.call(id, frame).await.map_err(|error| failed(&error))?;
-        wire::body_of(&body).map_err(|error| garbled(&error))
+        let frame = wire::append_frame(id, &rpc).map_err(|error| malformed(&error))?;
+        let body = link.call(id, frame).await.map_err(|error| to_rpc_error(&error))?;
+        wire::decode_body(&body).map_err(|error| malformed(&error))
     }
 
     /// Keeps up to [`APPEND_WINDOW`] requests in flight. Frames are sent and responses are yielded
@@ -148,22 +154,22 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         let link = self.link(self.append_lane);
-        let answers = input.map(move |request| {
+        let responses = input.map(move |request| {
             let previous = request.prev_log_id;
             let last = request.entries.last().map(|entry| entry.log_id).or(previous);
             let id = link.next_id();
             let queued = wire::append_frame(id, &request).map(|frame| link.send(id, frame));
             async move {
-                let body = answer(queued.map_err(|error| garbled(&error))?)
+                let body = await_response(queued.map_err(|error| malformed(&error))?)
                     .await
-                    .map_err(|error| failed(&error))?;
+                    .map_err(|error| to_rpc_error(&error))?;
                 let response: AppendEntriesResponse<TypeConfig> =
-                    wire::body_of(&body).map_err(|error| garbled(&error))?;
+                    wire::decode_body(&body).map_err(|error| malformed(&error))?;
                 stream_result(response, previous, last)
             }
         });
-        let answers: BoxStream<'s, _> = Box::pin(answers.buffered(APPEND_WINDOW));
-        Box::pin(futures::future::ready(Ok(answers)))
+        let responses: BoxStream<'s, _> = Box::pin(responses.buffered(APPEND_WINDOW));
+        Box::pin(futures::future::ready(Ok(responses)))
     }
 
     async fn vote(
@@ -171,7 +177,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.ask(Kind::Vote, &rpc).await
+        self.request(PeerFrameKind::Vote, &rpc).await
     }
 
     async fn pre_vote(
@@ -179,7 +185,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.ask(Kind::PreVote, &rpc).await
+        self.request(PeerFrameKind::PreVote, &rpc).await
     }
 
     async fn full_snapshot(
@@ -189,7 +195,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let passage = Passage::begin(&self.links.context.traffic, self.target, Way::Out);
+        let passage = SnapshotTransfer::start(
+            &self.links.context.traffic,
+            self.target,
+            TrafficDirection::Out,
+        );
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = self.send_snapshot(vote, snapshot) => match sent {
@@ -207,13 +217,13 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
-        self.ask(Kind::Transfer, &request).await
+        self.request(PeerFrameKind::Transfer, &request).await
     }
 }
 
 /// A failure to send a snapshot.
 #[derive(Debug, thiserror::Error)]
-enum SendError {
+enum SnapshotSendError {
     #[error(transparent)]
     File(#[from] io::Error),
     #[error(transparent)]
@@ -222,20 +232,20 @@ enum SendError {
     Wire(#[from] WireError),
 }
 
-impl From<SendError> for StreamingError<TypeConfig> {
-    fn from(error: SendError) -> Self {
+impl From<SnapshotSendError> for StreamingError<TypeConfig> {
+    fn from(error: SnapshotSendError) -> Self {
         match error {
-            SendError::File(error) => Self::StorageError(StorageError::read_snapshot(
+            SnapshotSendError::File(error) => Self::StorageError(StorageError::read_snapshot(
                 None,
                 openraft::errors::ErrorSource::from_error(&error),
             )),
-            SendError::Call(error) => failed(&error).into(),
-            SendError::Wire(error) => garbled(&error).into(),
+            SnapshotSendError::Call(error) => to_rpc_error(&error).into(),
+            SnapshotSendError::Wire(error) => malformed(&error).into(),
         }
     }
 }
 
-async fn answer(queued: oneshot::Receiver<Answer>) -> Answer {
+async fn await_response(queued: oneshot::Receiver<CallResult>) -> CallResult {
     queued.await.unwrap_or(Err(CallError::Lost))
 }
 
@@ -255,7 +265,7 @@ fn stream_result(
 
 /// Converts a call error, so that openraft retries an unreachable peer after a backoff and a lost
 /// connection immediately.
-fn failed(error: &CallError) -> RpcError {
+fn to_rpc_error(error: &CallError) -> RpcError {
     match error {
         CallError::NotSent(_) | CallError::Failed(_) => {
             Unreachable::from_string(error.to_string()).into()
@@ -264,11 +274,11 @@ fn failed(error: &CallError) -> RpcError {
     }
 }
 
-fn garbled(error: &WireError) -> RpcError {
+fn malformed(error: &WireError) -> RpcError {
     Unreachable::from_string(error.to_string()).into()
 }
 
 /// Builds a reply frame.
 pub(crate) fn reply<T: Serialize>(id: u64, value: &T) -> Result<Bytes, WireError> {
-    wire::frame_of(Kind::Reply, id, value)
+    wire::encode_frame(PeerFrameKind::Reply, id, value)
 }

@@ -12,18 +12,18 @@ pub(super) struct Outbox<W> {
     writer: W,
     gathered: BytesMut,
     /// Bytes since the last flush.
-    taken: usize,
+    unflushed_bytes: usize,
 }
 
 impl<W: AsyncWrite + Unpin> Outbox<W> {
     pub(super) fn new(writer: W) -> Self {
-        Self { writer, gathered: BytesMut::new(), taken: 0 }
+        Self { writer, gathered: BytesMut::new(), unflushed_bytes: 0 }
     }
 
     /// Adds a frame. Large frames are not copied, because the buffer would keep its enlarged
     /// capacity.
     pub(super) async fn push(&mut self, frame: &Bytes) -> io::Result<()> {
-        self.taken += frame.len();
+        self.unflushed_bytes += frame.len();
         if frame.len() < WRITE_BYTES {
             self.gathered.extend_from_slice(frame);
             return Ok(());
@@ -34,14 +34,14 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
 
     /// Returns whether enough bytes were added to warrant a flush.
     pub(super) fn is_full(&self) -> bool {
-        self.taken >= WRITE_BYTES
+        self.unflushed_bytes >= WRITE_BYTES
     }
 
     /// Sends all added frames and returns their size in bytes.
     pub(super) async fn flush(&mut self) -> io::Result<usize> {
         self.write_gathered().await?;
         self.writer.flush().await?;
-        Ok(std::mem::take(&mut self.taken))
+        Ok(std::mem::take(&mut self.unflushed_bytes))
     }
 
     async fn write_gathered(&mut self) -> io::Result<()> {

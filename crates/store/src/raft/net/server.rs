@@ -18,23 +18,23 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::codec::FramedRead;
 use tokio_util::either::Either;
 
-use super::super::shared::Shared;
-use super::super::snapshot::Receiving;
+use super::super::shared::RaftShared;
+use super::super::snapshot::IncomingSnapshot;
 use super::super::types::{SnapshotMeta, Vote};
-use super::identity::Context;
+use super::identity::PeerContext;
 use super::network::reply;
 use super::outbox::Outbox;
-use super::traffic::{Passage, Way};
-use super::wire::{self, About, Frame, Hello, Kind, Lane};
+use super::traffic::{SnapshotTransfer, TrafficDirection};
+use super::wire::{self, ClusterInfo, Frame, Hello, Lane, PeerFrameKind};
 use crate::store::state::State;
 use crate::store::types::MemberId;
 
 /// The total timeout for TLS and the peer handshake.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Peers ping every second, so a connection that is silent for this long is dead.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of concurrent handshakes.
-const GREETINGS_MAX: usize = 64;
+const HANDSHAKES_MAX: usize = 64;
 /// The maximum number of concurrent requests per connection.
 const IN_FLIGHT_MAX: usize = 4096;
 
@@ -52,21 +52,21 @@ type Replies = mpsc::Sender<Bytes>;
 
 /// Serves only handshakes until the future is dropped. Members that start at the same time probe
 /// each other for a replaced cluster, and must not wait for each other's startup to finish.
-pub(crate) async fn greet_all(listener: &TcpListener, context: &Context, state: &State) {
+pub(crate) async fn serve_handshakes(listener: &TcpListener, context: &PeerContext, state: &State) {
     let acceptor = acceptor(context);
     let mut greetings = FuturesUnordered::new();
     loop {
         tokio::select! {
-            accepted = accept(listener), if greetings.len() < GREETINGS_MAX => {
-                let greeting = greet(accepted.0, acceptor.as_ref(), context, state);
-                greetings.push(timeout(GREETING_TIMEOUT, greeting));
+            accepted = accept(listener), if greetings.len() < HANDSHAKES_MAX => {
+                let greeting = handshake(accepted.0, acceptor.as_ref(), context, state);
+                greetings.push(timeout(HANDSHAKE_TIMEOUT, greeting));
             }
             Some(_) = greetings.next() => {}
         }
     }
 }
 
-fn acceptor(context: &Context) -> Option<TlsAcceptor> {
+fn acceptor(context: &PeerContext) -> Option<TlsAcceptor> {
     context.tls.as_ref().map(|tls| TlsAcceptor::from(tls.server.clone()))
 }
 
@@ -85,9 +85,9 @@ async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
 }
 
 /// Serves connections until the future is dropped.
-pub(crate) async fn serve(listener: TcpListener, shared: Arc<Shared>) {
+pub(crate) async fn serve(listener: TcpListener, shared: Arc<RaftShared>) {
     let acceptor = acceptor(&shared.links.context);
-    let greetings = Arc::new(Semaphore::new(GREETINGS_MAX));
+    let greetings = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
@@ -95,13 +95,13 @@ pub(crate) async fn serve(listener: TcpListener, shared: Arc<Shared>) {
         let (tcp, peer) = accept(&listener).await;
         let (acceptor, shared) = (acceptor.clone(), shared.clone());
         connections.spawn(async move {
-            let greeting = greet(tcp, acceptor.as_ref(), &shared.links.context, &shared.state);
-            let greeted = timeout(GREETING_TIMEOUT, greeting).await;
+            let greeting = handshake(tcp, acceptor.as_ref(), &shared.links.context, &shared.state);
+            let greeted = timeout(HANDSHAKE_TIMEOUT, greeting).await;
             drop(permit);
             let result = match greeted {
                 Ok(Ok(Some((hello, frames, writer)))) => {
                     let (from, traffic) = (hello.from, shared.links.context.traffic.clone());
-                    let talked = talk(hello, frames, writer, shared).await;
+                    let talked = serve_connection(hello, frames, writer, shared).await;
                     talked.inspect_err(|_| traffic.receive_failed(from))
                 }
                 Ok(Ok(None)) => Ok(()),
@@ -125,10 +125,10 @@ fn log_end(peer: SocketAddr, error: &io::Error) {
 
 /// Performs the handshake and returns the admitted peer, or `None` if the peer only requested
 /// cluster info.
-async fn greet(
+async fn handshake(
     tcp: TcpStream,
     acceptor: Option<&TlsAcceptor>,
-    context: &Context,
+    context: &PeerContext,
     state: &State,
 ) -> io::Result<Option<(Hello, Frames, WriteHalf<Stream>)>> {
     tcp.set_nodelay(true)?;
@@ -143,23 +143,23 @@ async fn greet(
     let (reader, mut writer) = tokio::io::split(stream);
     let mut frames = FramedRead::new(reader, wire::codec());
     let frame = next(&mut frames).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
-    if frame.kind == Kind::WhoIsThere {
-        let about = About { cluster: context.cluster, members: state.members() };
+    if frame.kind == PeerFrameKind::WhoIsThere {
+        let about = ClusterInfo { cluster: context.cluster, members: state.members() };
         writer.write_all(&reply(frame.id, &about)?).await?;
         writer.flush().await?;
         return Ok(None);
     }
-    if frame.kind != Kind::Hello {
+    if frame.kind != PeerFrameKind::Hello {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
             "the peer did not start with a handshake",
         ));
     }
-    let hello: Hello = wire::body_of(&frame.body)?;
+    let hello: Hello = wire::decode_body(&frame.body)?;
     let admitted = context.admit(&hello, certificates.as_deref());
     let answer = match &admitted {
-        Ok(welcome) => wire::frame_of(Kind::Welcome, 0, welcome)?,
-        Err(refusal) => wire::frame_of(Kind::Refused, 0, refusal)?,
+        Ok(welcome) => wire::encode_frame(PeerFrameKind::Welcome, 0, welcome)?,
+        Err(refusal) => wire::encode_frame(PeerFrameKind::Refused, 0, refusal)?,
     };
     writer.write_all(&answer).await?;
     writer.flush().await?;
@@ -179,24 +179,24 @@ async fn next(
     }
 }
 
-async fn talk(
+async fn serve_connection(
     hello: Hello,
     frames: Frames,
     writer: WriteHalf<Stream>,
-    shared: Arc<Shared>,
+    shared: Arc<RaftShared>,
 ) -> io::Result<()> {
-    shared.links.context.greeted.notify_waiters();
+    shared.links.context.peer_connected.notify_waiters();
     let (replies, outgoing) = mpsc::channel(IN_FLIGHT_MAX);
     let traffic = shared.links.context.traffic.clone();
-    let asked = async {
+    let serving = async {
         if hello.lane == Lane::Snapshot {
-            take_snapshots(hello.from, frames, &shared, replies).await
+            receive_snapshots(hello.from, frames, &shared, replies).await
         } else {
-            take_requests(hello.from, frames, &shared, replies).await
+            serve_requests(hello.from, frames, &shared, replies).await
         }
     };
     tokio::select! {
-        result = asked => result,
+        result = serving => result,
         result = write(writer, outgoing, |bytes| traffic.sent(hello.from, bytes)) => result,
     }
 }
@@ -221,10 +221,10 @@ async fn write(
 
 /// Handles requests concurrently. They reach openraft in arrival order, because each request is
 /// submitted on its first poll, and first polls happen in that order.
-async fn take_requests(
+async fn serve_requests(
     from: MemberId,
     mut frames: Frames,
-    shared: &Arc<Shared>,
+    shared: &Arc<RaftShared>,
     replies: Replies,
 ) -> io::Result<()> {
     let mut working = FuturesUnordered::new();
@@ -238,7 +238,7 @@ async fn take_requests(
             }
             frame = next(&mut frames), if working.len() < IN_FLIGHT_MAX => {
                 let Some(frame) = frame? else { return Ok(()) };
-                took(shared, from, &frame)?;
+                record_frame(shared, from, &frame)?;
                 working.push(answer(shared, frame));
             }
         }
@@ -247,7 +247,7 @@ async fn take_requests(
 
 /// Counts a received frame, and fails if the sender has been removed. The sender must then repeat
 /// the handshake, which is refused.
-fn took(shared: &Shared, from: MemberId, frame: &Frame) -> io::Result<()> {
+fn record_frame(shared: &RaftShared, from: MemberId, frame: &Frame) -> io::Result<()> {
     shared.links.context.traffic.received(from, frame.length());
     if shared.links.context.is_removed(from) {
         return Err(io::Error::new(
@@ -258,53 +258,55 @@ fn took(shared: &Shared, from: MemberId, frame: &Frame) -> io::Result<()> {
     Ok(())
 }
 
-async fn answer(shared: &Arc<Shared>, frame: Frame) -> Bytes {
+async fn answer(shared: &Arc<RaftShared>, frame: Frame) -> Bytes {
     let id = frame.id;
-    match try_answer(shared, frame).await {
+    match try_handle_request(shared, frame).await {
         Ok(reply) => reply,
-        Err(error) => wire::frame_raw(Kind::Failed, id, error.to_string().as_bytes()),
+        Err(error) => wire::frame_raw(PeerFrameKind::Failed, id, error.to_string().as_bytes()),
     }
 }
 
-async fn try_answer(
-    shared: &Arc<Shared>,
+async fn try_handle_request(
+    shared: &Arc<RaftShared>,
     frame: Frame,
 ) -> Result<Bytes, Box<dyn std::error::Error + Send + Sync>> {
     let Frame { kind, id, body } = frame;
     let raft = &shared.raft;
     Ok(match kind {
-        Kind::Ping => wire::frame_raw(Kind::Reply, id, &[]),
-        Kind::Append => {
+        PeerFrameKind::Ping => wire::frame_raw(PeerFrameKind::Reply, id, &[]),
+        PeerFrameKind::Append => {
             let request = wire::read_append(body)?;
-            shared.contact.heard(request.vote.leader_id.term, Instant::now());
+            shared.contact.record(request.vote.leader_id.term, Instant::now());
             reply(id, &raft.append_entries(request).await?)?
         }
-        Kind::Vote => reply(id, &raft.vote(wire::body_of(&body)?).await?)?,
-        Kind::PreVote => reply(id, &raft.pre_vote(wire::body_of(&body)?).await?)?,
-        Kind::Transfer => reply(id, &raft.handle_transfer_leader(wire::body_of(&body)?).await?)?,
-        Kind::Propose => reply(id, &shared.serve_propose(body).await)?,
-        Kind::Call => reply(id, &shared.serve_call(wire::body_of(&body)?).await)?,
+        PeerFrameKind::Vote => reply(id, &raft.vote(wire::decode_body(&body)?).await?)?,
+        PeerFrameKind::PreVote => reply(id, &raft.pre_vote(wire::decode_body(&body)?).await?)?,
+        PeerFrameKind::Transfer => {
+            reply(id, &raft.handle_transfer_leader(wire::decode_body(&body)?).await?)?
+        }
+        PeerFrameKind::Propose => reply(id, &shared.serve_propose(body).await)?,
+        PeerFrameKind::Call => reply(id, &shared.serve_call(wire::decode_body(&body)?).await)?,
         other => return Err(format!("{other:?} is not a request on this lane").into()),
     })
 }
 
 /// Receives snapshots sequentially, each as a header, chunks and an end frame.
-async fn take_snapshots(
+async fn receive_snapshots(
     from: MemberId,
     mut frames: Frames,
-    shared: &Arc<Shared>,
+    shared: &Arc<RaftShared>,
     replies: Replies,
 ) -> io::Result<()> {
     let mut receiving = None;
     while let Some(frame) = next(&mut frames).await? {
-        took(shared, from, &frame)?;
+        record_frame(shared, from, &frame)?;
         let id = frame.id;
-        let frame = match take_piece(shared, from, &mut receiving, frame).await {
+        let frame = match receive_snapshot_frame(shared, from, &mut receiving, frame).await {
             Ok(frame) => frame,
             Err(error) => {
                 tracing::warn!(%error, "cannot receive a snapshot from a peer");
                 receiving = None;
-                wire::frame_raw(Kind::Failed, id, error.to_string().as_bytes())
+                wire::frame_raw(PeerFrameKind::Failed, id, error.to_string().as_bytes())
             }
         };
         if replies.send(frame).await.is_err() {
@@ -314,36 +316,37 @@ async fn take_snapshots(
     Ok(())
 }
 
-async fn take_piece(
-    shared: &Arc<Shared>,
+async fn receive_snapshot_frame(
+    shared: &Arc<RaftShared>,
     from: MemberId,
-    receiving: &mut Option<(SnapshotHead, Receiving, Passage)>,
+    receiving: &mut Option<(SnapshotHead, IncomingSnapshot, SnapshotTransfer)>,
     frame: Frame,
 ) -> io::Result<Bytes> {
     let misplaced =
         || io::Error::new(io::ErrorKind::InvalidData, "no snapshot transfer is in progress");
     match frame.kind {
-        Kind::Ping => {}
-        Kind::SnapshotBegin => {
-            let head: SnapshotHead = wire::body_of(&frame.body)?;
+        PeerFrameKind::Ping => {}
+        PeerFrameKind::SnapshotBegin => {
+            let head: SnapshotHead = wire::decode_body(&frame.body)?;
             let file = shared.snapshots.receive(head.length).await?;
-            let passage = Passage::begin(&shared.links.context.traffic, from, Way::In);
-            *receiving = Some((head, file, passage));
+            let transfer =
+                SnapshotTransfer::start(&shared.links.context.traffic, from, TrafficDirection::In);
+            *receiving = Some((head, file, transfer));
         }
-        Kind::SnapshotChunk => {
+        PeerFrameKind::SnapshotChunk => {
             let (_, file, _) = receiving.as_mut().ok_or_else(misplaced)?;
             file.write(&frame.body).await?;
         }
-        Kind::SnapshotEnd => {
-            let (head, file, passage) = receiving.take().ok_or_else(misplaced)?;
+        PeerFrameKind::SnapshotEnd => {
+            let (head, file, transfer) = receiving.take().ok_or_else(misplaced)?;
             let file = file.finish(&shared.snapshots, head.meta.clone()).await?;
             let snapshot = openraft::Snapshot { meta: head.meta, snapshot: file };
             let installed = shared.raft.install_full_snapshot(head.vote, snapshot).await;
             let response = installed.map_err(io::Error::other)?;
-            passage.arrived();
+            transfer.arrived();
             return Ok(reply(frame.id, &response.vote)?);
         }
         _ => return Err(misplaced()),
     }
-    Ok(wire::frame_raw(Kind::Reply, frame.id, &[]))
+    Ok(wire::frame_raw(PeerFrameKind::Reply, frame.id, &[]))
 }

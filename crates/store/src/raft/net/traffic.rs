@@ -7,7 +7,7 @@ use crate::store::types::MemberId;
 
 /// The direction of a transfer, relative to this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum TrafficDirection {
     /// To the peer.
     Out,
     /// From the peer.
@@ -32,9 +32,9 @@ pub trait Traffic: Send + Sync {
     /// Called with the round-trip time of a ping.
     fn round_trip(&self, to: MemberId, took: Duration);
     /// Called when a snapshot transfer starts.
-    fn snapshot_begins(&self, peer: MemberId, way: Way);
+    fn snapshot_begins(&self, peer: MemberId, direction: TrafficDirection);
     /// Called when a snapshot transfer ends, with its duration, or `None` if it failed.
-    fn snapshot_ends(&self, peer: MemberId, way: Way, took: Option<Duration>);
+    fn snapshot_ends(&self, peer: MemberId, direction: TrafficDirection, took: Option<Duration>);
 }
 
 /// An observer that does nothing.
@@ -46,25 +46,29 @@ impl Traffic for () {
     fn received(&self, _: MemberId, _: usize) {}
     fn receive_failed(&self, _: MemberId) {}
     fn round_trip(&self, _: MemberId, _: Duration) {}
-    fn snapshot_begins(&self, _: MemberId, _: Way) {}
-    fn snapshot_ends(&self, _: MemberId, _: Way, _: Option<Duration>) {}
+    fn snapshot_begins(&self, _: MemberId, _: TrafficDirection) {}
+    fn snapshot_ends(&self, _: MemberId, _: TrafficDirection, _: Option<Duration>) {}
 }
 
 /// A guard for a snapshot transfer. Dropping it without marking it as arrived reports a failure.
-pub(crate) struct Passage {
+pub(crate) struct SnapshotTransfer {
     traffic: Arc<dyn Traffic>,
     peer: MemberId,
-    way: Way,
-    began: Instant,
+    direction: TrafficDirection,
+    started_at: Instant,
     arrived: bool,
 }
 
-impl Passage {
+impl SnapshotTransfer {
     /// Reports the start of a transfer.
-    pub(crate) fn begin(traffic: &Arc<dyn Traffic>, peer: MemberId, way: Way) -> Self {
-        traffic.snapshot_begins(peer, way);
+    pub(crate) fn start(
+        traffic: &Arc<dyn Traffic>,
+        peer: MemberId,
+        direction: TrafficDirection,
+    ) -> Self {
+        traffic.snapshot_begins(peer, direction);
         let traffic = Arc::clone(traffic);
-        Self { traffic, peer, way, began: Instant::now(), arrived: false }
+        Self { traffic, peer, direction, started_at: Instant::now(), arrived: false }
     }
 
     /// Reports that the transfer succeeded.
@@ -73,9 +77,9 @@ impl Passage {
     }
 }
 
-impl Drop for Passage {
+impl Drop for SnapshotTransfer {
     fn drop(&mut self) {
-        let took = self.arrived.then(|| self.began.elapsed());
-        self.traffic.snapshot_ends(self.peer, self.way, took);
+        let took = self.arrived.then(|| self.started_at.elapsed());
+        self.traffic.snapshot_ends(self.peer, self.direction, took);
     }
 }

@@ -34,7 +34,7 @@ const HEADER_BYTES: usize = 4 + 1 + 8;
 /// The type of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Kind {
+pub(crate) enum PeerFrameKind {
     Hello = 1,
     Welcome = 2,
     Refused = 3,
@@ -53,7 +53,7 @@ pub(crate) enum Kind {
     Call = 33,
 }
 
-impl Kind {
+impl PeerFrameKind {
     fn from_byte(byte: u8) -> Option<Self> {
         Some(match byte {
             1 => Self::Hello,
@@ -105,7 +105,7 @@ pub(crate) struct Hello {
 /// The response to a cluster info request, which can be sent instead of a `Hello`. It lets a member
 /// that knows only addresses find its own ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct About {
+pub struct ClusterInfo {
     /// The cluster ID.
     pub cluster: ClusterId,
     /// The members known to the responding peer.
@@ -121,7 +121,7 @@ pub(crate) struct Welcome {
 
 /// The response to a rejected [`Hello`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub(crate) enum Refusal {
+pub(crate) enum HandshakeRefusal {
     #[error("the peer uses version {0} of the peer protocol")]
     Version(u16),
     #[error("the peer belongs to another cluster")]
@@ -151,7 +151,7 @@ struct AppendHead {
 /// A received frame.
 #[derive(Debug)]
 pub(crate) struct Frame {
-    pub(crate) kind: Kind,
+    pub(crate) kind: PeerFrameKind,
     pub(crate) id: u64,
     pub(crate) body: Bytes,
 }
@@ -169,7 +169,7 @@ pub(crate) enum WireError {
     #[error("truncated frame")]
     Short,
     #[error("unknown frame kind {0}")]
-    Kind(u8),
+    PeerFrameKind(u8),
     #[error("cannot decode a frame body: {0}")]
     Body(#[from] postcard::Error),
     #[error(transparent)]
@@ -193,7 +193,7 @@ pub(crate) fn codec() -> LengthDelimitedCodec {
 
 /// Builds a complete frame, including its length, with the body that `write` appends.
 pub(crate) fn frame(
-    kind: Kind,
+    kind: PeerFrameKind,
     id: u64,
     body_hint: usize,
     write: impl FnOnce(&mut BytesMut),
@@ -211,13 +211,17 @@ pub(crate) fn frame(
 }
 
 /// Builds a frame whose body is `value` encoded with postcard.
-pub(crate) fn frame_of<T: Serialize>(kind: Kind, id: u64, value: &T) -> Result<Bytes, WireError> {
+pub(crate) fn encode_frame<T: Serialize>(
+    kind: PeerFrameKind,
+    id: u64,
+    value: &T,
+) -> Result<Bytes, WireError> {
     let body = postcard::to_stdvec(value)?;
     Ok(frame(kind, id, body.len(), |out| out.put_slice(&body)))
 }
 
 /// Builds a frame with a raw body.
-pub(crate) fn frame_raw(kind: Kind, id: u64, body: &[u8]) -> Bytes {
+pub(crate) fn frame_raw(kind: PeerFrameKind, id: u64, body: &[u8]) -> Bytes {
     frame(kind, id, body.len(), |out| out.put_slice(body))
 }
 
@@ -229,12 +233,12 @@ pub(crate) fn parse(bytes: BytesMut) -> Result<Frame, WireError> {
     }
     let byte = bytes.get_u8();
     let id = bytes.get_u64_le();
-    let kind = Kind::from_byte(byte).ok_or(WireError::Kind(byte))?;
+    let kind = PeerFrameKind::from_byte(byte).ok_or(WireError::PeerFrameKind(byte))?;
     Ok(Frame { kind, id, body: bytes })
 }
 
 /// Reads a postcard body.
-pub(crate) fn body_of<T: DeserializeOwned>(body: &[u8]) -> Result<T, WireError> {
+pub(crate) fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, WireError> {
     Ok(postcard::from_bytes(body)?)
 }
 
@@ -253,10 +257,10 @@ pub(crate) fn append_frame(
     let head = postcard::to_stdvec(&head)?;
     let mut encoded = Vec::with_capacity(request.entries.len());
     for item in &request.entries {
-        encoded.push(entry::Encoded::new(item)?);
+        encoded.push(entry::EncodedEntry::new(item)?);
     }
     let size = 4 + head.len() + encoded.iter().map(|item| 4 + item.len()).sum::<usize>();
-    Ok(frame(Kind::Append, id, size, |out| {
+    Ok(frame(PeerFrameKind::Append, id, size, |out| {
         out.put_u32_le(u32::try_from(head.len()).unwrap_or(u32::MAX));
         out.put_slice(&head);
         for item in &encoded {
@@ -268,7 +272,7 @@ pub(crate) fn append_frame(
 
 /// Reads an append request.
 pub(crate) fn read_append(mut body: Bytes) -> Result<AppendEntriesRequest<TypeConfig>, WireError> {
-    let head: AppendHead = body_of(&take(&mut body)?)?;
+    let head: AppendHead = decode_body(&take(&mut body)?)?;
     let count = usize::try_from(head.count).unwrap_or(usize::MAX);
     let mut entries = Vec::with_capacity(count.min(body.len() / 4));
     for index in (head.first..).take(count) {
@@ -310,7 +314,7 @@ mod tests {
     proptest! {
         // Prefer small numbers: as valid kinds and lengths, they reach deeper into the parser.
         #[test]
-        fn no_bytes_of_a_peer_make_it_panic(
+        fn arbitrary_peer_bytes_do_not_panic(
             bytes in proptest::collection::vec(prop_oneof![4 => Just(0), 3 => 0..24_u8, 1 => any::<u8>()], 0..120),
         ) {
             let _ = parse(BytesMut::from(&bytes[..]));

@@ -5,7 +5,7 @@ use crate::raft::api::{Consensus, ConsensusError, RaftStatus};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn one_member_writes_reads_and_starts_again() {
-    let mut cluster = Cluster::of_one().await;
+    let mut cluster = Cluster::single_member().await;
     let first = cluster.put(1, "a", "1").await.unwrap();
     let second = cluster.put(1, "b", "2").await.unwrap();
     assert_eq!(revision(&second), revision(&first) + 1);
@@ -22,7 +22,7 @@ async fn one_member_writes_reads_and_starts_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn one_member_that_was_killed_reads_all_it_acknowledged_at_once() {
-    let mut cluster = Cluster::of_one().await;
+    let mut cluster = Cluster::single_member().await;
     for run in 0..5 {
         let key = format!("key{run}");
         for number in 0..50 {
@@ -42,8 +42,8 @@ async fn one_member_that_was_killed_reads_all_it_acknowledged_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_leader_asks_the_others_as_soon_as_there_are_any() {
-    let mut cluster = Cluster::of_one().await;
+async fn reads_need_a_quorum_once_there_are_other_voters() {
+    let mut cluster = Cluster::single_member().await;
     cluster.put(1, "a", "1").await.unwrap();
     assert_eq!(cluster.get(1, "a").await.unwrap().as_deref(), Some("1"));
     cluster.join(2, true).await;
@@ -56,7 +56,7 @@ async fn a_leader_asks_the_others_as_soon_as_there_are_any() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn followers_forward_writes_and_read_their_own() {
-    let cluster = Cluster::of(3).await;
+    let cluster = Cluster::with_voters(3).await;
     for id in 1..=3 {
         let key = format!("from{id}");
         cluster.put(id, &key, "x").await.unwrap();
@@ -78,7 +78,7 @@ async fn followers_forward_writes_and_read_their_own() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn leadership_moves_on_request_and_on_shutdown() {
-    let mut cluster = Cluster::of(3).await;
+    let mut cluster = Cluster::with_voters(3).await;
     let leader = cluster.leader().await;
     let to = (1..=3).find(|id| *id != leader).unwrap();
     let node = cluster.node(leader);
@@ -99,17 +99,17 @@ async fn leadership_moves_on_request_and_on_shutdown() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_leader_waits_for_no_heir_when_all_stop() {
-    let cluster = Cluster::of(3).await;
+async fn leader_skips_transfer_when_all_members_stop() {
+    let cluster = Cluster::with_voters(3).await;
     let node = cluster.node(cluster.leader().await);
     node.all_stop();
     assert!(futures::poll!(node.resign()).is_ready());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn leadership_goes_to_who_is_left_when_another_went_away_just_before() {
+async fn leader_transfer_skips_a_member_that_just_crashed() {
     for gone_at in [0, 1] {
-        let mut cluster = Cluster::of(3).await;
+        let mut cluster = Cluster::with_voters(3).await;
         let leader = cluster.leader().await;
         let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
         cluster.kill(others[gone_at]);
@@ -120,8 +120,8 @@ async fn leadership_goes_to_who_is_left_when_another_went_away_just_before() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn many_writers_at_once_get_revisions_of_their_own() {
-    let cluster = Cluster::of(3).await;
+async fn concurrent_writes_get_distinct_revisions() {
+    let cluster = Cluster::with_voters(3).await;
     let mut writes = Vec::new();
     for number in 0..200_u64 {
         let node = cluster.node(number % 3 + 1);

@@ -10,19 +10,19 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
 use super::journal::MemJournal;
-use super::proxy::{Blocked, Proxy};
-use super::tally::Tally;
+use super::proxy::{BlockedPairs, Proxy};
+use super::tally::TrafficCounters;
 use super::tls::Ca;
-use crate::raft::api::{Applied, Consensus, ConsensusError, RaftStatus};
+use crate::raft::api::{AppliedCommand, Consensus, ConsensusError, RaftStatus};
 use crate::raft::{Observers, RaftNode, RaftOptions, StartError, Timing};
 use crate::store::state::State;
 use crate::store::types::{Command, KeyRange, MemberId, MemberRecord, Put, RangeQuery, Reply};
 use crate::store::wal::WalError;
 
 /// A generous timeout, because the tests run in parallel on small machines.
-pub(super) const PATIENCE: Duration = Duration::from_secs(120);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The maximum number of attempts made by [`in_one_round`].
+/// The maximum number of attempts made by [`succeeds_once`].
 const ROUNDS_MAX: usize = 5;
 
 pub(super) const CLUSTER: u64 = 0xc1a5;
@@ -33,11 +33,11 @@ pub(super) struct Member {
     pub(super) proxy: Proxy,
     /// An in-memory replacement for the log on disk.
     pub(super) journal: Option<MemJournal>,
-    pub(super) up: Option<Up>,
+    pub(super) up: Option<RunningMember>,
 }
 
 /// A running member.
-pub(super) struct Up {
+pub(super) struct RunningMember {
     runtime: Runtime,
     pub(super) node: Arc<RaftNode>,
     pub(super) state: Arc<State>,
@@ -45,11 +45,11 @@ pub(super) struct Up {
 
 pub(super) struct Cluster {
     pub(super) ca: Ca,
-    pub(super) blocked: Arc<Blocked>,
+    pub(super) blocked: Arc<BlockedPairs>,
     pub(super) members: BTreeMap<MemberId, Member>,
     pub(super) snapshot_count: u64,
     /// The traffic counters of each member.
-    pub(super) tallies: BTreeMap<MemberId, Arc<Tally>>,
+    pub(super) tallies: BTreeMap<MemberId, Arc<TrafficCounters>>,
 }
 
 pub(super) fn name(id: MemberId) -> String {
@@ -70,14 +70,14 @@ impl Cluster {
     }
 
     /// Starts a cluster with one voter.
-    pub(super) async fn of_one() -> Self {
+    pub(super) async fn single_member() -> Self {
         let mut cluster = Self::new();
-        cluster.begin().await;
+        cluster.bootstrap().await;
         cluster
     }
 
     /// Starts the first member as a single-member cluster.
-    pub(super) async fn begin(&mut self) {
+    pub(super) async fn bootstrap(&mut self) {
         self.create(1).await;
         self.start(1).await;
         let node = self.node(1);
@@ -86,8 +86,8 @@ impl Cluster {
     }
 
     /// Starts a cluster with `size` voters.
-    pub(super) async fn of(size: u64) -> Self {
-        let mut cluster = Self::of_one().await;
+    pub(super) async fn with_voters(size: u64) -> Self {
+        let mut cluster = Self::single_member().await;
         for id in 2..=size {
             cluster.join(id, true).await;
             cluster.until(1, |status| status.voters.contains(&id)).await;
@@ -147,8 +147,8 @@ impl Cluster {
     }
 
     /// Returns the value of the traffic counter `what` for `peer` on member `id`.
-    pub(super) fn told(&self, id: MemberId, what: &'static str, peer: MemberId) -> usize {
-        self.tallies[&id].of(what, peer)
+    pub(super) fn traffic_count(&self, id: MemberId, what: &'static str, peer: MemberId) -> usize {
+        self.tallies[&id].count(what, peer)
     }
 
     pub(super) async fn start(&mut self, id: MemberId) {
@@ -182,14 +182,14 @@ impl Cluster {
             }
         };
         *member.proxy.upstream.lock() = Some(node.local_addresses()[0]);
-        member.up = Some(Up { runtime, node, state });
+        member.up = Some(RunningMember { runtime, node, state });
     }
 
     /// Stops a member abruptly, like a crash.
     pub(super) fn kill(&mut self, id: MemberId) {
         let member = self.members.get_mut(&id).unwrap();
         *member.proxy.upstream.lock() = None;
-        if let Some(Up { runtime, node, .. }) = member.up.take() {
+        if let Some(RunningMember { runtime, node, .. }) = member.up.take() {
             runtime.shutdown_background();
             drop(node);
         }
@@ -236,19 +236,19 @@ impl Cluster {
     }
 
     pub(super) async fn leader_among(&self, ids: &[MemberId]) -> MemberId {
-        let mut found = 0;
+        let mut leader = 0;
         eventually("a leader", || {
             let leads = |id: &MemberId| self.status(*id).is_leader();
-            found = ids
+            leader = ids
                 .iter()
                 .copied()
                 .filter(leads)
                 .max_by_key(|id| self.status(*id).term)
                 .unwrap_or(0);
-            found != 0
+            leader != 0
         })
         .await;
-        found
+        leader
     }
 
     pub(super) async fn until(&self, id: MemberId, what: impl Fn(&RaftStatus) -> bool) {
@@ -260,7 +260,7 @@ impl Cluster {
         id: MemberId,
         key: &str,
         value: &str,
-    ) -> Result<Applied, ConsensusError> {
+    ) -> Result<AppliedCommand, ConsensusError> {
         let node = self.node(id);
         let command = put_command(key, value);
         self.on(id, async move { node.propose(command).await }).await
@@ -268,33 +268,33 @@ impl Cluster {
 
     /// Changes the membership through a member, retrying while the cluster is unhealthy. That
     /// happens on a busy machine when a voter is silent for an election timeout.
-    pub(super) async fn change<F>(&self, id: MemberId, ask: impl Fn(Arc<RaftNode>) -> F)
+    pub(super) async fn change<F>(&self, id: MemberId, request: impl Fn(Arc<RaftNode>) -> F)
     where
         F: Future<Output = Result<(), ConsensusError>> + Send + 'static,
     {
-        self.insist(id, &ConsensusError::Unhealthy, ask).await;
+        self.retry_transient(id, &ConsensusError::Unhealthy, request).await;
     }
 
     /// Reads linearizably, retrying on timeout.
     pub(super) async fn read(&self, id: MemberId, key: &str) -> Option<String> {
-        let ask = |node: Arc<RaftNode>| async move { node.read_barrier().await };
-        self.insist(id, &ConsensusError::Timeout, ask).await;
+        let request = |node: Arc<RaftNode>| async move { node.read_barrier().await };
+        self.retry_transient(id, &ConsensusError::Timeout, request).await;
         self.peek(id, key)
     }
 
     /// Retries a request on a member while it fails with the transient error `passing`.
-    async fn insist<F>(
+    async fn retry_transient<F>(
         &self,
         id: MemberId,
-        passing: &ConsensusError,
-        ask: impl Fn(Arc<RaftNode>) -> F,
+        transient: &ConsensusError,
+        request: impl Fn(Arc<RaftNode>) -> F,
     ) where
         F: Future<Output = Result<(), ConsensusError>> + Send + 'static,
     {
-        let began = Instant::now();
+        let started_at = Instant::now();
         loop {
-            let answer = self.on(id, ask(self.node(id))).await;
-            if answer.as_ref().err() != Some(passing) || began.elapsed() > PATIENCE {
+            let answer = self.on(id, request(self.node(id))).await;
+            if answer.as_ref().err() != Some(transient) || started_at.elapsed() > TIMEOUT {
                 return answer.unwrap();
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -336,10 +336,10 @@ impl Drop for Cluster {
     /// thread that blocks on disk I/O in sled blocks all other sled users in the process.
     fn drop(&mut self) {
         let running = self.members.values_mut().filter_map(|member| member.up.take());
-        let ending = running.map(|Up { runtime, node, .. }| {
+        let ending = running.map(|RunningMember { runtime, node, .. }| {
             std::thread::spawn(move || {
                 drop(node);
-                runtime.shutdown_timeout(PATIENCE);
+                runtime.shutdown_timeout(TIMEOUT);
             })
         });
         for ended in ending.collect::<Vec<_>>() {
@@ -357,7 +357,7 @@ pub(super) fn put_command(key: &str, value: &str) -> Command {
     })
 }
 
-pub(super) fn revision(applied: &Applied) -> i64 {
+pub(super) fn revision(applied: &AppliedCommand) -> i64 {
     match &applied.outcome {
         Ok(Reply::Put(put)) => put.revision,
         other => panic!("not a put: {other:?}"),
@@ -366,18 +366,18 @@ pub(super) fn revision(applied: &Applied) -> i64 {
 
 /// Waits until a condition holds.
 pub(super) async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let began = Instant::now();
+    let started_at = Instant::now();
     while !holds() {
-        assert!(began.elapsed() < PATIENCE, "timed out waiting for {what}");
+        assert!(started_at.elapsed() < TIMEOUT, "timed out waiting for {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
 /// Retries a scenario until it succeeds once. A busy machine can fail an attempt by chance, but a
 /// real bug fails all of them.
-pub(super) async fn in_one_round(what: &str, mut goes_well: impl AsyncFnMut() -> bool) {
+pub(super) async fn succeeds_once(what: &str, mut attempt: impl AsyncFnMut() -> bool) {
     for _ in 0..ROUNDS_MAX {
-        if goes_well().await {
+        if attempt().await {
             return;
         }
     }

@@ -43,7 +43,7 @@ async fn write(
 async fn no_acknowledged_write_is_lost_over_repeated_crashes() {
     let mut cluster = Cluster::new();
     cluster.snapshot_count = 200;
-    cluster.begin().await;
+    cluster.bootstrap().await;
     for id in 2..=3 {
         cluster.join(id, true).await;
         cluster.until(1, |status| status.voters.contains(&id)).await;

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use super::cluster::{Cluster, eventually, in_one_round, revision};
+use super::cluster::{Cluster, eventually, revision, succeeds_once};
 use super::journal::MemJournal;
 use crate::raft::api::{Consensus, ConsensusError, RaftStatus};
 use crate::store::types::MemberRecord;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_new_leader_takes_over_and_the_old_one_catches_up() {
-    let mut cluster = Cluster::of(3).await;
+    let mut cluster = Cluster::with_voters(3).await;
     let old = cluster.leader().await;
     let before = cluster.put(old, "before", "1").await.unwrap();
     cluster.kill(old);
@@ -26,7 +26,7 @@ async fn a_new_leader_takes_over_and_the_old_one_catches_up() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "slow: run `cargo xtask test`"]
 async fn without_a_quorum_nothing_is_answered_and_nothing_is_lost() {
-    let mut cluster = Cluster::of(3).await;
+    let mut cluster = Cluster::with_voters(3).await;
     let leader = cluster.leader().await;
     cluster.put(leader, "kept", "1").await.unwrap();
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
@@ -43,7 +43,7 @@ async fn without_a_quorum_nothing_is_answered_and_nothing_is_lost() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_leader_that_is_cut_off_stops_answering_and_rejoins() {
-    let cluster = Cluster::of(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let old = cluster.leader().await;
     cluster.put(old, "k", "1").await.unwrap();
     cluster.isolate(old);
@@ -58,8 +58,8 @@ async fn a_leader_that_is_cut_off_stops_answering_and_rejoins() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_follower_that_was_cut_off_does_not_disturb_the_term() {
-    let cluster = Cluster::of(3).await;
-    in_one_round("an unchanged term", async || {
+    let cluster = Cluster::with_voters(3).await;
+    succeeds_once("an unchanged term", async || {
         let leader = cluster.leader().await;
         let follower = (1..=3).find(|id| *id != leader).unwrap();
         let term = cluster.put(leader, "k", "1").await.unwrap().term;
@@ -77,7 +77,7 @@ async fn a_follower_that_was_cut_off_does_not_disturb_the_term() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_broken_log_stops_the_member() {
-    let mut cluster = Cluster::of_one().await;
+    let mut cluster = Cluster::single_member().await;
     for id in 2..=3 {
         cluster.create(id).await;
         cluster.members.get_mut(&id).unwrap().journal = Some(MemJournal::default());
@@ -88,7 +88,7 @@ async fn a_broken_log_stops_the_member() {
     cluster.on(1, async move { old.transfer_leader(Some(2)).await }).await.unwrap();
     cluster.until(2, RaftStatus::is_leader).await;
     let leader = 2;
-    cluster.members[&leader].journal.as_ref().unwrap().break_it();
+    cluster.members[&leader].journal.as_ref().unwrap().inject_failure();
     let _ = cluster.put(leader, "k", "1").await;
     cluster.until(leader, |status| status.failed.is_some()).await;
     assert_eq!(cluster.put(leader, "k", "2").await.unwrap_err(), ConsensusError::Stopped);
@@ -103,8 +103,8 @@ async fn a_broken_log_stops_the_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "slow: run `cargo xtask test`"]
-async fn a_leader_that_is_gone_is_named_no_more() {
-    let mut cluster = Cluster::of(3).await;
+async fn lost_leader_is_no_longer_reported() {
+    let mut cluster = Cluster::with_voters(3).await;
     let leader = cluster.leader().await;
     let follower = (1..=3).find(|id| *id != leader).unwrap();
     let last = (1..=3).find(|id| ![leader, follower].contains(id)).unwrap();

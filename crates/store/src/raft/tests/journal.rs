@@ -8,13 +8,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::raft::journal::{Done, Journal, Recovered};
+use crate::raft::journal::{Journal, RecoveredLog, WalCallback};
 
 #[derive(Clone, Default)]
-pub(super) struct MemJournal(Arc<Mutex<Held>>);
+pub(super) struct MemJournal(Arc<Mutex<MemJournalState>>);
 
 #[derive(Default)]
-struct Held {
+struct MemJournalState {
     vote: Option<Bytes>,
     purged: Option<Bytes>,
     committed: Option<Bytes>,
@@ -24,67 +24,67 @@ struct Held {
 }
 
 impl MemJournal {
-    pub(super) fn recovered(&self) -> Recovered {
-        let held = self.0.lock();
-        Recovered {
-            vote: held.vote.clone(),
-            purged: held.purged.clone(),
-            committed: held.committed.clone(),
-            last_index: held.entries.last_key_value().map(|(index, _)| *index),
-            ..Recovered::default()
+    pub(super) fn recovered(&self) -> RecoveredLog {
+        let stored = self.0.lock();
+        RecoveredLog {
+            vote: stored.vote.clone(),
+            purged: stored.purged.clone(),
+            committed: stored.committed.clone(),
+            last_index: stored.entries.last_key_value().map(|(index, _)| *index),
+            ..RecoveredLog::default()
         }
     }
 
-    pub(super) fn break_it(&self) {
+    pub(super) fn inject_failure(&self) {
         self.0.lock().broken = true;
     }
 
-    fn write(&self, change: impl FnOnce(&mut Held)) -> io::Result<()> {
-        let mut held = self.0.lock();
-        if held.broken {
+    fn write(&self, change: impl FnOnce(&mut MemJournalState)) -> io::Result<()> {
+        let mut stored = self.0.lock();
+        if stored.broken {
             return Err(io::Error::other("the disk is broken"));
         }
-        change(&mut held);
+        change(&mut stored);
         Ok(())
     }
 }
 
 impl Journal for MemJournal {
-    fn append(&self, entries: Vec<(u64, Bytes)>, done: Done) -> io::Result<()> {
-        let written = self.write(|held| {
+    fn append(&self, entries: Vec<(u64, Bytes)>, done: WalCallback) -> io::Result<()> {
+        let written = self.write(|stored| {
             for (index, bytes) in entries {
-                assert_eq!(index, held.next, "a hole in the log");
-                held.next = index + 1;
-                held.entries.insert(index, bytes);
+                assert_eq!(index, stored.next, "a hole in the log");
+                stored.next = index + 1;
+                stored.entries.insert(index, bytes);
             }
         });
         done(written);
         Ok(())
     }
 
-    fn save_vote(&self, vote: Bytes, done: Done) -> io::Result<()> {
-        done(self.write(|held| held.vote = Some(vote)));
+    fn save_vote(&self, vote: Bytes, done: WalCallback) -> io::Result<()> {
+        done(self.write(|stored| stored.vote = Some(vote)));
         Ok(())
     }
 
     fn save_committed(&self, committed: Bytes) -> io::Result<()> {
-        self.write(|held| held.committed = Some(committed))
+        self.write(|stored| stored.committed = Some(committed))
     }
 
-    fn truncate_after(&self, last: Option<u64>, done: Done) -> io::Result<()> {
+    fn truncate_after(&self, last: Option<u64>, done: WalCallback) -> io::Result<()> {
         let from = last.map_or(0, |last| last + 1);
-        done(self.write(|held| {
-            held.entries.split_off(&from);
-            held.next = held.next.min(from);
+        done(self.write(|stored| {
+            stored.entries.split_off(&from);
+            stored.next = stored.next.min(from);
         }));
         Ok(())
     }
 
     fn purge_upto(&self, index: u64, marker: Bytes) -> io::Result<()> {
-        self.write(|held| {
-            held.entries = held.entries.split_off(&(index + 1));
-            held.next = held.next.max(index + 1);
-            held.purged = Some(marker);
+        self.write(|stored| {
+            stored.entries = stored.entries.split_off(&(index + 1));
+            stored.next = stored.next.max(index + 1);
+            stored.purged = Some(marker);
         })
     }
 
@@ -98,13 +98,13 @@ impl Journal for MemJournal {
 
     fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<(u64, Bytes)>> {
         let mut bytes = 0;
-        let held = self.0.lock();
+        let stored = self.0.lock();
         let fits = |(_, entry): &(&u64, &Bytes)| {
             let fits = bytes == 0 || bytes < bytes_max;
             bytes += entry.len();
             fits
         };
-        let entries = held.entries.range(range).take_while(fits);
+        let entries = stored.entries.range(range).take_while(fits);
         Ok(entries.map(|(index, bytes)| (*index, bytes.clone())).collect())
     }
 }

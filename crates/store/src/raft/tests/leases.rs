@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::cluster::{Cluster, eventually, in_one_round};
+use super::cluster::{Cluster, eventually, succeeds_once};
 use crate::raft::api::{Consensus, LeaseView};
 use crate::store::types::{Command, Put, StoreError};
 
@@ -13,7 +13,7 @@ async fn grant(cluster: &Cluster, id: u64, lease: i64, ttl: i64) {
         let node = cluster.node(id);
         cluster.on(id, async move { node.propose(command).await }).await.unwrap().outcome
     };
-    in_one_round("a lease with its key", async || {
+    succeeds_once("a lease with its key", async || {
         propose(Command::LeaseGrant { id: lease, ttl }).await.unwrap();
         let key = Bytes::from(format!("leased{lease}"));
         let put = propose(Command::Put(Put { key, lease, ..Put::default() })).await;
@@ -35,7 +35,7 @@ async fn view(cluster: &Cluster, id: u64, lease: i64) -> LeaseView {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_lease_that_is_not_renewed_ends_with_its_keys() {
-    let cluster = Cluster::of(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let follower = (1..=3).find(|id| !cluster.status(*id).is_leader()).unwrap();
     grant(&cluster, follower, 7, 1).await;
     grant(&cluster, follower, 8, 1000).await;
@@ -52,8 +52,8 @@ async fn a_lease_that_is_not_renewed_ends_with_its_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_new_leader_goes_on_with_the_leases() {
-    let mut cluster = Cluster::of(3).await;
+async fn new_leader_takes_over_the_leases() {
+    let mut cluster = Cluster::with_voters(3).await;
     let old = cluster.leader().await;
     grant(&cluster, old, 1, 3).await;
     grant(&cluster, old, 2, 1000).await;

@@ -1,11 +1,11 @@
 //! Tests of adding and removing members and of rejecting unauthorized peers.
 
-use super::cluster::{Cluster, eventually, in_one_round};
+use super::cluster::{Cluster, eventually, succeeds_once};
 use crate::raft::api::{Consensus, ConsensusError};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_learner_stays_one_until_it_is_promoted() {
-    let mut cluster = Cluster::of_one().await;
+    let mut cluster = Cluster::single_member().await;
     cluster.put(1, "k", "1").await.unwrap();
     cluster.join(2, false).await;
     cluster.until(2, |status| status.learners.contains(&2)).await;
@@ -27,8 +27,8 @@ async fn a_learner_stays_one_until_it_is_promoted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn what_is_taken_or_too_much_is_refused() {
-    let mut cluster = Cluster::of_one().await;
+async fn duplicate_members_and_invalid_changes_are_refused() {
+    let mut cluster = Cluster::single_member().await;
     cluster.create(2).await;
     cluster.create(3).await;
     let add = async |member, voter| {
@@ -60,14 +60,14 @@ async fn what_is_taken_or_too_much_is_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_removed_member_learns_it_and_does_not_disturb() {
-    let mut cluster = Cluster::of(3).await;
+    let mut cluster = Cluster::with_voters(3).await;
     let leader = cluster.leader().await;
     let gone = (1..=3).find(|id| *id != leader).unwrap();
     cluster.change(leader, move |node| async move { node.member_remove(gone).await }).await;
     cluster.until(leader, |status| !status.voters.contains(&gone)).await;
     assert!(cluster.state(leader).member(gone).is_none());
 
-    in_one_round("an unchanged term", async || {
+    succeeds_once("an unchanged term", async || {
         let term = cluster.put(leader, "k", "1").await.unwrap().term;
         cluster.kill(gone);
         cluster.start(gone).await;
@@ -80,7 +80,7 @@ async fn a_removed_member_learns_it_and_does_not_disturb() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_leader_can_remove_itself() {
-    let cluster = Cluster::of(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let old = cluster.leader().await;
     let asked = (1..=3).find(|id| *id != old).unwrap();
     cluster.change(asked, move |node| async move { node.member_remove(old).await }).await;
@@ -91,8 +91,8 @@ async fn a_leader_can_remove_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_dead_member_is_replaced_under_a_new_number() {
-    let mut cluster = Cluster::of(3).await;
+async fn dead_member_is_replaced_with_a_new_id() {
+    let mut cluster = Cluster::with_voters(3).await;
     cluster.put(1, "k", "1").await.unwrap();
     let leader = cluster.leader().await;
     let dead = (1..=3).find(|id| *id != leader).unwrap();
@@ -105,7 +105,7 @@ async fn a_dead_member_is_replaced_under_a_new_number() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_member_is_found_at_its_new_address() {
-    let mut cluster = Cluster::of(3).await;
+    let mut cluster = Cluster::with_voters(3).await;
     let leader = cluster.leader().await;
     let moved = (1..=3).find(|id| *id != leader).unwrap();
     cluster.kill(moved);
@@ -123,8 +123,8 @@ async fn a_member_is_found_at_its_new_address() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "slow: run `cargo xtask test`"]
-async fn another_cluster_and_anothers_certificate_are_kept_out() {
-    let mut cluster = Cluster::of_one().await;
+async fn wrong_cluster_and_wrong_certificate_are_rejected() {
+    let mut cluster = Cluster::single_member().await;
     let term = cluster.put(1, "k", "1").await.unwrap().term;
     for (id, foreign) in [(2, true), (3, false)] {
         cluster.create(id).await;

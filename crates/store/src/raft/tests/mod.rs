@@ -10,7 +10,7 @@ mod tls;
 mod basics;
 mod crashes;
 mod failures;
-mod greetings;
+mod handshake;
 mod leases;
 mod membership;
 mod snapshots;

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use super::tls::mark;
 
 /// The pairs of members (from, to) whose traffic is blocked.
-pub(super) type Blocked = watch::Sender<HashSet<(u64, u64)>>;
+pub(super) type BlockedPairs = watch::Sender<HashSet<(u64, u64)>>;
 
 /// A proxy in front of member `to`.
 pub(super) struct Proxy {
@@ -21,7 +21,7 @@ pub(super) struct Proxy {
 }
 
 impl Proxy {
-    pub(super) async fn start(to: u64, blocked: Arc<Blocked>) -> Self {
+    pub(super) async fn start(to: u64, blocked: Arc<BlockedPairs>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let upstream = Arc::new(Mutex::new(None));
@@ -37,7 +37,7 @@ impl Proxy {
     }
 }
 
-async fn relay(mut client: TcpStream, target: SocketAddr, to: u64, blocked: Arc<Blocked>) {
+async fn relay(mut client: TcpStream, target: SocketAddr, to: u64, blocked: Arc<BlockedPairs>) {
     let mut first = vec![0; 8192];
     let Ok(length) = client.read(&mut first).await else { return };
     let first = &first[..length];

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::cluster::{CLUSTER, Cluster, eventually};
 use crate::raft::api::Consensus;
-use crate::raft::checkpoint::Keeper;
+use crate::raft::checkpoint::CheckpointUpdater;
 use crate::store::state::State;
 
 async fn fill(cluster: &Cluster, id: u64, from: u64, to: u64) {
@@ -23,7 +23,7 @@ fn files(cluster: &Cluster, id: u64) -> Vec<String> {
 async fn a_member_starts_from_its_snapshot_and_the_log_after_it() {
     let mut cluster = Cluster::new();
     cluster.snapshot_count = 50;
-    cluster.begin().await;
+    cluster.bootstrap().await;
     fill(&cluster, 1, 0, 220).await;
     eventually("a snapshot", || files(&cluster, 1).iter().any(|name| name.contains(".snap"))).await;
     let revision = cluster.state(1).revision();
@@ -38,8 +38,8 @@ async fn a_member_starts_from_its_snapshot_and_the_log_after_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_snapshot_on_request_is_there_when_it_is_answered() {
-    let cluster = Cluster::of_one().await;
+async fn requested_snapshot_exists_when_the_call_returns() {
+    let cluster = Cluster::single_member().await;
     cluster.put(1, "k", "1").await.unwrap();
     let applied = cluster.status(1).applied_index;
     let node = cluster.node(1);
@@ -51,10 +51,10 @@ async fn a_snapshot_on_request_is_there_when_it_is_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_new_member_and_one_that_was_away_get_the_snapshot() {
+async fn new_and_lagging_members_receive_a_snapshot() {
     let mut cluster = Cluster::new();
     cluster.snapshot_count = 50;
-    cluster.begin().await;
+    cluster.bootstrap().await;
     fill(&cluster, 1, 0, 200).await;
     cluster.join(2, true).await;
     cluster.until(1, |status| status.voters.contains(&2)).await;
@@ -62,24 +62,30 @@ async fn a_new_member_and_one_that_was_away_get_the_snapshot() {
     cluster.join(3, true).await;
     cluster.until(1, |status| status.voters.contains(&3)).await;
     assert!(
-        cluster.told(1, "snapshots sent", 2) > 0 && cluster.told(2, "snapshots received", 1) > 0
+        cluster.traffic_count(1, "snapshots sent", 2) > 0
+            && cluster.traffic_count(2, "snapshots received", 1) > 0
     );
 
     cluster.kill(3);
     let leader = cluster.leader().await;
     fill(&cluster, leader, 200, 500).await;
-    eventually("send failures to be reported", || cluster.told(leader, "send failed", 3) > 0).await;
-    eventually("the disconnect to be reported", || cluster.told(leader, "disconnected", 3) > 0)
-        .await;
-    let connected = cluster.told(leader, "connected", 3);
+    eventually("send failures to be reported", || {
+        cluster.traffic_count(leader, "send failed", 3) > 0
+    })
+    .await;
+    eventually("the disconnect to be reported", || {
+        cluster.traffic_count(leader, "disconnected", 3) > 0
+    })
+    .await;
+    let connected = cluster.traffic_count(leader, "connected", 3);
     cluster.start(3).await;
     assert_eq!(cluster.read(3, "k499").await.as_deref(), Some("v499"));
-    eventually("a reconnect", || cluster.told(leader, "connected", 3) > connected).await;
+    eventually("a reconnect", || cluster.traffic_count(leader, "connected", 3) > connected).await;
     for (id, peer) in [(1, 2), (2, 1), (1, 3), (3, 1)] {
         let counted = || {
             ["bytes sent", "bytes received", "round trips"]
                 .iter()
-                .all(|what| cluster.told(id, what, peer) > 0)
+                .all(|what| cluster.traffic_count(id, what, peer) > 0)
         };
         eventually("all traffic to be counted", counted).await;
     }
@@ -92,25 +98,25 @@ async fn a_new_member_and_one_that_was_away_get_the_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn the_checkpoint_is_started_from_and_kept_up() {
+async fn checkpoint_is_updated_and_loaded_at_startup() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::of_one().await;
+    let mut cluster = Cluster::single_member().await;
     fill(&cluster, 1, 0, 20).await;
     let source = cluster.state(1);
     let path = dir.path().to_owned();
     let state = Arc::new(State::new());
-    let mut keeper = Keeper::open(&path, CLUSTER, source.clone()).unwrap();
-    keeper.keep().await.unwrap();
+    let mut keeper = CheckpointUpdater::open(&path, CLUSTER, source.clone()).unwrap();
+    keeper.write_changes().await.unwrap();
     fill(&cluster, 1, 20, 30).await;
-    keeper.keep().await.unwrap();
+    keeper.write_changes().await.unwrap();
     drop(keeper);
-    drop(Keeper::open(&path, CLUSTER, state.clone()).unwrap());
+    drop(CheckpointUpdater::open(&path, CLUSTER, state.clone()).unwrap());
     assert_eq!(state.applied(), source.applied());
     assert_eq!(state.hash_kv(0).unwrap().hash, source.hash_kv(0).unwrap().hash);
     assert_eq!(state.members(), source.members());
 
     let other = Arc::new(State::new());
-    drop(Keeper::open(&path, CLUSTER + 1, other.clone()).unwrap());
+    drop(CheckpointUpdater::open(&path, CLUSTER + 1, other.clone()).unwrap());
     assert_eq!(other.applied(), (0, 0));
 
     // A member resumes from the checkpoint without applying anything twice.
@@ -127,7 +133,7 @@ async fn the_checkpoint_is_started_from_and_kept_up() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_damaged_snapshot_is_not_started_from() {
-    let mut cluster = Cluster::of_one().await;
+    let mut cluster = Cluster::single_member().await;
     cluster.put(1, "k", "1").await.unwrap();
     let node = cluster.node(1);
     cluster.on(1, async move { node.snapshot_now().await }).await.unwrap();
@@ -147,7 +153,7 @@ async fn a_damaged_snapshot_is_not_started_from() {
 async fn a_large_state_is_not_written_again_for_a_few_entries() {
     let mut cluster = Cluster::new();
     cluster.snapshot_count = 20;
-    cluster.begin().await;
+    cluster.bootstrap().await;
     let value = "v".repeat(512 * 1024);
     for number in 0..80 {
         cluster.put(1, &format!("large{number}"), &value).await.unwrap();

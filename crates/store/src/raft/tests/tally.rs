@@ -5,24 +5,24 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::super::{Traffic, Way};
+use super::super::{Traffic, TrafficDirection};
 use crate::store::types::MemberId;
 
 /// Event counts by event name and peer.
 #[derive(Default)]
-pub(super) struct Tally(Mutex<BTreeMap<(&'static str, MemberId), usize>>);
+pub(super) struct TrafficCounters(Mutex<BTreeMap<(&'static str, MemberId), usize>>);
 
-impl Tally {
+impl TrafficCounters {
     fn add(&self, what: &'static str, peer: MemberId, count: usize) {
         *self.0.lock().entry((what, peer)).or_default() += count;
     }
 
-    pub(super) fn of(&self, what: &'static str, peer: MemberId) -> usize {
+    pub(super) fn count(&self, what: &'static str, peer: MemberId) -> usize {
         self.0.lock().get(&(what, peer)).copied().unwrap_or(0)
     }
 }
 
-impl Traffic for Tally {
+impl Traffic for TrafficCounters {
     fn connected(&self, peer: MemberId) {
         self.add("connected", peer, 1);
     }
@@ -51,14 +51,18 @@ impl Traffic for Tally {
         self.add("round trips", to, 1);
     }
 
-    fn snapshot_begins(&self, peer: MemberId, way: Way) {
-        self.add(if way == Way::Out { "snapshots begun" } else { "snapshots coming" }, peer, 1);
+    fn snapshot_begins(&self, peer: MemberId, way: TrafficDirection) {
+        self.add(
+            if way == TrafficDirection::Out { "snapshots begun" } else { "snapshots coming" },
+            peer,
+            1,
+        );
     }
 
-    fn snapshot_ends(&self, peer: MemberId, way: Way, took: Option<Duration>) {
+    fn snapshot_ends(&self, peer: MemberId, way: TrafficDirection, took: Option<Duration>) {
         let what = match (way, took) {
-            (Way::Out, Some(_)) => "snapshots sent",
-            (Way::In, Some(_)) => "snapshots received",
+            (TrafficDirection::Out, Some(_)) => "snapshots sent",
+            (TrafficDirection::In, Some(_)) => "snapshots received",
             (_, None) => "snapshots lost",
         };
         self.add(what, peer, 1);

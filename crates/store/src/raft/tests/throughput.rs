@@ -12,11 +12,11 @@ use crate::raft::api::Consensus;
 #[ignore = "a measurement: run it with --ignored in a release build"]
 #[expect(clippy::cast_precision_loss, reason = "the rate is only displayed")]
 async fn manual_puts_per_second() {
-    let cluster = Cluster::of(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let leader = cluster.leader().await;
     for (writers, puts) in [(1, 2_000), (64, 50_000), (512, 100_000)] {
         let left = Arc::new(AtomicUsize::new(puts));
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut tasks = Vec::new();
         for writer in 0..writers {
             let (node, left) = (cluster.node(leader), left.clone());
@@ -33,7 +33,7 @@ async fn manual_puts_per_second() {
         for task in tasks {
             task.await.unwrap();
         }
-        let rate = puts as f64 / began.elapsed().as_secs_f64();
+        let rate = puts as f64 / started_at.elapsed().as_secs_f64();
         eprintln!("{writers} writers: {rate:.0} puts/s");
     }
 }
@@ -42,10 +42,10 @@ async fn manual_puts_per_second() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "a measurement: run it with --ignored in a release build"]
 async fn manual_barriers_per_second() {
-    let cluster = Cluster::of(3).await;
+    let cluster = Cluster::with_voters(3).await;
     let follower = (1..=3).find(|id| !cluster.status(*id).is_leader()).unwrap();
     for (readers, each) in [(1, 2_000), (64, 1_000)] {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut tasks = Vec::new();
         for _ in 0..readers {
             let node = cluster.node(follower);
@@ -58,7 +58,7 @@ async fn manual_barriers_per_second() {
         for task in tasks {
             task.await.unwrap();
         }
-        let rate = f64::from(readers * each) / began.elapsed().as_secs_f64();
+        let rate = f64::from(readers * each) / started_at.elapsed().as_secs_f64();
         eprintln!("{readers} readers: {rate:.0} reads/s");
     }
 }

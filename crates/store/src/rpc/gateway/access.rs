@@ -10,7 +10,7 @@ const ALL: &str = "*";
 
 /// The allowed host names and origins. As in etcd, an empty list allows all.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Access {
+pub struct HttpAccess {
     /// The origins that may read responses; `*` allows all (etcd's `--cors`).
     pub cors: BTreeSet<String>,
     /// The host names allowed in requests without TLS, as protection against DNS rebinding; `*`
@@ -18,7 +18,7 @@ pub struct Access {
     pub host_whitelist: BTreeSet<String>,
 }
 
-impl Default for Access {
+impl Default for HttpAccess {
     /// Returns etcd's defaults, which allow everything.
     fn default() -> Self {
         let all = BTreeSet::from([ALL.to_owned()]);
@@ -26,7 +26,7 @@ impl Default for Access {
     }
 }
 
-impl Access {
+impl HttpAccess {
     /// Returns whether a request without TLS is allowed for this host.
     pub(crate) fn admits(&self, host: &str) -> bool {
         let lists = |name: &str| self.host_whitelist.contains(name);
@@ -34,17 +34,21 @@ impl Access {
     }
 
     /// Adds CORS headers to the response if the origin is allowed.
-    pub(crate) fn allow_origin(&self, origin: Option<&HeaderValue>, answer: &mut HeaderMap) {
+    pub(crate) fn allow_origin(
+        &self,
+        origin: Option<&HeaderValue>,
+        response_headers: &mut HeaderMap,
+    ) {
         let named =
             origin.filter(|origin| origin.to_str().is_ok_and(|origin| self.cors.contains(origin)));
         let all = (self.cors.is_empty() || self.cors.contains(ALL))
             .then(|| HeaderValue::from_static(ALL));
         let Some(allowed) = all.or_else(|| named.cloned()) else { return };
         let methods = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
-        answer.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
-        answer.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, allowed);
+        response_headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
+        response_headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, allowed);
         let headers = HeaderValue::from_static("accept, content-type, authorization");
-        answer.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, headers);
+        response_headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, headers);
     }
 }
 
@@ -72,18 +76,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_and_origins_are_let_in_by_name() {
-        let all = Access::default();
+    fn hosts_and_origins_are_allowed_by_name() {
+        let all = HttpAccess::default();
         assert!(all.admits("anything"));
-        let some = Access {
+        let some = HttpAccess {
             cors: BTreeSet::from(["https://page".to_owned()]),
             host_whitelist: BTreeSet::from(["etcd.local".to_owned()]),
         };
         assert!(some.admits("etcd.local") && !some.admits("evil"));
-        let allowed = |access: &Access, origin: &'static str| {
-            let mut answer = HeaderMap::new();
-            access.allow_origin(Some(&HeaderValue::from_static(origin)), &mut answer);
-            answer.get(header::ACCESS_CONTROL_ALLOW_ORIGIN).map(|o| o.to_str().unwrap().to_owned())
+        let allowed = |access: &HttpAccess, origin: &'static str| {
+            let mut response_headers = HeaderMap::new();
+            access.allow_origin(Some(&HeaderValue::from_static(origin)), &mut response_headers);
+            response_headers
+                .get(header::ACCESS_CONTROL_ALLOW_ORIGIN)
+                .map(|o| o.to_str().unwrap().to_owned())
         };
         assert_eq!(allowed(&all, "https://x").as_deref(), Some("*"));
         assert_eq!(allowed(&some, "https://page").as_deref(), Some("https://page"));

@@ -19,7 +19,7 @@ pub(super) struct BodyLimit(pub(super) usize);
 
 impl BodyLimit {
     /// Returns the limit attached to a request.
-    pub(super) fn of(request: &tonic::Request<()>) -> usize {
+    pub(super) fn from_request(request: &tonic::Request<()>) -> usize {
         request.extensions().get::<Self>().map_or(0, |limit| limit.0)
     }
 }
@@ -37,26 +37,28 @@ where
     A: Serialize,
     F: Future<Output = Result<tonic::Response<A>, Status>>,
 {
-    let answer = async {
-        let message = only_message(request).await?;
-        let answer = call(message).await?.into_inner();
-        serde_json::to_vec(&answer).map_err(|error| Status::internal(error.to_string()))
+    let response = async {
+        let message = read_single_message(request).await?;
+        let response = call(message).await?.into_inner();
+        serde_json::to_vec(&response).map_err(|error| Status::internal(error.to_string()))
     };
-    match answer.await {
-        Ok(body) => answered(Body::new(http_body_util::Full::new(Bytes::from(body)))),
-        Err(status) => refused(&status),
+    match response.await {
+        Ok(body) => ok_response(Body::new(http_body_util::Full::new(Bytes::from(body)))),
+        Err(status) => error_response(&status),
     }
 }
 
 /// Parses the whole body as one message. An empty body yields the default message.
-pub(super) async fn only_message<Q>(request: Request<Body>) -> Result<tonic::Request<Q>, Status>
+pub(super) async fn read_single_message<Q>(
+    request: Request<Body>,
+) -> Result<tonic::Request<Q>, Status>
 where
     Q: DeserializeOwned + Default,
 {
     let (head, body) = split(request)?;
-    let body = Limited::new(body, BodyLimit::of(&head)).collect().await;
+    let body = Limited::new(body, BodyLimit::from_request(&head)).collect().await;
     let body = body.map_err(|error| invalid(&error))?.to_bytes();
-    let mut messages = Messages::default();
+    let mut messages = JsonDecoder::default();
     messages.push(&body);
     let message: Option<Q> = messages.next(true)?;
     Ok(head.map(|()| message.unwrap_or_default()))
@@ -88,11 +90,11 @@ fn metadata(headers: &HeaderMap) -> MetadataMap {
 
 /// An incremental decoder for a sequence of JSON values.
 #[derive(Default)]
-pub(super) struct Messages {
+pub(super) struct JsonDecoder {
     unread: Vec<u8>,
 }
 
-impl Messages {
+impl JsonDecoder {
     /// Appends more bytes of the body.
     pub(super) fn push(&mut self, bytes: &[u8]) {
         self.unread.extend_from_slice(bytes);
@@ -140,7 +142,7 @@ fn invalid(error: &dyn std::fmt::Display) -> Status {
 }
 
 /// Builds a success response with the given body.
-pub(super) fn answered(body: Body) -> Response<Body> {
+pub(super) fn ok_response(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -150,14 +152,14 @@ pub(super) fn answered(body: Body) -> Response<Body> {
 }
 
 /// Builds an error response. `error` duplicates `message` for clients written before etcd 3.5.
-pub(in crate::rpc) fn refused(status: &Status) -> Response<Body> {
+pub(in crate::rpc) fn error_response(status: &Status) -> Response<Body> {
     let (text, code) = (status.message(), status.code() as i32);
-    failed(status, &json!({ "error": text, "code": code, "message": text }))
+    json_error_response(status, &json!({ "error": text, "code": code, "message": text }))
 }
 
 /// Builds the error response for a stream that fails before its first message.
-pub(super) fn stream_refused(status: &Status) -> Response<Body> {
-    failed(status, &stream_error(status))
+pub(super) fn stream_error_response(status: &Status) -> Response<Body> {
+    json_error_response(status, &stream_error(status))
 }
 
 /// Builds the final value of a failed stream, with the fields used both before and after etcd 3.5.
@@ -173,7 +175,7 @@ pub(super) fn stream_error(status: &Status) -> Value {
     } })
 }
 
-fn failed(status: &Status, body: &Value) -> Response<Body> {
+fn json_error_response(status: &Status, body: &Value) -> Response<Body> {
     let mut response = Response::new(Body::new(body.to_string()));
     *response.status_mut() = http_status(status.code());
     let kind = HeaderValue::from_static("application/json");
@@ -207,13 +209,13 @@ mod tests {
     use super::*;
 
     fn range(text: &str) -> Result<pb::RangeRequest, Status> {
-        let mut messages = Messages::default();
+        let mut messages = JsonDecoder::default();
         messages.push(text.as_bytes());
         messages.next(true).map(Option::unwrap_or_default)
     }
 
     #[test]
-    fn requests_may_be_written_in_all_ways_that_etcd_takes() {
+    fn accepts_every_json_form_that_etcd_accepts() {
         let wanted = pb::RangeRequest {
             key: Bytes::from_static(b"a"),
             limit: 7,
@@ -237,7 +239,7 @@ mod tests {
 
     #[test]
     fn messages_are_taken_as_they_arrive() {
-        let mut messages = Messages::default();
+        let mut messages = JsonDecoder::default();
         let mut next = |bytes: &[u8], last| {
             messages.push(bytes);
             messages.next::<pb::LeaseKeepAliveRequest>(last).map(|message| message.map(|m| m.id))

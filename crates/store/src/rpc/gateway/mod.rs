@@ -19,11 +19,11 @@ use pb::maintenance_server::Maintenance;
 use tonic::Status;
 use tonic::body::Body;
 
-pub use self::access::Access;
+pub use self::access::HttpAccess;
 pub(crate) use self::access::{host_name, unknown_host};
-pub(in crate::rpc) use self::json::refused;
+pub(in crate::rpc) use self::json::error_response;
 use self::json::{BodyLimit, unary};
-use self::stream::{bidirectional, downstream};
+use self::stream::{bidirectional, server_streaming};
 use super::auth::AuthService;
 use super::caller::CertificateName;
 use super::cluster::ClusterService;
@@ -76,14 +76,14 @@ impl Gateway {
 
     /// Serves a request whose path matches [`procedure`], upgrading it to a WebSocket if requested.
     pub(crate) async fn serve(self, request: Request<Incoming>) -> Response<Body> {
-        if socket::is_wanted(request.headers()) {
+        if socket::is_upgrade_request(request.headers()) {
             return socket::open(self, request);
         }
-        self.answer(request.map(Body::new)).await
+        self.handle(request.map(Body::new)).await
     }
 
     /// Handles one call.
-    async fn answer(self, mut request: Request<Body>) -> Response<Body> {
+    async fn handle(self, mut request: Request<Body>) -> Response<Body> {
         let certificate = request.extensions_mut().remove::<CertificateName>();
         if self.member.state.auth_enabled() && certificate.is_some_and(|name| !name.0.is_empty()) {
             return common_name_refused();
@@ -160,7 +160,7 @@ impl Gateway {
             "hash" => unary(request, |message| Maintenance::hash(service, message)).await,
             "hashkv" => unary(request, |message| Maintenance::hash_kv(service, message)).await,
             "snapshot" => {
-                downstream(request, |message| Maintenance::snapshot(service, message)).await
+                server_streaming(request, |message| Maintenance::snapshot(service, message)).await
             }
             "transfer-leadership" => {
                 unary(request, |message| Maintenance::move_leader(service, message)).await
@@ -208,7 +208,7 @@ impl Gateway {
             "campaign" => unary(request, |message| election.campaign(message)).await,
             "proclaim" => unary(request, |message| election.proclaim(message)).await,
             "leader" => unary(request, |message| election.leader(message)).await,
-            "observe" => downstream(request, |message| election.observe(message)).await,
+            "observe" => server_streaming(request, |message| election.observe(message)).await,
             "resign" => unary(request, |message| election.resign(message)).await,
             _ => not_found(),
         }
@@ -226,5 +226,5 @@ fn common_name_refused() -> Response<Body> {
 }
 
 fn not_found() -> Response<Body> {
-    refused(&Status::not_found("Not Found"))
+    error_response(&Status::not_found("Not Found"))
 }

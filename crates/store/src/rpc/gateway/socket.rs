@@ -35,12 +35,12 @@ const KEY_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 const TOKEN_PROTOCOL: &str = "Bearer";
 
 /// The maximum number of incoming messages queued for the call.
-const QUEUE: usize = 16;
+const QUEUE_LENGTH: usize = 16;
 
 type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
 /// Returns whether the headers request a WebSocket upgrade.
-pub(super) fn is_wanted(headers: &HeaderMap) -> bool {
+pub(super) fn is_upgrade_request(headers: &HeaderMap) -> bool {
     let lists = |name: header::HeaderName, wanted: &str| {
         let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
         values
@@ -129,19 +129,19 @@ async fn serve(gateway: Gateway, mut head: Request<()>, upgrade: OnUpgrade) {
         .max_frame_size(Some(bytes_max));
     let socket = WebSocketStream::from_raw_socket(upgraded, Role::Server, Some(config)).await;
     let (sink, source) = socket.split();
-    let (sender, receiver) = mpsc::channel::<Bytes>(QUEUE);
+    let (sender, receiver) = mpsc::channel::<Bytes>(QUEUE_LENGTH);
     let frames = ReceiverStream::new(receiver).map(|bytes| Ok::<_, Infallible>(Frame::data(bytes)));
     head.extensions_mut().insert(BodyLimit(bytes_max));
     let request = head.map(|()| Body::new(StreamBody::new(frames)));
     // Cancel the call when the client disconnects.
     tokio::select! {
-        () = take(source, sender) => {}
-        () = give(gateway, request, sink) => {}
+        () = forward_requests(source, sender) => {}
+        () = forward_responses(gateway, request, sink) => {}
     }
 }
 
 /// Forwards incoming messages to the call until the client closes the socket.
-async fn take(mut source: SplitStream<Socket>, call: mpsc::Sender<Bytes>) {
+async fn forward_requests(mut source: SplitStream<Socket>, call: mpsc::Sender<Bytes>) {
     while let Some(message) = source.next().await {
         let mut bytes = match message {
             Ok(Message::Text(text)) => BytesMut::from(text.as_bytes()),
@@ -162,8 +162,12 @@ async fn take(mut source: SplitStream<Socket>, call: mpsc::Sender<Bytes>) {
 }
 
 /// Makes the call and sends its response to the client, line by line.
-async fn give(gateway: Gateway, request: Request<Body>, mut sink: SplitSink<Socket, Message>) {
-    let mut body = gateway.answer(request).await.into_body();
+async fn forward_responses(
+    gateway: Gateway,
+    request: Request<Body>,
+    mut sink: SplitSink<Socket, Message>,
+) {
+    let mut body = gateway.handle(request).await.into_body();
     let mut unsent = BytesMut::new();
     while let Some(Ok(frame)) = body.frame().await {
         unsent.extend_from_slice(frame.data_ref().map_or(&[][..], |data| &data[..]));

@@ -16,7 +16,8 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::json::{
-    BodyLimit, Messages, answered, only_message, split, stream_error, stream_refused,
+    BodyLimit, JsonDecoder, ok_response, read_single_message, split, stream_error,
+    stream_error_response,
 };
 
 /// Handles a bidirectional streaming call.
@@ -31,30 +32,30 @@ where
     A: Serialize + Send + 'static,
 {
     let opened = split(request).and_then(|(head, body)| {
-        let bytes_max = BodyLimit::of(&head);
+        let bytes_max = BodyLimit::from_request(&head);
         call(head.map(|()| requests(body, bytes_max)))
     });
     match opened {
-        Ok(answers) => begun(answers).await,
-        Err(status) => stream_refused(&status),
+        Ok(responses) => start_response(responses).await,
+        Err(status) => stream_error_response(&status),
     }
 }
 
 /// Starts the response once the first message is ready, so that an earlier error determines the
 /// HTTP status.
-async fn begun<A, S>(mut answers: S) -> Response<Body>
+async fn start_response<A, S>(mut responses: S) -> Response<Body>
 where
     A: Serialize + Send + 'static,
     S: Stream<Item = Result<A, Status>> + Send + Unpin + 'static,
 {
-    match answers.next().await {
-        Some(Err(status)) => stream_refused(&status),
-        first => answered(lines(stream::iter(first).chain(answers))),
+    match responses.next().await {
+        Some(Err(status)) => stream_error_response(&status),
+        first => ok_response(lines(stream::iter(first).chain(responses))),
     }
 }
 
 /// Handles a server-streaming call.
-pub(super) async fn downstream<Q, A, S, F>(
+pub(super) async fn server_streaming<Q, A, S, F>(
     request: Request<Body>,
     call: impl FnOnce(tonic::Request<Q>) -> F,
 ) -> Response<Body>
@@ -64,23 +65,23 @@ where
     S: Stream<Item = Result<A, Status>> + Send + 'static,
     F: Future<Output = Result<tonic::Response<S>, Status>>,
 {
-    let opened = async { call(only_message(request).await?).await };
+    let opened = async { call(read_single_message(request).await?).await };
     match opened.await {
-        Ok(answers) => begun(Box::pin(answers.into_inner())).await,
-        Err(status) => stream_refused(&status),
+        Ok(responses) => start_response(Box::pin(responses.into_inner())).await,
+        Err(status) => stream_error_response(&status),
     }
 }
 
 /// The unread part of a request body and the bytes not yet decoded.
-struct Incomplete {
+struct RequestBodyReader {
     body: Body,
-    messages: Messages,
+    messages: JsonDecoder,
     ended: bool,
     failed: bool,
     bytes_max: usize,
 }
 
-impl Incomplete {
+impl RequestBodyReader {
     async fn next<Q: DeserializeOwned>(&mut self) -> Option<Result<Q, Status>> {
         while !self.failed {
             match self.messages.next(self.ended) {
@@ -117,21 +118,21 @@ fn requests<Q>(body: Body, bytes_max: usize) -> BoxStream<'static, Result<Q, Sta
 where
     Q: DeserializeOwned + Send + 'static,
 {
-    let messages = Messages::default();
-    let rest = Incomplete { body, messages, ended: false, failed: false, bytes_max };
-    let next = |mut rest: Incomplete| async move { Some((rest.next().await?, rest)) };
+    let messages = JsonDecoder::default();
+    let rest = RequestBodyReader { body, messages, ended: false, failed: false, bytes_max };
+    let next = |mut rest: RequestBodyReader| async move { Some((rest.next().await?, rest)) };
     stream::unfold(rest, next).boxed()
 }
 
 /// Encodes each message as one line, so that a client can read them one by one.
-fn lines<A, S>(answers: S) -> Body
+fn lines<A, S>(responses: S) -> Body
 where
     A: Serialize + Send + 'static,
     S: Stream<Item = Result<A, Status>> + Send + 'static,
 {
-    let lines = answers.map(|answer| {
-        let line = answer.and_then(|answer| {
-            let line = serde_json::to_string(&json!({ "result": answer }));
+    let lines = responses.map(|response| {
+        let line = response.and_then(|response| {
+            let line = serde_json::to_string(&json!({ "result": response }));
             line.map_err(|error| Status::internal(error.to_string()))
         });
         let line = line.unwrap_or_else(|status| stream_error(&status).to_string());

@@ -16,32 +16,32 @@ use super::method::Hash::{Sha256, Sha384, Sha512};
 use super::method::{Hash, Method};
 
 /// Signs data. Returns `None` on failure, without a reason.
-pub(super) type Sign = Box<dyn Fn(&[u8]) -> Option<Vec<u8>> + Send + Sync>;
+pub(super) type SignFn = Box<dyn Fn(&[u8]) -> Option<Vec<u8>> + Send + Sync>;
 
 /// Returns whether the second argument is a valid signature of the first.
-pub(super) type Verify = Box<dyn Fn(&[u8], &[u8]) -> bool + Send + Sync>;
+pub(super) type VerifyFn = Box<dyn Fn(&[u8], &[u8]) -> bool + Send + Sync>;
 
 /// The signing and verification functions.
-pub(super) struct Keys {
+pub(super) struct JwtKeys {
     /// `None` if only a public key is configured.
-    pub(super) sign: Option<Sign>,
-    pub(super) verify: Verify,
+    pub(super) sign: Option<SignFn>,
+    pub(super) verify: VerifyFn,
 }
 
 /// The path and contents of a key file.
-type Read<'a> = (&'a Path, Vec<u8>);
+type JwtKeyFile<'a> = (&'a Path, Vec<u8>);
 
 /// Builds the keys from the contents of the key files.
 pub(super) fn load(
     method: Method,
-    private: Option<&Read<'_>>,
-    public: Option<&Read<'_>>,
-) -> Result<Keys, JwtError> {
-    let unfit = |(path, _): &Read<'_>, why: String| JwtError::Unfit {
+    private: Option<&JwtKeyFile<'_>>,
+    public: Option<&JwtKeyFile<'_>>,
+) -> Result<JwtKeys, JwtError> {
+    let unfit = |(path, _): &JwtKeyFile<'_>, why: String| JwtError::Unfit {
         path: (*path).to_owned(),
         why,
         method,
-        takes: method.takes(),
+        takes: method.accepted_keys(),
     };
     if let Method::Hs(hash) = method {
         let (_, secret) = private
@@ -62,11 +62,11 @@ pub(super) fn load(
         Some(file) => Some((file, public_point(&file.1).map_err(|why| unfit(file, why))?)),
     };
     let (sign, point) = match (signer, given) {
-        (Some((_, own)), Some(((path, _), point))) if own != point => {
+        (Some((_, derived)), Some(((path, _), point))) if derived != point => {
             let private = private.map(|(path, _)| (*path).to_owned()).unwrap_or_default();
             return Err(JwtError::Mismatch((*path).to_owned(), private));
         }
-        (Some((sign, own)), _) => (Some(sign), own),
+        (Some((sign, derived)), _) => (Some(sign), derived),
         (None, Some((file, point))) => {
             check_public(method, &point).map_err(|why| unfit(file, why))?;
             (None, point)
@@ -78,10 +78,10 @@ pub(super) fn load(
         }
     };
     let verify = verifier(method, &point).ok_or(JwtError::Missing("there is no public key"))?;
-    Ok(Keys { sign, verify })
+    Ok(JwtKeys { sign, verify })
 }
 
-fn hmac_keys(hash: Hash, secret: &[u8]) -> Keys {
+fn hmac_keys(hash: Hash, secret: &[u8]) -> JwtKeys {
     let algorithm = match hash {
         Sha256 => hmac::HMAC_SHA256,
         Sha384 => hmac::HMAC_SHA384,
@@ -89,7 +89,7 @@ fn hmac_keys(hash: Hash, secret: &[u8]) -> Keys {
     };
     let key = hmac::Key::new(algorithm, secret);
     let signing = key.clone();
-    Keys {
+    JwtKeys {
         sign: Some(Box::new(move |data| Some(hmac::sign(&signing, data).as_ref().to_vec()))),
         verify: Box::new(move |data, signature| hmac::verify(&key, data, signature).is_ok()),
     }
@@ -111,7 +111,7 @@ fn public_point(pem: &[u8]) -> Result<Vec<u8>, String> {
 }
 
 /// Returns the signing function for a private key, and the matching public key.
-fn signer(method: Method, key: &PrivateKeyDer<'_>) -> Result<(Sign, Vec<u8>), String> {
+fn signer(method: Method, key: &PrivateKeyDer<'_>) -> Result<(SignFn, Vec<u8>), String> {
     match method {
         Method::Rs(Sha256) => rsa(key, &signature::RSA_PKCS1_SHA256),
         Method::Rs(Sha384) => rsa(key, &signature::RSA_PKCS1_SHA384),
@@ -129,7 +129,7 @@ fn signer(method: Method, key: &PrivateKeyDer<'_>) -> Result<(Sign, Vec<u8>), St
 fn rsa(
     key: &PrivateKeyDer<'_>,
     encoding: &'static dyn RsaEncoding,
-) -> Result<(Sign, Vec<u8>), String> {
+) -> Result<(SignFn, Vec<u8>), String> {
     let pair = match key {
         PrivateKeyDer::Pkcs1(key) => RsaKeyPair::from_der(key.secret_pkcs1_der()),
         PrivateKeyDer::Pkcs8(key) => RsaKeyPair::from_pkcs8(key.secret_pkcs8_der()),
@@ -148,12 +148,12 @@ fn rsa(
 
 /// Rejects a public key that cannot verify signatures of this method.
 fn check_public(method: Method, point: &[u8]) -> Result<(), String> {
-    let is_one = match method {
+    let is_valid = match method {
         Method::Es(_) => verifier(method, point).is_some(),
         Method::Rs(_) | Method::Ps(_) => is_rsa_public(point),
         Method::Hs(_) => true,
     };
-    if is_one { Ok(()) } else { Err("the key has the wrong type or size".to_owned()) }
+    if is_valid { Ok(()) } else { Err("the key has the wrong type or size".to_owned()) }
 }
 
 /// Returns whether `der` is an RSA public key of a supported size.
@@ -163,11 +163,11 @@ fn is_rsa_public(der: &[u8]) -> bool {
 }
 
 /// Returns the verification function for a public key, or `None` if the key is for another curve.
-fn verifier(method: Method, point: &[u8]) -> Option<Verify> {
+fn verifier(method: Method, point: &[u8]) -> Option<VerifyFn> {
     let rsa = |parameters: &'static RsaParameters| {
         let key = UnparsedPublicKey::new(parameters, point.to_vec());
         let check = move |data: &[u8], signature: &[u8]| key.verify(data, signature).is_ok();
-        Some(Box::new(check) as Verify)
+        Some(Box::new(check) as VerifyFn)
     };
     match method {
         Method::Rs(Sha256) => rsa(&signature::RSA_PKCS1_2048_8192_SHA256),
@@ -192,9 +192,9 @@ macro_rules! curve {
             use $curve::ecdsa::{Signature, SigningKey, VerifyingKey};
             use $curve::pkcs8::DecodePrivateKey;
 
-            use super::{Arc, PrivateKeyDer, Sign, Verify};
+            use super::{Arc, PrivateKeyDer, SignFn, VerifyFn};
 
-            pub(super) fn signer(key: &PrivateKeyDer<'_>) -> Result<(Sign, Vec<u8>), String> {
+            pub(super) fn signer(key: &PrivateKeyDer<'_>) -> Result<(SignFn, Vec<u8>), String> {
                 let secret = match key {
                     PrivateKeyDer::Sec1(key) => {
                         $curve::SecretKey::from_sec1_der(key.secret_sec1_der()).ok()
@@ -214,7 +214,7 @@ macro_rules! curve {
                 Ok((Box::new(sign), public))
             }
 
-            pub(super) fn verifier(point: &[u8]) -> Option<Verify> {
+            pub(super) fn verifier(point: &[u8]) -> Option<VerifyFn> {
                 let key = VerifyingKey::from_sec1_bytes(point).ok()?;
                 let check = move |data: &[u8], signature: &[u8]| {
                     let signature = Signature::from_slice(signature);

@@ -61,7 +61,7 @@ impl Method {
     }
 
     /// Describes the keys that the method accepts.
-    pub(super) fn takes(self) -> &'static str {
+    pub(super) fn accepted_keys(self) -> &'static str {
         match self {
             Self::Hs(_) => "any secret",
             Self::Rs(_) | Self::Ps(_) => {

@@ -16,7 +16,7 @@ use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use serde_json::{Map, Value, json};
 
-use self::keys::Keys;
+use self::keys::JwtKeys;
 pub use self::method::Method;
 use super::errors::ApiError;
 use crate::store::types::Caller;
@@ -64,7 +64,7 @@ pub enum JwtError {
 pub struct Jwt {
     method: Method,
     ttl: Duration,
-    keys: Keys,
+    keys: JwtKeys,
 }
 
 impl std::fmt::Debug for Jwt {
@@ -140,7 +140,7 @@ impl Jwt {
         check_times(&claims, seconds(now))?;
         let user = claims.get("username").and_then(Value::as_str).ok_or("no username claim")?;
         let revision = claims.get("revision").and_then(Value::as_f64).ok_or("no revision claim")?;
-        Ok(Caller { user: user.to_owned(), revision: whole(revision) })
+        Ok(Caller { user: user.to_owned(), revision: truncate_to_u64(revision) })
     }
 }
 
@@ -160,8 +160,8 @@ fn check_times(claims: &Map<String, Value>, now: f64) -> Result<(), &'static str
     let time = |name: &str| claims.get(name).map_or(0.0, |at| at.as_f64().unwrap_or(f64::NAN));
     let is_past = |time: f64| time == 0.0 || now >= time;
     let end = time("exp");
-    let holds = end == 0.0 || now < end;
-    if !holds {
+    let is_valid = end == 0.0 || now < end;
+    if !is_valid {
         return Err("token is expired");
     }
     if !is_past(time("iat")) {
@@ -176,7 +176,7 @@ fn check_times(claims: &Map<String, Value>, now: f64) -> Result<(), &'static str
     clippy::cast_sign_loss,
     reason = "out-of-range values saturate to a bound that is never a revision"
 )]
-fn whole(number: f64) -> u64 {
+fn truncate_to_u64(number: f64) -> u64 {
     number as u64
 }
 

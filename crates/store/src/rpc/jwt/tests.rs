@@ -75,7 +75,7 @@ fn every_method_signs_and_checks() {
 }
 
 #[test]
-fn a_token_of_another_key_or_method_is_not_believed() {
+fn token_with_another_key_or_method_is_rejected() {
     let ours = open("RS256", Some("rsa.key"), None).unwrap();
     for (method, key) in [
         ("RS256", "rsa-other.key"),
@@ -95,14 +95,14 @@ fn a_token_of_another_key_or_method_is_not_believed() {
 }
 
 #[test]
-fn times_and_claims_count_as_in_etcd() {
+fn claims_are_validated_as_in_etcd() {
     let jwt = open("HS256", Some("hmac.secret"), None).unwrap();
     let head = json!({ "alg": "HS256", "typ": "JWT" });
-    let believed = |claims: Value| jwt.caller(&signed(&jwt, &head, &claims), now());
+    let verify = |claims: Value| jwt.caller(&signed(&jwt, &head, &claims), now());
     let with = |name: &str, value: Value| {
         let mut claims = json!({ "username": "a", "revision": 3 });
         claims[name] = value;
-        believed(claims).is_some()
+        verify(claims).is_some()
     };
     let second = 1_700_000_000;
     // A token without an expiry is valid forever; otherwise it expires at exactly that second.
@@ -112,9 +112,9 @@ fn times_and_claims_count_as_in_etcd() {
     assert!(with("nbf", json!(second)) && !with("nbf", json!(second + 1)));
     assert!(with("aud", json!("anybody")));
     assert!(!with("username", json!(5)) && !with("revision", json!("3")));
-    assert!(believed(json!({ "username": "a" })).is_none());
-    assert!(believed(json!({ "revision": 3 })).is_none());
-    assert_eq!(believed(json!({ "username": "a", "revision": 3.9 })).unwrap().revision, 3);
+    assert!(verify(json!({ "username": "a" })).is_none());
+    assert!(verify(json!({ "revision": 3 })).is_none());
+    assert_eq!(verify(json!({ "username": "a", "revision": 3.9 })).unwrap().revision, 3);
 }
 
 #[test]

@@ -134,7 +134,7 @@ const CODES: [&str; 17] = [
 
 impl Rpc {
     /// Looks up the RPC for a gRPC or gateway path.
-    fn at(path: &str) -> Option<Self> {
+    fn from_path(path: &str) -> Option<Self> {
         static PATHS: LazyLock<HashMap<&str, Rpc>> = LazyLock::new(|| {
             // An RPC that the gateway does not offer has an empty JSON path, which no valid request
             // uses.
@@ -149,7 +149,7 @@ impl Rpc {
 }
 
 /// The per-RPC metrics, created in advance so that a call only updates atomics.
-pub(super) struct Calls {
+pub(super) struct RpcMetrics {
     /// Started calls, per RPC.
     started: Vec<IntCounter>,
     /// Latency, per unary RPC.
@@ -177,15 +177,15 @@ fn per_procedure(
 
 /// Returns the version reported by an etcd client (`3.5`), or `unknown` if it is missing or
 /// invalid.
-fn known_version(told: Option<&str>) -> &str {
+fn known_version(reported: Option<&str>) -> &str {
     let is_version = |text: &&str| {
-        let of_one = |byte: u8| byte.is_ascii_digit() || byte == b'.';
-        (1..=VERSION_BYTES_MAX).contains(&text.len()) && text.bytes().all(of_one)
+        let is_version_byte = |byte: u8| byte.is_ascii_digit() || byte == b'.';
+        (1..=VERSION_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_version_byte)
     };
-    told.filter(is_version).unwrap_or(UNKNOWN_VERSION)
+    reported.filter(is_version).unwrap_or(UNKNOWN_VERSION)
 }
 
-impl Calls {
+impl RpcMetrics {
     pub(super) fn new(registry: &Registry) -> prometheus::Result<Self> {
         let requests = counters(
             registry,
@@ -246,14 +246,14 @@ impl Calls {
 
     /// Records the start of a call from a client with the given version. The returned timer records
     /// the latency when dropped.
-    pub(super) fn begun(&self, path: &str, version: Option<&str>) -> Option<HistogramTimer> {
-        let rpc = Rpc::at(path)?;
+    pub(super) fn call_started(&self, path: &str, version: Option<&str>) -> Option<HistogramTimer> {
+        let rpc = Rpc::from_path(path)?;
         self.started.get(rpc as usize)?.inc();
         let procedure = RPCS.get(rpc as usize)?;
         let kind = if procedure.is_unary() { "unary" } else { "stream" };
         self.requests.with_label_values(&[kind, known_version(version)]).inc();
         if procedure.has_one_request() {
-            self.heard(rpc);
+            self.message_received(rpc);
         }
         Some(self.seconds.get(rpc as usize)?.as_ref()?.start_timer())
     }
@@ -265,19 +265,19 @@ impl Calls {
             counter.inc();
         }
         if code == Code::Ok && RPCS.get(rpc as usize).is_some_and(Procedure::is_unary) {
-            self.said(rpc);
+            self.message_sent(rpc);
         }
     }
 
     /// Counts a received stream message.
-    pub(super) fn heard(&self, rpc: Rpc) {
+    pub(super) fn message_received(&self, rpc: Rpc) {
         if let Some(counter) = self.received.get(rpc as usize) {
             counter.inc();
         }
     }
 
     /// Counts a sent stream message.
-    pub(super) fn said(&self, rpc: Rpc) {
+    pub(super) fn message_sent(&self, rpc: Rpc) {
         if let Some(counter) = self.sent.get(rpc as usize) {
             counter.inc();
         }
@@ -289,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_version_is_not_known() {
+    fn invalid_version_is_reported_as_unknown() {
         assert_eq!(known_version(Some("3.5")), "3.5");
         assert_eq!(known_version(None), UNKNOWN_VERSION);
         for text in ["", "3.5-mine", "1.2.3.4.5"] {
@@ -298,20 +298,21 @@ mod tests {
     }
 
     #[test]
-    fn messages_of_streams_are_counted_by_themselves() {
-        let calls = Calls::new(&Registry::new()).unwrap();
-        let told = |rpc: Rpc| (calls.received[rpc as usize].get(), calls.sent[rpc as usize].get());
-        calls.begun("/etcdserverpb.KV/Put", Some("3.5"));
-        calls.begun("/v3/kv/put", None);
+    fn stream_messages_are_counted_individually() {
+        let calls = RpcMetrics::new(&Registry::new()).unwrap();
+        let counts =
+            |rpc: Rpc| (calls.received[rpc as usize].get(), calls.sent[rpc as usize].get());
+        calls.call_started("/etcdserverpb.KV/Put", Some("3.5"));
+        calls.call_started("/v3/kv/put", None);
         calls.handled(Rpc::Put, Code::Ok);
         calls.handled(Rpc::Put, Code::Unavailable);
-        assert_eq!(told(Rpc::Put), (2, 1));
-        calls.begun("/etcdserverpb.Watch/Watch", Some("3.5"));
+        assert_eq!(counts(Rpc::Put), (2, 1));
+        calls.call_started("/etcdserverpb.Watch/Watch", Some("3.5"));
         calls.handled(Rpc::Watch, Code::Ok);
-        assert_eq!(told(Rpc::Watch), (0, 0));
-        calls.heard(Rpc::Watch);
-        calls.said(Rpc::Watch);
-        assert_eq!(told(Rpc::Watch), (1, 1));
+        assert_eq!(counts(Rpc::Watch), (0, 0));
+        calls.message_received(Rpc::Watch);
+        calls.message_sent(Rpc::Watch);
+        assert_eq!(counts(Rpc::Watch), (1, 1));
         let of = |kind, version| calls.requests.with_label_values(&[kind, version]).get();
         assert_eq!((of("unary", "3.5"), of("unary", "unknown"), of("stream", "3.5")), (1, 1, 1));
     }
@@ -319,13 +320,16 @@ mod tests {
     #[test]
     fn a_procedure_is_found_by_each_of_its_paths() {
         for procedure in RPCS {
-            assert_eq!(Rpc::at(procedure.path), Some(procedure.rpc));
+            assert_eq!(Rpc::from_path(procedure.path), Some(procedure.rpc));
             for below in ["/v3/", "/v3beta/"] {
-                assert_eq!(Rpc::at(&format!("{below}{}", procedure.json)), Some(procedure.rpc));
+                assert_eq!(
+                    Rpc::from_path(&format!("{below}{}", procedure.json)),
+                    Some(procedure.rpc)
+                );
             }
         }
-        assert_eq!(Rpc::at("/v3/kv/lease/revoke"), Some(Rpc::LeaseRevoke));
-        assert_eq!(Rpc::at("/v3/kv/nothing"), None);
-        assert_eq!(Rpc::at("/metrics"), None);
+        assert_eq!(Rpc::from_path("/v3/kv/lease/revoke"), Some(Rpc::LeaseRevoke));
+        assert_eq!(Rpc::from_path("/v3/kv/nothing"), None);
+        assert_eq!(Rpc::from_path("/metrics"), None);
     }
 }

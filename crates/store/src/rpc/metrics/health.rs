@@ -30,9 +30,9 @@ impl HealthChecks {
     }
 
     /// Records the result of a check.
-    pub(crate) fn ended(&self, page: &str, name: &str, well: bool) {
-        self.last.with_label_values(&[page, name]).set(i64::from(well));
-        let status = if well { "success" } else { "error" };
-        self.all.with_label_values(&[page, name, status]).inc();
+    pub(crate) fn record(&self, endpoint: &str, name: &str, passed: bool) {
+        self.last.with_label_values(&[endpoint, name]).set(i64::from(passed));
+        let status = if passed { "success" } else { "error" };
+        self.all.with_label_values(&[endpoint, name, status]).inc();
     }
 }

@@ -1,10 +1,10 @@
 //! The metrics for `/metrics`, under etcd's names. They never contain keys, values or client names.
 
-mod asked;
 mod calls;
 mod health;
 mod peers;
 mod process;
+mod requests;
 mod work;
 
 use prometheus::core::Collector;
@@ -14,12 +14,12 @@ use prometheus::{
 };
 use tonic::Code;
 
-use self::asked::Asked;
-use self::calls::Calls;
 pub(crate) use self::calls::Rpc;
+use self::calls::RpcMetrics;
 use self::health::HealthChecks;
 pub use self::peers::PeerMetrics;
-use self::process::Process;
+use self::process::ProcessMetrics;
+use self::requests::RequestMetrics;
 use self::work::WorkCounters;
 use super::ETCD_API_VERSION;
 use super::convert::alarm_type;
@@ -29,7 +29,7 @@ use crate::store::types::MemberId;
 /// The metrics of one member, with handles that other modules update.
 pub struct Metrics {
     registry: Registry,
-    calls: Calls,
+    calls: RpcMetrics,
     /// Bytes received from clients.
     pub(crate) client_received: IntCounter,
     /// Bytes sent to clients.
@@ -57,8 +57,8 @@ pub struct Metrics {
     /// The results of `/livez` and `/readyz` checks.
     pub(crate) checks: HealthChecks,
     /// Metrics for read, membership and maintenance requests.
-    pub(crate) asked: Asked,
-    process: Process,
+    pub(crate) requests: RequestMetrics,
+    process: ProcessMetrics,
     state: StateGauges,
     work: WorkCounters,
 }
@@ -69,8 +69,8 @@ impl Metrics {
         let registry = Registry::new();
         let r = &registry;
         Ok(Self {
-            process: Process::new(r)?,
-            calls: Calls::new(r)?,
+            process: ProcessMetrics::new(r)?,
+            calls: RpcMetrics::new(r)?,
             client_received: counter(
                 r,
                 "etcd_network_client_grpc_received_bytes_total",
@@ -81,17 +81,17 @@ impl Metrics {
                 "etcd_network_client_grpc_sent_bytes_total",
                 "The total number of bytes sent to grpc clients.",
             )?,
-            wal_fsync_seconds: seconds(
+            wal_fsync_seconds: disk_latency_histogram(
                 r,
                 "etcd_disk_wal_fsync_duration_seconds",
                 "The latency distributions of fsync called by WAL.",
             )?,
-            backend_commit_seconds: seconds(
+            backend_commit_seconds: disk_latency_histogram(
                 r,
                 "etcd_disk_backend_commit_duration_seconds",
                 "The latency distributions of commit called by backend.",
             )?,
-            snapshot_save_seconds: seconds(
+            snapshot_save_seconds: disk_latency_histogram(
                 r,
                 "etcd_debugging_snap_save_total_duration_seconds",
                 "The total latency distributions of save called by snapshot.",
@@ -133,7 +133,7 @@ impl Metrics {
                 "The total number of failed health checks",
             )?,
             checks: HealthChecks::new(r)?,
-            asked: Asked::new(r)?,
+            requests: RequestMetrics::new(r)?,
             state: StateGauges::new(r)?,
             work: WorkCounters::new(r)?,
             registry,
@@ -190,18 +190,18 @@ impl Metrics {
 
     /// Records the start of a call by request path and client version. The returned timer records
     /// the latency when dropped.
-    pub(crate) fn begun(&self, path: &str, version: Option<&str>) -> Option<HistogramTimer> {
-        self.calls.begun(path, version)
+    pub(crate) fn call_started(&self, path: &str, version: Option<&str>) -> Option<HistogramTimer> {
+        self.calls.call_started(path, version)
     }
 
     /// Counts a received stream message.
-    pub(crate) fn heard(&self, rpc: Rpc) {
-        self.calls.heard(rpc);
+    pub(crate) fn message_received(&self, rpc: Rpc) {
+        self.calls.message_received(rpc);
     }
 
     /// Counts a sent stream message.
-    pub(crate) fn said(&self, rpc: Rpc) {
-        self.calls.said(rpc);
+    pub(crate) fn message_sent(&self, rpc: Rpc) {
+        self.calls.message_sent(rpc);
     }
 
     /// Counts a call that ended.
@@ -324,9 +324,11 @@ impl StateGauges {
         self.size_in_use.set(number(size.in_use));
         self.quota.set(number(member.settings.quota_bytes));
         self.alarms.reset();
-        for (of, kind) in member.state.alarms() {
-            let of = format!("{of:x}");
-            self.alarms.with_label_values(&[of.as_str(), alarm_type(kind).as_str_name()]).set(1);
+        for (member_id, kind) in member.state.alarms() {
+            let member_id = format!("{member_id:x}");
+            self.alarms
+                .with_label_values(&[member_id.as_str(), alarm_type(kind).as_str_name()])
+                .set(1);
         }
     }
 }
@@ -369,7 +371,11 @@ fn gauges(
 
 /// Creates a histogram with etcd's buckets for disk latency, doubling from 1 ms to 8 s. Two finer
 /// buckets are added because every fdatasync on an SSD would fall into the first.
-fn seconds(registry: &Registry, name: &str, help: &str) -> prometheus::Result<Histogram> {
+fn disk_latency_histogram(
+    registry: &Registry,
+    name: &str,
+    help: &str,
+) -> prometheus::Result<Histogram> {
     let mut buckets = vec![0.000_25, 0.000_5];
     buckets.extend(prometheus::exponential_buckets(0.001, 2.0, 14)?);
     histogram(registry, name, help, buckets)

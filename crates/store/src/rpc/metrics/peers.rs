@@ -11,17 +11,17 @@ use prometheus::{
 };
 
 use super::{counters, gauges, registered};
-use crate::raft::{Traffic, Way};
+use crate::raft::{Traffic, TrafficDirection};
 use crate::store::types::MemberId;
 
 /// Counters of the peers of one member.
 pub struct PeerMetrics {
     local: String,
-    families: Families,
-    peers: RwLock<HashMap<MemberId, Arc<Peer>>>,
+    families: PeerMetricFamilies,
+    peers: RwLock<HashMap<MemberId, Arc<SinglePeerMetrics>>>,
 }
 
-struct Families {
+struct PeerMetricFamilies {
     active: IntGaugeVec,
     disconnected: IntCounterVec,
     sent: IntCounterVec,
@@ -41,7 +41,7 @@ struct SnapshotFamilies {
 }
 
 /// The metrics of one peer, created on first use so that sending only updates atomics.
-struct Peer {
+struct SinglePeerMetrics {
     active: IntGauge,
     disconnected: IntCounter,
     sent: IntCounter,
@@ -49,11 +49,11 @@ struct Peer {
     received: IntCounter,
     receive_failures: IntCounter,
     round_trip: Histogram,
-    snapshots_sent: Snapshots,
-    snapshots_received: Snapshots,
+    snapshots_sent: PeerSnapshotMetrics,
+    snapshots_received: PeerSnapshotMetrics,
 }
 
-struct Snapshots {
+struct PeerSnapshotMetrics {
     success: IntCounter,
     failures: IntCounter,
     in_flight: IntGauge,
@@ -63,11 +63,11 @@ struct Snapshots {
 impl PeerMetrics {
     /// Registers the peer metrics of member `local`, initially without peers.
     pub(super) fn new(registry: &Registry, local: MemberId) -> prometheus::Result<Self> {
-        let families = Families::new(registry)?;
+        let families = PeerMetricFamilies::new(registry)?;
         Ok(Self { local: format!("{local:x}"), families, peers: RwLock::default() })
     }
 
-    fn peer(&self, id: MemberId) -> Arc<Peer> {
+    fn peer(&self, id: MemberId) -> Arc<SinglePeerMetrics> {
         if let Some(peer) = self.peers.read().get(&id) {
             return Arc::clone(peer);
         }
@@ -76,7 +76,7 @@ impl PeerMetrics {
     }
 }
 
-impl Families {
+impl PeerMetricFamilies {
     fn new(registry: &Registry) -> prometheus::Result<Self> {
         let count =
             |name: &str, help: &str, labels: &[&str]| counters(registry, name, help, labels);
@@ -125,9 +125,9 @@ impl Families {
         })
     }
 
-    fn peer(&self, local: &str, remote: &str) -> Peer {
+    fn peer(&self, local: &str, remote: &str) -> SinglePeerMetrics {
         let both = &[local, remote];
-        Peer {
+        SinglePeerMetrics {
             active: self.active.with_label_values(both),
             disconnected: self.disconnected.with_label_values(both),
             sent: self.sent.with_label_values(&[remote]),
@@ -165,8 +165,8 @@ impl SnapshotFamilies {
         })
     }
 
-    fn peer(&self, remote: &str) -> Snapshots {
-        Snapshots {
+    fn peer(&self, remote: &str) -> PeerSnapshotMetrics {
+        PeerSnapshotMetrics {
             success: self.success.with_label_values(&[remote]),
             failures: self.failures.with_label_values(&[remote]),
             in_flight: self.in_flight.with_label_values(&[remote]),
@@ -175,11 +175,11 @@ impl SnapshotFamilies {
     }
 }
 
-impl Peer {
-    fn snapshots(&self, way: Way) -> &Snapshots {
-        match way {
-            Way::Out => &self.snapshots_sent,
-            Way::In => &self.snapshots_received,
+impl SinglePeerMetrics {
+    fn snapshots(&self, direction: TrafficDirection) -> &PeerSnapshotMetrics {
+        match direction {
+            TrafficDirection::Out => &self.snapshots_sent,
+            TrafficDirection::In => &self.snapshots_received,
         }
     }
 }
@@ -215,13 +215,13 @@ impl Traffic for PeerMetrics {
         self.peer(to).round_trip.observe(took.as_secs_f64());
     }
 
-    fn snapshot_begins(&self, peer: MemberId, way: Way) {
-        self.peer(peer).snapshots(way).in_flight.inc();
+    fn snapshot_begins(&self, peer: MemberId, direction: TrafficDirection) {
+        self.peer(peer).snapshots(direction).in_flight.inc();
     }
 
-    fn snapshot_ends(&self, peer: MemberId, way: Way, took: Option<Duration>) {
+    fn snapshot_ends(&self, peer: MemberId, direction: TrafficDirection, took: Option<Duration>) {
         let peer = self.peer(peer);
-        let snapshots = peer.snapshots(way);
+        let snapshots = peer.snapshots(direction);
         snapshots.in_flight.dec();
         match took {
             Some(took) => {

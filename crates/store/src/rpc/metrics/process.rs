@@ -9,12 +9,12 @@ use rustix::process::{Resource, getrlimit};
 use super::{counter, gauge};
 
 /// The clock ticks per second that Linux reports to user space (`USER_HZ`).
-const TICKS: i64 = 100;
+const TICKS_PER_SECOND: i64 = 100;
 
 /// Reads a value, or returns `None` if the system does not provide it.
-type Reading = fn() -> Option<i64>;
+type GaugeReader = fn() -> Option<i64>;
 
-const GAUGES: [(&str, &str, Reading); 6] = [
+const GAUGES: [(&str, &str, GaugeReader); 6] = [
     ("process_open_fds", "Number of open file descriptors.", || {
         fs::read_dir("/proc/self/fd").ok()?.count().try_into().ok()
     }),
@@ -23,23 +23,23 @@ const GAUGES: [(&str, &str, Reading); 6] = [
     }),
     ("process_virtual_memory_bytes", "Virtual memory size in bytes.", || stat(23)),
     ("process_resident_memory_bytes", "Resident memory size in bytes.", || {
-        Some(named("/proc/self/status", "VmRSS:")? * 1024)
+        Some(read_named_value("/proc/self/status", "VmRSS:")? * 1024)
     }),
     (
         "process_start_time_seconds",
         "Start time of the process since unix epoch in seconds.",
-        || Some(named("/proc/stat", "btime")? + stat(22)? / TICKS),
+        || Some(read_named_value("/proc/stat", "btime")? + stat(22)? / TICKS_PER_SECOND),
     ),
     ("process_threads", "Number of OS threads in the process.", || stat(20)),
 ];
 
 /// The metrics of this process.
-pub(super) struct Process {
+pub(super) struct ProcessMetrics {
     cpu: parking_lot::Mutex<IntCounter>,
-    gauges: Vec<(IntGauge, Reading)>,
+    gauges: Vec<(IntGauge, GaugeReader)>,
 }
 
-impl Process {
+impl ProcessMetrics {
     pub(super) fn new(registry: &Registry) -> prometheus::Result<Self> {
         let help = "Total user and system CPU time spent in seconds.";
         let gauges = GAUGES.map(|(name, help, read)| Ok((gauge(registry, name, help)?, read)));
@@ -55,7 +55,7 @@ impl Process {
             gauge.set(read().unwrap_or(0));
         }
         let cpu = self.cpu.lock();
-        let seconds = [14, 15].into_iter().filter_map(stat).sum::<i64>() / TICKS;
+        let seconds = [14, 15].into_iter().filter_map(stat).sum::<i64>() / TICKS_PER_SECOND;
         cpu.inc_by(seconds.unsigned_abs().saturating_sub(cpu.get()));
     }
 }
@@ -68,7 +68,7 @@ fn stat(field: usize) -> Option<i64> {
 }
 
 /// Reads the number that follows `name` at the start of a line in a file.
-fn named(path: &str, name: &str) -> Option<i64> {
+fn read_named_value(path: &str, name: &str) -> Option<i64> {
     let text = fs::read_to_string(path).ok()?;
     text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }

@@ -5,13 +5,13 @@ use parking_lot::Mutex;
 use prometheus::{IntCounter, IntGauge, Registry};
 
 use super::{counter, gauge};
-use crate::store::state::{State, Work};
+use crate::store::state::{State, StoreActivity};
 
 /// Extracts the value of one counter.
-type Of = fn(&Work) -> u64;
+type CounterGetter = fn(&StoreActivity) -> u64;
 
 /// The name, help text and value of each counter.
-const COUNTERS: [(&str, &str, Of); 10] = [
+const COUNTERS: [(&str, &str, CounterGetter); 10] = [
     ("etcd_mvcc_put_total", "Total number of puts seen by this member.", |work| work.keys.puts),
     ("etcd_mvcc_delete_total", "Total number of deletes seen by this member.", |work| {
         work.keys.deletes
@@ -47,7 +47,7 @@ const COUNTERS: [(&str, &str, Of); 10] = [
 /// Metrics copied from the state's own counters on each scrape.
 pub(super) struct WorkCounters {
     /// Locked, so that concurrent scrapes do not both add the same increase.
-    counters: Mutex<Vec<(IntCounter, Of)>>,
+    counters: Mutex<Vec<(IntCounter, CounterGetter)>>,
     put_bytes: IntGauge,
     keys: IntGauge,
     auth_revision: IntGauge,
@@ -56,7 +56,7 @@ pub(super) struct WorkCounters {
 
 impl WorkCounters {
     pub(super) fn new(r: &Registry) -> prometheus::Result<Self> {
-        let made = COUNTERS.into_iter().map(|(name, help, of)| Ok((counter(r, name, help)?, of)));
+        let made = COUNTERS.into_iter().map(|(name, help, get)| Ok((counter(r, name, help)?, get)));
         Ok(Self {
             counters: Mutex::new(made.collect::<prometheus::Result<_>>()?),
             put_bytes: gauge(
@@ -81,8 +81,8 @@ impl WorkCounters {
     pub(super) fn set(&self, state: &State) {
         let counters = self.counters.lock();
         let work = state.work();
-        for (counter, of) in counters.iter() {
-            counter.inc_by(of(&work).saturating_sub(counter.get()));
+        for (counter, get) in counters.iter() {
+            counter.inc_by(get(&work).saturating_sub(counter.get()));
         }
         let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
         self.put_bytes.set(number(work.keys.put_bytes));

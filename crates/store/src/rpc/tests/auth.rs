@@ -17,7 +17,7 @@ async fn auth(fixture: &Fixture) -> AuthClient<Channel> {
 }
 
 /// Builds a request with a token.
-fn with<T>(token: &str, message: T) -> Request<T> {
+fn with_token<T>(token: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("token", token.parse().unwrap());
     request
@@ -68,7 +68,7 @@ async fn login(auth: &mut AuthClient<Channel>, name: &str, password: &str) -> St
 }
 
 #[tokio::test]
-async fn nobody_logs_in_before_it_is_enabled() {
+async fn login_fails_before_auth_is_enabled() {
     let fixture = Fixture::new().await;
     let mut auth = auth(&fixture).await;
     let request = pb::AuthenticateRequest::default();
@@ -88,7 +88,7 @@ async fn nobody_logs_in_before_it_is_enabled() {
 }
 
 #[tokio::test]
-async fn a_client_logs_in_and_does_so_again_when_its_token_has_ended() {
+async fn client_logs_in_again_when_its_token_expires() {
     let (fixture, mut auth) = enabled().await;
     let mut client = client_of(&fixture, "u", "pass");
     client.kv.put(put("u1", "x")).await.unwrap();
@@ -99,7 +99,7 @@ async fn a_client_logs_in_and_does_so_again_when_its_token_has_ended() {
     let mut root = client_of(&fixture, "root", "secret");
     root.auth.auth_disable(pb::AuthDisableRequest {}).await.unwrap();
     root.auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
-    let invalid = fixture.client.kv.clone().put(with(&before, put("u1", "y"))).await;
+    let invalid = fixture.client.kv.clone().put(with_token(&before, put("u1", "y"))).await;
     assert_refused(invalid, Code::Unauthenticated, "etcdserver: invalid auth token");
     client.kv.put(put("u1", "y")).await.unwrap();
     client.kv.clone().put(put("u2", "y")).await.unwrap();
@@ -110,7 +110,7 @@ async fn a_client_logs_in_and_does_so_again_when_its_token_has_ended() {
 }
 
 #[tokio::test]
-async fn a_client_with_a_user_may_be_there_before_users_must_log_in() {
+async fn client_with_a_user_works_before_auth_is_enabled() {
     let fixture = Fixture::new().await;
     let mut root = client_of(&fixture, "root", "secret");
     root.kv.put(put("k", "x")).await.unwrap();
@@ -131,33 +131,33 @@ async fn users_do_what_their_roles_allow() {
     assert_refused(auth.authenticate(wrong).await, Code::InvalidArgument, text);
     let token = login(&mut auth, "u", "pass").await;
     assert_eq!(token.find('.'), Some(16), "{token}");
-    kv.put(with(&token, put("u1", "x"))).await.unwrap();
+    kv.put(with_token(&token, put("u1", "x"))).await.unwrap();
     let denied = "etcdserver: permission denied";
-    let other = kv.put(with(&token, put("x", "x"))).await;
+    let other = kv.put(with_token(&token, put("x", "x"))).await;
     assert_refused(other, Code::PermissionDenied, denied);
     let range = |key: &str| pb::RangeRequest { key: bytes(key), ..Default::default() };
-    assert_eq!(kv.range(with(&token, range("u1"))).await.unwrap().into_inner().count, 1);
-    assert_refused(kv.range(with(&token, range("x"))).await, Code::PermissionDenied, denied);
-    let invalid = kv.range(with("abc.1", range("u1"))).await;
+    assert_eq!(kv.range(with_token(&token, range("u1"))).await.unwrap().into_inner().count, 1);
+    assert_refused(kv.range(with_token(&token, range("x"))).await, Code::PermissionDenied, denied);
+    let invalid = kv.range(with_token("abc.1", range("u1"))).await;
     assert_refused(invalid, Code::Unauthenticated, "etcdserver: invalid auth token");
-    let add = auth.user_add(with(&token, user("v", "x"))).await;
+    let add = auth.user_add(with_token(&token, user("v", "x"))).await;
     assert_refused(add, Code::PermissionDenied, denied);
     let root = login(&mut auth, "root", "secret").await;
-    kv.put(with(&root, put("x", "x"))).await.unwrap();
+    kv.put(with_token(&root, put("x", "x"))).await.unwrap();
     let defragment = pb::DefragmentRequest {};
     let mut maintenance = fixture.client.maintenance.clone();
-    let refused = maintenance.defragment(with(&token, defragment)).await;
+    let refused = maintenance.defragment(with_token(&token, defragment)).await;
     assert_refused(refused, Code::PermissionDenied, denied);
-    maintenance.defragment(with(&root, defragment)).await.unwrap();
+    maintenance.defragment(with_token(&root, defragment)).await.unwrap();
     let own = pb::AuthUserGetRequest { name: "u".to_owned() };
-    let own = auth.user_get(with(&token, own)).await.unwrap().into_inner();
+    let own = auth.user_get(with_token(&token, own)).await.unwrap().into_inner();
     assert_eq!(own.roles, ["r"]);
-    auth.auth_disable(with(&root, pb::AuthDisableRequest {})).await.unwrap();
+    auth.auth_disable(with_token(&root, pb::AuthDisableRequest {})).await.unwrap();
     kv.put(put("y", "x")).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_changed_password_ends_tokens() {
+async fn password_change_invalidates_tokens() {
     let (fixture, mut auth) = enabled().await;
     let token = login(&mut auth, "u", "pass").await;
     let root = login(&mut auth, "root", "secret").await;
@@ -166,11 +166,11 @@ async fn a_changed_password_ends_tokens() {
         password: "new".to_owned(),
         ..Default::default()
     };
-    auth.user_change_password(with(&root, change)).await.unwrap();
-    let refused = fixture.client.kv.clone().put(with(&token, put("u", "x"))).await;
+    auth.user_change_password(with_token(&root, change)).await.unwrap();
+    let refused = fixture.client.kv.clone().put(with_token(&token, put("u", "x"))).await;
     assert_refused(refused, Code::Unauthenticated, "etcdserver: invalid auth token");
     let token = login(&mut auth, "u", "new").await;
-    fixture.client.kv.clone().put(with(&token, put("u", "x"))).await.unwrap();
+    fixture.client.kv.clone().put(with_token(&token, put("u", "x"))).await.unwrap();
 }
 
 #[tokio::test]
@@ -184,51 +184,51 @@ async fn watches_are_refused_in_their_stream() {
     };
     let requests = tokio_stream::iter([create("x"), create("u")]);
     let mut watch = fixture.client.watch.clone();
-    let mut answers = watch.watch(with(&token, requests)).await.unwrap().into_inner();
-    let refused = answers.message().await.unwrap().unwrap();
+    let mut responses = watch.watch(with_token(&token, requests)).await.unwrap().into_inner();
+    let refused = responses.message().await.unwrap().unwrap();
     assert!(refused.created && refused.canceled && refused.watch_id == -1);
     let text = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
     assert_eq!(refused.cancel_reason, text);
-    let created = answers.message().await.unwrap().unwrap();
+    let created = responses.message().await.unwrap().unwrap();
     assert!(created.created && !created.canceled);
 }
 
 #[tokio::test]
-async fn tokens_are_taken_over_json() {
+async fn gateway_accepts_tokens() {
     let (fixture, mut auth) = enabled().await;
     let body = json!({ "name": "u", "password": "pass" });
-    let (status, answer) = call(&fixture, "/v3/auth/authenticate", &body).await;
-    assert_eq!(status, 200, "{answer}");
+    let (status, response) = call(&fixture, "/v3/auth/authenticate", &body).await;
+    assert_eq!(status, 200, "{response}");
     let body = json!({ "key": "dQ==" });
     let (status, refused) = call(&fixture, "/v3/kv/range", &body).await;
     assert_eq!((status, &refused["code"]), (400, &json!(3)));
-    let token = answer["token"].as_str().unwrap();
+    let token = response["token"].as_str().unwrap();
     let (status, found) = super::gateway::call_as(&fixture, "/v3/kv/range", &body, token).await;
     assert_eq!(status, 200, "{found}");
     assert!(!login(&mut auth, "u", "pass").await.is_empty());
 }
 
 #[tokio::test]
-async fn a_lease_is_renewed_by_who_may_write_its_keys() {
+async fn lease_renewal_requires_write_access_to_its_keys() {
     let (fixture, mut auth) = enabled().await;
     let root = login(&mut auth, "root", "secret").await;
     let token = login(&mut auth, "u", "pass").await;
     let (mut lease, mut kv) = (fixture.client.lease.clone(), fixture.client.kv.clone());
     for id in [5, 6, 7] {
         let grant = pb::LeaseGrantRequest { id, ttl: 60 };
-        lease.lease_grant(with(&root, grant)).await.unwrap();
+        lease.lease_grant(with_token(&root, grant)).await.unwrap();
     }
-    kv.put(with(&root, pb::PutRequest { lease: 5, ..put("u1", "x") })).await.unwrap();
-    kv.put(with(&root, pb::PutRequest { lease: 6, ..put("u2", "x") })).await.unwrap();
-    kv.put(with(&root, pb::PutRequest { lease: 6, ..put("x", "x") })).await.unwrap();
+    kv.put(with_token(&root, pb::PutRequest { lease: 5, ..put("u1", "x") })).await.unwrap();
+    kv.put(with_token(&root, pb::PutRequest { lease: 6, ..put("u2", "x") })).await.unwrap();
+    kv.put(with_token(&root, pb::PutRequest { lease: 6, ..put("x", "x") })).await.unwrap();
     let renew = async |token: Option<&str>, id| {
         let requests = tokio_stream::iter([pb::LeaseKeepAliveRequest { id }]);
         let request = match token {
-            Some(token) => with(token, requests),
+            Some(token) => with_token(token, requests),
             None => Request::new(requests),
         };
-        let answers = fixture.client.lease.clone().lease_keep_alive(request).await;
-        answers.unwrap().into_inner().message().await.map(|answer| answer.unwrap().ttl)
+        let responses = fixture.client.lease.clone().lease_keep_alive(request).await;
+        responses.unwrap().into_inner().message().await.map(|response| response.unwrap().ttl)
     };
     for id in [5, 7, 99] {
         let text = "etcdserver: user name is empty";
@@ -245,7 +245,7 @@ async fn a_lease_is_renewed_by_who_may_write_its_keys() {
 }
 
 #[tokio::test]
-async fn a_password_is_changed_to_a_given_hash_or_to_none_that_fits() {
+async fn password_can_be_set_to_a_hash_or_disabled() {
     let (_fixture, mut auth) = enabled().await;
     let root = login(&mut auth, "root", "secret").await;
     let change = |password: &str, hashed_password: &str| {
@@ -254,7 +254,7 @@ async fn a_password_is_changed_to_a_given_hash_or_to_none_that_fits() {
             password: password.to_owned(),
             hashed_password: hashed_password.to_owned(),
         };
-        with(&root, change)
+        with_token(&root, change)
     };
     let hash = BASE64_STANDARD.encode(bcrypt::hash("hashed", 4).unwrap());
     auth.user_change_password(change("", &hash)).await.unwrap();
@@ -282,6 +282,6 @@ async fn members_are_listed_for_any_user() {
     let text = "etcdserver: user name is empty";
     assert_refused(cluster.member_list(list).await, Code::InvalidArgument, text);
     let token = login(&mut auth, "u", "pass").await;
-    let listed = cluster.member_list(with(&token, list)).await.unwrap().into_inner();
+    let listed = cluster.member_list(with_token(&token, list)).await.unwrap().into_inner();
     assert_eq!(listed.members.len(), 1);
 }

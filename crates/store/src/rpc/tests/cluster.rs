@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tonic::Code;
 
-use super::{Fixture, PATIENCE, assert_refused, pb};
+use super::{Fixture, TIMEOUT, assert_refused, pb};
 
 fn add(url: &str, is_learner: bool) -> pb::MemberAddRequest {
     pb::MemberAddRequest { peer_ur_ls: vec![url.into()], is_learner }
@@ -50,7 +50,7 @@ async fn a_learner_is_added_promoted_updated_and_removed() {
 }
 
 #[tokio::test]
-async fn a_linearizable_list_shows_no_member_as_it_was_before() {
+async fn linearizable_list_has_no_stale_learner_flag() {
     let fixture = Fixture::new().await;
     let mut cluster = fixture.client.cluster.clone();
     cluster.member_add(add("http://127.0.0.1:9", true)).await.unwrap();
@@ -63,12 +63,12 @@ async fn a_linearizable_list_shows_no_member_as_it_was_before() {
         status.applied_index += 1;
         status.learners.clear();
     });
-    let listed = tokio::time::timeout(PATIENCE, list).await.unwrap().unwrap().into_inner().members;
+    let listed = tokio::time::timeout(TIMEOUT, list).await.unwrap().unwrap().into_inner().members;
     assert!(listed.len() == 2 && listed.iter().all(|member| !member.is_learner), "{listed:?}");
 }
 
 #[tokio::test]
-async fn a_voter_to_be_is_shown_as_the_voter_that_was_asked_for() {
+async fn added_voter_is_reported_as_a_voter() {
     let fixture = Fixture::new().await;
     let mut cluster = fixture.client.cluster.clone();
     let added = cluster.member_add(add("http://127.0.0.1:9", false)).await.unwrap().into_inner();

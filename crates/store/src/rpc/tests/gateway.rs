@@ -30,7 +30,7 @@ fn request(path: &str, body: &str) -> http::Request<Full<bytes::Bytes>> {
 
 /// Makes a call and returns its status and body.
 pub(super) async fn call(fixture: &Fixture, path: &str, body: &Value) -> (u16, Value) {
-    answered(send(fixture, request(path, &body.to_string())).await).await
+    status_and_body(send(fixture, request(path, &body.to_string())).await).await
 }
 
 /// Makes a call with a token and returns its status and body.
@@ -42,12 +42,12 @@ pub(super) async fn call_as(
 ) -> (u16, Value) {
     let mut request = request(path, &body.to_string());
     request.headers_mut().insert("authorization", token.parse().unwrap());
-    answered(send(fixture, request).await).await
+    status_and_body(send(fixture, request).await).await
 }
 
-async fn answered(answer: http::Response<Incoming>) -> (u16, Value) {
-    let status = answer.status().as_u16();
-    let body = answer.into_body().collect().await.unwrap().to_bytes();
+async fn status_and_body(response: http::Response<Incoming>) -> (u16, Value) {
+    let status = response.status().as_u16();
+    let body = response.into_body().collect().await.unwrap().to_bytes();
     (status, serde_json::from_slice(&body).unwrap())
 }
 
@@ -62,12 +62,12 @@ async fn line(stream: &mut Incoming) -> Option<Value> {
 #[tokio::test]
 async fn keys_are_written_and_read() {
     let fixture = Fixture::new().await;
-    let (status, answer) =
+    let (status, response) =
         call(&fixture, "/v3/kv/put", &json!({ "key": "YQ==", "value": "MQ==" })).await;
     let header = json!({
         "cluster_id": "193", "member_id": "1", "revision": "2", "raft_term": "3",
     });
-    assert_eq!((status, &answer), (200, &json!({ "header": header })));
+    assert_eq!((status, &response), (200, &json!({ "header": header })));
     let found = json!({
         "header": header,
         "kvs": [{
@@ -84,14 +84,14 @@ async fn keys_are_written_and_read() {
         "success": [{ "request_delete_range": { "key": "YQ==", "prev_kv": true } }],
         "failure": [{ "request_range": { "key": "YQ==" } }],
     });
-    let (_, answer) = call(&fixture, "/v3/kv/txn", &txn).await;
-    assert_eq!(answer["succeeded"], true);
-    assert_eq!(answer["responses"][0]["response_delete_range"]["deleted"], "1");
+    let (_, response) = call(&fixture, "/v3/kv/txn", &txn).await;
+    assert_eq!(response["succeeded"], true);
+    assert_eq!(response["responses"][0]["response_delete_range"]["deleted"], "1");
     assert_eq!(call(&fixture, "/v3/kv/compaction", &json!({ "revision": "3" })).await.0, 200);
 }
 
 #[tokio::test]
-async fn refusals_have_etcds_codes() {
+async fn errors_have_etcd_codes() {
     let fixture = Fixture::new().await;
     let refused = |code: u16, text: &str| json!({ "error": text, "code": code, "message": text });
     let empty = "etcdserver: key is not provided";
@@ -105,12 +105,12 @@ async fn refusals_have_etcds_codes() {
         (404, refused(5, lost))
     );
     for path in ["/v3/kv/nothing", "/v3/", "/v3/kv/range/", "/v3/watch/x"] {
-        let answer = call(&fixture, path, &json!({})).await;
-        assert_eq!(answer, (404, refused(5, "Not Found")), "{path}");
+        let response = call(&fixture, path, &json!({})).await;
+        assert_eq!(response, (404, refused(5, "Not Found")), "{path}");
     }
     let get = http::Request::get("/v3/kv/range").header("host", "test");
-    let answer = send(&fixture, get.body(Full::default()).unwrap()).await;
-    assert_eq!(answer.status(), 501);
+    let response = send(&fixture, get.body(Full::default()).unwrap()).await;
+    assert_eq!(response.status(), 501);
     fixture.solo.fail(Some(ConsensusError::NoLeader));
     let no_leader = "etcdserver: no leader";
     assert_eq!(
@@ -120,13 +120,13 @@ async fn refusals_have_etcds_codes() {
 }
 
 #[tokio::test]
-async fn watches_are_lines() {
+async fn watch_streams_json_lines() {
     let fixture = Fixture::new().await;
     fixture.put("a", "1").await;
     let create = r#"{"create_request":{"key":"YQ==","start_revision":"2"}}"#;
-    let answer = send(&fixture, request("/v3/watch", create)).await;
-    assert_eq!(answer.headers()["content-type"], "application/json");
-    let mut stream = answer.into_body();
+    let response = send(&fixture, request("/v3/watch", create)).await;
+    assert_eq!(response.headers()["content-type"], "application/json");
+    let mut stream = response.into_body();
     assert_eq!(line(&mut stream).await.unwrap()["result"]["created"], true);
     let first = line(&mut stream).await.unwrap();
     assert_eq!(first["result"]["events"][0]["kv"]["value"], "MQ==");
@@ -150,8 +150,8 @@ async fn renewals_are_answered_until_the_body_ends() {
     let fixture = Fixture::new().await;
     let granted = call(&fixture, "/v3/lease/grant", &json!({ "ID": 7, "TTL": "100" })).await;
     assert_eq!((&granted.1["ID"], &granted.1["TTL"]), (&json!("7"), &json!("100")));
-    let answer = send(&fixture, request("/v3/lease/keepalive", r#"{"ID":7}{"ID":8}"#)).await;
-    let mut stream = answer.into_body();
+    let response = send(&fixture, request("/v3/lease/keepalive", r#"{"ID":7}{"ID":8}"#)).await;
+    let mut stream = response.into_body();
     assert_eq!(line(&mut stream).await.unwrap()["result"]["TTL"], "100");
     let unknown = line(&mut stream).await.unwrap();
     assert_eq!(unknown["result"]["ID"], "8");
@@ -160,46 +160,46 @@ async fn renewals_are_answered_until_the_body_ends() {
 }
 
 #[tokio::test]
-async fn a_stream_that_fails_before_its_first_answer_has_the_status_of_the_refusal() {
+async fn early_stream_error_sets_the_http_status() {
     let fixture = Fixture::new().await;
     fixture.solo.fail(Some(ConsensusError::NoLeader));
-    let (status, told) = call(&fixture, "/v3/lease/keepalive", &json!({ "ID": 7 })).await;
-    assert_eq!((status, &told["error"]["grpc_code"]), (503, &json!(14)), "{told}");
-    assert_eq!(told["error"]["message"], "etcdserver: no leader");
+    let (status, body) = call(&fixture, "/v3/lease/keepalive", &json!({ "ID": 7 })).await;
+    assert_eq!((status, &body["error"]["grpc_code"]), (503, &json!(14)), "{body}");
+    assert_eq!(body["error"]["message"], "etcdserver: no leader");
 }
 
 #[tokio::test]
-async fn snapshots_are_lines_and_pages_may_read() {
+async fn snapshot_streams_json_lines_with_cors_headers() {
     let fixture = Fixture::new().await;
-    let answer = send(&fixture, request("/v3/maintenance/snapshot", "{}")).await;
-    assert_eq!(answer.headers()["access-control-allow-origin"], "*");
-    let mut stream = answer.into_body();
+    let response = send(&fixture, request("/v3/maintenance/snapshot", "{}")).await;
+    assert_eq!(response.headers()["access-control-allow-origin"], "*");
+    let mut stream = response.into_body();
     let first = line(&mut stream).await.unwrap();
     assert!(first["result"]["blob"].as_str().unwrap().starts_with("YSBzbmFwc2hv"));
     let options = http::Request::options("/v3/kv/range").header("host", "test");
-    let answer = send(&fixture, options.body(Full::default()).unwrap()).await;
-    assert_eq!(answer.status(), 200);
+    let response = send(&fixture, options.body(Full::default()).unwrap()).await;
+    assert_eq!(response.status(), 200);
     assert_eq!(
-        answer.headers()["access-control-allow-headers"],
+        response.headers()["access-control-allow-headers"],
         "accept, content-type, authorization"
     );
 }
 
 #[tokio::test]
-async fn a_call_ends_when_its_time_is_over() {
+async fn call_fails_at_its_deadline() {
     let fixture = Fixture::new().await;
     fixture.solo.stalled.store(true, Ordering::Relaxed);
     let mut json = request("/v3/kv/range", r#"{"key":"YQ=="}"#);
     json.headers_mut().insert("grpc-timeout", "20m".parse().unwrap());
-    let (status, told) = answered(send(&fixture, json).await).await;
-    assert_eq!((status, &told["code"]), (504, &json!(4)));
-    assert_eq!(told["message"], json!("context deadline exceeded"));
+    let (status, body) = status_and_body(send(&fixture, json).await).await;
+    assert_eq!((status, &body["code"]), (504, &json!(4)));
+    assert_eq!(body["message"], json!("context deadline exceeded"));
 
     // A range request for one key, in gRPC framing.
     let mut grpc = request("/etcdserverpb.KV/Range", "\0\0\0\0\x03\x0a\x01a");
     let headers = grpc.headers_mut();
     headers.insert("content-type", "application/grpc".parse().unwrap());
     headers.insert("grpc-timeout", "20000u".parse().unwrap());
-    let answer = send(&fixture, grpc).await;
-    assert_eq!(answer.headers()["grpc-status"], "4");
+    let response = send(&fixture, grpc).await;
+    assert_eq!(response.headers()["grpc-status"], "4");
 }

@@ -10,21 +10,21 @@ use crate::store::types::AlarmKind;
 
 /// Sends a GET over HTTP/1.1 and returns the status code and body.
 async fn get(fixture: &Fixture, path: &str) -> (u16, String) {
-    ask(fixture, "GET", path).await
+    send(fixture, "GET", path).await
 }
 
-async fn ask(fixture: &Fixture, method: &str, path: &str) -> (u16, String) {
+async fn send(fixture: &Fixture, method: &str, path: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(fixture.address).await.unwrap();
     let request = format!("{method} {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
 }
 
 #[tokio::test]
-async fn a_healthy_member_says_so_as_etcd_does() {
+async fn healthy_member_responds_like_etcd() {
     let fixture = Fixture::new().await;
     let healthy = r#"{"health":"true","reason":""}"#;
     assert_eq!(get(&fixture, "/health").await, (200, healthy.to_owned()));
@@ -100,17 +100,17 @@ async fn metrics_have_etcds_names() {
         );
         assert!(text.lines().any(|have| have == line), "{line} is not in:\n{text}");
     }
-    for way in ["received", "sent"] {
-        let bytes = format!("etcd_network_client_grpc_{way}_bytes_total ");
+    for direction in ["received", "sent"] {
+        let bytes = format!("etcd_network_client_grpc_{direction}_bytes_total ");
         let bytes = text.lines().find_map(|line| line.strip_prefix(&bytes)).unwrap();
-        assert!(bytes.parse::<u64>().unwrap() > 100, "{way}: {bytes}");
+        assert!(bytes.parse::<u64>().unwrap() > 100, "{direction}: {bytes}");
     }
     assert!(text.contains("process_resident_memory_bytes"));
     assert!(!text.contains("secret"));
 }
 
 #[tokio::test]
-async fn what_was_asked_of_a_member_is_counted() {
+async fn requests_are_counted_in_metrics() {
     let fixture = Fixture::new().await;
     fixture.put("key", "value").await;
     let hash = pb::HashKvRequest { revision: 0 };
@@ -152,13 +152,13 @@ async fn what_was_asked_of_a_member_is_counted() {
 }
 
 #[tokio::test]
-async fn pages_are_got_and_nothing_else() {
+async fn health_endpoints_allow_only_get() {
     let fixture = Fixture::new().await;
     for path in ["/health", "/version", "/livez", "/readyz/linearizable_read"] {
         let refused = (405, "Method Not Allowed\n".to_owned());
-        assert_eq!(ask(&fixture, "POST", path).await, refused, "{path}");
-        assert_eq!(ask(&fixture, "HEAD", path).await, (405, String::new()), "{path}");
+        assert_eq!(send(&fixture, "POST", path).await, refused, "{path}");
+        assert_eq!(send(&fixture, "HEAD", path).await, (405, String::new()), "{path}");
     }
-    assert_eq!(ask(&fixture, "HEAD", "/metrics").await, (200, String::new()));
-    assert!(ask(&fixture, "POST", "/metrics").await.1.contains("etcd_server_has_leader 1"));
+    assert_eq!(send(&fixture, "HEAD", "/metrics").await, (200, String::new()));
+    assert!(send(&fixture, "POST", "/metrics").await.1.contains("etcd_server_has_leader 1"));
 }

@@ -75,7 +75,7 @@ async fn a_range_is_sorted_cut_and_counted() {
 }
 
 #[tokio::test]
-async fn a_range_in_pieces_is_the_range() {
+async fn streamed_range_equals_the_plain_range() {
     use pb::range_request::{SortOrder, SortTarget};
     let fixture = Fixture::new().await;
     let value = "v".repeat(20_000);
@@ -126,7 +126,7 @@ async fn a_range_in_pieces_is_the_range() {
 }
 
 #[tokio::test]
-async fn a_delete_tells_what_it_deleted() {
+async fn delete_reports_the_deleted_keys() {
     let fixture = Fixture::new().await;
     fixture.put("a", "1").await;
     fixture.put("b", "2").await;
@@ -188,7 +188,7 @@ async fn malformed_requests_are_refused_before_anything_is_done() {
 }
 
 #[tokio::test]
-async fn the_store_refuses_with_etcds_words() {
+async fn store_errors_use_etcd_messages() {
     let fixture = Fixture::new().await;
     let mut kv = fixture.client.kv.clone();
     let missing = "etcdserver: key not found";
@@ -257,8 +257,8 @@ async fn a_call_that_asks_for_a_leader_is_refused_without_one() {
     fixture.solo.change_status(|status| status.leader = None);
     let mut request = Request::new(pb::RangeRequest { serializable: true, ..get("a") });
     request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-    let answer = fixture.client.kv.clone().range(request).await;
-    assert_refused(answer, Code::Unavailable, "etcdserver: no leader");
+    let response = fixture.client.kv.clone().range(request).await;
+    assert_refused(response, Code::Unavailable, "etcdserver: no leader");
 }
 
 #[tokio::test]
@@ -274,7 +274,7 @@ async fn a_learner_only_serves_stale_reads() {
 }
 
 #[tokio::test]
-async fn a_full_disk_raises_the_alarm_and_costs_no_more_log() {
+async fn full_disk_raises_the_alarm_and_rejects_writes_without_logging() {
     let fixture = Fixture::new().await;
     let mut kv = fixture.client.kv.clone();
     kv.put(put("a", "1")).await.unwrap();
@@ -308,15 +308,15 @@ async fn a_compressed_request_gets_a_compressed_answer() {
     fixture.put("a", &"1".repeat(10_000)).await;
     let accepting = fixture.client.kv.clone().accept_compressed(CompressionEncoding::Gzip);
     let mut compressing = accepting.clone().send_compressed(CompressionEncoding::Gzip);
-    let encoding = |answer: &tonic::Response<pb::RangeResponse>| {
-        answer.metadata().get("grpc-encoding").map(|value| value.to_str().unwrap().to_owned())
+    let encoding = |response: &tonic::Response<pb::RangeResponse>| {
+        response.metadata().get("grpc-encoding").map(|value| value.to_str().unwrap().to_owned())
     };
-    let answer = compressing.range(get("a")).await.unwrap();
-    assert_eq!(encoding(&answer).as_deref(), Some("gzip"));
-    assert_eq!(answer.into_inner().kvs[0].value.len(), 10_000);
-    let answer = accepting.clone().range(get("a")).await.unwrap();
-    assert_eq!(encoding(&answer), None);
-    assert_eq!(answer.into_inner().kvs[0].value.len(), 10_000);
+    let response = compressing.range(get("a")).await.unwrap();
+    assert_eq!(encoding(&response).as_deref(), Some("gzip"));
+    assert_eq!(response.into_inner().kvs[0].value.len(), 10_000);
+    let response = accepting.clone().range(get("a")).await.unwrap();
+    assert_eq!(encoding(&response), None);
+    assert_eq!(response.into_inner().kvs[0].value.len(), 10_000);
     // A request that is too large after decompression is rejected.
     let long = put("b", &"1".repeat(4 * 1024 * 1024));
     assert!(compressing.put(long).await.is_err());

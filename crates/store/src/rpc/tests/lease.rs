@@ -11,7 +11,7 @@ fn grant(id: i64, ttl: i64) -> pb::LeaseGrantRequest {
 }
 
 #[tokio::test]
-async fn a_lease_without_a_number_gets_a_positive_one() {
+async fn lease_without_an_id_gets_a_positive_id() {
     let fixture = Fixture::new().await;
     let mut lease = fixture.client.lease.clone();
     let granted = lease.lease_grant(grant(0, 60)).await.unwrap().into_inner();
@@ -29,7 +29,7 @@ async fn a_short_lease_is_made_long_enough_for_an_election() {
 }
 
 #[tokio::test]
-async fn grants_are_refused_with_etcds_words() {
+async fn grant_errors_use_etcd_messages() {
     let fixture = Fixture::new().await;
     let mut lease = fixture.client.lease.clone();
     lease.lease_grant(grant(5, 60)).await.unwrap();
@@ -40,13 +40,13 @@ async fn grants_are_refused_with_etcds_words() {
 }
 
 #[tokio::test]
-async fn a_revoked_lease_takes_its_keys_along() {
+async fn revoking_a_lease_deletes_its_keys() {
     let fixture = Fixture::new().await;
     let (mut kv, mut lease) = (fixture.client.kv.clone(), fixture.client.lease.clone());
     lease.lease_grant(grant(5, 60)).await.unwrap();
     kv.put(pb::PutRequest { lease: 5, ..put("a", "1") }).await.unwrap();
-    let ask = pb::LeaseTimeToLiveRequest { id: 5, keys: true };
-    let view = lease.lease_time_to_live(ask).await.unwrap().into_inner();
+    let request = pb::LeaseTimeToLiveRequest { id: 5, keys: true };
+    let view = lease.lease_time_to_live(request).await.unwrap().into_inner();
     assert_eq!((view.granted_ttl, view.keys), (60, vec![bytes("a")]));
 
     let revoke = pb::LeaseRevokeRequest { id: 5 };
@@ -56,7 +56,7 @@ async fn a_revoked_lease_takes_its_keys_along() {
     assert_eq!(kv.range(read).await.unwrap().into_inner().count, 0);
     let gone = "etcdserver: requested lease not found";
     assert_refused(lease.lease_revoke(revoke).await, Code::NotFound, gone);
-    let view = lease.lease_time_to_live(ask).await.unwrap().into_inner();
+    let view = lease.lease_time_to_live(request).await.unwrap().into_inner();
     assert_eq!((view.ttl, view.granted_ttl), (-1, 0));
 }
 
@@ -66,8 +66,9 @@ async fn renewals_are_answered_in_order_and_unknown_leases_with_zero() {
     let mut lease = fixture.client.lease.clone();
     lease.lease_grant(grant(5, 60)).await.unwrap();
     let requests = [5, 6, 5].map(|id| pb::LeaseKeepAliveRequest { id });
-    let answers = lease.lease_keep_alive(stream::iter(requests)).await.unwrap().into_inner();
-    let seen: Vec<_> = answers.map(|answer| answer.map(|a| (a.id, a.ttl)).unwrap()).collect().await;
+    let responses = lease.lease_keep_alive(stream::iter(requests)).await.unwrap().into_inner();
+    let seen: Vec<_> =
+        responses.map(|answer| answer.map(|a| (a.id, a.ttl)).unwrap()).collect().await;
     assert_eq!(seen, [(5, 60), (6, 0), (5, 60)]);
 }
 
@@ -77,15 +78,15 @@ async fn a_renewal_without_a_leader_ends_the_stream() {
     fixture.solo.fail(Some(ConsensusError::NoLeader));
     let requests = stream::iter([pb::LeaseKeepAliveRequest { id: 5 }]);
     let mut lease = fixture.client.lease.clone();
-    let mut answers = lease.lease_keep_alive(requests).await.unwrap().into_inner();
-    assert_refused(answers.message().await, Code::Unavailable, "etcdserver: no leader");
+    let mut responses = lease.lease_keep_alive(requests).await.unwrap().into_inner();
+    assert_refused(responses.message().await, Code::Unavailable, "etcdserver: no leader");
 }
 
 #[tokio::test]
 async fn a_stream_of_renewals_ends_with_the_server() {
     let fixture = Fixture::new().await;
     let mut lease = fixture.client.lease.clone();
-    let mut answers = lease.lease_keep_alive(stream::pending()).await.unwrap().into_inner();
+    let mut responses = lease.lease_keep_alive(stream::pending()).await.unwrap().into_inner();
     fixture.stop.cancel();
-    assert_refused(answers.message().await, Code::Unavailable, "etcdserver: server stopped");
+    assert_refused(responses.message().await, Code::Unavailable, "etcdserver: server stopped");
 }

@@ -16,7 +16,7 @@ fn alarm(action: AlarmAction, kind: pb::AlarmType) -> pb::AlarmRequest {
 }
 
 #[tokio::test]
-async fn status_tells_how_the_member_stands() {
+async fn status_reports_the_member_state() {
     let fixture = Fixture::new().await;
     fixture.put("a", "1").await;
     let mut maintenance = fixture.client.maintenance.clone();
@@ -74,7 +74,7 @@ async fn a_snapshot_is_padded_and_ends_with_its_checksum() {
 }
 
 #[tokio::test]
-async fn hashes_are_of_a_revision() {
+async fn hash_depends_on_the_revision() {
     let fixture = Fixture::new().await;
     fixture.put("a", "1").await;
     let mut maintenance = fixture.client.maintenance.clone();
@@ -142,7 +142,7 @@ async fn a_service_that_is_left_out_is_unimplemented() {
 }
 
 #[tokio::test]
-async fn a_downgrade_is_checked_recorded_and_taken_back() {
+async fn downgrade_is_validated_recorded_and_cancelled() {
     let fixture = Fixture::new().await;
     let mut maintenance = fixture.client.maintenance.clone();
     let mut ask = async |action: Action, version: &str| {
@@ -153,7 +153,7 @@ async fn a_downgrade_is_checked_recorded_and_taken_back() {
     let format = "etcdserver: wrong downgrade target version format";
     let target = "etcdserver: invalid downgrade target version";
     let none = "etcdserver: no inflight downgrade job";
-    let standing = "etcdserver: cluster has a downgrade job in progress";
+    let in_progress = "etcdserver: cluster has a downgrade job in progress";
     for action in [Action::Validate, Action::Enable] {
         assert_refused(ask(action, "3").await, invalid, format);
         assert_refused(ask(action, "3.6.0").await, invalid, target);
@@ -162,8 +162,8 @@ async fn a_downgrade_is_checked_recorded_and_taken_back() {
     assert_refused(ask(Action::Cancel, "").await, failed, none);
     assert_eq!(ask(Action::Validate, "3.5").await.unwrap(), "3.6.0");
     assert_eq!(ask(Action::Enable, "3.5.7").await.unwrap(), "3.6.0");
-    assert_refused(ask(Action::Enable, "3.5").await, failed, standing);
-    assert_refused(ask(Action::Validate, "3.5").await, failed, standing);
+    assert_refused(ask(Action::Enable, "3.5").await, failed, in_progress);
+    assert_refused(ask(Action::Validate, "3.5").await, failed, in_progress);
     assert_refused(ask(Action::Validate, "3.6").await, invalid, target);
     assert_eq!(ask(Action::Cancel, "anything").await.unwrap(), "3.6.0");
     assert_refused(ask(Action::Cancel, "").await, failed, none);

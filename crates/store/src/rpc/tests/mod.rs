@@ -3,6 +3,8 @@
 
 mod auth;
 mod cluster;
+mod concurrency;
+mod fake_consensus;
 mod gateway;
 mod http;
 mod kv;
@@ -10,9 +12,7 @@ mod lease;
 mod maintenance;
 mod pings;
 mod socket;
-mod solo;
 mod tls;
-mod turns;
 mod watch;
 
 use std::net::SocketAddr;
@@ -24,8 +24,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-use self::solo::Solo;
-use super::caller::Login;
+use self::fake_consensus::FakeConsensus;
+use super::caller::LoginSettings;
 use super::client::{Client, connect};
 use super::member::{Identity, Member, Settings};
 use super::metrics::Metrics;
@@ -33,7 +33,7 @@ use super::pb::etcdserverpb as pb;
 use crate::store::state::State;
 
 /// A generous timeout, because the tests run in parallel on small machines.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 const IDENTITY: Identity = Identity { cluster: 0xc1, member: 1 };
 
@@ -41,7 +41,7 @@ const IDENTITY: Identity = Identity { cluster: 0xc1, member: 1 };
 struct Fixture {
     address: SocketAddr,
     client: Client,
-    solo: Arc<Solo>,
+    solo: Arc<FakeConsensus>,
     metrics: Arc<Metrics>,
     stop: CancellationToken,
 }
@@ -58,20 +58,20 @@ impl Fixture {
     }
 
     async fn with(settings: Settings) -> Self {
-        Self::serving(settings, None).await
+        Self::with_tls(settings, None).await
     }
 
-    async fn serving(settings: Settings, tls: Option<Arc<rustls::ServerConfig>>) -> Self {
-        Self::knowing(settings, tls, Login::default()).await
+    async fn with_tls(settings: Settings, tls: Option<Arc<rustls::ServerConfig>>) -> Self {
+        Self::with_login(settings, tls, LoginSettings::default()).await
     }
 
-    async fn knowing(
+    async fn with_login(
         settings: Settings,
         tls: Option<Arc<rustls::ServerConfig>>,
-        login: Login,
+        login: LoginSettings,
     ) -> Self {
         let state = Arc::new(State::new());
-        let solo = Arc::new(Solo::new(state.clone(), IDENTITY.member));
+        let solo = Arc::new(FakeConsensus::new(state.clone(), IDENTITY.member));
         let metrics = Arc::new(Metrics::new().unwrap());
         let member =
             Member::new(solo.clone(), state, solo.clone(), IDENTITY, settings, metrics.clone())
@@ -80,7 +80,7 @@ impl Fixture {
         let address = listener.local_addr().unwrap();
         let stop = CancellationToken::new();
         tokio::spawn(super::serve(
-            super::Entrance::to_everything(vec![listener], tls.as_ref()),
+            super::ClientListener::with_full_api(vec![listener], tls.as_ref()),
             member,
             stop.clone(),
         ));
@@ -101,8 +101,8 @@ impl Fixture {
 
     async fn delete(&self, key: &str) -> i64 {
         let request = pb::DeleteRangeRequest { key: bytes(key), ..Default::default() };
-        let answer = self.client.kv.clone().delete_range(request).await.unwrap();
-        answer.into_inner().header.unwrap().revision
+        let response = self.client.kv.clone().delete_range(request).await.unwrap();
+        response.into_inner().header.unwrap().revision
     }
 
     async fn compact(&self, revision: i64) {
@@ -120,7 +120,7 @@ fn put(key: &str, value: &str) -> pb::PutRequest {
 }
 
 /// Asserts that a call failed with the given code and message.
-fn assert_refused<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, text: &str) {
-    let status = answer.unwrap_err();
+fn assert_refused<T: std::fmt::Debug>(response: Result<T, Status>, code: Code, text: &str) {
+    let status = response.unwrap_err();
     assert_eq!((status.code(), status.message()), (code, text));
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::{Fixture, PATIENCE};
+use super::{Fixture, TIMEOUT};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 const PING: &[u8] = b"\0\0\x08\x06\0\0\0\0\0k3sup-rs";
@@ -14,7 +14,7 @@ const PING: &[u8] = b"\0\0\x08\x06\0\0\0\0\0k3sup-rs";
 async fn frames(stream: &mut TcpStream) -> Vec<(u8, Vec<u8>)> {
     let mut bytes = Vec::new();
     let all = stream.read_to_end(&mut bytes);
-    tokio::time::timeout(PATIENCE, all).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, all).await.unwrap().unwrap();
     let mut frames = Vec::new();
     let mut rest = &bytes[..];
     while let [a, b, c, kind, _, _, _, _, _, payload @ ..] = rest {
@@ -27,7 +27,7 @@ async fn frames(stream: &mut TcpStream) -> Vec<(u8, Vec<u8>)> {
 }
 
 #[tokio::test]
-async fn a_client_that_pings_too_often_is_told_so_and_sent_away() {
+async fn client_that_pings_too_often_gets_goaway() {
     let fixture = Fixture::new().await;
     let mut stream = TcpStream::connect(fixture.address).await.unwrap();
     stream.write_all(PREFACE).await.unwrap();
@@ -40,9 +40,9 @@ async fn a_client_that_pings_too_often_is_told_so_and_sent_away() {
     let frames = frames(&mut stream).await;
     let pongs: Vec<_> = frames.iter().filter(|(kind, _)| *kind == 6).collect();
     assert_eq!(pongs.len(), 3, "{frames:?}");
-    let (kind, farewell) = frames.last().unwrap();
+    let (kind, goaway) = frames.last().unwrap();
     assert_eq!(*kind, 7, "{frames:?}");
-    assert_eq!(farewell, b"\0\0\0\0\0\0\0\x0btoo_many_pings");
+    assert_eq!(goaway, b"\0\0\0\0\0\0\0\x0btoo_many_pings");
     // Other clients are unaffected.
     fixture.put("a", "1").await;
 }

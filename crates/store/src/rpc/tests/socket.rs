@@ -10,12 +10,12 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
-use super::{Fixture, PATIENCE};
+use super::{Fixture, TIMEOUT};
 
 type Socket = WebSocketStream<TcpStream>;
 
 /// Requests a WebSocket upgrade and returns the response headers.
-async fn ask(fixture: &Fixture, path: &str, headers: &str) -> (TcpStream, String) {
+async fn request_upgrade(fixture: &Fixture, path: &str, headers: &str) -> (TcpStream, String) {
     let mut stream = TcpStream::connect(fixture.address).await.unwrap();
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: test\r\nConnection: keep-alive, Upgrade\r\n\
@@ -31,7 +31,7 @@ async fn ask(fixture: &Fixture, path: &str, headers: &str) -> (TcpStream, String
 
 async fn open(fixture: &Fixture, path: &str, headers: &str) -> Socket {
     let headers = format!("Sec-WebSocket-Version: 13\r\n{headers}");
-    let (stream, head) = ask(fixture, path, &headers).await;
+    let (stream, head) = request_upgrade(fixture, path, &headers).await;
     assert!(head.starts_with("http/1.1 101 "), "{head}");
     // The example of RFC 6455.
     assert!(head.contains("sec-websocket-accept: s3pplmbitxaq9kygzzhzrbk+xoo="), "{head}");
@@ -39,35 +39,35 @@ async fn open(fixture: &Fixture, path: &str, headers: &str) -> Socket {
     WebSocketStream::from_raw_socket(stream, Role::Client, None).await
 }
 
-async fn say(socket: &mut Socket, message: &Value) {
+async fn send_json(socket: &mut Socket, message: &Value) {
     socket.send(Message::text(message.to_string())).await.unwrap();
 }
 
 /// Receives the next message, which must be a text message.
-async fn hear(socket: &mut Socket) -> Value {
-    let next = tokio::time::timeout(PATIENCE, socket.next());
+async fn receive_json(socket: &mut Socket) -> Value {
+    let next = tokio::time::timeout(TIMEOUT, socket.next());
     let message = next.await.unwrap().unwrap().unwrap();
     assert!(message.is_text(), "{message:?}");
     serde_json::from_str(message.to_text().unwrap()).unwrap()
 }
 
 #[tokio::test]
-async fn a_watch_goes_both_ways() {
+async fn watch_is_bidirectional() {
     let fixture = Fixture::new().await;
     let mut socket = open(&fixture, "/v3/watch", "Origin: http://elsewhere\r\n").await;
-    say(&mut socket, &json!({ "create_request": { "key": "YQ==" } })).await;
-    assert_eq!(hear(&mut socket).await["result"]["created"], json!(true));
+    send_json(&mut socket, &json!({ "create_request": { "key": "YQ==" } })).await;
+    assert_eq!(receive_json(&mut socket).await["result"]["created"], json!(true));
     fixture.put("a", "1").await;
-    let told = hear(&mut socket).await;
-    assert_eq!(told["result"]["events"][0]["kv"]["value"], json!("MQ=="));
-    say(&mut socket, &json!({ "create_request": { "key": "Yg==", "watch_id": 7 } })).await;
-    assert_eq!(hear(&mut socket).await["result"]["watch_id"], json!("7"));
+    let response = receive_json(&mut socket).await;
+    assert_eq!(response["result"]["events"][0]["kv"]["value"], json!("MQ=="));
+    send_json(&mut socket, &json!({ "create_request": { "key": "Yg==", "watch_id": 7 } })).await;
+    assert_eq!(receive_json(&mut socket).await["result"]["watch_id"], json!("7"));
     fixture.put("b", "2").await;
-    assert_eq!(hear(&mut socket).await["result"]["watch_id"], json!("7"));
+    assert_eq!(receive_json(&mut socket).await["result"]["watch_id"], json!("7"));
     socket.send(Message::Ping(b"there?".as_slice().into())).await.unwrap();
     assert!(socket.next().await.unwrap().unwrap().is_pong());
-    say(&mut socket, &json!({ "cancel_request": { "watch_id": 7 } })).await;
-    assert_eq!(hear(&mut socket).await["result"]["canceled"], json!(true));
+    send_json(&mut socket, &json!({ "cancel_request": { "watch_id": 7 } })).await;
+    assert_eq!(receive_json(&mut socket).await["result"]["canceled"], json!(true));
     // Closing the socket ends the call and its watchers.
     assert_eq!(fixture.metrics.watchers.get(), 1);
     socket.close(None).await.unwrap();
@@ -76,25 +76,25 @@ async fn a_watch_goes_both_ways() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, gone).await.expect("the watcher is still there");
+    tokio::time::timeout(TIMEOUT, gone).await.expect("the watcher is still there");
 }
 
 #[tokio::test]
-async fn leases_are_renewed_over_it_and_a_path_that_is_none_is_told() {
+async fn lease_renewals_work_and_bad_requests_get_errors() {
     let fixture = Fixture::new().await;
     let grant = crate::rpc::pb::etcdserverpb::LeaseGrantRequest { id: 5, ttl: 60 };
     fixture.client.lease.clone().lease_grant(grant).await.unwrap();
     let mut socket = open(&fixture, "/v3/lease/keepalive", "").await;
     for _ in 0..2 {
-        say(&mut socket, &json!({ "ID": 5 })).await;
-        assert_eq!(hear(&mut socket).await["result"]["TTL"], json!("60"));
+        send_json(&mut socket, &json!({ "ID": 5 })).await;
+        assert_eq!(receive_json(&mut socket).await["result"]["TTL"], json!("60"));
     }
     let mut socket = open(&fixture, "/v3/nothing", "").await;
-    assert_eq!(hear(&mut socket).await["code"], json!(5));
+    assert_eq!(receive_json(&mut socket).await["code"], json!(5));
     assert!(matches!(socket.next().await, None | Some(Ok(Message::Close(_)) | Err(_))));
     let mut socket = open(&fixture, "/v3/watch", "").await;
     socket.send(Message::text("no JSON")).await.unwrap();
-    assert_eq!(hear(&mut socket).await["error"]["grpc_code"], json!(3));
+    assert_eq!(receive_json(&mut socket).await["error"]["grpc_code"], json!(3));
 }
 
 #[tokio::test]
@@ -109,20 +109,20 @@ async fn a_token_comes_as_a_subprotocol_or_a_cookie() {
         format!("Cookie: a=b; token={token}\r\n"),
     ] {
         let mut socket = open(&fixture, "/v3/watch", &header).await;
-        say(&mut socket, &watch).await;
-        let told = hear(&mut socket).await;
-        assert_eq!(told["result"]["created"], json!(true), "{told}");
-        assert_eq!(told["result"].get("canceled"), None, "{told}");
+        send_json(&mut socket, &watch).await;
+        let response = receive_json(&mut socket).await;
+        assert_eq!(response["result"]["created"], json!(true), "{response}");
+        assert_eq!(response["result"].get("canceled"), None, "{response}");
     }
     let mut socket = open(&fixture, "/v3/watch", "").await;
-    say(&mut socket, &watch).await;
-    let told = hear(&mut socket).await;
-    assert_eq!(told["result"]["canceled"], json!(true), "{told}");
+    send_json(&mut socket, &watch).await;
+    let response = receive_json(&mut socket).await;
+    assert_eq!(response["result"]["canceled"], json!(true), "{response}");
 }
 
 #[tokio::test]
-async fn what_is_no_proper_request_for_one_is_refused() {
+async fn invalid_upgrade_request_is_refused() {
     let fixture = Fixture::new().await;
-    let (_, head) = ask(&fixture, "/v3/watch", "Sec-WebSocket-Version: 12\r\n").await;
+    let (_, head) = request_upgrade(&fixture, "/v3/watch", "Sec-WebSocket-Version: 12\r\n").await;
     assert!(head.starts_with("http/1.1 400 "), "{head}");
 }

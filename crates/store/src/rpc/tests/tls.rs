@@ -13,7 +13,7 @@ use tonic::Code;
 
 use super::{Fixture, pb, put};
 use crate::raft::api::Consensus;
-use crate::rpc::caller::Login;
+use crate::rpc::caller::LoginSettings;
 use crate::rpc::client::{Client, ClientError, TlsFiles, connect};
 use crate::rpc::member::Settings;
 use crate::store::types::{AuthChange, Command};
@@ -68,7 +68,7 @@ async fn is_served(client: &Client) -> Result<(), Code> {
 async fn both_sides_show_their_certificates() {
     let directory = tempfile::tempdir().unwrap();
     let files = make_files(directory.path());
-    let fixture = Fixture::serving(Settings::default(), Some(server_config(&files))).await;
+    let fixture = Fixture::with_tls(Settings::default(), Some(server_config(&files))).await;
     let address = fixture.address;
     let secure = connect(&[format!("https://{address}")], Some(&files)).unwrap();
     assert_eq!(is_served(&secure).await, Ok(()));
@@ -83,15 +83,15 @@ async fn both_sides_show_their_certificates() {
 }
 
 #[tokio::test]
-async fn a_certificate_names_a_user_only_where_all_must_show_one() {
+async fn certificate_identifies_a_user_only_with_client_cert_auth() {
     let directory = tempfile::tempdir().unwrap();
     let files = make_files(directory.path());
-    for (by_certificate, told) in
+    for (by_certificate, expected) in
         [(true, "etcdserver: permission denied"), (false, "etcdserver: user name is empty")]
     {
-        let login = Login { by_certificate, ..Login::default() };
+        let login = LoginSettings { by_certificate, ..LoginSettings::default() };
         let tls = Some(server_config(&files));
-        let fixture = Fixture::knowing(Settings::default(), tls, login).await;
+        let fixture = Fixture::with_login(Settings::default(), tls, login).await;
         let root = || "root".to_owned();
         for change in [
             AuthChange::UserAdd { name: root(), password: None },
@@ -103,15 +103,15 @@ async fn a_certificate_names_a_user_only_where_all_must_show_one() {
         let address = format!("https://{}", fixture.address);
         let client = connect(&[address], Some(&files)).unwrap();
         let refused = client.kv.clone().put(put("a", "1")).await.unwrap_err();
-        assert_eq!(refused.message(), told);
+        assert_eq!(refused.message(), expected);
     }
 }
 
 #[tokio::test]
-async fn a_client_goes_to_a_member_that_answers_and_stays_there() {
-    let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+async fn client_sticks_to_a_reachable_member_and_fails_over() {
+    let unreachable = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let (first, second) = (Fixture::new().await, Fixture::new().await);
-    let endpoints = [nobody, first.address, second.address].map(|address| address.to_string());
+    let endpoints = [unreachable, first.address, second.address].map(|address| address.to_string());
     let client = connect(&endpoints, None).unwrap();
     for _ in 0..3 {
         assert_eq!(is_served(&client).await, Ok(()));
@@ -130,7 +130,7 @@ async fn a_client_goes_to_a_member_that_answers_and_stays_there() {
 }
 
 #[tokio::test]
-async fn a_client_is_not_made_of_nonsense() {
+async fn invalid_client_options_are_rejected() {
     let error = |endpoints: &[&str]| {
         let endpoints: Vec<String> = endpoints.iter().map(ToString::to_string).collect();
         connect(&endpoints, None).unwrap_err()

@@ -20,20 +20,20 @@ const EVENTS_FIELD: u32 = 11;
 
 /// A watch response whose events are in wire form.
 #[derive(Debug, Default)]
-pub(crate) struct Reply {
+pub(crate) struct EncodedWatchResponse {
     /// All fields except the events.
     pub(crate) head: WatchResponse,
     /// The events, each with the field's tag and length in front.
     pub(crate) events: Vec<Bytes>,
 }
 
-impl From<WatchResponse> for Reply {
+impl From<WatchResponse> for EncodedWatchResponse {
     fn from(head: WatchResponse) -> Self {
         Self { head, events: Vec::new() }
     }
 }
 
-impl Reply {
+impl EncodedWatchResponse {
     /// Converts the reply into an ordinary message.
     pub(crate) fn message(self) -> Result<WatchResponse, Status> {
         let mut message = self.head;
@@ -66,7 +66,7 @@ pub(crate) fn encode(event: &Arc<SharedEvent>, prev_kv: bool) -> Bytes {
 pub(crate) struct WatchCodec;
 
 impl Codec for WatchCodec {
-    type Encode = Reply;
+    type Encode = EncodedWatchResponse;
     type Decode = WatchRequest;
     type Encoder = Self;
     type Decoder = ProstDecoder<WatchRequest>;
@@ -81,13 +81,17 @@ impl Codec for WatchCodec {
 }
 
 impl Encoder for WatchCodec {
-    type Item = Reply;
+    type Item = EncodedWatchResponse;
     type Error = Status;
 
-    fn encode(&mut self, reply: Reply, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+    fn encode(
+        &mut self,
+        reply: EncodedWatchResponse,
+        buffer: &mut EncodeBuf<'_>,
+    ) -> Result<(), Status> {
         buffer.reserve(reply.encoded_len());
-        let tooshort = |error: prost::EncodeError| Status::internal(error.to_string());
-        reply.head.encode(buffer).map_err(tooshort)?;
+        let to_status = |error: prost::EncodeError| Status::internal(error.to_string());
+        reply.head.encode(buffer).map_err(to_status)?;
         for event in &reply.events {
             buffer.put_slice(event);
         }

@@ -17,10 +17,10 @@ use tonic::codec::CompressionEncoding;
 use tonic::server::{Grpc, StreamingService};
 use tonic::{Status, Streaming};
 
-use self::codec::{Reply, WatchCodec};
-pub(crate) use self::session::Requests;
-use self::session::Session;
-use super::member::{Member, On};
+use self::codec::{EncodedWatchResponse, WatchCodec};
+pub(crate) use self::session::WatchRequests;
+use self::session::WatchSession;
+use super::member::{Member, ServedBy};
 use super::metrics::Rpc;
 use super::pb::etcdserverpb::{WatchRequest, WatchResponse};
 
@@ -44,22 +44,22 @@ impl WatchService {
     /// Opens a watch stream for an in-process caller, without gRPC framing.
     pub(crate) fn open(
         &self,
-        request: tonic::Request<Requests>,
+        request: tonic::Request<WatchRequests>,
     ) -> Result<BoxStream<'static, Result<WatchResponse, Status>>, Status> {
         let replies = self.replies(request)?;
-        Ok(replies.map(|reply| reply.and_then(Reply::message)).boxed())
+        Ok(replies.map(|reply| reply.and_then(EncodedWatchResponse::message)).boxed())
     }
 
     fn replies(
         &self,
-        request: tonic::Request<Requests>,
-    ) -> Result<BoxStream<'static, Result<Reply, Status>>, Status> {
+        request: tonic::Request<WatchRequests>,
+    ) -> Result<BoxStream<'static, Result<EncodedWatchResponse, Status>>, Status> {
         let member = self.0.clone();
-        if let Err(refusal) = member.admit(request.metadata(), On::Voters) {
+        if let Err(refusal) = member.admit(request.metadata(), ServedBy::Voters) {
             member.metrics.handled(Rpc::Watch, refusal.0);
             return Err(refusal.into());
         }
-        let session = Session::new(member, request);
+        let session = WatchSession::new(member, request);
         let replies = stream::unfold(session, |mut session| async move {
             session.next().await.map(|reply| (reply, session))
         });
@@ -68,8 +68,8 @@ impl WatchService {
 }
 
 impl StreamingService<WatchRequest> for WatchService {
-    type Response = Reply;
-    type ResponseStream = BoxStream<'static, Result<Reply, Status>>;
+    type Response = EncodedWatchResponse;
+    type ResponseStream = BoxStream<'static, Result<EncodedWatchResponse, Status>>;
     type Future = BoxFuture<'static, Result<tonic::Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: tonic::Request<Streaming<WatchRequest>>) -> Self::Future {

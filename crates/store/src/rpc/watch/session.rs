@@ -13,7 +13,7 @@ use pb::watch_request::RequestUnion;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep};
 use tonic::{Code, Request, Status};
 
-use super::codec::{Reply, encode};
+use super::codec::{EncodedWatchResponse, encode};
 use crate::rpc::caller::Credentials;
 use crate::rpc::errors::ApiError;
 use crate::rpc::member::{Member, needs_leader};
@@ -32,18 +32,18 @@ const BATCH_BYTES: usize = 64 * 1024;
 const PROGRESS_RETRY: Duration = Duration::from_millis(100);
 
 /// A client's stream of watch requests.
-pub(crate) type Requests = BoxStream<'static, Result<pb::WatchRequest, Status>>;
+pub(crate) type WatchRequests = BoxStream<'static, Result<pb::WatchRequest, Status>>;
 
 /// The state of one watch stream.
-pub(super) struct Session {
+pub(super) struct WatchSession {
     member: Member,
-    requests: Requests,
+    requests: WatchRequests,
     credentials: Credentials,
     /// Whether the client has closed its sending side. Its watchers remain active.
-    heard_all: bool,
+    requests_closed: bool,
     watchers: WatchStream,
     /// The queued responses, in order.
-    replies: VecDeque<Reply>,
+    replies: VecDeque<EncodedWatchResponse>,
     /// The watchers that requested progress notifications, and whether each has been idle since the
     /// last tick.
     quiet: BTreeMap<WatchId, bool>,
@@ -58,9 +58,9 @@ pub(super) struct Session {
     ended: Option<Code>,
 }
 
-impl Session {
+impl WatchSession {
     /// Creates a stream without watchers.
-    pub(super) fn new(member: Member, request: Request<Requests>) -> Self {
+    pub(super) fn new(member: Member, request: Request<WatchRequests>) -> Self {
         member.metrics.watch_streams.inc();
         let end = member.end_of_stream(needs_leader(request.metadata()));
         // Add up to 10% jitter, so that watchers created together are not notified together.
@@ -70,10 +70,10 @@ impl Session {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
             watchers: member.state.watch_stream(),
-            credentials: Credentials::of(&request),
+            credentials: Credentials::from_request(&request),
             requests: request.into_inner(),
             member,
-            heard_all: false,
+            requests_closed: false,
             replies: VecDeque::new(),
             quiet: BTreeMap::new(),
             tick,
@@ -85,10 +85,10 @@ impl Session {
     }
 
     /// Returns the next response, or `None` after the last.
-    pub(super) async fn next(&mut self) -> Option<Result<Reply, Status>> {
+    pub(super) async fn next(&mut self) -> Option<Result<EncodedWatchResponse, Status>> {
         loop {
             if let Some(reply) = self.replies.pop_front() {
-                self.member.metrics.said(Rpc::Watch);
+                self.member.metrics.message_sent(Rpc::Watch);
                 return Some(Ok(reply));
             }
             if self.ended.is_some() {
@@ -105,31 +105,31 @@ impl Session {
     async fn step(&mut self) -> Result<(), Status> {
         tokio::select! {
             reason = &mut self.end => return Err(reason.into()),
-            request = self.requests.next(), if !self.heard_all => match request.transpose()? {
+            request = self.requests.next(), if !self.requests_closed => match request.transpose()? {
                 Some(request) => {
-                    self.member.metrics.heard(Rpc::Watch);
-                    self.hear(request.request_union).await;
+                    self.member.metrics.message_received(Rpc::Watch);
+                    self.handle_request(request.request_union).await;
                 }
-                None => self.heard_all = true,
+                None => self.requests_closed = true,
             },
             () = self.watchers.ready() => {
                 if let Some(delivery) = self.watchers.next_batch(BATCH_BYTES) {
                     self.deliver(delivery);
                 }
             }
-            _ = self.tick.tick(), if !self.quiet.is_empty() => self.tell_quiet(),
+            _ = self.tick.tick(), if !self.quiet.is_empty() => self.notify_idle_watchers(),
             () = sleep(PROGRESS_RETRY), if self.progress_wanted => {}
         }
         self.answer_progress();
         Ok(())
     }
 
-    async fn hear(&mut self, request: Option<RequestUnion>) {
+    async fn handle_request(&mut self, request: Option<RequestUnion>) {
         match request {
             Some(RequestUnion::CreateRequest(request)) => {
                 match permitted(&self.member, &self.credentials, &request).await {
                     Ok(()) => self.create(request),
-                    Err(refusal) => self.refuse(as_go_prints(refusal)),
+                    Err(refusal) => self.refuse(format_as_go_error(refusal)),
                 }
             }
             Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id),
@@ -198,7 +198,7 @@ impl Session {
                     *quiet = false;
                 }
                 let events = events.iter().map(|event| encode(event, prev_kv)).collect();
-                let reply = Reply { head: self.head(watch_id, revision), events };
+                let reply = EncodedWatchResponse { head: self.head(watch_id, revision), events };
                 if self.fragmented.contains(&watch_id) {
                     let bytes_max = self.member.settings.limits.message_bytes();
                     self.replies.extend(fragments(reply, bytes_max));
@@ -216,7 +216,7 @@ impl Session {
     }
 
     /// Sends a progress notification to each watcher that had no event since the last tick.
-    fn tell_quiet(&mut self) {
+    fn notify_idle_watchers(&mut self) {
         let due: Vec<WatchId> =
             self.quiet.iter().filter(|(_, quiet)| **quiet).map(|(id, _)| *id).collect();
         for watch_id in due {
@@ -248,7 +248,7 @@ impl Session {
 }
 
 /// Formats an error as etcd does here: like a Go gRPC error, including its code.
-fn as_go_prints(ApiError(code, text): ApiError) -> String {
+fn format_as_go_error(ApiError(code, text): ApiError) -> String {
     format!("rpc error: code = {code:?} desc = {text}")
 }
 
@@ -267,7 +267,7 @@ async fn permitted(
     member.permit(|auth, _| auth.permit_read(caller.as_ref(), &range))
 }
 
-impl Drop for Session {
+impl Drop for WatchSession {
     fn drop(&mut self) {
         let metrics = &self.member.metrics;
         let left = i64::try_from(self.watchers.watch_ids().count()).unwrap_or(0);
@@ -280,13 +280,15 @@ impl Drop for Session {
 
 /// Splits a response into fragments that are smaller than `bytes_max` or contain a single event.
 /// All but the last have the `fragment` flag set.
-fn fragments(reply: Reply, bytes_max: usize) -> Vec<Reply> {
+fn fragments(reply: EncodedWatchResponse, bytes_max: usize) -> Vec<EncodedWatchResponse> {
     if reply.events.len() < 2 || reply.encoded_len() < bytes_max {
         return vec![reply];
     }
-    let Reply { head, events } = reply;
-    let part =
-        || Reply { head: pb::WatchResponse { fragment: true, ..head.clone() }, events: vec![] };
+    let EncodedWatchResponse { head, events } = reply;
+    let part = || EncodedWatchResponse {
+        head: pb::WatchResponse { fragment: true, ..head.clone() },
+        events: vec![],
+    };
     let mut parts = vec![];
     let mut current = part();
     let mut size = current.encoded_len();
@@ -310,7 +312,7 @@ mod tests {
     fn sizes(lengths: &[usize], bytes_max: usize) -> Vec<(usize, bool)> {
         let events = lengths.iter().map(|length| Bytes::from(vec![0; *length])).collect();
         let head = pb::WatchResponse { watch_id: 7, ..Default::default() };
-        let parts = fragments(Reply { head, events }, bytes_max);
+        let parts = fragments(EncodedWatchResponse { head, events }, bytes_max);
         assert!(parts.iter().all(|part| part.head.watch_id == 7));
         parts.iter().map(|part| (part.events.len(), part.head.fragment)).collect()
     }

@@ -31,15 +31,15 @@ pub(super) fn cover<'a>(
     access: Access,
     range: &KeyRange,
 ) -> bool {
-    let mut given: Vec<_> = permissions
-        .filter(|given| given.access == access || given.access == Access::ReadWrite)
-        .map(|given| bounds(&given.range))
+    let mut granted: Vec<_> = permissions
+        .filter(|granted| granted.access == access || granted.access == Access::ReadWrite)
+        .map(|granted| bounds(&granted.range))
         .collect();
-    given.sort_unstable();
+    granted.sort_unstable();
     let (first, last) = bounds(range);
     let mut reached = first.to_vec();
-    for (begin, end) in given {
-        if begin > reached.as_slice() {
+    for (start, end) in granted {
+        if start > reached.as_slice() {
             return false;
         }
         match (end, &last) {

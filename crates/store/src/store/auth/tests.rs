@@ -46,7 +46,7 @@ fn caller(auth: &Auth, user: &str) -> Caller {
 }
 
 #[test]
-fn nothing_is_enabled_without_root() {
+fn enabling_auth_requires_root() {
     let mut auth = Auth::default();
     assert_eq!(auth.revision, 1);
     assert_eq!(auth.apply(AuthChange::Enable), Err(AuthError::RootUserNotFound));
@@ -123,7 +123,7 @@ fn commands_are_permitted_to_their_callers() {
 }
 
 #[test]
-fn tokens_end_with_their_user_and_are_not_stored() {
+fn tokens_are_invalidated_by_a_password_change_and_not_persisted() {
     let mut auth = enabled(&[]);
     let login = |user: &str| AuthChange::Login { user: user.to_owned(), token: [7; 32] };
     let before = auth.revision;

@@ -12,7 +12,7 @@ mod write;
 
 use std::io;
 
-pub use read::{Bucket, Database, looks_like_one};
+pub use read::{Bucket, Database, is_bolt_file};
 pub use write::Writer;
 
 /// A failure to read a database.

@@ -33,7 +33,7 @@ pub(super) const ELEMENT_BYTES: usize = 16;
 pub(super) const BUCKET_BYTES: usize = 16;
 /// The size of a meta page's content and, below, of the part that the checksum covers.
 pub(super) const META_BYTES: usize = 64;
-const SUMMED_BYTES: usize = 56;
+const CHECKSUMMED_BYTES: usize = 56;
 
 /// The contents of a meta page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,8 +74,9 @@ impl Meta {
             && u32_at(meta, 0).ok()? == MAGIC
             && u32_at(meta, 4).ok()? == VERSION;
         let is_size = page_size.is_power_of_two() && (512..=1 << 20).contains(&page_size);
-        let is_right = u64_at(meta, SUMMED_BYTES).ok()? == fnv(meta.get(..SUMMED_BYTES)?);
-        if !(is_meta && is_size && is_right) {
+        let checksum_ok =
+            u64_at(meta, CHECKSUMMED_BYTES).ok()? == fnv(meta.get(..CHECKSUMMED_BYTES)?);
+        if !(is_meta && is_size && checksum_ok) {
             return None;
         }
         Some(Self {

@@ -18,7 +18,7 @@ const PAGE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 const BUCKETS_MAX: usize = 1000;
 
 /// Returns whether `file` starts with the bbolt magic number.
-pub fn looks_like_one(file: &File) -> bool {
+pub fn is_bolt_file(file: &File) -> bool {
     let mut magic = [0; 4];
     let read = file.read_exact_at(&mut magic, HEADER_BYTES as u64);
     read.is_ok() && u32::from_le_bytes(magic) == MAGIC
@@ -29,14 +29,14 @@ pub fn looks_like_one(file: &File) -> bool {
 pub struct Bucket {
     /// The name of the bucket.
     pub name: Vec<u8>,
-    place: Place,
+    location: BucketLocation,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Place {
+enum BucketLocation {
     Page(u64),
     /// An inline bucket, stored in its parent's page.
-    Inside(Vec<u8>),
+    Inline(Vec<u8>),
 }
 
 /// A database opened for reading. The page budget allows each bucket to be read only once.
@@ -88,11 +88,11 @@ impl<'f> Database<'f> {
                     "the root contains an entry that is not a bucket, or too many buckets",
                 ));
             }
-            let place = match u64_at(value, 0)? {
-                0 => Place::Inside(value.get(BUCKET_BYTES..).unwrap_or_default().to_vec()),
-                root => Place::Page(root),
+            let location = match u64_at(value, 0)? {
+                0 => BucketLocation::Inline(value.get(BUCKET_BYTES..).unwrap_or_default().to_vec()),
+                root => BucketLocation::Page(root),
             };
-            buckets.push(Bucket { name: name.to_vec(), place });
+            buckets.push(Bucket { name: name.to_vec(), location });
             Ok(())
         })?;
         Ok(buckets)
@@ -102,18 +102,18 @@ impl<'f> Database<'f> {
     pub fn pairs<E: From<BoltError>>(
         &mut self,
         bucket: &Bucket,
-        mut give: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
+        mut on_pair: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         let mut visit = |flags: u32, key: &[u8], value: &[u8]| {
             if flags & BUCKET == 0 {
-                give(key, value)
+                on_pair(key, value)
             } else {
                 Err(BoltError::damaged("unexpected nested bucket").into())
             }
         };
-        match &bucket.place {
-            Place::Page(root) => self.walk(*root, 0, &mut None, &mut visit),
-            Place::Inside(page) => leaf(page, &mut None, &mut visit),
+        match &bucket.location {
+            BucketLocation::Page(root) => self.walk(*root, 0, &mut None, &mut visit),
+            BucketLocation::Inline(page) => leaf(page, &mut None, &mut visit),
         }
     }
 
@@ -132,8 +132,8 @@ impl<'f> Database<'f> {
             LEAF => leaf(&page, last, visit),
             BRANCH => {
                 for number in 0..usize::from(u16_at(&page, 10)?) {
-                    let below = u64_at(&page, HEADER_BYTES + number * ELEMENT_BYTES + 8)?;
-                    self.walk(below, depth + 1, last, visit)?;
+                    let child = u64_at(&page, HEADER_BYTES + number * ELEMENT_BYTES + 8)?;
+                    self.walk(child, depth + 1, last, visit)?;
                 }
                 Ok(())
             }
@@ -143,14 +143,15 @@ impl<'f> Database<'f> {
 
     /// Reads a page and its overflow pages.
     fn page(&mut self, id: u64) -> Result<Vec<u8>, BoltError> {
-        let lost = || BoltError::Damaged(format!("page {id} is missing or invalid"));
-        let at = id.checked_mul(self.page_size).filter(|at| *at < self.bytes).ok_or_else(lost)?;
+        let missing = || BoltError::Damaged(format!("page {id} is missing or invalid"));
+        let at =
+            id.checked_mul(self.page_size).filter(|at| *at < self.bytes).ok_or_else(missing)?;
         let mut head = [0; HEADER_BYTES];
         self.file.read_exact_at(&mut head, at)?;
         let pages = u64::from(u32_at(&head, 12)?) + 1;
         let bytes = pages * self.page_size;
         if u64_at(&head, 0)? != id || bytes > PAGE_BYTES_MAX || bytes > self.bytes - at {
-            return Err(lost());
+            return Err(missing());
         }
         // The total number of pages read cannot exceed the number in the file.
         let left = self.pages_left.checked_sub(pages);

@@ -79,7 +79,7 @@ fn keys_out_of_order_are_not_written() {
 }
 
 #[test]
-fn one_right_meta_page_is_enough_and_none_is_refused() {
+fn one_valid_meta_page_is_required() {
     let mut bytes = content(&write(&[("key", numbered(10, 10))]));
     bytes[30] ^= 1;
     assert!(read(&file_of(&bytes)).is_ok());
@@ -99,23 +99,23 @@ fn a_database_that_is_cut_off_is_refused() {
 
 /// Patches a small database and returns the read error. Page 3 is the first leaf of the bucket
 /// `key`.
-fn changed(count: u32, at: usize, to: &[u8]) -> String {
+fn read_error_after_patch(count: u32, at: usize, to: &[u8]) -> String {
     let mut bytes = content(&write(&[("key", numbered(count, 100))]));
     bytes[at..at + to.len()].copy_from_slice(to);
     read(&file_of(&bytes)).unwrap_err().to_string()
 }
 
 #[test]
-fn what_leads_nowhere_is_refused() {
+fn corrupt_pages_are_rejected() {
     let leaf = 3 * PAGE_BYTES;
-    let refused = changed(10, leaf + 16 + 8, &u32::MAX.to_le_bytes());
+    let refused = read_error_after_patch(10, leaf + 16 + 8, &u32::MAX.to_le_bytes());
     assert!(refused.contains("goes beyond its page"), "{refused}");
-    let refused = changed(10, leaf + 12, &u32::MAX.to_le_bytes());
+    let refused = read_error_after_patch(10, leaf + 12, &u32::MAX.to_le_bytes());
     assert!(refused.contains("page 3 is missing"), "{refused}");
-    let refused = changed(10, leaf + 8, &0x40_u16.to_le_bytes());
+    let refused = read_error_after_patch(10, leaf + 8, &0x40_u16.to_le_bytes());
     assert!(refused.contains("unknown type"), "{refused}");
     // Make the second key equal to the first.
-    let refused = changed(10, leaf + 32 + 4, &(10 * 16_u32 - 16).to_le_bytes());
+    let refused = read_error_after_patch(10, leaf + 32 + 4, &(10 * 16_u32 - 16).to_le_bytes());
     assert!(refused.contains("not in order"), "{refused}");
     // Make a branch point to itself.
     let mut bytes = content(&write(&[("key", numbered(2000, 100))]));
@@ -132,7 +132,7 @@ proptest! {
 
     /// Reading terminates without a panic, regardless of the corruption.
     #[test]
-    fn damage_is_survived(
+    fn random_corruption_does_not_panic(
         count in 0..400_u32,
         size in 0..300_usize,
         changes in proptest::collection::vec((any::<usize>(), any::<u8>()), 1..20),
@@ -152,7 +152,7 @@ proptest! {
 
     /// Corrupts aligned fields of page headers and elements.
     #[test]
-    fn wild_numbers_are_survived(
+    fn corrupt_header_fields_do_not_panic(
         changes in proptest::collection::vec((0..60_usize, 0..40_usize, any::<u32>()), 1..6),
     ) {
         let mut bytes = content(&write(&[("key", numbered(1500, 100))]));

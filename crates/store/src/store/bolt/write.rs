@@ -18,7 +18,7 @@ const FREE_LIST_PAGE: u64 = 2;
 
 /// A page that is being filled.
 #[derive(Debug, Default)]
-struct Level {
+struct PageBuilder {
     first_key: Option<Vec<u8>>,
     /// The offset in `data` and size of each key, with the value's flags and size or the child
     /// page.
@@ -30,16 +30,16 @@ struct Level {
 struct Element {
     at: usize,
     key_bytes: usize,
-    kind: Kind,
+    kind: BoltElementKind,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Kind {
+enum BoltElementKind {
     Value { flags: u32, bytes: usize },
-    Below(u64),
+    Child(u64),
 }
 
-impl Level {
+impl PageBuilder {
     fn bytes(&self) -> usize {
         HEADER_BYTES + self.elements.len() * ELEMENT_BYTES + self.data.len()
     }
@@ -51,7 +51,7 @@ impl Level {
                 && self.bytes() + ELEMENT_BYTES + bytes <= PAGE_BYTES
     }
 
-    fn push(&mut self, key: &[u8], value: &[u8], kind: Kind) {
+    fn push(&mut self, key: &[u8], value: &[u8], kind: BoltElementKind) {
         self.first_key.get_or_insert_with(|| key.to_vec());
         self.elements.push(Element { at: self.data.len(), key_bytes: key.len(), kind });
         self.data.extend_from_slice(key);
@@ -61,25 +61,27 @@ impl Level {
     /// Encodes the page, with as many overflow pages as needed.
     fn encode(&self, id: u64) -> io::Result<Vec<u8>> {
         let pages = self.bytes().div_ceil(PAGE_BYTES);
-        let is_branch =
-            self.elements.first().is_some_and(|element| matches!(element.kind, Kind::Below(_)));
+        let is_branch = self
+            .elements
+            .first()
+            .is_some_and(|element| matches!(element.kind, BoltElementKind::Child(_)));
         let count = u16::try_from(self.elements.len()).map_err(io::Error::other)?;
-        let overflow = number(pages - 1)?;
+        let overflow = to_u32(pages - 1)?;
         let mut out = page::header(id, if is_branch { BRANCH } else { LEAF }, count, overflow);
         let mut left = self.elements.len();
         for element in &self.elements {
-            let at = number(left * ELEMENT_BYTES + element.at)?;
+            let at = to_u32(left * ELEMENT_BYTES + element.at)?;
             left -= 1;
             match element.kind {
-                Kind::Value { flags, bytes } => {
+                BoltElementKind::Value { flags, bytes } => {
                     out.put_u32_le(flags);
                     out.put_u32_le(at);
-                    out.put_u32_le(number(element.key_bytes)?);
-                    out.put_u32_le(number(bytes)?);
+                    out.put_u32_le(to_u32(element.key_bytes)?);
+                    out.put_u32_le(to_u32(bytes)?);
                 }
-                Kind::Below(page) => {
+                BoltElementKind::Child(page) => {
                     out.put_u32_le(at);
-                    out.put_u32_le(number(element.key_bytes)?);
+                    out.put_u32_le(to_u32(element.key_bytes)?);
                     out.put_u64_le(page);
                 }
             }
@@ -90,7 +92,7 @@ impl Level {
     }
 }
 
-fn number(size: usize) -> io::Result<u32> {
+fn to_u32(size: usize) -> io::Result<u32> {
     u32::try_from(size).map_err(|_| {
         io::Error::new(io::ErrorKind::InvalidInput, "the data is too large for a database page")
     })
@@ -98,13 +100,13 @@ fn number(size: usize) -> io::Result<u32> {
 
 /// The sequential page output and the next page ID.
 #[derive(Debug)]
-struct Pages<W> {
+struct PageOutput<W> {
     out: W,
     next: u64,
 }
 
-impl<W: Write> Pages<W> {
-    fn write(&mut self, level: &Level) -> io::Result<u64> {
+impl<W: Write> PageOutput<W> {
+    fn write(&mut self, level: &PageBuilder) -> io::Result<u64> {
         let id = self.next;
         let bytes = level.encode(id)?;
         self.out.write_all(&bytes)?;
@@ -116,14 +118,14 @@ impl<W: Write> Pages<W> {
 /// A tree that is being built, from the leaves up.
 #[derive(Debug, Default)]
 struct Tree {
-    levels: Vec<Level>,
+    levels: Vec<PageBuilder>,
     last_key: Option<Vec<u8>>,
 }
 
 impl Tree {
     fn put<W: Write>(
         &mut self,
-        pages: &mut Pages<W>,
+        pages: &mut PageOutput<W>,
         key: &[u8],
         value: &[u8],
         flags: u32,
@@ -135,19 +137,19 @@ impl Tree {
         let last = self.last_key.get_or_insert_default();
         last.clear();
         last.extend_from_slice(key);
-        self.add(pages, 0, key, value, Kind::Value { flags, bytes: value.len() })
+        self.add(pages, 0, key, value, BoltElementKind::Value { flags, bytes: value.len() })
     }
 
     fn add<W: Write>(
         &mut self,
-        pages: &mut Pages<W>,
+        pages: &mut PageOutput<W>,
         height: usize,
         key: &[u8],
         value: &[u8],
-        kind: Kind,
+        kind: BoltElementKind,
     ) -> io::Result<()> {
         if self.levels.len() == height {
-            self.levels.push(Level::default());
+            self.levels.push(PageBuilder::default());
         }
         let Some(level) = self.levels.get_mut(height) else { return Ok(()) };
         if level.has_room(key.len() + value.len()) {
@@ -162,17 +164,17 @@ impl Tree {
     /// Writes a page and adds it to its parent level.
     fn write<W: Write>(
         &mut self,
-        pages: &mut Pages<W>,
+        pages: &mut PageOutput<W>,
         height: usize,
-        full: &Level,
+        full: &PageBuilder,
     ) -> io::Result<()> {
         let id = pages.write(full)?;
         let first = full.first_key.as_deref().unwrap_or_default();
-        self.add(pages, height + 1, first, &[], Kind::Below(id))
+        self.add(pages, height + 1, first, &[], BoltElementKind::Child(id))
     }
 
     /// Writes the remaining pages and returns the root, or `None` for an empty tree.
-    fn finish<W: Write>(mut self, pages: &mut Pages<W>) -> io::Result<Option<u64>> {
+    fn finish<W: Write>(mut self, pages: &mut PageOutput<W>) -> io::Result<Option<u64>> {
         let mut height = 0;
         while let Some(level) = self.levels.get_mut(height) {
             let level = std::mem::take(level);
@@ -189,7 +191,7 @@ impl Tree {
 /// Writes a database. [`Writer::finish`] completes the file, but does not sync it.
 #[derive(Debug)]
 pub struct Writer<W: Write + Seek> {
-    pages: Pages<W>,
+    pages: PageOutput<W>,
     /// The tree of buckets.
     root: Tree,
     /// The bucket that is being filled.
@@ -200,7 +202,7 @@ impl<W: Write + Seek> Writer<W> {
     /// Starts a database in an empty file.
     pub fn new(mut out: W) -> io::Result<Self> {
         out.seek(SeekFrom::Start(FIRST_PAGE * PAGE_BYTES as u64))?;
-        let pages = Pages { out, next: FIRST_PAGE };
+        let pages = PageOutput { out, next: FIRST_PAGE };
         Ok(Self { pages, root: Tree::default(), open: None })
     }
 
@@ -236,7 +238,7 @@ impl<W: Write + Seek> Writer<W> {
         let Some(root) = std::mem::take(&mut self.root).finish(&mut self.pages)? else {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the database has no bucket"));
         };
-        let Pages { mut out, next: end } = self.pages;
+        let PageOutput { mut out, next: end } = self.pages;
         out.seek(SeekFrom::Start(0))?;
         for transaction in 0..2 {
             let meta = Meta {

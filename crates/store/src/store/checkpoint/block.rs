@@ -15,7 +15,7 @@ use crate::store::codec::wire::{Reader, Writer};
 pub(super) const BLOCK_BYTES: usize = 32 * 1024;
 
 /// A block under construction.
-pub(super) struct Builder {
+pub(super) struct BlockBuilder {
     content: Writer,
     first: Vec<u8>,
     last: Vec<u8>,
@@ -23,7 +23,7 @@ pub(super) struct Builder {
     live_bytes: u64,
 }
 
-impl Builder {
+impl BlockBuilder {
     /// Creates a block with its first record.
     pub(super) fn new(key: &[u8], value: &[u8]) -> Self {
         let content = Writer::with_capacity(BLOCK_BYTES);
@@ -48,9 +48,9 @@ impl Builder {
     }
 
     /// Returns the first key, index entry and content of the block, to be stored at `offset`.
-    pub(super) fn finish(self, offset: u64) -> (Vec<u8>, Entry, Bytes) {
+    pub(super) fn finish(self, offset: u64) -> (Vec<u8>, BlockEntry, Bytes) {
         let content = self.content.finish();
-        let entry = Entry {
+        let entry = BlockEntry {
             offset,
             len: content.len() as u64,
             checksum: checksum(&self.first, &content),
@@ -65,7 +65,7 @@ impl Builder {
 
 /// The index entry of a block.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Entry {
+pub(super) struct BlockEntry {
     /// The offset of the block and, below, its length.
     pub(super) offset: u64,
     pub(super) len: u64,
@@ -81,7 +81,7 @@ pub(super) struct Entry {
     dead: Vec<u32>,
 }
 
-impl Entry {
+impl BlockEntry {
     /// Returns whether all records of the block are dead.
     pub(super) fn is_dead(&self) -> bool {
         self.dead.len() as u64 >= u64::from(self.records)
@@ -93,7 +93,7 @@ impl Entry {
 
     /// Marks the record at position `number`, of size `bytes`, as dead. Returns whether it was
     /// live.
-    pub(super) fn kill(&mut self, number: u32, bytes: usize) -> bool {
+    pub(super) fn mark_dead(&mut self, number: u32, bytes: usize) -> bool {
         let Err(at) = self.dead.binary_search(&number) else { return false };
         self.dead.insert(at, number);
         self.live_bytes = self.live_bytes.saturating_sub(bytes as u64);
@@ -101,7 +101,7 @@ impl Entry {
     }
 
     /// Returns whether `content` matches the checksum.
-    pub(super) fn is_whole(&self, first: &[u8], content: &[u8]) -> bool {
+    pub(super) fn is_intact(&self, first: &[u8], content: &[u8]) -> bool {
         self.checksum == checksum(first, content)
     }
 
@@ -111,7 +111,7 @@ impl Entry {
         first: &[u8],
         content: Bytes,
     ) -> Result<Vec<(Bytes, Bytes)>, CheckpointError> {
-        if !self.is_whole(first, &content) {
+        if !self.is_intact(first, &content) {
             return Err(damaged("a block's checksum is wrong"));
         }
         let all: Result<_, CodecError> = records(content).collect();
@@ -167,24 +167,27 @@ mod tests {
 
     #[test]
     fn a_block_is_read_as_it_was_written() {
-        let mut block = Builder::new(b"a", b"1");
+        let mut block = BlockBuilder::new(b"a", b"1");
         block.push(b"bb", b"");
         block.push(b"c", &[7; 300]);
         assert!(!block.is_full());
         let (first, mut entry, content) = block.finish(9);
         assert_eq!((&*first, &*entry.last, entry.records), (&b"a"[..], &b"c"[..], 3));
         assert_eq!((entry.offset, entry.live_bytes), (9, 2 + 2 + 301));
-        assert!(entry.is_whole(&first, &content) && !entry.is_whole(b"b", &content));
+        assert!(entry.is_intact(&first, &content) && !entry.is_intact(b"b", &content));
         let found: Result<Vec<_>, _> = records(content.clone()).collect();
         let value = Bytes::from(vec![7; 300]);
         let expected = [("a", Bytes::from("1")), ("bb", Bytes::new()), ("c", value)];
         assert_eq!(found.unwrap(), expected.map(|(key, value)| (Bytes::from(key), value)));
         assert!(records(content.slice(..content.len() - 1)).any(|record| record.is_err()));
 
-        assert!(entry.kill(2, 301) && entry.kill(0, 2) && !entry.kill(2, 301));
+        assert!(entry.mark_dead(2, 301) && entry.mark_dead(0, 2) && !entry.mark_dead(2, 301));
         assert!(!entry.is_dead() && !entry.is_live(0) && entry.is_live(1) && !entry.is_live(2));
-        assert_eq!((entry.live_bytes, Entry::decode(&entry.encode()).unwrap()), (2, entry.clone()));
-        assert!(entry.kill(1, 2) && entry.is_dead());
-        assert_eq!(Entry::decode(&entry.encode()).unwrap(), entry);
+        assert_eq!(
+            (entry.live_bytes, BlockEntry::decode(&entry.encode()).unwrap()),
+            (2, entry.clone())
+        );
+        assert!(entry.mark_dead(1, 2) && entry.is_dead());
+        assert_eq!(BlockEntry::decode(&entry.encode()).unwrap(), entry);
     }
 }

@@ -9,9 +9,9 @@ use std::path::Path;
 pub(super) const BLOCKS: &str = "blocks";
 
 /// The open block file.
-pub(super) struct Blocks(File);
+pub(super) struct BlockFile(File);
 
-impl Blocks {
+impl BlockFile {
     /// Opens or creates the file in `dir` and truncates it to `end`, discarding data from an
     /// unfinished transaction.
     pub(super) fn open(dir: &Path, end: u64) -> io::Result<Self> {

@@ -3,7 +3,7 @@
 use bytes::{Buf as _, BufMut as _, Bytes};
 use k3sup_rs_core::digest::Sha256;
 
-use super::Mark;
+use super::CheckpointMark;
 
 /// The size of a checksum in bytes.
 const CHECKSUM_BYTES: usize = 16;
@@ -64,12 +64,12 @@ pub(super) struct Directory {
     /// The greatest key ever stored in a block. Any greater key is new.
     pub(super) last: Vec<u8>,
     /// `None` while the state is incomplete.
-    pub(super) mark: Option<Mark>,
+    pub(super) mark: Option<CheckpointMark>,
 }
 
 impl Directory {
     /// Returns a copy with all counters and the sum reset to zero.
-    pub(super) fn uncounted(&self) -> Self {
+    pub(super) fn with_zero_counts(&self) -> Self {
         Self { entries: 0, sum: 0, records: 0, live_bytes: 0, ..self.clone() }
     }
 
@@ -125,8 +125,8 @@ impl Directory {
         let blocks_end = bytes.get_u64_le();
         let (index, term) = (bytes.get_u64_le(), bytes.get_u64_le());
         let last_len = usize::try_from(bytes.get_u32_le()).ok()?;
-        let (last, beside) = bytes.split_at_checked(last_len)?;
-        let mark = Mark { index, term, beside: Bytes::copy_from_slice(beside) };
+        let (last, metadata) = bytes.split_at_checked(last_len)?;
+        let mark = CheckpointMark { index, term, beside: Bytes::copy_from_slice(metadata) };
         Some(Self {
             entries,
             sum,

@@ -32,12 +32,12 @@ impl Syncer {
             let path = entry.path();
             let new = !self.seen.contains(&path);
             // The backend may remove its own files concurrently.
-            let Some(kind) = gone_is_none(entry.file_type())? else { continue };
+            let Some(kind) = none_if_not_found(entry.file_type())? else { continue };
             if kind.is_dir() {
                 fs::set_permissions(&path, Permissions::from_mode(0o700))?;
                 self.sync_dir(&path, false)?;
             } else if top || new {
-                let Some(file) = gone_is_none(File::open(&path))? else { continue };
+                let Some(file) = none_if_not_found(File::open(&path))? else { continue };
                 if new {
                     file.set_permissions(Permissions::from_mode(0o600))?;
                 }
@@ -52,7 +52,7 @@ impl Syncer {
     }
 }
 
-fn gone_is_none<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+fn none_if_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -65,14 +65,14 @@ pub(super) fn size(dir: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        let Some(metadata) = gone_is_none(entry.metadata())? else { continue };
+        let Some(metadata) = none_if_not_found(entry.metadata())? else { continue };
         bytes += if metadata.is_dir() { size(&entry.path())? } else { metadata.len() };
     }
     Ok(bytes)
 }
 
 /// Returns the directory's path with `suffix` appended.
-pub(super) fn beside(dir: &Path, suffix: &str) -> PathBuf {
+pub(super) fn with_suffix(dir: &Path, suffix: &str) -> PathBuf {
     let mut name = dir.as_os_str().to_owned();
     name.push(suffix);
     name.into()
@@ -84,10 +84,10 @@ pub(super) fn set_aside(dir: &Path, now: OffsetDateTime) -> io::Result<Option<Pa
     if !dir.try_exists()? {
         return Ok(None);
     }
-    let holder = parent(dir);
+    let parent_dir = parent(dir);
     let name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let earlier = format!("{name}.damaged-");
-    for entry in fs::read_dir(holder)? {
+    for entry in fs::read_dir(parent_dir)? {
         let entry = entry?;
         if entry.file_name().to_string_lossy().starts_with(&earlier) {
             remove_dir_all(&entry.path())?;
@@ -96,9 +96,9 @@ pub(super) fn set_aside(dir: &Path, now: OffsetDateTime) -> io::Result<Option<Pa
     let date = now
         .format(format_description!("[year][month][day]T[hour][minute][second]Z"))
         .map_err(io::Error::other)?;
-    let aside = beside(dir, &format!(".damaged-{date}"));
+    let aside = with_suffix(dir, &format!(".damaged-{date}"));
     fs::rename(dir, &aside)?;
-    sync_dir(holder)?;
+    sync_dir(parent_dir)?;
     Ok(Some(aside))
 }
 

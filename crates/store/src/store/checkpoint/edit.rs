@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::block::{Builder, Entry};
+use super::block::{BlockBuilder, BlockEntry};
 use super::digest::{Directory, seal, split, unseal};
-use super::{Change, CheckpointError, Mark, damaged};
+use super::{Change, CheckpointError, CheckpointMark, damaged};
 
 /// The index key of the directory.
 pub(super) const DIRECTORY: &[u8] = b"d";
@@ -21,15 +21,15 @@ pub(super) const BLOCK: u8 = b'b';
 pub(super) const RECORD: u8 = b'r';
 
 /// An index entry: its key and sealed value.
-pub(super) type Pair = (Vec<u8>, Vec<u8>);
+pub(super) type IndexPair = (Vec<u8>, Vec<u8>);
 
 /// Read access to the current index and blocks.
-pub(super) trait Present {
+pub(super) trait IndexReader {
     /// Returns the entry for `key`.
     fn entry(&self, key: &[u8]) -> Result<Option<Vec<u8>>, CheckpointError>;
 
     /// Returns the last entry whose key is at most `key`.
-    fn entry_before(&self, key: &[u8]) -> Result<Option<Pair>, CheckpointError>;
+    fn entry_before(&self, key: &[u8]) -> Result<Option<IndexPair>, CheckpointError>;
 
     /// Reads bytes from the block file.
     fn content(&self, offset: u64, len: u64) -> Result<Bytes, CheckpointError>;
@@ -37,7 +37,7 @@ pub(super) trait Present {
 
 /// The writes of one transaction. The blocks must be written before the entries.
 #[derive(Debug, Default)]
-pub(super) struct Changes {
+pub(super) struct IndexChanges {
     /// The bytes to append to the block file.
     pub(super) content: Vec<u8>,
     /// The index entries to write or remove, including the directory.
@@ -49,16 +49,16 @@ pub(super) struct Changes {
 /// Translates record changes into changes to entries and blocks. If a key is changed more than
 /// once, the last change wins.
 pub(super) fn edit(
-    present: &dyn Present,
+    reader: &dyn IndexReader,
     directory: &Directory,
     changes: &[Change],
-    mark: Option<&Mark>,
-) -> Result<Changes, CheckpointError> {
+    mark: Option<&CheckpointMark>,
+) -> Result<IndexChanges, CheckpointError> {
     let changes: BTreeMap<&[u8], Option<&Bytes>> =
         changes.iter().map(|(key, value)| (key.as_slice(), value.as_ref())).collect();
     let directory = Directory { mark: mark.cloned(), ..directory.clone() };
-    let done = Changes { directory, ..Changes::default() };
-    let mut edit = Edit { present, done, builder: None, opened: None };
+    let done = IndexChanges { directory, ..IndexChanges::default() };
+    let mut edit = IndexEditor { reader, done, builder: None, opened: None };
     for (key, value) in changes {
         edit.change(key, value)?;
     }
@@ -69,28 +69,28 @@ pub(super) fn prefixed(first: u8, key: &[u8]) -> Vec<u8> {
     [&[first], key].concat()
 }
 
-struct Edit<'a> {
-    present: &'a dyn Present,
-    done: Changes,
+struct IndexEditor<'a> {
+    reader: &'a dyn IndexReader,
+    done: IndexChanges,
     /// The block under construction.
-    builder: Option<Builder>,
+    builder: Option<BlockBuilder>,
     /// The block that was searched for the previous key.
-    opened: Option<Opened>,
+    opened: Option<OpenBlock>,
 }
 
 /// An existing block whose records are being replaced or deleted.
-struct Opened {
+struct OpenBlock {
     /// The index key of the block.
     key: Vec<u8>,
     /// The checksum of the block's current index entry.
     sum: u128,
-    entry: Entry,
+    entry: BlockEntry,
     /// The position and size of each record, by key.
     numbers: BTreeMap<Bytes, (u32, usize)>,
     is_changed: bool,
 }
 
-impl Edit<'_> {
+impl IndexEditor<'_> {
     /// Applies one change. Must be called in key order.
     fn change(&mut self, key: &[u8], value: Option<&Bytes>) -> Result<(), CheckpointError> {
         if key > self.done.directory.last.as_slice() {
@@ -100,10 +100,10 @@ impl Edit<'_> {
             return Ok(());
         }
         let own = prefixed(RECORD, key);
-        let old = self.present.entry(&own)?;
+        let old = self.reader.entry(&own)?;
         match &old {
-            Some(old) => self.forget(key, old)?,
-            None => self.kill(key)?,
+            Some(old) => self.subtract_record(key, old)?,
+            None => self.mark_dead(key)?,
         }
         match value {
             Some(value) => {
@@ -120,13 +120,13 @@ impl Edit<'_> {
     fn append(&mut self, key: &[u8], value: &[u8]) {
         match &mut self.builder {
             Some(builder) => builder.push(key, value),
-            None => self.builder = Some(Builder::new(key, value)),
+            None => self.builder = Some(BlockBuilder::new(key, value)),
         }
         let directory = &mut self.done.directory;
         directory.add_record(key.len() + value.len());
         directory.last.clear();
         directory.last.extend_from_slice(key);
-        if self.builder.as_ref().is_some_and(Builder::is_full) {
+        if self.builder.as_ref().is_some_and(BlockBuilder::is_full) {
             self.end_block();
         }
     }
@@ -148,7 +148,7 @@ impl Edit<'_> {
     }
 
     /// Subtracts a standalone record from the directory's counters.
-    fn forget(&mut self, key: &[u8], old: &[u8]) -> Result<(), CheckpointError> {
+    fn subtract_record(&mut self, key: &[u8], old: &[u8]) -> Result<(), CheckpointError> {
         let (sum, value) = split(old).ok_or_else(|| damaged("an entry is too short"))?;
         let directory = &mut self.done.directory;
         directory
@@ -158,15 +158,15 @@ impl Edit<'_> {
     }
 
     /// Marks the record as dead if it is stored in a block.
-    fn kill(&mut self, key: &[u8]) -> Result<(), CheckpointError> {
-        let is_here = |opened: &Opened| *key <= *opened.entry.last;
+    fn mark_dead(&mut self, key: &[u8]) -> Result<(), CheckpointError> {
+        let is_here = |opened: &OpenBlock| *key <= *opened.entry.last;
         if !self.opened.as_ref().is_some_and(is_here) {
             self.close()?;
             self.opened = self.open(key)?;
         }
         let Some(opened) = &mut self.opened else { return Ok(()) };
         let Some(&(number, bytes)) = opened.numbers.get(key) else { return Ok(()) };
-        if !opened.entry.kill(number, bytes) {
+        if !opened.entry.mark_dead(number, bytes) {
             return Ok(());
         }
         opened.is_changed = true;
@@ -175,8 +175,8 @@ impl Edit<'_> {
     }
 
     /// Opens the block whose key range contains `key`.
-    fn open(&self, key: &[u8]) -> Result<Option<Opened>, CheckpointError> {
-        let Some((found, sealed)) = self.present.entry_before(&prefixed(BLOCK, key))? else {
+    fn open(&self, key: &[u8]) -> Result<Option<OpenBlock>, CheckpointError> {
+        let Some((found, sealed)) = self.reader.entry_before(&prefixed(BLOCK, key))? else {
             return Ok(None);
         };
         let Some((&BLOCK, first)) = found.split_first() else { return Ok(None) };
@@ -184,18 +184,18 @@ impl Edit<'_> {
         if *key > *entry.last {
             return Ok(None);
         }
-        let content = self.present.content(entry.offset, entry.len)?;
+        let content = self.reader.content(entry.offset, entry.len)?;
         let mut numbers = BTreeMap::new();
         for (number, (key, value)) in (0..).zip(entry.read(first, content)?) {
             let bytes = key.len() + value.len();
             numbers.insert(key, (number, bytes));
         }
-        Ok(Some(Opened { key: found, sum, entry, numbers, is_changed: false }))
+        Ok(Some(OpenBlock { key: found, sum, entry, numbers, is_changed: false }))
     }
 
     /// Writes or removes the index entry of the open block, if it changed.
     fn close(&mut self) -> Result<(), CheckpointError> {
-        let Some(Opened { key, sum, entry, is_changed: true, .. }) = self.opened.take() else {
+        let Some(OpenBlock { key, sum, entry, is_changed: true, .. }) = self.opened.take() else {
             return Ok(());
         };
         let removed = self.done.directory.remove_entry(sum);
@@ -208,7 +208,7 @@ impl Edit<'_> {
         Ok(())
     }
 
-    fn finish(mut self) -> Result<Changes, CheckpointError> {
+    fn finish(mut self) -> Result<IndexChanges, CheckpointError> {
         self.close()?;
         self.end_block();
         let directory = seal(DIRECTORY, &self.done.directory.encode());
@@ -218,10 +218,10 @@ impl Edit<'_> {
 }
 
 /// Verifies and decodes a block's index entry. Returns its checksum and the entry.
-pub(super) fn read_entry(key: &[u8], sealed: &[u8]) -> Result<(u128, Entry), CheckpointError> {
+pub(super) fn read_entry(key: &[u8], sealed: &[u8]) -> Result<(u128, BlockEntry), CheckpointError> {
     let (sum, value) =
         unseal(key, sealed).ok_or_else(|| damaged("an entry's checksum is wrong"))?;
-    let entry = Entry::decode(value).map_err(|error| damaged(&error.to_string()))?;
+    let entry = BlockEntry::decode(value).map_err(|error| damaged(&error.to_string()))?;
     Ok((sum, entry))
 }
 
@@ -242,12 +242,12 @@ mod tests {
         directory: Directory,
     }
 
-    impl Present for Memory {
+    impl IndexReader for Memory {
         fn entry(&self, key: &[u8]) -> Result<Option<Vec<u8>>, CheckpointError> {
             Ok(self.index.get(key).cloned())
         }
 
-        fn entry_before(&self, key: &[u8]) -> Result<Option<Pair>, CheckpointError> {
+        fn entry_before(&self, key: &[u8]) -> Result<Option<IndexPair>, CheckpointError> {
             let before = self.index.range(..=key.to_vec()).next_back();
             Ok(before.map(|(key, sealed)| (key.clone(), sealed.clone())))
         }
@@ -259,7 +259,7 @@ mod tests {
     }
 
     impl Memory {
-        fn apply(&mut self, changes: &[Change], mark: Option<&Mark>) {
+        fn apply(&mut self, changes: &[Change], mark: Option<&CheckpointMark>) {
             let done = edit(self, &self.directory, changes, mark).unwrap();
             self.blocks.extend_from_slice(&done.content);
             assert_eq!(self.blocks.len() as u64, done.directory.blocks_end);
@@ -278,7 +278,7 @@ mod tests {
         /// Returns all records and asserts that the directory matches them.
         fn state(&self) -> State {
             let mut state = State::new();
-            let mut counted = self.directory.uncounted();
+            let mut counted = self.directory.with_zero_counts();
             let mut last_block = Vec::new();
             for (key, sealed) in &self.index {
                 let Some((first, own)) = key.split_first().filter(|_| key != DIRECTORY) else {
@@ -294,7 +294,7 @@ mod tests {
                     assert!(last_block.as_slice() < own, "blocks follow each other");
                     last_block.clone_from(&entry.last);
                     let content = self.content(entry.offset, entry.len).unwrap();
-                    assert!(entry.is_whole(own, &content));
+                    assert!(entry.is_intact(own, &content));
                     let all = (0..).zip(records(content)).filter(|(at, _)| entry.is_live(*at));
                     let live: Vec<_> = all.map(|(_, record)| record.unwrap()).collect();
                     let bytes = live.iter().map(|(key, value)| (key.len() + value.len()) as u64);
@@ -322,7 +322,7 @@ mod tests {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..Default::default() })]
 
         #[test]
-        fn what_is_there_is_what_was_written_last(
+        fn stored_state_matches_the_last_writes(
             batches in proptest::collection::vec(proptest::collection::vec(change(), 0..25), 1..12),
             picks in proptest::collection::vec(0u8..100, 1..7),
         ) {
@@ -348,7 +348,7 @@ mod tests {
                     }
                     changes.push((key, value));
                 }
-                let mark = Mark { index: at as u64, ..Mark::default() };
+                let mark = CheckpointMark { index: at as u64, ..CheckpointMark::default() };
                 memory.apply(&changes, Some(&mark));
                 prop_assert_eq!(memory.directory.mark.as_ref(), Some(&mark));
                 prop_assert_eq!(&memory.state(), &state);
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_noticed_where_it_is_read() {
+    fn corruption_is_detected_on_read() {
         let mut memory = Memory::default();
         let record = |key: &str| (key.as_bytes().to_vec(), Some(Bytes::from_static(b"1")));
         memory.apply(&[record("a"), record("b")], None);

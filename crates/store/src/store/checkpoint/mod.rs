@@ -20,18 +20,18 @@ mod blocks;
 mod digest;
 mod disk;
 mod edit;
-mod keeper;
+mod manager;
 #[cfg(test)]
 mod tests;
 mod thread;
 mod tree;
 
 use bytes::Bytes;
-pub use thread::{Batches, Checkpointer, Done};
+pub use thread::{Batches, CheckpointCallback, Checkpointer};
 
 /// The log position that a checkpoint covers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Mark {
+pub struct CheckpointMark {
     /// Index of the last applied entry.
     pub index: u64,
     /// The term of the last applied entry.
@@ -45,21 +45,21 @@ pub type Change = (Vec<u8>, Option<Bytes>);
 
 /// A batch of changes to the state.
 #[derive(Clone, Debug, Default)]
-pub struct Batch {
+pub struct CheckpointBatch {
     /// Whether to clear the checkpoint first. Set on the first batch of a full state.
     pub reset: bool,
     /// The changes. If a key is changed more than once, the last change wins.
     pub changes: Vec<Change>,
     /// The log position at which this batch completes the state. `None` means that more batches
     /// follow; the checkpoint is unusable until one carries a mark.
-    pub mark: Option<Mark>,
+    pub mark: Option<CheckpointMark>,
 }
 
 /// The result of loading the checkpoint at startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Loaded {
+pub enum CheckpointLoad {
     /// All records were delivered, and they form the state at this mark.
-    State(Mark),
+    State(CheckpointMark),
     /// There is no usable checkpoint. Build the state from the last snapshot and the log, and
     /// **discard any delivered records**. The next batch must be a reset.
     Nothing {
@@ -70,7 +70,7 @@ pub enum Loaded {
 
 /// The size of a checkpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Size {
+pub struct CheckpointSize {
     /// The total size of the stored keys and values.
     pub live_bytes: u64,
     /// The total size of the files.
@@ -116,11 +116,17 @@ impl From<std::io::Error> for CheckpointError {
 /// An open storage backend. Any method may fail or panic; the caller handles both.
 trait Backend: Send {
     /// Passes all records to `each`. Returns `None` if the backend holds no complete state.
-    fn load(&mut self, each: &mut dyn FnMut(&[u8], Bytes))
-    -> Result<Option<Mark>, CheckpointError>;
+    fn load(
+        &mut self,
+        each: &mut dyn FnMut(&[u8], Bytes),
+    ) -> Result<Option<CheckpointMark>, CheckpointError>;
 
     /// Writes the changes and the mark in one transaction. Not durable before [`Backend::flush`].
-    fn commit(&mut self, changes: &[Change], mark: Option<&Mark>) -> Result<(), CheckpointError>;
+    fn commit(
+        &mut self,
+        changes: &[Change],
+        mark: Option<&CheckpointMark>,
+    ) -> Result<(), CheckpointError>;
 
     /// Writes committed data to the operating system. The caller syncs the files.
     fn flush(&mut self) -> Result<(), CheckpointError>;

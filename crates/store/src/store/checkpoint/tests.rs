@@ -19,33 +19,35 @@ fn home() -> (tempfile::TempDir, PathBuf) {
     (home, dir)
 }
 
-fn open(dir: &Path) -> (Checkpointer, Loaded, State) {
+fn open(dir: &Path) -> (Checkpointer, CheckpointLoad, State) {
     let mut state = State::new();
     let (checkpointer, loaded) =
         Checkpointer::open(dir, |key, value| drop(state.insert(key.to_owned(), value))).unwrap();
     (checkpointer, loaded, state)
 }
 
-fn wait<T: Send + 'static>(ask: impl FnOnce(Done<T>)) -> Result<T, CheckpointError> {
+fn wait<T: Send + 'static>(
+    request: impl FnOnce(CheckpointCallback<T>),
+) -> Result<T, CheckpointError> {
     let (sender, receiver) = mpsc::channel();
-    ask(Box::new(move |result| sender.send(result).unwrap()));
+    request(Box::new(move |result| sender.send(result).unwrap()));
     receiver.recv().unwrap()
 }
 
-fn commit(checkpointer: &Checkpointer, batch: Batch) -> Result<(), CheckpointError> {
+fn commit(checkpointer: &Checkpointer, batch: CheckpointBatch) -> Result<(), CheckpointError> {
     wait(|done| checkpointer.commit(one(batch), done))
 }
 
-fn one(batch: Batch) -> Batches {
+fn one(batch: CheckpointBatch) -> Batches {
     Box::new(std::iter::once(Ok(batch)))
 }
 
-fn mark(index: u64) -> Mark {
-    Mark { index, term: 3, beside: Bytes::from(format!("members at {index}")) }
+fn mark(index: u64) -> CheckpointMark {
+    CheckpointMark { index, term: 3, beside: Bytes::from(format!("members at {index}")) }
 }
 
 /// Advances `state` to step `index` and returns the batch of changes.
-fn step(index: u64, state: &mut State) -> Batch {
+fn step(index: u64, state: &mut State) -> CheckpointBatch {
     let changes: Vec<Change> = (0..20)
         .map(|at| {
             let number = index.wrapping_mul(31).wrapping_add(at * 7) % 97;
@@ -61,13 +63,13 @@ fn step(index: u64, state: &mut State) -> Batch {
             None => drop(state.remove(key)),
         }
     }
-    Batch { reset: index == 1, changes, mark: Some(mark(index)) }
+    CheckpointBatch { reset: index == 1, changes, mark: Some(mark(index)) }
 }
 
 /// Writes and closes a checkpoint with `steps` steps, and returns all its intermediate states.
 fn written(dir: &Path, steps: u64) -> Vec<State> {
     let (checkpointer, loaded, _) = open(dir);
-    assert_eq!(loaded, Loaded::Nothing { reason: None });
+    assert_eq!(loaded, CheckpointLoad::Nothing { reason: None });
     let mut states = vec![State::new()];
     for index in 1..=steps {
         let mut state = states.last().unwrap().clone();
@@ -94,12 +96,12 @@ fn copy_dir(from: &Path, to: &Path) {
 fn check(dir: &Path, states: &[State]) -> bool {
     let (_checkpointer, loaded, state) = open(dir);
     match loaded {
-        Loaded::State(found) => {
+        CheckpointLoad::State(found) => {
             assert_eq!(found, mark(found.index));
             assert_eq!(state, states[usize::try_from(found.index).unwrap()]);
             true
         }
-        Loaded::Nothing { .. } => false,
+        CheckpointLoad::Nothing { .. } => false,
     }
 }
 
@@ -107,7 +109,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 8, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn it_holds_what_was_committed(
+    fn checkpoint_holds_the_committed_state(
         batches in proptest::collection::vec(
             proptest::collection::vec((0u8..40, proptest::option::of(0usize..3000)), 0..30), 1..12
         )
@@ -126,7 +128,7 @@ proptest! {
                     None => drop(state.remove(&vec![*key])),
                 }
             }
-            let batch = Batch { reset: at == 0, changes, mark: Some(mark(at as u64)) };
+            let batch = CheckpointBatch { reset: at == 0, changes, mark: Some(mark(at as u64)) };
             commit(&checkpointer, batch).unwrap();
             let size = wait(|done| checkpointer.size(done)).unwrap();
             prop_assert_eq!(size.records, state.len() as u64);
@@ -135,7 +137,7 @@ proptest! {
 }
 
 #[test]
-fn all_of_it_is_private() {
+fn all_files_are_private() {
     fn modes(dir: &Path) {
         assert_eq!(std::fs::metadata(dir).unwrap().permissions().mode() & 0o777, 0o700);
         for entry in std::fs::read_dir(dir).unwrap() {
@@ -154,10 +156,10 @@ fn all_of_it_is_private() {
 }
 
 #[test]
-fn changes_to_a_state_that_is_not_there_are_refused() {
+fn changes_without_a_base_state_are_refused() {
     let (_home, dir) = home();
     let (checkpointer, ..) = open(&dir);
-    let batch = Batch { reset: false, ..step(1, &mut State::new()) };
+    let batch = CheckpointBatch { reset: false, ..step(1, &mut State::new()) };
     assert_eq!(commit(&checkpointer, batch).unwrap_err(), CheckpointError::NeedsReset);
 }
 
@@ -166,7 +168,7 @@ fn a_whole_state_in_parts_counts_only_when_complete() {
     let (_home, dir) = home();
     drop(written(&dir, 3));
     let (checkpointer, ..) = open(&dir);
-    let part = |reset, key: &str, mark| Batch {
+    let part = |reset, key: &str, mark| CheckpointBatch {
         reset,
         changes: vec![(key.as_bytes().to_vec(), Some(Bytes::from_static(b"v")))],
         mark,
@@ -174,12 +176,12 @@ fn a_whole_state_in_parts_counts_only_when_complete() {
     commit(&checkpointer, part(true, "one", None)).unwrap();
     drop(checkpointer);
     let (checkpointer, loaded, _) = open(&dir);
-    assert!(matches!(loaded, Loaded::Nothing { reason: Some(_) }), "{loaded:?}");
+    assert!(matches!(loaded, CheckpointLoad::Nothing { reason: Some(_) }), "{loaded:?}");
     commit(&checkpointer, part(true, "one", None)).unwrap();
     commit(&checkpointer, part(false, "two", Some(mark(9)))).unwrap();
     drop(checkpointer);
     let (_checkpointer, loaded, state) = open(&dir);
-    assert_eq!(loaded, Loaded::State(mark(9)));
+    assert_eq!(loaded, CheckpointLoad::State(mark(9)));
     assert_eq!(state.len(), 2);
 }
 
@@ -190,7 +192,7 @@ fn changes_in_parts_count_only_when_complete() {
     let (checkpointer, ..) = open(&dir);
     let mut state = states[3].clone();
     let whole = step(4, &mut state);
-    let part = |range: std::ops::Range<usize>, mark| Batch {
+    let part = |range: std::ops::Range<usize>, mark| CheckpointBatch {
         reset: false,
         changes: whole.changes[range].to_vec(),
         mark,
@@ -200,28 +202,28 @@ fn changes_in_parts_count_only_when_complete() {
     commit(&checkpointer, part(10..20, Some(mark(4)))).unwrap();
     drop(checkpointer);
     let (_checkpointer, loaded, found) = open(&dir);
-    assert_eq!((loaded, found), (Loaded::State(mark(4)), state));
+    assert_eq!((loaded, found), (CheckpointLoad::State(mark(4)), state));
     // A partial batch is never visible.
     check(&dir.with_file_name("killed"), &states);
 }
 
 #[test]
-fn batches_that_are_cut_short_are_no_state() {
+fn interrupted_batches_leave_no_state() {
     let (_home, dir) = home();
     drop(written(&dir, 3));
     let (checkpointer, ..) = open(&dir);
-    let half = Batch { mark: None, ..step(4, &mut State::new()) };
+    let half = CheckpointBatch { mark: None, ..step(4, &mut State::new()) };
     let cut = || CheckpointError::Interrupted("cut".to_owned());
     let batches = vec![Ok(half), Err(cut()), Ok(step(4, &mut State::new()))];
     let refused = wait(|done| checkpointer.commit(Box::new(batches.into_iter()), done));
     assert_eq!(refused.unwrap_err(), cut());
     drop(checkpointer);
     let (_checkpointer, loaded, _) = open(&dir);
-    assert!(matches!(loaded, Loaded::Nothing { reason: Some(_) }), "{loaded:?}");
+    assert!(matches!(loaded, CheckpointLoad::Nothing { reason: Some(_) }), "{loaded:?}");
 }
 
 #[test]
-fn copied_while_it_is_written_it_is_exact_or_nothing() {
+fn copy_during_a_write_is_exact_or_empty() {
     let (home, dir) = home();
     let (checkpointer, ..) = open(&dir);
     let mut states = vec![State::new()];
@@ -244,10 +246,10 @@ fn copied_while_it_is_written_it_is_exact_or_nothing() {
 }
 
 #[test]
-fn killed_before_a_flush_it_is_an_earlier_state_or_nothing() {
+fn crash_before_a_flush_leaves_a_consistent_state() {
     let (home, dir) = home();
     let states = written(&dir, 5);
-    let mut tree = tree::Tree::open(&dir).unwrap();
+    let mut tree = tree::SledBackend::open(&dir).unwrap();
     let mut state = states[5].clone();
     let batch = step(6, &mut state);
     tree.commit(&batch.changes, batch.mark.as_ref()).unwrap();
@@ -279,8 +281,8 @@ fn flip_bits(file: &str) {
         if !check(&copy, &states) {
             refused += 1;
             let (again, loaded, _) = open(&copy);
-            assert!(matches!(loaded, Loaded::Nothing { .. }));
-            let whole = Batch { reset: true, ..step(1, &mut State::new()) };
+            assert!(matches!(loaded, CheckpointLoad::Nothing { .. }));
+            let whole = CheckpointBatch { reset: true, ..step(1, &mut State::new()) };
             commit(&again, whole).unwrap();
         }
     }
@@ -288,10 +290,10 @@ fn flip_bits(file: &str) {
 }
 
 #[test]
-fn a_rewrite_keeps_the_state_and_gives_back_the_rest() {
+fn rewrite_keeps_the_state_and_reclaims_space() {
     let (home, dir) = home();
     let (checkpointer, ..) = open(&dir);
-    let put = |round: u64| Batch {
+    let put = |round: u64| CheckpointBatch {
         reset: round == 0,
         changes: (0..200u64)
             .map(|key| {
@@ -314,22 +316,29 @@ fn a_rewrite_keeps_the_state_and_gives_back_the_rest() {
     commit(&checkpointer, put(9)).unwrap();
     drop(checkpointer);
     let (_checkpointer, loaded, state) = open(&dir);
-    assert_eq!(loaded, Loaded::State(mark(9)));
+    assert_eq!(loaded, CheckpointLoad::State(mark(9)));
     assert_eq!(state.len(), 200);
     assert_eq!(std::fs::read_dir(home.path()).unwrap().count(), 1);
 }
 
 /// A backend that panics on a non-empty commit, and on load and drop if its directory has a file
 /// named `panic`.
-struct Faulty(PathBuf);
+struct PanickingBackend(PathBuf);
 
-impl Backend for Faulty {
-    fn load(&mut self, _: &mut dyn FnMut(&[u8], Bytes)) -> Result<Option<Mark>, CheckpointError> {
+impl Backend for PanickingBackend {
+    fn load(
+        &mut self,
+        _: &mut dyn FnMut(&[u8], Bytes),
+    ) -> Result<Option<CheckpointMark>, CheckpointError> {
         assert!(!self.0.join("panic").exists(), "on load");
         Ok(None)
     }
 
-    fn commit(&mut self, changes: &[Change], _: Option<&Mark>) -> Result<(), CheckpointError> {
+    fn commit(
+        &mut self,
+        changes: &[Change],
+        _: Option<&CheckpointMark>,
+    ) -> Result<(), CheckpointError> {
         assert!(changes.is_empty(), "on commit");
         Ok(())
     }
@@ -343,7 +352,7 @@ impl Backend for Faulty {
     }
 }
 
-impl Drop for Faulty {
+impl Drop for PanickingBackend {
     fn drop(&mut self) {
         assert!(!self.0.join("panic").exists(), "on drop");
     }
@@ -354,10 +363,13 @@ fn a_backend_that_panics_costs_the_checkpoint_only() {
     let (home, dir) = home();
     std::fs::create_dir(&dir).unwrap();
     std::fs::write(dir.join("panic"), b"").unwrap();
-    let (checkpointer, loaded) =
-        Checkpointer::open_with(&dir, |dir| Ok(Box::new(Faulty(dir.to_owned()))), &mut |_, _| ())
-            .unwrap();
-    let Loaded::Nothing { reason: Some(reason) } = loaded else { panic!("{loaded:?}") };
+    let (checkpointer, loaded) = Checkpointer::open_with(
+        &dir,
+        |dir| Ok(Box::new(PanickingBackend(dir.to_owned()))),
+        &mut |_, _| (),
+    )
+    .unwrap();
+    let CheckpointLoad::Nothing { reason: Some(reason) } = loaded else { panic!("{loaded:?}") };
     assert!(reason.contains("it panicked: on load"), "{reason}");
     let names = |home: &Path| -> Vec<String> {
         let entries = std::fs::read_dir(home).unwrap();
@@ -365,28 +377,29 @@ fn a_backend_that_panics_costs_the_checkpoint_only() {
     };
     let aside = names(home.path());
     assert!(aside.len() == 1 && aside[0].starts_with("checkpoint.damaged-2"), "{aside:?}");
-    let empty = Batch { reset: false, changes: Vec::new(), mark: Some(mark(1)) };
+    let empty = CheckpointBatch { reset: false, changes: Vec::new(), mark: Some(mark(1)) };
     let refused = commit(&checkpointer, empty.clone()).unwrap_err();
     assert_eq!(refused, CheckpointError::NeedsReset);
-    commit(&checkpointer, Batch { reset: true, ..empty.clone() }).unwrap();
+    commit(&checkpointer, CheckpointBatch { reset: true, ..empty.clone() }).unwrap();
     let change = vec![(b"key".to_vec(), None)];
-    let failed = commit(&checkpointer, Batch { changes: change, ..empty.clone() }).unwrap_err();
+    let failed =
+        commit(&checkpointer, CheckpointBatch { changes: change, ..empty.clone() }).unwrap_err();
     assert!(failed.to_string().contains("it panicked: on commit"), "{failed}");
     assert_eq!(names(home.path()).len(), 1, "one damaged directory is kept for inspection");
     assert_eq!(commit(&checkpointer, empty).unwrap_err(), CheckpointError::NeedsReset);
 }
 
 #[test]
-fn what_a_batch_replaced_is_freed_without_another() {
+fn replaced_memory_is_freed_without_another_batch() {
     let freed = Arc::new(AtomicUsize::new(0));
     for _ in 0..10_000 {
         let freed = freed.clone();
         crossbeam_epoch::pin().defer(move || freed.fetch_add(1, Ordering::Relaxed));
     }
-    let begun = Instant::now();
+    let started_at = Instant::now();
     // Another test may be holding an epoch guard.
     while freed.load(Ordering::Relaxed) < 10_000 {
-        assert!(begun.elapsed() < Duration::from_secs(60), "{freed:?} were freed");
+        assert!(started_at.elapsed() < Duration::from_secs(60), "{freed:?} were freed");
         tree::free_replaced();
     }
 }

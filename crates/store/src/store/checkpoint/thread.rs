@@ -8,30 +8,30 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::keeper::{Keeper, Opener};
-use super::tree::Tree;
-use super::{Batch, CheckpointError, Loaded, Size};
+use super::manager::{BackendManager, Opener};
+use super::tree::SledBackend;
+use super::{CheckpointBatch, CheckpointError, CheckpointLoad, CheckpointSize};
 
 /// Called on the checkpoint's thread when the request is done.
-pub type Done<T = ()> = Box<dyn FnOnce(Result<T, CheckpointError>) + Send>;
+pub type CheckpointCallback<T = ()> = Box<dyn FnOnce(Result<T, CheckpointError>) + Send>;
 
 /// A sequence of batches to write. An error ends it and leaves the checkpoint incomplete.
-pub type Batches = Box<dyn Iterator<Item = Result<Batch, CheckpointError>> + Send>;
+pub type Batches = Box<dyn Iterator<Item = Result<CheckpointBatch, CheckpointError>> + Send>;
 
 /// The timeout for closing. sled can hang when its disk is full. Its unwritten data is in the log,
 /// so exiting without it loses nothing.
-const CLOSE_LIMIT: Duration = Duration::from_secs(10);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The interval between checks for whether the thread has exited.
 const CLOSE_POLL: Duration = Duration::from_millis(2);
 
 /// The idle time after which unused memory is released.
-const REST: Duration = Duration::from_secs(1);
+const IDLE_DELAY: Duration = Duration::from_secs(1);
 
 enum Request {
-    Commit(Batches, Done),
-    Defragment(Done),
-    Size(Done<Size>),
+    Commit(Batches, CheckpointCallback),
+    Defragment(CheckpointCallback),
+    Size(CheckpointCallback<CheckpointSize>),
 }
 
 /// An open checkpoint. Requests are processed in order. Dropping it closes the checkpoint after the
@@ -43,25 +43,25 @@ pub struct Checkpointer {
 
 impl Checkpointer {
     /// Opens or creates the checkpoint in `dir` and passes all its records (key, value) to `each`
-    /// on the calling thread. If the result is [`Loaded::Nothing`], those records must be
+    /// on the calling thread. If the result is [`CheckpointLoad::Nothing`], those records must be
     /// discarded.
     pub fn open(
         dir: &Path,
         mut each: impl FnMut(&[u8], Bytes),
-    ) -> Result<(Self, Loaded), CheckpointError> {
-        Self::open_with(dir, |dir| Ok(Box::new(Tree::open(dir)?)), &mut each)
+    ) -> Result<(Self, CheckpointLoad), CheckpointError> {
+        Self::open_with(dir, |dir| Ok(Box::new(SledBackend::open(dir)?)), &mut each)
     }
 
     pub(super) fn open_with(
         dir: &Path,
         open: Opener,
         each: &mut dyn FnMut(&[u8], Bytes),
-    ) -> Result<(Self, Loaded), CheckpointError> {
-        let (keeper, loaded) = Keeper::open(dir, open, each)?;
+    ) -> Result<(Self, CheckpointLoad), CheckpointError> {
+        let (manager, loaded) = BackendManager::open(dir, open, each)?;
         let (sender, receiver) = mpsc::channel();
         let thread = std::thread::Builder::new()
             .name("checkpoint".to_owned())
-            .spawn(move || run(keeper, &receiver))?;
+            .spawn(move || run(manager, &receiver))?;
         Ok((Self { sender: Some(sender), thread: Mutex::new(Some(thread)) }, loaded))
     }
 
@@ -69,17 +69,17 @@ impl Checkpointer {
     /// after writing the previous one, and writes all of them even if the checkpoint is closed
     /// meanwhile. After an error the checkpoint is set aside or incomplete, and the next batch must
     /// be a reset with the full state; the member keeps running.
-    pub fn commit(&self, batches: Batches, done: Done) {
+    pub fn commit(&self, batches: Batches, done: CheckpointCallback) {
         self.send(Request::Commit(batches, done));
     }
 
     /// Rewrites the checkpoint into a new directory to reclaim dead space.
-    pub fn defragment(&self, done: Done) {
+    pub fn defragment(&self, done: CheckpointCallback) {
         self.send(Request::Defragment(done));
     }
 
     /// Passes the size of the checkpoint to `done`.
-    pub fn size(&self, done: Done<Size>) {
+    pub fn size(&self, done: CheckpointCallback<CheckpointSize>) {
         self.send(Request::Size(done));
     }
 
@@ -102,9 +102,9 @@ impl Drop for Checkpointer {
     fn drop(&mut self) {
         self.sender = None;
         let Some(thread) = self.thread.lock().take() else { return };
-        let begun = Instant::now();
+        let started_at = Instant::now();
         while !thread.is_finished() {
-            if begun.elapsed() > CLOSE_LIMIT {
+            if started_at.elapsed() > CLOSE_TIMEOUT {
                 tracing::warn!("timed out closing the checkpoint; leaving it as it is");
                 return;
             }
@@ -115,41 +115,41 @@ impl Drop for Checkpointer {
     }
 }
 
-fn run(mut keeper: Keeper, requests: &Receiver<Request>) {
+fn run(mut manager: BackendManager, requests: &Receiver<Request>) {
     // Do this on the background thread, where it delays no caller.
-    keeper.forget_reads();
-    let mut is_rested = false;
+    manager.drop_read_cache();
+    let mut is_idle = false;
     loop {
-        let request = match requests.recv_timeout(REST) {
+        let request = match requests.recv_timeout(IDLE_DELAY) {
             Ok(request) => request,
             Err(RecvTimeoutError::Disconnected) => return,
-            Err(RecvTimeoutError::Timeout) if is_rested => match requests.recv() {
+            Err(RecvTimeoutError::Timeout) if is_idle => match requests.recv() {
                 Ok(request) => request,
                 Err(_) => return,
             },
             Err(RecvTimeoutError::Timeout) => {
                 // The backend's threads keep freeing memory allocated by this thread for a short
                 // while.
-                k3sup_rs_allocator::give_back();
-                is_rested = true;
+                k3sup_rs_allocator::release_unused();
+                is_idle = true;
                 continue;
             }
         };
-        is_rested = false;
+        is_idle = false;
         match request {
             Request::Commit(batches, done) => {
-                done(commit(&mut keeper, batches));
-                k3sup_rs_allocator::give_back();
+                done(commit(&mut manager, batches));
+                k3sup_rs_allocator::release_unused();
             }
             Request::Defragment(done) => {
-                done(keeper.defragment());
-                k3sup_rs_allocator::give_back();
+                done(manager.defragment());
+                k3sup_rs_allocator::release_unused();
             }
-            Request::Size(done) => done(keeper.size()),
+            Request::Size(done) => done(manager.size()),
         }
     }
 }
 
-fn commit(keeper: &mut Keeper, batches: Batches) -> Result<(), CheckpointError> {
-    batches.into_iter().try_for_each(|batch| keeper.commit(&batch?))
+fn commit(manager: &mut BackendManager, batches: Batches) -> Result<(), CheckpointError> {
+    batches.into_iter().try_for_each(|batch| manager.commit(&batch?))
 }

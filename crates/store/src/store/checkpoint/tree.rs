@@ -18,10 +18,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::blocks::Blocks;
+use super::blocks::BlockFile;
 use super::digest::{Directory, unseal};
-use super::edit::{BLOCK, DIRECTORY, Pair, Present, RECORD, edit, read_entry};
-use super::{Backend, Change, CheckpointError, Mark, damaged};
+use super::edit::{BLOCK, DIRECTORY, IndexPair, IndexReader, RECORD, edit, read_entry};
+use super::{Backend, Change, CheckpointError, CheckpointMark, damaged};
 
 /// The size of sled's cache. It is enough because writes go to one end and reading is one
 /// sequential pass. sled uses more memory than it accounts for.
@@ -38,18 +38,18 @@ const FREE_ROUNDS: u32 = 16 * 1024;
 const LOCK_TRIES: u32 = 100;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
-pub(super) struct Tree {
+pub(super) struct SledBackend {
     db: sled::Db,
-    blocks: Blocks,
+    blocks: BlockFile,
     directory: Directory,
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "map_err passes the error by value")]
-fn backend(error: sled::Error) -> CheckpointError {
+fn backend_error(error: sled::Error) -> CheckpointError {
     CheckpointError::Backend(error.to_string())
 }
 
-impl Tree {
+impl SledBackend {
     /// Opens the database in `dir`, which exists.
     pub(super) fn open(dir: &Path) -> Result<Self, CheckpointError> {
         let config = sled::Config::new().path(dir).cache_capacity(CACHE_BYTES).flush_every_ms(None);
@@ -62,15 +62,15 @@ impl Tree {
                     tries += 1;
                     sleep(LOCK_PAUSE);
                 }
-                other => break other.map_err(backend)?,
+                other => break other.map_err(backend_error)?,
             }
         };
-        let directory = match db.get(DIRECTORY).map_err(backend)? {
+        let directory = match db.get(DIRECTORY).map_err(backend_error)? {
             Some(sealed) => read_directory(&sealed)?,
             None if db.is_empty() => Directory::default(),
             None => return Err(damaged("the directory record is missing")),
         };
-        let blocks = Blocks::open(dir, directory.blocks_end)?;
+        let blocks = BlockFile::open(dir, directory.blocks_end)?;
         free_replaced();
         Ok(Self { db, blocks, directory })
     }
@@ -84,40 +84,40 @@ fn read_directory(sealed: &[u8]) -> Result<Directory, CheckpointError> {
 }
 
 /// A loaded index entry: a standalone record, or a block with its records.
-enum Found {
-    Own { key: Vec<u8>, sum: u128, value: Bytes },
+enum LoadedEntry {
+    Standalone { key: Vec<u8>, sum: u128, value: Bytes },
     Block { sum: u128, records: Vec<(Bytes, Bytes)> },
 }
 
-type FoundSome = Result<Vec<Found>, CheckpointError>;
+type LoadedEntries = Result<Vec<LoadedEntry>, CheckpointError>;
 
 /// Reads all entries until the receiver is dropped.
-fn read(db: &sled::Db, blocks: &Blocks, found: &SyncSender<FoundSome>) {
+fn read(db: &sled::Db, blocks: &BlockFile, sender: &SyncSender<LoadedEntries>) {
     let mut all = db.iter().filter_map(|entry| match entry {
-        Ok((key, sealed)) => read_found(blocks, &key, &sealed).transpose(),
-        Err(error) => Some(Err(backend(error))),
+        Ok((key, sealed)) => load_entry(blocks, &key, &sealed).transpose(),
+        Err(error) => Some(Err(backend_error(error))),
     });
     loop {
-        let some: FoundSome = all.by_ref().take(LOAD_ENTRIES).collect();
-        let is_last = some.as_ref().map_or(true, Vec::is_empty);
-        if found.send(some).is_err() || is_last {
+        let entries: LoadedEntries = all.by_ref().take(LOAD_ENTRIES).collect();
+        let is_last = entries.as_ref().map_or(true, Vec::is_empty);
+        if sender.send(entries).is_err() || is_last {
             return;
         }
     }
 }
 
 /// Reads one entry. Returns `None` for the directory.
-fn read_found(
-    blocks: &Blocks,
+fn load_entry(
+    blocks: &BlockFile,
     key: &[u8],
     sealed: &[u8],
-) -> Result<Option<Found>, CheckpointError> {
+) -> Result<Option<LoadedEntry>, CheckpointError> {
     match key.split_first() {
         Some((&RECORD, own)) => {
             let (sum, value) =
                 unseal(key, sealed).ok_or_else(|| damaged("a record's checksum is wrong"))?;
             let value = Bytes::copy_from_slice(value);
-            Ok(Some(Found::Own { key: own.to_vec(), sum, value }))
+            Ok(Some(LoadedEntry::Standalone { key: own.to_vec(), sum, value }))
         }
         Some((&BLOCK, first)) => read_block(blocks, key, first, sealed).map(Some),
         _ if key == DIRECTORY => Ok(None),
@@ -127,16 +127,16 @@ fn read_found(
 
 /// Reads and verifies a block.
 fn read_block(
-    blocks: &Blocks,
+    blocks: &BlockFile,
     key: &[u8],
     first: &[u8],
     sealed: &[u8],
-) -> Result<Found, CheckpointError> {
+) -> Result<LoadedEntry, CheckpointError> {
     let (sum, entry) = read_entry(key, sealed)?;
     let all = entry.read(first, blocks.read(entry.offset, entry.len)?.into())?;
     let live = (0..).zip(all).filter(|(number, _)| entry.is_live(*number));
     let records = live.map(|(_, record)| record).collect();
-    Ok(Found::Block { sum, records })
+    Ok(LoadedEntry::Block { sum, records })
 }
 
 /// Frees the memory that sled has replaced. sled does this gradually during later operations, so
@@ -157,32 +157,32 @@ pub(super) fn free_replaced() {
 }
 
 /// Adds an entry to the counters and passes its records to `each`.
-fn hand_out(entry: Found, found: &mut Directory, each: &mut dyn FnMut(&[u8], Bytes)) {
-    let mut give = |found: &mut Directory, key: &[u8], value: Bytes| {
-        found.add_record(key.len() + value.len());
+fn emit_records(entry: LoadedEntry, counted: &mut Directory, each: &mut dyn FnMut(&[u8], Bytes)) {
+    let mut emit = |counted: &mut Directory, key: &[u8], value: Bytes| {
+        counted.add_record(key.len() + value.len());
         each(key, value);
     };
     match entry {
-        Found::Own { key, sum, value } => {
-            found.add_entry(sum);
-            give(found, &key, value);
+        LoadedEntry::Standalone { key, sum, value } => {
+            counted.add_entry(sum);
+            emit(counted, &key, value);
         }
-        Found::Block { sum, records } => {
-            found.add_entry(sum);
+        LoadedEntry::Block { sum, records } => {
+            counted.add_entry(sum);
             for (key, value) in records {
-                give(found, &key, value);
+                emit(counted, &key, value);
             }
         }
     }
 }
 
-impl Present for Tree {
+impl IndexReader for SledBackend {
     fn entry(&self, key: &[u8]) -> Result<Option<Vec<u8>>, CheckpointError> {
-        Ok(self.db.get(key).map_err(backend)?.map(|sealed| sealed.to_vec()))
+        Ok(self.db.get(key).map_err(backend_error)?.map(|sealed| sealed.to_vec()))
     }
 
-    fn entry_before(&self, key: &[u8]) -> Result<Option<Pair>, CheckpointError> {
-        let found = self.db.range(..=key).next_back().transpose().map_err(backend)?;
+    fn entry_before(&self, key: &[u8]) -> Result<Option<IndexPair>, CheckpointError> {
+        let found = self.db.range(..=key).next_back().transpose().map_err(backend_error)?;
         Ok(found.map(|(key, sealed)| (key.to_vec(), sealed.to_vec())))
     }
 
@@ -191,33 +191,37 @@ impl Present for Tree {
     }
 }
 
-impl Backend for Tree {
+impl Backend for SledBackend {
     fn load(
         &mut self,
         each: &mut dyn FnMut(&[u8], Bytes),
-    ) -> Result<Option<Mark>, CheckpointError> {
+    ) -> Result<Option<CheckpointMark>, CheckpointError> {
         let Some(mark) = self.directory.mark.clone() else { return Ok(None) };
-        let mut found = self.directory.uncounted();
+        let mut counted = self.directory.with_zero_counts();
         let (sender, receiver) = mpsc::sync_channel(LOAD_BATCHES);
         let (db, blocks) = (&self.db, &self.blocks);
         std::thread::scope(|scope| {
             scope.spawn(move || read(db, blocks, &sender));
-            receiver.into_iter().try_for_each(|some: FoundSome| {
-                some?.into_iter().for_each(|entry| hand_out(entry, &mut found, each));
+            receiver.into_iter().try_for_each(|entries: LoadedEntries| {
+                entries?.into_iter().for_each(|entry| emit_records(entry, &mut counted, each));
                 Ok::<_, CheckpointError>(())
             })
         })?;
-        if found != self.directory {
+        if counted != self.directory {
             let reason = format!(
                 "found {} records, expected {}; some are missing or stale",
-                found.records, self.directory.records
+                counted.records, self.directory.records
             );
             return Err(CheckpointError::Damaged(reason));
         }
         Ok(Some(mark))
     }
 
-    fn commit(&mut self, changes: &[Change], mark: Option<&Mark>) -> Result<(), CheckpointError> {
+    fn commit(
+        &mut self,
+        changes: &[Change],
+        mark: Option<&CheckpointMark>,
+    ) -> Result<(), CheckpointError> {
         let edited = edit(self, &self.directory, changes, mark)?;
         self.blocks.append(self.directory.blocks_end, &edited.content)?;
         if mark.is_some() {
@@ -231,14 +235,14 @@ impl Backend for Tree {
                 None => batch.remove(key),
             }
         }
-        self.db.apply_batch(batch).map_err(backend)?;
+        self.db.apply_batch(batch).map_err(backend_error)?;
         self.directory = edited.directory;
         free_replaced();
         Ok(())
     }
 
     fn flush(&mut self) -> Result<(), CheckpointError> {
-        self.db.flush().map(drop).map_err(backend)
+        self.db.flush().map(drop).map_err(backend_error)
     }
 
     fn live(&self) -> (u64, u64) {

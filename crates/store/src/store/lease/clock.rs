@@ -41,7 +41,7 @@ pub enum Renewal {
 
 /// The timers of one lease.
 #[derive(Debug)]
-struct Timing {
+struct LeaseTimer {
     ttl: i64,
     deadline: Instant,
     /// The time of the next expiry check: the deadline, or the retry time if it was already
@@ -53,8 +53,8 @@ struct Timing {
 
 /// The lease timers of a leader.
 #[derive(Debug, Default)]
-struct Book {
-    leases: HashMap<LeaseId, Timing>,
+struct LeaseTimers {
+    leases: HashMap<LeaseId, LeaseTimer>,
     due: BTreeSet<(Instant, LeaseId)>,
     checkpoints: BTreeSet<(Instant, LeaseId)>,
 }
@@ -63,7 +63,7 @@ struct Book {
 /// [`Renewal::NotLeader`].
 #[derive(Debug, Default)]
 pub struct LeaseClock {
-    book: Option<Book>,
+    timers: Option<LeaseTimers>,
 }
 
 impl LeaseClock {
@@ -89,11 +89,11 @@ impl LeaseClock {
             .into_iter()
             .map(|(id, ttl, left)| {
                 let seconds = if left > 0 { left } else { ttl };
-                (now + extend + seconds_of(seconds), id, ttl, left > 0)
+                (now + extend + duration_from_secs(seconds), id, ttl, left > 0)
             })
             .collect();
         all.sort_unstable();
-        let mut book = Book::default();
+        let mut timers = LeaseTimers::default();
         let mut deadlines: Vec<Instant> = Vec::with_capacity(all.len());
         for (deadline, id, ttl, is_checkpointed) in all {
             let earlier = deadlines.len().checked_sub(EXPIRIES_PER_SECOND);
@@ -101,75 +101,75 @@ impl LeaseClock {
                 .and_then(|index| deadlines.get(index))
                 .map_or(deadline, |earlier| deadline.max(*earlier + Duration::from_secs(1)));
             deadlines.push(spread);
-            book.insert(id, ttl, spread, now, is_checkpointed);
+            timers.insert(id, ttl, spread, now, is_checkpointed);
         }
-        self.book = Some(book);
+        self.timers = Some(timers);
     }
 
     /// Stops the clock and discards all timers when leadership is lost.
     pub fn demote(&mut self) {
-        self.book = None;
+        self.timers = None;
     }
 
     /// Returns whether the clock is running.
     pub fn is_leader(&self) -> bool {
-        self.book.is_some()
+        self.timers.is_some()
     }
 
     /// Records an applied grant.
     pub fn granted(&mut self, id: LeaseId, ttl: i64, now: Instant) {
-        if let Some(book) = &mut self.book {
-            book.insert(id, ttl, now + seconds_of(ttl), now, false);
+        if let Some(timers) = &mut self.timers {
+            timers.insert(id, ttl, now + duration_from_secs(ttl), now, false);
         }
     }
 
     /// Records an applied revocation.
     pub fn revoked(&mut self, id: LeaseId) {
-        if let Some(book) = &mut self.book {
-            book.remove(id);
+        if let Some(timers) = &mut self.timers {
+            timers.remove(id);
         }
     }
 
     /// Records an applied lease checkpoint. A `remaining` of 0 clears it.
     pub fn checkpointed(&mut self, id: LeaseId, remaining: i64) {
-        if let Some(timing) = self.book.as_mut().and_then(|book| book.leases.get_mut(&id)) {
-            timing.is_checkpointed = remaining > 0;
+        if let Some(timer) = self.timers.as_mut().and_then(|timers| timers.leases.get_mut(&id)) {
+            timer.is_checkpointed = remaining > 0;
         }
     }
 
     /// Resets a lease to its full TTL.
     pub fn renew(&mut self, id: LeaseId, now: Instant) -> Renewal {
-        let Some(book) = &mut self.book else { return Renewal::NotLeader };
-        let Some(timing) = book.leases.get(&id) else { return Renewal::NotFound };
-        if timing.deadline <= now {
+        let Some(timers) = &mut self.timers else { return Renewal::NotLeader };
+        let Some(timer) = timers.leases.get(&id) else { return Renewal::NotFound };
+        if timer.deadline <= now {
             return Renewal::Expired;
         }
-        let (ttl, clear_checkpoint) = (timing.ttl, timing.is_checkpointed);
-        book.insert(id, ttl, now + seconds_of(ttl), now, clear_checkpoint);
+        let (ttl, clear_checkpoint) = (timer.ttl, timer.is_checkpointed);
+        timers.insert(id, ttl, now + duration_from_secs(ttl), now, clear_checkpoint);
         Renewal::Renewed { ttl, clear_checkpoint }
     }
 
     /// Returns the remaining TTL in whole seconds, or 0 if the lease has expired. Returns `None` if
     /// the lease does not exist or this member is not the leader.
     pub fn remaining(&self, id: LeaseId, now: Instant) -> Option<i64> {
-        let timing = self.book.as_ref()?.leases.get(&id)?;
-        let left = timing.deadline.saturating_duration_since(now);
+        let timer = self.timers.as_ref()?.leases.get(&id)?;
+        let left = timer.deadline.saturating_duration_since(now);
         Some(i64::try_from(left.as_secs()).unwrap_or(i64::MAX))
     }
 
     /// Sorts leases by expiry time. Does nothing unless this member is the leader.
     pub fn sort_by_end(&self, leases: &mut [LeaseId]) {
-        let Some(book) = &self.book else { return };
+        let Some(timers) = &self.timers else { return };
         // A lease that was just granted may not be tracked yet, and sorts last.
-        let end = |id: &LeaseId| book.leases.get(id).map(|timing| timing.deadline);
+        let end = |id: &LeaseId| timers.leases.get(id).map(|timer| timer.deadline);
         leases.sort_by_key(|id| (end(id).is_none(), end(id)));
     }
 
     /// Returns up to `limit` expired leases to revoke. A lease that is not revoked within a few
     /// seconds is returned again.
     pub fn expired(&mut self, now: Instant, limit: usize) -> Vec<LeaseId> {
-        let Some(book) = &mut self.book else { return Vec::new() };
-        let due: Vec<_> = book
+        let Some(timers) = &mut self.timers else { return Vec::new() };
+        let due: Vec<_> = timers
             .due
             .iter()
             .take_while(|(due, _)| *due <= now)
@@ -177,10 +177,10 @@ impl LeaseClock {
             .take(limit)
             .collect();
         for id in &due {
-            if let Some(timing) = book.leases.get_mut(id) {
-                book.due.remove(&(timing.due, *id));
-                timing.due = now + REVOKE_RETRY;
-                book.due.insert((timing.due, *id));
+            if let Some(timer) = timers.leases.get_mut(id) {
+                timers.due.remove(&(timer.due, *id));
+                timer.due = now + REVOKE_RETRY;
+                timers.due.insert((timer.due, *id));
             }
         }
         due
@@ -188,33 +188,33 @@ impl LeaseClock {
 
     /// Returns the earliest time at which [`LeaseClock::expired`] may return a lease.
     pub fn next_expiry(&self) -> Option<Instant> {
-        self.book.as_ref()?.due.first().map(|(due, _)| *due)
+        self.timers.as_ref()?.due.first().map(|(due, _)| *due)
     }
 
     /// Returns the ID and remaining TTL of each long lease that is due for a checkpoint.
     pub fn checkpoints_due(&mut self, now: Instant) -> Vec<(LeaseId, i64)> {
-        let Some(book) = &mut self.book else { return Vec::new() };
+        let Some(timers) = &mut self.timers else { return Vec::new() };
         let mut found = Vec::new();
-        while let Some((when, id)) = book.checkpoints.first().copied()
+        while let Some((when, id)) = timers.checkpoints.first().copied()
             && when <= now
             && found.len() < CHECKPOINT_BATCH
         {
-            book.checkpoints.remove(&(when, id));
-            let Some(timing) = book.leases.get_mut(&id) else { continue };
-            timing.next_checkpoint = None;
-            let left = timing.deadline.saturating_duration_since(now);
+            timers.checkpoints.remove(&(when, id));
+            let Some(timer) = timers.leases.get_mut(&id) else { continue };
+            timer.next_checkpoint = None;
+            let left = timer.deadline.saturating_duration_since(now);
             let seconds = left.as_secs() + u64::from(left.subsec_nanos() > 0);
             let seconds = i64::try_from(seconds).unwrap_or(i64::MAX);
-            if seconds > 0 && seconds < timing.ttl {
+            if seconds > 0 && seconds < timer.ttl {
                 found.push((id, seconds));
             }
-            book.schedule_checkpoint(id, now);
+            timers.schedule_checkpoint(id, now);
         }
         found
     }
 }
 
-impl Book {
+impl LeaseTimers {
     fn insert(
         &mut self,
         id: LeaseId,
@@ -224,17 +224,17 @@ impl Book {
         is_checkpointed: bool,
     ) {
         self.remove(id);
-        let timing =
-            Timing { ttl, deadline, due: deadline, next_checkpoint: None, is_checkpointed };
-        self.leases.insert(id, timing);
+        let timer =
+            LeaseTimer { ttl, deadline, due: deadline, next_checkpoint: None, is_checkpointed };
+        self.leases.insert(id, timer);
         self.due.insert((deadline, id));
         self.schedule_checkpoint(id, now);
     }
 
     fn remove(&mut self, id: LeaseId) {
-        if let Some(timing) = self.leases.remove(&id) {
-            self.due.remove(&(timing.due, id));
-            if let Some(when) = timing.next_checkpoint {
+        if let Some(timer) = self.leases.remove(&id) {
+            self.due.remove(&(timer.due, id));
+            if let Some(when) = timer.next_checkpoint {
                 self.checkpoints.remove(&(when, id));
             }
         }
@@ -242,16 +242,16 @@ impl Book {
 
     /// Schedules a checkpoint after one interval, if the lease lasts longer than that.
     fn schedule_checkpoint(&mut self, id: LeaseId, now: Instant) {
-        let Some(timing) = self.leases.get_mut(&id) else { return };
-        if timing.deadline.saturating_duration_since(now) > CHECKPOINT_INTERVAL {
+        let Some(timer) = self.leases.get_mut(&id) else { return };
+        if timer.deadline.saturating_duration_since(now) > CHECKPOINT_INTERVAL {
             let when = now + CHECKPOINT_INTERVAL;
-            timing.next_checkpoint = Some(when);
+            timer.next_checkpoint = Some(when);
             self.checkpoints.insert((when, id));
         }
     }
 }
 
-fn seconds_of(seconds: i64) -> Duration {
+fn duration_from_secs(seconds: i64) -> Duration {
     Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
 }
 
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn at_most_the_limit_is_given_at_once() {
+    fn expired_respects_the_limit() {
         let (mut clock, at) = leader();
         for id in 10..20 {
             clock.granted(id, 5, at(0));
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_starts_the_time_afresh() {
+    fn renewal_resets_the_ttl() {
         let (mut clock, at) = leader();
         let renewed = Renewal::Renewed { ttl: 10, clear_checkpoint: false };
         assert_eq!(clock.renew(1, at(9)), renewed);
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_lead_expires_and_renews_nothing() {
+    fn non_leader_neither_expires_nor_renews() {
         let (mut clock, at) = leader();
         clock.demote();
         assert!(!clock.is_leader());
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_gives_every_lease_its_time_again_and_the_election_on_top() {
+    fn new_leader_resets_ttls_and_adds_the_election_timeout() {
         let (mut clock, at) = leader();
         clock.demote();
         clock.promote([(1, 10, 0), (2, 1000, 40)], at(8), Duration::from_secs(2));
@@ -364,7 +364,7 @@ mod tests {
         for second in 0..4 {
             let now = start + Duration::from_secs(10 + second);
             assert_eq!(clock.expired(now, usize::MAX).len(), 750);
-            for id in clock.book.as_ref().unwrap().leases.keys().copied().collect::<Vec<_>>() {
+            for id in clock.timers.as_ref().unwrap().leases.keys().copied().collect::<Vec<_>>() {
                 if clock.remaining(id, now) == Some(0) {
                     clock.revoked(id);
                 }
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_of_a_long_lease_is_recorded_every_five_minutes() {
+    fn long_lease_is_checkpointed_every_five_minutes() {
         let (mut clock, at) = leader();
         assert!(clock.checkpoints_due(at(299)).is_empty());
         assert_eq!(clock.checkpoints_due(at(300)), [(2, 700)]);

@@ -12,7 +12,7 @@ impl Mvcc {
         range: &KeyRange,
         from: Revision,
         budget: usize,
-        mut give: impl FnMut(Revision, Vec<Event>) -> bool,
+        mut emit: impl FnMut(Revision, Vec<Event>) -> bool,
     ) -> Result<Revision, StoreError> {
         if from < self.compact_revision {
             return Err(StoreError::Compacted);
@@ -30,7 +30,7 @@ impl Mvcc {
                 }
                 change = changes.next_if(|next| next.modified == revision);
             }
-            if !give(revision, events) || visited >= budget {
+            if !emit(revision, events) || visited >= budget {
                 return Ok(revision);
             }
         }
@@ -45,7 +45,7 @@ impl Mvcc {
         from: Revision,
         to: Revision,
         budget: usize,
-        mut give: impl FnMut(&Version),
+        mut emit: impl FnMut(&Version),
     ) -> Revision {
         let mut last = None;
         for (given, change) in self.journal.since(from, 0).enumerate() {
@@ -56,7 +56,7 @@ impl Mvcc {
             if is_next && given >= budget {
                 return change.modified;
             }
-            give(change);
+            emit(change);
             last = Some(change.modified);
         }
         to + 1

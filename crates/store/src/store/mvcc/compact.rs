@@ -6,17 +6,17 @@ use super::{Mvcc, Version, weight};
 
 /// The progress of freeing compacted versions.
 #[derive(Debug, Default)]
-pub(super) struct Trim {
+pub(super) struct TrimProgress {
     /// All keys were trimmed to this revision.
     done: Revision,
     /// The current trim target, and the number of changes at exactly that revision that were
     /// visited. Those changes stay in the journal because they are still readable.
-    under_way: Option<(Revision, usize)>,
+    in_progress: Option<(Revision, usize)>,
 }
 
 /// Identifies a version that compaction removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Forgotten {
+pub(crate) struct RemovedVersion {
     /// The revision of the version.
     pub(crate) revision: Revision,
     /// The position of the change within its revision.
@@ -42,16 +42,16 @@ impl Mvcc {
         &mut self,
         floor: Revision,
         budget: usize,
-        mut forgotten: impl FnMut(Forgotten),
+        mut on_removed: impl FnMut(RemovedVersion),
     ) -> bool {
         for _ in 0..budget {
-            if self.trim.under_way.is_none() {
+            if self.trim.in_progress.is_none() {
                 let target = self.compact_revision.min(floor);
-                self.trim.under_way = (target > self.trim.done).then_some((target, 0));
+                self.trim.in_progress = (target > self.trim.done).then_some((target, 0));
             }
-            let Some((target, visited)) = self.trim.under_way else { return false };
-            let visited = self.trim_next(target, visited, &mut forgotten);
-            self.trim.under_way = visited.map(|visited| (target, visited));
+            let Some((target, visited)) = self.trim.in_progress else { return false };
+            let visited = self.trim_next(target, visited, &mut on_removed);
+            self.trim.in_progress = visited.map(|visited| (target, visited));
             if visited.is_none() {
                 self.trim.done = target;
             }
@@ -65,12 +65,12 @@ impl Mvcc {
         &mut self,
         target: Revision,
         visited: usize,
-        forgotten: &mut impl FnMut(Forgotten),
+        on_removed: &mut impl FnMut(RemovedVersion),
     ) -> Option<usize> {
         let is_older = self.journal.front().is_some_and(|change| change.modified < target);
         if is_older {
             let change = self.journal.pop_front()?;
-            self.trim_key(change.key(), target, forgotten);
+            self.trim_key(change.key(), target, on_removed);
             return Some(visited);
         }
         let change = self.journal.since(target, visited).next()?;
@@ -78,17 +78,22 @@ impl Mvcc {
             return None;
         }
         let key = change.key().clone();
-        self.trim_key(&key, target, forgotten);
+        self.trim_key(&key, target, on_removed);
         Some(visited + 1)
     }
 
-    fn trim_key(&mut self, key: &[u8], target: Revision, forgotten: &mut impl FnMut(Forgotten)) {
+    fn trim_key(
+        &mut self,
+        key: &[u8],
+        target: Revision,
+        on_removed: &mut impl FnMut(RemovedVersion),
+    ) {
         let Some(history) = self.keys.get_mut(key) else { return };
         let (mut freed, mut count) = (0, 0);
         let is_left = history.trim(target, |version: &Version| {
             freed += weight(version);
             count += 1;
-            forgotten(Forgotten { revision: version.modified, sub: version.sub });
+            on_removed(RemovedVersion { revision: version.modified, sub: version.sub });
         });
         self.bytes -= freed;
         self.counts.forgotten += count;

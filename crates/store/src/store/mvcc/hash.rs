@@ -19,7 +19,7 @@ pub struct KeyHash {
 
 /// Collects the versions to hash, because etcd hashes in revision order while the index is in key
 /// order.
-pub(crate) struct Gathered {
+pub(crate) struct HashCollector {
     revision: Revision,
     compact_revision: Revision,
     versions: Vec<Version>,
@@ -28,7 +28,7 @@ pub(crate) struct Gathered {
     kept: Option<Vec<Version>>,
 }
 
-impl Gathered {
+impl HashCollector {
     /// Creates an empty collector.
     pub(crate) fn new(revision: Revision, compact_revision: Revision) -> Self {
         Self { revision, compact_revision, versions: Vec::new(), kept: Some(Vec::new()) }
@@ -50,8 +50,8 @@ impl Gathered {
     /// Collects all versions after the last compaction. Older versions are included only if visible
     /// at the revision or, when no key is visible at all, if the compaction retained them.
     fn gather(&mut self, history: &History) {
-        let seen = history.at(self.revision);
-        if seen.is_some() {
+        let visible = history.at(self.revision);
+        if visible.is_some() {
             self.kept = None;
         }
         if let (Some(kept), Some(version)) = (&mut self.kept, history.at(self.compact_revision)) {
@@ -60,8 +60,8 @@ impl Gathered {
         for version in history.versions() {
             let is_recent =
                 version.modified > self.compact_revision && version.modified <= self.revision;
-            let is_seen = seen.is_some_and(|seen| std::ptr::eq(seen, version));
-            if is_recent || is_seen {
+            let is_visible = visible.is_some_and(|visible| std::ptr::eq(visible, version));
+            if is_recent || is_visible {
                 self.versions.push(version.clone());
             }
         }
@@ -70,7 +70,7 @@ impl Gathered {
     /// Computes the hash.
     pub(crate) fn finish(mut self) -> u32 {
         self.versions.extend(self.kept.take().unwrap_or_default());
-        self.versions.sort_unstable_by_key(|version| version.place());
+        self.versions.sort_unstable_by_key(|version| version.position());
         let mut hash = crc32c::crc32c(b"key");
         let mut record = Vec::new();
         for version in &self.versions {

@@ -58,7 +58,10 @@ impl History {
 
     /// Adds a version that need not be the newest.
     pub(crate) fn insert(&mut self, version: Version) {
-        self.add(self.versions().partition_point(|other| other.place() < version.place()), version);
+        self.add(
+            self.versions().partition_point(|other| other.position() < version.position()),
+            version,
+        );
     }
 
     fn add(&mut self, at: usize, version: Version) {
@@ -86,10 +89,10 @@ impl History {
 
     /// Removes the versions that are invisible at `floor` and later, calling `forgotten` for each.
     /// Returns whether any version remains.
-    pub(crate) fn trim(&mut self, floor: Revision, mut forgotten: impl FnMut(&Version)) -> bool {
+    pub(crate) fn trim(&mut self, floor: Revision, mut on_removed: impl FnMut(&Version)) -> bool {
         let versions = self.versions();
         let keep_from = self.unseen_from(floor);
-        versions.iter().take(keep_from).for_each(&mut forgotten);
+        versions.iter().take(keep_from).for_each(&mut on_removed);
         if keep_from == versions.len() {
             return false;
         }
@@ -109,7 +112,7 @@ impl History {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn it_takes_two_words_in_the_index() {
+    fn history_is_two_words() {
         assert_eq!(size_of::<super::History>(), 2 * size_of::<usize>());
     }
 }

@@ -12,11 +12,11 @@ const CHUNK: usize = 1024;
 
 /// All changes since the last compaction, that revision included.
 #[derive(Debug, Default)]
-pub(crate) struct Journal {
+pub(crate) struct ChangeJournal {
     chunks: VecDeque<VecDeque<Version>>,
 }
 
-impl Journal {
+impl ChangeJournal {
     /// Appends a change. Revisions must not decrease.
     pub(crate) fn push(&mut self, change: Version) {
         match self.chunks.back_mut() {

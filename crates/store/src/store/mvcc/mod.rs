@@ -21,18 +21,18 @@ mod write;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-pub(crate) use self::compact::Forgotten;
-use self::compact::Trim;
-pub(crate) use self::hash::Gathered;
+pub(crate) use self::compact::RemovedVersion;
+use self::compact::TrimProgress;
+pub(crate) use self::hash::HashCollector;
 pub use self::hash::KeyHash;
 pub(crate) use self::history::History;
-use self::journal::Journal;
+use self::journal::ChangeJournal;
 pub(crate) use self::range::Scan;
-pub(crate) use self::restore::{Inconsistent, Restore};
+pub(crate) use self::restore::{InconsistentVersions, MvccBuilder};
 pub(crate) use self::txn::{check_put, is_read_only, puts_anything, read, run};
 pub use self::validate::validate;
-pub use self::version::{Key, Numbers, Version};
-pub(crate) use self::write::Writer;
+pub use self::version::{Key, Version, VersionMeta};
+pub(crate) use self::write::RevisionWriter;
 use super::types::{KeyRange, Revision};
 
 /// The measured overhead of a version in bytes, in addition to its key and value: its share of the
@@ -43,10 +43,10 @@ const VERSION_OVERHEAD: u64 = 160;
 #[derive(Debug)]
 pub(crate) struct Mvcc {
     keys: BTreeMap<Key, History>,
-    journal: Journal,
+    journal: ChangeJournal,
     revision: Revision,
     compact_revision: Revision,
-    trim: Trim,
+    trim: TrimProgress,
     /// The size of all versions in memory.
     bytes: u64,
     /// The size of all versions ever written to this store.
@@ -56,12 +56,12 @@ pub(crate) struct Mvcc {
     /// The number of keys at the latest revision.
     live_keys: u64,
     /// The operation counters.
-    pub(crate) counts: Counts,
+    pub(crate) counts: OperationCounts,
 }
 
 /// Operation counters for metrics, counted as in etcd (`server/storage/mvcc/metrics_txn.go`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct OperationCounts {
     /// The number of puts.
     pub puts: u64,
     /// The total size of the keys and values in puts.
@@ -76,7 +76,7 @@ pub struct Counts {
     pub forgotten: u64,
 }
 
-impl Counts {
+impl OperationCounts {
     /// Adds the counts of one transaction.
     fn add(&mut self, done: Self) {
         self.puts += done.puts;
@@ -92,15 +92,15 @@ impl Mvcc {
     pub(crate) fn new() -> Self {
         Self {
             keys: BTreeMap::new(),
-            journal: Journal::default(),
+            journal: ChangeJournal::default(),
             revision: 1,
             compact_revision: -1,
-            trim: Trim::default(),
+            trim: TrimProgress::default(),
             bytes: 0,
             written_bytes: 0,
             live_bytes: 0,
             live_keys: 0,
-            counts: Counts::default(),
+            counts: OperationCounts::default(),
         }
     }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::super::types::{
     KeyValue, RangeQuery, RangeResult, Revision, SortOrder, SortTarget, StoreError,
 };
-use super::{History, Key, Mvcc, Numbers};
+use super::{History, Key, Mvcc, VersionMeta};
 
 /// A query in progress. It reads one revision, regardless of writes between its steps.
 pub(crate) struct Scan<'q> {
@@ -154,7 +154,7 @@ fn is_sorted(query: &RangeQuery) -> bool {
     query.target == SortTarget::Key && query.order != SortOrder::Descend
 }
 
-fn passes(query: &RangeQuery, version: &Numbers) -> bool {
+fn passes(query: &RangeQuery, version: &VersionMeta) -> bool {
     let within =
         |number, least, most| (least == 0 || number >= least) && (most == 0 || number <= most);
     within(version.modified, query.min_mod_revision, query.max_mod_revision)

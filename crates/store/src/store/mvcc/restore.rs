@@ -5,11 +5,11 @@ use std::mem::take;
 
 use super::super::lease::Leases;
 use super::super::types::Revision;
-use super::{History, Key, Mvcc, Numbers, Version, weight};
+use super::{History, Key, Mvcc, Version, VersionMeta, weight};
 
 /// An inconsistency in the versions being restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Inconsistent {
+pub(crate) enum InconsistentVersions {
     /// A version is newer than the store's revision.
     #[error("revision {0} is later than that of the store")]
     Later(Revision),
@@ -23,26 +23,26 @@ pub(crate) enum Inconsistent {
 
 /// Builds a store from versions in any order. Key order, which snapshots use, is fastest.
 #[derive(Debug, Default)]
-pub(crate) struct Restore {
+pub(crate) struct MvccBuilder {
     /// The keys that arrived in ascending order. They skip the index lookup, which dominates the
     /// cost per version, and are bulk-loaded at the end.
-    rising: Vec<(Key, History)>,
+    ascending: Vec<(Key, History)>,
     /// All keys, once any key has arrived out of order.
     keys: BTreeMap<Key, History>,
     changes: Vec<Version>,
 }
 
-impl Restore {
+impl MvccBuilder {
     /// Adds one version of `key`.
-    pub(crate) fn add(&mut self, key: &[u8], numbers: Numbers, value: &[u8]) {
+    pub(crate) fn add(&mut self, key: &[u8], numbers: VersionMeta, value: &[u8]) {
         let version = |key: &Key| Version::new(key.clone(), numbers, value);
-        let is_above = self.rising.last().is_none_or(|(last, _)| **last < *key);
+        let is_above = self.ascending.last().is_none_or(|(last, _)| **last < *key);
         let added = if is_above && self.keys.is_empty() {
             let key = Key::new(key);
             let added = version(&key);
-            self.rising.push((key, History::One(added.clone())));
+            self.ascending.push((key, History::One(added.clone())));
             added
-        } else if let Some((last, history)) = self.rising.last_mut()
+        } else if let Some((last, history)) = self.ascending.last_mut()
             && **last == *key
         {
             let added = version(last);
@@ -60,8 +60,8 @@ impl Restore {
     }
 
     fn index(&mut self) -> &mut BTreeMap<Key, History> {
-        if !self.rising.is_empty() {
-            self.keys = take(&mut self.rising).into_iter().collect();
+        if !self.ascending.is_empty() {
+            self.keys = take(&mut self.ascending).into_iter().collect();
         }
         &mut self.keys
     }
@@ -73,16 +73,16 @@ impl Restore {
         revision: Revision,
         compact_revision: Revision,
         leases: &mut Leases,
-    ) -> Result<Mvcc, Inconsistent> {
+    ) -> Result<Mvcc, InconsistentVersions> {
         let mut mvcc = Mvcc { keys: take(self.index()), revision, compact_revision, ..Mvcc::new() };
-        self.changes.sort_unstable_by_key(|change| change.place());
+        self.changes.sort_unstable_by_key(|change| change.position());
         let mut last = None;
         for change in self.changes {
             if change.modified > revision {
-                return Err(Inconsistent::Later(change.modified));
+                return Err(InconsistentVersions::Later(change.modified));
             }
-            if last.replace(change.place()) == Some(change.place()) {
-                return Err(Inconsistent::Twice(change.modified));
+            if last.replace(change.position()) == Some(change.position()) {
+                return Err(InconsistentVersions::Twice(change.modified));
             }
             mvcc.bytes += weight(&change);
             // Changes before the compaction revision go into the journal only if they need
@@ -97,7 +97,7 @@ impl Restore {
             mvcc.live_bytes += weight(latest);
             mvcc.live_keys += 1;
             if latest.lease != 0 && leases.get(latest.lease).is_none() {
-                return Err(Inconsistent::NoLease(latest.lease));
+                return Err(InconsistentVersions::NoLease(latest.lease));
             }
             if latest.lease != 0 {
                 leases.attach(latest.lease, key.to_bytes());
@@ -115,9 +115,9 @@ mod tests {
 
     /// Restores the versions and returns each key and revision, and the size of the store.
     fn restored(versions: &[(u8, Revision)]) -> (Vec<(u8, Revision)>, (u64, u64)) {
-        let mut restore = Restore::default();
+        let mut restore = MvccBuilder::default();
         for &(key, modified) in versions {
-            let numbers = Numbers { modified, created: 1, number: 1, ..Numbers::default() };
+            let numbers = VersionMeta { modified, created: 1, number: 1, ..VersionMeta::default() };
             restore.add(&[key], numbers, b"value");
         }
         let mvcc = restore.finish(100, -1, &mut Leases::default()).unwrap();

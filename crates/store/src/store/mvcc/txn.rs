@@ -11,17 +11,17 @@ use super::super::types::{
     Compare, CompareOp, CompareTarget, OpOutcome, Put, RangeQuery, StoreError, Txn, TxnOp,
     TxnOutcome,
 };
-use super::{Counts, History, Mvcc, Numbers, Writer, range};
+use super::{History, Mvcc, OperationCounts, RevisionWriter, VersionMeta, range};
 
 /// The branch that each transaction takes: the outer one first, then nested ones in order.
-struct Path(std::vec::IntoIter<bool>);
+struct BranchPath(std::vec::IntoIter<bool>);
 
-impl Path {
+impl BranchPath {
     /// Returns the branches taken and the number of comparisons evaluated.
     fn evaluate(mvcc: &Mvcc, txn: &Txn) -> (Vec<bool>, u64) {
-        let (mut taken, mut looked_at) = (Vec::with_capacity(1), 0);
-        evaluate(mvcc, txn, &mut taken, &mut looked_at);
-        (taken, looked_at)
+        let (mut taken, mut comparisons) = (Vec::with_capacity(1), 0);
+        evaluate(mvcc, txn, &mut taken, &mut comparisons);
+        (taken, comparisons)
     }
 
     fn branch<'t>(&mut self, txn: &'t Txn) -> (bool, &'t [TxnOp]) {
@@ -30,15 +30,15 @@ impl Path {
     }
 }
 
-fn evaluate(mvcc: &Mvcc, txn: &Txn, taken: &mut Vec<bool>, looked_at: &mut u64) {
+fn evaluate(mvcc: &Mvcc, txn: &Txn, taken: &mut Vec<bool>, comparisons: &mut u64) {
     let succeeded = txn.compare.iter().all(|compare| {
-        *looked_at += 1;
+        *comparisons += 1;
         holds(mvcc, compare)
     });
     taken.push(succeeded);
     for op in if succeeded { &txn.success } else { &txn.failure } {
         if let TxnOp::Txn(inner) = op {
-            evaluate(mvcc, inner, taken, looked_at);
+            evaluate(mvcc, inner, taken, comparisons);
         }
     }
 }
@@ -50,10 +50,10 @@ pub(crate) fn run(
     txn: &Txn,
     record: bool,
 ) -> Result<(TxnOutcome, Vec<super::super::types::Event>), StoreError> {
-    let (taken, ranges) = Path::evaluate(mvcc, txn);
+    let (taken, ranges) = BranchPath::evaluate(mvcc, txn);
     // etcd counts each comparison as a read.
-    mvcc.counts.add(Counts { ranges, ..Counts::default() });
-    let path = || Path(taken.clone().into_iter());
+    mvcc.counts.add(OperationCounts { ranges, ..OperationCounts::default() });
+    let path = || BranchPath(taken.clone().into_iter());
     // In etcd's order (`applyTxn`): all puts, then all ranges.
     check(txn, &mut path(), &mut |op| match op {
         TxnOp::Put(put) => check_inner_put(mvcc, leases, put),
@@ -63,16 +63,16 @@ pub(crate) fn run(
         TxnOp::Range(query) => check_inner_range(mvcc, query),
         _ => Ok(()),
     })?;
-    let mut writer = Writer::new(mvcc, leases, record);
-    let mut outcome = execute(&mut writer, txn, &mut Path(taken.into_iter()))?;
+    let mut writer = RevisionWriter::new(mvcc, leases, record);
+    let mut outcome = execute(&mut writer, txn, &mut BranchPath(taken.into_iter()))?;
     outcome.revision = writer.revision();
     Ok((outcome, writer.finish()))
 }
 
 /// Runs a transaction that satisfies [`is_read_only`]. Also returns the number of reads.
 pub(crate) fn read(mvcc: &Mvcc, txn: &Txn) -> Result<(TxnOutcome, u64), StoreError> {
-    let (taken, looked_at) = Path::evaluate(mvcc, txn);
-    let (succeeded, ops) = Path(taken.into_iter()).branch(txn);
+    let (taken, comparisons) = BranchPath::evaluate(mvcc, txn);
+    let (succeeded, ops) = BranchPath(taken.into_iter()).branch(txn);
     let revision = mvcc.revision();
     let responses = ops
         .iter()
@@ -85,7 +85,7 @@ pub(crate) fn read(mvcc: &Mvcc, txn: &Txn) -> Result<(TxnOutcome, u64), StoreErr
             _ => None,
         })
         .collect::<Result<Vec<_>, _>>()?;
-    let ranges = looked_at + responses.len() as u64;
+    let ranges = comparisons + responses.len() as u64;
     Ok((TxnOutcome { revision, succeeded, responses }, ranges))
 }
 
@@ -148,7 +148,7 @@ fn check_inner_range(mvcc: &Mvcc, query: &RangeQuery) -> Result<(), StoreError> 
 /// Calls `each` for every operation in the branches taken, stopping at the first error.
 fn check(
     txn: &Txn,
-    path: &mut Path,
+    path: &mut BranchPath,
     each: &mut impl FnMut(&TxnOp) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
     let (_, ops) = path.branch(txn);
@@ -163,7 +163,11 @@ fn check(
 
 /// Runs the chosen branch. A nested response has revision 0, because etcd fills in only the outer
 /// header. The only possible error, an invalid range, was ruled out by [`check`].
-fn execute(writer: &mut Writer<'_>, txn: &Txn, path: &mut Path) -> Result<TxnOutcome, StoreError> {
+fn execute(
+    writer: &mut RevisionWriter<'_>,
+    txn: &Txn,
+    path: &mut BranchPath,
+) -> Result<TxnOutcome, StoreError> {
     let (succeeded, ops) = path.branch(txn);
     let mut responses = Vec::with_capacity(ops.len());
     for op in ops {
@@ -190,10 +194,10 @@ fn holds(mvcc: &Mvcc, compare: &Compare) -> bool {
         }
     }
     let is_value = matches!(compare.target, CompareTarget::Value(_));
-    any || (!is_value && meets(compare, &Numbers::default(), &[]))
+    any || (!is_value && meets(compare, &VersionMeta::default(), &[]))
 }
 
-fn meets(compare: &Compare, version: &Numbers, value: &[u8]) -> bool {
+fn meets(compare: &Compare, version: &VersionMeta, value: &[u8]) -> bool {
     let ordering = match &compare.target {
         CompareTarget::Version(number) => version.number.cmp(number),
         CompareTarget::Create(revision) => version.created.cmp(revision),

@@ -8,12 +8,12 @@ use super::contains;
 
 /// The keys that a list of operations puts and deletes.
 #[derive(Default)]
-struct Changes<'t> {
+struct TxnChanges<'t> {
     puts: BTreeSet<&'t [u8]>,
     deletes: Vec<&'t KeyRange>,
 }
 
-impl<'t> Changes<'t> {
+impl<'t> TxnChanges<'t> {
     /// Records a put, or fails if it conflicts with an earlier change. `except` holds the puts of
     /// the other branch of the same transaction, which cannot conflict.
     fn put(&mut self, key: &'t [u8], except: Option<&BTreeSet<&[u8]>>) -> Result<(), StoreError> {
@@ -37,8 +37,8 @@ pub fn validate(txn: &Txn) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn changes(ops: &[TxnOp]) -> Result<Changes<'_>, StoreError> {
-    let mut all = Changes::default();
+fn changes(ops: &[TxnOp]) -> Result<TxnChanges<'_>, StoreError> {
+    let mut all = TxnChanges::default();
     for op in ops {
         if let TxnOp::Delete(delete) = op
             && delete.range.end.as_ref() != [0]

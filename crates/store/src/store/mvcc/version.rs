@@ -74,7 +74,7 @@ impl fmt::Debug for Key {
 
 /// The metadata of a version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Numbers {
+pub struct VersionMeta {
     /// Revision of the change.
     pub modified: Revision,
     /// The position of the change within its revision, starting at 0.
@@ -87,7 +87,7 @@ pub struct Numbers {
     pub lease: LeaseId,
 }
 
-impl Numbers {
+impl VersionMeta {
     /// Creates the metadata of a deletion.
     pub fn tombstone(modified: Revision, sub: u32) -> Self {
         Self { modified, sub, ..Self::default() }
@@ -99,18 +99,18 @@ impl Numbers {
     }
 
     /// Returns the revision and sub-revision, which order all changes.
-    pub(crate) fn place(&self) -> (Revision, u32) {
+    pub(crate) fn position(&self) -> (Revision, u32) {
         (self.modified, self.sub)
     }
 }
 
 /// One version of a key: its value and metadata after a change.
 #[derive(Clone)]
-pub struct Version(ThinArc<(Numbers, Key), u8>);
+pub struct Version(ThinArc<(VersionMeta, Key), u8>);
 
 impl Version {
     /// Creates a version. `value` is copied so that its larger source buffer is not kept alive.
-    pub(crate) fn new(key: Key, numbers: Numbers, value: &[u8]) -> Self {
+    pub(crate) fn new(key: Key, numbers: VersionMeta, value: &[u8]) -> Self {
         Self(ThinArc::from_header_and_slice((numbers, key), value))
     }
 
@@ -125,7 +125,11 @@ impl Version {
 
     /// Returns the value as `Bytes`, without copying.
     pub(crate) fn value_bytes(&self) -> Bytes {
-        if self.value().is_empty() { Bytes::new() } else { Bytes::from_owner(Value(self.clone())) }
+        if self.value().is_empty() {
+            Bytes::new()
+        } else {
+            Bytes::from_owner(VersionValue(self.clone()))
+        }
     }
 
     /// Returns the key-value pair for clients, without copying.
@@ -151,9 +155,9 @@ impl Version {
 }
 
 impl Deref for Version {
-    type Target = Numbers;
+    type Target = VersionMeta;
 
-    fn deref(&self) -> &Numbers {
+    fn deref(&self) -> &VersionMeta {
         &self.0.header.header.0
     }
 }
@@ -165,9 +169,9 @@ impl fmt::Debug for Version {
 }
 
 /// The value of a version.
-struct Value(Version);
+struct VersionValue(Version);
 
-impl AsRef<[u8]> for Value {
+impl AsRef<[u8]> for VersionValue {
     fn as_ref(&self) -> &[u8] {
         self.0.value()
     }
@@ -186,8 +190,8 @@ mod tests {
     }
 
     #[test]
-    fn what_answers_hold_is_not_copied_and_outlives_the_version() {
-        let numbers = Numbers { modified: 7, sub: 1, created: 5, number: 2, lease: 3 };
+    fn pairs_share_memory_and_outlive_the_version() {
+        let numbers = VersionMeta { modified: 7, sub: 1, created: 5, number: 2, lease: 3 };
         let version = Version::new(Key::new(b"key"), numbers, b"value");
         let place = (version.key().as_ptr(), version.value().as_ptr());
         let pair = version.to_pair();

@@ -6,30 +6,30 @@ use super::super::types::{
     StoreError,
 };
 use super::catchup::event;
-use super::{Counts, History, Key, Mvcc, Numbers, Version, range, weight};
+use super::{History, Key, Mvcc, OperationCounts, Version, VersionMeta, range, weight};
 
 /// Writes one revision. All checks have already passed, so writes cannot fail.
-pub(crate) struct Writer<'a> {
+pub(crate) struct RevisionWriter<'a> {
     mvcc: &'a mut Mvcc,
     leases: &'a mut Leases,
-    begin: Revision,
+    start_revision: Revision,
     changes: u32,
     events: Option<Vec<Event>>,
-    done: Counts,
+    done: OperationCounts,
 }
 
-impl<'a> Writer<'a> {
+impl<'a> RevisionWriter<'a> {
     /// Starts a revision. Events are collected if `record` is set.
     pub(crate) fn new(mvcc: &'a mut Mvcc, leases: &'a mut Leases, record: bool) -> Self {
-        let begin = mvcc.revision;
+        let start_revision = mvcc.revision;
         let events = record.then(Vec::new);
-        Self { mvcc, leases, begin, changes: 0, events, done: Counts::default() }
+        Self { mvcc, leases, start_revision, changes: 0, events, done: OperationCounts::default() }
     }
 
     /// Returns the current revision, which is one past the starting revision once anything has
     /// changed.
     pub(crate) fn revision(&self) -> Revision {
-        self.begin + i64::from(self.changes > 0)
+        self.start_revision + i64::from(self.changes > 0)
     }
 
     /// Ends the revision, advancing the store if anything changed. Returns the events in order.
@@ -69,9 +69,9 @@ impl<'a> Writer<'a> {
     }
 
     fn write(&mut self, key: &[u8], value: &[u8], lease: LeaseId) {
-        let modified = self.begin + 1;
+        let modified = self.start_revision + 1;
         let mut numbers =
-            Numbers { modified, sub: self.changes, created: modified, number: 1, lease };
+            VersionMeta { modified, sub: self.changes, created: modified, number: 1, lease };
         let mut old_lease = 0;
         let mut replaced = None;
         let version = if let Some((key, history)) = self.mvcc.entry(key) {
@@ -83,7 +83,7 @@ impl<'a> Writer<'a> {
             }
             let version = Version::new(key.clone(), numbers, value);
             if let Some(events) = &mut self.events {
-                let before = history.at(self.begin).filter(|_| version.created < modified);
+                let before = history.at(self.start_revision).filter(|_| version.created < modified);
                 events.push(event(&version, before.map(Version::to_pair)));
             }
             history.push(version.clone());
@@ -137,13 +137,13 @@ impl<'a> Writer<'a> {
     }
 
     fn delete(&mut self, key: &[u8]) {
-        let numbers = Numbers::tombstone(self.begin + 1, self.changes);
+        let numbers = VersionMeta::tombstone(self.start_revision + 1, self.changes);
         let Some((key, history)) = self.mvcc.entry(key) else { return };
         let Some(current) = history.latest() else { return };
         let (lease, replaced) = (current.lease, weight(current));
         let tombstone = Version::new(key.clone(), numbers, &[]);
         if let Some(events) = &mut self.events {
-            let prev_kv = history.at(self.begin).map(Version::to_pair);
+            let prev_kv = history.at(self.start_revision).map(Version::to_pair);
             events.push(event(&tombstone, prev_kv));
         }
         history.push(tombstone.clone());

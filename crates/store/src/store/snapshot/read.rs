@@ -115,22 +115,22 @@ impl<F: Borrow<File>> SnapshotReader<F> {
             return self.check_end().map(|()| None);
         }
         let mut prefix = [0; 4];
-        self.take(prefix.len() as u64)?;
-        self.stream.read_exact(&mut prefix).map_err(|error| self.cut(&error))?;
+        self.consume_budget(prefix.len() as u64)?;
+        self.stream.read_exact(&mut prefix).map_err(|error| self.decompress_error(&error))?;
         let len = u32::from_le_bytes(prefix);
         let size = usize::try_from(len).unwrap_or(usize::MAX);
         if size > RECORD_BYTES_MAX {
             return Err(self.damaged("a record exceeds the maximum size"));
         }
-        self.take(u64::from(len))?;
+        self.consume_budget(u64::from(len))?;
         let mut record = vec![0; size];
-        self.stream.read_exact(&mut record).map_err(|error| self.cut(&error))?;
+        self.stream.read_exact(&mut record).map_err(|error| self.decompress_error(&error))?;
         self.records_left -= 1;
         Ok(Some(record.into()))
     }
 
     /// Deducts `bytes` from the declared size before memory is allocated for them.
-    fn take(&mut self, bytes: u64) -> Result<(), SnapshotError> {
+    fn consume_budget(&mut self, bytes: u64) -> Result<(), SnapshotError> {
         match self.bytes_left.checked_sub(bytes) {
             Some(left) => self.bytes_left = left,
             None => return Err(self.damaged("it contains more data than its footer declares")),
@@ -140,7 +140,7 @@ impl<F: Borrow<File>> SnapshotReader<F> {
 
     fn check_end(&mut self) -> Result<(), SnapshotError> {
         let mut more = [0];
-        let read = self.stream.read(&mut more).map_err(|error| self.cut(&error))?;
+        let read = self.stream.read(&mut more).map_err(|error| self.decompress_error(&error))?;
         if read != 0 {
             return Err(self.damaged("it contains more data than its footer declares"));
         }
@@ -150,7 +150,7 @@ impl<F: Borrow<File>> SnapshotReader<F> {
         Ok(())
     }
 
-    fn cut(&self, error: &io::Error) -> SnapshotError {
+    fn decompress_error(&self, error: &io::Error) -> SnapshotError {
         self.damaged(format!("its records cannot be decompressed: {error}"))
     }
 
@@ -194,14 +194,14 @@ fn read_prefix(file: &File, path: &Path) -> Result<(u64, u32, u32), SnapshotErro
     if file_bytes % ALIGN != HASH_BYTES as u64 || file_bytes < TRAILER_BYTES {
         return Err(short());
     }
-    let file_bytes = unwrapped(file, file_bytes).map_err(io)?;
+    let file_bytes = inner_length(file, file_bytes).map_err(io)?;
     Ok((file_bytes, format, header_bytes))
 }
 
 /// Returns the length of the snapshot inside a file written by `etcdctl snapshot save`, which has
 /// zero padding up to a multiple of [`ALIGN`] and then a SHA-256 of both. A bare snapshot cannot
 /// end that way, because its footer is where the zeros would be.
-fn unwrapped(file: &File, file_bytes: u64) -> io::Result<u64> {
+fn inner_length(file: &File, file_bytes: u64) -> io::Result<u64> {
     let Some(inner) = file_bytes.checked_sub(ALIGN).filter(|inner| *inner >= TRAILER_BYTES) else {
         return Ok(file_bytes);
     };
@@ -240,9 +240,9 @@ fn read_header(
 fn read_frame(file: &File, path: &Path) -> Result<(SnapshotInfo, u64, Footer), SnapshotError> {
     let io = |error| SnapshotError::io("read", path)(error);
     let (file_bytes, format, header_bytes) = read_prefix(file, path)?;
-    let whole = file.metadata().map_err(io)?.len();
-    if whole != file_bytes {
-        check_hash(file, path, whole)?;
+    let total_bytes = file.metadata().map_err(io)?.len();
+    if total_bytes != file_bytes {
+        check_hash(file, path, total_bytes)?;
     }
     let sha256 = check_hash(file, path, file_bytes)?;
     // Trust the header only after the hash is verified.

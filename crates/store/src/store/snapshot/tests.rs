@@ -65,7 +65,7 @@ proptest! {
 }
 
 #[test]
-fn it_is_private_and_leaves_no_part() {
+fn snapshot_is_private_and_leaves_no_part_file() {
     let (home, path) = home();
     write(&path, &some_records());
     let names: Vec<_> = std::fs::read_dir(home.path()).unwrap().collect();
@@ -74,7 +74,7 @@ fn it_is_private_and_leaves_no_part() {
 }
 
 #[test]
-fn an_abandoned_one_leaves_nothing() {
+fn abandoned_writer_leaves_no_file() {
     let (home, path) = home();
     std::fs::write(home.path().join("a.snap.part"), b"of an earlier run").unwrap();
     let mut writer = SnapshotWriter::create(&path, header()).unwrap();
@@ -138,7 +138,7 @@ fn what_etcdctl_saved_is_read_as_it_is() {
 }
 
 #[test]
-fn another_format_and_another_file_are_named() {
+fn newer_format_and_foreign_files_are_reported() {
     let (_home, path) = home();
     write(&path, &some_records());
     let mut content = std::fs::read(&path).unwrap();
@@ -163,7 +163,7 @@ fn with_footer(path: &Path, number: usize, value: u64) -> Vec<u8> {
 }
 
 #[test]
-fn it_must_hold_just_what_it_says() {
+fn contents_must_match_the_footer() {
     let (_home, path) = home();
     let info = write(&path, &some_records());
     let lies = [
@@ -184,7 +184,7 @@ fn it_must_hold_just_what_it_says() {
 }
 
 #[test]
-fn a_small_file_cannot_hold_much() {
+fn decompression_bomb_is_refused() {
     let (_home, path) = home();
     // Highly compressible data is padded, so that every file stays within the ratio.
     let info = write(&path, &vec![vec![0; 1 << 20]; 64]);

@@ -16,13 +16,13 @@ use super::{RECORD_BYTES_MAX, SnapshotError, SnapshotHeader, SnapshotInfo};
 const COMPRESSION_LEVEL: i32 = 1;
 
 /// A writer that hashes and counts the bytes passing through it.
-struct Hashing<W> {
+struct HashingWriter<W> {
     inner: W,
     hash: Sha256,
     bytes: u64,
 }
 
-impl<W: Write> Write for Hashing<W> {
+impl<W: Write> Write for HashingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.inner.write(bytes)?;
         self.hash.update(bytes.get(..written).unwrap_or_default());
@@ -37,7 +37,7 @@ impl<W: Write> Write for Hashing<W> {
 
 /// Encodes a snapshot into any writer. [`SnapshotWriter`] uses it to write a file.
 pub struct SnapshotEncoder<W: Write> {
-    stream: zstd::Encoder<'static, Hashing<W>>,
+    stream: zstd::Encoder<'static, HashingWriter<W>>,
     header: SnapshotHeader,
     header_bytes: u64,
     records: u64,
@@ -52,7 +52,7 @@ impl<W: Write> SnapshotEncoder<W> {
             let limit = MEMBERSHIP_BYTES_MAX;
             return Err(SnapshotError::TooLarge { what: "the membership", bytes, limit }.into());
         }
-        let mut out = Hashing { inner: writer, hash: Sha256::default(), bytes: 0 };
+        let mut out = HashingWriter { inner: writer, hash: Sha256::default(), bytes: 0 };
         out.write_all(&encode_header(&header))?;
         let header_bytes = out.bytes;
         let stream = zstd::Encoder::new(out, COMPRESSION_LEVEL)?;
@@ -84,7 +84,7 @@ impl<W: Write> SnapshotEncoder<W> {
         let zeros = padding(out.bytes, footer.record_bytes);
         io::copy(&mut io::Read::take(io::repeat(0), zeros), &mut out)?;
         out.write_all(&footer.encode())?;
-        let Hashing { mut inner, hash, bytes } = out;
+        let HashingWriter { mut inner, hash, bytes } = out;
         let sha256: [u8; 32] = hash.finalize();
         inner.write_all(&sha256)?;
         inner.flush()?;

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::super::mvcc::{Inconsistent, Numbers};
+use super::super::mvcc::{InconsistentVersions, VersionMeta};
 use super::super::types::{MemberRecord, Revision};
-use super::records::{Header, Piece, parse};
+use super::records::{DecodedRecord, Header, parse};
 use super::transfer::ImportError;
 
 /// A summary of a validated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Checked {
+pub struct StateSummary {
     /// The store's revision.
     pub revision: Revision,
     /// The number of live keys.
@@ -24,20 +24,20 @@ pub struct Checked {
 
 /// Validates the records of an export one by one, in export order.
 #[derive(Debug, Default)]
-pub struct Checker {
+pub struct StateChecker {
     wanted: BTreeSet<String>,
     header: Option<Header>,
-    checked: Checked,
+    summary: StateSummary,
     leases: BTreeSet<i64>,
     /// Leases that the latest versions of keys are attached to.
     attached: BTreeSet<i64>,
     /// The latest version of the key that is being read.
-    latest: Option<(Bytes, Numbers)>,
+    latest: Option<(Bytes, VersionMeta)>,
     /// The latest revision of any version.
     newest: Revision,
 }
 
-impl Checker {
+impl StateChecker {
     /// Creates a checker that retains the named system records.
     pub fn wanting(names: &[&str]) -> Self {
         Self { wanted: names.iter().map(|name| (*name).to_owned()).collect(), ..Self::default() }
@@ -48,28 +48,28 @@ impl Checker {
         let piece = parse(key, value)
             .map_err(|source| ImportError::Record { key: hex::encode(key), source })?;
         match piece {
-            Piece::Header(header) => {
+            DecodedRecord::Header(header) => {
                 if self.header.replace(header).is_some() {
                     return Err(ImportError::Contradiction("there are two headers".to_owned()));
                 }
             }
-            Piece::Version(key, numbers, _) => self.version(key, numbers)?,
-            Piece::Lease(id, _) => _ = self.leases.insert(id),
-            Piece::Member(member) => self.checked.members.push(member),
-            Piece::System(name, value) if self.wanted.contains(&name) => {
-                self.checked.system.insert(name, value);
+            DecodedRecord::Version(key, numbers, _) => self.version(key, numbers)?,
+            DecodedRecord::Lease(id, _) => _ = self.leases.insert(id),
+            DecodedRecord::Member(member) => self.summary.members.push(member),
+            DecodedRecord::System(name, value) if self.wanted.contains(&name) => {
+                self.summary.system.insert(name, value);
             }
-            Piece::Alarm(..) | Piece::System(..) | Piece::Auth(_) => {}
+            DecodedRecord::Alarm(..) | DecodedRecord::System(..) | DecodedRecord::Auth(_) => {}
         }
         Ok(())
     }
 
-    fn version(&mut self, key: Bytes, version: Numbers) -> Result<(), ImportError> {
+    fn version(&mut self, key: Bytes, version: VersionMeta) -> Result<(), ImportError> {
         self.newest = self.newest.max(version.modified);
         match &self.latest {
             Some((last, before)) if *last == key => {
-                if version.place() <= before.place() {
-                    let text = Inconsistent::Twice(version.modified).to_string();
+                if version.position() <= before.position() {
+                    let text = InconsistentVersions::Twice(version.modified).to_string();
                     return Err(ImportError::Contradiction(text));
                 }
             }
@@ -89,23 +89,24 @@ impl Checker {
         if version.is_tombstone() {
             return;
         }
-        self.checked.keys += 1;
+        self.summary.keys += 1;
         if version.lease != 0 {
             self.attached.insert(version.lease);
         }
     }
 
     /// Runs the final checks and returns the summary.
-    pub fn finish(mut self) -> Result<Checked, ImportError> {
+    pub fn finish(mut self) -> Result<StateSummary, ImportError> {
         self.end_key();
         let header = self.header.ok_or(ImportError::NoHeader)?;
-        let contradiction = |why: Inconsistent| Err(ImportError::Contradiction(why.to_string()));
+        let contradiction =
+            |why: InconsistentVersions| Err(ImportError::Contradiction(why.to_string()));
         if self.newest > header.revision {
-            return contradiction(Inconsistent::Later(self.newest));
+            return contradiction(InconsistentVersions::Later(self.newest));
         }
         if let Some(lease) = self.attached.difference(&self.leases).next() {
-            return contradiction(Inconsistent::NoLease(*lease));
+            return contradiction(InconsistentVersions::NoLease(*lease));
         }
-        Ok(Checked { revision: header.revision, ..self.checked })
+        Ok(StateSummary { revision: header.revision, ..self.summary })
     }
 }

@@ -8,18 +8,18 @@ use bytes::Bytes;
 
 use super::super::auth::Auth;
 use super::super::lease::Leases;
-use super::super::mvcc::{self, Mvcc, Writer};
+use super::super::mvcc::{self, Mvcc, RevisionWriter};
 use super::super::types::{
     AlarmKind, AuthChange, Command, Event, LeaseId, MemberId, MemberRecord, Outcome, Reply,
     Revision, StoreError,
 };
-use super::dirty::Tracker;
-use super::pins::Pins;
+use super::dirty::DirtyTracker;
+use super::pins::RevisionPins;
 use super::work::LeaseCounts;
 
 /// The last applied log entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Applied {
+pub struct AppliedPosition {
     /// The index of the entry.
     pub index: u64,
     /// The term of the entry.
@@ -28,10 +28,10 @@ pub struct Applied {
 
 /// All state that a snapshot contains.
 #[derive(Debug)]
-pub(super) struct Contents {
+pub(super) struct StateContents {
     /// Changes whenever the contents are replaced, so that a multi-step reader can detect it.
     pub(super) generation: u64,
-    pub(super) applied: Applied,
+    pub(super) applied: AppliedPosition,
     pub(super) membership: Option<Bytes>,
     pub(super) mvcc: Mvcc,
     pub(super) leases: Leases,
@@ -39,9 +39,9 @@ pub(super) struct Contents {
     pub(super) alarms: BTreeSet<(MemberId, AlarmKind)>,
     pub(super) system: BTreeMap<String, Bytes>,
     pub(super) auth: Auth,
-    pub(super) pins: Pins,
+    pub(super) pins: RevisionPins,
     /// The changes not yet written to the checkpoint, if there is one.
-    pub(super) tracker: Option<Tracker>,
+    pub(super) tracker: Option<DirtyTracker>,
     /// Whether events are collected for watchers.
     pub(super) recording: bool,
     /// The events produced since they were last taken, in order.
@@ -49,13 +49,13 @@ pub(super) struct Contents {
     pub(super) lease_counts: LeaseCounts,
 }
 
-impl Contents {
+impl StateContents {
     /// Creates empty contents with no entry applied.
     pub(super) fn new() -> Self {
         static GENERATION: AtomicU64 = AtomicU64::new(0);
         Self {
             generation: GENERATION.fetch_add(1, Ordering::Relaxed),
-            applied: Applied::default(),
+            applied: AppliedPosition::default(),
             membership: None,
             mvcc: Mvcc::new(),
             leases: Leases::default(),
@@ -63,7 +63,7 @@ impl Contents {
             alarms: BTreeSet::new(),
             system: BTreeMap::new(),
             auth: Auth::default(),
-            pins: Pins::default(),
+            pins: RevisionPins::default(),
             tracker: None,
             recording: false,
             events: Vec::new(),
@@ -73,7 +73,7 @@ impl Contents {
 
     /// Records an applied entry, and the Raft metadata if it changed.
     pub(super) fn advance(&mut self, index: u64, term: u64, membership: Option<Bytes>) {
-        self.applied = Applied { index, term };
+        self.applied = AppliedPosition { index, term };
         if membership.is_some() {
             self.membership = membership;
         }
@@ -81,7 +81,7 @@ impl Contents {
 
     /// Applies a command.
     pub(super) fn apply(&mut self, index: u64, term: u64, command: Command) -> Outcome {
-        self.applied = Applied { index, term };
+        self.applied = AppliedPosition { index, term };
         let (caller, command) = match command {
             Command::As { caller, command } => (Some(caller), *command),
             command => (None, command),
@@ -163,7 +163,7 @@ impl Contents {
         if self.alarms.is_empty() {
             return Ok(());
         }
-        let stands = |wanted| self.alarms.iter().any(|(_, kind)| *kind == wanted);
+        let is_active = |wanted| self.alarms.iter().any(|(_, kind)| *kind == wanted);
         let touches_keys_or_leases = !matches!(
             command,
             Command::Alarm { .. }
@@ -173,7 +173,7 @@ impl Contents {
                 | Command::Auth(_)
                 | Command::LeaseCheckpoint { .. }
         );
-        if touches_keys_or_leases && stands(AlarmKind::Corrupt) {
+        if touches_keys_or_leases && is_active(AlarmKind::Corrupt) {
             return Err(StoreError::Corrupt);
         }
         let grows = match command {
@@ -181,7 +181,7 @@ impl Contents {
             Command::Txn(txn) => mvcc::puts_anything(txn),
             _ => false,
         };
-        if grows && stands(AlarmKind::NoSpace) {
+        if grows && is_active(AlarmKind::NoSpace) {
             return Err(StoreError::NoSpace);
         }
         Ok(())
@@ -199,8 +199,8 @@ impl Contents {
     }
 
     /// Writes one revision.
-    fn write(&mut self, change: impl FnOnce(&mut Writer<'_>) -> Reply) -> Reply {
-        let mut writer = Writer::new(&mut self.mvcc, &mut self.leases, self.recording);
+    fn write(&mut self, change: impl FnOnce(&mut RevisionWriter<'_>) -> Reply) -> Reply {
+        let mut writer = RevisionWriter::new(&mut self.mvcc, &mut self.leases, self.recording);
         let reply = change(&mut writer);
         self.events.extend(writer.finish());
         reply

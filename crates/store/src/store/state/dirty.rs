@@ -4,28 +4,28 @@
 use std::collections::BTreeSet;
 
 use super::super::auth::Auth;
-use super::super::mvcc::Forgotten;
+use super::super::mvcc::RemovedVersion;
 use super::super::types::{AlarmKind, LeaseId, MemberId, Revision};
-use super::contents::{Applied, Contents};
-use super::pins::Pin;
+use super::contents::{AppliedPosition, StateContents};
+use super::pins::RevisionPin;
 use super::records::{Header, Record};
-use super::transfer::Replaced;
-use super::versions::Versions;
+use super::transfer::StateReplaced;
+use super::versions::VersionIter;
 
 /// The estimated size of a change that contains no version.
 const SMALL_BYTES: u64 = 64;
 
 /// The changes since the last call to [`super::State::take_dirty`].
 #[derive(Debug, Default)]
-pub(super) struct Tracker {
+pub(super) struct DirtyTracker {
     /// The last log entry whose changes were taken.
-    pub(super) applied: Applied,
+    pub(super) applied: AppliedPosition,
     /// The last revision whose versions were taken.
     pub(super) revision: Revision,
     /// The cumulative size of written versions at that point.
     pub(super) written_bytes: u64,
     /// Versions that were taken and have since been compacted.
-    pub(super) forgotten: Vec<Forgotten>,
+    pub(super) forgotten: Vec<RemovedVersion>,
     pub(super) leases: BTreeSet<LeaseId>,
     pub(super) members: BTreeSet<MemberId>,
     pub(super) alarms: BTreeSet<(MemberId, AlarmKind)>,
@@ -39,26 +39,26 @@ pub(super) struct Tracker {
 /// Versions come last, in revision order. They are read on demand to avoid a second copy in memory,
 /// and are protected from compaction until this value is dropped.
 #[derive(Debug)]
-pub struct Changes {
+pub struct StateChanges {
     /// The log index of the state that these records produce.
     pub applied_index: u64,
     /// The term of that entry.
     pub applied_term: u64,
-    _pin: Pin,
+    _pin: RevisionPin,
     ready: std::vec::IntoIter<Record>,
-    versions: Versions,
+    versions: VersionIter,
 }
 
-impl Changes {
+impl StateChanges {
     /// Captures the current position of `contents` and protects versions after `pinned` from
     /// compaction.
-    pub(super) fn of(
-        contents: &Contents,
+    pub(super) fn capture(
+        contents: &StateContents,
         pinned: Revision,
         ready: Vec<Record>,
-        versions: Versions,
+        versions: VersionIter,
     ) -> Self {
-        let Applied { index: applied_index, term: applied_term } = contents.applied;
+        let AppliedPosition { index: applied_index, term: applied_term } = contents.applied;
         let pin = contents.pins.pin(pinned);
         Self { applied_index, applied_term, _pin: pin, ready: ready.into_iter(), versions }
     }
@@ -69,8 +69,8 @@ impl Changes {
     }
 }
 
-impl Iterator for Changes {
-    type Item = Result<Record, Replaced>;
+impl Iterator for StateChanges {
+    type Item = Result<Record, StateReplaced>;
 
     fn next(&mut self) -> Option<Self::Item> {
         match self.ready.next() {
@@ -80,19 +80,19 @@ impl Iterator for Changes {
     }
 }
 
-impl Contents {
+impl StateContents {
     /// Starts tracking changes from the current state.
     pub(super) fn track(&mut self) {
-        self.tracker = Some(Tracker {
+        self.tracker = Some(DirtyTracker {
             applied: self.applied,
             revision: self.mvcc.revision(),
             written_bytes: self.mvcc.written_bytes(),
-            ..Tracker::default()
+            ..DirtyTracker::default()
         });
     }
 
     /// Returns the records of all tracked changes except versions, and resets the tracker.
-    pub(super) fn take_marks(&mut self) -> Option<(Tracker, Vec<Record>)> {
+    pub(super) fn take_marks(&mut self) -> Option<(DirtyTracker, Vec<Record>)> {
         self.tracker.as_ref()?;
         let taken = self.tracker.take()?;
         self.track();
@@ -143,7 +143,7 @@ impl Contents {
     }
 
     /// Records a change, if tracking is enabled.
-    pub(super) fn mark(&mut self, mark: impl FnOnce(&mut Tracker)) {
+    pub(super) fn mark(&mut self, mark: impl FnOnce(&mut DirtyTracker)) {
         if let Some(tracker) = &mut self.tracker {
             mark(tracker);
         }

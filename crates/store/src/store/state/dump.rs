@@ -10,15 +10,15 @@ use super::super::auth::Auth;
 use super::super::mvcc::Version;
 use super::super::types::{AlarmKind, LeaseId, MemberId, MemberRecord, Revision};
 use super::State;
-use super::pins::Pin;
-use super::versions::Versions;
+use super::pins::RevisionPin;
+use super::versions::VersionIter;
 
 /// A point-in-time view of a state. It protects its versions from compaction.
 #[derive(Debug)]
 pub struct Dump {
     state: Arc<State>,
     generation: u64,
-    _pin: Pin,
+    _pin: RevisionPin,
     /// The revision of the view.
     pub(crate) revision: Revision,
     /// The revision of the last compaction, -1 when there was none.
@@ -64,9 +64,10 @@ impl State {
 
 impl Dump {
     /// Calls `give` for every version that survives compaction, in revision order.
-    pub fn versions(&self, mut give: impl FnMut(&Version) -> io::Result<()>) -> io::Result<()> {
+    pub fn versions(&self, mut visit: impl FnMut(&Version) -> io::Result<()>) -> io::Result<()> {
         let (state, generation) = (self.state.clone(), self.generation);
-        let mut versions = Versions::left(state, generation, self.compact_revision, self.revision);
-        versions.try_for_each(|version| give(&version.map_err(io::Error::other)?))
+        let mut versions =
+            VersionIter::surviving(state, generation, self.compact_revision, self.revision);
+        versions.try_for_each(|version| visit(&version.map_err(io::Error::other)?))
     }
 }

@@ -10,7 +10,7 @@ mod dirty;
 mod dump;
 mod pins;
 mod quota;
-mod reading;
+mod range_cursor;
 mod records;
 #[cfg(test)]
 mod tests;
@@ -26,16 +26,16 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::{RwLock, RwLockWriteGuard};
 
-pub use self::check::{Checked, Checker};
-use self::contents::Contents;
-pub use self::dirty::Changes;
+pub use self::check::{StateChecker, StateSummary};
+use self::contents::StateContents;
+pub use self::dirty::StateChanges;
 pub use self::dump::Dump;
 pub use self::quota::cost;
-pub use self::reading::{Part, Reading};
-pub use self::records::{Applied, Header, Piece, Record};
-pub use self::transfer::{Assembly, Export, Import, ImportError, Replaced};
-use self::work::Asides;
-pub use self::work::Work;
+pub use self::range_cursor::{RangeChunk, RangeCursor};
+pub use self::records::{AppliedPosition, DecodedRecord, Header, Record};
+pub use self::transfer::{Export, Import, ImportError, StateBuilder, StateReplaced};
+use self::work::LocalCounters;
+pub use self::work::StoreActivity;
 use super::auth::{Auth, TokenHash};
 use super::lease::{Lease, Leases};
 use super::mvcc::{self, Scan};
@@ -57,9 +57,9 @@ const TRIM_STEP: usize = 256;
 /// The state of one member. Shared by reference; see the module's documentation.
 #[derive(Debug)]
 pub struct State {
-    contents: RwLock<Contents>,
+    contents: RwLock<StateContents>,
     hub: WatchHub,
-    asides: Asides,
+    asides: LocalCounters,
     // Copies of frequently read values, which are available without the lock.
     applied_index: AtomicU64,
     revision: AtomicI64,
@@ -78,14 +78,14 @@ impl Default for State {
 impl State {
     /// Creates the state before the first log entry: empty, at revision 1.
     pub fn new() -> Self {
-        Self::with(Contents::new())
+        Self::with(StateContents::new())
     }
 
-    fn with(contents: Contents) -> Self {
+    fn with(contents: StateContents) -> Self {
         let state = Self {
             contents: RwLock::new(contents),
             hub: WatchHub::default(),
-            asides: Asides::default(),
+            asides: LocalCounters::default(),
             applied_index: AtomicU64::new(0),
             revision: AtomicI64::new(0),
             compact_revision: AtomicI64::new(0),
@@ -94,12 +94,12 @@ impl State {
             auth_enabled: AtomicBool::new(false),
         };
         state.hub.reset(state.contents.read().mvcc.revision());
-        state.show(&state.contents.read());
+        state.publish_counters(&state.contents.read());
         state
     }
 
     /// Updates the values that are read without the lock.
-    fn show(&self, contents: &Contents) {
+    fn publish_counters(&self, contents: &StateContents) {
         let (total, in_use) = contents.mvcc.size();
         self.size_total.store(total, Ordering::Relaxed);
         self.size_in_use.store(in_use, Ordering::Relaxed);
@@ -111,9 +111,9 @@ impl State {
 
     /// Applies one committed command. Calls come from one thread, in log order.
     pub fn apply(&self, index: u64, term: u64, command: Command) -> Outcome {
-        let mut contents = self.begin();
+        let mut contents = self.begin_apply();
         let outcome = contents.apply(index, term, command);
-        self.end(&mut contents);
+        self.finish_apply(&mut contents);
         outcome
     }
 
@@ -126,27 +126,27 @@ impl State {
         let mut commands = commands.into_iter().peekable();
         let mut outcomes = Vec::with_capacity(commands.size_hint().0);
         while commands.peek().is_some() {
-            let mut contents = self.begin();
+            let mut contents = self.begin_apply();
             for (index, term, command) in commands.by_ref().take(APPLY_STEP) {
                 outcomes.push(contents.apply(index, term, command));
             }
-            self.end(&mut contents);
+            self.finish_apply(&mut contents);
         }
         outcomes
     }
 
     /// Locks the state for applying commands.
-    fn begin(&self) -> RwLockWriteGuard<'_, Contents> {
+    fn begin_apply(&self) -> RwLockWriteGuard<'_, StateContents> {
         let mut contents = self.contents.write();
         contents.recording = self.hub.has_watchers();
         contents
     }
 
     /// Publishes the applied changes to readers and watchers.
-    fn end(&self, contents: &mut Contents) {
+    fn finish_apply(&self, contents: &mut StateContents) {
         contents.trim(TRIM_STEP);
         self.hub.publish(contents.mvcc.revision(), contents.events.drain(..));
-        self.show(contents);
+        self.publish_counters(contents);
     }
 
     /// Records a log entry without a command: either a blank entry, or a membership change with the
@@ -154,7 +154,7 @@ impl State {
     pub fn advance(&self, index: u64, term: u64, membership: Option<Bytes>) {
         let mut contents = self.contents.write();
         contents.advance(index, term, membership);
-        self.show(&contents);
+        self.publish_counters(&contents);
     }
 
     /// Advances the revision by `by`. Call it on a state restored from a snapshot, before the state
@@ -162,7 +162,7 @@ impl State {
     pub fn bump_revision(&self, by: Revision) {
         let mut contents = self.contents.write();
         contents.mvcc.bump_revision(by);
-        self.show(&contents);
+        self.publish_counters(&contents);
     }
 
     /// Returns the index and term of the last applied log entry, or zeros if there is none.
@@ -222,8 +222,8 @@ impl State {
     ///
     /// # Errors
     /// Fails if the revision is compacted or in the future.
-    pub fn reading(self: &Arc<Self>, query: RangeQuery) -> Result<Reading, StoreError> {
-        Reading::begin(self, query)
+    pub fn reading(self: &Arc<Self>, query: RangeQuery) -> Result<RangeCursor, StoreError> {
+        RangeCursor::open(self, query)
     }
 
     /// Opens a stream of watchers.
@@ -237,7 +237,7 @@ impl State {
     }
 
     /// Runs `then` with the latest and the compacted revision while nothing is being applied.
-    pub(super) fn settled<R>(&self, then: impl FnOnce(Revision, Revision) -> R) -> R {
+    pub(super) fn with_revisions<R>(&self, then: impl FnOnce(Revision, Revision) -> R) -> R {
         let contents = self.contents.read();
         then(contents.mvcc.revision(), contents.mvcc.compact_revision())
     }
@@ -248,9 +248,9 @@ impl State {
         range: &KeyRange,
         from: Revision,
         budget: usize,
-        give: impl FnMut(Revision, Vec<Event>) -> bool,
+        emit: impl FnMut(Revision, Vec<Event>) -> bool,
     ) -> Result<Revision, StoreError> {
-        self.contents.read().mvcc.events_since(range, from, budget, give)
+        self.contents.read().mvcc.events_since(range, from, budget, emit)
     }
 
     /// Runs a transaction that only reads ([`txn_is_readonly`]), without the log.
@@ -299,9 +299,9 @@ impl State {
     }
 
     /// Runs `look` with a consistent view of users, roles and leases.
-    pub fn rights<R>(&self, look: impl FnOnce(&Auth, &Leases) -> R) -> R {
+    pub fn rights<R>(&self, read: impl FnOnce(&Auth, &Leases) -> R) -> R {
         let contents = self.contents.read();
-        look(&contents.auth, &contents.leases)
+        read(&contents.auth, &contents.leases)
     }
 
     /// Invalidates a token on this member only. Each member expires tokens by its own clock.
@@ -327,8 +327,8 @@ impl State {
 
     /// Returns the estimated memory used by keys and values, in bytes. Does not take the lock,
     /// because it is called for every put.
-    pub fn size_bytes(&self) -> Size {
-        Size {
+    pub fn size_bytes(&self) -> StateSize {
+        StateSize {
             total: self.size_total.load(Ordering::Relaxed),
             in_use: self.size_in_use.load(Ordering::Relaxed),
         }
@@ -347,7 +347,7 @@ impl State {
     pub fn trim(&self, budget: usize) -> bool {
         let mut contents = self.contents.write();
         let more = contents.trim(budget);
-        self.show(&contents);
+        self.publish_counters(&contents);
         more
     }
 
@@ -367,25 +367,25 @@ impl State {
         let generation = contents.generation;
         let _pin = contents.pins.pin(compact_revision);
         drop(contents);
-        let mut gathered = mvcc::Gathered::new(revision, compact_revision);
+        let mut collector = mvcc::HashCollector::new(revision, compact_revision);
         let mut next = None;
         loop {
             let contents = self.contents.read();
             if contents.generation != generation {
                 return Err(StoreError::Compacted);
             }
-            next = gathered.step(&contents.mvcc, next.as_deref(), READ_STEP);
+            next = collector.step(&contents.mvcc, next.as_deref(), READ_STEP);
             if next.is_none() {
                 break;
             }
         }
-        Ok(mvcc::KeyHash { hash: gathered.finish(), revision, compact_revision })
+        Ok(mvcc::KeyHash { hash: collector.finish(), revision, compact_revision })
     }
 }
 
 /// Estimated memory use in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Size {
+pub struct StateSize {
     /// The size of all versions.
     pub total: u64,
     /// The size of the versions visible at the latest revision.

@@ -9,13 +9,13 @@ use super::super::types::Revision;
 
 /// The pinned revisions, each with the number of readers.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Pins(Arc<Mutex<BTreeMap<Revision, usize>>>);
+pub(super) struct RevisionPins(Arc<Mutex<BTreeMap<Revision, usize>>>);
 
-impl Pins {
+impl RevisionPins {
     /// Keeps `revision` and all after it readable until the pin is dropped.
-    pub(super) fn pin(&self, revision: Revision) -> Pin {
+    pub(super) fn pin(&self, revision: Revision) -> RevisionPin {
         *self.0.lock().entry(revision).or_default() += 1;
-        Pin { pins: self.clone(), revision }
+        RevisionPin { pins: self.clone(), revision }
     }
 
     /// Returns the oldest pinned revision.
@@ -26,12 +26,12 @@ impl Pins {
 
 /// A guard that keeps a revision pinned until it is dropped.
 #[derive(Debug)]
-pub(super) struct Pin {
-    pins: Pins,
+pub(super) struct RevisionPin {
+    pins: RevisionPins,
     revision: Revision,
 }
 
-impl Drop for Pin {
+impl Drop for RevisionPin {
     fn drop(&mut self) {
         let mut pins = self.pins.0.lock();
         if let Some(readers) = pins.get_mut(&self.revision) {

@@ -19,9 +19,9 @@ use super::super::auth::Auth;
 use super::super::codec::wire::{Reader, Writer};
 use super::super::codec::{CodecError, read_member, write_member};
 use super::super::lease::Lease;
-use super::super::mvcc::{Forgotten, Numbers, Version};
+use super::super::mvcc::{RemovedVersion, Version, VersionMeta};
 use super::super::types::{AlarmKind, LeaseId, MemberId, MemberRecord, Revision};
-pub use super::contents::Applied;
+pub use super::contents::AppliedPosition;
 
 /// One record of the state, or its deletion.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,18 +40,18 @@ pub struct Header {
     /// The revision of the last compaction, or -1 if there was none.
     pub compact_revision: Revision,
     /// The last applied log entry.
-    pub applied: Applied,
+    pub applied: AppliedPosition,
     /// The Raft metadata stored with the state.
     pub membership: Option<Bytes>,
 }
 
 /// A decoded record.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Piece {
+pub enum DecodedRecord {
     /// The global metadata of the state.
     Header(Header),
     /// A version of a key, and its value.
-    Version(Bytes, Numbers, Bytes),
+    Version(Bytes, VersionMeta, Bytes),
     /// A lease. Its keys are derived from the versions.
     Lease(LeaseId, Lease),
     /// A member.
@@ -99,7 +99,7 @@ impl Record {
         Self { key: version_key(version.modified, version.sub), value: Some(out.finish()) }
     }
 
-    pub(super) fn forgotten(forgotten: Forgotten) -> Self {
+    pub(super) fn forgotten(forgotten: RemovedVersion) -> Self {
         Self { key: version_key(forgotten.revision, forgotten.sub), value: None }
     }
 
@@ -122,13 +122,13 @@ impl Record {
         Self { key: numbered(b'm', id), value }
     }
 
-    pub(super) fn alarm(member: MemberId, kind: AlarmKind, stands: bool) -> Self {
+    pub(super) fn alarm(member: MemberId, kind: AlarmKind, is_active: bool) -> Self {
         let mut key = numbered(b'a', member);
         key.push(match kind {
             AlarmKind::NoSpace => 0,
             AlarmKind::Corrupt => 1,
         });
-        Self { key, value: stands.then(Bytes::new) }
+        Self { key, value: is_active.then(Bytes::new) }
     }
 
     /// Builds the auth record. Returns `None` only if memory for the encoding is unavailable.
@@ -145,19 +145,19 @@ impl Record {
 
 /// Decodes a record. Its contents are copied out of the larger source buffer, except for the key
 /// and value of a version.
-pub(super) fn parse(key: &[u8], value: &Bytes) -> Result<Piece, CodecError> {
+pub(super) fn parse(key: &[u8], value: &Bytes) -> Result<DecodedRecord, CodecError> {
     let (tag, rest) = key.split_first().ok_or(CodecError::Truncated)?;
     let mut key = Reader::new(Bytes::copy_from_slice(rest));
     let mut value = Reader::new(value.clone());
-    let piece = match tag {
-        b'h' => Piece::Header(read_header(&mut value)?),
+    let record = match tag {
+        b'h' => DecodedRecord::Header(read_header(&mut value)?),
         b'v' => {
             let (modified, sub) = (key.fixed::<8>()?, key.fixed::<4>()?);
             read_version(i64::from_be_bytes(modified), u32::from_be_bytes(sub), &mut value)?
         }
         b'l' => {
             let id = i64::from_be_bytes(key.fixed()?);
-            Piece::Lease(id, Lease::new(value.signed()?, value.signed()?))
+            DecodedRecord::Lease(id, Lease::new(value.signed()?, value.signed()?))
         }
         b'm' => {
             let id = u64::from_be_bytes(key.fixed()?);
@@ -165,7 +165,7 @@ pub(super) fn parse(key: &[u8], value: &Bytes) -> Result<Piece, CodecError> {
             if member.id != id {
                 return Err(CodecError::Number);
             }
-            Piece::Member(member)
+            DecodedRecord::Member(member)
         }
         b'a' => {
             let member = u64::from_be_bytes(key.fixed()?);
@@ -174,25 +174,25 @@ pub(super) fn parse(key: &[u8], value: &Bytes) -> Result<Piece, CodecError> {
                 1 => AlarmKind::Corrupt,
                 other => return Err(CodecError::Tag(other)),
             };
-            Piece::Alarm(member, kind)
+            DecodedRecord::Alarm(member, kind)
         }
         b'u' => {
             let auth = Auth::decode(&value.rest()).ok_or(CodecError::Change)?;
-            Piece::Auth(Box::new(auth))
+            DecodedRecord::Auth(Box::new(auth))
         }
-        b's' => Piece::System(key.rest_string()?, Bytes::copy_from_slice(&value.rest())),
+        b's' => DecodedRecord::System(key.rest_string()?, Bytes::copy_from_slice(&value.rest())),
         other => return Err(CodecError::Tag(*other)),
     };
     if key.remaining() > 0 || value.remaining() > 0 {
         return Err(CodecError::Trailing);
     }
-    Ok(piece)
+    Ok(record)
 }
 
 fn read_header(value: &mut Reader) -> Result<Header, CodecError> {
     let revision = value.signed()?;
     let compact_revision = value.signed()?;
-    let applied = Applied { index: value.unsigned()?, term: value.unsigned()? };
+    let applied = AppliedPosition { index: value.unsigned()?, term: value.unsigned()? };
     let has_membership = value.byte()? == 1;
     let membership = Bytes::copy_from_slice(&value.bytes()?);
     Ok(Header {
@@ -203,9 +203,13 @@ fn read_header(value: &mut Reader) -> Result<Header, CodecError> {
     })
 }
 
-fn read_version(modified: Revision, sub: u32, value: &mut Reader) -> Result<Piece, CodecError> {
+fn read_version(
+    modified: Revision,
+    sub: u32,
+    value: &mut Reader,
+) -> Result<DecodedRecord, CodecError> {
     let key = value.bytes()?;
     let (number, created, lease) = (value.signed()?, value.signed()?, value.signed()?);
     let value = value.bytes()?;
-    Ok(Piece::Version(key, Numbers { modified, sub, created, number, lease }, value))
+    Ok(DecodedRecord::Version(key, VersionMeta { modified, sub, created, number, lease }, value))
 }

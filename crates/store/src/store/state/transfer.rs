@@ -7,13 +7,13 @@ use bytes::Bytes;
 use parking_lot::RwLockReadGuard;
 
 use super::super::codec::CodecError;
-use super::super::mvcc::{Inconsistent, Key, Restore};
+use super::super::mvcc::{InconsistentVersions, Key, MvccBuilder};
 use super::super::types::{KeyRange, Revision};
-use super::contents::Contents;
-use super::dirty::Changes;
-use super::pins::Pin;
-use super::records::{Header, Piece, Record, parse};
-use super::versions::Versions;
+use super::contents::StateContents;
+use super::dirty::StateChanges;
+use super::pins::RevisionPin;
+use super::records::{DecodedRecord, Header, Record, parse};
+use super::versions::VersionIter;
 use super::{READ_STEP, State};
 
 /// A failure to build a state from records.
@@ -39,7 +39,7 @@ pub enum ImportError {
 /// The state was replaced during an export, which must be restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the state was replaced by a snapshot while it was exported")]
-pub struct Replaced;
+pub struct StateReplaced;
 
 /// An iterator over all records at one point in time. Commands can be applied while it is in use.
 /// It uses little memory and protects its versions from compaction.
@@ -48,13 +48,13 @@ pub struct Export {
     state: Arc<State>,
     header: Header,
     generation: u64,
-    _pin: Pin,
+    _pin: RevisionPin,
     ready: VecDeque<Record>,
-    next: Next,
+    next: ExportCursor,
 }
 
 #[derive(Debug)]
-enum Next {
+enum ExportCursor {
     Key(Key),
     End,
 }
@@ -75,34 +75,37 @@ impl Export {
         self.header.revision
     }
 
-    fn read(&mut self, from: &Key) -> Result<(), Replaced> {
+    fn read(&mut self, from: &Key) -> Result<(), StateReplaced> {
         let state = self.state.clone();
         let contents = state.contents_of(self.generation)?;
         let all = KeyRange { key: Bytes::new(), end: Bytes::from_static(&[0]) };
         for (visited, (key, history)) in contents.mvcc.histories(&all, Some(from)).enumerate() {
             // A key with many versions ends the step early.
             if visited > 0 && self.ready.len() >= READ_STEP {
-                self.next = Next::Key(key.clone());
+                self.next = ExportCursor::Key(key.clone());
                 return Ok(());
             }
             let versions = history.versions().iter();
             let versions = versions.take_while(|version| version.modified <= self.header.revision);
             self.ready.extend(versions.map(Record::version));
         }
-        self.next = Next::End;
+        self.next = ExportCursor::End;
         Ok(())
     }
 }
 
 impl Iterator for Export {
-    type Item = Result<Record, Replaced>;
+    type Item = Result<Record, StateReplaced>;
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             if let Some(record) = self.ready.pop_front() {
                 return Some(Ok(record));
             }
-            let Next::Key(from) = std::mem::replace(&mut self.next, Next::End) else { return None };
+            let ExportCursor::Key(from) = std::mem::replace(&mut self.next, ExportCursor::End)
+            else {
+                return None;
+            };
             if let Err(replaced) = self.read(&from) {
                 return Some(Err(replaced));
             }
@@ -115,9 +118,9 @@ impl State {
     pub(super) fn contents_of(
         &self,
         generation: u64,
-    ) -> Result<RwLockReadGuard<'_, Contents>, Replaced> {
+    ) -> Result<RwLockReadGuard<'_, StateContents>, StateReplaced> {
         let contents = self.contents.read();
-        if contents.generation == generation { Ok(contents) } else { Err(Replaced) }
+        if contents.generation == generation { Ok(contents) } else { Err(StateReplaced) }
     }
 
     /// Exports the current state record by record, for a snapshot.
@@ -126,7 +129,7 @@ impl State {
         self.export_of(&contents)
     }
 
-    fn export_of(self: &Arc<Self>, contents: &Contents) -> Export {
+    fn export_of(self: &Arc<Self>, contents: &StateContents) -> Export {
         let header = contents.header();
         Export {
             state: self.clone(),
@@ -134,7 +137,7 @@ impl State {
             _pin: contents.pins.pin(header.compact_revision),
             ready: contents.small_records().into(),
             header,
-            next: Next::Key(Key::new(&[])),
+            next: ExportCursor::Key(Key::new(&[])),
         }
     }
 
@@ -142,7 +145,7 @@ impl State {
     pub fn import<K: AsRef<[u8]>>(
         records: impl IntoIterator<Item = (K, Bytes)>,
     ) -> Result<Self, ImportError> {
-        Ok(Self::with(Import::of(records).contents()?))
+        Ok(Self::with(Import::from_records(records).contents()?))
     }
 
     /// Replaces the whole state with an imported one. Readers see either the old or the new state.
@@ -156,7 +159,7 @@ impl State {
             contents.mvcc.counts = old.mvcc.counts;
             contents.lease_counts = old.lease_counts;
             self.hub.reset(contents.mvcc.revision());
-            self.show(&contents);
+            self.publish_counters(&contents);
             old
         };
         // Free the many small allocations after releasing the lock.
@@ -179,39 +182,39 @@ impl State {
     /// Returns the records that changed since the last call or since tracking started. Returns
     /// `None` if changes are not tracked, as after [`State::install`]; all records must then be
     /// written.
-    pub fn take_dirty(self: &Arc<Self>) -> Option<Changes> {
+    pub fn take_dirty(self: &Arc<Self>) -> Option<StateChanges> {
         let mut contents = self.contents.write();
         let (taken, ready) = contents.take_marks()?;
         let (generation, from, to) =
             (contents.generation, taken.revision, contents.mvcc.revision());
-        let versions = Versions::after(self.clone(), generation, from, to);
-        Some(Changes::of(&contents, from, ready, versions))
+        let versions = VersionIter::after(self.clone(), generation, from, to);
+        Some(StateChanges::capture(&contents, from, ready, versions))
     }
 
     /// Returns all records for a new checkpoint, and atomically starts tracking changes for
     /// [`State::take_dirty`].
-    pub fn take_all(self: &Arc<Self>) -> Changes {
+    pub fn take_all(self: &Arc<Self>) -> StateChanges {
         let mut contents = self.contents.write();
         contents.track();
         let (generation, floor, to) =
             (contents.generation, contents.mvcc.compact_revision(), contents.mvcc.revision());
-        let versions = Versions::left(self.clone(), generation, floor, to);
-        Changes::of(&contents, floor, contents.small_records(), versions)
+        let versions = VersionIter::surviving(self.clone(), generation, floor, to);
+        StateChanges::capture(&contents, floor, contents.small_records(), versions)
     }
 }
 
 /// Collects the records of an export, in any order.
 #[derive(Debug)]
-pub struct Import(Result<Assembly, ImportError>);
+pub struct Import(Result<StateBuilder, ImportError>);
 
 impl Import {
     /// Creates an empty import.
     pub fn new() -> Self {
-        Self(Ok(Assembly::default()))
+        Self(Ok(StateBuilder::default()))
     }
 
     /// Creates an import from all records at once.
-    pub fn of<K: AsRef<[u8]>>(records: impl IntoIterator<Item = (K, Bytes)>) -> Self {
+    pub fn from_records<K: AsRef<[u8]>>(records: impl IntoIterator<Item = (K, Bytes)>) -> Self {
         let mut import = Self::new();
         for (key, value) in records {
             import.add(key.as_ref(), &value);
@@ -221,16 +224,16 @@ impl Import {
 
     /// Adds one record. Any error is reported when the import is finished.
     pub fn add(&mut self, key: &[u8], value: &Bytes) {
-        let Ok(assembly) = &mut self.0 else { return };
+        let Ok(builder) = &mut self.0 else { return };
         match parse(key, value) {
-            Ok(piece) => assembly.add(piece),
+            Ok(piece) => builder.add(piece),
             Err(source) => {
                 self.0 = Err(ImportError::Record { key: hex::encode(key), source });
             }
         }
     }
 
-    fn contents(self) -> Result<Contents, ImportError> {
+    fn contents(self) -> Result<StateContents, ImportError> {
         self.0?.contents()
     }
 }
@@ -243,34 +246,34 @@ impl Default for Import {
 
 /// Builds a state from decoded records, in any order.
 #[derive(Debug)]
-pub struct Assembly {
-    contents: Contents,
-    restore: Restore,
+pub struct StateBuilder {
+    contents: StateContents,
+    restore: MvccBuilder,
     header: Option<Header>,
 }
 
-impl Default for Assembly {
+impl Default for StateBuilder {
     fn default() -> Self {
-        Self { contents: Contents::new(), restore: Restore::default(), header: None }
+        Self { contents: StateContents::new(), restore: MvccBuilder::default(), header: None }
     }
 }
 
-impl Assembly {
+impl StateBuilder {
     /// Adds one decoded record.
-    pub fn add(&mut self, piece: Piece) {
+    pub fn add(&mut self, piece: DecodedRecord) {
         let contents = &mut self.contents;
         match piece {
-            Piece::Header(found) => self.header = Some(found),
-            Piece::Version(key, numbers, value) => self.restore.add(&key, numbers, &value),
-            Piece::Lease(id, lease) => contents.leases.restore(id, lease),
-            Piece::Member(member) => {
+            DecodedRecord::Header(found) => self.header = Some(found),
+            DecodedRecord::Version(key, numbers, value) => self.restore.add(&key, numbers, &value),
+            DecodedRecord::Lease(id, lease) => contents.leases.restore(id, lease),
+            DecodedRecord::Member(member) => {
                 contents.members.insert(member.id, member);
             }
-            Piece::Alarm(member, kind) => {
+            DecodedRecord::Alarm(member, kind) => {
                 contents.alarms.insert((member, kind));
             }
-            Piece::Auth(auth) => contents.auth = *auth,
-            Piece::System(name, value) => {
+            DecodedRecord::Auth(auth) => contents.auth = *auth,
+            DecodedRecord::System(name, value) => {
                 contents.system.insert(name, value);
             }
         }
@@ -281,14 +284,14 @@ impl Assembly {
         self.contents().map(State::with)
     }
 
-    fn contents(self) -> Result<Contents, ImportError> {
+    fn contents(self) -> Result<StateContents, ImportError> {
         let Self { mut contents, restore, header } = self;
         let header = header.ok_or(ImportError::NoHeader)?;
         contents.applied = header.applied;
         contents.membership = header.membership;
         contents.mvcc = restore
             .finish(header.revision, header.compact_revision, &mut contents.leases)
-            .map_err(|error: Inconsistent| ImportError::Contradiction(error.to_string()))?;
+            .map_err(|error: InconsistentVersions| ImportError::Contradiction(error.to_string()))?;
         Ok(contents)
     }
 }

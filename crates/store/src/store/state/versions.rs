@@ -7,12 +7,12 @@ use bytes::Bytes;
 
 use super::super::mvcc::{History, Key, Mvcc, Version};
 use super::super::types::{KeyRange, Revision};
-use super::transfer::Replaced;
+use super::transfer::StateReplaced;
 use super::{READ_STEP, State};
 
 /// An iterator over the versions up to a revision. Its owner must pin them against compaction.
 #[derive(Debug)]
-pub(super) struct Versions {
+pub(super) struct VersionIter {
     state: Arc<State>,
     generation: u64,
     /// The compaction revision, while the versions that it retained have yet to be read.
@@ -23,10 +23,15 @@ pub(super) struct Versions {
     found: std::vec::IntoIter<Version>,
 }
 
-impl Versions {
+impl VersionIter {
     /// Iterates over all versions up to `to` that survive a compaction at `floor`, in the given
     /// generation of the contents.
-    pub(super) fn left(state: Arc<State>, generation: u64, floor: Revision, to: Revision) -> Self {
+    pub(super) fn surviving(
+        state: Arc<State>,
+        generation: u64,
+        floor: Revision,
+        to: Revision,
+    ) -> Self {
         let floor = floor.max(0);
         let all = Self::after(state, generation, floor, to);
         Self { floor: (floor > 0).then_some(floor), ..all }
@@ -39,13 +44,13 @@ impl Versions {
     }
 
     /// Reads the next batch of versions.
-    fn read(&mut self) -> Result<(), Replaced> {
+    fn read(&mut self) -> Result<(), StateReplaced> {
         let mut found = Vec::new();
         if let Some(floor) = self.floor.take() {
-            found = self.kept(floor)?;
+            found = self.retained(floor)?;
         } else {
             let (from, to) = (self.from, self.to);
-            self.from = self.look(|mvcc| {
+            self.from = self.with_mvcc(|mvcc| {
                 mvcc.versions_since(from, to, READ_STEP, |version| found.push(version.clone()))
             })?;
         }
@@ -54,32 +59,32 @@ impl Versions {
     }
 
     /// Returns the versions at or before `floor` that the compaction retained, at most one per key.
-    fn kept(&self, floor: Revision) -> Result<Vec<Version>, Replaced> {
+    fn retained(&self, floor: Revision) -> Result<Vec<Version>, StateReplaced> {
         let all = KeyRange { key: Bytes::new(), end: Bytes::from_static(&[0]) };
         let mut kept = Vec::new();
         let mut next = Some(Key::new(&[]));
         while let Some(from) = next.take() {
-            next = self.look(|mvcc| {
+            next = self.with_mvcc(|mvcc| {
                 for (visited, (key, history)) in mvcc.histories(&all, Some(&from)).enumerate() {
                     if visited == READ_STEP {
                         return Some(key.clone());
                     }
-                    kept.extend(left_by(history, floor).cloned());
+                    kept.extend(retained_version(history, floor).cloned());
                 }
                 None
             })?;
         }
-        kept.sort_unstable_by_key(|version: &Version| version.place());
+        kept.sort_unstable_by_key(|version: &Version| version.position());
         Ok(kept)
     }
 
-    fn look<R>(&self, look: impl FnOnce(&Mvcc) -> R) -> Result<R, Replaced> {
-        Ok(look(&self.state.contents_of(self.generation)?.mvcc))
+    fn with_mvcc<R>(&self, read: impl FnOnce(&Mvcc) -> R) -> Result<R, StateReplaced> {
+        Ok(read(&self.state.contents_of(self.generation)?.mvcc))
     }
 }
 
-impl Iterator for Versions {
-    type Item = Result<Version, Replaced>;
+impl Iterator for VersionIter {
+    type Item = Result<Version, StateReplaced>;
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
@@ -99,7 +104,7 @@ impl Iterator for Versions {
 }
 
 /// Returns the version at or before `floor` that a compaction at `floor` retains.
-fn left_by(history: &History, floor: Revision) -> Option<&Version> {
+fn retained_version(history: &History, floor: Revision) -> Option<&Version> {
     let oldest = history.versions().get(history.unseen_from(floor))?;
     (oldest.modified <= floor).then_some(oldest)
 }

@@ -4,11 +4,11 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::State;
-use crate::store::mvcc::Counts;
+use crate::store::mvcc::OperationCounts;
 
 /// Counters for operations that bypass the log.
 #[derive(Debug, Default)]
-pub(super) struct Asides {
+pub(super) struct LocalCounters {
     ranges: AtomicU64,
     txns: AtomicU64,
     renewed: AtomicU64,
@@ -24,9 +24,9 @@ pub(super) struct LeaseCounts {
 
 /// The number of operations since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Work {
+pub struct StoreActivity {
     /// Operations on keys.
-    pub keys: Counts,
+    pub keys: OperationCounts,
     /// Leases that were granted.
     pub granted: u64,
     /// Leases that were revoked, for any reason.
@@ -39,19 +39,19 @@ pub struct Work {
 
 impl State {
     /// Returns the operation counters since startup.
-    pub fn work(&self) -> Work {
+    pub fn work(&self) -> StoreActivity {
         let contents = self.contents.read();
         let (mut keys, leases) = (contents.mvcc.counts, contents.lease_counts);
         drop(contents);
-        let of = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        keys.ranges += of(&self.asides.ranges);
-        keys.txns += of(&self.asides.txns);
-        Work {
+        let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        keys.ranges += load(&self.asides.ranges);
+        keys.txns += load(&self.asides.txns);
+        StoreActivity {
             keys,
             granted: leases.granted,
             revoked: leases.revoked,
-            renewed: of(&self.asides.renewed),
-            expired: of(&self.asides.expired),
+            renewed: load(&self.asides.renewed),
+            expired: load(&self.asides.expired),
         }
     }
 

@@ -13,7 +13,7 @@ use rustix::fs::{FallocateFlags, FlockOperation};
 const SLICES_MAX: usize = 1024;
 
 /// One directory of files.
-pub(crate) trait Disk: Send + Sync {
+pub(crate) trait WalDisk: Send + Sync {
     /// Returns the path of the directory, for error messages.
     fn path(&self) -> &Path;
     /// Lists the file names in the directory.
@@ -61,7 +61,7 @@ impl RealDisk {
     }
 }
 
-impl Disk for RealDisk {
+impl WalDisk for RealDisk {
     fn path(&self) -> &Path {
         &self.dir
     }

@@ -11,33 +11,33 @@ use parking_lot::{Condvar, Mutex};
 
 use super::disk::DiskFile;
 use super::error::WalError;
-use super::format::Kind;
-use super::index::{Cache, Slot, Slots};
-use super::writer::Writer;
+use super::format::WalRecordKind;
+use super::index::{EntryCache, EntryLocation, EntryLocations};
+use super::writer::SegmentWriter;
 
 /// Called once, on the flush thread, when the operation is durable or has failed. Must be quick.
-pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+pub type WalCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// Called with the duration of each fdatasync.
 pub type SyncObserver = Arc<dyn Fn(Duration) + Send + Sync>;
 
 /// A queued write operation.
-pub(super) enum Operation {
-    Entries { entries: Vec<(u64, Bytes)>, done: Done },
-    Truncate { next: u64, done: Done },
-    Vote { vote: Bytes, done: Done },
+pub(super) enum WalOperation {
+    Entries { entries: Vec<(u64, Bytes)>, done: WalCallback },
+    Truncate { next: u64, done: WalCallback },
+    Vote { vote: Bytes, done: WalCallback },
     Purge { index: u64, marker: Bytes },
-    Sync { done: Done },
+    Sync { done: WalCallback },
 }
 
 /// The error that stopped the log.
 #[derive(Clone, Debug)]
-pub(super) struct Failure {
+pub(super) struct WalFailure {
     kind: io::ErrorKind,
     reason: String,
 }
 
-impl Failure {
+impl WalFailure {
     pub(super) fn new(error: &io::Error) -> Self {
         Self { kind: error.kind(), reason: error.to_string() }
     }
@@ -52,41 +52,41 @@ impl Failure {
 }
 
 /// The state shared by the callers' threads and the flush thread.
-pub(super) struct State {
+pub(super) struct WalState {
     /// The first index and, below, the index after the last, from the caller's view. Both are
     /// updated as soon as a call returns.
     pub(super) first: u64,
     pub(super) next: u64,
-    pub(super) cache: Cache,
+    pub(super) cache: EntryCache,
     /// The locations of written entries, in record order. This lags behind `first` and `next`.
-    pub(super) slots: Slots,
+    pub(super) slots: EntryLocations,
     pub(super) files: BTreeMap<u64, Arc<dyn DiskFile>>,
-    pub(super) queue: Vec<Operation>,
+    pub(super) queue: Vec<WalOperation>,
     /// Number of operations ever queued.
     pub(super) queued: u64,
     /// The commit marker, which is written with the next group or when the log is idle.
     pub(super) committed: Option<Bytes>,
-    pub(super) failure: Option<Failure>,
+    pub(super) failure: Option<WalFailure>,
     pub(super) closing: bool,
     /// The reason why the next segment could not be prepared.
     pub(super) low_space: Option<String>,
 }
 
-pub(super) struct Shared {
-    pub(super) state: Mutex<State>,
+pub(super) struct WalShared {
+    pub(super) state: Mutex<WalState>,
     pub(super) wake: Condvar,
 }
 
-/// Changes to [`Slots`] that a group made.
-enum Change {
-    Push(Slot),
+/// Changes to [`EntryLocations`] that a group made.
+enum SlotChange {
+    Push(EntryLocation),
     Truncate(u64),
     Purge(u64),
 }
 
 /// A group of operations that the flush thread takes from the queue.
-struct Group {
-    operations: Vec<Operation>,
+struct WriteGroup {
+    operations: Vec<WalOperation>,
     committed: Option<Bytes>,
     /// The sequence number of the last operation in the group.
     last: u64,
@@ -96,25 +96,27 @@ struct Group {
 
 /// Runs until the log is closed or fails.
 pub(super) fn run(
-    shared: &Shared,
-    mut writer: Writer,
+    shared: &WalShared,
+    mut writer: SegmentWriter,
     seal_after: Duration,
     observer: Option<&SyncObserver>,
 ) {
     let _guard = PanicGuard(shared);
     let mut sealed = false;
-    let mut preparation = Preparation::default();
+    let mut preparation = SegmentPreparer::default();
     loop {
         preparation.run(shared, &mut writer);
         let seal_after = (!sealed).then_some(seal_after);
-        let Some(group) = take(shared, seal_after, preparation.retry_after()) else { continue };
-        let Group { operations, committed, last, closing, idle } = group;
-        let purged = operations.iter().any(|one| matches!(one, Operation::Purge { .. }));
-        let mut dones = Vec::with_capacity(operations.len());
-        let written = put_all(&mut writer, operations, committed, &mut dones)
+        let Some(group) = next_group(shared, seal_after, preparation.retry_after()) else {
+            continue;
+        };
+        let WriteGroup { operations, committed, last, closing, idle } = group;
+        let purged = operations.iter().any(|one| matches!(one, WalOperation::Purge { .. }));
+        let mut callbacks = Vec::with_capacity(operations.len());
+        let written = put_all(&mut writer, operations, committed, &mut callbacks)
             .and_then(|changes| {
                 if closing || idle {
-                    writer.put(Kind::Seal, 0, &Bytes::new())?;
+                    writer.put(WalRecordKind::Seal, 0, &Bytes::new())?;
                 }
                 Ok(changes)
             })
@@ -126,17 +128,17 @@ pub(super) fn run(
             Ok(changes) => {
                 sealed = idle;
                 apply(shared, &mut writer, changes, last);
-                for done in dones {
+                for done in callbacks {
                     done(Ok(()));
                 }
                 if purged {
                     remove_purged(shared, &writer);
                 }
                 if idle {
-                    k3sup_rs_allocator::give_back();
+                    k3sup_rs_allocator::release_unused();
                 }
             }
-            Err(error) => return fail(shared, dones, &error),
+            Err(error) => return fail(shared, callbacks, &error),
         }
         if closing {
             return;
@@ -145,7 +147,7 @@ pub(super) fn run(
 }
 
 /// Fails all waiting callers if the flush thread panics.
-struct PanicGuard<'a>(&'a Shared);
+struct PanicGuard<'a>(&'a WalShared);
 
 impl Drop for PanicGuard<'_> {
     fn drop(&mut self) {
@@ -158,11 +160,11 @@ impl Drop for PanicGuard<'_> {
 /// Keeps the next segment prepared, and delays retries so that a full disk is not hit for every
 /// group.
 #[derive(Default)]
-struct Preparation {
+struct SegmentPreparer {
     failed_at: Option<Instant>,
 }
 
-impl Preparation {
+impl SegmentPreparer {
     const RETRY_AFTER: Duration = Duration::from_secs(1);
 
     /// Returns the time until the next retry, which also happens when the log is idle.
@@ -170,7 +172,7 @@ impl Preparation {
         self.failed_at.map(|failed| Self::RETRY_AFTER.saturating_sub(failed.elapsed()))
     }
 
-    fn run(&mut self, shared: &Shared, writer: &mut Writer) {
+    fn run(&mut self, shared: &WalShared, writer: &mut SegmentWriter) {
         if writer.is_prepared()
             || self.failed_at.is_some_and(|failed| failed.elapsed() < Self::RETRY_AFTER)
         {
@@ -186,11 +188,11 @@ impl Preparation {
 }
 
 /// Waits for operations to write. Returns `None` when it is time to retry preparing a segment.
-fn take(
-    shared: &Shared,
+fn next_group(
+    shared: &WalShared,
     seal_after: Option<Duration>,
     retry_after: Option<Duration>,
-) -> Option<Group> {
+) -> Option<WriteGroup> {
     let at = |after: Option<Duration>| after.and_then(|after| Instant::now().checked_add(after));
     let (seal_at, retry_at) = (at(seal_after), at(retry_after));
     let mut state = shared.state.lock();
@@ -211,16 +213,16 @@ fn take(
     let operations = std::mem::take(&mut state.queue);
     let idle = idle && operations.is_empty();
     let committed = state.committed.take();
-    Some(Group { operations, committed, last: state.queued, closing: state.closing, idle })
+    Some(WriteGroup { operations, committed, last: state.queued, closing: state.closing, idle })
 }
 
 /// Passes all operations to the writer. Their callbacks are added to `dones` even if one fails.
 fn put_all(
-    writer: &mut Writer,
-    operations: Vec<Operation>,
+    writer: &mut SegmentWriter,
+    operations: Vec<WalOperation>,
     committed: Option<Bytes>,
-    dones: &mut Vec<Done>,
-) -> io::Result<Vec<Change>> {
+    callbacks: &mut Vec<WalCallback>,
+) -> io::Result<Vec<SlotChange>> {
     let mut changes = Vec::new();
     let mut result = Ok(());
     for operation in operations {
@@ -230,29 +232,29 @@ fn put_all(
             if failed { Ok((0, 0)) } else { writer.put(kind, index, payload) }
         };
         let one = match operation {
-            Operation::Entries { entries, done } => {
-                dones.push(done);
+            WalOperation::Entries { entries, done } => {
+                callbacks.push(done);
                 entries.iter().try_for_each(|(index, payload)| {
-                    let (segment, offset) = put(Kind::Entry, *index, payload)?;
-                    changes.push(Change::Push(slot(segment, offset, payload.len())));
+                    let (segment, offset) = put(WalRecordKind::Entry, *index, payload)?;
+                    changes.push(SlotChange::Push(slot(segment, offset, payload.len())));
                     Ok(())
                 })
             }
-            Operation::Truncate { next, done } => {
-                dones.push(done);
-                changes.push(Change::Truncate(next));
-                put(Kind::Truncate, next, &Bytes::new()).map(drop)
+            WalOperation::Truncate { next, done } => {
+                callbacks.push(done);
+                changes.push(SlotChange::Truncate(next));
+                put(WalRecordKind::Truncate, next, &Bytes::new()).map(drop)
             }
-            Operation::Vote { vote, done } => {
-                dones.push(done);
-                put(Kind::Vote, 0, &vote).map(drop)
+            WalOperation::Vote { vote, done } => {
+                callbacks.push(done);
+                put(WalRecordKind::Vote, 0, &vote).map(drop)
             }
-            Operation::Purge { index, marker } => {
-                changes.push(Change::Purge(index));
-                put(Kind::Purge, index, &marker).map(drop)
+            WalOperation::Purge { index, marker } => {
+                changes.push(SlotChange::Purge(index));
+                put(WalRecordKind::Purge, index, &marker).map(drop)
             }
-            Operation::Sync { done } => {
-                dones.push(done);
+            WalOperation::Sync { done } => {
+                callbacks.push(done);
                 Ok(())
             }
         };
@@ -262,24 +264,24 @@ fn put_all(
     if let Some(committed) = committed
         && writer.meta().committed.as_ref() != Some(&committed)
     {
-        writer.put(Kind::Committed, 0, &committed)?;
+        writer.put(WalRecordKind::Committed, 0, &committed)?;
     }
     Ok(changes)
 }
 
-fn slot(segment: u64, offset: usize, len: usize) -> Slot {
+fn slot(segment: u64, offset: usize, len: usize) -> EntryLocation {
     // Segments and payloads are below 4 GiB, see `WalOptions`.
     let offset = u32::try_from(offset).unwrap_or(u32::MAX);
-    Slot { segment, offset, len: u32::try_from(len).unwrap_or(u32::MAX) }
+    EntryLocation { segment, offset, len: u32::try_from(len).unwrap_or(u32::MAX) }
 }
 
-fn sync(writer: &mut Writer, observer: Option<&SyncObserver>) -> io::Result<()> {
+fn sync(writer: &mut SegmentWriter, observer: Option<&SyncObserver>) -> io::Result<()> {
     writer.write()?;
     if writer.is_dirty() {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         writer.sync()?;
         if let Some(observer) = observer {
-            observer(begun.elapsed());
+            observer(started_at.elapsed());
         }
     }
     Ok(())
@@ -287,14 +289,14 @@ fn sync(writer: &mut Writer, observer: Option<&SyncObserver>) -> io::Result<()> 
 
 /// Publishes a written group. Its entries can now be read from the files and evicted from the
 /// cache.
-fn apply(shared: &Shared, writer: &mut Writer, changes: Vec<Change>, last: u64) {
+fn apply(shared: &WalShared, writer: &mut SegmentWriter, changes: Vec<SlotChange>, last: u64) {
     let mut state = shared.state.lock();
     state.files.extend(writer.take_opened());
     for change in changes {
         match change {
-            Change::Push(slot) => state.slots.push(slot),
-            Change::Truncate(next) => state.slots.truncate(next),
-            Change::Purge(index) => state.slots.purge(index),
+            SlotChange::Push(slot) => state.slots.push(slot),
+            SlotChange::Truncate(next) => state.slots.truncate(next),
+            SlotChange::Purge(index) => state.slots.purge(index),
         }
     }
     state.cache.evict(last);
@@ -302,7 +304,7 @@ fn apply(shared: &Shared, writer: &mut Writer, changes: Vec<Change>, last: u64) 
 
 /// Removes the segments that hold no live entry. This is safe because the purge is durable, and
 /// every later segment starts with the vote and all other metadata.
-fn remove_purged(shared: &Shared, writer: &Writer) {
+fn remove_purged(shared: &WalShared, writer: &SegmentWriter) {
     let dead: Vec<u64> = {
         let mut state = shared.state.lock();
         let keep = state.slots.oldest_segment().unwrap_or(writer.segment()).min(writer.segment());
@@ -316,20 +318,20 @@ fn remove_purged(shared: &Shared, writer: &Writer) {
 }
 
 /// Stops the log, failing all queued and future operations.
-fn fail(shared: &Shared, dones: Vec<Done>, error: &io::Error) {
+fn fail(shared: &WalShared, callbacks: Vec<WalCallback>, error: &io::Error) {
     tracing::error!(%error, "write-ahead log: a write or fsync failed, the member must stop");
-    let failure = Failure::new(error);
+    let failure = WalFailure::new(error);
     let waiting = {
         let mut state = shared.state.lock();
         state.failure = Some(failure.clone());
         std::mem::take(&mut state.queue)
     };
     let waiting = waiting.into_iter().filter_map(|operation| match operation {
-        Operation::Entries { done, .. }
-        | Operation::Truncate { done, .. }
-        | Operation::Vote { done, .. }
-        | Operation::Sync { done } => Some(done),
-        Operation::Purge { .. } => None,
+        WalOperation::Entries { done, .. }
+        | WalOperation::Truncate { done, .. }
+        | WalOperation::Vote { done, .. }
+        | WalOperation::Sync { done } => Some(done),
+        WalOperation::Purge { .. } => None,
     });
-    dones.into_iter().chain(waiting).for_each(|done| done(Err(failure.to_io())));
+    callbacks.into_iter().chain(waiting).for_each(|done| done(Err(failure.to_io())));
 }

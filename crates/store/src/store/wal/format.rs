@@ -98,7 +98,7 @@ impl SegmentHeader {
 /// The type of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum Kind {
+pub(super) enum WalRecordKind {
     /// The first record of every segment: the metadata accumulated from earlier segments, without
     /// their entries.
     State = 1,
@@ -118,7 +118,7 @@ pub(super) enum Kind {
     End = 8,
 }
 
-impl Kind {
+impl WalRecordKind {
     fn from_byte(byte: u8) -> Option<Self> {
         [
             Self::State,
@@ -138,7 +138,7 @@ impl Kind {
 /// The location of a record. It is part of the record's checksum, so bytes written for another
 /// offset, segment or log are never valid here.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct RecordLocation {
     pub(super) log_id: u64,
     pub(super) segment: u64,
     pub(super) offset: usize,
@@ -147,8 +147,8 @@ pub(super) struct Place {
 /// A record's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RecordHeader {
-    pub(super) kind: Kind,
-    /// The entry's index, or an index whose meaning depends on the [`Kind`].
+    pub(super) kind: WalRecordKind,
+    /// The entry's index, or an index whose meaning depends on the [`WalRecordKind`].
     pub(super) index: u64,
     /// Payload size in bytes.
     pub(super) len: u32,
@@ -161,7 +161,7 @@ pub(super) struct RecordHeader {
 
 impl RecordHeader {
     pub(super) fn new(
-        kind: Kind,
+        kind: WalRecordKind,
         index: u64,
         payload: &[u8],
         offset: usize,
@@ -177,7 +177,7 @@ impl RecordHeader {
         }
     }
 
-    pub(super) fn encode(&self, place: Place, out: &mut Vec<u8>) {
+    pub(super) fn encode(&self, location: RecordLocation, out: &mut Vec<u8>) {
         let at = out.len();
         out.put_u32_le(0);
         out.put_u32_le(self.payload_crc);
@@ -187,22 +187,22 @@ impl RecordHeader {
         out.put_u64_le(self.index);
         out.put_u32_le(self.zero_sectors);
         out.put_u32_le(u32::from(self.kind as u8));
-        let crc = header_crc(place, out.get(at + 4..).unwrap_or_default());
+        let crc = header_crc(location, out.get(at + 4..).unwrap_or_default());
         if let Some(field) = out.get_mut(at..at + 4) {
             field.copy_from_slice(&crc.to_le_bytes());
         }
     }
 
     /// Decodes the header at `place.offset` of `segment`. Returns `None` if it is invalid.
-    pub(super) fn decode(segment: &[u8], place: Place) -> Option<Self> {
-        Self::decode_at(segment.get(place.offset..)?, place)
+    pub(super) fn decode(segment: &[u8], location: RecordLocation) -> Option<Self> {
+        Self::decode_at(segment.get(location.offset..)?, location)
     }
 
     /// Decodes the header at the start of `bytes`, which are located at `place`. Returns `None` if
     /// it is invalid.
-    pub(super) fn decode_at(bytes: &[u8], place: Place) -> Option<Self> {
+    pub(super) fn decode_at(bytes: &[u8], location: RecordLocation) -> Option<Self> {
         let bytes = bytes.get(..RECORD_HEADER)?;
-        if u32_at(bytes, 0)? != header_crc(place, bytes.get(4..)?) {
+        if u32_at(bytes, 0)? != header_crc(location, bytes.get(4..)?) {
             return None;
         }
         Some(Self {
@@ -211,7 +211,7 @@ impl RecordHeader {
             durable_before: usize::try_from(u32_at(bytes, 12)?).ok()?,
             index: u64_at(bytes, 16)?,
             zero_sectors: u32_at(bytes, 24)?,
-            kind: Kind::from_byte(u8::try_from(u32_at(bytes, 28)?).ok()?)?,
+            kind: WalRecordKind::from_byte(u8::try_from(u32_at(bytes, 28)?).ok()?)?,
         })
     }
 
@@ -233,10 +233,10 @@ impl RecordHeader {
     }
 }
 
-fn header_crc(place: Place, fields: &[u8]) -> u32 {
-    let crc = crc32c::crc32c(&place.log_id.to_le_bytes());
-    let crc = crc32c::crc32c_append(crc, &place.segment.to_le_bytes());
-    let crc = crc32c::crc32c_append(crc, &(place.offset as u64).to_le_bytes());
+fn header_crc(location: RecordLocation, fields: &[u8]) -> u32 {
+    let crc = crc32c::crc32c(&location.log_id.to_le_bytes());
+    let crc = crc32c::crc32c_append(crc, &location.segment.to_le_bytes());
+    let crc = crc32c::crc32c_append(crc, &(location.offset as u64).to_le_bytes());
     crc32c::crc32c_append(crc, fields)
 }
 
@@ -274,7 +274,7 @@ pub(super) fn record_bytes(len: usize) -> usize {
 
 /// The metadata that a segment carries over from earlier segments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Meta {
+pub(super) struct WalMeta {
     /// First index that is not purged.
     pub(super) first: u64,
     /// The index that the next entry gets.
@@ -287,7 +287,7 @@ pub(super) struct Meta {
     pub(super) committed: Option<Bytes>,
 }
 
-impl Meta {
+impl WalMeta {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(64);
         out.put_u64_le(self.first);
@@ -320,25 +320,32 @@ impl Meta {
     }
 
     /// Applies a record to the metadata.
-    pub(super) fn apply(&mut self, kind: Kind, index: u64, payload: &Bytes) -> Result<(), String> {
+    pub(super) fn apply(
+        &mut self,
+        kind: WalRecordKind,
+        index: u64,
+        payload: &Bytes,
+    ) -> Result<(), String> {
         match kind {
-            Kind::State => {
+            WalRecordKind::State => {
                 let state = Self::decode(payload).ok_or("the state record cannot be read")?;
                 if state != *self {
                     return Err("the segment does not continue the previous segment".to_owned());
                 }
             }
-            Kind::Entry if index == self.next => self.next += 1,
-            Kind::Entry => return Err(format!("entry {index} follows entry {}", self.next)),
-            Kind::Truncate => self.next = self.next.min(index).max(self.first),
-            Kind::Vote => self.vote = Some(payload.clone()),
-            Kind::Committed => self.committed = Some(payload.clone()),
-            Kind::Purge => {
+            WalRecordKind::Entry if index == self.next => self.next += 1,
+            WalRecordKind::Entry => {
+                return Err(format!("entry {index} follows entry {}", self.next));
+            }
+            WalRecordKind::Truncate => self.next = self.next.min(index).max(self.first),
+            WalRecordKind::Vote => self.vote = Some(payload.clone()),
+            WalRecordKind::Committed => self.committed = Some(payload.clone()),
+            WalRecordKind::Purge => {
                 self.first = self.first.max(index.saturating_add(1));
                 self.next = self.next.max(self.first);
                 self.marker = Some(payload.clone());
             }
-            Kind::Seal | Kind::End => {}
+            WalRecordKind::Seal | WalRecordKind::End => {}
         }
         Ok(())
     }

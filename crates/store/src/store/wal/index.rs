@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 /// The location of an entry's record on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Slot {
+pub(super) struct EntryLocation {
     /// The segment.
     pub(super) segment: u64,
     /// Offset of the record; segments are below 4 GiB.
@@ -17,17 +17,17 @@ pub(super) struct Slot {
 
 /// The locations of all written entries, in log order.
 #[derive(Debug, Default)]
-pub(super) struct Slots {
+pub(super) struct EntryLocations {
     first: u64,
     /// Offset and payload size of each entry.
-    places: VecDeque<(u32, u32)>,
+    offsets: VecDeque<(u32, u32)>,
     /// The segments that hold the entries, as pairs of first entry index and segment number.
     segments: VecDeque<(u64, u64)>,
     /// The total payload size in bytes.
     bytes: u64,
 }
 
-impl Slots {
+impl EntryLocations {
     /// Creates an empty list whose first entry will have index `next`.
     pub(super) fn starting_at(next: u64) -> Self {
         Self { first: next, ..Self::default() }
@@ -39,7 +39,7 @@ impl Slots {
     }
 
     fn end(&self) -> u64 {
-        self.first + self.places.len() as u64
+        self.first + self.offsets.len() as u64
     }
 
     /// Returns the total payload size in bytes.
@@ -47,19 +47,19 @@ impl Slots {
         self.bytes
     }
 
-    pub(super) fn push(&mut self, slot: Slot) {
+    pub(super) fn push(&mut self, slot: EntryLocation) {
         self.bytes += u64::from(slot.len);
         if self.segments.back().is_none_or(|(_, segment)| *segment != slot.segment) {
             self.segments.push_back((self.end(), slot.segment));
         }
-        self.places.push_back((slot.offset, slot.len));
+        self.offsets.push_back((slot.offset, slot.len));
     }
 
     /// Removes the entries from `next` on.
     pub(super) fn truncate(&mut self, next: u64) {
         let keep = next.saturating_sub(self.first);
-        let keep = usize::try_from(keep).unwrap_or(usize::MAX).min(self.places.len());
-        self.bytes -= self.places.drain(keep..).map(|(_, len)| u64::from(len)).sum::<u64>();
+        let keep = usize::try_from(keep).unwrap_or(usize::MAX).min(self.offsets.len());
+        self.bytes -= self.offsets.drain(keep..).map(|(_, len)| u64::from(len)).sum::<u64>();
         self.first = self.first.min(next);
         self.segments.retain(|(first, _)| *first < next && keep > 0);
     }
@@ -68,12 +68,12 @@ impl Slots {
     pub(super) fn purge(&mut self, index: u64) {
         let first = index.saturating_add(1);
         if first >= self.end() {
-            self.places.clear();
+            self.offsets.clear();
             self.segments.clear();
             self.bytes = 0;
         } else {
             let gone = usize::try_from(first.saturating_sub(self.first)).unwrap_or(0);
-            let gone = self.places.drain(..gone.min(self.places.len()));
+            let gone = self.offsets.drain(..gone.min(self.offsets.len()));
             self.bytes -= gone.map(|(_, len)| u64::from(len)).sum::<u64>();
         }
         self.first = self.first.max(first);
@@ -82,12 +82,12 @@ impl Slots {
         }
     }
 
-    pub(super) fn get(&self, index: u64) -> Option<Slot> {
+    pub(super) fn get(&self, index: u64) -> Option<EntryLocation> {
         let at = index.checked_sub(self.first)?;
-        let (offset, len) = *self.places.get(usize::try_from(at).ok()?)?;
-        let begun = self.segments.partition_point(|(first, _)| *first <= index);
-        let (_, segment) = *self.segments.get(begun.checked_sub(1)?)?;
-        Some(Slot { segment, offset, len })
+        let (offset, len) = *self.offsets.get(usize::try_from(at).ok()?)?;
+        let started = self.segments.partition_point(|(first, _)| *first <= index);
+        let (_, segment) = *self.segments.get(started.checked_sub(1)?)?;
+        Some(EntryLocation { segment, offset, len })
     }
 
     /// Returns the oldest segment that still holds a live entry.
@@ -99,28 +99,28 @@ impl Slots {
 /// A cache of the newest entries, up to the end of the log. Entries that are not yet on disk are
 /// never evicted.
 #[derive(Debug)]
-pub(super) struct Cache {
+pub(super) struct EntryCache {
     first: u64,
-    entries: VecDeque<Cached>,
+    entries: VecDeque<CachedEntry>,
     bytes: usize,
     bytes_max: usize,
 }
 
 #[derive(Debug)]
-struct Cached {
+struct CachedEntry {
     payload: Bytes,
     /// The sequence number of the operation that appended the entry.
     operation: u64,
 }
 
-impl Cache {
+impl EntryCache {
     pub(super) fn new(next: u64, bytes_max: usize) -> Self {
         Self { first: next, entries: VecDeque::new(), bytes: 0, bytes_max }
     }
 
     pub(super) fn push(&mut self, payload: Bytes, operation: u64) {
         self.bytes += payload.len();
-        self.entries.push_back(Cached { payload, operation });
+        self.entries.push_back(CachedEntry { payload, operation });
     }
 
     pub(super) fn get(&self, index: u64) -> Option<&Bytes> {
@@ -174,10 +174,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn slots_are_what_a_map_of_them_says(
+        fn slots_match_a_map_model(
             calls in prop::collection::vec((0_u8..8, 0_u64..30), 0..60),
         ) {
-            let (mut slots, mut model) = (Slots::starting_at(5), BTreeMap::new());
+            let (mut slots, mut model) = (EntryLocations::starting_at(5), BTreeMap::new());
             let (mut next, mut segment) = (5, 0);
             for (offset, (call, index)) in (0..).zip(calls) {
                 match call {
@@ -193,7 +193,7 @@ mod tests {
                     }
                     _ => {
                         segment += u64::from(call < 4);
-                        let slot = Slot { segment, offset, len: offset + 1 };
+                        let slot = EntryLocation { segment, offset, len: offset + 1 };
                         slots.push(slot);
                         model.insert(next, slot);
                         next += 1;

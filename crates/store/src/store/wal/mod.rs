@@ -41,14 +41,14 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
-use disk::{Disk, DiskFile, RealDisk};
+use disk::{DiskFile, RealDisk, WalDisk};
 pub use error::WalError;
-pub use flush::{Done, SyncObserver};
-use flush::{Failure, Operation, Shared, State};
-use format::{Meta, SECTOR};
-use index::{Cache, Slots};
+pub use flush::{SyncObserver, WalCallback};
+use flush::{WalFailure, WalOperation, WalShared, WalState};
+use format::{SECTOR, WalMeta};
+use index::{EntryCache, EntryLocations};
 use recover::Recovery;
-use writer::{Open, PART_NAME, Writer};
+use writer::{OpenSegment, PART_NAME, SegmentWriter};
 
 /// The maximum size of an entry, vote or marker in bytes.
 pub const PAYLOAD_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -81,7 +81,7 @@ impl Default for WalOptions {
 
 /// The contents of a log at the time it is opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Recovered {
+pub struct RecoveredLog {
     /// Whether the log was newly created.
     pub fresh: bool,
     /// The vote last saved.
@@ -97,18 +97,18 @@ pub struct Recovered {
 }
 
 /// An exclusive lock on a log directory, held for the lifetime of this value.
-pub struct Claimed(RealDisk);
+pub struct WalDirLock(RealDisk);
 
-impl Claimed {
+impl WalDirLock {
     /// Opens or creates the log and reads its contents.
-    pub fn open(self, options: WalOptions) -> Result<(Wal, Recovered), WalError> {
+    pub fn open(self, options: WalOptions) -> Result<(Wal, RecoveredLog), WalError> {
         Wal::open_on(Arc::new(self.0), options)
     }
 }
 
 /// An open write-ahead log. It is closed when dropped.
 pub struct Wal {
-    shared: Arc<Shared>,
+    shared: Arc<WalShared>,
     log_id: u64,
     directory: std::path::PathBuf,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -117,14 +117,14 @@ pub struct Wal {
 impl Wal {
     /// Opens the log in `dir`, creating both if missing, and reads its contents. Only one process
     /// can have a log open.
-    pub fn open(dir: &Path, options: WalOptions) -> Result<(Self, Recovered), WalError> {
+    pub fn open(dir: &Path, options: WalOptions) -> Result<(Self, RecoveredLog), WalError> {
         Self::claim(dir)?.open(options)
     }
 
     /// Locks the log in `dir`, creating the directory if missing. Does not read the log.
-    pub fn claim(dir: &Path) -> Result<Claimed, WalError> {
+    pub fn claim(dir: &Path) -> Result<WalDirLock, WalError> {
         match RealDisk::open(dir) {
-            Ok(disk) => Ok(Claimed(disk)),
+            Ok(disk) => Ok(WalDirLock(disk)),
             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
                 Err(WalError::InUse { path: dir.to_owned() })
             }
@@ -132,7 +132,10 @@ impl Wal {
         }
     }
 
-    fn open_on(disk: Arc<dyn Disk>, options: WalOptions) -> Result<(Self, Recovered), WalError> {
+    fn open_on(
+        disk: Arc<dyn WalDisk>,
+        options: WalOptions,
+    ) -> Result<(Self, RecoveredLog), WalError> {
         let directory = disk.path().to_owned();
         let segment_bytes =
             options.segment_bytes.clamp(4096, 1024 * 1024 * 1024).next_multiple_of(SECTOR as u64);
@@ -142,16 +145,16 @@ impl Wal {
         }
         let (recovery, fresh) = match recover::recover(&*disk)? {
             Some(recovery) => (recovery, false),
-            None => (begin(&*disk, segment_bytes)?, true),
+            None => (create_first_segment(&*disk, segment_bytes)?, true),
         };
         let Recovery { log_id, meta, slots, files, current, spare } = recovery;
         let open = |number, bytes| {
-            files.get(&number).map(|file| Open { number, bytes, file: file.clone() })
+            files.get(&number).map(|file| OpenSegment { number, bytes, file: file.clone() })
         };
         let (number, bytes, end) = current;
         let current = open(number, bytes).ok_or(WalError::Closed)?;
         let spare = spare.and_then(|(number, bytes)| open(number, bytes));
-        let recovered = Recovered {
+        let recovered = RecoveredLog {
             fresh,
             vote: meta.vote.clone(),
             first_index: meta.first,
@@ -160,9 +163,9 @@ impl Wal {
             committed: meta.committed.clone(),
         };
         let state = new_state(&meta, slots, files, options.cache_bytes);
-        let writer = Writer::new(disk, log_id, segment_bytes, meta, (current, end), spare)
+        let writer = SegmentWriter::new(disk, log_id, segment_bytes, meta, (current, end), spare)
             .map_err(WalError::io("write into", &directory))?;
-        let shared = Arc::new(Shared { state: Mutex::new(state), wake: Condvar::new() });
+        let shared = Arc::new(WalShared { state: Mutex::new(state), wake: Condvar::new() });
         let for_thread = shared.clone();
         let thread = std::thread::Builder::new()
             .name("wal".to_owned())
@@ -177,7 +180,7 @@ impl Wal {
     /// Appends entries with contiguous indexes that follow the last one (0 in a fresh log). They
     /// can be read at once; `done` is called when they are durable. On an error nothing is appended
     /// and `done` is not called.
-    pub fn append(&self, entries: Vec<(u64, Bytes)>, done: Done) -> Result<(), WalError> {
+    pub fn append(&self, entries: Vec<(u64, Bytes)>, done: WalCallback) -> Result<(), WalError> {
         let mut state = self.usable()?;
         let mut expected = state.next;
         for (index, payload) in &entries {
@@ -192,14 +195,14 @@ impl Wal {
         for (_, payload) in &entries {
             state.cache.push(payload.clone(), operation);
         }
-        self.queue(state, Operation::Entries { entries, done });
+        self.queue(state, WalOperation::Entries { entries, done });
         Ok(())
     }
 
     /// Saves the vote; `done` is called when it is durable.
-    pub fn save_vote(&self, vote: Bytes, done: Done) -> Result<(), WalError> {
+    pub fn save_vote(&self, vote: Bytes, done: WalCallback) -> Result<(), WalError> {
         check_size(0, &vote)?;
-        self.queue(self.usable()?, Operation::Vote { vote, done });
+        self.queue(self.usable()?, WalOperation::Vote { vote, done });
         Ok(())
     }
 
@@ -213,12 +216,12 @@ impl Wal {
 
     /// Removes the entries after `last`, or all entries if it is `None`. The removal is visible
     /// immediately; `done` is called when it is durable.
-    pub fn truncate_after(&self, last: Option<u64>, done: Done) -> Result<(), WalError> {
+    pub fn truncate_after(&self, last: Option<u64>, done: WalCallback) -> Result<(), WalError> {
         let mut state = self.usable()?;
         let next = last.map_or(0, |last| last.saturating_add(1)).clamp(state.first, state.next);
         state.next = next;
         state.cache.truncate(next);
-        self.queue(state, Operation::Truncate { next, done });
+        self.queue(state, WalOperation::Truncate { next, done });
         Ok(())
     }
 
@@ -235,13 +238,13 @@ impl Wal {
         state.next = state.next.max(state.first);
         let next = state.next;
         state.cache.purge(index, next);
-        self.queue(state, Operation::Purge { index, marker });
+        self.queue(state, WalOperation::Purge { index, marker });
         Ok(())
     }
 
     /// Calls `done` when all earlier operations are durable.
-    pub fn sync(&self, done: Done) -> Result<(), WalError> {
-        self.queue(self.usable()?, Operation::Sync { done });
+    pub fn sync(&self, done: WalCallback) -> Result<(), WalError> {
+        self.queue(self.usable()?, WalOperation::Sync { done });
         Ok(())
     }
 
@@ -275,7 +278,7 @@ impl Wal {
         }
     }
 
-    fn usable(&self) -> Result<MutexGuard<'_, State>, WalError> {
+    fn usable(&self) -> Result<MutexGuard<'_, WalState>, WalError> {
         let state = self.shared.state.lock();
         match &state.failure {
             Some(failure) => Err(failure.to_wal()),
@@ -284,7 +287,7 @@ impl Wal {
         }
     }
 
-    fn queue(&self, mut state: MutexGuard<'_, State>, operation: Operation) {
+    fn queue(&self, mut state: MutexGuard<'_, WalState>, operation: WalOperation) {
         state.queued += 1;
         state.queue.push(operation);
         drop(state);
@@ -308,16 +311,16 @@ fn check_size(index: u64, payload: &Bytes) -> Result<(), WalError> {
 }
 
 /// Creates the first segment of a new log.
-fn begin(disk: &dyn Disk, segment_bytes: u64) -> Result<Recovery, WalError> {
+fn create_first_segment(disk: &dyn WalDisk, segment_bytes: u64) -> Result<Recovery, WalError> {
     let log_id = getrandom::u64().map_err(|error| {
         WalError::io("create", disk.path())(std::io::Error::other(error.to_string()))
     })?;
-    let first = Writer::create(disk, log_id, 1, segment_bytes)
+    let first = SegmentWriter::create(disk, log_id, 1, segment_bytes)
         .map_err(WalError::io("create a segment in", disk.path()))?;
     Ok(Recovery {
         log_id,
-        meta: Meta::default(),
-        slots: Slots::default(),
+        meta: WalMeta::default(),
+        slots: EntryLocations::default(),
         files: [(1, first.file)].into(),
         current: (1, first.bytes, format::DATA_START),
         spare: None,
@@ -325,21 +328,21 @@ fn begin(disk: &dyn Disk, segment_bytes: u64) -> Result<Recovery, WalError> {
 }
 
 fn new_state(
-    meta: &Meta,
-    slots: Slots,
+    meta: &WalMeta,
+    slots: EntryLocations,
     files: std::collections::BTreeMap<u64, Arc<dyn DiskFile>>,
     cache_bytes: usize,
-) -> State {
-    State {
+) -> WalState {
+    WalState {
         first: meta.first,
         next: meta.next,
-        cache: Cache::new(meta.next, cache_bytes),
+        cache: EntryCache::new(meta.next, cache_bytes),
         slots,
         files,
         queue: Vec::new(),
         queued: 0,
         committed: None,
-        failure: None::<Failure>,
+        failure: None::<WalFailure>,
         closing: false,
         low_space: None,
     }

@@ -6,19 +6,21 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::disk::DiskFile;
-use super::flush::{Failure, State};
-use super::format::{Kind, Place, RECORD_HEADER, RecordHeader, record_bytes, segment_name};
-use super::index::Slot;
+use super::flush::{WalFailure, WalState};
+use super::format::{
+    RECORD_HEADER, RecordHeader, RecordLocation, WalRecordKind, record_bytes, segment_name,
+};
+use super::index::EntryLocation;
 use super::{Wal, WalError};
 
 /// The source of one or more entries that are read together.
-enum Source {
+enum EntrySource {
     Memory(u64, Bytes),
-    Disk(Run),
+    Disk(RecordRun),
 }
 
 /// Consecutive records in one segment.
-struct Run {
+struct RecordRun {
     segment: u64,
     file: Arc<dyn DiskFile>,
     offset: u32,
@@ -46,14 +48,14 @@ impl Wal {
         let mut entries = Vec::new();
         for source in sources {
             match source {
-                Source::Memory(index, payload) => entries.push((index, payload)),
-                Source::Disk(run) => self.read_run(&run, &mut entries)?,
+                EntrySource::Memory(index, payload) => entries.push((index, payload)),
+                EntrySource::Disk(run) => self.read_run(&run, &mut entries)?,
             }
         }
         Ok(entries)
     }
 
-    fn read_run(&self, run: &Run, into: &mut Vec<(u64, Bytes)>) -> Result<(), WalError> {
+    fn read_run(&self, run: &RecordRun, into: &mut Vec<(u64, Bytes)>) -> Result<(), WalError> {
         let path = self.directory.join(segment_name(run.segment));
         let mut bytes = vec![0; run.bytes];
         run.file.read_at(&mut bytes, u64::from(run.offset)).map_err(WalError::io("read", &path))?;
@@ -61,16 +63,20 @@ impl Wal {
         let base = usize::try_from(run.offset).unwrap_or(usize::MAX);
         let mut at = 0;
         for (index, len) in &run.entries {
-            let place = Place { log_id: self.log_id, segment: run.segment, offset: base + at };
+            let location =
+                RecordLocation { log_id: self.log_id, segment: run.segment, offset: base + at };
             let record = bytes.slice(at..at + record_bytes(*len));
             let payload = record.slice(RECORD_HEADER..RECORD_HEADER + len);
-            let valid = RecordHeader::decode_at(&record, place).is_some_and(|header| {
-                header.kind == Kind::Entry && header.index == *index && header.matches(&payload)
+            let valid = RecordHeader::decode_at(&record, location).is_some_and(|header| {
+                header.kind == WalRecordKind::Entry
+                    && header.index == *index
+                    && header.matches(&payload)
             });
             if !valid {
                 let reason = format!("entry {index} is corrupt");
-                let error = WalError::Damaged { file: path, offset: place.offset as u64, reason };
-                let failure = Failure::new(&std::io::Error::new(
+                let error =
+                    WalError::Damaged { file: path, offset: location.offset as u64, reason };
+                let failure = WalFailure::new(&std::io::Error::new(
                     std::io::ErrorKind::InvalidData,
                     error.to_string(),
                 ));
@@ -84,8 +90,8 @@ impl Wal {
     }
 }
 
-fn collect(state: &State, range: Range<u64>, bytes_max: usize) -> Vec<Source> {
-    let mut sources: Vec<Source> = Vec::new();
+fn collect(state: &WalState, range: Range<u64>, bytes_max: usize) -> Vec<EntrySource> {
+    let mut sources: Vec<EntrySource> = Vec::new();
     let mut bytes = 0;
     for index in range {
         let cached = state.cache.get(index);
@@ -100,15 +106,15 @@ fn collect(state: &State, range: Range<u64>, bytes_max: usize) -> Vec<Source> {
             break;
         }
         if let Some(payload) = cached {
-            sources.push(Source::Memory(index, payload.clone()));
+            sources.push(EntrySource::Memory(index, payload.clone()));
         } else if let Some(slot) = slot {
             let follows = match sources.last_mut() {
-                Some(Source::Disk(run)) => run.take(index, slot, len),
+                Some(EntrySource::Disk(run)) => run.try_extend(index, slot, len),
                 _ => false,
             };
             if !follows {
                 let Some(file) = state.files.get(&slot.segment) else { break };
-                sources.push(Source::Disk(Run {
+                sources.push(EntrySource::Disk(RecordRun {
                     segment: slot.segment,
                     file: file.clone(),
                     offset: slot.offset,
@@ -121,9 +127,9 @@ fn collect(state: &State, range: Range<u64>, bytes_max: usize) -> Vec<Source> {
     sources
 }
 
-impl Run {
+impl RecordRun {
     /// Extends the run if the entry's record directly follows it. Returns whether it did.
-    fn take(&mut self, index: u64, slot: Slot, len: usize) -> bool {
+    fn try_extend(&mut self, index: u64, slot: EntryLocation, len: usize) -> bool {
         let end = u64::from(self.offset) + self.bytes as u64;
         let follows = slot.segment == self.segment && u64::from(slot.offset) == end;
         if follows {

@@ -4,19 +4,20 @@ use std::collections::BTreeMap;
 use std::io::IoSlice;
 use std::sync::Arc;
 
-use super::disk::{Disk, DiskFile};
+use super::disk::{DiskFile, WalDisk};
 use super::error::WalError;
 use super::format::{
-    DATA_START, FORMAT, HeaderFault, Kind, Meta, SegmentHeader, segment_name, segment_number,
+    DATA_START, FORMAT, HeaderFault, SegmentHeader, WalMeta, WalRecordKind, segment_name,
+    segment_number,
 };
-use super::index::{Slot, Slots};
-use super::scan::{Scan, Tail, scan};
+use super::index::{EntryLocation, EntryLocations};
+use super::scan::{SegmentScan, SegmentTail, scan};
 
 /// The recovered segments and their metadata.
 pub(super) struct Recovery {
     pub(super) log_id: u64,
-    pub(super) meta: Meta,
-    pub(super) slots: Slots,
+    pub(super) meta: WalMeta,
+    pub(super) slots: EntryLocations,
     pub(super) files: BTreeMap<u64, Arc<dyn DiskFile>>,
     /// The number and size of the segment to continue in, and the offset of the next record.
     pub(super) current: (u64, u64, usize),
@@ -27,11 +28,11 @@ pub(super) struct Recovery {
 struct Segment {
     header: SegmentHeader,
     file: Arc<dyn DiskFile>,
-    scan: Scan,
+    scan: SegmentScan,
 }
 
 /// Reads all segments. Returns `None` if the log was never initialized.
-pub(super) fn recover(disk: &dyn Disk) -> Result<Option<Recovery>, WalError> {
+pub(super) fn recover(disk: &dyn WalDisk) -> Result<Option<Recovery>, WalError> {
     let mut segments = read_segments(disk)?;
     // At most one prepared segment follows the last one in use.
     let spare = if segments.last().is_some_and(|last| last.scan.is_blank()) {
@@ -40,14 +41,14 @@ pub(super) fn recover(disk: &dyn Disk) -> Result<Option<Recovery>, WalError> {
         None
     };
     let first_torn = |segment: &Segment| {
-        segment.scan.records.is_empty() && matches!(segment.scan.tail, Tail::Torn { .. })
+        segment.scan.records.is_empty() && matches!(segment.scan.tail, SegmentTail::Torn { .. })
     };
-    let begun = match segments.as_slice() {
+    let initialized = match segments.as_slice() {
         [] => spare.as_ref().is_some_and(|(header, _)| header.number != 1),
         [only] => !(only.header.number == 1 && first_torn(only)),
         _ => true,
     };
-    if !begun {
+    if !initialized {
         return Ok(None);
     }
     let (meta, slots) = replay(disk, &segments)?;
@@ -70,7 +71,7 @@ pub(super) fn recover(disk: &dyn Disk) -> Result<Option<Recovery>, WalError> {
     Ok(Some(Recovery { log_id, meta, slots, files, current, spare: spare_at }))
 }
 
-fn damaged(disk: &dyn Disk, segment: Option<u64>, offset: usize, reason: &str) -> WalError {
+fn damaged(disk: &dyn WalDisk, segment: Option<u64>, offset: usize, reason: &str) -> WalError {
     let file = match segment {
         Some(number) => disk.path().join(segment_name(number)),
         None => disk.path().to_owned(),
@@ -78,7 +79,7 @@ fn damaged(disk: &dyn Disk, segment: Option<u64>, offset: usize, reason: &str) -
     WalError::Damaged { file, offset: offset as u64, reason: reason.to_owned() }
 }
 
-fn read_segments(disk: &dyn Disk) -> Result<Vec<Segment>, WalError> {
+fn read_segments(disk: &dyn WalDisk) -> Result<Vec<Segment>, WalError> {
     let names = disk.list().map_err(WalError::io("list", disk.path()))?;
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment_number(name)).collect();
     numbers.sort_unstable();
@@ -99,7 +100,7 @@ fn read_segments(disk: &dyn Disk) -> Result<Vec<Segment>, WalError> {
     Ok(segments)
 }
 
-fn read_segment(disk: &dyn Disk, number: u64) -> Result<Segment, WalError> {
+fn read_segment(disk: &dyn WalDisk, number: u64) -> Result<Segment, WalError> {
     let name = segment_name(number);
     let path = disk.path().join(&name);
     let file = disk.open(&name).map_err(WalError::io("open", &path))?;
@@ -125,39 +126,39 @@ fn read_segment(disk: &dyn Disk, number: u64) -> Result<Segment, WalError> {
         return Err(damaged(disk, Some(number), 0, &reason));
     }
     let scan = scan(header, &bytes);
-    if let Tail::Damaged(reason) = &scan.tail {
+    if let SegmentTail::Damaged(reason) = &scan.tail {
         return Err(damaged(disk, Some(number), scan.end, reason));
     }
     Ok(Segment { header, file, scan })
 }
 
 /// Replays all records, oldest first.
-fn replay(disk: &dyn Disk, segments: &[Segment]) -> Result<(Meta, Slots), WalError> {
-    let mut meta = Meta::default();
-    let mut slots = Slots::default();
+fn replay(disk: &dyn WalDisk, segments: &[Segment]) -> Result<(WalMeta, EntryLocations), WalError> {
+    let mut meta = WalMeta::default();
+    let mut slots = EntryLocations::default();
     let records = segments.iter().flat_map(|segment| {
         segment.scan.records.iter().map(move |record| (segment.header.number, record))
     });
     for (at, (number, record)) in records.enumerate() {
         let fault = |reason: &str| damaged(disk, Some(number), record.offset, reason);
-        if (record.kind == Kind::State) != (record.offset == DATA_START) {
+        if (record.kind == WalRecordKind::State) != (record.offset == DATA_START) {
             return Err(fault("a segment must start with exactly one state record"));
         }
         if at == 0 {
-            meta = Meta::decode(&record.payload)
+            meta = WalMeta::decode(&record.payload)
                 .ok_or_else(|| fault("the state record cannot be read"))?;
-            slots = Slots::starting_at(meta.next);
+            slots = EntryLocations::starting_at(meta.next);
             continue;
         }
         meta.apply(record.kind, record.index, &record.payload).map_err(|reason| fault(&reason))?;
         match record.kind {
-            Kind::Entry => slots.push(Slot {
+            WalRecordKind::Entry => slots.push(EntryLocation {
                 segment: number,
                 offset: u32::try_from(record.offset).unwrap_or(u32::MAX),
                 len: u32::try_from(record.len).unwrap_or(u32::MAX),
             }),
-            Kind::Truncate => slots.truncate(meta.next),
-            Kind::Purge => slots.purge(record.index),
+            WalRecordKind::Truncate => slots.truncate(meta.next),
+            WalRecordKind::Purge => slots.purge(record.index),
             _ => {}
         }
     }
@@ -171,10 +172,10 @@ fn replay(disk: &dyn Disk, segments: &[Segment]) -> Result<(Meta, Slots), WalErr
 
 /// Checks that only the last segment in use is torn or open. All earlier ones must have an end
 /// record.
-fn check_ends(disk: &dyn Disk, segments: &[Segment], spare: bool) -> Result<(), WalError> {
+fn check_ends(disk: &dyn WalDisk, segments: &[Segment], spare: bool) -> Result<(), WalError> {
     let Some((last, earlier)) = segments.split_last() else { return Ok(()) };
     for segment in earlier {
-        if !segment.scan.is_ended() || segment.scan.tail != Tail::Clean {
+        if !segment.scan.is_ended() || segment.scan.tail != SegmentTail::Clean {
             let reason = "its last records are missing, and a later segment exists";
             return Err(damaged(disk, Some(segment.header.number), segment.scan.end, reason));
         }
@@ -192,9 +193,9 @@ fn check_ends(disk: &dyn Disk, segments: &[Segment], spare: bool) -> Result<(), 
 /// Zeroes the remains of a torn group, so that later writes can be distinguished from unwritten
 /// space. Also syncs everything that was read, because a killed process may have left it only in
 /// the page cache.
-fn repair_tail(disk: &dyn Disk, last: &Segment) -> Result<(), WalError> {
+fn repair_tail(disk: &dyn WalDisk, last: &Segment) -> Result<(), WalError> {
     let path = disk.path().join(segment_name(last.header.number));
-    if let Tail::Torn { written_end } = last.scan.tail {
+    if let SegmentTail::Torn { written_end } = last.scan.tail {
         let from = last.scan.end;
         tracing::warn!(
             segment = %path.display(), offset = from, bytes = written_end.saturating_sub(from),

@@ -15,15 +15,15 @@
 use bytes::Bytes;
 
 use super::format::{
-    DATA_START, Kind, Place, RECORD_HEADER, RecordHeader, SECTOR, SegmentHeader, is_zero,
-    record_bytes,
+    DATA_START, RECORD_HEADER, RecordHeader, RecordLocation, SECTOR, SegmentHeader, WalRecordKind,
+    is_zero, record_bytes,
 };
 
 /// A valid record.
 #[derive(Clone, Debug)]
-pub(super) struct Record {
+pub(super) struct WalRecord {
     pub(super) offset: usize,
-    pub(super) kind: Kind,
+    pub(super) kind: WalRecordKind,
     pub(super) index: u64,
     /// The payload size in bytes.
     pub(super) len: usize,
@@ -34,7 +34,7 @@ pub(super) struct Record {
 
 /// The state of a segment after its last valid record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Tail {
+pub(super) enum SegmentTail {
     /// Nothing but zeros follows.
     Clean,
     /// A group that was being written during a power cut. Its remains end before `written_end`.
@@ -48,81 +48,82 @@ pub(super) enum Tail {
 
 /// The result of scanning a segment.
 #[derive(Debug)]
-pub(super) struct Scan {
-    pub(super) records: Vec<Record>,
+pub(super) struct SegmentScan {
+    pub(super) records: Vec<WalRecord>,
     /// Offset after the last valid record.
     pub(super) end: usize,
-    pub(super) tail: Tail,
+    pub(super) tail: SegmentTail,
 }
 
-impl Scan {
+impl SegmentScan {
     /// Whether nothing was ever written after the header.
     pub(super) fn is_blank(&self) -> bool {
-        self.records.is_empty() && self.tail == Tail::Clean
+        self.records.is_empty() && self.tail == SegmentTail::Clean
     }
 
     /// Returns whether the log continues in the next segment.
     pub(super) fn is_ended(&self) -> bool {
-        self.records.last().is_some_and(|record| record.kind == Kind::End)
+        self.records.last().is_some_and(|record| record.kind == WalRecordKind::End)
     }
 }
 
 /// Scans a whole segment, whose header is known to be valid.
-pub(super) fn scan(header: SegmentHeader, segment: &[u8]) -> Scan {
-    let place = |offset| Place { log_id: header.log_id, segment: header.number, offset };
-    let mut records: Vec<Record> = Vec::new();
+pub(super) fn scan(header: SegmentHeader, segment: &[u8]) -> SegmentScan {
+    let location =
+        |offset| RecordLocation { log_id: header.log_id, segment: header.number, offset };
+    let mut records: Vec<WalRecord> = Vec::new();
     let mut end = DATA_START;
     let tail = loop {
-        let ended = records.last().is_some_and(|record| record.kind == Kind::End);
-        let Some(found) = RecordHeader::decode(segment, place(end)).filter(|_| !ended) else {
+        let ended = records.last().is_some_and(|record| record.kind == WalRecordKind::End);
+        let Some(found) = RecordHeader::decode(segment, location(end)).filter(|_| !ended) else {
             break tail_without_header(segment, end);
         };
         let body_start = end + RECORD_HEADER;
         let next = end + record_bytes(found.payload_len());
         if next > segment.len() || found.durable_before > end {
-            break Tail::Damaged("a record does not fit into its segment".to_owned());
+            break SegmentTail::Damaged("a record does not fit into its segment".to_owned());
         }
         let body = segment.get(body_start..next).unwrap_or_default();
         let payload = body.get(..found.payload_len()).unwrap_or_default();
         if !found.matches(payload) {
             break if found.misses_sectors(body, body_start) {
-                Tail::Torn { written_end: written_end(segment, end) }
+                SegmentTail::Torn { written_end: written_end(segment, end) }
             } else {
-                Tail::Damaged("a record's checksum is wrong".to_owned())
+                SegmentTail::Damaged("a record's checksum is wrong".to_owned())
             };
         }
-        records.push(Record {
+        records.push(WalRecord {
             offset: end,
             kind: found.kind,
             index: found.index,
             len: payload.len(),
             payload: match found.kind {
-                Kind::Entry => Bytes::new(),
+                WalRecordKind::Entry => Bytes::new(),
                 _ => Bytes::copy_from_slice(payload),
             },
         });
         end = next;
     };
     let tail = match tail {
-        Tail::Torn { .. } if proves_durable(segment, place, end) => Tail::Damaged(
+        SegmentTail::Torn { .. } if proves_durable(segment, location, end) => SegmentTail::Damaged(
             "a record is missing although later records show that it was durable".to_owned(),
         ),
         other => other,
     };
-    Scan { records, end, tail }
+    SegmentScan { records, end, tail }
 }
 
 /// Classifies the tail when there is no valid record header at `end`.
-fn tail_without_header(segment: &[u8], end: usize) -> Tail {
+fn tail_without_header(segment: &[u8], end: usize) -> SegmentTail {
     let rest = segment.get(end..).unwrap_or_default();
     let (same_sector, later) = rest.split_at((SECTOR - end % SECTOR).min(rest.len()));
     if !is_zero(same_sector) {
-        return Tail::Damaged("a record header's checksum is wrong".to_owned());
+        return SegmentTail::Damaged("a record header's checksum is wrong".to_owned());
     }
     if is_zero(later) {
-        return Tail::Clean;
+        return SegmentTail::Clean;
     }
-    Tail::Torn { written_end: written_end(segment, end) }
+    SegmentTail::Torn { written_end: written_end(segment, end) }
 }
 
 /// Returns the offset after the last non-zero byte at or after `from`.
@@ -132,9 +133,9 @@ fn written_end(segment: &[u8], from: usize) -> usize {
 }
 
 /// Returns whether a later record states that the data at `end` was already durable.
-fn proves_durable(segment: &[u8], place: impl Fn(usize) -> Place, end: usize) -> bool {
+fn proves_durable(segment: &[u8], location: impl Fn(usize) -> RecordLocation, end: usize) -> bool {
     (end + RECORD_HEADER..segment.len())
         .step_by(RECORD_HEADER)
-        .filter_map(|offset| RecordHeader::decode(segment, place(offset)))
+        .filter_map(|offset| RecordHeader::decode(segment, location(offset)))
         .any(|later| later.durable_before > end)
 }

@@ -1,7 +1,7 @@
 //! Writes records into segments. Used only by the flush thread.
 //!
-//! Records are buffered by [`Writer::put`], written with one `pwritev` per 1024 slices, and made
-//! durable with one fdatasync by [`Writer::sync`]. A full segment is synced before anything is
+//! Records are buffered by [`SegmentWriter::put`], written with one `pwritev` per 1024 slices, and made
+//! durable with one fdatasync by [`SegmentWriter::sync`]. A full segment is synced before anything is
 //! written to the next.
 
 use std::io::{self, IoSlice};
@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::disk::{Disk, DiskFile};
+use super::disk::{DiskFile, WalDisk};
 use super::format::{
-    DATA_START, Kind, Meta, Place, RECORD_HEADER, RecordHeader, SegmentHeader, padding,
-    record_bytes, segment_name,
+    DATA_START, RECORD_HEADER, RecordHeader, RecordLocation, SegmentHeader, WalMeta, WalRecordKind,
+    padding, record_bytes, segment_name,
 };
 
 /// Payloads up to this size are copied after their header, which is cheaper than two more slices.
@@ -23,49 +23,49 @@ const COPY_BYTES_MAX: usize = 2048;
 pub(super) const PART_NAME: &str = "next.part";
 
 /// A segment that is open for writing.
-pub(super) struct Open {
+pub(super) struct OpenSegment {
     pub(super) number: u64,
     pub(super) bytes: u64,
     pub(super) file: Arc<dyn DiskFile>,
 }
 
 /// A run of bytes to write.
-enum Piece {
+enum WriteChunk {
     /// A range of the scratch buffer.
     Scratch(Range<usize>),
     Payload(Bytes),
 }
 
-pub(super) struct Writer {
-    disk: Arc<dyn Disk>,
+pub(super) struct SegmentWriter {
+    disk: Arc<dyn WalDisk>,
     log_id: u64,
     segment_bytes: u64,
-    current: Open,
-    spare: Option<Open>,
+    current: OpenSegment,
+    spare: Option<OpenSegment>,
     /// The metadata after all records so far.
-    meta: Meta,
+    meta: WalMeta,
     /// Offset of the next record.
     end: usize,
     /// Offset of the first collected record that is not yet written.
     written: usize,
     /// The offset up to which all data is durable.
     durable: usize,
-    pieces: Vec<Piece>,
+    pieces: Vec<WriteChunk>,
     scratch: Vec<u8>,
-    /// The segments started since the last call to [`Writer::take_opened`].
+    /// The segments started since the last call to [`SegmentWriter::take_opened`].
     opened: Vec<(u64, Arc<dyn DiskFile>)>,
 }
 
-impl Writer {
+impl SegmentWriter {
     /// Creates a writer that continues at offset `end` of `current`, which must be durable up to
     /// there.
     pub(super) fn new(
-        disk: Arc<dyn Disk>,
+        disk: Arc<dyn WalDisk>,
         log_id: u64,
         segment_bytes: u64,
-        meta: Meta,
-        (current, end): (Open, usize),
-        spare: Option<Open>,
+        meta: WalMeta,
+        (current, end): (OpenSegment, usize),
+        spare: Option<OpenSegment>,
     ) -> io::Result<Self> {
         let mut writer = Self {
             disk,
@@ -90,19 +90,19 @@ impl Writer {
 
     /// Creates segment `number` of `bytes` bytes: durable, with its header, and zeros after it. Replaces a prepared one of the same number.
     pub(super) fn create(
-        disk: &dyn Disk,
+        disk: &dyn WalDisk,
         log_id: u64,
         number: u64,
         bytes: u64,
-    ) -> io::Result<Open> {
-        let made = || -> io::Result<Open> {
+    ) -> io::Result<OpenSegment> {
+        let made = || -> io::Result<OpenSegment> {
             let file = disk.create(PART_NAME, bytes)?;
             let header = SegmentHeader { log_id, number, bytes }.encode();
             file.write_at(&[IoSlice::new(&header)], 0)?;
             file.sync_all()?;
             disk.rename(PART_NAME, &segment_name(number))?;
             disk.sync_dir()?;
-            Ok(Open { number, bytes, file })
+            Ok(OpenSegment { number, bytes, file })
         };
         made().inspect_err(|_| {
             // Free the space. If this fails, the file is removed when the log is next opened.
@@ -111,7 +111,7 @@ impl Writer {
     }
 
     /// Returns the metadata after all records so far.
-    pub(super) fn meta(&self) -> &Meta {
+    pub(super) fn meta(&self) -> &WalMeta {
         &self.meta
     }
 
@@ -133,7 +133,7 @@ impl Writer {
     /// Buffers a record and returns its segment and offset.
     pub(super) fn put(
         &mut self,
-        kind: Kind,
+        kind: WalRecordKind,
         index: u64,
         payload: &Bytes,
     ) -> io::Result<(u64, usize)> {
@@ -149,12 +149,12 @@ impl Writer {
 
     fn put_state(&mut self) {
         let state = self.meta.encode();
-        self.push(Kind::State, 0, &state);
+        self.push(WalRecordKind::State, 0, &state);
     }
 
-    fn push(&mut self, kind: Kind, index: u64, payload: &Bytes) -> usize {
+    fn push(&mut self, kind: WalRecordKind, index: u64, payload: &Bytes) -> usize {
         let offset = self.end;
-        let place = Place { log_id: self.log_id, segment: self.current.number, offset };
+        let place = RecordLocation { log_id: self.log_id, segment: self.current.number, offset };
         let header = RecordHeader::new(kind, index, payload, offset, self.durable);
         let from = self.scratch.len();
         header.encode(place, &mut self.scratch);
@@ -164,7 +164,7 @@ impl Writer {
             self.push_scratch(from);
         } else {
             self.push_scratch(from);
-            self.pieces.push(Piece::Payload(payload.clone()));
+            self.pieces.push(WriteChunk::Payload(payload.clone()));
             let from = self.scratch.len();
             self.scratch.extend_from_slice(padding(payload.len()));
             self.push_scratch(from);
@@ -177,8 +177,8 @@ impl Writer {
     fn push_scratch(&mut self, from: usize) {
         let to = self.scratch.len();
         match self.pieces.last_mut() {
-            Some(Piece::Scratch(range)) if range.end == from => range.end = to,
-            _ => self.pieces.push(Piece::Scratch(from..to)),
+            Some(WriteChunk::Scratch(range)) if range.end == from => range.end = to,
+            _ => self.pieces.push(WriteChunk::Scratch(from..to)),
         }
     }
 
@@ -188,8 +188,8 @@ impl Writer {
             .pieces
             .iter()
             .map(|piece| match piece {
-                Piece::Scratch(range) => self.scratch.get(range.clone()).unwrap_or_default(),
-                Piece::Payload(bytes) => bytes,
+                WriteChunk::Scratch(range) => self.scratch.get(range.clone()).unwrap_or_default(),
+                WriteChunk::Payload(bytes) => bytes,
             })
             .map(IoSlice::new)
             .collect();
@@ -225,7 +225,7 @@ impl Writer {
         };
         // Write the end record only once the next segment exists, because an end without a
         // successor indicates a missing file.
-        self.push(Kind::End, 0, &Bytes::new());
+        self.push(WalRecordKind::End, 0, &Bytes::new());
         self.sync()?;
         self.opened.push((next.number, next.file.clone()));
         self.current = next;
@@ -261,6 +261,6 @@ impl Writer {
     }
 }
 
-fn size(open: &Open) -> usize {
+fn size(open: &OpenSegment) -> usize {
     usize::try_from(open.bytes).unwrap_or(usize::MAX)
 }

@@ -9,17 +9,17 @@ use super::super::mvcc::contains;
 use super::super::types::KeyRange;
 
 /// The index of a watcher in the hub.
-pub(super) type Slot = usize;
+pub(super) type WatcherSlot = usize;
 
 /// The kind of a range, which determines how it is looked up.
-enum Shape {
+enum RangeKind {
     Key(Bytes),
     Prefix(Bytes),
     Interval(Bytes, Bytes),
 }
 
-impl Shape {
-    fn of(range: &KeyRange) -> Self {
+impl RangeKind {
+    fn from_range(range: &KeyRange) -> Self {
         match (range.key.as_ref(), range.end.as_ref()) {
             (_, []) => Self::Key(range.key.clone()),
             // All keys: the empty prefix.
@@ -44,19 +44,19 @@ fn is_prefix(key: &[u8], end: &[u8]) -> bool {
 /// An index of watchers by key range.
 #[derive(Debug, Default)]
 pub(super) struct Fanout {
-    keys: HashMap<Bytes, Vec<Slot>>,
-    prefixes: HashMap<Bytes, Vec<Slot>>,
+    keys: HashMap<Bytes, Vec<WatcherSlot>>,
+    prefixes: HashMap<Bytes, Vec<WatcherSlot>>,
     /// The number of distinct prefixes of each length.
     lengths: BTreeMap<usize, usize>,
-    intervals: BTreeMap<(Bytes, Bytes), Vec<Slot>>,
+    intervals: BTreeMap<(Bytes, Bytes), Vec<WatcherSlot>>,
 }
 
 impl Fanout {
     /// Adds a watcher.
-    pub(super) fn insert(&mut self, range: &KeyRange, slot: Slot) {
-        match Shape::of(range) {
-            Shape::Key(key) => self.keys.entry(key).or_default().push(slot),
-            Shape::Prefix(prefix) => {
+    pub(super) fn insert(&mut self, range: &KeyRange, slot: WatcherSlot) {
+        match RangeKind::from_range(range) {
+            RangeKind::Key(key) => self.keys.entry(key).or_default().push(slot),
+            RangeKind::Prefix(prefix) => {
                 let length = prefix.len();
                 let slots = self.prefixes.entry(prefix).or_default();
                 if slots.is_empty() {
@@ -64,21 +64,21 @@ impl Fanout {
                 }
                 slots.push(slot);
             }
-            Shape::Interval(key, end) => {
+            RangeKind::Interval(key, end) => {
                 self.intervals.entry((key, end)).or_default().push(slot);
             }
         }
     }
 
     /// Removes a watcher.
-    pub(super) fn remove(&mut self, range: &KeyRange, slot: Slot) {
-        match Shape::of(range) {
-            Shape::Key(key) => {
+    pub(super) fn remove(&mut self, range: &KeyRange, slot: WatcherSlot) {
+        match RangeKind::from_range(range) {
+            RangeKind::Key(key) => {
                 if drop_slot(self.keys.get_mut(&key), slot) {
                     self.keys.remove(&key);
                 }
             }
-            Shape::Prefix(prefix) => {
+            RangeKind::Prefix(prefix) => {
                 if drop_slot(self.prefixes.get_mut(&prefix), slot) {
                     self.prefixes.remove(&prefix);
                     if let Some(count) = self.lengths.get_mut(&prefix.len()) {
@@ -87,7 +87,7 @@ impl Fanout {
                     self.lengths.retain(|_, count| *count > 0);
                 }
             }
-            Shape::Interval(key, end) => {
+            RangeKind::Interval(key, end) => {
                 let interval = (key, end);
                 if drop_slot(self.intervals.get_mut(&interval), slot) {
                     self.intervals.remove(&interval);
@@ -97,7 +97,7 @@ impl Fanout {
     }
 
     /// Calls `found` for each watcher whose range contains `key`.
-    pub(super) fn each(&self, key: &[u8], mut found: impl FnMut(Slot)) {
+    pub(super) fn each(&self, key: &[u8], mut found: impl FnMut(WatcherSlot)) {
         for slot in self.keys.get(key).into_iter().flatten() {
             found(*slot);
         }
@@ -122,7 +122,7 @@ impl Fanout {
 }
 
 /// Removes one watcher and returns whether the list is now empty.
-fn drop_slot(slots: Option<&mut Vec<Slot>>, slot: Slot) -> bool {
+fn drop_slot(slots: Option<&mut Vec<WatcherSlot>>, slot: WatcherSlot) -> bool {
     slots.is_some_and(|slots| {
         slots.retain(|other| *other != slot);
         slots.is_empty()

@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::super::types::{Event, Revision};
-use super::fanout::{Fanout, Slot};
+use super::fanout::{Fanout, WatcherSlot};
 use super::ring::{RevisionEvents, Ring};
 use super::{SharedEvent, WatchRequest};
 
@@ -32,27 +32,27 @@ pub(super) struct Watcher {
 
 /// The queue of one stream.
 #[derive(Debug, Default)]
-pub(super) struct Line {
+pub(super) struct StreamQueue {
     /// The watchers that are behind, longest-waiting first.
-    pub(super) behind: VecDeque<Slot>,
+    pub(super) behind: VecDeque<WatcherSlot>,
     pub(super) wake: Arc<Notify>,
 }
 
 /// The state protected by the hub's lock.
 #[derive(Debug, Default)]
-pub(super) struct Inner {
+pub(super) struct HubState {
     /// The revision up to which all watchers' flags are current.
     pub(super) published: Revision,
     pub(super) ring: Ring,
     fanout: Fanout,
     watchers: Vec<Option<Watcher>>,
-    free: Vec<Slot>,
-    pub(super) lines: HashMap<StreamId, Line>,
+    free: Vec<WatcherSlot>,
+    pub(super) queues: HashMap<StreamId, StreamQueue>,
     next_stream: StreamId,
 }
 
-impl Inner {
-    pub(super) fn watcher(&mut self, slot: Slot) -> Option<&mut Watcher> {
+impl HubState {
+    pub(super) fn watcher(&mut self, slot: WatcherSlot) -> Option<&mut Watcher> {
         self.watchers.get_mut(slot).and_then(Option::as_mut)
     }
 
@@ -60,14 +60,14 @@ impl Inner {
     pub(super) fn open(&mut self) -> (StreamId, Arc<Notify>) {
         let id = self.next_stream;
         self.next_stream += 1;
-        let line = Line::default();
-        let wake = line.wake.clone();
-        self.lines.insert(id, line);
+        let queue = StreamQueue::default();
+        let wake = queue.wake.clone();
+        self.queues.insert(id, queue);
         (id, wake)
     }
 
     /// Adds a watcher.
-    pub(super) fn insert(&mut self, watcher: Watcher) -> Slot {
+    pub(super) fn insert(&mut self, watcher: Watcher) -> WatcherSlot {
         let slot = self.free.pop().unwrap_or(self.watchers.len());
         self.fanout.insert(&watcher.request.range, slot);
         let is_behind = watcher.is_behind;
@@ -82,21 +82,21 @@ impl Inner {
     }
 
     /// Removes a watcher.
-    pub(super) fn remove(&mut self, slot: Slot) {
+    pub(super) fn remove(&mut self, slot: WatcherSlot) {
         let Some(watcher) = self.watchers.get_mut(slot).and_then(Option::take) else { return };
         self.fanout.remove(&watcher.request.range, slot);
-        if let Some(line) = self.lines.get_mut(&watcher.stream) {
-            line.behind.retain(|other| *other != slot);
+        if let Some(queue) = self.queues.get_mut(&watcher.stream) {
+            queue.behind.retain(|other| *other != slot);
         }
         self.free.push(slot);
     }
 
     /// Appends a watcher to its stream's queue and wakes the stream.
-    pub(super) fn queue(&mut self, slot: Slot) {
+    pub(super) fn queue(&mut self, slot: WatcherSlot) {
         let Some(watcher) = self.watchers.get(slot).and_then(Option::as_ref) else { return };
-        if let Some(line) = self.lines.get_mut(&watcher.stream) {
-            line.behind.push_back(slot);
-            line.wake.notify_one();
+        if let Some(queue) = self.queues.get_mut(&watcher.stream) {
+            queue.behind.push_back(slot);
+            queue.wake.notify_one();
         }
     }
 
@@ -125,7 +125,7 @@ impl Inner {
 /// All watchers of a member.
 #[derive(Debug, Default)]
 pub(crate) struct WatchHub {
-    inner: Mutex<Inner>,
+    inner: Mutex<HubState>,
     has_watchers: AtomicBool,
 }
 
@@ -136,17 +136,17 @@ impl WatchHub {
         self.has_watchers.load(Ordering::Acquire)
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, Inner> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, HubState> {
         self.inner.lock()
     }
 
     /// Returns the number of watchers with undelivered events.
     pub(crate) fn behind(&self) -> usize {
-        self.inner.lock().lines.values().map(|line| line.behind.len()).sum()
+        self.inner.lock().queues.values().map(|queue| queue.behind.len()).sum()
     }
 
     /// Recomputes the result of [`WatchHub::has_watchers`].
-    pub(super) fn note_watchers(&self, inner: &mut Inner) {
+    pub(super) fn note_watchers(&self, inner: &mut HubState) {
         let any = inner.watchers.len() > inner.free.len();
         self.has_watchers.store(any, Ordering::Release);
         if !any {

@@ -18,7 +18,7 @@ mod stream;
 
 pub use self::event::SharedEvent;
 pub(crate) use self::hub::WatchHub;
-pub use self::stream::{Delivery, Subscribed, WatchStream};
+pub use self::stream::{Delivery, WatchStream, WatchSubscription};
 use super::types::{KeyRange, Revision};
 
 /// The ID of a watcher within its stream.

@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use super::super::mvcc::contains;
 use super::super::state::State;
 use super::super::types::{Event, EventKind, KeyRange, Revision, StoreError};
-use super::fanout::Slot;
+use super::fanout::WatcherSlot;
 use super::hub::{StreamId, Watcher};
 use super::{SharedEvent, WatchError, WatchId, WatchRequest};
 
@@ -46,7 +46,7 @@ pub enum Delivery {
 
 /// A newly created watcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Subscribed {
+pub struct WatchSubscription {
     /// The ID of the watcher within its stream.
     pub watch_id: WatchId,
     /// The store's revision at creation. Without a start revision, the watcher sees all later
@@ -61,22 +61,22 @@ pub struct WatchStream {
     state: Arc<State>,
     id: StreamId,
     wake: Arc<Notify>,
-    watchers: BTreeMap<WatchId, Slot>,
+    watchers: BTreeMap<WatchId, WatcherSlot>,
     next_id: WatchId,
     /// Whether the last pull ended early to yield to other tasks.
-    is_tired: bool,
+    should_yield: bool,
 }
 
 impl WatchStream {
     pub(crate) fn new(state: Arc<State>) -> Self {
         let (id, wake) = state.hub().lock().open();
-        Self { state, id, wake, watchers: BTreeMap::new(), next_id: 0, is_tired: false }
+        Self { state, id, wake, watchers: BTreeMap::new(), next_id: 0, should_yield: false }
     }
 
     /// Adds a watcher. Its first delivery comes from a later [`WatchStream::next_batch`], so the
     /// response to this call can be sent first. A watcher whose start revision is compacted is
     /// created and then reported as compacted.
-    pub fn subscribe(&mut self, request: WatchRequest) -> Result<Subscribed, WatchError> {
+    pub fn subscribe(&mut self, request: WatchRequest) -> Result<WatchSubscription, WatchError> {
         let mut request = request;
         if request.start_revision < 0 {
             return Err(WatchError::NegativeRevision);
@@ -90,7 +90,7 @@ impl WatchStream {
         request.watch_id = self.choose_id(request.watch_id)?;
         let watch_id = request.watch_id;
         let state = self.state.clone();
-        let (slot, revision) = state.settled(|revision, compact_revision| {
+        let (slot, revision) = state.with_revisions(|revision, compact_revision| {
             let hub = state.hub();
             let mut inner = hub.lock();
             let start =
@@ -106,7 +106,7 @@ impl WatchStream {
             (slot, revision)
         });
         self.watchers.insert(watch_id, slot);
-        Ok(Subscribed { watch_id, revision })
+        Ok(WatchSubscription { watch_id, revision })
     }
 
     fn choose_id(&mut self, wanted: WatchId) -> Result<WatchId, WatchError> {
@@ -138,7 +138,7 @@ impl WatchStream {
 
     /// Waits until [`WatchStream::next_batch`] may return a delivery. This method is cancel safe.
     pub async fn ready(&self) {
-        if self.is_tired {
+        if self.should_yield {
             tokio::task::yield_now().await;
         }
         while !self.has_work() {
@@ -147,7 +147,7 @@ impl WatchStream {
     }
 
     fn has_work(&self) -> bool {
-        self.state.hub().lock().lines.get(&self.id).is_some_and(|line| !line.behind.is_empty())
+        self.state.hub().lock().queues.get(&self.id).is_some_and(|line| !line.behind.is_empty())
     }
 
     /// Returns the next delivery for the longest-waiting watcher: at least one whole revision, up
@@ -156,12 +156,12 @@ impl WatchStream {
     /// then returns.
     pub fn next_batch(&mut self, bytes_max: usize) -> Option<Delivery> {
         for _ in 0..ROUNDS_MAX {
-            self.is_tired = false;
+            self.should_yield = false;
             let work = self.take_work()?;
             let found = match &work.recent {
                 _ if work.compacted.is_some() => Err(StoreError::Compacted),
                 Some(recent) => {
-                    let mut batch = Batch::new(&work, bytes_max);
+                    let mut batch = DeliveryBatch::new(&work, bytes_max);
                     for revision in recent {
                         if !batch.add(revision.revision, &revision.events) {
                             break;
@@ -178,31 +178,31 @@ impl WatchStream {
                     work.compacted.unwrap_or_else(|| self.state.compact_revision());
                 return Some(Delivery::Compacted { watch_id, compact_revision });
             };
-            self.give_back(&work, batch.seen);
+            self.record_progress(&work, batch.seen);
             if !batch.events.is_empty() {
                 let (events, revision, prev_kv) = (batch.events, batch.seen, work.request.prev_kv);
                 return Some(Delivery::Events { watch_id, events, revision, prev_kv });
             }
         }
-        self.is_tired = true;
+        self.should_yield = true;
         None
     }
 
     /// Removes the longest-waiting watcher from the queue.
-    fn take_work(&self) -> Option<Work> {
+    fn take_work(&self) -> Option<PendingWatcher> {
         let mut inner = self.state.hub().lock();
         loop {
-            let slot = inner.lines.get_mut(&self.id)?.behind.pop_front()?;
+            let slot = inner.queues.get_mut(&self.id)?.behind.pop_front()?;
             let Some(watcher) = inner.watcher(slot) else { continue };
             let (request, next, compacted) =
                 (watcher.request.clone(), watcher.next, watcher.compacted);
             let recent = inner.ring.since(next, EVENTS_STEP);
-            return Some(Work { slot, request, next, compacted, recent });
+            return Some(PendingWatcher { slot, request, next, compacted, recent });
         }
     }
 
     /// Records a watcher's progress and requeues it if it is still behind.
-    fn give_back(&self, work: &Work, seen: Revision) {
+    fn record_progress(&self, work: &PendingWatcher, seen: Revision) {
         let mut inner = self.state.hub().lock();
         let published = inner.published;
         let Some(watcher) = inner.watcher(work.slot) else { return };
@@ -213,13 +213,17 @@ impl WatchStream {
         }
     }
 
-    fn read_history<'w>(&self, work: &'w Work, bytes_max: usize) -> Result<Batch<'w>, StoreError> {
-        let mut batch = Batch::new(work, bytes_max);
-        let give = |revision, events: Vec<Event>| {
+    fn read_history<'w>(
+        &self,
+        work: &'w PendingWatcher,
+        bytes_max: usize,
+    ) -> Result<DeliveryBatch<'w>, StoreError> {
+        let mut batch = DeliveryBatch::new(work, bytes_max);
+        let collect = |revision, events: Vec<Event>| {
             let events: Vec<_> = events.into_iter().map(SharedEvent::new).map(Arc::new).collect();
             batch.add(revision, &events)
         };
-        let seen = self.state.history(&work.request.range, work.next, EVENTS_STEP, give)?;
+        let seen = self.state.history(&work.request.range, work.next, EVENTS_STEP, collect)?;
         batch.seen = seen;
         Ok(batch)
     }
@@ -236,7 +240,7 @@ impl WatchStream {
         self.synced([self.watchers.get(&watch_id)?])
     }
 
-    fn synced<'a>(&self, slots: impl IntoIterator<Item = &'a Slot>) -> Option<Revision> {
+    fn synced<'a>(&self, slots: impl IntoIterator<Item = &'a WatcherSlot>) -> Option<Revision> {
         let mut inner = self.state.hub().lock();
         let published = inner.published;
         let all = slots.into_iter().all(|slot| {
@@ -252,7 +256,7 @@ impl Drop for WatchStream {
     fn drop(&mut self) {
         let hub = self.state.hub();
         let mut inner = hub.lock();
-        inner.lines.remove(&self.id);
+        inner.queues.remove(&self.id);
         for slot in self.watchers.values() {
             inner.remove(*slot);
         }
@@ -261,8 +265,8 @@ impl Drop for WatchStream {
 }
 
 /// A watcher to be served.
-struct Work {
-    slot: Slot,
+struct PendingWatcher {
+    slot: WatcherSlot,
     request: WatchRequest,
     next: Revision,
     compacted: Option<Revision>,
@@ -270,15 +274,15 @@ struct Work {
 }
 
 /// The events being collected for one delivery.
-struct Batch<'w> {
+struct DeliveryBatch<'w> {
     request: &'w WatchRequest,
     events: Vec<Arc<SharedEvent>>,
     seen: Revision,
     bytes_left: usize,
 }
 
-impl<'w> Batch<'w> {
-    fn new(work: &'w Work, bytes_max: usize) -> Self {
+impl<'w> DeliveryBatch<'w> {
+    fn new(work: &'w PendingWatcher, bytes_max: usize) -> Self {
         let seen = work.next - 1;
         Self { request: &work.request, events: Vec::new(), seen, bytes_left: bytes_max.max(1) }
     }

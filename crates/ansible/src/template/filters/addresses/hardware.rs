@@ -3,8 +3,8 @@
 use minijinja::Error;
 use minijinja::value::Value;
 
-use super::super::{Args, invalid, text_of};
-use super::place::no;
+use super::super::{FilterArgs, invalid, text_of};
+use super::network::false_value;
 
 /// Parses a MAC address in any common notation.
 pub(super) fn mac_of(text: &str) -> Option<[u8; 6]> {
@@ -17,13 +17,13 @@ pub(super) fn mac_of(text: &str) -> Option<[u8; 6]> {
     hex::decode(digits).ok().filter(|_| is_known)?.try_into().ok()
 }
 
-pub(super) fn hardware(value: &Value, args: &mut Args) -> Result<Value, Error> {
+pub(super) fn hardware(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let query = args.text("query")?.unwrap_or_default();
     args.text("alias")?;
     let text = text_of(value)?;
     let Some(mac) = mac_of(&text) else {
         if matches!(query.as_str(), "" | "bool") {
-            return Ok(no());
+            return Ok(false_value());
         }
         return Err(invalid(format!("`{text}` is not a MAC address")));
     };

@@ -1,7 +1,7 @@
 //! Addresses and networks: the filters and tests of `ansible.utils`.
 
 mod hardware;
-mod place;
+mod network;
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -9,17 +9,17 @@ use hardware::{hardware, mac_of};
 use ipnet::IpNet;
 use minijinja::value::{Kwargs, Rest, Value, ValueKind};
 use minijinja::{Environment, Error};
-use place::{Place, moved, no, number, shown};
+use network::{AddressInNetwork, address_value, false_value, number, offset_address};
 
-use super::{Args, Filter, Test, add_filter, invalid, items_of, text_of, undefined};
+use super::{Filter, FilterArgs, Test, add_filter, invalid, items_of, text_of, undefined};
 
 pub(super) fn register(env: &mut Environment<'static>) {
-    add(env, "ipaddr", |value, args| queried(value, args, None));
-    add(env, "ipv4", |value, args| queried(value, args, Some(4)));
-    add(env, "ipv6", |value, args| queried(value, args, Some(6)));
+    add(env, "ipaddr", |value, args| run_query(value, args, None));
+    add(env, "ipv4", |value, args| run_query(value, args, Some(4)));
+    add(env, "ipv6", |value, args| run_query(value, args, Some(6)));
     add(env, "ipwrap", |value, args| {
         args.text("query")?;
-        let wrapped = |value: &Value| match Place::of(value, None) {
+        let wrapped = |value: &Value| match AddressInNetwork::parse(value, None) {
             Some(place) => place.query("wrap", value),
             None => Ok(value.clone()),
         };
@@ -30,38 +30,42 @@ pub(super) fn register(env: &mut Environment<'static>) {
     });
     add(env, "ipmath", |value, args| {
         let amount =
-            i128::from(args.whole("amount")?.ok_or_else(|| invalid("`amount` is missing"))?);
-        let place = needed(value)?;
-        moved(place.net.addr(), amount)
-            .map(shown)
+            i128::from(args.integer("amount")?.ok_or_else(|| invalid("`amount` is missing"))?);
+        let place = require_address(value)?;
+        offset_address(place.net.addr(), amount)
+            .map(address_value)
             .ok_or_else(|| invalid("the result is not a valid address"))
     });
     add(env, "ipsubnet", ipsubnet);
     add(env, "nthhost", |value, args| {
-        let Some(nth) = args.whole("query")? else { return Ok(Value::from(false)) };
-        Ok(Place::of(value, None).and_then(|place| place.nth(nth.into())).map_or_else(no, shown))
+        let Some(nth) = args.integer("query")? else { return Ok(Value::from(false)) };
+        Ok(AddressInNetwork::parse(value, None)
+            .and_then(|place| place.nth(nth.into()))
+            .map_or_else(false_value, address_value))
     });
     add(env, "next_nth_usable", |value, args| neighbour(value, args, 1));
     add(env, "previous_nth_usable", |value, args| neighbour(value, args, -1));
     add(env, "network_in_network", |value, args| {
-        let (outer, inner) = (needed(value)?, needed(&args.need("test")?)?);
+        let (outer, inner) = (require_address(value)?, require_address(&args.need("test")?)?);
         Ok(Value::from(outer.covers(&inner)))
     });
     add(env, "network_in_usable", |value, args| {
-        let (outer, inner) = (needed(value)?, needed(&args.need("test")?)?);
+        let (outer, inner) = (require_address(value)?, require_address(&args.need("test")?)?);
         let (first, last) = outer.usable();
         let (from, to) = inner.ends();
         Ok(Value::from(outer.version() == inner.version() && first <= from && to <= last))
     });
     add(env, "reduce_on_network", |value, args| {
-        let outer = needed(&args.need("network")?)?;
-        let is_inside =
-            |item: &Value| Place::of(item, None).is_some_and(|inner| outer.covers(&inner));
+        let outer = require_address(&args.need("network")?)?;
+        let is_inside = |item: &Value| {
+            AddressInNetwork::parse(item, None).is_some_and(|inner| outer.covers(&inner))
+        };
         Ok(items_of(value)?.into_iter().filter(is_inside).collect())
     });
     add(env, "cidr_merge", |value, args| {
         let span = args.text("action")?.is_some_and(|action| action == "span");
-        let places: Vec<Place> = items_of(value)?.iter().map(needed).collect::<Result<_, _>>()?;
+        let places: Vec<AddressInNetwork> =
+            items_of(value)?.iter().map(require_address).collect::<Result<_, _>>()?;
         if !span {
             let nets: Vec<IpNet> = places.iter().map(|place| place.net.trunc()).collect();
             return Ok(IpNet::aggregate(&nets)
@@ -71,7 +75,8 @@ pub(super) fn register(env: &mut Environment<'static>) {
         }
         let Some(first) = places.first() else { return Ok(Value::from(())) };
         let mut net = first.net.trunc();
-        while !places.iter().all(|place| (Place { net, has_prefix: true }).covers(place)) {
+        while !places.iter().all(|place| (AddressInNetwork { net, has_prefix: true }).covers(place))
+        {
             net = net.supernet().ok_or_else(|| invalid("the networks have no common supernet"))?;
         }
         Ok(Value::from(net.to_string()))
@@ -86,8 +91,8 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add(env, "macaddr", hardware);
     add(env, "slaac", |value, args| {
         let mac = args.text("query")?.and_then(|mac| mac_of(&mac));
-        let place = Place::of(value, None).filter(|place| place.version() == 6);
-        let (Some(mac), Some(place)) = (mac, place) else { return Ok(no()) };
+        let place = AddressInNetwork::parse(value, None).filter(|place| place.version() == 6);
+        let (Some(mac), Some(place)) = (mac, place) else { return Ok(false_value()) };
         let mac = mac.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
         // Insert `ff:fe` in the middle and flip the universal/local bit.
         let host = (mac & !0xff_ffff) << 16 | 0xff_fe00_0000 | (mac & 0xff_ffff);
@@ -106,7 +111,7 @@ fn add(env: &mut Environment<'static>, name: &'static str, filter: Filter) {
                 if input.is_undefined() {
                     return Err(undefined());
                 }
-                let mut args = Args::new(rest.0, named);
+                let mut args = FilterArgs::new(rest.0, named);
                 let value = filter(&input, &mut args)?;
                 args.end()?;
                 Ok(value)
@@ -117,34 +122,35 @@ fn add(env: &mut Environment<'static>, name: &'static str, filter: Filter) {
 
 fn tests(env: &mut Environment<'static>) {
     const TESTS: [(&str, Test); 15] = [
-        ("ip", |value, _| Ok(Place::of(value, None).is_some())),
-        (
-            "ip_address",
-            |value, _| Ok(Place::of(value, None).is_some_and(|place| !place.has_prefix)),
-        ),
-        ("ipv4", |value, _| Ok(Place::of(value, Some(4)).is_some())),
-        ("ipv4_address", |value, _| {
-            Ok(Place::of(value, Some(4)).is_some_and(|place| !place.has_prefix))
+        ("ip", |value, _| Ok(AddressInNetwork::parse(value, None).is_some())),
+        ("ip_address", |value, _| {
+            Ok(AddressInNetwork::parse(value, None).is_some_and(|place| !place.has_prefix))
         }),
-        ("ipv6", |value, _| Ok(Place::of(value, Some(6)).is_some())),
+        ("ipv4", |value, _| Ok(AddressInNetwork::parse(value, Some(4)).is_some())),
+        ("ipv4_address", |value, _| {
+            Ok(AddressInNetwork::parse(value, Some(4)).is_some_and(|place| !place.has_prefix))
+        }),
+        ("ipv6", |value, _| Ok(AddressInNetwork::parse(value, Some(6)).is_some())),
         ("ipv6_address", |value, _| {
-            Ok(Place::of(value, Some(6)).is_some_and(|place| !place.has_prefix))
+            Ok(AddressInNetwork::parse(value, Some(6)).is_some_and(|place| !place.has_prefix))
         }),
         ("in_network", inside),
         ("subnet_of", inside),
-        (
-            "supernet_of",
-            |value, args| Ok(needed(value)?.covers(&needed(&args.need("network_b")?)?)),
-        ),
-        ("in_any_network", |value, args| {
-            let inner = needed(value)?;
-            let nets = items_of(&args.need("networks")?)?;
-            Ok(nets.iter().filter_map(|net| Place::of(net, None)).any(|outer| outer.covers(&inner)))
+        ("supernet_of", |value, args| {
+            Ok(require_address(value)?.covers(&require_address(&args.need("network_b")?)?))
         }),
-        ("private", |value, _| Ok(!needed(value)?.is_public())),
-        ("public", |value, _| Ok(needed(value)?.is_public())),
-        ("loopback", |value, _| Ok(needed(value)?.net.addr().is_loopback())),
-        ("multicast", |value, _| Ok(needed(value)?.net.addr().is_multicast())),
+        ("in_any_network", |value, args| {
+            let inner = require_address(value)?;
+            let nets = items_of(&args.need("networks")?)?;
+            Ok(nets
+                .iter()
+                .filter_map(|net| AddressInNetwork::parse(net, None))
+                .any(|outer| outer.covers(&inner)))
+        }),
+        ("private", |value, _| Ok(!require_address(value)?.is_public())),
+        ("public", |value, _| Ok(require_address(value)?.is_public())),
+        ("loopback", |value, _| Ok(require_address(value)?.net.addr().is_loopback())),
+        ("multicast", |value, _| Ok(require_address(value)?.net.addr().is_multicast())),
         ("mac", |value, _| Ok(mac_of(&text_of(value)?).is_some())),
     ];
     for (name, test) in TESTS {
@@ -154,60 +160,61 @@ fn tests(env: &mut Environment<'static>) {
                 if input.is_undefined() {
                     return Err(undefined());
                 }
-                test(&input, &mut Args::new(rest.0, named))
+                test(&input, &mut FilterArgs::new(rest.0, named))
             },
         );
     }
 }
 
-fn inside(value: &Value, args: &mut Args) -> Result<bool, Error> {
-    Ok(needed(&args.need("network")?)?.covers(&needed(value)?))
+fn inside(value: &Value, args: &mut FilterArgs) -> Result<bool, Error> {
+    Ok(require_address(&args.need("network")?)?.covers(&require_address(value)?))
 }
 
-fn needed(value: &Value) -> Result<Place, Error> {
+fn require_address(value: &Value) -> Result<AddressInNetwork, Error> {
     let wrong =
         || invalid(format!("`{}` is not an IP address", text_of(value).unwrap_or_default()));
-    Place::of(value, None).ok_or_else(wrong)
+    AddressInNetwork::parse(value, None).ok_or_else(wrong)
 }
 
-fn queried(value: &Value, args: &mut Args, version: Option<u8>) -> Result<Value, Error> {
+fn run_query(value: &Value, args: &mut FilterArgs, version: Option<u8>) -> Result<Value, Error> {
     let query = args.text("query")?.unwrap_or_default();
     let version = match version {
         Some(version) => Some(version),
         None => args
-            .whole("version")?
+            .integer("version")?
             .and_then(|version| u8::try_from(version).ok())
             .filter(|v| *v != 0),
     };
     args.text("alias")?;
-    let ask = |value: &Value| match Place::of(value, version) {
+    let query_one = |value: &Value| match AddressInNetwork::parse(value, version) {
         Some(place) => place.query(&query, value),
-        None => Ok(no()),
+        None => Ok(false_value()),
     };
     match value.kind() {
         ValueKind::Seq | ValueKind::Iterable => {
-            let answers: Vec<Value> = items_of(value)?.iter().map(ask).collect::<Result<_, _>>()?;
-            Ok(answers.into_iter().filter(Value::is_true).collect())
+            let results: Vec<Value> =
+                items_of(value)?.iter().map(query_one).collect::<Result<_, _>>()?;
+            Ok(results.into_iter().filter(Value::is_true).collect())
         }
-        _ => ask(value),
+        _ => query_one(value),
     }
 }
 
-fn neighbour(value: &Value, args: &mut Args, direction: i128) -> Result<Value, Error> {
-    let offset = args.whole("offset")?.ok_or_else(|| invalid("`offset` is missing"))?;
-    let Some(place) = Place::of(value, None) else { return Ok(no()) };
+fn neighbour(value: &Value, args: &mut FilterArgs, direction: i128) -> Result<Value, Error> {
+    let offset = args.integer("offset")?.ok_or_else(|| invalid("`offset` is missing"))?;
+    let Some(place) = AddressInNetwork::parse(value, None) else { return Ok(false_value()) };
     let (first, last) = place.usable();
-    let found = moved(place.net.addr(), i128::from(offset) * direction);
+    let found = offset_address(place.net.addr(), i128::from(offset) * direction);
     let found = found.filter(|ip| place.host_bits() > 0 && (first..=last).contains(&number(*ip)));
-    Ok(found.map_or_else(|| Value::from(()), shown))
+    Ok(found.map_or_else(|| Value::from(()), address_value))
 }
 
 /// Computes the subnets of a network, or the networks that contain an address:
 /// `'10.0.0.0/8' | ipsubnet(16, 3)`.
-fn ipsubnet(value: &Value, args: &mut Args) -> Result<Value, Error> {
+fn ipsubnet(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let query = args.text("query")?.unwrap_or_default();
-    let index = args.whole("index")?;
-    let Some(place) = Place::of(value, None) else { return Ok(no()) };
+    let index = args.integer("index")?;
+    let Some(place) = AddressInNetwork::parse(value, None) else { return Ok(false_value()) };
     let net = place.net;
     let is_address = place.host_bits() == 0 || net.addr() != net.network();
     let net = if is_address { IpNet::from(net.addr()) } else { net };
@@ -216,8 +223,8 @@ fn ipsubnet(value: &Value, args: &mut Args) -> Result<Value, Error> {
     }
     let bits = u32::from(net.max_prefix_len());
     let Ok(prefix) = query.parse::<u8>() else {
-        let outer = needed(&Value::from(query.as_str()))?;
-        if !outer.covers(&Place { net, has_prefix: true }) {
+        let outer = require_address(&Value::from(query.as_str()))?;
+        if !outer.covers(&AddressInNetwork { net, has_prefix: true }) {
             return Err(invalid(format!("{net} is not in the subnet {}", outer.net.trunc())));
         }
         let before = number(net.network()) - outer.ends().0;
@@ -225,7 +232,7 @@ fn ipsubnet(value: &Value, args: &mut Args) -> Result<Value, Error> {
         return Ok(Value::from((place + 1).to_string()));
     };
     if u32::from(prefix) > bits {
-        return Ok(no());
+        return Ok(false_value());
     }
     if is_address {
         let nth = index.unwrap_or(0);
@@ -238,7 +245,9 @@ fn ipsubnet(value: &Value, args: &mut Args) -> Result<Value, Error> {
         };
         let size = place.and_then(|place| sizes.get(place));
         let around = size.and_then(|size| IpNet::new(net.addr(), *size).ok());
-        return Ok(around.map_or_else(no, |around| Value::from(around.trunc().to_string())));
+        return Ok(
+            around.map_or_else(false_value, |around| Value::from(around.trunc().to_string()))
+        );
     }
     let Some(more) = prefix.checked_sub(net.prefix_len()) else {
         return Err(invalid(format!("a network of /{prefix} is larger than {net}")));
@@ -247,9 +256,9 @@ fn ipsubnet(value: &Value, args: &mut Args) -> Result<Value, Error> {
     let Some(index) = index.map(i128::from) else { return Ok(Value::from(count.to_string())) };
     let index = if index < 0 { index + count } else { index };
     if !(0..count).contains(&index) {
-        return Ok(no());
+        return Ok(false_value());
     }
     let step = index.checked_shl(bits - u32::from(prefix)).unwrap_or(0);
-    let start = moved(net.network(), step);
-    Ok(start.map_or_else(no, |start| Value::from(format!("{start}/{prefix}"))))
+    let start = offset_address(net.network(), step);
+    Ok(start.map_or_else(false_value, |start| Value::from(format!("{start}/{prefix}"))))
 }

@@ -49,27 +49,27 @@ pub enum S3Error {
 
 impl S3Error {
     /// Classifies an `error` from `action` on `what` in `place`.
-    pub(super) fn of(
+    pub(super) fn classify(
         action: &'static str,
         what: &str,
-        place: String,
+        location: String,
         error: &object_store::Error,
     ) -> Self {
         let reason = k3sup_rs_core::error::chain(error);
         // A denied list request has no specific error kind, so match on its text.
-        let says = |codes: &[&str]| codes.iter().any(|code| reason.contains(code));
+        let mentions = |codes: &[&str]| codes.iter().any(|code| reason.contains(code));
         let is_denied = matches!(
             error,
             object_store::Error::PermissionDenied { .. }
                 | object_store::Error::Unauthenticated { .. }
         );
         let is_missing = matches!(error, object_store::Error::NotFound { .. });
-        if is_denied || says(&["403 Forbidden", "401 Unauthorized"]) {
-            Self::Denied { place, reason }
-        } else if is_missing || says(&["<Code>NoSuchBucket</Code>"]) {
-            Self::Missing { what: what.to_owned(), place }
+        if is_denied || mentions(&["403 Forbidden", "401 Unauthorized"]) {
+            Self::Denied { place: location, reason }
+        } else if is_missing || mentions(&["<Code>NoSuchBucket</Code>"]) {
+            Self::Missing { what: what.to_owned(), place: location }
         } else {
-            Self::Failed { action, place, reason }
+            Self::Failed { action, place: location, reason }
         }
     }
 }

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use http::{HeaderValue, Method, StatusCode};
 use http_body_util::BodyExt as _;
 use k3sup_rs_core::pki::tls;
-use k3sup_rs_core::pki::tls::Roots;
+use k3sup_rs_core::pki::tls::TrustRoots;
 use md5::{Digest as _, Md5};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
@@ -28,11 +28,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout for connecting to the cloud's instance metadata service, which is either nearby or
 /// absent.
-const CLOUD_TIMEOUT: Duration = Duration::from_secs(2);
+const METADATA_SERVICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The timeout for a response to start after the request was sent, so that a dead connection is
 /// detected and retried.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The slowest assumed upload rate, from which the extra time for a request body is derived.
 const SLOWEST_BYTES_PER_SECOND: u64 = 64 * 1024;
@@ -42,12 +42,12 @@ const REGION: &str = "x-amz-bucket-region";
 
 /// Connects to S3, and to the instance metadata service that provides credentials.
 #[derive(Debug)]
-pub(super) struct Connector {
-    bucket: Line,
-    cloud: Line,
+pub(super) struct S3HttpConnector {
+    bucket: S3Transport,
+    cloud: S3Transport,
 }
 
-impl Connector {
+impl S3HttpConnector {
     /// Creates the connector.
     ///
     /// # Errors
@@ -57,27 +57,33 @@ impl Connector {
         let tls = tls(config)?;
         let mut bucket = k3sup_rs_http::builder(tls.clone())
             .connect_timeout(CONNECT_TIMEOUT)
-            .tcp_keepalive(ANSWER_TIMEOUT / 2);
+            .tcp_keepalive(RESPONSE_TIMEOUT / 2);
         #[cfg(target_os = "linux")]
         {
             // Fail a connection whose data goes unacknowledged, so that the request is retried on
             // another.
-            bucket = bucket.tcp_user_timeout(ANSWER_TIMEOUT);
+            bucket = bucket.tcp_user_timeout(RESPONSE_TIMEOUT);
         }
         // As in K3s, the proxy defaults to the environment's. A loopback endpoint bypasses it.
-        if config.proxy == "none" || (config.proxy.is_empty() && is_here(&config.endpoint)) {
+        if config.proxy == "none"
+            || (config.proxy.is_empty() && is_loopback_endpoint(&config.endpoint))
+        {
             bucket = bucket.no_proxy();
         } else if !config.proxy.is_empty() {
             bucket = bucket.proxy(reqwest::Proxy::all(&config.proxy).map_err(bad)?);
         }
-        let cloud = k3sup_rs_http::builder(tls).connect_timeout(CLOUD_TIMEOUT).no_proxy();
-        let line = |http: reqwest::ClientBuilder, patience: Duration| {
+        let cloud =
+            k3sup_rs_http::builder(tls).connect_timeout(METADATA_SERVICE_TIMEOUT).no_proxy();
+        let transport = |http: reqwest::ClientBuilder, response_timeout: Duration| {
             let region = config.region.clone();
-            http.build().map(|http| Line { http, patience, region }).map_err(bad)
+            http.build().map(|http| S3Transport { http, response_timeout, region }).map_err(bad)
         };
         // Leave time for retries.
-        let patience = ANSWER_TIMEOUT.min(config.timeout / 4);
-        Ok(Self { bucket: line(bucket, patience)?, cloud: line(cloud, CLOUD_TIMEOUT)? })
+        let response_timeout = RESPONSE_TIMEOUT.min(config.timeout / 4);
+        Ok(Self {
+            bucket: transport(bucket, response_timeout)?,
+            cloud: transport(cloud, METADATA_SERVICE_TIMEOUT)?,
+        })
     }
 
     /// Returns the options that [`HttpConnector::connect`] receives for S3 requests. The connect
@@ -87,7 +93,7 @@ impl Connector {
     }
 }
 
-impl HttpConnector for Connector {
+impl HttpConnector for S3HttpConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let time =
             |options: &ClientOptions| options.get_config_value(&ClientConfigKey::ConnectTimeout);
@@ -98,13 +104,13 @@ impl HttpConnector for Connector {
 
 /// An HTTP client for one destination, with its response timeout.
 #[derive(Clone, Debug)]
-struct Line {
+struct S3Transport {
     http: reqwest::Client,
-    patience: Duration,
+    response_timeout: Duration,
     region: String,
 }
 
-impl HttpService for Line {
+impl HttpService for S3Transport {
     fn call<'a, 'b>(
         &'a self,
         request: HttpRequest,
@@ -117,7 +123,7 @@ impl HttpService for Line {
     }
 }
 
-impl Line {
+impl S3Transport {
     async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let bytes = request.body().content_length() as u64;
         if request.method() == Method::PUT && bytes > 0 {
@@ -127,39 +133,40 @@ impl Line {
             request.headers_mut().insert("content-md5", digest);
         }
         // Completing a multipart upload may take minutes and must not be started twice.
-        let is_patient = request.method() == Method::POST;
-        let answer = self.http.call(request);
-        let answer = if is_patient {
-            answer.await?
+        let skips_timeout = request.method() == Method::POST;
+        let response = self.http.call(request);
+        let response = if skips_timeout {
+            response.await?
         } else {
-            let limit = self.patience + Duration::from_secs(bytes / SLOWEST_BYTES_PER_SECOND);
-            tokio::time::timeout(limit, answer).await.map_err(|_| silent(limit))??
+            let limit =
+                self.response_timeout + Duration::from_secs(bytes / SLOWEST_BYTES_PER_SECOND);
+            tokio::time::timeout(limit, response).await.map_err(|_| timeout_error(limit))??
         };
-        self.check_region(answer)
+        self.check_region(response)
     }
 
     /// Reports a bucket in another region clearly. Amazon gives the region in a header, but its
     /// error message is obscure.
-    fn check_region(&self, answer: HttpResponse) -> Result<HttpResponse, HttpError> {
-        let status = answer.status();
-        let there = answer.headers().get(REGION).and_then(|region| region.to_str().ok());
-        match there {
-            Some(there)
-                if there != self.region
+    fn check_region(&self, response: HttpResponse) -> Result<HttpResponse, HttpError> {
+        let status = response.status();
+        let bucket_region = response.headers().get(REGION).and_then(|region| region.to_str().ok());
+        match bucket_region {
+            Some(bucket_region)
+                if bucket_region != self.region
                     && (status.is_redirection() || status == StatusCode::BAD_REQUEST) =>
             {
                 let why = format!(
-                    "the bucket is in the region {there}, not in {} (etcd-s3-region)",
+                    "the bucket is in the region {bucket_region}, not in {} (etcd-s3-region)",
                     self.region
                 );
                 Err(HttpError::new(HttpErrorKind::Unknown, io::Error::other(why)))
             }
-            _ => Ok(answer),
+            _ => Ok(response),
         }
     }
 }
 
-fn silent(limit: Duration) -> HttpError {
+fn timeout_error(limit: Duration) -> HttpError {
     let why = format!("no response within {} s", limit.as_secs_f32());
     HttpError::new(HttpErrorKind::Timeout, io::Error::new(io::ErrorKind::TimedOut, why))
 }
@@ -175,7 +182,7 @@ async fn digest(body: HttpRequestBody) -> Result<HeaderValue, HttpError> {
 }
 
 /// Returns whether an endpoint is on this host's loopback.
-fn is_here(endpoint: &str) -> bool {
+fn is_loopback_endpoint(endpoint: &str) -> bool {
     let bare = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
     let Ok(authority) = bare.trim_end_matches('/').parse::<http::uri::Authority>() else {
         return false;
@@ -190,10 +197,10 @@ fn tls(config: &S3Config) -> Result<rustls::ClientConfig, S3Error> {
     let built = if config.skip_ssl_verify || config.is_plain() {
         tls::client_without_trust().map_err(|error| bad(error.to_string()))?
     } else if config.endpoint_ca.is_empty() {
-        let roots = Roots::of_this_host().map_err(|error| {
+        let roots = TrustRoots::from_system_store().map_err(|error| {
             bad(format!("install this host's CA certificates, or name the endpoint's CA: {error}"))
         })?;
-        tls::client_believing(roots, None, &[]).map_err(|error| bad(error.to_string()))?
+        tls::client_with_roots(roots, None, &[]).map_err(|error| bad(error.to_string()))?
     } else {
         let named = &config.endpoint_ca;
         let text = std::fs::read_to_string(named).or_else(|error| {

@@ -3,9 +3,9 @@
 //! An object appears only when it is complete, so an interrupted upload leaves none. This module
 //! changes no local file except the download target.
 
+mod endpoint_url;
 mod error;
 mod http;
-mod place;
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
@@ -42,7 +42,7 @@ const ABORT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRIES: usize = 5;
 
 /// The address of the cloud's instance metadata service.
-const CLOUD: &str = "http://169.254.169.254";
+const METADATA_SERVICE_URL: &str = "http://169.254.169.254";
 
 /// A bucket, or a folder in one.
 #[derive(Clone, Debug)]
@@ -61,7 +61,7 @@ impl Bucket {
     /// # Errors
     /// Returns [`S3Error::Settings`] if the settings are invalid.
     pub fn open(config: &S3Config) -> Result<Self, S3Error> {
-        Self::open_in(config, CLOUD)
+        Self::open_in(config, METADATA_SERVICE_URL)
     }
 
     fn open_in(config: &S3Config, cloud: &str) -> Result<Self, S3Error> {
@@ -72,7 +72,7 @@ impl Bucket {
             base: 2.0,
         };
         let retry = RetryConfig { backoff, max_retries: RETRIES, retry_timeout: config.timeout };
-        let (endpoint, in_host) = place::endpoint(config);
+        let (endpoint, in_host) = endpoint_url::endpoint(config);
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(&config.bucket)
             .with_region(&config.region)
@@ -82,8 +82,10 @@ impl Bucket {
             .with_disable_bulk_delete(true)
             .with_retry(retry)
             .with_metadata_endpoint(cloud)
-            .with_client_options(http::Connector::options().with_allow_http(config.is_plain()))
-            .with_http_connector(http::Connector::new(config)?);
+            .with_client_options(
+                http::S3HttpConnector::options().with_allow_http(config.is_plain()),
+            )
+            .with_http_connector(http::S3HttpConnector::new(config)?);
         let has_keys = !config.access_key.is_empty();
         if has_keys {
             builder = builder
@@ -112,7 +114,7 @@ impl Bucket {
         Path::from(format!("{}/{name}", self.folder))
     }
 
-    fn place(&self) -> String {
+    fn folder_url(&self) -> String {
         format!("s3://{}/{}", self.name, self.folder)
     }
 
@@ -124,11 +126,15 @@ impl Bucket {
         // Kept outside the future, which is dropped on timeout, so that the upload can be aborted:
         // orphaned parts cost money.
         let mut parts = None;
-        let sent = self.limited("store the snapshot", self.send(file, view, &mut parts)).await;
+        let sent = self.with_timeout("store the snapshot", self.send(file, view, &mut parts)).await;
         if let (Err(_), Some(mut parts)) = (&sent, parts) {
             let aborted = tokio::time::timeout(ABORT_TIMEOUT, parts.abort()).await;
             if !matches!(aborted, Ok(Ok(()))) {
-                tracing::warn!("uploaded parts of {} may remain in {}", view.name, self.place());
+                tracing::warn!(
+                    "uploaded parts of {} may remain in {}",
+                    view.name,
+                    self.folder_url()
+                );
             }
         }
         sent
@@ -169,7 +175,7 @@ impl Bucket {
         let found = self.store.head(&key).await.map_err(failed)?;
         if found.size != view.bytes {
             let reason = format!("the object has {} of {} bytes", found.size, view.bytes);
-            return Err(S3Error::Failed { action: "store", place: self.place(), reason });
+            return Err(S3Error::Failed { action: "store", place: self.folder_url(), reason });
         }
         let note_key = self.key(&format!("{METADATA}/{}", view.name));
         self.store.put(&note_key, PutPayload::from(note)).await.map(drop).map_err(failed)
@@ -196,12 +202,12 @@ impl Bucket {
                     ..SnapshotView::default()
                 })
             });
-            let views = futures::stream::iter(named).map(|view| self.completed(view));
+            let views = futures::stream::iter(named).map(|view| self.with_metadata(view));
             let mut views: Vec<SnapshotView> = views.buffered(8).collect().await;
             views.sort_by(|one, other| one.name.cmp(&other.name));
             Ok(views)
         };
-        self.limited("list snapshots", work).await
+        self.with_timeout("list snapshots", work).await
     }
 
     /// Returns only the names of the snapshots, which avoids one request per snapshot.
@@ -218,17 +224,17 @@ impl Bucket {
                 .filter_map(|one| SnapshotName::parse(one.location.filename()?))
                 .collect())
         };
-        self.limited("list snapshots", work).await
+        self.with_timeout("list snapshots", work).await
     }
 
     /// Adds the metadata that was stored with the snapshot.
-    async fn completed(&self, mut view: SnapshotView) -> SnapshotView {
+    async fn with_metadata(&self, mut view: SnapshotView) -> SnapshotView {
         let note = async {
             let key = self.key(&format!("{METADATA}/{}", view.name));
             let bytes = self.store.get(&key).await.ok()?.bytes().await.ok()?;
             serde_json::from_slice::<SnapshotView>(&bytes).ok()
         };
-        if let Some(noted) = note.await.filter(|noted| view.is_still(noted)) {
+        if let Some(noted) = note.await.filter(|noted| view.matches_record(noted)) {
             view.complete(noted);
         }
         view
@@ -255,11 +261,11 @@ impl Bucket {
             out.sync_all()?;
             if written != expected {
                 let reason = format!("received {written} of {expected} bytes");
-                return Err(S3Error::Failed { action: "fetch", place: self.place(), reason });
+                return Err(S3Error::Failed { action: "fetch", place: self.folder_url(), reason });
             }
             Ok(())
         };
-        let fetched = self.limited("deliver the snapshot", work).await;
+        let fetched = self.with_timeout("deliver the snapshot", work).await;
         // Do not delete a file that already existed.
         let existed = matches!(&fetched, Err(S3Error::File(error))
             if error.kind() == io::ErrorKind::AlreadyExists);
@@ -283,10 +289,10 @@ impl Bucket {
             }
             Ok(())
         };
-        self.limited("remove the snapshot", work).await
+        self.with_timeout("remove the snapshot", work).await
     }
 
-    async fn limited<T>(
+    async fn with_timeout<T>(
         &self,
         action: &'static str,
         work: impl Future<Output = Result<T, S3Error>>,
@@ -307,7 +313,7 @@ impl Bucket {
             let why = "no access-key is set, and the instance metadata service provides none";
             return S3Error::Settings(format!("{why}: {reason}"));
         }
-        S3Error::of(action, what, self.place(), error)
+        S3Error::classify(action, what, self.folder_url(), error)
     }
 }
 
@@ -329,7 +335,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_cloud_is_asked_for_keys_without_the_proxy() {
+    async fn metadata_service_bypasses_the_proxy() {
         let cloud = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = |listener: &TcpListener| format!("http://{}", listener.local_addr().unwrap());

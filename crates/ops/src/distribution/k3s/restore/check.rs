@@ -2,13 +2,13 @@
 //! settings.
 
 use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::k3s::installed::Installed;
-use k3sup_rs_cluster::protocol::{Observed, Read};
-use k3sup_rs_cluster::restore::Seen;
+use k3sup_rs_cluster::k3s::installed::K3sInstallation;
+use k3sup_rs_cluster::protocol::{Read, ReadResult};
+use k3sup_rs_cluster::restore::RestoreServerState;
 use k3sup_rs_cluster::view::Datastore;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::yaml;
-use k3sup_rs_distribution::settings::said;
+use k3sup_rs_distribution::settings::eval_host_var;
 
 use crate::restore::check::refused;
 use crate::restore::job::RestoreJob;
@@ -27,19 +27,21 @@ impl RestoreServer {
 pub(super) async fn servers(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
-    seen: &[Seen],
+    seen: &[RestoreServerState],
 ) -> Result<(), Failure> {
-    supported(job, servers, seen)?;
+    check_supported(job, servers, seen)?;
     let mut problems = Vec::new();
     for server in &mut servers.reached {
         let node_ip = job
             .inventory
             .host(&server.name)
-            .and_then(|host| said(&Engine::new(), &host.vars, "node_ip"));
-        let mut found = settings_problems(server, node_ip.as_deref());
-        found.extend(file_problems(server).await?);
-        found.extend(directory_problems(server).await?);
-        problems.extend(found.into_iter().map(|problem| format!("{}: {problem}", server.name)));
+            .and_then(|host| eval_host_var(&Engine::new(), &host.vars, "node_ip"));
+        let mut server_problems = settings_problems(server, node_ip.as_deref());
+        server_problems.extend(file_problems(server).await?);
+        server_problems.extend(directory_problems(server).await?);
+        problems.extend(
+            server_problems.into_iter().map(|problem| format!("{}: {problem}", server.name)),
+        );
     }
     if problems.is_empty() { Ok(()) } else { Err(refused(problems.join("\n"))) }
 }
@@ -70,10 +72,10 @@ pub(super) fn left_out(server: &str) -> String {
 }
 
 /// Checks that the cluster uses embedded etcd, and systemd, which the fence requires.
-fn supported(
+fn check_supported(
     job: &RestoreJob<'_>,
     servers: &RestoreServers<'_>,
-    seen: &[Seen],
+    seen: &[RestoreServerState],
 ) -> Result<(), Failure> {
     if let Some(server) =
         servers.reached.iter().find(|server| server.facts.service_manager == "openrc")
@@ -86,22 +88,24 @@ fn supported(
             refused(message).hint("run `k3s server --cluster-reset` on that server instead")
         );
     }
-    let endpoint = |installed: &Installed| {
+    let endpoint = |installed: &K3sInstallation| {
         installed
             .setting("datastore-endpoint")
             .is_some_and(|endpoint| !endpoint.starts_with("sqlite"))
     };
     let mut hosts = job.inventory.servers();
     if servers.reached.iter().filter_map(RestoreServer::installed).any(endpoint)
-        || hosts.any(|host| said(&Engine::new(), &host.vars, "datastore_endpoint").is_some())
+        || hosts
+            .any(|host| eval_host_var(&Engine::new(), &host.vars, "datastore_endpoint").is_some())
     {
         return Err(refused(
             "the cluster uses an external datastore: restore it with that datastore's tools"
                 .to_owned(),
         ));
     }
-    let is_other =
-        |host: &&Seen| host.disk.as_ref().is_some_and(|disk| disk.datastore != Datastore::Etcd);
+    let is_other = |host: &&RestoreServerState| {
+        host.disk.as_ref().is_some_and(|disk| disk.datastore != Datastore::Etcd)
+    };
     match seen.iter().find(is_other) {
         Some(host) => Err(refused(format!("{}: its datastore is not etcd", host.name))
             .hint("`k3sup-rs up` migrates a single server from SQLite to etcd")),
@@ -114,7 +118,7 @@ fn settings_problems(server: &RestoreServer, inventory_address: Option<&str>) ->
     let mut problems = Vec::new();
     let installed = server.installed();
     let data_dir = &server.place.layout.data_dir;
-    if let Some(set) = installed.and_then(Installed::data_dir)
+    if let Some(set) = installed.and_then(K3sInstallation::data_dir)
         && set.trim_end_matches('/') != data_dir.trim_end_matches('/')
     {
         problems.push(format!(
@@ -162,7 +166,7 @@ async fn file_problems(server: &mut RestoreServer) -> Result<Vec<String>, Failur
     }
     let pattern = format!("{}.d/*.y*ml", installed.config_file);
     let mut paths = vec![installed.config_file];
-    if let Some(Observed::Names(Some(drop_ins))) =
+    if let Some(ReadResult::Names(Some(drop_ins))) =
         server.read(vec![Read::Glob { pattern }]).await?.pop()
     {
         paths.extend(drop_ins);
@@ -185,7 +189,7 @@ async fn directory_problems(server: &mut RestoreServer) -> Result<Vec<String>, F
     let mut problems = Vec::new();
     let layout = server.place.layout.clone();
     for path in [layout.config_dir, layout.unit_dir] {
-        if let Some(Observed::Space { writable: Err(why), .. }) =
+        if let Some(ReadResult::Space { writable: Err(why), .. }) =
             server.read(vec![Read::Space { path: path.clone() }]).await?.pop()
         {
             problems.push(format!("cannot write to {path}: {why}"));

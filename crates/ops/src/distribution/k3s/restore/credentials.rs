@@ -5,8 +5,8 @@
 //! token, CA or key rotation that is true for an earlier snapshot, so the files are replaced together with the store.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::k3s::installed::{Installed, without_flags};
-use k3sup_rs_cluster::protocol::{Change, FileContent, Observed, Read};
+use k3sup_rs_cluster::k3s::installed::{K3sInstallation, without_flags};
+use k3sup_rs_cluster::protocol::{Change, FileContent, Read, ReadResult};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
@@ -59,7 +59,7 @@ impl RestoreServer {
         let _ =
             self.change(vec![Change::HardLink { path: self.binary_backup(stamp), target }]).await;
         let backup = self.data(&backup_directory(stamp));
-        self.script(BACK_UP, &[&[backup.as_str()], &ENTRIES[..]].concat()).await
+        self.run_script(BACK_UP, &[&[backup.as_str()], &ENTRIES[..]].concat()).await
     }
 
     /// Undoes all changes to the credentials and the binary since [`Self::back_up`]. Returns whether there was a
@@ -73,7 +73,7 @@ impl RestoreServer {
             self.change(vec![Change::HardLink { path, target }]).await?;
         }
         let backup = self.data(&backup_directory(stamp));
-        self.script(PUT_BACK, &[&[backup.as_str()], &ENTRIES[..]].concat()).await?;
+        self.run_script(PUT_BACK, &[&[backup.as_str()], &ENTRIES[..]].concat()).await?;
         Ok(true)
     }
 
@@ -166,7 +166,10 @@ impl RestoreServer {
     }
 
     /// Returns the changes that remove token flags from the command line, where they would override the files.
-    async fn without_token_flags(&mut self, installed: &Installed) -> Result<Vec<Change>, Failure> {
+    async fn without_token_flags(
+        &mut self,
+        installed: &K3sInstallation,
+    ) -> Result<Vec<Change>, Failure> {
         let (path, command) = &installed.command;
         let wanted = without_flags(command, &["token".to_owned(), "token-file".to_owned()]);
         let (Some(file), true) = (self.path(path.clone()).await?, wanted != *command) else {
@@ -188,7 +191,7 @@ impl RestoreServer {
     /// other than the one on disk.
     async fn has_token(
         &mut self,
-        installed: &Installed,
+        installed: &K3sInstallation,
         password: &Secret,
     ) -> Result<bool, Failure> {
         let own_file = self.token_in(self.place.layout.token_file.clone()).await?;
@@ -206,7 +209,7 @@ impl RestoreServer {
         }
         let disk = Read::K3sDisk { data_dir: self.place.layout.data_dir.clone() };
         let ca_hash = match self.read(vec![disk]).await?.pop() {
-            Some(Observed::Disk(Some(disk))) => disk.ca_hash,
+            Some(ReadResult::Disk(Some(disk))) => disk.ca_hash,
             _ => None,
         };
         let fits = |token: &Token| {

@@ -2,7 +2,7 @@
 //! which works for any unit, including one that K3s's installer wrote.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::fence::{FENCE, Fence, Stage};
+use k3sup_rs_cluster::fence::{FENCE, Fence, FenceStage};
 use k3sup_rs_cluster::protocol::{Change, CommandSpec, FileContent};
 use k3sup_rs_core::error::Failure;
 
@@ -17,7 +17,7 @@ impl RestoreServer {
 
     /// Closes the fence. The fence file is marked as closed only in the last step.
     pub(super) async fn close(&mut self, fence: &Fence) -> Result<(), Failure> {
-        self.fence(&Fence { stage: Stage::Changing, ..fence.clone() }, FENCE).await?;
+        self.fence(&Fence { stage: FenceStage::Changing, ..fence.clone() }, FENCE).await?;
         let drop_in = self.drop_in();
         let directory = drop_in.rsplit_once('/').map(|(directory, _)| directory.to_owned());
         let text = format!(
@@ -51,7 +51,7 @@ impl RestoreServer {
 
     /// Opens the fence. The fence file is marked as open only in the last step.
     pub(super) async fn open(&mut self, fence: &Fence) -> Result<(), Failure> {
-        self.fence(&Fence { stage: Stage::Changing, ..fence.clone() }, FENCE).await?;
+        self.fence(&Fence { stage: FenceStage::Changing, ..fence.clone() }, FENCE).await?;
         self.remove_drop_in().await?;
         self.fence(fence, FENCE).await
     }

@@ -1,9 +1,9 @@
 //! Starts the nodes of a restored K3s cluster, whose credentials may differ from those they know.
 
 use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::fence::Operation;
+use k3sup_rs_cluster::fence::FenceOperation;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_distribution::settings::said;
+use k3sup_rs_distribution::settings::eval_host_var;
 use serde_json::json;
 
 use crate::playbook_run::PlaybookOutcome;
@@ -17,12 +17,12 @@ impl Execution<'_> {
         &self,
         servers: &mut RestoreServers<'_>,
     ) -> Result<PlaybookOutcome, Failure> {
-        let restores = self.intent.operation == Operation::Restore;
+        let restores = self.intent.operation == FenceOperation::Restore;
         if restores {
             self.forget_node_passwords(servers).await?;
         }
         // Unless the reset was completed, the agents have only ever seen the old data.
-        if self.intent.operation == Operation::Rollback && self.intent.cluster.is_none() {
+        if self.intent.operation == FenceOperation::Rollback && self.intent.cluster.is_none() {
             return self.bring_up(servers, self.all_taking_part(), None).await;
         }
         let first = servers.get(&self.intent.first)?;
@@ -41,7 +41,10 @@ impl Execution<'_> {
             k3s.setting("agent-token").or(k3s.setting("agent-token-file")).is_some()
         });
         let host = self.job.inventory.host(&server.name);
-        is_set && host.is_none_or(|host| said(&Engine::new(), &host.vars, "agent_token").is_none())
+        is_set
+            && host.is_none_or(|host| {
+                eval_host_var(&Engine::new(), &host.vars, "agent_token").is_none()
+            })
     }
 
     /// Deletes the node passwords that the snapshot has for the hosts of the inventory.

@@ -12,14 +12,14 @@ mod versions;
 use async_trait::async_trait;
 use credentials::backup_directory;
 use k3sup_rs_ansible::template::{Engine, Vars};
-use k3sup_rs_cluster::fence::{Fence, Operation, aside};
+use k3sup_rs_cluster::fence::{Fence, FenceOperation, backup_dir_name};
 use k3sup_rs_cluster::protocol::{Change, Read};
-use k3sup_rs_cluster::restore::{Intent, Seen, cluster_of_k3s};
+use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState, cluster_of_k3s};
 use k3sup_rs_cluster::snapshots::{SnapshotFormat, SnapshotView};
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
-use k3sup_rs_runner::Place;
+use k3sup_rs_runner::NodeLocation;
 use versions::version_variables;
 
 use super::K3s;
@@ -36,7 +36,7 @@ impl RestoreChecks for K3s {
         &self,
         job: &RestoreJob<'_>,
         servers: &mut RestoreServers<'_>,
-        seen: &[Seen],
+        seen: &[RestoreServerState],
         first: &str,
         is_recovery: bool,
     ) -> Result<(), Failure> {
@@ -62,7 +62,7 @@ impl RestoreChecks for K3s {
         &self,
         job: &RestoreJob<'_>,
         servers: &mut RestoreServers<'_>,
-        seen: &[Seen],
+        seen: &[RestoreServerState],
         snapshot: &SnapshotView,
     ) -> Result<(), Failure> {
         match &snapshot.k3s {
@@ -75,9 +75,9 @@ impl RestoreChecks for K3s {
         &self,
         job: &RestoreJob<'_>,
         servers: &mut RestoreServers<'_>,
-        seen: &[Seen],
+        seen: &[RestoreServerState],
     ) -> Result<(), Failure> {
-        versions::check_way_back(job, servers, seen).await
+        versions::check_rollback_versions(job, servers, seen).await
     }
 
     fn left_out_note(&self, name: &str) -> String {
@@ -87,7 +87,7 @@ impl RestoreChecks for K3s {
 
 #[async_trait(?Send)]
 impl RestoreState for K3s {
-    fn apply_inventory(&self, place: &mut Place, vars: &Vars) {
+    fn apply_inventory(&self, place: &mut NodeLocation, vars: &Vars) {
         if let Some(node) = &mut place.k3s {
             node.has_kubelet = has_kubelet(vars);
         }
@@ -101,7 +101,7 @@ impl RestoreState for K3s {
         server.place.k3s.as_ref().map(|node| node.name.clone())
     }
 
-    fn identify_cluster(&self, server: &RestoreServer, seen: &mut Seen) {
+    fn identify_cluster(&self, server: &RestoreServer, seen: &mut RestoreServerState) {
         if let Some(disk) = &mut seen.disk {
             disk.cluster_id =
                 cluster_of_k3s(&server.name, disk, seen.fence.as_ref(), server.restored.as_ref());
@@ -111,8 +111,8 @@ impl RestoreState for K3s {
     async fn record_old_cluster(
         &self,
         servers: &mut RestoreServers<'_>,
-        intent: &Intent,
-        seen: &[Seen],
+        intent: &RestoreIntent,
+        seen: &[RestoreServerState],
         fence: &mut Fence,
     ) {
         fence.past = old_members(servers, intent, seen);
@@ -121,7 +121,7 @@ impl RestoreState for K3s {
         }
     }
 
-    fn restored_cluster_id(&self, intent: &Intent, _server: &RestoreServer) -> String {
+    fn restored_cluster_id(&self, intent: &RestoreIntent, _server: &RestoreServer) -> String {
         // K3s has no usable cluster ID, so the restore ID is used instead.
         intent.id.clone()
     }
@@ -159,10 +159,10 @@ impl RestoreSteps for K3s {
         &self,
         execution: &Execution<'_>,
         servers: &mut RestoreServers<'_>,
-        seen: &[Seen],
+        seen: &[RestoreServerState],
         has_snapshot: bool,
     ) -> Result<(), Failure> {
-        if execution.intent.operation == Operation::Rollback {
+        if execution.intent.operation == FenceOperation::Rollback {
             return Ok(());
         }
         let first = &execution.intent.first;
@@ -176,7 +176,9 @@ impl RestoreSteps for K3s {
         // No task runs: starting the playbook validates the settings and downloads K3s.
         context.options.skip_tags = vec!["all".to_owned()];
         context.options.verbosity = 0;
-        execution.play(servers, &context, Execution::install_playbook().validation_only()).await?;
+        execution
+            .run_playbook(servers, &context, Execution::install_playbook().validation_only())
+            .await?;
         if has_snapshot {
             execution.stage_snapshot(servers.get(first)?).await?;
         }
@@ -191,24 +193,24 @@ impl RestoreSteps for K3s {
         &self,
         execution: &Execution<'_>,
         servers: &mut RestoreServers<'_>,
-        seen: &[Seen],
+        seen: &[RestoreServerState],
         name: &str,
     ) -> Result<(), Failure> {
         execution.reset_k3s(servers, seen, name).await
     }
 
     async fn set_aside(&self, server: &mut RestoreServer, fence: &Fence) -> Result<(), Failure> {
-        server.forget_stamps().await?;
-        server.move_store(&aside(fence.stamp())).await
+        server.remove_marker_files().await?;
+        server.move_store(&backup_dir_name(fence.stamp())).await
     }
 
     async fn bring_back(
         &self,
         execution: &Execution<'_>,
         server: &mut RestoreServer,
-        seen: &[Seen],
+        seen: &[RestoreServerState],
     ) -> Result<(), Failure> {
-        execution.bring_back_k3s(server, seen).await
+        execution.roll_back_k3s(server, seen).await
     }
 
     async fn open_fence(
@@ -218,7 +220,7 @@ impl RestoreSteps for K3s {
         first_url: Option<&str>,
     ) -> Result<(), Failure> {
         let intent = execution.intent;
-        let is_rollback = intent.operation == Operation::Rollback;
+        let is_rollback = intent.operation == FenceOperation::Rollback;
         // A rollback has nothing to undo in the configuration unless the reset was completed.
         if !is_rollback || intent.cluster.is_some() {
             let joins = first_url.filter(|_| !is_rollback && server.name != intent.first);
@@ -250,24 +252,28 @@ impl RestoreSteps for K3s {
 
 /// Returns whether a K3s server runs a kubelet and is therefore a Kubernetes node.
 fn has_kubelet(vars: &Vars) -> bool {
-    let without =
+    let disable_agent =
         serde_json::json!("{{ (config | default({}))['disable-agent'] | default(false) }}");
-    let said = Engine::new().evaluate(&without, vars);
-    said.is_ok_and(|said| said.value != true)
+    let evaluated = Engine::new().evaluate(&disable_agent, vars);
+    evaluated.is_ok_and(|evaluated| evaluated.value != true)
 }
 
 /// Returns the names of the members before the restore: those on disk when it starts, or the recorded
 /// ones when a finished restore is rolled back.
-fn old_members(servers: &RestoreServers<'_>, intent: &Intent, seen: &[Seen]) -> Vec<String> {
+fn old_members(
+    servers: &RestoreServers<'_>,
+    intent: &RestoreIntent,
+    seen: &[RestoreServerState],
+) -> Vec<String> {
     let restored = servers.reached.iter().filter_map(|server| server.restored.as_ref());
-    let noted = restored.filter(|fence| fence.restore_id == intent.id);
-    let noted: Vec<&Fence> = noted.collect();
+    let recorded = restored.filter(|fence| fence.restore_id == intent.id);
+    let recorded: Vec<&Fence> = recorded.collect();
     let disks = seen.iter().filter_map(|host| host.disk.as_ref());
     let names = disks.map(|disk| disk.member_name.clone()).filter(|name| !name.is_empty());
-    let mut past: Vec<String> = if noted.is_empty() {
+    let mut past: Vec<String> = if recorded.is_empty() {
         names.collect()
     } else {
-        noted.into_iter().flat_map(|fence| fence.past.clone()).collect()
+        recorded.into_iter().flat_map(|fence| fence.past.clone()).collect()
     };
     past.sort();
     past.dedup();

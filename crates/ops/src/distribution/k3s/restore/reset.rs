@@ -3,23 +3,25 @@
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use k3sup_rs_cluster::fence::{K3S_MARK, K3sMark, Operation, aside};
-use k3sup_rs_cluster::k3s::diagnose::{diagnose, telling_lines};
-use k3sup_rs_cluster::protocol::{Change, CommandSpec, Done, FileContent, Observed, Output, Read};
-use k3sup_rs_cluster::restore::Seen;
+use k3sup_rs_cluster::fence::{FenceOperation, K3S_MARK, K3sMark, backup_dir_name};
+use k3sup_rs_cluster::k3s::diagnose::{diagnose, log_excerpt};
+use k3sup_rs_cluster::protocol::{
+    Change, ChangeResult, CommandSpec, FileContent, Output, Read, ReadResult,
+};
+use k3sup_rs_cluster::restore::RestoreServerState;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_k3s::Named;
+use k3sup_rs_k3s::PinnedK3s;
 use k3sup_rs_k3s::reset::{ResetCommand, ResetToken};
 
 use super::shell::COMMAND_MS;
-use super::versions::{named, version_variables};
+use super::versions::{inventory_version, version_variables};
 use crate::journal::now_unix_s;
 use crate::restore::execution::{Execution, RESET_MS};
 use crate::restore::server::{RestoreServer, put};
 use crate::restore::servers::RestoreServers;
 
 /// The message that all versions of K3s log when a reset is done (`pkg/etcd/etcd.go`, `Reset`).
-const DONE: &str = "restart without --cluster-reset flag now";
+const RESET_DONE_MESSAGE: &str = "restart without --cluster-reset flag now";
 
 /// The number of bytes read from the end of a reset's log.
 const LOG_BYTES: &str = "60000";
@@ -72,16 +74,17 @@ impl Execution<'_> {
     pub(super) async fn version_for_empty_server(
         &self,
         server: &mut RestoreServer,
-        seen: &[Seen],
+        seen: &[RestoreServerState],
     ) -> Result<Option<String>, Failure> {
         let has_data = seen.iter().any(|host| host.name == server.name && host.disk.is_some());
-        if has_data && self.fence.k3s.is_some() || named(self.job, &server.name)? != Named::Nothing
+        if has_data && self.fence.k3s.is_some()
+            || inventory_version(self.job, &server.name)? != PinnedK3s::Nothing
         {
             return Ok(None);
         }
         let path = self.stage_snapshot(server).await?;
         Ok(match server.read(vec![Read::Snapshot { path }]).await?.pop() {
-            Some(Observed::Snapshot(Some(view))) => view.k3s,
+            Some(ReadResult::Snapshot(Some(view))) => view.k3s,
             _ => None,
         })
     }
@@ -92,20 +95,20 @@ impl Execution<'_> {
     pub(super) async fn reset_k3s(
         &self,
         servers: &mut RestoreServers<'_>,
-        seen: &[Seen],
+        seen: &[RestoreServerState],
         name: &str,
     ) -> Result<(), Failure> {
         servers.get(name)?.wait_for_earlier_reset().await?;
         let stamp = self.fence.stamp();
         try_join_all(servers.taking_part(self.intent).map(|server| server.back_up(stamp))).await?;
-        let restores = self.intent.operation != Operation::Recover;
+        let restores = self.intent.operation != FenceOperation::Recover;
         if restores {
             let version = self.version_for_empty_server(servers.get(name)?, seen).await?;
             self.install(servers, name, version.map(version_variables)).await?;
         }
         let server = servers.get(name)?;
         self.save_store(server, seen, restores).await?;
-        server.forget_stamps().await?;
+        server.remove_marker_files().await?;
         self.run_reset(server, restores).await?;
         if restores {
             let keys = server.encryption_files().await?;
@@ -122,7 +125,7 @@ impl Execution<'_> {
     }
 
     /// Returns whether the store on `server` is the one from before the restore.
-    fn has_old_store(&self, server: &RestoreServer, seen: &[Seen]) -> bool {
+    fn has_old_store(&self, server: &RestoreServer, seen: &[RestoreServerState]) -> bool {
         let disk =
             seen.iter().find(|host| host.name == server.name).and_then(|host| host.disk.as_ref());
         disk.is_some_and(|disk| self.fence.past.contains(&disk.member_name))
@@ -143,16 +146,16 @@ impl Execution<'_> {
     async fn save_store(
         &self,
         server: &mut RestoreServer,
-        seen: &[Seen],
+        seen: &[RestoreServerState],
         restores: bool,
     ) -> Result<(), Failure> {
-        let saved = aside(self.fence.stamp());
+        let saved = backup_dir_name(self.fence.stamp());
         let is_saved = server.names("server/db").await?.contains(&saved);
         if !restores {
             return if is_saved {
                 Ok(())
             } else {
-                server.script(COPY, &["db/etcd", &format!("db/{saved}")]).await
+                server.run_script(COPY, &["db/etcd", &format!("db/{saved}")]).await
             };
         }
         if !is_saved && self.has_old_store(server, seen) {
@@ -194,16 +197,18 @@ impl Execution<'_> {
         let argv = ["tail", "-c", LOG_BYTES, &log].map(str::to_owned).to_vec();
         let tail = CommandSpec { argv, timeout_ms: COMMAND_MS, ..CommandSpec::default() };
         let output = match server.read(vec![Read::Command(tail)]).await?.pop() {
-            Some(Observed::Output(output)) => String::from_utf8_lossy(&output.stdout).into_owned(),
+            Some(ReadResult::Output(output)) => {
+                String::from_utf8_lossy(&output.stdout).into_owned()
+            }
             _ => String::new(),
         };
         // K3s also exits with 0 when it is terminated.
-        if matches!(done.last(), Some(Done::Output(Output { status: 0, .. })))
-            && output.contains(DONE)
+        if matches!(done.last(), Some(ChangeResult::Output(Output { status: 0, .. })))
+            && output.contains(RESET_DONE_MESSAGE)
         {
             return Ok(());
         }
-        let lines = telling_lines(&output, LOG_LINES);
+        let lines = log_excerpt(&output, LOG_LINES);
         let message =
             format!("{}: `k3s server --cluster-reset` failed ({log}):\n{lines}", server.name);
         let failure = Failure::new(ExitCode::HostFailed, message);
@@ -215,20 +220,20 @@ impl Execution<'_> {
 
     /// Returns a K3s server to its state before the restore, wherever the restore stopped. Every
     /// part is idempotent.
-    pub(super) async fn bring_back_k3s(
+    pub(super) async fn roll_back_k3s(
         &self,
         server: &mut RestoreServer,
-        seen: &[Seen],
+        seen: &[RestoreServerState],
     ) -> Result<(), Failure> {
         server.wait_for_earlier_reset().await?;
         let stamp = self.fence.stamp();
-        let saved = aside(stamp);
+        let saved = backup_dir_name(stamp);
         let is_saved = server.names("server/db").await?.contains(&saved);
         let had_store = is_saved || self.has_old_store(server, seen);
         if is_saved || !had_store {
             self.discard_store(server).await?;
         }
-        server.forget_stamps().await?;
+        server.remove_marker_files().await?;
         if is_saved {
             let (from, to) =
                 (server.data(&format!("server/db/{saved}")), server.data("server/db/etcd"));
@@ -246,7 +251,7 @@ impl RestoreServer {
     /// Waits for a reset that an interrupted run may have left running.
     async fn wait_for_earlier_reset(&mut self) -> Result<(), Failure> {
         if self.read(vec![Read::Idle { timeout_ms: RESET_MS }]).await?.pop()
-            == Some(Observed::Idle(true))
+            == Some(ReadResult::Idle(true))
         {
             return Ok(());
         }
@@ -256,7 +261,7 @@ impl RestoreServer {
 
     /// Removes the marker files that tell K3s that it has already joined (`joined-…`, K3s
     /// before 2022) or was just reset.
-    pub(super) async fn forget_stamps(&mut self) -> Result<(), Failure> {
+    pub(super) async fn remove_marker_files(&mut self) -> Result<(), Failure> {
         let names = self.names("server/db").await?;
         let stamps =
             names.iter().filter(|name| name.starts_with("joined-") || *name == "reset-flag");

@@ -1,6 +1,6 @@
 //! Runs the short commands of a restore on a K3s server.
 
-use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
+use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};
 use k3sup_rs_core::error::Failure;
 
 use crate::restore::server::RestoreServer;
@@ -15,13 +15,17 @@ impl RestoreServer {
     /// Lists a directory below the data directory. One that does not exist is empty.
     pub(super) async fn names(&mut self, below: &str) -> Result<Vec<String>, Failure> {
         match self.read(vec![Read::Directory { path: self.data(below) }]).await?.pop() {
-            Some(Observed::Names(Some(names))) => Ok(names),
+            Some(ReadResult::Names(Some(names))) => Ok(names),
             _ => Ok(Vec::new()),
         }
     }
 
     /// Runs a shell script in the `server` directory of the data directory. It stops at the first error.
-    pub(super) async fn script(&mut self, script: &str, arguments: &[&str]) -> Result<(), Failure> {
+    pub(super) async fn run_script(
+        &mut self,
+        script: &str,
+        arguments: &[&str],
+    ) -> Result<(), Failure> {
         let words = ["sh", "-ec", script, "sh"].into_iter().chain(arguments.iter().copied());
         let argv = words.map(str::to_owned).collect();
         let cwd = Some(self.data("server"));

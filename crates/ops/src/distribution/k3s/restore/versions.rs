@@ -2,11 +2,11 @@
 //! rollback.
 
 use k3sup_rs_ansible::template::Engine;
-use k3sup_rs_cluster::protocol::{CommandSpec, Observed, Read};
-use k3sup_rs_cluster::restore::Seen;
+use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};
+use k3sup_rs_cluster::restore::RestoreServerState;
 use k3sup_rs_cluster::rolling::skew::{Version, takeover_refusal};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_k3s::{Named, k3s_named};
+use k3sup_rs_k3s::{PinnedK3s, k3s_named};
 use serde_json::{Value as Json, json};
 
 use super::shell::COMMAND_MS;
@@ -15,15 +15,15 @@ use crate::restore::server::RestoreServer;
 use crate::restore::servers::RestoreServers;
 
 /// Returns the K3s version that the inventory specifies for the server `name`.
-pub(super) fn named(job: &RestoreJob<'_>, name: &str) -> Result<Named, Failure> {
+pub(super) fn inventory_version(job: &RestoreJob<'_>, name: &str) -> Result<PinnedK3s, Failure> {
     let host = job.inventory.host(name);
-    let look = |name: &str| {
+    let lookup = |name: &str| {
         let Some(host) = host else { return Ok(Json::Null) };
         let template = Json::from(format!("{{{{ {name} | default(none) }}}}"));
-        let found = Engine::new().evaluate(&template, &host.vars);
-        found.map(|found| found.value).map_err(|error| error.to_string())
+        let evaluated = Engine::new().evaluate(&template, &host.vars);
+        evaluated.map(|evaluated| evaluated.value).map_err(|error| error.to_string())
     };
-    k3s_named(look, std::env::consts::ARCH)
+    k3s_named(lookup, std::env::consts::ARCH)
 }
 
 /// Returns the extra variables that make a playbook install this K3s `version`.
@@ -37,15 +37,15 @@ pub(super) fn version_variables(version: String) -> String {
 pub(super) async fn check_versions(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
-    seen: &[Seen],
+    seen: &[RestoreServerState],
     snapshot: &str,
 ) -> Result<(), Failure> {
     for server in &mut servers.reached {
-        let version = match named(job, &server.name)? {
-            Named::Release(version) | Named::File(Some(version)) => Some(version),
-            Named::File(None) => None,
+        let version = match inventory_version(job, &server.name)? {
+            PinnedK3s::Release(version) | PinnedK3s::File(Some(version)) => Some(version),
+            PinnedK3s::File(None) => None,
             // A fresh server gets the snapshot's version.
-            Named::Nothing => {
+            PinnedK3s::Nothing => {
                 let has_data =
                     seen.iter().any(|host| host.name == server.name && host.disk.is_some());
                 if has_data { server.k3s_version().await } else { None }
@@ -67,10 +67,10 @@ pub(super) async fn check_versions(
 
 /// Checks that, after a rollback, no server's K3s is older than the version that wrote the old
 /// data.
-pub(super) async fn check_way_back(
+pub(super) async fn check_rollback_versions(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
-    seen: &[Seen],
+    seen: &[RestoreServerState],
 ) -> Result<(), Failure> {
     for server in &mut servers.reached {
         let host = seen.iter().find(|host| host.name == server.name);
@@ -80,8 +80,8 @@ pub(super) async fn check_way_back(
         else {
             continue;
         };
-        let (now, hint) = match named(job, &server.name)? {
-            Named::Release(version) | Named::File(Some(version)) => {
+        let (now, hint) = match inventory_version(job, &server.name)? {
+            PinnedK3s::Release(version) | PinnedK3s::File(Some(version)) => {
                 (Some(version), format!("specify the earlier version: `-e k3s_version={before}`"))
             }
             // The rollback of an unfinished restore puts the earlier binary back.
@@ -122,7 +122,7 @@ impl RestoreServer {
         let argv = vec![self.place.layout.binary.clone(), "--version".to_owned()];
         let spec = CommandSpec { argv, timeout_ms: COMMAND_MS, ..CommandSpec::default() };
         match self.read(vec![Read::Command(spec)]).await.ok()?.pop()? {
-            Observed::Output(said) => k3sup_rs_core::version::of_k3s(&said.stdout),
+            ReadResult::Output(output) => k3sup_rs_core::version::of_k3s(&output.stdout),
             _ => None,
         }
     }

@@ -8,22 +8,22 @@ use http::Method;
 use serde_json::{Value as Json, json};
 
 use crate::distribution::verify::StoreClient;
-use crate::kube_api::{Api, TRY};
+use crate::kube_api::{ATTEMPT_TIMEOUT, Api};
 
 /// The namespace of the drills' objects.
 pub(super) const NAMESPACE: &str = "k3sup-verify";
 
 /// The timeout of each request in the final verification.
-const LOOK: Duration = Duration::from_secs(60);
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The delay before a request is retried.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The timeout for the deletion of an earlier drill's namespace, which K3s must empty first.
-const GOING: Duration = Duration::from_secs(180);
+const NAMESPACE_DELETION_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The maximum number of objects in one response.
-const PAGE: usize = 500;
+const PAGE_SIZE: usize = 500;
 
 /// A client of one API server or load balancer.
 pub(super) struct ConfigMaps(pub(super) Api);
@@ -44,9 +44,9 @@ impl StoreClient for ConfigMaps {
             "metadata": { "name": key },
             "data": { "key": key },
         });
-        match self.0.ask(Method::POST, &objects(), Some(&object), TRY).await {
+        match self.0.request(Method::POST, &objects(), Some(&object), ATTEMPT_TIMEOUT).await {
             Ok((201, _)) => true,
-            Ok((409, said)) => said.get("reason") == Some(&"AlreadyExists".into()),
+            Ok((409, body)) => body.get("reason") == Some(&"AlreadyExists".into()),
             _ => false,
         }
     }
@@ -56,10 +56,10 @@ impl StoreClient for ConfigMaps {
         let mut found = BTreeMap::new();
         let mut after = String::new();
         loop {
-            let path = format!("{}?limit={PAGE}{after}", objects());
-            let page = match self.insist(Method::GET, &path).await? {
+            let path = format!("{}?limit={PAGE_SIZE}{after}", objects());
+            let page = match self.request_with_retry(Method::GET, &path).await? {
                 (200, page) => page,
-                (status, said) => return Err(refused(status, &said)),
+                (status, body) => return Err(error_message(status, &body)),
             };
             for item in page.get("items").and_then(Json::as_array).into_iter().flatten() {
                 let text = |path: &str| item.pointer(path).and_then(Json::as_str);
@@ -76,9 +76,9 @@ impl StoreClient for ConfigMaps {
 
     /// Deletes the namespace. K3s then deletes its contents.
     async fn clear(&self) -> Result<(), String> {
-        match self.insist(Method::DELETE, &namespace()).await? {
+        match self.request_with_retry(Method::DELETE, &namespace()).await? {
             (200 | 202 | 404 | 409, _) => Ok(()),
-            (status, said) => Err(refused(status, &said)),
+            (status, body) => Err(error_message(status, &body)),
         }
     }
 }
@@ -89,31 +89,35 @@ impl ConfigMaps {
     async fn make_namespace(&self) -> Result<bool, String> {
         let object =
             json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": NAMESPACE } });
-        match self.0.ask(Method::POST, "/api/v1/namespaces", Some(&object), TRY).await? {
+        match self
+            .0
+            .request(Method::POST, "/api/v1/namespaces", Some(&object), ATTEMPT_TIMEOUT)
+            .await?
+        {
             (201, _) => return Ok(true),
             (409, _) => {}
-            (status, said) => return Err(refused(status, &said)),
+            (status, body) => return Err(error_message(status, &body)),
         }
-        match self.0.ask(Method::GET, &namespace(), None, TRY).await? {
+        match self.0.request(Method::GET, &namespace(), None, ATTEMPT_TIMEOUT).await? {
             (200, known) => Ok(known.pointer("/status/phase") == Some(&"Active".into())),
             (404, _) => Ok(false),
-            (status, said) => Err(refused(status, &said)),
+            (status, body) => Err(error_message(status, &body)),
         }
     }
 
-    /// Like [`Api::ask`], but retries on server errors, because the leader may just have failed.
-    async fn insist(&self, method: Method, path: &str) -> Result<(u16, Json), String> {
-        let end = Instant::now() + LOOK;
+    /// Like [`Api::request`], but retries on server errors, because the leader may just have failed.
+    async fn request_with_retry(&self, method: Method, path: &str) -> Result<(u16, Json), String> {
+        let end = Instant::now() + VERIFY_TIMEOUT;
         loop {
-            let why = match self.0.ask(method.clone(), path, None, LOOK).await {
-                Ok((status, said)) if status < 500 && status != 429 => return Ok((status, said)),
-                Ok((status, said)) => refused(status, &said),
+            let why = match self.0.request(method.clone(), path, None, VERIFY_TIMEOUT).await {
+                Ok((status, body)) if status < 500 && status != 429 => return Ok((status, body)),
+                Ok((status, body)) => error_message(status, &body),
                 Err(why) => why,
             };
             if Instant::now() > end {
                 return Err(why);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }
@@ -121,17 +125,17 @@ impl ConfigMaps {
 /// Creates the drill's namespace through any of `servers`. Reuses one that a killed drill left
 /// behind, and waits for one that is being deleted.
 pub(super) async fn prepare(servers: &[ConfigMaps]) -> Result<(), String> {
-    let end = Instant::now() + GOING;
+    let end = Instant::now() + NAMESPACE_DELETION_TIMEOUT;
     loop {
-        let (mut goes, mut reasons) = (false, Vec::new());
+        let (mut is_terminating, mut reasons) = (false, Vec::new());
         for server in servers {
             match server.make_namespace().await {
                 Ok(true) => return Ok(()),
-                Ok(false) => goes = true,
+                Ok(false) => is_terminating = true,
                 Err(why) => reasons.push(format!("{}: {why}", server.0.url)),
             }
         }
-        if !goes {
+        if !is_terminating {
             return Err(reasons.join("\n"));
         }
         if Instant::now() > end {
@@ -140,7 +144,7 @@ pub(super) async fn prepare(servers: &[ConfigMaps]) -> Result<(), String> {
                  drill"
             ));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -152,7 +156,7 @@ fn objects() -> String {
     format!("{}/configmaps", namespace())
 }
 
-fn refused(status: u16, said: &Json) -> String {
-    let message = said.get("message").and_then(Json::as_str).unwrap_or("no reason given");
+fn error_message(status: u16, body: &Json) -> String {
+    let message = body.get("message").and_then(Json::as_str).unwrap_or("no reason given");
     format!("the API server responded with status {status}: {message}")
 }

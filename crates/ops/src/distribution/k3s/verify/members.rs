@@ -6,11 +6,11 @@ use std::time::Duration;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_cluster::protocol::{Observed, Read};
+use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::Failure;
-use k3sup_rs_runner::Place;
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_runner::NodeLocation;
+use k3sup_rs_runner::reach::InventoryConnector;
 use k3sup_rs_ssh::Session;
 
 use crate::server;
@@ -27,14 +27,17 @@ const COMPARISONS: usize = 3;
 const COMPARISON_PAUSE: Duration = Duration::from_secs(2);
 
 /// A server with a session.
-pub(super) struct Server {
+pub(super) struct DrillServer {
     name: String,
-    place: Place,
+    place: NodeLocation,
     session: Box<dyn Session>,
 }
 
 /// Connects to all servers.
-pub(super) async fn connect(inventory: &Inventory, reach: &Reach) -> Result<Vec<Server>, String> {
+pub(super) async fn connect(
+    inventory: &Inventory,
+    reach: &InventoryConnector,
+) -> Result<Vec<DrillServer>, String> {
     let mut servers = Vec::new();
     for host in inventory.servers() {
         let failed = |why: String| format!("{}: {why}", host.name);
@@ -43,14 +46,14 @@ pub(super) async fn connect(inventory: &Inventory, reach: &Reach) -> Result<Vec<
         let mut session = session.map_err(|failure: Failure| failure.message)?;
         let facts = server::facts(session.as_mut()).await.map_err(failed)?;
         let (engine, kind) = (Engine::new(), inventory.distribution);
-        let place = Place::of(&engine, &host.name, Role::Server, &host.vars, &facts, kind);
-        servers.push(Server { name: host.name.clone(), place, session });
+        let place = NodeLocation::of(&engine, &host.name, Role::Server, &host.vars, &facts, kind);
+        servers.push(DrillServer { name: host.name.clone(), place, session });
     }
     Ok(servers)
 }
 
-impl Server {
-    async fn read(&mut self, read: Read) -> Result<Option<Observed>, String> {
+impl DrillServer {
+    async fn read(&mut self, read: Read) -> Result<Option<ReadResult>, String> {
         let answers = self.session.read(vec![read]).await.map_err(|error| error.to_string())?;
         answers.into_iter().next().transpose().map_err(|error| error.to_string())
     }
@@ -58,7 +61,7 @@ impl Server {
     /// Returns this server's view of the cluster, if its node responds.
     async fn view(&mut self) -> Option<Box<ClusterView>> {
         match self.read(self.place.cluster_read()).await {
-            Ok(Some(Observed::Cluster(view))) => view,
+            Ok(Some(ReadResult::Cluster(view))) => view,
             _ => None,
         }
     }
@@ -67,7 +70,7 @@ impl Server {
     async fn hash(&mut self, revision: i64) -> Result<(i64, u32), String> {
         let data_dir = self.place.layout.data_dir.clone();
         match self.read(Read::K3sStoreHash { data_dir, revision }).await {
-            Ok(Some(Observed::StoreHash(revision, hash))) => Ok((revision, hash)),
+            Ok(Some(ReadResult::StoreHash(revision, hash))) => Ok((revision, hash)),
             Ok(_) => Err(format!("{}: unexpected reply to the store hash request", self.name)),
             Err(why) => Err(format!("{}: {why}", self.name)),
         }
@@ -76,43 +79,46 @@ impl Server {
 
 /// Records each leader change. Polls one server, and moves on to the next when that one stops
 /// responding.
-pub(super) async fn watch_leader(mut servers: Vec<Server>, state: DrillState) {
-    let mut asked = 0;
+pub(super) async fn watch_leader(mut servers: Vec<DrillServer>, state: DrillState) {
+    let mut current = 0;
     while !state.is_over() {
         let count = servers.len().max(1);
-        let Some(server) = servers.get_mut(asked) else { return };
+        let Some(server) = servers.get_mut(current) else { return };
         match server.view().await {
             Some(view) => {
                 if let Some(leader) = view.leader_id {
                     state.record_leader(view.term, leader);
                 }
             }
-            None => asked = (asked + 1) % count,
+            None => current = (current + 1) % count,
         }
         tokio::time::sleep(LEADER_INTERVAL).await;
     }
 }
 
 /// Returns the hashes of the members' data at one revision.
-pub(super) async fn hashes(inventory: &Inventory, reach: &Reach) -> Result<MemberHashes, String> {
+pub(super) async fn hashes(
+    inventory: &Inventory,
+    reach: &InventoryConnector,
+) -> Result<MemberHashes, String> {
     let mut servers = connect(inventory, reach).await?;
-    let mut held = compare(&mut servers).await?;
+    let mut member_hashes = compare(&mut servers).await?;
     for _ in 1..COMPARISONS {
-        if held.is_same() {
+        if member_hashes.is_same() {
             break;
         }
         tokio::time::sleep(COMPARISON_PAUSE).await;
-        held = compare(&mut servers).await?;
+        member_hashes = compare(&mut servers).await?;
     }
-    Ok(held)
+    Ok(member_hashes)
 }
 
-async fn compare(servers: &mut [Server]) -> Result<MemberHashes, String> {
-    let mut held = MemberHashes::default();
+async fn compare(servers: &mut [DrillServer]) -> Result<MemberHashes, String> {
+    let mut member_hashes = MemberHashes::default();
     for server in servers {
-        let (revision, hash) = server.hash(held.revision).await?;
-        held.revision = revision;
-        held.hashes.push((server.name.clone(), hash));
+        let (revision, hash) = server.hash(member_hashes.revision).await?;
+        member_hashes.revision = revision;
+        member_hashes.hashes.push((server.name.clone(), hash));
     }
-    Ok(held)
+    Ok(member_hashes)
 }

@@ -11,8 +11,8 @@ use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::limits::SUPERVISOR_PORT;
-use k3sup_rs_distribution::settings::{said_address, server_port, server_url};
-use k3sup_rs_runner::reach::Reach;
+use k3sup_rs_distribution::settings::{configured_address, server_port, server_url};
+use k3sup_rs_runner::reach::InventoryConnector;
 use serde_json::Value as Json;
 
 use super::K3s;
@@ -27,7 +27,7 @@ impl Verify for K3s {
         &self,
         inventory: &Inventory,
         view: &ClusterView,
-        reach: &Reach,
+        reach: &InventoryConnector,
     ) -> Result<Box<dyn Workload>, Failure> {
         if view.members.is_empty() {
             let message = "the servers have no embedded etcd members: the cluster uses another \
@@ -52,15 +52,18 @@ impl ApiWorkload {
         let engine = Engine::new();
         let http =
             kube_api::client(kubeconfig).map_err(|why| Failure::new(ExitCode::Error, why))?;
-        let own = |host: &Host| {
+        let server_urls = |host: &Host| {
             // Use the address that the API server's certificate is certain to contain.
             let node = view.nodes.iter().find(|node| node.name == host.name);
             let address = node.map(|node| node.internal_ip.clone());
             let address = address.filter(|address| !address.is_empty());
-            let said = || said_address(&engine, &host.name, &host.vars);
-            vec![server_url(&address.unwrap_or_else(said), server_port(&engine, &host.vars))]
+            let inventory_address = || configured_address(&engine, &host.name, &host.vars);
+            vec![server_url(
+                &address.unwrap_or_else(inventory_address),
+                server_port(&engine, &host.vars),
+            )]
         };
-        Ok(Self { http, endpoints: Endpoints::new(inventory, SUPERVISOR_PORT, own) })
+        Ok(Self { http, endpoints: Endpoints::new(inventory, SUPERVISOR_PORT, server_urls) })
     }
 
     async fn create_namespace(&self) -> Result<(), Failure> {
@@ -98,7 +101,7 @@ impl Workload for ApiWorkload {
     async fn watch_leader(
         &self,
         inventory: &Inventory,
-        reach: &Reach,
+        reach: &InventoryConnector,
         state: DrillState,
     ) -> Result<BoxFuture<'static, ()>, Failure> {
         let servers = members::connect(inventory, reach).await;
@@ -109,7 +112,7 @@ impl Workload for ApiWorkload {
     async fn compare_members(
         &self,
         inventory: &Inventory,
-        reach: &Reach,
+        reach: &InventoryConnector,
         _view: &ClusterView,
     ) -> Result<Comparison, String> {
         // Every API server has already returned all acknowledged writes, so a failure is no error.
@@ -127,7 +130,7 @@ mod tests {
     use crate::testing::inventory_of;
 
     #[test]
-    fn the_api_is_asked_where_its_certificate_says_and_through_what_balances_it() {
+    fn endpoints_use_certificate_addresses_and_load_balancers() {
         let inventory = inventory_of(
             "servers:\n  hosts: {s1: {ansible_host: 203.0.113.1}, s2: {ansible_host: 10.0.0.2}}\n  \
              vars: {config: {https-listen-port: 7443}}\nloadbalancers:\n  hosts:\n    \

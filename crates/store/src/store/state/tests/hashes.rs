@@ -4,7 +4,7 @@
 use super::*;
 
 /// Asserts pairs of revision and etcd's hash; revision 0 is the latest.
-fn assert_hashes(bench: &Bench, expected: &[(Revision, u32)]) {
+fn assert_hashes(bench: &TestState, expected: &[(Revision, u32)]) {
     for (revision, hash) in expected {
         let found = bench.state.hash_kv(*revision).unwrap();
         assert_eq!(found.hash, *hash, "at {revision}");
@@ -14,7 +14,7 @@ fn assert_hashes(bench: &Bench, expected: &[(Revision, u32)]) {
 
 #[test]
 fn the_hash_is_that_of_etcd_with_the_same_history() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     assert_hashes(&bench, &[(0, 1_084_519_789)]);
     bench.grant(7, 6000).unwrap();
     bench.put("a", "1");

@@ -6,8 +6,8 @@ use super::*;
 use crate::store::types::{AlarmKind, MemberRecord};
 
 #[test]
-fn a_grant_is_refused_for_a_bad_number_or_time_to_live() {
-    let mut bench = Bench::new();
+fn grant_is_refused_for_a_bad_id_or_ttl() {
+    let mut bench = TestState::new();
     assert_eq!(bench.grant(7, 60), Ok(Reply::LeaseGranted { revision: 1, id: 7, ttl: 60 }));
     assert_eq!(bench.grant(7, 60), Err(StoreError::LeaseExists));
     assert_eq!(bench.grant(0, 60), Err(StoreError::LeaseNotFound));
@@ -16,8 +16,8 @@ fn a_grant_is_refused_for_a_bad_number_or_time_to_live() {
 }
 
 #[test]
-fn a_revoked_lease_takes_its_keys_along_in_one_revision() {
-    let mut bench = Bench::new();
+fn revoking_a_lease_deletes_its_keys_in_one_revision() {
+    let mut bench = TestState::new();
     bench.grant(7, 60).unwrap();
     for key in ["c", "a", "b"] {
         bench.apply(Command::Put(Put { lease: 7, ..put(key, "1") })).unwrap();
@@ -34,7 +34,7 @@ fn a_revoked_lease_takes_its_keys_along_in_one_revision() {
 
 #[test]
 fn a_key_belongs_to_the_lease_of_its_last_put_and_to_none_once_deleted() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     bench.grant(7, 60).unwrap();
     bench.grant(8, 60).unwrap();
     for lease in [7, 8] {
@@ -51,8 +51,8 @@ fn a_key_belongs_to_the_lease_of_its_last_put_and_to_none_once_deleted() {
 }
 
 #[test]
-fn what_is_left_of_a_lease_is_recorded_and_cleared() {
-    let mut bench = Bench::new();
+fn lease_checkpoint_is_recorded_and_cleared() {
+    let mut bench = TestState::new();
     bench.grant(7, 600).unwrap();
     bench.grant(8, 60).unwrap();
     bench.apply(Command::LeaseCheckpoint { remaining: vec![(7, 41), (99, 5)] }).unwrap();
@@ -63,7 +63,7 @@ fn what_is_left_of_a_lease_is_recorded_and_cleared() {
 
 #[test]
 fn without_space_only_what_grows_the_store_is_refused() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     bench.put("a", "1");
     bench.grant(7, 60).unwrap();
     let raise = Command::Alarm { active: true, member: 3, kind: AlarmKind::NoSpace };
@@ -83,7 +83,7 @@ fn without_space_only_what_grows_the_store_is_refused() {
 
 #[test]
 fn with_corruption_every_change_is_refused() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     bench.put("a", "1");
     bench.apply(Command::Alarm { active: true, member: 3, kind: AlarmKind::Corrupt }).unwrap();
     assert_eq!(bench.apply(Command::Put(put("b", "1"))), Err(StoreError::Corrupt));
@@ -98,7 +98,7 @@ fn with_corruption_every_change_is_refused() {
 
 #[test]
 fn the_quota_counts_what_a_command_would_add() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     let put_command = Command::Put(put("a", &"x".repeat(1000)));
     assert!(!bench.state.exceeds_quota(&put_command, 2000));
     bench.apply(put_command.clone()).unwrap();
@@ -109,7 +109,7 @@ fn the_quota_counts_what_a_command_would_add() {
 
 #[test]
 fn system_records_are_compared_and_set() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     let mut set = |value: Option<&str>, expect: Option<Option<&str>>| {
         let command = Command::SystemPut {
             key: "nodes/a".into(),
@@ -132,7 +132,7 @@ fn system_records_are_compared_and_set() {
 }
 
 #[test]
-fn an_unknown_member_cannot_be_forgotten() {
-    let mut bench = Bench::new();
+fn deleting_an_unknown_member_fails() {
+    let mut bench = TestState::new();
     assert_eq!(bench.apply(Command::MemberDelete { id: 3 }), Err(StoreError::MemberNotFound));
 }

@@ -18,12 +18,12 @@ use crate::store::types::{
 };
 
 /// A state with shorthand methods for commands. They panic on unexpected errors.
-pub(super) struct Bench {
+pub(super) struct TestState {
     pub(super) state: std::sync::Arc<State>,
     index: u64,
 }
 
-impl Bench {
+impl TestState {
     pub(super) fn new() -> Self {
         Self { state: std::sync::Arc::new(State::new()), index: 0 }
     }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use super::*;
 use crate::store::types::{SortOrder, SortTarget};
 
-fn filled() -> Bench {
-    let mut bench = Bench::new();
+fn filled() -> TestState {
+    let mut bench = TestState::new();
     for (key, value) in [("a", "3"), ("b", "2"), ("c", "1"), ("a", "9"), ("d", "5")] {
         bench.put(key, value);
     }
@@ -25,7 +25,7 @@ fn single_keys_intervals_and_everything_from_a_key() {
 }
 
 #[test]
-fn the_limit_cuts_and_the_count_does_not_know_it() {
+fn limit_truncates_pairs_but_not_the_count() {
     let bench = filled();
     let result = bench.range(&RangeQuery { limit: 2, ..query("a", "z") }).unwrap();
     assert_eq!(
@@ -53,7 +53,7 @@ fn orders_by_each_field_before_the_limit() {
 
 /// Matches etcd 3.4 to 3.6.
 #[test]
-fn a_field_without_an_order_orders_what_the_limit_and_one_more_left() {
+fn sort_target_without_order_sorts_only_limit_plus_one() {
     let bench = filled();
     let by = |limit, min_mod_revision| {
         let query =
@@ -107,16 +107,16 @@ fn an_old_revision_is_read_with_the_present_revision_in_the_answer() {
 #[test]
 fn a_long_range_is_one_revision_while_writes_and_compactions_go_on() {
     let keys = 5 * crate::store::state::READ_STEP;
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     for key in 0..keys {
         bench.put(&format!("{key:06}"), "0");
     }
     let state = bench.state.clone();
-    let going = Arc::new(());
-    let written = Arc::downgrade(&going);
+    let keep_writing = Arc::new(());
+    let written = Arc::downgrade(&keep_writing);
     std::thread::scope(|scope| {
         // Move it here, so that a failed assertion also drops it and stops the writer.
-        let going = going;
+        let keep_writing = keep_writing;
         scope.spawn(|| {
             for round in 1.. {
                 if written.strong_count() == 0 {
@@ -134,6 +134,6 @@ fn a_long_range_is_one_revision_while_writes_and_compactions_go_on() {
             assert_eq!(result.kvs.len(), keys);
             assert_eq!(result.kvs[0].value, result.kvs[keys - 1].value);
         }
-        drop(going);
+        drop(keep_writing);
     });
 }

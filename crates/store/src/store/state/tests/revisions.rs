@@ -6,7 +6,7 @@ use crate::store::types::OpOutcome;
 
 #[test]
 fn a_fresh_store_is_at_revision_1_and_its_first_write_makes_2() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     assert_eq!((bench.state.revision(), bench.state.compact_revision()), (1, -1));
     assert_eq!(bench.put("a", "1").revision, 2);
     assert_eq!(bench.state.revision(), 2);
@@ -15,7 +15,7 @@ fn a_fresh_store_is_at_revision_1_and_its_first_write_makes_2() {
 
 #[test]
 fn one_revision_per_transaction_whatever_it_changes() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     bench.put("c", "0");
     let outcome =
         bench.txn(success(vec![put_op("a", "1"), put_op("b", "1"), delete_op("c", "")])).unwrap();
@@ -26,8 +26,8 @@ fn one_revision_per_transaction_whatever_it_changes() {
 }
 
 #[test]
-fn what_changes_nothing_makes_no_revision() {
-    let mut bench = Bench::new();
+fn no_op_does_not_create_a_revision() {
+    let mut bench = TestState::new();
     bench.put("a", "1");
     assert_eq!(bench.delete("none", "").revision, 2);
     let failed = Txn {
@@ -47,7 +47,7 @@ fn what_changes_nothing_makes_no_revision() {
 
 #[test]
 fn a_range_in_a_transaction_sees_what_was_put_before_it() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     bench.put("a", "1");
     let outcome = bench.txn(success(vec![get_op("a"), put_op("a", "2"), get_op("a")])).unwrap();
     let [OpOutcome::Range(before), OpOutcome::Put(put), OpOutcome::Range(after)] =
@@ -62,16 +62,16 @@ fn a_range_in_a_transaction_sees_what_was_put_before_it() {
 }
 
 #[test]
-fn a_delete_of_nothing_after_a_put_answers_the_new_revision() {
-    let mut bench = Bench::new();
+fn empty_delete_after_a_put_returns_the_new_revision() {
+    let mut bench = TestState::new();
     let outcome = bench.txn(success(vec![put_op("a", "1"), delete_op("none", "")])).unwrap();
     let [_, OpOutcome::Delete(delete)] = &outcome.responses[..] else { panic!("{outcome:?}") };
     assert_eq!((delete.deleted, delete.revision), (0, 2));
 }
 
 #[test]
-fn a_key_made_again_starts_a_new_generation() {
-    let mut bench = Bench::new();
+fn recreated_key_starts_a_new_generation() {
+    let mut bench = TestState::new();
     bench.put("a", "1");
     bench.put("a", "2");
     let pair = bench.get("a").unwrap();
@@ -86,7 +86,7 @@ fn a_key_made_again_starts_a_new_generation() {
 
 #[test]
 fn conditions_of_all_levels_see_the_state_before_the_transaction() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     bench.put("a", "old");
     let inner = Txn {
         compare: vec![value_is("a", "new")],
@@ -100,8 +100,8 @@ fn conditions_of_all_levels_see_the_state_before_the_transaction() {
 }
 
 #[test]
-fn nested_branches_are_taken_in_the_order_they_stand() {
-    let mut bench = Bench::new();
+fn nested_branches_are_evaluated_in_order() {
+    let mut bench = TestState::new();
     let choose = |holds: bool, deeper: Option<Txn>, key: &str| {
         let compare = if holds { vec![] } else { vec![value_is("none", "x")] };
         let ops =
@@ -125,7 +125,7 @@ fn a_refused_transaction_changes_nothing() {
         (TxnOp::Range(RangeQuery { revision: 2, ..query("a", "") }), StoreError::Compacted),
     ];
     for (op, error) in refused {
-        let mut bench = Bench::new();
+        let mut bench = TestState::new();
         bench.put("x", "1");
         bench.put("x", "2");
         bench.compact(3).unwrap();
@@ -140,15 +140,15 @@ fn a_refused_transaction_changes_nothing() {
 
 #[test]
 fn a_branch_not_taken_is_not_checked() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     let bad = TxnOp::Put(Put { lease: 99, ..put("b", "1") });
     let txn = Txn { success: vec![put_op("a", "1")], failure: vec![bad], ..Txn::default() };
     assert!(bench.txn(txn).is_ok());
 }
 
 #[test]
-fn put_gives_the_previous_pair_and_keeps_value_or_lease_when_told() {
-    let mut bench = Bench::new();
+fn put_supports_prev_kv_ignore_value_and_ignore_lease() {
+    let mut bench = TestState::new();
     bench.grant(7, 60).unwrap();
     bench.apply(Command::Put(Put { lease: 7, ..put("a", "1") })).unwrap();
     let keep_value = Put { ignore_value: true, prev_kv: true, ..put("a", "") };
@@ -166,7 +166,7 @@ fn put_gives_the_previous_pair_and_keeps_value_or_lease_when_told() {
 
 #[test]
 fn compaction_keeps_the_newest_version_at_its_revision() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     for value in ["1", "2", "3"] {
         bench.put("a", value);
     }
@@ -183,7 +183,7 @@ fn compaction_keeps_the_newest_version_at_its_revision() {
 
 #[test]
 fn compaction_forgets_deleted_keys_and_their_memory() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     let empty = bench.state.size_bytes();
     for round in 0..20 {
         for key in ["a", "b", "c"] {
@@ -205,7 +205,7 @@ fn compaction_forgets_deleted_keys_and_their_memory() {
 
 #[test]
 fn a_transaction_that_only_reads_needs_no_log() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     bench.put("a", "1");
     let txn =
         Txn { compare: vec![value_is("a", "1")], success: vec![get_op("a")], failure: vec![] };

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::*;
-use crate::store::state::{Import, ImportError, Record, Replaced, State};
+use crate::store::state::{Import, ImportError, Record, State, StateReplaced};
 use crate::store::types::{AlarmKind, MemberRecord};
 use crate::store::watch::{Delivery, WatchRequest};
 
-pub(super) type Stored = BTreeMap<Vec<u8>, Bytes>;
+pub(super) type StoredRecords = BTreeMap<Vec<u8>, Bytes>;
 
-fn gather(all: impl Iterator<Item = Result<Record, Replaced>>) -> Stored {
-    let mut stored = Stored::new();
+fn gather(all: impl Iterator<Item = Result<Record, StateReplaced>>) -> StoredRecords {
+    let mut stored = StoredRecords::new();
     for record in all {
         let Record { key, value } = record.unwrap();
         assert_eq!(stored.insert(key, value.unwrap()), None, "duplicate record");
@@ -19,7 +19,10 @@ fn gather(all: impl Iterator<Item = Result<Record, Replaced>>) -> Stored {
     stored
 }
 
-pub(super) fn store(into: &mut Stored, changes: impl Iterator<Item = Result<Record, Replaced>>) {
+pub(super) fn store(
+    into: &mut StoredRecords,
+    changes: impl Iterator<Item = Result<Record, StateReplaced>>,
+) {
     for record in changes {
         let Record { key, value } = record.unwrap();
         match value {
@@ -53,8 +56,8 @@ pub(super) fn assert_equal(one: &State, other: &State) {
 }
 
 /// Returns a state that contains data of every kind.
-fn filled() -> Bench {
-    let mut bench = Bench::new();
+fn filled() -> TestState {
+    let mut bench = TestState::new();
     bench.grant(7, 60).unwrap();
     bench.grant(-8, 600).unwrap();
     bench.apply(Command::LeaseCheckpoint { remaining: vec![(-8, 41)] }).unwrap();
@@ -90,14 +93,14 @@ fn an_import_of_an_export_is_equal() {
     assert_equal(&State::import(stored.clone()).unwrap(), &bench.state);
     // The order of the records does not matter.
     assert_equal(&State::import(stored.into_iter().rev()).unwrap(), &bench.state);
-    assert_equal(&State::import(gather(Bench::new().state.export())).unwrap(), &State::new());
+    assert_equal(&State::import(gather(TestState::new().state.export())).unwrap(), &State::new());
 }
 
 #[test]
-fn an_imported_state_goes_on_as_the_other_would() {
+fn imported_state_behaves_like_the_original() {
     let mut bench = filled();
     let imported = Arc::new(State::import(gather(bench.state.export())).unwrap());
-    let mut twin = Bench { state: imported, index: bench.index };
+    let mut twin = TestState { state: imported, index: bench.index };
     for bench in [&mut bench, &mut twin] {
         bench.apply(Command::Alarm { active: false, member: 3, kind: AlarmKind::NoSpace }).unwrap();
         bench.put("k15", "more");
@@ -110,16 +113,16 @@ fn an_imported_state_goes_on_as_the_other_would() {
 }
 
 #[test]
-fn an_export_is_of_one_moment_while_commands_go_on() {
+fn export_is_consistent_under_concurrent_commands() {
     let keys = 3 * crate::store::state::READ_STEP;
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     for key in 0..keys {
         bench.put(&format!("{key:06}"), "0");
     }
     for _ in 0..3 {
         let frozen = Arc::new(State::import(gather(bench.state.export())).unwrap());
         let mut export = bench.state.export();
-        let mut stored = Stored::new();
+        let mut stored = StoredRecords::new();
         for record in export.by_ref() {
             let Record { key, value } = record.unwrap();
             stored.insert(key, value.unwrap());
@@ -174,12 +177,12 @@ fn dirty_records_keep_a_checkpoint_up_to_date() {
 }
 
 #[test]
-fn a_checkpoint_that_was_loaded_is_kept_up_without_an_export() {
+fn loaded_checkpoint_is_updated_incrementally() {
     let bench = filled();
     let mut stored = gather(bench.state.export());
     let state = Arc::new(State::import(stored.clone()).unwrap());
     state.track();
-    let mut bench = Bench { state, index: bench.index };
+    let mut bench = TestState { state, index: bench.index };
     bench.apply(Command::Alarm { active: false, member: 3, kind: AlarmKind::NoSpace }).unwrap();
     bench.put("a", "1");
     while bench.state.trim(100) {}
@@ -189,7 +192,7 @@ fn a_checkpoint_that_was_loaded_is_kept_up_without_an_export() {
 
 #[test]
 fn dirty_records_are_complete_under_concurrent_writes() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     let state = bench.state.clone();
     let mut stored = gather(state.take_all());
     std::thread::scope(|scope| {
@@ -213,7 +216,7 @@ fn dirty_records_are_complete_under_concurrent_writes() {
 }
 
 #[test]
-fn an_install_replaces_everything_and_watchers_go_on() {
+fn install_replaces_the_state_and_watchers_continue() {
     let mut leader = filled();
     let clear = Command::Alarm { active: false, member: 3, kind: AlarmKind::NoSpace };
     leader.apply(clear).unwrap();
@@ -230,7 +233,7 @@ fn an_install_replaces_everything_and_watchers_go_on() {
     }
     let mut export = follower.export();
     assert!(export.next().unwrap().is_ok());
-    follower.install(Import::of(gather(leader.state.export()))).unwrap();
+    follower.install(Import::from_records(gather(leader.state.export()))).unwrap();
     assert_equal(&follower, &leader.state);
     let Some(Delivery::Events { watch_id: 0, events, .. }) = stream.next_batch(1 << 20) else {
         panic!()
@@ -244,24 +247,24 @@ fn an_install_replaces_everything_and_watchers_go_on() {
 }
 
 #[test]
-fn an_install_that_skipped_compacted_history_cancels_those_who_needed_it() {
-    let mut leader = Bench::new();
+fn install_cancels_watchers_that_need_compacted_history() {
+    let mut leader = TestState::new();
     let follower = Arc::new(State::import(gather(leader.state.export())).unwrap());
     let mut stream = follower.watch_stream();
     stream.subscribe(WatchRequest { range: range("a", ""), ..WatchRequest::default() }).unwrap();
     leader.put("a", "1");
     leader.put("a", "2");
     leader.compact(3).unwrap();
-    follower.install(Import::of(gather(leader.state.export()))).unwrap();
+    follower.install(Import::from_records(gather(leader.state.export()))).unwrap();
     let delivery = stream.next_batch(1);
     assert!(matches!(delivery, Some(Delivery::Compacted { compact_revision: 3, .. })));
 }
 
 #[test]
-fn records_that_make_no_state_are_refused_and_change_nothing() {
+fn invalid_records_are_refused_and_change_nothing() {
     let bench = filled();
     let good = gather(bench.state.export());
-    let refused = |stored: Stored| State::import(stored).unwrap_err();
+    let refused = |stored: StoredRecords| State::import(stored).unwrap_err();
     let mut no_header = good.clone();
     no_header.remove(b"h".as_slice());
     assert_eq!(refused(no_header), ImportError::NoHeader);
@@ -280,6 +283,6 @@ fn records_that_make_no_state_are_refused_and_change_nothing() {
         assert!(matches!(refused(cut), ImportError::Record { .. }), "{key:?}");
     }
     let before = bench.state.hash_kv(0);
-    assert!(bench.state.install(Import::of([(b"h".to_vec(), Bytes::new())])).is_err());
+    assert!(bench.state.install(Import::from_records([(b"h".to_vec(), Bytes::new())])).is_err());
     assert_eq!(bench.state.hash_kv(0), before);
 }

@@ -6,7 +6,7 @@ use super::*;
 use crate::store::types::{Event, EventKind};
 use crate::store::watch::{Delivery, WatchError, WatchId, WatchRequest, WatchStream};
 
-const PLENTY: usize = 1 << 20;
+const LARGE_BATCH_BYTES: usize = 1 << 20;
 
 fn watch(key: &str, end: &str, start_revision: Revision) -> WatchRequest {
     WatchRequest { range: range(key, end), start_revision, ..WatchRequest::default() }
@@ -33,7 +33,7 @@ fn short(event: &Event) -> String {
 /// Drains the stream and returns each watch ID with its formatted events.
 fn pull(stream: &mut WatchStream) -> Vec<(WatchId, Vec<String>)> {
     let mut all = Vec::new();
-    while let Some(delivery) = stream.next_batch(PLENTY) {
+    while let Some(delivery) = stream.next_batch(LARGE_BATCH_BYTES) {
         all.push(match delivery {
             Delivery::Events { watch_id, events, revision, .. } => {
                 assert!(events.last().unwrap().revision() <= revision);
@@ -54,7 +54,7 @@ fn events(stream: &mut WatchStream) -> Vec<String> {
 
 #[test]
 fn from_now_on_means_after_the_revision_at_registration() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     bench.put("a", "1");
     let mut stream = bench.state.watch_stream();
     let subscribed = stream.subscribe(watch("a", "", 0)).unwrap();
@@ -68,7 +68,7 @@ fn from_now_on_means_after_the_revision_at_registration() {
 
 #[test]
 fn an_old_start_is_served_from_history() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     bench.put("a", "1");
     bench.put("b", "1");
     bench.put("a", "2");
@@ -82,7 +82,7 @@ fn an_old_start_is_served_from_history() {
 
 #[test]
 fn a_future_start_waits() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     let mut stream = bench.state.watch_stream();
     stream.subscribe(watch("a", "", 4)).unwrap();
     for value in ["2", "3"] {
@@ -97,7 +97,7 @@ fn a_future_start_waits() {
 
 #[test]
 fn a_start_at_the_compacted_revision_is_served_and_one_before_it_is_cancelled() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     bench.put("a", "1");
     bench.put("a", "2");
     bench.delete("a", "");
@@ -116,7 +116,7 @@ fn a_start_at_the_compacted_revision_is_served_and_one_before_it_is_cancelled() 
 
 #[test]
 fn a_negative_start_and_an_empty_range_are_refused() {
-    let bench = Bench::new();
+    let bench = TestState::new();
     let mut stream = bench.state.watch_stream();
     assert_eq!(stream.subscribe(watch("a", "", -1)), Err(WatchError::NegativeRevision));
     assert_eq!(stream.subscribe(watch("b", "a", 0)), Err(WatchError::EmptyRange));
@@ -124,8 +124,8 @@ fn a_negative_start_and_an_empty_range_are_refused() {
 }
 
 #[test]
-fn numbers_are_the_clients_or_counted_from_0_and_never_double() {
-    let bench = Bench::new();
+fn watch_ids_are_given_or_assigned_and_unique() {
+    let bench = TestState::new();
     let mut stream = bench.state.watch_stream();
     let mut subscribe = |watch_id| {
         stream
@@ -144,7 +144,7 @@ fn numbers_are_the_clients_or_counted_from_0_and_never_double() {
 
 #[test]
 fn an_empty_key_and_the_zero_end_watch_everything() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     let mut stream = bench.state.watch_stream();
     stream.subscribe(watch("", "\0", 0)).unwrap();
     stream.subscribe(watch("b", "\0", 0)).unwrap();
@@ -158,7 +158,7 @@ fn an_empty_key_and_the_zero_end_watch_everything() {
 
 #[test]
 fn a_revision_is_never_split_however_small_the_batch() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     bench.put("z", "1");
     let ops = || success(vec![put_op("a", "1"), put_op("b", "1"), delete_op("z", "")]);
     bench.txn(ops()).unwrap();
@@ -174,7 +174,7 @@ fn a_revision_is_never_split_however_small_the_batch() {
 
 #[test]
 fn the_previous_pair_is_that_of_the_revision_before() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     bench.put("a", "1");
     let nested = |op| TxnOp::Txn(success(vec![op]));
     let live = {
@@ -194,7 +194,7 @@ fn the_previous_pair_is_that_of_the_revision_before() {
 
 #[test]
 fn a_compacted_previous_pair_is_left_out() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     bench.put("a", "1");
     bench.put("a", "2");
     bench.compact(3).unwrap();
@@ -204,8 +204,8 @@ fn a_compacted_previous_pair_is_left_out() {
 }
 
 #[test]
-fn filters_leave_events_out_and_nothing_is_delivered_for_nothing() {
-    let mut bench = Bench::new();
+fn filtered_events_produce_no_empty_deliveries() {
+    let mut bench = TestState::new();
     let mut stream = bench.state.watch_stream();
     stream.subscribe(WatchRequest { no_put: true, ..watch("a", "", 0) }).unwrap();
     stream.subscribe(WatchRequest { no_delete: true, ..watch("a", "", 0) }).unwrap();
@@ -217,8 +217,8 @@ fn filters_leave_events_out_and_nothing_is_delivered_for_nothing() {
 }
 
 #[test]
-fn progress_is_told_only_when_all_watchers_of_the_stream_have_everything() {
-    let mut bench = Bench::new();
+fn progress_requires_all_watchers_to_be_synced() {
+    let mut bench = TestState::new();
     let mut stream = bench.state.watch_stream();
     stream.subscribe(watch("a", "", 0)).unwrap();
     stream.subscribe(watch("b", "", 0)).unwrap();
@@ -227,14 +227,16 @@ fn progress_is_told_only_when_all_watchers_of_the_stream_have_everything() {
     bench.put("c", "1");
     assert_eq!(stream.synced_revision(), None);
     assert_eq!((stream.synced_revision_of(0), stream.synced_revision_of(1)), (None, Some(3)));
-    let Some(Delivery::Events { revision, .. }) = stream.next_batch(PLENTY) else { panic!() };
+    let Some(Delivery::Events { revision, .. }) = stream.next_batch(LARGE_BATCH_BYTES) else {
+        panic!()
+    };
     assert_eq!(revision, 3);
     assert_eq!(stream.synced_revision(), Some(3));
 }
 
 #[test]
 fn a_slow_watcher_catches_up_and_misses_nothing() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     let mut stream = bench.state.watch_stream();
     stream.subscribe(watch("a", "", 0)).unwrap();
     // Write more revisions than the ring of recent revisions holds.
@@ -255,8 +257,8 @@ fn a_slow_watcher_catches_up_and_misses_nothing() {
 }
 
 #[test]
-fn a_watcher_that_compaction_overtook_is_told_so() {
-    let mut bench = Bench::new();
+fn watcher_overtaken_by_compaction_is_cancelled() {
+    let mut bench = TestState::new();
     let mut stream = bench.state.watch_stream();
     stream.subscribe(watch("a", "", 0)).unwrap();
     stream.subscribe(watch("b", "", 0)).unwrap();
@@ -270,8 +272,8 @@ fn a_watcher_that_compaction_overtook_is_told_so() {
 }
 
 #[test]
-fn an_event_is_encoded_once_for_all_watchers_with_the_same_wish() {
-    let mut bench = Bench::new();
+fn event_is_encoded_once_for_watchers_with_the_same_options() {
+    let mut bench = TestState::new();
     let mut streams = [(); 3].map(|()| bench.state.watch_stream());
     for stream in &mut streams {
         stream.subscribe(watch("a", "", 0)).unwrap();
@@ -279,7 +281,8 @@ fn an_event_is_encoded_once_for_all_watchers_with_the_same_wish() {
     bench.put("a", "1");
     let mut encoded = 0;
     for stream in &mut streams {
-        let Some(Delivery::Events { events, prev_kv, .. }) = stream.next_batch(PLENTY) else {
+        let Some(Delivery::Events { events, prev_kv, .. }) = stream.next_batch(LARGE_BATCH_BYTES)
+        else {
             panic!()
         };
         let wire = events[0].encoded(prev_kv, |event, _| {
@@ -293,7 +296,7 @@ fn an_event_is_encoded_once_for_all_watchers_with_the_same_wish() {
 
 #[test]
 fn watchers_that_come_and_go_between_revisions_miss_none() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     for _ in 0..3 {
         let mut stream = bench.state.watch_stream();
         stream.subscribe(watch("a", "", 0)).unwrap();
@@ -310,7 +313,7 @@ fn watchers_that_come_and_go_between_revisions_miss_none() {
 
 #[tokio::test]
 async fn a_stream_sleeps_until_there_is_something_for_it() {
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     let mut stream = bench.state.watch_stream();
     stream.subscribe(watch("a", "", 0)).unwrap();
     bench.put("b", "1");
@@ -329,7 +332,7 @@ async fn a_stream_sleeps_until_there_is_something_for_it() {
 #[test]
 fn concurrent_writers_readers_and_streams_see_one_history() {
     const WRITES: i64 = 3000;
-    let mut bench = Bench::new();
+    let mut bench = TestState::new();
     let state = bench.state.clone();
     std::thread::scope(|scope| {
         for reader in 0..3 {

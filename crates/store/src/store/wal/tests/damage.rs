@@ -104,7 +104,7 @@ fn every_bit_of_acknowledged_records_counts() {
 }
 
 #[test]
-fn a_changed_zero_is_no_torn_write() {
+fn changed_zero_byte_is_not_a_torn_write() {
     // This is the last group, and no later record proves that it was durable.
     let entries = vec![(700, None), (2000, Some(0))];
     let (files, state) = written(&[Call::Append(entries)], false);

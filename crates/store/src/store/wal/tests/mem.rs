@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
-use crate::store::wal::disk::{Disk, DiskFile};
+use crate::store::wal::disk::{DiskFile, WalDisk};
 use crate::store::wal::format::SECTOR;
 
 /// A recorded disk operation. Files are identified by number, like inodes.
@@ -99,7 +99,7 @@ impl MemDisk {
     }
 
     /// Clears the injected fault.
-    pub(super) fn mend(&self) {
+    pub(super) fn clear_fault(&self) {
         self.0.lock().fault = None;
     }
 
@@ -115,7 +115,7 @@ impl MemDisk {
     }
 }
 
-impl Disk for MemDisk {
+impl WalDisk for MemDisk {
     fn path(&self) -> &Path {
         Path::new("/mem")
     }

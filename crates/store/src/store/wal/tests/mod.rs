@@ -21,7 +21,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn it_holds_what_the_model_holds(calls in calls(60)) {
+    fn log_matches_the_model(calls in calls(60)) {
         let mut driver = Driver::new(MemDisk::default());
         for call in &calls {
             driver.run(call);
@@ -31,12 +31,12 @@ proptest! {
     }
 }
 
-fn answer() -> (super::Done, mpsc::Receiver<io::Result<()>>) {
+fn completion() -> (super::WalCallback, mpsc::Receiver<io::Result<()>>) {
     let (sender, receiver) = mpsc::channel();
     (Box::new(move |result| sender.send(result).unwrap()), receiver)
 }
 
-fn ignore() -> super::Done {
+fn ignore() -> super::WalCallback {
     Box::new(|_| ())
 }
 
@@ -86,7 +86,7 @@ fn purging_deletes_whole_segments() {
 }
 
 #[test]
-fn one_sync_covers_all_that_waits_and_answers_come_in_order() {
+fn one_sync_covers_all_queued_operations_in_order() {
     let disk = MemDisk::default();
     let big = WalOptions { segment_bytes: 1 << 20, ..options() };
     let (wal, _) = Wal::open_on(Arc::new(disk.clone()), big).unwrap();
@@ -94,7 +94,7 @@ fn one_sync_covers_all_that_waits_and_answers_come_in_order() {
     // Block the flush thread in a callback while the other operations queue up.
     let (release, gate) = mpsc::channel::<()>();
     let (entered, inside) = mpsc::channel();
-    let hold: super::Done = Box::new(move |_| {
+    let hold: super::WalCallback = Box::new(move |_| {
         entered.send(()).unwrap();
         gate.recv().unwrap();
     });
@@ -147,9 +147,9 @@ fn after_an_error_nothing_is_tried_again() {
         let (wal, _) = Wal::open_on(Arc::new(disk.clone()), options()).unwrap();
         wait(&wal);
         disk.fail(at, 0, io::ErrorKind::StorageFull);
-        let (done, answered) = answer();
+        let (done, completed) = completion();
         wal.append(vec![(0, payload(1, 50, None))], done).unwrap();
-        assert_eq!(answered.recv().unwrap().unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert_eq!(completed.recv().unwrap().unwrap_err().kind(), io::ErrorKind::StorageFull);
         let ops = disk.len();
         let error = wal.save_vote(Bytes::new(), ignore()).unwrap_err();
         assert!(matches!(error, WalError::Failed { kind: io::ErrorKind::StorageFull, .. }));
@@ -160,7 +160,7 @@ fn after_an_error_nothing_is_tried_again() {
 }
 
 #[test]
-fn when_there_is_room_again_it_is_known_without_a_write() {
+fn low_space_clears_without_a_write() {
     let disk = MemDisk::default();
     disk.fail(FaultAt::Create, 1, io::ErrorKind::StorageFull);
     let (wal, _) = Wal::open_on(Arc::new(disk.clone()), options()).unwrap();
@@ -168,23 +168,23 @@ fn when_there_is_room_again_it_is_known_without_a_write() {
     while wal.low_space().is_none() {
         std::thread::yield_now();
     }
-    disk.mend();
+    disk.clear_fault();
     while wal.low_space().is_some() {
         std::thread::yield_now();
     }
 }
 
 #[test]
-fn a_full_disk_is_known_of_before_the_log_ends() {
+fn full_disk_is_detected_before_the_log_fails() {
     let disk = MemDisk::default();
     let (wal, _) = Wal::open_on(Arc::new(disk.clone()), options()).unwrap();
     wait(&wal);
     disk.fail(FaultAt::Create, 0, io::ErrorKind::StorageFull);
     let mut index = 0;
     let error = loop {
-        let (done, answered) = answer();
+        let (done, completed) = completion();
         wal.append(vec![(index, payload(index, 500, None))], done).unwrap();
-        match answered.recv().unwrap() {
+        match completed.recv().unwrap() {
             Ok(()) => index += 1,
             Err(error) => break error,
         }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::mem::MemDisk;
-use crate::store::wal::{Recovered, Wal, WalError, WalOptions};
+use crate::store::wal::{RecoveredLog, Wal, WalError, WalOptions};
 
 /// A call to the log.
 #[derive(Clone, Debug)]
@@ -58,7 +58,7 @@ pub(super) struct Model {
 }
 
 impl Model {
-    pub(super) fn read(wal: &Wal, recovered: &Recovered) -> Result<Self, WalError> {
+    pub(super) fn read(wal: &Wal, recovered: &RecoveredLog) -> Result<Self, WalError> {
         let bounds = wal.bounds();
         assert_eq!(bounds.start, recovered.first_index);
         assert_eq!(
@@ -135,7 +135,7 @@ impl Driver {
         self.states.last().unwrap()
     }
 
-    fn done(&self) -> crate::store::wal::Done {
+    fn done(&self) -> crate::store::wal::WalCallback {
         let (state, acks, disk) = (self.states.len() - 1, self.acks.clone(), self.disk.clone());
         Box::new(move |result| {
             result.unwrap();

@@ -56,7 +56,7 @@ proptest! {
     /// A killed process leaves unsynced writes in the page cache. The next process reads them and
     /// continues, and only then is the power cut.
     #[test]
-    fn nor_after_a_kill_before_it(before in calls(12), after in calls(12), seed in any::<u64>()) {
+    fn nothing_is_lost_after_a_kill_and_a_power_cut(before in calls(12), after in calls(12), seed in any::<u64>()) {
         let mut driver = Driver::new(MemDisk::default());
         for call in &before {
             driver.run(call);

@@ -122,7 +122,7 @@ pub(super) fn some_command() -> impl Strategy<Value = Command> {
 /// Returns whether a command may hit the one case that etcd leaves undefined (it panics):
 /// `ignore_*` on a key deleted earlier in the same transaction. etcd's request validation rejects
 /// such transactions.
-pub(super) fn is_open(command: &Command) -> bool {
+pub(super) fn is_undefined_in_etcd(command: &Command) -> bool {
     fn keeps(ops: &[TxnOp]) -> bool {
         ops.iter().any(|op| match op {
             TxnOp::Put(put) => put.ignore_value || put.ignore_lease,

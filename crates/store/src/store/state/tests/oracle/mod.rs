@@ -8,29 +8,29 @@ use std::sync::Arc;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use self::commands::{is_open, some_command, some_query, some_range};
+use self::commands::{is_undefined_in_etcd, some_command, some_query, some_range};
 use self::model::Model;
-use super::transfers::{Stored, assert_equal, store};
+use super::transfers::{StoredRecords, assert_equal, store};
 use super::*;
 use crate::store::mvcc::contains;
 use crate::store::types::Event;
 use crate::store::watch::{Delivery, WatchRequest, WatchStream};
 
 /// A watcher with its range, start revision and received events.
-struct Watched {
+struct TestWatcher {
     stream: WatchStream,
     range: KeyRange,
     start: Revision,
-    given: Vec<Event>,
+    received: Vec<Event>,
     is_cancelled: bool,
 }
 
-impl Watched {
+impl TestWatcher {
     fn pull(&mut self, bytes_max: usize) {
         while let Some(delivery) = self.stream.next_batch(bytes_max) {
             match delivery {
                 Delivery::Events { events, .. } => {
-                    self.given.extend(events.iter().map(|event| event.event().clone()));
+                    self.received.extend(events.iter().map(|event| event.event().clone()));
                 }
                 Delivery::Compacted { .. } => self.is_cancelled = true,
             }
@@ -40,29 +40,29 @@ impl Watched {
 
 /// Asserts that a watcher received the model's events. As in etcd, compaction may remove previous
 /// pairs, and changes that were overwritten in the same revision.
-fn assert_given(watched: &Watched, model: &Model) {
+fn assert_received(watched: &TestWatcher, model: &Model) {
     let expected: Vec<_> = model
         .changes
         .iter()
         .filter(|event| event.kv.mod_revision >= watched.start)
         .filter(|event| contains(&watched.range, &event.kv.key))
         .collect();
-    let mut given = watched.given.iter().peekable();
+    let mut received = watched.received.iter().peekable();
     for (place, expected_now) in expected.iter().enumerate() {
         let (kind, kv) = (expected_now.kind, &expected_now.kv);
-        let Some(event) = given.next_if(|event| (event.kind, &event.kv) == (kind, kv)) else {
+        let Some(event) = received.next_if(|event| (event.kind, &event.kv) == (kind, kv)) else {
             let is_followed = expected[place + 1..]
                 .iter()
                 .any(|later| (&later.kv.key, later.kv.mod_revision) == (&kv.key, kv.mod_revision));
             let is_compacted = kv.mod_revision <= model.compact_revision;
-            assert!(is_followed && is_compacted, "{expected_now:?} {:?}", watched.given);
+            assert!(is_followed && is_compacted, "{expected_now:?} {:?}", watched.received);
             continue;
         };
         if event.prev_kv.is_some() {
             assert_eq!(event.prev_kv, expected_now.prev_kv);
         }
     }
-    assert_eq!(given.next(), None);
+    assert_eq!(received.next(), None);
 }
 
 proptest! {
@@ -78,11 +78,11 @@ proptest! {
         bytes_max in 1..200_usize,
     ) {
         let mut model = Model::new();
-        let mut bench = Bench::new();
-        let mut watched: Vec<Watched> = Vec::new();
-        let mut stored = Stored::new();
+        let mut bench = TestState::new();
+        let mut watched: Vec<TestWatcher> = Vec::new();
+        let mut stored = StoredRecords::new();
         store(&mut stored, bench.state.take_all());
-        for (step, command) in commands.iter().filter(|command| !is_open(command)).enumerate() {
+        for (step, command) in commands.iter().filter(|command| !is_undefined_in_etcd(command)).enumerate() {
             prop_assert_eq!(bench.apply(command.clone()), model.apply(command), "{:?}", command);
             prop_assert_eq!(bench.state.revision(), model.revision);
             bench.state.trim(trims[step % trims.len()]);
@@ -93,7 +93,7 @@ proptest! {
                 let mut stream = bench.state.watch_stream();
                 if *at == step && stream.subscribe(request).is_ok() {
                     let range = range.clone();
-                    watched.push(Watched { stream, range, start, given: vec![], is_cancelled: false });
+                    watched.push(TestWatcher { stream, range, start, received: vec![], is_cancelled: false });
                 }
             }
             // Some watchers pull all the time, some fall behind.
@@ -111,7 +111,7 @@ proptest! {
         for watched in &mut watched {
             watched.pull(bytes_max);
             if !watched.is_cancelled {
-                assert_given(watched, &model);
+                assert_received(watched, &model);
             }
         }
         let exported: Vec<_> = bench.state.export()

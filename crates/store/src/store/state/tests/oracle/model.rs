@@ -130,23 +130,23 @@ impl Model {
 
     /// Evaluates the comparisons and returns the chosen branch, with nested transactions resolved
     /// too.
-    fn resolve(&self, txn: &Txn) -> (bool, Vec<Resolved>) {
+    fn resolve(&self, txn: &Txn) -> (bool, Vec<ResolvedTxnOp>) {
         let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
         let ops = if succeeded { &txn.success } else { &txn.failure };
         let ops = ops.iter().map(|op| match op {
             TxnOp::Txn(inner) => {
                 let (succeeded, ops) = self.resolve(inner);
-                Resolved::Nested(succeeded, ops)
+                ResolvedTxnOp::Nested(succeeded, ops)
             }
-            other => Resolved::Plain(other.clone()),
+            other => ResolvedTxnOp::Plain(other.clone()),
         });
         (succeeded, ops.collect())
     }
 
-    fn check_puts(&self, ops: &[Resolved]) -> Result<(), StoreError> {
+    fn check_puts(&self, ops: &[ResolvedTxnOp]) -> Result<(), StoreError> {
         for op in ops {
             match op {
-                Resolved::Plain(TxnOp::Put(put)) => {
+                ResolvedTxnOp::Plain(TxnOp::Put(put)) => {
                     let needs_key = put.ignore_value || put.ignore_lease;
                     if needs_key && !self.now().contains_key(&put.key) {
                         return Err(StoreError::KeyNotFound);
@@ -155,19 +155,21 @@ impl Model {
                         return Err(StoreError::LeaseNotFound);
                     }
                 }
-                Resolved::Plain(_) => {}
-                Resolved::Nested(_, ops) => self.check_puts(ops)?,
+                ResolvedTxnOp::Plain(_) => {}
+                ResolvedTxnOp::Nested(_, ops) => self.check_puts(ops)?,
             }
         }
         Ok(())
     }
 
-    fn check_ranges(&self, ops: &[Resolved]) -> Result<(), StoreError> {
+    fn check_ranges(&self, ops: &[ResolvedTxnOp]) -> Result<(), StoreError> {
         for op in ops {
             match op {
-                Resolved::Plain(TxnOp::Range(query)) => _ = self.range(query, self.revision)?,
-                Resolved::Plain(_) => {}
-                Resolved::Nested(_, ops) => self.check_ranges(ops)?,
+                ResolvedTxnOp::Plain(TxnOp::Range(query)) => {
+                    _ = self.range(query, self.revision)?
+                }
+                ResolvedTxnOp::Plain(_) => {}
+                ResolvedTxnOp::Nested(_, ops) => self.check_ranges(ops)?,
             }
         }
         Ok(())
@@ -177,71 +179,73 @@ impl Model {
         let (succeeded, ops) = self.resolve(txn);
         self.check_puts(&ops)?;
         self.check_ranges(&ops)?;
-        let begin = self.revision;
-        let responses = self.run(&ops, begin);
-        self.revision = self.head(begin);
+        let start = self.revision;
+        let responses = self.run(&ops, start);
+        self.revision = self.head(start);
         Ok(TxnOutcome { revision: self.revision, succeeded, responses })
     }
 
     /// Returns the current revision inside a transaction that started at `begin`.
-    fn head(&self, begin: Revision) -> Revision {
-        begin + i64::from(self.changes.last().is_some_and(|event| event.kv.mod_revision > begin))
+    fn head(&self, start: Revision) -> Revision {
+        start + i64::from(self.changes.last().is_some_and(|event| event.kv.mod_revision > start))
     }
 
-    fn run(&mut self, ops: &[Resolved], begin: Revision) -> Vec<OpOutcome> {
-        let run = |op: &Resolved| match op {
-            Resolved::Plain(TxnOp::Range(query)) => {
-                OpOutcome::Range(self.range(query, self.head(begin)).unwrap())
+    fn run(&mut self, ops: &[ResolvedTxnOp], start: Revision) -> Vec<OpOutcome> {
+        let run = |op: &ResolvedTxnOp| match op {
+            ResolvedTxnOp::Plain(TxnOp::Range(query)) => {
+                OpOutcome::Range(self.range(query, self.head(start)).unwrap())
             }
-            Resolved::Plain(TxnOp::Put(put)) => OpOutcome::Put(self.put(put, begin)),
-            Resolved::Plain(TxnOp::Delete(delete)) => OpOutcome::Delete(self.delete(delete, begin)),
-            Resolved::Plain(TxnOp::Txn(_)) => unreachable!("nested ones are resolved"),
-            Resolved::Nested(succeeded, ops) => OpOutcome::Txn(TxnOutcome {
+            ResolvedTxnOp::Plain(TxnOp::Put(put)) => OpOutcome::Put(self.put(put, start)),
+            ResolvedTxnOp::Plain(TxnOp::Delete(delete)) => {
+                OpOutcome::Delete(self.delete(delete, start))
+            }
+            ResolvedTxnOp::Plain(TxnOp::Txn(_)) => unreachable!("nested ones are resolved"),
+            ResolvedTxnOp::Nested(succeeded, ops) => OpOutcome::Txn(TxnOutcome {
                 revision: 0,
                 succeeded: *succeeded,
-                responses: self.run(ops, begin),
+                responses: self.run(ops, start),
             }),
         };
         ops.iter().map(run).collect()
     }
 
-    fn prev(&self, key: &Bytes, begin: Revision) -> Option<KeyValue> {
-        self.at(begin).remove(key)
+    fn prev(&self, key: &Bytes, start: Revision) -> Option<KeyValue> {
+        self.at(start).remove(key)
     }
 
-    fn put(&mut self, put: &Put, begin: Revision) -> PutOutcome {
+    fn put(&mut self, put: &Put, start: Revision) -> PutOutcome {
         let current = self.now().remove(&put.key);
         let known = current.clone().unwrap_or_default();
         let kv = KeyValue {
             key: put.key.clone(),
             value: if put.ignore_value { known.value } else { put.value.clone() },
-            create_revision: if known.version > 0 { known.create_revision } else { begin + 1 },
-            mod_revision: begin + 1,
+            create_revision: if known.version > 0 { known.create_revision } else { start + 1 },
+            mod_revision: start + 1,
             version: known.version + 1,
             lease: if put.ignore_lease { known.lease } else { put.lease },
         };
         let is_creation = kv.create_revision == kv.mod_revision;
-        let prev_kv = self.prev(&put.key, begin).filter(|_| !is_creation);
+        let prev_kv = self.prev(&put.key, start).filter(|_| !is_creation);
         self.changes.push(Event { kind: EventKind::Put, kv, prev_kv });
-        PutOutcome { revision: begin + 1, prev_kv: current.filter(|_| put.prev_kv) }
+        PutOutcome { revision: start + 1, prev_kv: current.filter(|_| put.prev_kv) }
     }
 
-    fn delete(&mut self, delete: &DeleteRange, begin: Revision) -> DeleteOutcome {
+    fn delete(&mut self, delete: &DeleteRange, start: Revision) -> DeleteOutcome {
         let gone: Vec<_> =
             self.now().into_values().filter(|pair| contains(&delete.range, &pair.key)).collect();
         for pair in &gone {
-            self.delete_key(&pair.key, begin);
+            self.delete_key(&pair.key, start);
         }
         DeleteOutcome {
-            revision: self.head(begin),
+            revision: self.head(start),
             deleted: i64::try_from(gone.len()).unwrap(),
             prev_kvs: if delete.prev_kv { gone } else { vec![] },
         }
     }
 
-    fn delete_key(&mut self, key: &Bytes, begin: Revision) {
-        let kv = KeyValue { key: key.clone(), mod_revision: begin + 1, ..KeyValue::default() };
-        let prev_kv = self.prev(key, begin);
+    fn delete_key(&mut self, key: &Bytes, start: Revision) {
+        let kv = KeyValue { key: key.clone(), mod_revision: start + 1, ..KeyValue::default() };
+        let prev_kv = self.prev(key, start);
         self.changes.push(Event { kind: EventKind::Delete, kv, prev_kv });
     }
 
@@ -249,11 +253,11 @@ impl Model {
         if !self.leases.remove(&id) {
             return Err(StoreError::LeaseNotFound);
         }
-        let begin = self.revision;
+        let start = self.revision;
         for pair in self.now().into_values().filter(|pair| pair.lease == id) {
-            self.delete_key(&pair.key, begin);
+            self.delete_key(&pair.key, start);
         }
-        self.revision = self.head(begin);
+        self.revision = self.head(start);
         Ok(Reply::Done { revision: self.revision })
     }
 
@@ -300,7 +304,7 @@ impl Model {
     }
 }
 
-enum Resolved {
+enum ResolvedTxnOp {
     Plain(TxnOp),
-    Nested(bool, Vec<Resolved>),
+    Nested(bool, Vec<ResolvedTxnOp>),
 }

@@ -1,0 +1,85 @@
+//! Helpers for the commands that modules run on a host, as queries or as changes.
+
+use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec, Output, Read};
+use serde_json::{Map, Value as Json};
+
+use super::types::{HostState, ModuleInput, PlanError};
+
+/// The timeout of a query, in milliseconds.
+const QUERY_TIMEOUT_MS: u64 = 60_000;
+
+/// The timeout of a change, in milliseconds. Package downloads can be slow.
+const CHANGE_TIMEOUT_MS: u64 = 3_600_000;
+
+fn command(argv: &[&str], timeout_ms: u64) -> CommandSpec {
+    CommandSpec {
+        argv: argv.iter().map(ToString::to_string).collect(),
+        env: vec![("LC_ALL".to_owned(), "C.UTF-8".to_owned())],
+        timeout_ms,
+        ..CommandSpec::default()
+    }
+}
+
+/// Returns a read that runs a command without side effects.
+pub(super) fn query_command(argv: &[&str]) -> Read {
+    Read::Command(command(argv, QUERY_TIMEOUT_MS))
+}
+
+/// Returns a command that changes the host. A non-zero exit status is an error and skips the
+/// remaining changes.
+pub(super) fn change_command(argv: &[&str]) -> CommandSpec {
+    CommandSpec { strict: true, ..command(argv, CHANGE_TIMEOUT_MS) }
+}
+
+/// Wraps [`change_command`] in a change.
+pub(super) fn run(argv: &[&str]) -> Change {
+    Change::Run(change_command(argv))
+}
+
+impl HostState {
+    /// Returns the stdout of a query command, or `None` if the command failed.
+    pub(super) fn command_stdout(&self, argv: &[&str]) -> Result<Option<String>, PlanError> {
+        let output = self.output(&query_command(argv))?;
+        Ok((output.status == 0).then(|| text(&output.stdout)))
+    }
+
+    /// Returns the fields of the entry for `key` in a `getent` database.
+    pub(super) fn getent_entry(
+        &self,
+        database: &str,
+        key: &str,
+    ) -> Result<Option<Vec<String>>, PlanError> {
+        let stdout = self.command_stdout(&["getent", database, key])?;
+        let line = stdout.as_deref().and_then(|stdout| stdout.lines().next());
+        Ok(line.map(|line| line.split(':').map(str::to_owned).collect()))
+    }
+}
+
+/// Converts bytes to a string without trailing whitespace.
+pub(super) fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).trim_end().to_owned()
+}
+
+/// Returns the command outputs in `done`.
+pub(super) fn outputs(done: &[ChangeResult]) -> impl DoubleEndedIterator<Item = &Output> {
+    done.iter().filter_map(|done| match done {
+        ChangeResult::Output(output) => Some(output),
+        _ => None,
+    })
+}
+
+/// Builds the result for scripts that report their own status. Their last line is `changed` or
+/// `unchanged` and is removed from the output.
+pub(super) fn conclude_self_reported(
+    _: &ModuleInput,
+    result: &mut Map<String, Json>,
+    done: &[ChangeResult],
+) {
+    let Some(output) = outputs(done).next_back() else { return };
+    let stdout = text(&output.stdout);
+    let (before, last) = stdout.rsplit_once('\n').unwrap_or(("", &stdout));
+    if matches!(last, "changed" | "unchanged") {
+        result.insert("changed".to_owned(), (last == "changed").into());
+        result.insert("stdout".to_owned(), before.into());
+    }
+}

@@ -1,0 +1,132 @@
+//! The observed state of a host, which modules query.
+
+use std::collections::HashMap;
+
+use k3sup_rs_cluster::protocol::{
+    Facts, HostError, Output, PackageFacts, PathFacts, Read, ReadResult, ServiceFacts, UserFacts,
+};
+
+use super::types::PlanError;
+
+/// The observed state of a host: the results of reads.
+#[derive(Clone, Debug, Default)]
+pub struct HostState {
+    seen: HashMap<Read, Result<ReadResult, HostError>>,
+}
+
+impl HostState {
+    /// Records the result of a read.
+    pub fn insert(&mut self, read: Read, answer: Result<ReadResult, HostError>) {
+        self.seen.insert(read, answer);
+    }
+
+    /// Returns whether `read` has a result.
+    pub fn has(&self, read: &Read) -> bool {
+        self.seen.contains_key(read)
+    }
+
+    /// Returns the result of `read` if it succeeded.
+    pub fn peek(&self, read: &Read) -> Option<&ReadResult> {
+        self.seen.get(read)?.as_ref().ok()
+    }
+
+    /// Returns the result of `read`, successful or not, if there is one.
+    pub fn answer(&self, read: &Read) -> Option<&Result<ReadResult, HostError>> {
+        self.seen.get(read)
+    }
+
+    /// Returns all reads that have a result, in a deterministic order.
+    pub fn reads(&self) -> Vec<Read> {
+        let mut reads: Vec<Read> = self.seen.keys().cloned().collect();
+        reads.sort_by_cached_key(|read| format!("{read:?}"));
+        reads
+    }
+
+    /// Drops the results of the reads for which `stale` returns true.
+    pub fn forget(&mut self, mut stale: impl FnMut(&Read) -> bool) {
+        self.seen.retain(|read, _| !stale(read));
+    }
+
+    /// Returns the result of `read`. A failed read fails the task.
+    pub(super) fn get(&self, read: &Read) -> Result<&ReadResult, PlanError> {
+        match self.seen.get(read) {
+            Some(Ok(observed)) => Ok(observed),
+            Some(Err(error)) => Err(PlanError::Failed(match &error.hint {
+                Some(hint) => format!("{} ({hint})", error.message),
+                None => error.message.clone(),
+            })),
+            None => Err(PlanError::Missing(vec![read.clone()])),
+        }
+    }
+
+    /// Requests, in one batch, all of `reads` that have no result yet.
+    pub(super) fn need(&self, reads: impl Iterator<Item = Read>) -> Result<(), PlanError> {
+        let missing: Vec<Read> = reads.filter(|read| !self.has(read)).collect();
+        if missing.is_empty() { Ok(()) } else { Err(PlanError::Missing(missing)) }
+    }
+
+    pub(super) fn path(&self, path: &str, hash: bool) -> Result<Option<&PathFacts>, PlanError> {
+        match self.get(&path_read(path, hash))? {
+            ReadResult::Path(facts) => Ok(facts.as_ref()),
+            other => Err(unexpected_response(other)),
+        }
+    }
+
+    /// Follows the links at `path` and returns the resolved path and its metadata.
+    pub(super) fn resolve_links(
+        &self,
+        path: &str,
+        hash: bool,
+    ) -> Result<(String, Option<&PathFacts>), PlanError> {
+        let found = self.path(path, hash)?;
+        match found.and_then(|facts| facts.real.as_deref()) {
+            Some(real) if real != path => Ok((real.to_owned(), self.path(real, hash)?)),
+            _ => Ok((path.to_owned(), found)),
+        }
+    }
+
+    /// Returns the output of a read-only command. Fails if the command could not be run.
+    pub(super) fn output(&self, read: &Read) -> Result<&Output, PlanError> {
+        match self.get(read)? {
+            ReadResult::Output(output) => Ok(output),
+            other => Err(unexpected_response(other)),
+        }
+    }
+
+    pub(super) fn service(&self, name: &str) -> Result<&ServiceFacts, PlanError> {
+        match self.get(&Read::Service { name: name.to_owned() })? {
+            ReadResult::Service(facts) => Ok(facts),
+            other => Err(unexpected_response(other)),
+        }
+    }
+
+    pub(super) fn user(&self, name: &str) -> Result<Option<&UserFacts>, PlanError> {
+        match self.get(&Read::User { name: name.to_owned() })? {
+            ReadResult::User(facts) => Ok(facts.as_ref()),
+            other => Err(unexpected_response(other)),
+        }
+    }
+
+    pub(super) fn packages(&self, names: &[String]) -> Result<&PackageFacts, PlanError> {
+        match self.get(&Read::Packages { names: names.to_vec() })? {
+            ReadResult::Packages(facts) => Ok(facts),
+            other => Err(unexpected_response(other)),
+        }
+    }
+
+    pub(super) fn facts(&self) -> Result<&Facts, PlanError> {
+        match self.get(&Read::Facts)? {
+            ReadResult::Facts(facts) => Ok(facts),
+            other => Err(unexpected_response(other)),
+        }
+    }
+}
+
+/// Returns the read for a path itself, without following a link.
+pub(super) fn path_read(path: &str, hash: bool) -> Read {
+    Read::Path { path: path.to_owned(), follow: false, hash }
+}
+
+pub(super) fn unexpected_response(observed: &ReadResult) -> PlanError {
+    PlanError::Failed(format!("unexpected response from the host: {observed:?}"))
+}

@@ -1,0 +1,214 @@
+//! The `package_facts` and `service_facts` modules: return all packages and services of a host as
+//! facts.
+
+use k3sup_rs_cluster::protocol::Read;
+use serde::Deserialize;
+use serde_json::{Map, Value as Json, json};
+
+use super::host_commands::{query_command, text};
+use super::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec};
+
+/// A script that lists the installed packages with the available package manager.
+const PACKAGES: &str = r#"
+if command -v dpkg-query >/dev/null && [ -s /var/lib/dpkg/status ]; then
+  echo apt
+  exec dpkg-query --show --showformat='${db:Status-Status}\t${Package}\t${Version}\t${Architecture}\t${Section}\n'
+elif command -v rpm >/dev/null; then
+  echo rpm
+  exec rpm --query --all --queryformat '%{NAME}\t%{VERSION}\t%{RELEASE}\t%{EPOCH}\t%{ARCH}\n'
+elif command -v pacman >/dev/null; then
+  echo pacman
+  exec pacman --query
+elif command -v apk >/dev/null; then
+  echo apk
+  exec apk list --installed 2>/dev/null
+fi
+echo "none of apt, rpm, pacman and apk is on the host" >&2
+exit 1
+"#;
+
+/// A script that lists services with systemd, OpenRC or SysV init. Each line starts with a word
+/// that identifies its source.
+const SERVICES: &str = r"
+if [ -d /run/systemd/system ]; then
+  systemctl list-units --no-pager --no-legend --type service --all --plain | sed 's/^/unit /'
+  systemctl list-unit-files --no-pager --no-legend --type service --all | sed 's/^/file /'
+fi
+if command -v rc-status >/dev/null; then
+  rc-status --nocolor --all --servicelist 2>/dev/null | sed 's/^/openrc /'
+elif command -v service >/dev/null && [ -d /etc/init.d ]; then
+  service --status-all 2>/dev/null | sed 's/^/sysv /'
+fi
+exit 0
+";
+
+pub(super) static PACKAGE_FACTS: ModuleSpec =
+    module_spec("package_facts", &["manager", "strategy"], &[], observe_packages, packages);
+
+pub(super) static SERVICE_FACTS: ModuleSpec =
+    module_spec("service_facts", &[], &[], observe_services, services);
+
+fn observe_packages(_: &Map<String, Json>) -> Vec<Read> {
+    vec![query_command(&["/bin/sh", "-c", PACKAGES])]
+}
+
+fn observe_services(_: &Map<String, Json>) -> Vec<Read> {
+    vec![query_command(&["/bin/sh", "-c", SERVICES])]
+}
+
+#[derive(Deserialize)]
+struct PackageFactsArgs {
+    #[serde(default)]
+    manager: Vec<String>,
+}
+
+fn script_output(world: &HostState, script: &str) -> Result<String, PlanError> {
+    let output = world.output(&query_command(&["/bin/sh", "-c", script]))?;
+    if output.status == 0 {
+        return Ok(text(&output.stdout));
+    }
+    Err(PlanError::Failed(text(&output.stderr)))
+}
+
+fn facts(name: &str, value: Map<String, Json>) -> ModulePlan {
+    let facts = Map::from_iter([(name.to_owned(), Json::Object(value))]);
+    let mut plan = ModulePlan::default();
+    plan.set_result("ansible_facts", facts.clone());
+    plan.facts = facts;
+    plan
+}
+
+fn packages(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+    let args: PackageFactsArgs = input.decode()?;
+    let output = script_output(world, PACKAGES)?;
+    let (manager, list) = output.split_once('\n').unwrap_or((&output, ""));
+    let wanted = args.manager.iter().any(|name| name == "auto" || name == manager);
+    if !args.manager.is_empty() && !wanted {
+        let why = format!("the host has {manager}, not {}", args.manager.join(", "));
+        return Err(PlanError::Failed(why));
+    }
+    Ok(facts("packages", parse_packages(manager, list)))
+}
+
+/// Parses the installed versions, keyed by package name.
+fn parse_packages(manager: &str, list: &str) -> Map<String, Json> {
+    let mut packages: Map<String, Json> = Map::new();
+    for line in list.lines() {
+        let fields: Vec<&str> = line.split('\t').collect();
+        let (name, package) = match (manager, fields.as_slice()) {
+            ("apt", ["installed", name, version, arch, category]) => (
+                *name,
+                json!({ "name": name, "version": version, "arch": arch, "category": category,
+                        "origin": "", "source": "apt" }),
+            ),
+            ("rpm", [name, version, release, epoch, arch]) => {
+                let epoch = epoch.parse::<u32>().ok();
+                (
+                    *name,
+                    json!({ "name": name, "version": version, "release": release,
+                                "epoch": epoch, "arch": arch, "source": "rpm" }),
+                )
+            }
+            ("pacman", [line]) => {
+                let (name, version) = line.split_once(' ').unwrap_or((line, ""));
+                (name, json!({ "name": name, "version": version, "source": "pacman" }))
+            }
+            // `musl-1.2.5-r0 x86_64 {musl} (MIT) [installed]`
+            ("apk", [line]) => {
+                let full = line.split(' ').next().unwrap_or_default();
+                let mut parts = full.rsplitn(3, '-');
+                let (release, version) = (parts.next(), parts.next());
+                let (Some(release), Some(version), Some(name)) = (release, version, parts.next())
+                else {
+                    continue;
+                };
+                let version = format!("{version}-{release}");
+                (name, json!({ "name": name, "version": version, "source": "apk" }))
+            }
+            _ => continue,
+        };
+        match packages.get_mut(name) {
+            Some(Json::Array(versions)) => versions.push(package),
+            _ => drop(packages.insert(name.to_owned(), Json::Array(vec![package]))),
+        }
+    }
+    packages
+}
+
+fn services(_: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+    Ok(facts("services", parse_services(&script_output(world, SERVICES)?)))
+}
+
+/// Unit states that the unit file's status does not override.
+const ERROR_STATES: &[&str] = &["not-found", "masked", "failed"];
+
+fn parse_services(output: &str) -> Map<String, Json> {
+    let mut services = Map::new();
+    for line in output.lines() {
+        let (kind, rest) = line.split_once(' ').unwrap_or_default();
+        let words: Vec<&str> = rest.split_whitespace().collect();
+        match (kind, words.as_slice()) {
+            ("sysv", ["[", sign, "]", name]) => {
+                let state = if *sign == "+" { "running" } else { "stopped" };
+                let service = json!({ "name": name, "state": state, "source": "sysv" });
+                services.insert((*name).to_owned(), service);
+            }
+            ("openrc", [name, .., state]) => {
+                let state = state.trim_matches(['[', ']']);
+                let service = json!({ "name": name, "state": state, "source": "openrc" });
+                services.insert((*name).to_owned(), service);
+            }
+            // The columns are name, load state, active state and sub-state.
+            ("unit", [name, load, active, sub, ..]) => {
+                let bad = [load, active, sub].into_iter().find(|word| ERROR_STATES.contains(word));
+                let state = if *sub == "running" { "running" } else { "stopped" };
+                let service = json!({ "name": name, "state": state, "status": bad.unwrap_or(active),
+                                      "source": "systemd" });
+                services.insert((*name).to_owned(), service);
+            }
+            ("file", [name, status, ..]) => {
+                let service = services.entry(*name).or_insert_with(|| {
+                    json!({ "name": name, "state": "inactive", "status": "", "source": "systemd" })
+                });
+                let is = service.get_mut("status");
+                if let Some(is) =
+                    is.filter(|is| !is.as_str().is_some_and(|is| ERROR_STATES.contains(&is)))
+                {
+                    *is = (*status).into();
+                }
+            }
+            _ => {}
+        }
+    }
+    services
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn services_have_a_state_and_a_status() {
+        let output = "unit ssh.service loaded active running OpenBSD Secure Shell server\n\
+                    unit old.service not-found inactive dead old.service\n\
+                    file ssh.service enabled enabled\n\
+                    file k3s.service disabled enabled\n\
+                    sysv  [ + ]  ufw\n";
+        let services = parse_services(output);
+        assert_eq!(services["ssh.service"]["state"], "running");
+        assert_eq!(services["ssh.service"]["status"], "enabled");
+        assert_eq!(services["old.service"]["status"], "not-found");
+        assert_eq!(services["k3s.service"]["state"], "inactive");
+        assert_eq!(services["ufw"]["state"], "running");
+    }
+
+    #[test]
+    fn packages_are_found_by_name() {
+        let apt = "installed\tcurl\t7.88\tamd64\tweb\nconfig-files\tvim\t9\tamd64\teditors\n";
+        let packages = parse_packages("apt", apt);
+        assert_eq!((packages.len(), &packages["curl"][0]["version"]), (1, &"7.88".into()));
+        let apk =
+            parse_packages("apk", "ca-certificates-20240226-r0 x86_64 {ca} (MIT) [installed]\n");
+        assert_eq!(apk["ca-certificates"][0]["version"], "20240226-r0");
+    }
+}

@@ -1,0 +1,177 @@
+//! The `apt_key` and `rpm_key` modules: manage trusted package signing keys.
+
+use bytes::Bytes;
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, HttpRequest, Read, ReadResult};
+use serde::Deserialize;
+
+use super::edit::file_read;
+use super::host_commands::{change_command, conclude_self_reported};
+use super::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
+    unexpected_response,
+};
+
+/// The `apt_key` script. Its arguments are `present` or `absent`, the key ID, a key server and a
+/// keyring. It reads the key from stdin.
+const APT: &str = r#"
+state=$1 id=$2 server=$3 ring=$4
+command -v apt-key >/dev/null || {
+  echo "apt-key is not on the host any more: put the key into /etc/apt/keyrings and name it in the source with signed-by" >&2
+  exit 1
+}
+set --
+[ -n "$ring" ] && set -- --keyring "$ring"
+list() { apt-key "$@" adv --list-public-keys --with-colons --batch 2>/dev/null | grep '^pub\|^fpr'; }
+before=$(list "$@")
+short=$(printf %s "$id" | tr -d ' ' | sed 's/^0[xX]//' | tr a-f A-F)
+if [ "$state" = absent ]; then
+  case $before in *"$short"*) apt-key "$@" del "$short" >/dev/null 2>&1 || exit 1 ;; esac
+elif [ -n "$short" ] && case $before in *"$short"*) true ;; *) false ;; esac; then
+  :
+elif [ -n "$server" ]; then
+  apt-key "$@" adv --no-tty --keyserver "$server" --recv "$short" >/dev/null || exit 1
+else
+  apt-key "$@" add - >/dev/null 2>&1 || { echo "that is no key" >&2; exit 1; }
+fi
+if [ "$(list "$@")" = "$before" ]; then echo unchanged; else echo changed; fi
+"#;
+
+/// The `rpm_key` script. Its arguments are `present` or `absent`, and the key ID if only the ID was
+/// given.
+const RPM: &str = r#"
+state=$1 id=$2
+if [ -z "$id" ]; then
+  file=$(mktemp) || exit 1
+  trap 'rm -f "$file"' EXIT
+  cat >"$file"
+  id=$(gpg --no-tty --batch --with-colons --fixed-list-mode "$file" 2>/dev/null | awk -F: '/^pub/ {print $5; exit}')
+  [ -n "$id" ] || { echo "that is no key" >&2; exit 1; }
+fi
+short=$(printf %s "$id" | tail -c 8 | tr A-F a-f)
+known=$(rpm --query gpg-pubkey 2>/dev/null | grep -i "^gpg-pubkey-$short-")
+if [ "$state" = present ] && [ -z "$known" ]; then
+  rpm --import "$file" || exit 1
+  echo changed
+elif [ "$state" = absent ] && [ -n "$known" ]; then
+  rpm --erase --allmatches $known || exit 1
+  echo changed
+else
+  echo unchanged
+fi
+"#;
+
+pub(super) static APT_KEY: ModuleSpec = ModuleSpec {
+    conclude: conclude_self_reported,
+    ..module_spec(
+        "apt_key",
+        &["id", "url", "data", "file", "keyring", "keyserver", "state", "validate_certs"],
+        &["id|url|data|file"],
+        no_reads,
+        apt,
+    )
+};
+
+pub(super) static RPM_KEY: ModuleSpec = ModuleSpec {
+    conclude: conclude_self_reported,
+    ..module_spec("rpm_key", &["key", "state", "validate_certs"], &["key"], no_reads, rpm)
+};
+
+#[derive(Deserialize)]
+struct Args {
+    id: Option<String>,
+    url: Option<String>,
+    data: Option<String>,
+    file: Option<String>,
+    key: Option<String>,
+    keyring: Option<String>,
+    keyserver: Option<String>,
+    state: Option<String>,
+    validate_certs: Option<bool>,
+}
+
+impl Args {
+    fn state(&self) -> Result<&str, PlanError> {
+        match self.state.as_deref().unwrap_or("present") {
+            state @ ("present" | "absent") => Ok(state),
+            other => {
+                Err(PlanError::failed(format!("`state` must be present or absent, not `{other}`")))
+            }
+        }
+    }
+}
+
+/// Downloads the content at `url`.
+fn download(
+    input: &ModuleInput,
+    world: &HostState,
+    args: &Args,
+    url: &str,
+) -> Result<Bytes, PlanError> {
+    let request = HttpRequest {
+        url: url.to_owned(),
+        method: "GET".to_owned(),
+        follow: "all".to_owned(),
+        insecure: !args.validate_certs.unwrap_or(true),
+        use_proxy: true,
+        env: input.environment.clone(),
+        timeout_ms: 30_000,
+        ..HttpRequest::default()
+    };
+    match world.get(&Read::Http(Box::new(request)))? {
+        ReadResult::Http(response) if response.status == 200 => Ok(response.body.clone()),
+        ReadResult::Http(response) => {
+            let why = format!("cannot read {url}: {} {}", response.status, response.reason);
+            Err(PlanError::Failed(why))
+        }
+        other => Err(unexpected_response(other)),
+    }
+}
+
+fn file(input: &ModuleInput, world: &HostState, path: &str) -> Result<Bytes, PlanError> {
+    let path = world.expand_path(input, path)?;
+    match world.get(&file_read(&path))? {
+        ReadResult::File(Some(bytes)) => Ok(bytes.clone()),
+        ReadResult::File(None) => Err(PlanError::failed(format!("{path} does not exist"))),
+        other => Err(unexpected_response(other)),
+    }
+}
+
+fn apt(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+    let args: Args = input.decode()?;
+    let state = args.state()?;
+    let key = match (&args.data, &args.url, &args.file) {
+        _ if state == "absent" => None,
+        (Some(data), ..) => Some(Bytes::from(data.clone())),
+        (None, Some(url), _) => Some(download(input, world, &args, url)?),
+        (None, None, Some(path)) => Some(file(input, world, path)?),
+        (None, None, None) => None,
+    };
+    let id = args.id.as_deref().unwrap_or_default();
+    let server = args.keyserver.as_deref().unwrap_or_default();
+    let ring = args.keyring.as_deref().unwrap_or_default();
+    let spec = change_command(&["/bin/sh", "-c", APT, "apt_key", state, id, server, ring]);
+    let mut plan = ModulePlan::default();
+    let change = Change::Run(CommandSpec { stdin: key, ..spec });
+    plan.change(change, "the host's trusted keys may differ");
+    Ok(plan)
+}
+
+fn rpm(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+    let args: Args = input.decode()?;
+    let state = args.state()?;
+    let key = args.key.as_deref().unwrap_or_default();
+    let hex = key.trim_start_matches("0x");
+    let is_id = hex.len() >= 8 && hex.chars().all(|each| each.is_ascii_hexdigit() || each == ' ');
+    let (stdin, id) = match key {
+        _ if is_id && state == "present" => {
+            return Err(PlanError::failed("`key` must be a file or a URL for state: present"));
+        }
+        _ if is_id => (None, hex.replace(' ', "")),
+        key if key.contains("://") => (Some(download(input, world, &args, key)?), String::new()),
+        key => (Some(file(input, world, key)?), String::new()),
+    };
+    let spec = change_command(&["/bin/sh", "-c", RPM, "rpm_key", state, &id]);
+    let mut plan = ModulePlan::default();
+    plan.change(Change::Run(CommandSpec { stdin, ..spec }), "the host's trusted keys may differ");
+    Ok(plan)
+}

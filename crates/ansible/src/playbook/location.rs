@@ -1,0 +1,93 @@
+//! The location of tasks, which determines the search paths for the files that they reference.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::template::Var;
+
+/// A set of variables from one source.
+pub type VarLayer = BTreeMap<String, Var>;
+
+/// The location of a task file, and the chain of files that led to it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct TaskLocation {
+    /// The file's directory. Empty for built-in files.
+    pub directory: String,
+    /// The role that the file belongs to.
+    pub role: Option<Arc<PlaybookRole>>,
+    /// The location of the file that references this one.
+    pub from: Option<Arc<TaskLocation>>,
+}
+
+/// A loaded role.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct PlaybookRole {
+    /// The name without a collection prefix.
+    pub name: String,
+    /// The name as written in the playbook.
+    pub full_name: String,
+    /// The role's directory.
+    pub path: String,
+    /// The defaults of the role and its dependencies. Inventory variables override them.
+    pub defaults: Arc<VarLayer>,
+    /// The variables of the role and its dependencies. They override play variables.
+    pub vars: Arc<VarLayer>,
+}
+
+impl TaskLocation {
+    /// Iterates over this location and those that reference it, nearest first.
+    pub fn chain(&self) -> impl Iterator<Item = &Self> {
+        std::iter::successors(Some(self), |place| place.from.as_deref())
+    }
+
+    /// Returns the enclosing roles, innermost first.
+    pub fn roles(&self) -> Vec<&Arc<PlaybookRole>> {
+        let mut roles: Vec<&Arc<PlaybookRole>> = Vec::new();
+        for role in self.chain().filter_map(|place| place.role.as_ref()) {
+            if !roles.iter().any(|known| known.path == role.path) {
+                roles.push(role);
+            }
+        }
+        roles
+    }
+
+    /// Returns the search directories for a task's files, templates and variables. For each, the
+    /// `files`, `templates` or `vars` subdirectory is searched first, then the directory itself.
+    pub fn searched(&self) -> Vec<String> {
+        let roles = self.roles().into_iter().map(|role| role.path.clone());
+        let last = self.chain().last().unwrap_or(self);
+        let own = [self.directory.clone(), last.directory.clone()];
+        unique(roles.chain(own))
+    }
+
+    /// Returns the search directories for task files.
+    pub fn searched_for_tasks(&self) -> Vec<String> {
+        let kinds = |role: &PlaybookRole| [format!("{}/tasks", role.path), role.path.clone()];
+        let roles: Vec<String> = self.roles().into_iter().flat_map(|role| kinds(role)).collect();
+        unique(self.chain().map(|place| place.directory.clone()).chain(roles))
+    }
+}
+
+fn unique(paths: impl Iterator<Item = String>) -> Vec<String> {
+    let mut found: Vec<String> = Vec::new();
+    for path in paths.filter(|path| !path.is_empty()) {
+        if !found.contains(&path) {
+            found.push(path);
+        }
+    }
+    found
+}
+
+/// Joins `name` to `directory`, unless `name` is absolute.
+pub(super) fn join(directory: &str, name: &str) -> String {
+    if name.starts_with('/') || directory.is_empty() {
+        name.to_owned()
+    } else {
+        format!("{}/{name}", directory.trim_end_matches('/'))
+    }
+}
+
+/// Returns the directory of the file `path`.
+pub(super) fn directory(path: &str) -> String {
+    path.rsplit_once('/').map_or(".", |(directory, _)| directory).to_owned()
+}

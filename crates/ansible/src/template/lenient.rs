@@ -1,0 +1,256 @@
+//! Rewrites templates to emulate Python behaviour that the engine lacks: a missing part anywhere in
+//! `a.b.c | default(x)` counts as undefined, not only the last name; `'%d' % n`; the difference of
+//! times; mutable lists.
+//!
+//! Each construct becomes a call to a function of [`super::filters`]. A template is rewritten only
+//! after it has failed.
+
+use minijinja::machinery::Token;
+use minijinja::syntax::SyntaxConfig;
+
+use super::mutation_rewrite::{MUTATING_METHODS, make_mutable};
+use super::tokens::{
+    KEYWORDS, SpannedToken, TextEdit, apply_edits, operand_end, operand_start, pieces,
+};
+
+/// The function that evaluates an expression and returns undefined if any part of it is missing.
+pub(super) const ATTEMPT: &str = "_attempt";
+
+/// The function that implements `%` on a string.
+pub(super) const PERCENT: &str = "_percent";
+
+/// The function that implements `-` between two times.
+pub(super) const MINUS: &str = "_minus";
+
+/// The function that makes a list or mapping mutable.
+pub(super) const GROWING: &str = "_growing";
+
+/// The optional rewrites that a failed template needs.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct NeededRewrites {
+    /// The difference of two times.
+    pub(super) times: bool,
+    /// An undefined value that is passed on without being used.
+    pub(super) rewrite_passed_value: bool,
+    /// The mutation of a list or mapping.
+    pub(super) growing: bool,
+}
+
+/// Applies the lenient rewrites to `text`, an expression or a whole template. Returns `None` if
+/// none applies.
+pub(super) fn rewrite_lenient(
+    text: &str,
+    is_expression: bool,
+    wanted: NeededRewrites,
+    syntax: &SyntaxConfig,
+) -> Option<String> {
+    let pieces = pieces(text, is_expression, syntax)?;
+    let change = |at| {
+        attempt(text, &pieces, at)
+            .or_else(|| {
+                wanted
+                    .rewrite_passed_value
+                    .then(|| rewrite_passed_value(text, &pieces, at))
+                    .flatten()
+            })
+            .or_else(|| wanted.growing.then(|| rewrite_pop(text, &pieces, at)).flatten())
+            .or_else(|| percent(text, &pieces, at))
+            .or_else(|| wanted.times.then(|| minus(text, &pieces, at)).flatten())
+    };
+    let rewritten = apply_edits(text, (0..pieces.len()).filter_map(change).collect());
+    if !wanted.growing || is_expression {
+        return rewritten;
+    }
+    make_mutable(rewritten.as_deref().unwrap_or(text), syntax).or(rewritten)
+}
+
+/// Doubles the backslashes in the expressions of `text`, a template from a YAML file. YAML has
+/// already unescaped them, and as in Ansible they are not unescaped again. Statements (`{% … %}`)
+/// are left unchanged.
+pub(super) fn double_backslashes(text: &str, syntax: &SyntaxConfig) -> Option<String> {
+    if !text.contains('\\') {
+        return None;
+    }
+    let mut in_expression = false;
+    let mut changes = Vec::new();
+    for piece in pieces(text, false, syntax)? {
+        match piece.token {
+            Token::VariableStart => in_expression = true,
+            Token::VariableEnd => in_expression = false,
+            Token::Str(_) | Token::String(_) if in_expression => {
+                let doubled = text.get(piece.start..piece.end)?.replace('\\', "\\\\");
+                changes.push(TextEdit { start: piece.start, end: piece.end, text: doubled });
+            }
+            _ => {}
+        }
+    }
+    apply_edits(text, changes)
+}
+
+/// Rewrites the operand of a `default`, `defined` or `undefined` that starts at the token `at`.
+fn attempt(text: &str, pieces: &[SpannedToken<'_>], at: usize) -> Option<TextEdit> {
+    let word = |index: usize| match &pieces.get(index)?.token {
+        Token::Ident(word) => Some(*word),
+        _ => None,
+    };
+    let accepts_undefined = match &pieces.get(at)?.token {
+        Token::Pipe => {
+            // Also match `ansible.builtin.default`.
+            let name = if word(at + 1)? == "ansible" { word(at + 5)? } else { word(at + 1)? };
+            matches!(name, "default" | "d")
+        }
+        Token::Ident("is") => {
+            let test = if word(at + 1)? == "not" { word(at + 2)? } else { word(at + 1)? };
+            matches!(test, "defined" | "undefined")
+        }
+        _ => false,
+    };
+    if !accepts_undefined {
+        return None;
+    }
+    let last = at.checked_sub(1)?;
+    wrap_in_attempt(text, pieces, operand_start(pieces, last)?, last)
+}
+
+/// Rewrites an argument or a `set` value after the token `at`, which may be undefined as long as it
+/// is not used.
+fn rewrite_passed_value(text: &str, pieces: &[SpannedToken<'_>], at: usize) -> Option<TextEdit> {
+    let begins = matches!(pieces.get(at)?.token, Token::ParenOpen | Token::Comma | Token::Assign)
+        && matches!(pieces.get(at + 1)?.token, Token::Ident(name) if !KEYWORDS.contains(&name))
+        && matches!(pieces.get(at + 2)?.token, Token::Dot | Token::BracketOpen | Token::Pipe);
+    let last = operand_end(pieces, begins.then_some(at + 1)?)?;
+    let ends =
+        matches!(pieces.get(last + 1)?.token, Token::ParenClose | Token::Comma | Token::BlockEnd);
+    // A call that mutates a list must stay visible to the mutation rewrite.
+    let changes = |piece: &SpannedToken<'_>| matches!(piece.token, Token::Ident(name) if MUTATING_METHODS.contains(&name));
+    (ends && !pieces.get(at..last)?.iter().any(changes))
+        .then(|| wrap_in_attempt(text, pieces, at + 1, last))?
+}
+
+/// Wraps the tokens from `first` to `last` in a call to [`ATTEMPT`].
+fn wrap_in_attempt(
+    text: &str,
+    pieces: &[SpannedToken<'_>],
+    first: usize,
+    last: usize,
+) -> Option<TextEdit> {
+    let (start, end) = (pieces.get(first)?.start, pieces.get(last)?.end);
+    let names = names(pieces.get(first..=last)?);
+    let names: Vec<String> = names.iter().map(|name| format!("'{name}': {name}")).collect();
+    let source = serde_json::to_string(text.get(start..end)?).ok()?;
+    Some(TextEdit { start, end, text: format!("{ATTEMPT}({source}, {{{}}})", names.join(", ")) })
+}
+
+/// Rewrites a `'…' % operand` or `name % (a, b)` that starts at the token `at`.
+fn percent(text: &str, pieces: &[SpannedToken<'_>], at: usize) -> Option<TextEdit> {
+    let format = pieces.get(at)?;
+    let has_tuple = || {
+        let opens = matches!(pieces.get(at + 2)?.token, Token::ParenOpen);
+        let after = pieces.get(operand_end(pieces, at + 3)? + 1)?;
+        Some(opens && matches!(after.token, Token::Comma) && operand_start(pieces, at)? == at)
+    };
+    let is_text = matches!(format.token, Token::Str(_) | Token::String(_));
+    if !matches!(pieces.get(at + 1)?.token, Token::Mod) || !(is_text || has_tuple()?) {
+        return None;
+    }
+    let last = operand_end(pieces, at + 2)?;
+    let operand = text.get(pieces.get(at + 2)?.start..pieces.get(last)?.end)?;
+    let format_text = text.get(format.start..format.end)?;
+    let text = format!("{PERCENT}({format_text}, {operand})");
+    Some(TextEdit { start: format.start, end: pieces.get(last)?.end, text })
+}
+
+/// Rewrites `f(…).pop`, where the list has no name. `at` is the index of the dot.
+fn rewrite_pop(text: &str, pieces: &[SpannedToken<'_>], at: usize) -> Option<TextEdit> {
+    let [close, dot, name] = pieces.get(at.checked_sub(1)?..=at + 1)? else { return None };
+    let (Token::ParenClose, Token::Dot, Token::Ident("pop")) =
+        (&close.token, &dot.token, &name.token)
+    else {
+        return None;
+    };
+    let (start, end) = (pieces.get(operand_start(pieces, at - 1)?)?.start, close.end);
+    Some(TextEdit { start, end, text: format!("{GROWING}({})", text.get(start..end)?) })
+}
+
+/// Rewrites `operand - operand`. `at` is the index of the minus sign.
+fn minus(text: &str, pieces: &[SpannedToken<'_>], at: usize) -> Option<TextEdit> {
+    if !matches!(pieces.get(at)?.token, Token::Minus) {
+        return None;
+    }
+    let first = operand_start(pieces, at.checked_sub(1)?)?;
+    let last = operand_end(pieces, at + 1)?;
+    let (start, end) = (pieces.get(first)?.start, pieces.get(last)?.end);
+    let left = text.get(start..pieces.get(at - 1)?.end)?;
+    let right = text.get(pieces.get(at + 1)?.start..end)?;
+    Some(TextEdit { start, end, text: format!("{MINUS}({left}, {right})") })
+}
+
+/// Returns the variables in `pieces`: identifiers that are not attributes, filters, tests or
+/// argument names.
+fn names<'a>(pieces: &[SpannedToken<'a>]) -> Vec<&'a str> {
+    let mut found = Vec::new();
+    for (at, piece) in pieces.iter().enumerate() {
+        let Token::Ident(name) = piece.token else { continue };
+        let before = at.checked_sub(1).and_then(|at| pieces.get(at)).map(|piece| &piece.token);
+        let after = pieces.get(at + 1).map(|piece| &piece.token);
+        let belongs_to_another =
+            matches!(before, Some(Token::Dot | Token::Pipe | Token::Ident("is")))
+                || matches!(after, Some(Token::Assign));
+        if !belongs_to_another && !KEYWORDS.contains(&name) && !found.contains(&name) {
+            found.push(name);
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn complete_operands_are_rewritten() {
+        let cases = [
+            ("a.b.c | default('x')", r#"_attempt("a.b.c", {'a': a}) | default('x')"#),
+            ("1 + a['b'][i].c|d(1)", r#"1 + _attempt("a['b'][i].c", {'a': a, 'i': i})|d(1)"#),
+            ("a.b is not defined and x", r#"_attempt("a.b", {'a': a}) is not defined and x"#),
+            (
+                "(a.b | default({})).c | first(n=k) | default(2)",
+                r#"_attempt("(a.b | default({})).c | first(n=k)", {'a': a, 'k': k}) | default(2)"#,
+            ),
+            ("not (a.b) is defined", r#"not _attempt("(a.b)", {'a': a}) is defined"#),
+            ("'%02d-%s' % (a, b.c | int) ~ 'x'", "_percent('%02d-%s', (a, b.c | int)) ~ 'x'"),
+        ];
+        let syntax = SyntaxConfig::default();
+        for (text, expected) in cases {
+            assert_eq!(
+                rewrite_lenient(text, true, NeededRewrites::default(), &syntax).as_deref(),
+                Some(expected),
+                "{text}"
+            );
+        }
+        let times = NeededRewrites { times: true, ..NeededRewrites::default() };
+        assert_eq!(rewrite_lenient("a.b + 'x'", true, NeededRewrites::default(), &syntax), None);
+        assert_eq!(
+            rewrite_lenient("((a|f) - b.c(1)).days", true, times, &syntax).as_deref(),
+            Some("(_minus((a|f), b.c(1))).days")
+        );
+        assert_eq!(
+            rewrite_lenient(
+                "{% raw %}{{ a.b | d }}{% endraw %}{{ a.b | d }}",
+                false,
+                NeededRewrites::default(),
+                &syntax
+            )
+            .as_deref(),
+            Some(r#"{% raw %}{{ a.b | d }}{% endraw %}{{ _attempt("a.b", {'a': a}) | d }}"#)
+        );
+    }
+    #[test]
+    fn backslashes_of_expressions_are_read_once() {
+        let text = r"{{ x | f('\d', '\1') }}{% set y = '\n' %}\";
+        assert_eq!(
+            double_backslashes(text, &SyntaxConfig::default()).as_deref(),
+            Some(r"{{ x | f('\\d', '\\1') }}{% set y = '\n' %}\")
+        );
+    }
+}

@@ -1,0 +1,131 @@
+//! The interface through which templates access the control node. This module only defines it; the
+//! runner attaches an [`LookupContext`] to the variables ([`super::Vars::with_outside`]).
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use chrono::{DateTime, FixedOffset};
+use k3sup_rs_core::secret::Secret;
+use serde_json::{Map, Value as Json};
+
+/// The metadata of a path, after following links.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PathMetadata {
+    /// Whether it is a regular file.
+    pub is_file: bool,
+    /// Whether it is a directory.
+    pub is_directory: bool,
+    /// Whether the path itself is a symbolic link.
+    pub is_link: bool,
+    /// Whether it is a mount point.
+    pub is_mount: bool,
+    /// The device and inode numbers.
+    pub id: (u64, u64),
+}
+
+/// A request of the `url` lookup.
+#[derive(Clone, Debug, Default)]
+pub struct UrlLookupRequest {
+    /// The URL.
+    pub url: String,
+    /// The header names and values.
+    pub headers: Vec<(String, String)>,
+    /// The user name and password for basic authentication.
+    pub login: Option<(String, Secret)>,
+    /// Whether to verify the server's certificate.
+    pub check_certificate: bool,
+    /// The timeout, in seconds.
+    pub timeout: u64,
+}
+
+/// The kind of a plugin next to a project's playbook.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PluginKind {
+    /// `filter_plugins/`.
+    Filter,
+    /// `test_plugins/`.
+    Test,
+    /// `lookup_plugins/`.
+    Lookup,
+}
+
+/// The control node as templates see it. Operations that an implementation omits fail with a
+/// descriptive error.
+pub trait LookupContext: fmt::Debug + Send + Sync {
+    /// Decrypts text that `ansible-vault` encrypted.
+    fn open_vault(&self, encrypted: &str) -> Result<Secret, String>;
+
+    /// Reads a file. Returns `None` if it does not exist.
+    fn read(&self, path: &Path) -> Result<Option<Vec<u8>>, String> {
+        Err(format!("{} cannot be read here", path.display()))
+    }
+
+    /// Returns the metadata of a path, or `None` if it does not exist.
+    fn look(&self, path: &Path) -> Option<PathMetadata> {
+        let _ = path;
+        None
+    }
+
+    /// Resolves the symbolic links in the existing part of `path`.
+    fn real(&self, path: &Path) -> PathBuf {
+        path.to_owned()
+    }
+
+    /// Returns the paths that match a shell glob.
+    fn glob(&self, pattern: &str) -> Vec<PathBuf> {
+        let _ = pattern;
+        Vec::new()
+    }
+
+    /// Writes a file that only its owner can read, creating its directories.
+    fn write(&self, path: &Path, text: &str) -> Result<(), String> {
+        let _ = text;
+        Err(format!("{} cannot be written here", path.display()))
+    }
+
+    /// Returns the value of an environment variable.
+    fn environment(&self, name: &str) -> Option<String> {
+        let _ = name;
+        None
+    }
+
+    /// Runs a shell command and returns its output. Fails if the command fails.
+    fn run(&self, command: &str) -> Result<String, String> {
+        let _ = command;
+        Err("commands cannot be run here".to_owned())
+    }
+
+    /// Sends `request` and returns the response body.
+    fn fetch(&self, request: &UrlLookupRequest) -> Result<Vec<u8>, String> {
+        Err(format!("{} cannot be fetched here", request.url))
+    }
+
+    /// Fills `bytes` with random data.
+    fn random(&self, bytes: &mut [u8]) -> Result<(), String> {
+        let _ = bytes;
+        Err("random numbers are not available here".to_owned())
+    }
+
+    /// Returns the current time with the local UTC offset.
+    fn now(&self) -> Option<DateTime<FixedOffset>> {
+        None
+    }
+
+    /// Returns whether the project or an installed collection has a plugin with this name.
+    fn has_plugin(&self, kind: PluginKind, name: &str) -> bool {
+        let _ = (kind, name);
+        false
+    }
+
+    /// Calls a plugin and returns its result.
+    fn plugin(
+        &self,
+        kind: PluginKind,
+        name: &str,
+        arguments: &[Json],
+        named: &Map<String, Json>,
+    ) -> Result<Json, String> {
+        let _ = (kind, arguments, named);
+        Err(format!("the plugin `{name}` cannot run here"))
+    }
+}

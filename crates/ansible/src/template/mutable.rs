@@ -1,0 +1,175 @@
+//! Mutable lists and mappings for templates: `{% set found = [] %}{% set _ = found.append(x) %}`.
+
+use std::sync::Arc;
+
+use minijinja::value::{Enumerator, Kwargs, Object, ObjectRepr, Value, ValueKind, from_args};
+use minijinja::{Error, ErrorKind, State};
+use parking_lot::Mutex;
+
+use super::filters::{invalid, items_of, pairs_of};
+
+/// The maximum number of items in a list or mapping.
+const ITEMS_MAX: usize = 1_000_000;
+
+/// The maximum depth to which nested values are made mutable.
+const DEPTH_MAX: usize = 16;
+
+/// Returns a mutable copy of a list or mapping, including the nested ones.
+pub(super) fn to_mutable(value: &Value) -> Result<Value, Error> {
+    to_mutable_within(value, DEPTH_MAX)
+}
+
+fn to_mutable_within(value: &Value, levels: usize) -> Result<Value, Error> {
+    let grows = value.downcast_object_ref::<MutableList>().is_some()
+        || value.downcast_object_ref::<MutableMapping>().is_some();
+    let below = |item: &Value| to_mutable_within(item, levels - 1);
+    Ok(match value.kind() {
+        _ if grows || levels == 0 || value.is_tuple() => value.clone(),
+        ValueKind::Map if value.len().is_some() => {
+            let pairs = pairs_of(value)?.into_iter().map(|(key, item)| Ok((key, below(&item)?)));
+            Value::from_object(MutableMapping(Mutex::new(pairs.collect::<Result<_, Error>>()?)))
+        }
+        ValueKind::Seq | ValueKind::Iterable => {
+            let items = items_of(value)?.iter().map(below).collect::<Result<_, _>>()?;
+            Value::from_object(MutableList(Mutex::new(items)))
+        }
+        _ => value.clone(),
+    })
+}
+
+#[derive(Debug)]
+struct MutableList(Mutex<Vec<Value>>);
+
+fn resolve_index(at: i64, length: usize) -> Option<usize> {
+    let from_end = || length.checked_sub(usize::try_from(at.unsigned_abs()).ok()?);
+    usize::try_from(at).ok().or_else(from_end)
+}
+
+impl Object for MutableList {
+    fn repr(self: &Arc<Self>) -> ObjectRepr {
+        ObjectRepr::Seq
+    }
+
+    fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
+        let items = self.0.lock();
+        items.get(resolve_index(key.as_i64()?, items.len())?).cloned()
+    }
+
+    fn enumerate(self: &Arc<Self>) -> Enumerator {
+        Enumerator::Seq(self.0.lock().len())
+    }
+
+    fn call_method(
+        self: &Arc<Self>,
+        _: &mut State<'_, '_>,
+        method: &str,
+        args: &[Value],
+    ) -> Result<Value, Error> {
+        // The added value may be this list itself, so read it before taking the lock.
+        let added = match method {
+            "append" => vec![to_mutable(from_args::<(&Value,)>(args)?.0)?],
+            "extend" => items_of(from_args::<(&Value,)>(args)?.0)?,
+            _ => Vec::new(),
+        };
+        let mut items = self.0.lock();
+        if items.len() + added.len() > ITEMS_MAX {
+            return Err(invalid("the list has too many items"));
+        }
+        let length = items.len();
+        match method {
+            "append" | "extend" => items.extend(added),
+            "insert" => {
+                let (at, item): (i64, &Value) = from_args(args)?;
+                items.insert(resolve_index(at, length).unwrap_or(0).min(length), item.clone());
+            }
+            "pop" => {
+                let (at,): (Option<i64>,) = from_args(args)?;
+                let at = resolve_index(at.unwrap_or(-1), length).filter(|at| *at < length);
+                return at
+                    .map(|at| items.remove(at))
+                    .ok_or_else(|| invalid("the list has no such item"));
+            }
+            "remove" => {
+                let (item,): (&Value,) = from_args(args)?;
+                let at = items.iter().position(|known| known == item);
+                items.remove(at.ok_or_else(|| invalid("the item is not in the list"))?);
+            }
+            "reverse" => items.reverse(),
+            "sort" => items.sort(),
+            "clear" => items.clear(),
+            _ => return Err(Error::from(ErrorKind::UnknownMethod)),
+        }
+        Ok(Value::from(()))
+    }
+}
+
+#[derive(Debug)]
+struct MutableMapping(Mutex<Vec<(Value, Value)>>);
+
+impl MutableMapping {
+    fn put(&self, key: Value, value: &Value) -> Result<(), Error> {
+        let value = to_mutable(value)?;
+        let mut pairs = self.0.lock();
+        let length = pairs.len();
+        match pairs.iter_mut().find(|(known, _)| *known == key) {
+            Some((_, old)) => *old = value,
+            None if length < ITEMS_MAX => pairs.push((key, value)),
+            None => return Err(invalid("the mapping has too many keys")),
+        }
+        Ok(())
+    }
+}
+
+impl Object for MutableMapping {
+    fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
+        let pairs = self.0.lock();
+        pairs.iter().find(|(known, _)| known == key).map(|(_, value)| value.clone())
+    }
+
+    fn enumerate(self: &Arc<Self>) -> Enumerator {
+        Enumerator::Values(self.0.lock().iter().map(|(key, _)| key.clone()).collect())
+    }
+
+    fn call_method(
+        self: &Arc<Self>,
+        _: &mut State<'_, '_>,
+        method: &str,
+        args: &[Value],
+    ) -> Result<Value, Error> {
+        match method {
+            "update" => {
+                let (more, named): (Option<&Value>, Kwargs) = from_args(args)?;
+                let names: Vec<String> = named.args().map(str::to_owned).collect();
+                for (key, value) in more.map(pairs_of).transpose()?.unwrap_or_default() {
+                    self.put(key, &value)?;
+                }
+                for name in names {
+                    self.put(Value::from(name.as_str()), &named.get::<Value>(&name)?)?;
+                }
+                Ok(Value::from(()))
+            }
+            "setdefault" => {
+                let (key, value): (&Value, Option<Value>) = from_args(args)?;
+                if let Some(old) = self.get_value(key) {
+                    return Ok(old);
+                }
+                let value = to_mutable(&value.unwrap_or_else(|| Value::from(())))?;
+                self.put(key.clone(), &value)?;
+                Ok(value)
+            }
+            "pop" => {
+                let (key, default): (&Value, Option<Value>) = from_args(args)?;
+                let mut pairs = self.0.lock();
+                match pairs.iter().position(|(known, _)| known == key) {
+                    Some(at) => Ok(pairs.remove(at).1),
+                    None => default.ok_or_else(|| invalid("the mapping has no such key")),
+                }
+            }
+            "clear" => {
+                self.0.lock().clear();
+                Ok(Value::from(()))
+            }
+            _ => Err(Error::from(ErrorKind::UnknownMethod)),
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Tokenizes a template and applies edits to its text.
+
+use minijinja::machinery::{Token, tokenize};
+use minijinja::syntax::SyntaxConfig;
+
+/// The keywords and literals of the language, which are not variables.
+pub(super) const KEYWORDS: [&str; 13] = [
+    "true", "false", "none", "True", "False", "None", "not", "and", "or", "in", "is", "if", "else",
+];
+
+pub(super) struct SpannedToken<'a> {
+    pub(super) token: Token<'a>,
+    pub(super) start: usize,
+    pub(super) end: usize,
+}
+
+/// A range of the text and its replacement.
+pub(super) struct TextEdit {
+    pub(super) start: usize,
+    pub(super) end: usize,
+    pub(super) text: String,
+}
+
+pub(super) fn pieces<'a>(
+    text: &'a str,
+    is_expression: bool,
+    syntax: &SyntaxConfig,
+) -> Option<Vec<SpannedToken<'a>>> {
+    tokenize(text, is_expression, syntax.clone())
+        .map(|piece| {
+            let (token, span) = piece.ok()?;
+            Some(SpannedToken {
+                token,
+                start: span.start_offset as usize,
+                end: span.end_offset as usize,
+            })
+        })
+        .collect()
+}
+
+/// Applies `changes` to `text`, skipping those that overlap an earlier one. Returns `None` if there
+/// are no changes.
+pub(super) fn apply_edits(text: &str, mut changes: Vec<TextEdit>) -> Option<String> {
+    if changes.is_empty() {
+        return None;
+    }
+    // A change inside another one is applied when the outer expression is evaluated.
+    changes.sort_by_key(|change| (change.start, std::cmp::Reverse(change.end)));
+    let mut out = String::with_capacity(text.len() * 2);
+    let mut last = 0;
+    for change in changes {
+        if change.start < last {
+            continue;
+        }
+        out.push_str(text.get(last..change.start)?);
+        out.push_str(&change.text);
+        last = change.end;
+    }
+    out.push_str(text.get(last..)?);
+    Some(out)
+}
+
+/// Returns the start of the operand that ends at the token `last`. An operand is a name, a literal
+/// or a bracketed expression, followed by attributes, subscripts, calls and filters.
+pub(super) fn operand_start(pieces: &[SpannedToken<'_>], last: usize) -> Option<usize> {
+    let mut at = last;
+    loop {
+        let closed = matches!(
+            pieces.get(at)?.token,
+            Token::ParenClose | Token::BracketClose | Token::BraceClose
+        );
+        if closed {
+            at = opening(pieces, at)?;
+        }
+        let Some(before) = at.checked_sub(1) else { return Some(at) };
+        let is_attached = |token: &Token<'_>| match token {
+            Token::Ident(word) => !KEYWORDS.contains(word),
+            Token::ParenClose | Token::BracketClose | Token::Str(_) | Token::String(_) => true,
+            _ => false,
+        };
+        at = match &pieces.get(before)?.token {
+            Token::Dot | Token::Pipe => before.checked_sub(1)?,
+            token if closed && is_attached(token) => before,
+            _ => return Some(at),
+        };
+    }
+}
+
+/// Returns the opening bracket that matches the one at `close`.
+fn opening(pieces: &[SpannedToken<'_>], close: usize) -> Option<usize> {
+    let mut depth = 0_usize;
+    for at in (0..=close).rev() {
+        match pieces.get(at)?.token {
+            Token::ParenClose | Token::BracketClose | Token::BraceClose => depth += 1,
+            Token::ParenOpen | Token::BracketOpen | Token::BraceOpen => {
+                depth = depth.checked_sub(1)?;
+                if depth == 0 {
+                    return Some(at);
+                }
+            }
+            _ => {}
+        }
+    }
+    None
+}
+
+/// Returns the end of the operand that starts at the token `first`.
+pub(super) fn operand_end(pieces: &[SpannedToken<'_>], first: usize) -> Option<usize> {
+    let mut at = closing(pieces, first)?;
+    loop {
+        at = match pieces.get(at + 1).map(|piece| &piece.token) {
+            Some(Token::Dot | Token::Pipe) => at + 2,
+            Some(Token::ParenOpen | Token::BracketOpen) => closing(pieces, at + 1)?,
+            _ => return Some(at),
+        };
+    }
+}
+
+/// Returns the token that closes the bracket at `open`, or `open` itself if it is not a bracket.
+pub(super) fn closing(pieces: &[SpannedToken<'_>], open: usize) -> Option<usize> {
+    let mut depth = 0_usize;
+    for (at, piece) in pieces.iter().enumerate().skip(open) {
+        match piece.token {
+            Token::ParenOpen | Token::BracketOpen | Token::BraceOpen => depth += 1,
+            Token::ParenClose | Token::BracketClose | Token::BraceClose => {
+                depth = depth.checked_sub(1)?;
+            }
+            _ => {}
+        }
+        if depth == 0 {
+            return Some(at);
+        }
+    }
+    None
+}
+
+impl SpannedToken<'_> {
+    /// Returns an edit that replaces this token with `text`.
+    pub(super) fn replace_with(&self, text: String) -> TextEdit {
+        TextEdit { start: self.start, end: self.end, text }
+    }
+
+    /// Returns an edit that surrounds this token with `before` and `behind`.
+    pub(super) fn surround(&self, text: &str, before: &str, after: &str) -> TextEdit {
+        self.replace_with(
+            [before, text.get(self.start..self.end).unwrap_or_default(), after].concat(),
+        )
+    }
+}
+
+/// Returns the indexes of the tokens outside brackets, from `first` to the end of the tag,
+/// inclusive.
+pub(super) fn rest_of_tag(pieces: &[SpannedToken<'_>], first: usize) -> Vec<usize> {
+    let next = |at: &usize| match pieces.get(*at)?.token {
+        Token::BlockEnd | Token::VariableEnd => None,
+        _ => Some(closing(pieces, *at)? + 1),
+    };
+    std::iter::successors(Some(first), next).collect()
+}

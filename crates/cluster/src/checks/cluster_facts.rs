@@ -1,0 +1,179 @@
+//! The observations that all checks take as input. A value that was not measured is `None` or
+//! empty.
+
+use super::counters::Counters;
+use crate::k3s::log::is_store_full;
+use crate::layout::{Distribution, Role};
+use crate::protocol::{DiskSpeed, Facts, ProbeOutcome, ServiceFacts, Vitals};
+use crate::rolling::skew::Version;
+use crate::safety::SafetyFinding;
+use crate::snapshots::ServerSnapshotStatus;
+use crate::view::{CertificateView, ClusterView, DiskView};
+
+/// All observations of a cluster.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterFacts {
+    /// The distribution that is provisioned.
+    pub distribution: Distribution,
+    /// The inventory path, used in suggested commands.
+    pub inventory: String,
+    /// The hosts, in the inventory's order.
+    pub hosts: Vec<HostObservation>,
+    /// The CA hash contained in the known token.
+    pub ca_hash: Option<String>,
+    /// The safety findings of the bootstrap decision.
+    pub safety: Vec<SafetyFinding>,
+    /// Descriptions of the settings that must be equal on all servers but differ.
+    pub differences: Vec<String>,
+    /// The current time on the control node, in seconds since the Unix epoch.
+    pub now_unix_s: u64,
+}
+
+impl ClusterFacts {
+    /// Returns the hosts with the server role.
+    pub(super) fn servers(&self) -> impl Iterator<Item = &HostObservation> {
+        self.hosts.iter().filter(|host| host.is_server())
+    }
+
+    /// Formats `k3sup-rs COMMAND -i INVENTORY`, omitting the inventory if its path is unknown.
+    pub(super) fn command(&self, subcommand: &str) -> String {
+        match self.inventory.as_str() {
+            "" => format!("k3sup-rs {subcommand}"),
+            inventory => format!("k3sup-rs {subcommand} -i {inventory}"),
+        }
+    }
+}
+
+/// The observations of one host.
+#[derive(Clone, Debug, Default)]
+pub struct HostObservation {
+    /// The inventory name.
+    pub name: String,
+    /// The host's role.
+    pub role: Option<Role>,
+    /// The reason that the host is unreachable.
+    pub lost: Option<String>,
+    /// A hint for making the host reachable, if one is known.
+    pub lost_hint: Option<String>,
+    /// The machine's facts.
+    pub facts: Option<Facts>,
+    /// The host's address in the cluster.
+    pub node_ip: Option<String>,
+    /// The name of the node's service.
+    pub service_name: String,
+    /// The node's data directory.
+    pub data_dir: String,
+    /// The host's clock offset.
+    pub clock: Option<ClockOffset>,
+    /// Load and memory.
+    pub vitals: Option<Vitals>,
+    /// The speed of the data disk, or the reason that it could not be measured.
+    pub disk_speed: Option<Result<DiskSpeed, String>>,
+    /// The free space at each path that is or will be written.
+    pub spaces: Vec<SpaceObservation>,
+    /// The ports that the node needs; `None` if they were not checked.
+    pub ports: Option<Vec<PortObservation>>,
+    /// The results of probing other hosts from this one.
+    pub probes: Vec<ProbeObservation>,
+    /// The state of the data directory.
+    pub disk: Option<DiskView>,
+    /// The cluster as the host's node sees it.
+    pub view: Option<ClusterView>,
+    /// The state of the node's service.
+    pub service: Option<ServiceFacts>,
+    /// The last log lines of a service that is not running.
+    pub last_words: Option<String>,
+    /// The node's metrics.
+    pub counters: Option<Counters>,
+    /// The certificates on the host's disk.
+    pub certificates: Vec<CertificateView>,
+    /// The newest snapshots of a K3s server. The built-in node reports its own in `view`.
+    pub snapshots: Option<ServerSnapshotStatus>,
+    /// The version of the host's K3s binary, if a check depends on it.
+    pub k3s_version: Option<Version>,
+}
+
+impl HostObservation {
+    pub(super) fn is_server(&self) -> bool {
+        self.role == Some(Role::Server)
+    }
+
+    /// Returns whether the server is running but not responding, and its log reports a full store.
+    pub(super) fn logs_full_store(&self) -> bool {
+        self.is_server()
+            && self.is_running()
+            && self.view.is_none()
+            && self.last_words.as_deref().is_some_and(is_store_full)
+    }
+
+    /// Returns whether the service is running, starting or restarting.
+    pub(super) fn is_running(&self) -> bool {
+        self.service.as_ref().is_some_and(|service| service.active || service.starting)
+    }
+
+    /// Returns whether this is a simulated lab host rather than a real machine.
+    pub fn is_lab(&self) -> bool {
+        self.facts.as_ref().is_some_and(|facts| facts.lab_root.is_some())
+    }
+}
+
+/// A host's clock offset from the control node's clock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClockOffset {
+    /// The amount by which the clock is ahead, in milliseconds.
+    pub ahead_ms: i64,
+    /// The measurement uncertainty in milliseconds: half the duration of the request.
+    pub error_ms: u64,
+}
+
+impl ClockOffset {
+    /// Computes the offset from the host's reported time and the control node's times before and
+    /// after the request, all in milliseconds since the Unix epoch.
+    pub fn new(host_ms: u64, before_ms: u64, after_ms: u64) -> Self {
+        let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
+        let error_ms = after_ms.saturating_sub(before_ms).div_ceil(2);
+        let middle_ms = before_ms.saturating_add(error_ms);
+        Self { ahead_ms: signed(host_ms).saturating_sub(signed(middle_ms)), error_ms }
+    }
+}
+
+/// The space on a file system.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SpaceObservation {
+    /// The path that is written.
+    pub path: String,
+    /// Bytes that will be written there.
+    pub needed_bytes: u64,
+    /// Bytes free.
+    pub free_bytes: u64,
+    /// Size of the file system in bytes.
+    pub total_bytes: u64,
+    /// The reason that the path is not writable.
+    pub not_writable: Option<String>,
+    /// Whether the path holds the node's data, which grows.
+    pub grows: bool,
+}
+
+/// A port that the node needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PortObservation {
+    /// The port number.
+    pub port: u16,
+    /// The other process that is using the port.
+    pub taken_by: Option<String>,
+}
+
+/// The result of probing a port on another host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProbeObservation {
+    /// The other host.
+    pub to: String,
+    /// The address that was tried.
+    pub address: String,
+    /// The port.
+    pub port: u16,
+    /// Whether the port is UDP rather than TCP.
+    pub udp: bool,
+    /// The outcome of the probe.
+    pub reached: ProbeOutcome,
+}

@@ -1,0 +1,406 @@
+//! Manages the snapshots of a running server: saving, listing, deleting and pruning.
+//!
+//! One snapshot is taken at a time, and writes to the store continue meanwhile: a point-in-time
+//! state is read incrementally. A file gets its final name only after it is durable and has been
+//! read back, and a later S3 failure never affects it.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use k3sup_rs_cluster::snapshots::{
+    ServerSnapshotStatus, SnapshotName, SnapshotView, check_base, check_file_name, expired,
+};
+use k3sup_rs_core::error::chain;
+use k3sup_rs_core::fs::{create_private_dir, parent, remove_file, sync_dir};
+use k3sup_rs_store::raft::api::RaftStatus;
+use k3sup_rs_store::store::state::State;
+use k3sup_rs_store::store::types::ClusterId;
+use parking_lot::Mutex as Lock;
+use tokio::sync::Mutex;
+
+use super::inspect::read_metadata;
+use super::read_recorded_metadata;
+use super::s3::{Bucket, S3Error};
+use super::take::SnapshotJob;
+use crate::node::config::{S3Config, SnapshotConfig};
+use crate::node::identity::DataDir;
+use crate::node::records::unix_now;
+
+/// An error from taking or deleting a snapshot.
+#[derive(Debug, thiserror::Error)]
+pub enum SnapshotManagerError {
+    /// The request is invalid.
+    #[error("{0}")]
+    Request(String),
+    /// Another snapshot is in progress.
+    #[error("snapshot save already in progress")]
+    Busy,
+    /// The member is still a learner.
+    #[error("unable to take snapshot: not supported for learner")]
+    Learner,
+    /// The disk lacks space.
+    #[error(
+        "no room for a snapshot in {dir}: {free} bytes are free, up to {wanted} are \
+             needed, including headroom for the store; free space there or set \
+             etcd-snapshot-dir"
+    )]
+    NoRoom {
+        /// The snapshot directory.
+        dir: String,
+        /// Free bytes.
+        free: u64,
+        /// Required bytes.
+        wanted: u64,
+    },
+    /// Reading or writing failed.
+    #[error("{0}")]
+    Disk(#[from] io::Error),
+    /// The snapshot failed verification after it was written.
+    #[error("the snapshot that was just written is invalid: {0}")]
+    Wrong(String),
+}
+
+/// The options of a snapshot operation. Unset fields default to the server's configuration.
+#[derive(Clone, Debug, Default)]
+pub struct SnapshotOptions {
+    /// The base name.
+    pub base: Option<String>,
+    /// The snapshot directory.
+    pub dir: Option<PathBuf>,
+    /// Whether to compress the snapshot as a zip archive.
+    pub compress: Option<bool>,
+    /// The S3 settings; `Some(None)` skips S3.
+    pub s3: Option<Option<S3Config>>,
+}
+
+/// The result of a snapshot operation.
+#[derive(Clone, Debug, Default)]
+pub struct SnapshotOutcome {
+    /// The new snapshots.
+    pub created: Vec<SnapshotView>,
+    /// The names of the deleted snapshots.
+    pub deleted: Vec<String>,
+    /// Non-fatal problems.
+    pub problems: Vec<String>,
+}
+
+/// The snapshot manager of a server.
+pub struct SnapshotManager {
+    pub(super) node: String,
+    cluster: ClusterId,
+    state: Arc<State>,
+    pub(super) config: SnapshotConfig,
+    pub(super) dir: PathBuf,
+    metadata: PathBuf,
+    started_unix_s: u64,
+    busy: Mutex<()>,
+    pub(super) snapshot_status: Lock<ServerSnapshotStatus>,
+    /// The names of the snapshots that still have to be uploaded to S3.
+    pub(super) pending_uploads: Lock<BTreeSet<String>>,
+    failures: std::sync::atomic::AtomicU64,
+}
+
+impl SnapshotManager {
+    /// Creates the manager for the server `node`, and finds its newest existing snapshot.
+    pub fn new(
+        node: &str,
+        cluster: ClusterId,
+        state: Arc<State>,
+        data: &DataDir,
+        config: SnapshotConfig,
+    ) -> Self {
+        let dir = config.dir.clone().unwrap_or_else(|| data.snapshots());
+        let snapshot_status = ServerSnapshotStatus {
+            node: node.to_owned(),
+            schedule: config.schedule.as_ref().map(ToString::to_string).unwrap_or_default(),
+            ..ServerSnapshotStatus::default()
+        };
+        let keeper = Self {
+            node: node.to_owned(),
+            cluster,
+            state,
+            dir,
+            metadata: data.snapshot_notes(),
+            config,
+            started_unix_s: unix_now(),
+            busy: Mutex::new(()),
+            snapshot_status: Lock::new(snapshot_status),
+            pending_uploads: Lock::default(),
+            failures: std::sync::atomic::AtomicU64::new(0),
+        };
+        let newest = keeper.local(&keeper.dir).unwrap_or_default().into_iter();
+        let newest = newest.filter(|view| view.problem.is_none() && view.verified_unix_s.is_some());
+        if let Some(newest) = newest.max_by_key(|view| view.created_unix_s) {
+            keeper.record_success(&newest);
+        }
+        keeper
+    }
+
+    /// Returns the snapshot settings.
+    pub fn config(&self) -> &SnapshotConfig {
+        &self.config
+    }
+
+    /// Returns the current snapshot status.
+    pub fn snapshot_status(&self) -> ServerSnapshotStatus {
+        let mut snapshot_status = self.snapshot_status.lock().clone();
+        if let Some(schedule) = &self.config.schedule {
+            let now = unix_now();
+            snapshot_status.next_unix_s = super::schedule::next(schedule, now);
+            let since = snapshot_status.last_unix_s.unwrap_or(0).max(self.started_unix_s);
+            snapshot_status.overdue = super::schedule::is_overdue(schedule, since, now);
+        }
+        snapshot_status.problem =
+            snapshot_status.problem.or_else(|| snapshot_status.not_in_s3.clone());
+        snapshot_status
+    }
+
+    /// Returns the number of failed attempts since startup.
+    pub fn failures(&self) -> u64 {
+        self.failures.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    /// Takes a snapshot and uploads it to S3.
+    ///
+    /// # Errors
+    /// Fails if no snapshot was taken. An S3 failure is reported in the outcome's problems instead.
+    pub async fn save(
+        &self,
+        options: &SnapshotOptions,
+        status: &RaftStatus,
+    ) -> Result<SnapshotOutcome, SnapshotManagerError> {
+        let base = options.base.as_deref().unwrap_or("on-demand");
+        let saved = self.take(base, options, status).await;
+        if let Err(error) = &saved
+            && !matches!(error, SnapshotManagerError::Busy | SnapshotManagerError::Request(_))
+        {
+            self.record_failure(error.to_string());
+        }
+        let view = saved?;
+        let mut outcome =
+            SnapshotOutcome { created: vec![view.clone()], ..SnapshotOutcome::default() };
+        if let Some(bucket) = self.bucket(options) {
+            let is_own = options.s3.is_none();
+            match self.copy(bucket, &view, is_own).await {
+                Ok(copy) => outcome.created.push(copy),
+                Err(problem) => outcome.problems.push(problem),
+            }
+        }
+        Ok(outcome)
+    }
+
+    async fn take(
+        &self,
+        base: &str,
+        options: &SnapshotOptions,
+        status: &RaftStatus,
+    ) -> Result<SnapshotView, SnapshotManagerError> {
+        check_base(base)
+            .map_err(|why| SnapshotManagerError::Request(format!("the name `{base}` {why}")))?;
+        if status.is_learner() {
+            return Err(SnapshotManagerError::Learner);
+        }
+        let _busy = self.busy.try_lock().map_err(|_| SnapshotManagerError::Busy)?;
+        let job = SnapshotJob {
+            dir: self.directory(options)?,
+            metadata: self.metadata.clone(),
+            node: self.node.clone(),
+            base: base.to_owned(),
+            compress: options.compress.unwrap_or(self.config.compress),
+            cluster: self.cluster,
+            state: Arc::clone(&self.state),
+        };
+        let view = tokio::task::spawn_blocking(move || job.run()).await;
+        let view = view.map_err(io::Error::other)??;
+        tracing::info!("Snapshot {} saved: revision {}.", view.name, view.revision);
+        self.record_success(&view);
+        Ok(view)
+    }
+
+    /// Returns the directory for a request. As in K3s, a custom directory must already exist.
+    fn directory(&self, options: &SnapshotOptions) -> Result<PathBuf, SnapshotManagerError> {
+        match options.dir.as_ref().filter(|dir| **dir != self.dir) {
+            Some(dir) if !dir.is_absolute() || !dir.is_dir() => {
+                let why = format!("{} is not a directory (give an absolute path)", dir.display());
+                Err(SnapshotManagerError::Request(why))
+            }
+            Some(dir) => Ok(dir.clone()),
+            None => {
+                create_private_dir(&self.dir)?;
+                Ok(self.dir.clone())
+            }
+        }
+    }
+
+    fn bucket(&self, options: &SnapshotOptions) -> Option<Result<Bucket, S3Error>> {
+        let config = options.s3.clone().unwrap_or_else(|| self.config.s3.clone());
+        config.map(|config| Bucket::open(&config))
+    }
+
+    /// Lists the snapshots on this server's disk and in S3, along with any listing errors.
+    pub async fn list(
+        &self,
+        options: &SnapshotOptions,
+    ) -> Result<(Vec<SnapshotView>, Vec<String>), SnapshotManagerError> {
+        let dir = options.dir.clone().unwrap_or_else(|| self.dir.clone());
+        let mut views = self.local(&dir)?;
+        let mut problems = Vec::new();
+        if let Some(bucket) = self.bucket(options) {
+            let listed = async { bucket?.list().await };
+            match listed.await {
+                Ok(listed) => views.extend(listed),
+                Err(error) => problems.push(chain(&error)),
+            }
+        }
+        views.sort_by_key(|view| (view.created_unix_s, view.name.clone()));
+        Ok((views, problems))
+    }
+
+    /// Lists the snapshots in a directory. A missing directory is treated as empty.
+    pub(super) fn local(&self, dir: &Path) -> io::Result<Vec<SnapshotView>> {
+        let entries = match std::fs::read_dir(dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            other => other?,
+        };
+        let mut views = Vec::new();
+        for entry in entries {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if SnapshotName::parse(&name).is_none() {
+                continue;
+            }
+            let Ok(mut view) = read_metadata(&entry.path()) else { continue };
+            if let Some(note) = read_recorded_metadata(&self.metadata.join(&name))
+                .filter(|note| view.matches_record(note))
+            {
+                view.complete(note);
+            }
+            views.push(view);
+        }
+        Ok(views)
+    }
+
+    /// Deletes snapshots locally and in S3. Names that are not found are reported as problems.
+    pub async fn delete(
+        &self,
+        names: &[String],
+        options: &SnapshotOptions,
+    ) -> Result<SnapshotOutcome, SnapshotManagerError> {
+        if names.is_empty() {
+            return Err(SnapshotManagerError::Request("no snapshots given for removal".to_owned()));
+        }
+        for name in names {
+            let is_valid = check_file_name(name).is_ok() && SnapshotName::parse(name).is_some();
+            if !is_valid {
+                return Err(SnapshotManagerError::Request(format!(
+                    "`{name}` is not the name of a snapshot"
+                )));
+            }
+        }
+        let (known, mut problems) = self.list(options).await?;
+        let mut outcome = SnapshotOutcome::default();
+        for name in names {
+            let locations: Vec<&SnapshotView> =
+                known.iter().filter(|view| view.name == *name).collect();
+            if locations.is_empty() {
+                problems.push(format!("Snapshot {name} not found."));
+                continue;
+            }
+            match self.remove(name, &locations, options).await {
+                Ok(()) => outcome.deleted.push(name.clone()),
+                Err(error) => problems.push(error),
+            }
+        }
+        Ok(SnapshotOutcome { problems, ..outcome })
+    }
+
+    async fn remove(
+        &self,
+        name: &str,
+        locations: &[&SnapshotView],
+        options: &SnapshotOptions,
+    ) -> Result<(), String> {
+        for location in locations {
+            if let Some(path) = location.location.strip_prefix("file://") {
+                self.remove_local(Path::new(path)).map_err(|error| error.to_string())?;
+            } else if let Some(bucket) = self.bucket(options) {
+                let removed = async { bucket?.remove(name).await };
+                removed.await.map_err(|error| chain(&error))?;
+            }
+        }
+        tracing::info!("Snapshot {name} deleted.");
+        Ok(())
+    }
+
+    fn remove_local(&self, path: &Path) -> io::Result<()> {
+        for path in [path.to_owned(), self.metadata.join(path.file_name().unwrap_or_default())] {
+            remove_file(&path)?;
+        }
+        sync_dir(parent(path))
+    }
+
+    /// Deletes this server's snapshots with a base name that exceed the retention, separately on
+    /// disk and in S3. If given, `keep` applies to both.
+    pub async fn prune(
+        &self,
+        keep: Option<usize>,
+        options: &SnapshotOptions,
+    ) -> Result<SnapshotOutcome, SnapshotManagerError> {
+        let base = options.base.as_deref().unwrap_or(&self.config.name);
+        let (known, mut problems) = self.list(options).await?;
+        let mut outcome = SnapshotOutcome::default();
+        let s3 = options.s3.clone().unwrap_or_else(|| self.config.s3.clone());
+        let locations = [
+            ("file://", keep.unwrap_or(self.config.retention)),
+            ("s3://", keep.or(s3.map(|s3| s3.retention)).unwrap_or(0)),
+        ];
+        for (scheme, keep) in locations {
+            let here: Vec<&SnapshotView> =
+                known.iter().filter(|view| view.location.starts_with(scheme)).collect();
+            let names = here.iter().map(|view| view.name.as_str());
+            for name in expired(names, base, &self.node, keep) {
+                let location: Vec<&SnapshotView> =
+                    here.iter().copied().filter(|view| view.name == name).collect();
+                match self.remove(&name, &location, options).await {
+                    Ok(()) => outcome.deleted.push(name),
+                    Err(error) => problems.push(error),
+                }
+            }
+        }
+        Ok(SnapshotOutcome { problems, ..outcome })
+    }
+
+    /// Performs a scheduled run: takes a snapshot, retries earlier failed uploads, and prunes.
+    pub async fn tick(&self, status: &RaftStatus) -> Result<(), SnapshotManagerError> {
+        let options =
+            SnapshotOptions { base: Some(self.config.name.clone()), ..SnapshotOptions::default() };
+        let saved = self.save(&options, status).await?;
+        if saved.problems.is_empty() {
+            self.catch_up().await;
+        }
+        // Each location has its own retention, so local pruning does not depend on S3.
+        let pruned = self.prune(None, &options).await?;
+        for problem in &pruned.problems {
+            tracing::warn!("snapshot retention: {problem}");
+        }
+        Ok(())
+    }
+
+    fn record_success(&self, view: &SnapshotView) {
+        let mut snapshot_status = self.snapshot_status.lock();
+        snapshot_status.last = Some(view.name.clone());
+        snapshot_status.last_unix_s = Some(view.created_unix_s);
+        snapshot_status.problem = None;
+    }
+
+    pub(super) fn count_failure(&self) {
+        self.failures.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+    }
+
+    pub(super) fn record_failure(&self, problem: String) {
+        self.count_failure();
+        self.snapshot_status.lock().problem = Some(problem);
+    }
+}

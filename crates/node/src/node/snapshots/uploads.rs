@@ -1,0 +1,104 @@
+//! Uploads snapshots to S3. A failed upload is retried until it succeeds, and is reported in the
+//! meantime.
+
+use std::path::Path;
+
+use k3sup_rs_cluster::snapshots::{SnapshotName, SnapshotView};
+use k3sup_rs_core::error::chain;
+
+use super::manager::SnapshotManager;
+use super::s3::{Bucket, S3Error};
+
+impl SnapshotManager {
+    /// Uploads a snapshot that was just taken. `is_own` means that the bucket is the server's
+    /// configured one, which should hold all its snapshots.
+    pub(super) async fn copy(
+        &self,
+        bucket: Result<Bucket, S3Error>,
+        view: &SnapshotView,
+        is_own: bool,
+    ) -> Result<SnapshotView, String> {
+        let sent = async {
+            let bucket = bucket?;
+            send(&bucket, view).await?;
+            Ok::<_, S3Error>(SnapshotView { location: bucket.location(&view.name), ..view.clone() })
+        };
+        match sent.await {
+            Ok(copy) => {
+                if is_own {
+                    self.record_upload(view);
+                }
+                Ok(copy)
+            }
+            Err(error) => {
+                let problem = chain(&error);
+                tracing::error!(
+                    "cannot upload snapshot {}, so it exists only locally: {problem}",
+                    view.name
+                );
+                if is_own {
+                    self.count_failure();
+                    self.pending_uploads.lock().insert(view.name.clone());
+                    self.snapshot_status.lock().not_in_s3 = Some(problem.clone());
+                } else {
+                    self.record_failure(problem.clone());
+                }
+                Err(problem)
+            }
+        }
+    }
+
+    /// Returns whether an expected snapshot is missing from S3.
+    pub(crate) fn has_pending_uploads(&self) -> bool {
+        self.snapshot_status.lock().not_in_s3.is_some()
+    }
+
+    /// Uploads the snapshots that S3 lacks: this server's newest scheduled ones, up to the S3
+    /// retention, and those whose upload failed.
+    pub(crate) async fn catch_up(&self) {
+        if let Err(error) = self.send_missing().await {
+            let problem = chain(&error);
+            tracing::error!("snapshots are missing in S3: {problem}");
+            self.snapshot_status.lock().not_in_s3 = Some(problem);
+        }
+    }
+
+    async fn send_missing(&self) -> Result<(), S3Error> {
+        let Some(config) = &self.config.s3 else { return Ok(()) };
+        let mut local = self.local(&self.dir)?;
+        local.sort_by_key(|view| std::cmp::Reverse(view.created_unix_s));
+        let keep = if config.retention == 0 { usize::MAX } else { config.retention };
+        let scheduled = local.iter().filter(|view| {
+            SnapshotName::parse(&view.name)
+                .is_some_and(|name| name.is_of(&self.config.name, &self.node))
+        });
+        let mut wanted: Vec<&SnapshotView> = scheduled.take(keep).collect();
+        let pending = self.pending_uploads.lock().clone();
+        wanted.extend(local.iter().filter(|view| pending.contains(&view.name)));
+        if wanted.is_empty() {
+            self.snapshot_status.lock().not_in_s3 = None;
+            return Ok(());
+        }
+        let bucket = Bucket::open(config)?;
+        let remote = bucket.list().await?;
+        for view in wanted {
+            if !remote.iter().any(|copy| copy.name == view.name) {
+                send(&bucket, view).await?;
+                tracing::info!("Snapshot {} is in S3 now.", view.name);
+            }
+            self.record_upload(view);
+        }
+        self.pending_uploads.lock().clear();
+        self.snapshot_status.lock().not_in_s3 = None;
+        Ok(())
+    }
+
+    fn record_upload(&self, view: &SnapshotView) {
+        let mut status = self.snapshot_status.lock();
+        status.uploaded_unix_s = status.uploaded_unix_s.max(Some(view.created_unix_s));
+    }
+}
+
+async fn send(bucket: &Bucket, view: &SnapshotView) -> Result<(), S3Error> {
+    bucket.upload(Path::new(view.location.trim_start_matches("file://")), view).await
+}

@@ -1,0 +1,161 @@
+//! Fetches files from hosts to the control node. A file is read in parts and moved into place once
+//! it is complete.
+
+use std::fs;
+use std::io::Write as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use k3sup_rs_ansible::modules::{FetchItem, FetchItemKind};
+use k3sup_rs_ansible::playbook::TaskLocation;
+use k3sup_rs_cluster::protocol::{Read, ReadResult};
+use k3sup_rs_ssh::RemoteError;
+use serde_json::{Map, Value as Json, json};
+use sha1::Digest as _;
+
+use super::context::RunContext;
+use super::host::HostRun;
+use super::source_files::local_destination;
+
+/// The maximum size of one read, in bytes.
+const PART_BYTES: u32 = 4 * 1024 * 1024;
+
+/// Copies `file` to the control node and returns the task's result fields, or the reason for the
+/// failure. Links below `mirror_root` are not followed.
+pub(super) async fn fetch(
+    context: &RunContext<'_>,
+    host: &mut HostRun,
+    user: Option<&str>,
+    file: &FetchItem,
+    mirror_root: Option<&str>,
+    place: &TaskLocation,
+) -> Result<Result<Map<String, Json>, String>, RemoteError> {
+    let to = local_destination(&file.to, place);
+    let failed = |error: std::io::Error| format!("cannot write {}: {error}", to.display());
+    let root = mirror_root.map(|root| local_destination(root, place));
+    let is_link = matches!(file.what, FetchItemKind::Link(_));
+    let clear = || root.as_ref().map_or(Ok(()), |root| clear_links(root, &to, is_link));
+    if let Err(error) = clear() {
+        return Ok(Err(failed(error)));
+    }
+    let sha256 = match &file.what {
+        FetchItemKind::File(sha256) => sha256,
+        FetchItemKind::Directory => {
+            let made = directory(&to, file.mode).map_err(failed);
+            return Ok(made.map(|changed| Map::from_iter([("changed".to_owned(), changed.into())])));
+        }
+        FetchItemKind::Link(target) => {
+            let made = link(&to, target).map_err(failed);
+            return Ok(made.map(|changed| Map::from_iter([("changed".to_owned(), changed.into())])));
+        }
+    };
+    let known = fs::read(&to).ok();
+    let is_same = |bytes: &Vec<u8>| hex::encode(sha2::Sha256::digest(bytes)) == *sha256;
+    let result_fields = |changed: bool, bytes: &[u8]| {
+        let sum = hex::encode(sha1::Sha1::digest(bytes));
+        let to = to.to_string_lossy();
+        let result_fields =
+            json!({ "changed": changed, "dest": to, "checksum": sum, "remote_checksum": sum });
+        result_fields.as_object().cloned().unwrap_or_default()
+    };
+    if let Some(bytes) = known.filter(is_same) {
+        return Ok(set_mode(&to, file.mode)
+            .map(|changed| result_fields(changed, &bytes))
+            .map_err(failed));
+    }
+    let mut bytes = Vec::new();
+    loop {
+        let read = Read::FilePart {
+            path: file.from.clone(),
+            offset: bytes.len() as u64,
+            bytes_max: PART_BYTES,
+        };
+        match host.read_uncached(context, user, read).await? {
+            Ok(ReadResult::File(Some(part))) if part.is_empty() => break,
+            Ok(ReadResult::File(Some(part))) => bytes.extend_from_slice(&part),
+            Ok(_) => return Ok(Err(format!("{} no longer exists", file.from))),
+            Err(error) => return Ok(Err(error.message)),
+        }
+    }
+    if !is_same(&bytes) {
+        return Ok(Err(format!("{} changed while it was being read", file.from)));
+    }
+    // Another host may have written to the same directory in the meantime.
+    let written = clear()
+        .and_then(|()| write_atomically(&to, &bytes))
+        .and_then(|()| set_mode(&to, file.mode));
+    Ok(written.map(|_| result_fields(true, &bytes)).map_err(failed))
+}
+
+/// Ensures that writing `path` follows no link below `root`. A link in a parent directory is an
+/// error. A link at `path` itself is removed, as rsync does, unless a link belongs there.
+fn clear_links(root: &Path, path: &Path, is_link: bool) -> std::io::Result<()> {
+    // Drop `.` components and a trailing slash, which would make a link resolve to its target.
+    let path: PathBuf = path.components().collect();
+    let is_below = |path: &&Path| path.starts_with(root) && *path != root;
+    if let Some(link) = path.ancestors().skip(1).take_while(is_below).find(|it| it.is_symlink()) {
+        return Err(std::io::Error::other(format!("{} is a symbolic link", link.display())));
+    }
+    if !is_link && is_below(&path.as_path()) && path.is_symlink() {
+        fs::remove_file(&path)?;
+    }
+    Ok(())
+}
+
+/// Ensures that `path` has the permission bits `mode`. Returns whether they changed.
+fn set_mode(path: &Path, mode: Option<u32>) -> std::io::Result<bool> {
+    let Some(mode) = mode else { return Ok(false) };
+    if fs::metadata(path)?.permissions().mode() & 0o7777 == mode {
+        return Ok(false);
+    }
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).map(|()| true)
+}
+
+fn directory(path: &Path, mode: Option<u32>) -> std::io::Result<bool> {
+    let existed = path.is_dir();
+    fs::create_dir_all(path)?;
+    Ok(set_mode(path, mode)? || !existed)
+}
+
+fn link(path: &Path, target: &str) -> std::io::Result<bool> {
+    if fs::read_link(path).is_ok_and(|known| known == Path::new(target)) {
+        return Ok(false);
+    }
+    if path.is_symlink() || path.exists() {
+        fs::remove_file(path)?;
+    }
+    std::os::unix::fs::symlink(target, path).map(|()| true)
+}
+
+/// Writes a file atomically, creating its parent directories.
+fn write_atomically(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+    let directory = path.parent().map_or_else(|| PathBuf::from("."), Path::to_owned);
+    fs::create_dir_all(&directory)?;
+    // The umask restricts these permissions.
+    let open = fs::Permissions::from_mode(0o666);
+    let mut file = tempfile::Builder::new().permissions(open).tempfile_in(&directory)?;
+    file.write_all(bytes)?;
+    file.persist(path).map_err(|error| error.error)?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_links_below_the_root_are_refused() {
+        let directory = tempfile::tempdir().unwrap();
+        let (real, root) = (directory.path().join("real"), directory.path().join("root"));
+        fs::create_dir(&real).unwrap();
+        link(&root, "real").unwrap();
+        link(&root.join("link"), "..").unwrap();
+        let error = clear_links(&root, &root.join("link/a/b"), false).unwrap_err();
+        assert!(error.to_string().ends_with("link is a symbolic link"), "{error}");
+        clear_links(&root, &root, false).unwrap();
+        clear_links(&root, &root.join("link"), true).unwrap();
+        assert!(root.is_symlink() && root.join("link").is_symlink());
+        clear_links(&root, &root.join("link/."), false).unwrap();
+        assert!(!root.join("link").is_symlink());
+    }
+}

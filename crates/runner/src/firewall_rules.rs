@@ -1,0 +1,255 @@
+//! Computes the firewall rules for servers and agents that have `firewall` set, as the variable
+//! `openings`: a list of `SOURCE PORTS PROTOCOL`. `playbooks/firewall.yml` applies them to the
+//! firewall.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use k3sup_rs_ansible::template::{Engine, Var, Vars};
+use k3sup_rs_cluster::checks::{NetworkTopology, RequiredPort};
+use k3sup_rs_cluster::layout::{Distribution, Role};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_distribution::FirewallNeeds;
+use k3sup_rs_distribution::settings::configured_address;
+use serde_json::{Map, Value as Json, json};
+
+use super::Run;
+use super::vars::PlayVars;
+use crate::distribution::provisioner;
+
+/// Returns whether the run manages the host's firewall.
+pub(super) fn manages_firewall(engine: &Engine, vars: &Vars) -> bool {
+    let evaluated = engine.evaluate(&json!("{{ firewall | default(false) | bool }}"), vars);
+    evaluated.is_ok_and(|evaluated| evaluated.value == Json::Bool(true))
+}
+
+/// A host as other hosts see it.
+struct Neighbour {
+    name: String,
+    role: Role,
+    address: String,
+}
+
+/// The host whose firewall rules are computed.
+struct FirewallHost<'a> {
+    name: &'a str,
+    role: Role,
+    /// The port of a server's supervisor.
+    port: u16,
+    /// Additional ports that all nodes need, according to K3s's settings.
+    more: Vec<RequiredPort>,
+    /// The ports that are open to any source.
+    open: Vec<String>,
+    /// The networks from which all traffic is allowed.
+    networks: Vec<String>,
+}
+
+impl Run<'_> {
+    /// Sets the variable `openings` on each host whose firewall is managed.
+    ///
+    /// # Errors
+    /// Returns an error if `firewall_open` is not a list of ports.
+    pub(super) fn prepare_firewall_rules(&mut self) -> Result<(), Failure> {
+        let sets_firewall = |vars: &Vars| vars.get("firewall").is_some();
+        if !self.fleet.extra.contains_key("firewall")
+            && !self.fleet.hosts.iter().any(|host| sets_firewall(&host.vars))
+        {
+            return Ok(());
+        }
+        let engine = &self.context.engine;
+        let places = &self.cluster.locations;
+        let neighbour = |host: &super::fleet::FleetHost| {
+            let address = places.get(&host.name).map(|place| place.node_ip.clone());
+            let address =
+                address.unwrap_or_else(|| configured_address(engine, &host.name, &host.vars));
+            // Firewall rules need IP addresses. A host that has only a name here is admitted once
+            // it has been observed.
+            address.parse::<std::net::IpAddr>().ok()?;
+            Some(Neighbour { name: host.name.clone(), role: host.role?, address })
+        };
+        let neighbours: Vec<Neighbour> = self.fleet.hosts.iter().filter_map(neighbour).collect();
+        let wiring = NetworkTopology {
+            distribution: self.fleet.distribution,
+            external: self.cluster.external,
+        };
+        let no_play = PlayVars::default();
+        let scope = self.scope(&no_play);
+        let mut found = BTreeMap::new();
+        for host in &self.hosts {
+            let (Some(role @ (Role::Server | Role::Agent)), Some(place)) =
+                (host.fleet.role, places.get(host.name()))
+            else {
+                continue;
+            };
+            let vars = scope.task(host, &Map::new(), BTreeMap::new());
+            if !manages_firewall(engine, &vars) {
+                continue;
+            }
+            let own = FirewallHost::from_vars(
+                engine,
+                &vars,
+                host.name(),
+                role,
+                place.port,
+                wiring.distribution,
+            )
+            .map_err(|why| Failure::new(ExitCode::BadInput, format!("{}: {why}", host.name())))?;
+            found.insert(host.name().to_owned(), own.openings(wiring, &neighbours));
+        }
+        for (name, openings) in found {
+            let vars = self.cluster.more_vars.entry(name).or_default();
+            vars.insert("openings".to_owned(), Var::Plain(openings.into()));
+        }
+        Ok(())
+    }
+}
+
+impl<'a> FirewallHost<'a> {
+    fn from_vars(
+        engine: &Engine,
+        vars: &Vars,
+        name: &'a str,
+        role: Role,
+        port: u16,
+        distribution: Distribution,
+    ) -> Result<Self, String> {
+        let list = |expression: &str| -> Result<Vec<String>, String> {
+            let template = json!(format!("{{{{ [{expression}] | flatten }}}}"));
+            let evaluated =
+                engine.evaluate(&template, vars).map_err(|error| error.to_string())?.value;
+            let items = evaluated.as_array().into_iter().flatten();
+            Ok(items.flat_map(words).collect())
+        };
+        let default = if role == Role::Server { format!("{port}/tcp") } else { String::new() };
+        let open = list(&format!("firewall_open | default('{default}')"))?;
+        if let Some(wrong) = open.iter().find(|port| !is_port(port)) {
+            return Err(format!(
+                "`firewall_open`: `{wrong}` is not a port such as 443/tcp or 30000-32767/tcp"
+            ));
+        }
+        let setting = |key: &str| list(&format!("(config | default({{}}))['{key}'] | default([])"));
+        let FirewallNeeds { ports: more, networks } =
+            provisioner(distribution).firewall_needs(&setting)?;
+        Ok(Self { name, role, port, more, open, networks })
+    }
+
+    fn openings(&self, wiring: NetworkTopology, neighbours: &[Neighbour]) -> Vec<String> {
+        let mut openings: Vec<String> = Vec::new();
+        for port in &self.open {
+            openings.extend(port.split_once('/').map(|(port, kind)| format!("any {port} {kind}")));
+        }
+        openings.extend(self.networks.iter().map(|network| format!("{network} any any")));
+        for other in neighbours.iter().filter(|other| other.name != self.name) {
+            let mut needs = wiring.needs(other.role, self.role, self.port);
+            if other.role != Role::LoadBalancer {
+                needs.extend(&self.more);
+            }
+            for (udp, kind) in [(false, "tcp"), (true, "udp")] {
+                let ports: BTreeSet<u16> =
+                    needs.iter().filter(|need| need.udp == udp).map(|need| need.port).collect();
+                if !ports.is_empty() {
+                    let ports: Vec<String> = ports.iter().map(ToString::to_string).collect();
+                    openings.push(format!("{} {} {kind}", other.address, ports.join(",")));
+                }
+            }
+        }
+        openings
+    }
+}
+
+/// Splits a comma-separated string, or a single value, into words.
+fn words(value: &Json) -> Vec<String> {
+    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let words = text.split(',').map(str::trim).filter(|word| !word.is_empty());
+    words.map(str::to_owned).collect()
+}
+
+/// Returns whether `text` is a port or port range with its protocol.
+fn is_port(text: &str) -> bool {
+    let Some((ports, "tcp" | "udp")) = text.split_once('/') else { return false };
+    let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
+    let number = |text: &str| text.parse::<u16>().ok().filter(|number| *number > 0);
+    number(first).zip(number(last)).is_some_and(|(first, last)| first <= last)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn neighbours() -> Vec<Neighbour> {
+        let one = |name: &str, role, address: &str| Neighbour {
+            name: name.to_owned(),
+            role,
+            address: address.to_owned(),
+        };
+        vec![
+            one("s1", Role::Server, "10.0.0.1"),
+            one("s2", Role::Server, "10.0.0.2"),
+            one("a1", Role::Agent, "10.0.0.9"),
+            one("lb1", Role::LoadBalancer, "2001:db8::1"),
+        ]
+    }
+
+    fn openings(vars: &[(&str, Json)], name: &str, role: Role) -> Result<Vec<String>, String> {
+        let mut host_vars = Vars::default();
+        for (key, value) in vars {
+            host_vars.set(*key, Var::Plain(value.clone()));
+        }
+        let wiring = NetworkTopology { distribution: Distribution::K3s, external: false };
+        let own = FirewallHost::from_vars(
+            &Engine::new(),
+            &host_vars,
+            name,
+            role,
+            6443,
+            Distribution::K3s,
+        )?;
+        Ok(own.openings(wiring, &neighbours()))
+    }
+
+    #[test]
+    fn server_opens_required_ports_per_host_and_the_api_to_all() {
+        assert_eq!(
+            openings(&[], "s1", Role::Server).unwrap(),
+            [
+                "any 6443 tcp",
+                "10.42.0.0/16 any any",
+                "10.43.0.0/16 any any",
+                "10.0.0.2 2379,2380,6443,10250 tcp",
+                "10.0.0.2 8472 udp",
+                "10.0.0.9 6443 tcp",
+                "10.0.0.9 8472 udp",
+                "2001:db8::1 6443 tcp",
+            ]
+        );
+    }
+
+    #[test]
+    fn an_agent_follows_the_settings() {
+        let config = json!({ "flannel-backend": "wireguard-native", "embedded-registry": true,
+            "cluster-cidr": "10.1.0.0/16,fd00::/56", "service-cidr": ["10.2.0.0/16"] });
+        let vars = [("config", config), ("firewall_open", json!(["80/tcp", "443/tcp"]))];
+        assert_eq!(
+            openings(&vars, "a1", Role::Agent).unwrap(),
+            [
+                "any 80 tcp",
+                "any 443 tcp",
+                "10.1.0.0/16 any any",
+                "fd00::/56 any any",
+                "10.2.0.0/16 any any",
+                "10.0.0.1 5001,10250 tcp",
+                "10.0.0.1 8472,51820,51821 udp",
+                "10.0.0.2 5001,10250 tcp",
+                "10.0.0.2 8472,51820,51821 udp",
+            ]
+        );
+    }
+
+    #[test]
+    fn invalid_ports_are_rejected() {
+        for wrong in ["443", "443/sctp", "0/tcp", "9-3/tcp", "70000/tcp", "x; reboot/tcp"] {
+            let vars = [("firewall_open", json!([wrong]))];
+            let error = openings(&vars, "s1", Role::Server).unwrap_err();
+            assert!(error.contains("30000-32767/tcp"), "{wrong}: {error}");
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Records what a run learns about a host: gathered facts, module facts and task results.
+
+use std::sync::Arc;
+
+use k3sup_rs_ansible::modules;
+use k3sup_rs_ansible::plan::is_restricted_variable;
+use k3sup_rs_ansible::playbook::VarLayer;
+use k3sup_rs_ansible::template::Var;
+use k3sup_rs_cluster::protocol::{HostError, Read, ReadResult};
+use k3sup_rs_ssh::RemoteError;
+use serde_json::{Map, Value as Json};
+
+use super::context::RunContext;
+use super::host::HostRun;
+
+/// The facts gathered from a host.
+#[derive(Debug, Default)]
+pub(super) struct GatheredFacts {
+    facts: Map<String, Json>,
+    /// The user who gathered the facts. Some facts describe that user.
+    user: Option<String>,
+    /// Whether the host has been unchanged since the facts were gathered.
+    pub(super) is_fresh: bool,
+}
+
+impl HostRun {
+    /// Records the result of `read`. As in Ansible, facts in a user-defined play stay unchanged
+    /// until they are gathered again.
+    pub(super) fn record_observation(&mut self, read: Read, answer: Result<ReadResult, HostError>) {
+        let is_wanted = read == Read::Facts && (self.play.is_none() || self.fact_vars.is_none());
+        self.world.insert(read, answer);
+        if is_wanted {
+            let user = self.observing_user();
+            let is_fresh = self.was_seen_by(user.as_deref());
+            self.take_facts(user, is_fresh);
+        }
+    }
+
+    /// Gathers facts as `user`, unless the current ones are still valid.
+    pub(super) async fn gather(
+        &mut self,
+        context: &RunContext<'_>,
+        user: Option<&str>,
+    ) -> Result<(), RemoteError> {
+        if !self.gathered.is_fresh || self.gathered.user.as_deref() != user {
+            self.forget_reads(&[Read::Facts]);
+            self.read(context, user, vec![Read::Facts]).await?;
+            self.take_facts(user.map(str::to_owned), true);
+        }
+        Ok(())
+    }
+
+    fn take_facts(&mut self, user: Option<String>, is_fresh: bool) {
+        let Some(facts) = self.facts().map(modules::facts) else { return };
+        // These replace any earlier results of `setup`.
+        for name in facts.keys() {
+            self.found_by_modules.remove(name);
+        }
+        self.gathered = GatheredFacts { facts, user, is_fresh };
+        self.rebuild_fact_vars();
+    }
+
+    /// Records facts that a module returned.
+    pub(super) fn add_module_facts(&mut self, facts: Map<String, Json>) {
+        self.found_by_modules.extend(facts);
+        self.rebuild_fact_vars();
+    }
+
+    /// Clears the facts that modules returned.
+    pub(super) fn clear_facts(&mut self) {
+        self.found_by_modules.clear();
+        self.rebuild_fact_vars();
+    }
+
+    /// Sets a variable on the host.
+    pub(super) fn set_var(&mut self, name: impl Into<String>, var: Var) {
+        Arc::make_mut(&mut self.registered_vars).insert(name.into(), var);
+    }
+
+    /// Sets several variables on the host.
+    pub(super) fn set_vars(&mut self, vars: VarLayer) {
+        if !vars.is_empty() {
+            Arc::make_mut(&mut self.registered_vars).extend(vars);
+        }
+    }
+
+    /// Rebuilds the variables from all facts.
+    fn rebuild_fact_vars(&mut self) {
+        let mut facts = self.gathered.facts.clone();
+        facts.extend(self.found_by_modules.clone());
+        // Ansible strips the prefix from every name except this one.
+        let short = |name: &str| {
+            name.strip_prefix("ansible_")
+                .filter(|short| *short != "local")
+                .unwrap_or(name)
+                .to_owned()
+        };
+        let all = facts.iter().map(|(name, value)| (short(name), value.clone())).collect();
+        let mut vars = variables(facts);
+        vars.insert("ansible_facts".to_owned(), Var::Plain(Json::Object(all)));
+        self.fact_vars = Some(Arc::new(vars));
+        self.module_facts = Arc::new(variables(self.found_by_modules.clone()));
+    }
+}
+
+/// Returns `facts` as untrusted variables, without those that a host must not set.
+fn variables(facts: Map<String, Json>) -> VarLayer {
+    let allowed = facts.into_iter().filter(|(name, _)| !is_restricted_variable(name));
+    allowed.map(|(name, value)| (name, Var::Plain(value))).collect()
+}

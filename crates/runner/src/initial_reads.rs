@@ -1,0 +1,234 @@
+//! The initial observation of hosts: every read that can be determined in advance, in one request
+//! per host.
+
+use std::collections::BTreeSet;
+
+use k3sup_rs_ansible::plan;
+use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
+use k3sup_rs_ansible::playbook::{Playbook, VarLayer};
+use k3sup_rs_cluster::fence::{FENCE, Fence};
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::protocol::{Read, ReadResult};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_ssh::RemoteError;
+
+use super::event::{Event, Status, TaskResult};
+use super::host::HostRun;
+use super::items::loop_iterations;
+use super::vars::{PlayVars, VarScope};
+use super::{Run, job};
+
+/// The maximum size of a fence file to read.
+const FENCE_BYTES_MAX: u64 = 64 * 1024;
+
+impl Run<'_> {
+    /// Connects to all hosts and observes them: first their facts, then everything that the
+    /// playbook's tasks need to read.
+    pub(super) async fn gather(&mut self, playbook: &Playbook) -> Result<(), Failure> {
+        self.set_initial_logins(playbook);
+        let participates = self.participating_hosts(playbook);
+        let facts =
+            |participates: &bool| if *participates { vec![Read::Facts] } else { Vec::new() };
+        self.read_all(participates.iter().map(facts).collect()).await;
+        self.hosts.iter_mut().for_each(HostRun::locate_run_files);
+        self.cluster.locate_nodes(&self.context.engine, &self.fleet, &self.hosts);
+        self.prepare_distribution().await?;
+        self.prepare_firewall_rules()?;
+        let programs: Vec<(Vec<usize>, PlayProgram, PlayVars)> = playbook
+            .plays
+            .iter()
+            .filter_map(|play| {
+                let host_indices = self.active_hosts(&self.hosts_of(play).ok()?);
+                let vars = self.play_vars(play, &host_indices).ok()?;
+                Some((host_indices, PlayProgram::ahead(play), vars))
+            })
+            .collect();
+        let mut wanted: Vec<Vec<Read>> = self.hosts.iter().map(|_| Vec::new()).collect();
+        for (host_indices, program, vars) in &programs {
+            let scope = self.scope(vars);
+            for &place in host_indices {
+                let host = self.hosts.get(place).filter(|host| host.connect_error.is_none());
+                let Some((host, wanted)) = host.zip(wanted.get_mut(place)) else { continue };
+                for step in program.tasks().filter(|step| self.is_tagged(step)) {
+                    wanted.extend(self.reads_of(&scope, host, step));
+                }
+            }
+        }
+        for ((host, wanted), _) in self
+            .hosts
+            .iter()
+            .zip(&mut wanted)
+            .zip(&participates)
+            .filter(|(_, participates)| **participates)
+        {
+            if let Some(place) = self.cluster.locations.get(host.name()) {
+                wanted.extend(place.reads());
+                if host.fleet.role == Some(Role::Server) {
+                    wanted.push(fence_read(&place.layout.data_dir));
+                }
+            }
+            if host.notes.has_paths() {
+                wanted.extend(host.notes.reads());
+            }
+        }
+        self.read_all(wanted).await;
+        let notes = self.hosts.iter_mut().map(|host| host.read_run_files(&self.context));
+        self.context.for_all_hosts(notes).await;
+        Ok(())
+    }
+
+    /// Returns whether each host takes part in the run. For a user-defined playbook, these are the
+    /// hosts of its plays, plus all servers so that the cluster can be protected.
+    fn participating_hosts(&self, playbook: &Playbook) -> Vec<bool> {
+        if !self.context.library.is_user_playbook() {
+            return vec![true; self.hosts.len()];
+        }
+        let names: BTreeSet<String> =
+            playbook.plays.iter().filter_map(|play| self.hosts_of(play).ok()).flatten().collect();
+        let takes_part =
+            |host: &HostRun| names.contains(host.name()) || host.fleet.role == Some(Role::Server);
+        self.hosts.iter().map(takes_part).collect()
+    }
+
+    /// Returns the reads for `step`, as far as its arguments are known.
+    fn reads_of(
+        &self,
+        scope: &VarScope<'_>,
+        host: &super::host::HostRun,
+        step: &TaskStep,
+    ) -> Vec<Read> {
+        if step.inherited.delegate_to.is_some() || step.inherited.connection.is_some() {
+            return Vec::new();
+        }
+        let engine = &self.context.engine;
+        let vars = scope.step(host, step, &VarLayer::new(), VarLayer::new());
+        let Ok(turns) = loop_iterations(&self.context, step, &vars) else { return Vec::new() };
+        let mut reads = Vec::new();
+        for turn in turns {
+            let vars = scope.step(host, step, &VarLayer::new(), turn.vars);
+            if matches!(plan::conditions(engine, &step.inherited.when, &vars), Ok(Some(_))) {
+                continue;
+            }
+            let module = step.task.module;
+            let input = plan::prepare(engine, module, &step.task.args, &[], &vars, true);
+            if let Ok(mut input) = input {
+                job::fill_node(&self.cluster, host, step, &mut input);
+                reads.extend((module.observe)(&input.args));
+            }
+        }
+        reads
+    }
+
+    /// Performs each host's `reads`, on all hosts concurrently.
+    pub(super) async fn read_all(&mut self, reads: Vec<Vec<Read>>) {
+        let context = &self.context;
+        let work = self.hosts.iter_mut().zip(reads).filter(|(host, reads)| {
+            !(host.is_out
+                || host.connect_error.is_some()
+                || (host.connects_lazily && reads.is_empty()))
+        });
+        let work = work.map(async |(host, reads)| {
+            let user = host.observing_user();
+            let result = host.read(context, user.as_deref(), reads).await;
+            (host, result)
+        });
+        for (host, result) in context.for_all_hosts(work).await {
+            match result {
+                Ok(()) => {}
+                // An earlier play may create the machine, or a task may wait for it.
+                Err(error) if host.connects_lazily => host.connect_error = Some(error),
+                Err(error) => mark_host_lost(context, host, "Gathering facts", &error),
+            }
+        }
+    }
+
+    /// Rereads the servers' disk and node state where changes have made it stale.
+    pub(super) async fn refresh_cluster(&mut self) {
+        let reads = self
+            .hosts
+            .iter()
+            .map(|host| match self.cluster.locations.get(host.name()) {
+                Some(place) if host.fleet.role == Some(Role::Server) => place.reads().to_vec(),
+                _ => Vec::new(),
+            })
+            .collect();
+        self.read_all(reads).await;
+        if !self.cluster.has_ca() {
+            self.cluster.learn_ca(&self.hosts);
+        }
+    }
+}
+
+/// Returns the read that detects whether a server is fenced.
+fn fence_read(data_dir: &str) -> Read {
+    Read::File { path: format!("{data_dir}/{FENCE}"), bytes_max: FENCE_BYTES_MAX }
+}
+
+/// Refuses to run while a server is fenced. A fence marks an unfinished operation, and only the
+/// command that set it knows what remains to be done.
+pub(super) fn check_fences(run: &Run<'_>) -> Result<(), Failure> {
+    let fence = |host: &HostRun| {
+        let place = run.cluster.locations.get(host.name())?;
+        match host.world.peek(&fence_read(&place.layout.data_dir)) {
+            Some(ReadResult::File(Some(text))) => {
+                // An unparsable fence file still counts as a fence.
+                let fence: Fence = serde_json::from_slice(text).unwrap_or_default();
+                Some((host.name().to_owned(), fence))
+            }
+            _ => None,
+        }
+    };
+    let fences: Vec<(String, Fence)> = run.hosts.iter().filter_map(fence).collect();
+    let Some((_, fence)) = fences.first() else { return Ok(()) };
+    let names: Vec<&str> = fences.iter().map(|(name, _)| name.as_str()).collect();
+    let since = std::time::UNIX_EPOCH + std::time::Duration::from_secs(fence.since_unix_s);
+    let message = format!(
+        "{} is fenced since {} by {}: {}",
+        names.join(", "),
+        humantime::format_rfc3339_seconds(since),
+        fence.by,
+        fence.reason
+    );
+    Err(Failure::new(ExitCode::Refused, message).hint(fence.advice()))
+}
+
+/// Removes a host from the run because it is unreachable or denies access.
+pub(super) fn mark_host_lost(
+    context: &super::context::RunContext<'_>,
+    host: &mut super::host::HostRun,
+    task: &str,
+    error: &RemoteError,
+) {
+    let hint = match error {
+        RemoteError::Unreachable { hint, .. }
+        | RemoteError::HostKey { hint, .. }
+        | RemoteError::Authentication { hint, .. }
+        | RemoteError::Become { hint, .. }
+        | RemoteError::Executor { hint, .. } => hint.clone(),
+    };
+    host.lose();
+    host.lost_reason = Some(context.masker.text(&error.to_string()));
+    host.lost_hint.clone_from(&hint);
+    // A host that responds but refuses privilege escalation has failed and is not unreachable.
+    let refuses = matches!(error, RemoteError::Become { .. });
+    if refuses {
+        host.recap.unreachable = 0;
+        host.recap.failed += 1;
+    }
+    if host.observe_only {
+        // The host takes no part in the run, so failing to observe it matters only for decisions.
+        host.recap.unreachable = 0;
+        context.emit(&Event::Warning {
+            message: format!("{}: {}", host.name(), context.masker.text(&error.to_string())),
+        });
+        return;
+    }
+    context.result(TaskResult {
+        host: host.name().to_owned(),
+        task: task.to_owned(),
+        status: if refuses { Status::Failed } else { Status::Unreachable },
+        message: Some(error.to_string()),
+        hint,
+        ..TaskResult::default()
+    });
+}

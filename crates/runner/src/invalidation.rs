@@ -1,0 +1,56 @@
+//! Invalidates the observations that a task on one host makes stale on others: on the same machine
+//! under another name, and wherever a command or elapsed time may have had an effect.
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_cluster::protocol::Change;
+
+use super::Run;
+use super::host::HostRun;
+use super::inspect::is_local_host;
+
+/// The control node's machine ID, which is available before any facts are gathered.
+static LOCAL_MACHINE_ID: LazyLock<String> = LazyLock::new(|| {
+    std::fs::read_to_string("/etc/machine-id").unwrap_or_default().trim().to_owned()
+});
+
+impl HostRun {
+    /// Returns the machine ID, which is the same under all of the machine's inventory names.
+    fn machine(&self) -> Option<String> {
+        if is_local_host(&self.fleet.connection_vars()) {
+            return Some(LOCAL_MACHINE_ID.clone());
+        }
+        self.facts().map(|facts| facts.machine_id.clone()).filter(|id| !id.is_empty())
+    }
+}
+
+impl Run<'_> {
+    /// Invalidates the observations of hosts that `step` may have changed indirectly.
+    pub(super) fn invalidate_other_hosts(&mut self, step: &TaskStep) {
+        let mut changes_by_machine: HashMap<Option<String>, Vec<(usize, Vec<Change>)>> =
+            HashMap::new();
+        let mut may_affect_any_host = matches!(step.task.module.name, "pause" | "wait_for");
+        for (host_index, host) in self.hosts.iter_mut().enumerate() {
+            let changes = std::mem::take(&mut host.changes);
+            may_affect_any_host |=
+                changes.iter().any(|it| matches!(it, Change::Run(_) | Change::Http(_)));
+            if !changes.is_empty() {
+                changes_by_machine.entry(host.machine()).or_default().push((host_index, changes));
+            }
+        }
+        changes_by_machine.remove(&None);
+        may_affect_any_host &= self.context.library.is_user_playbook();
+        for (host_index, host) in self.hosts.iter_mut().enumerate() {
+            let aliases = changes_by_machine.get(&host.machine()).into_iter().flatten();
+            for (_, changes) in aliases.filter(|(twin, _)| *twin != host_index) {
+                host.forget(changes);
+            }
+            if may_affect_any_host {
+                host.forget_files();
+                host.connect_error = None;
+            }
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Reads files on the control node that are to be copied to hosts.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+
+use k3sup_rs_ansible::modules::LocalFile;
+use parking_lot::Mutex;
+
+/// The cache slot for a large file, filled once it has been hashed.
+type HashSlot = Arc<Mutex<Option<LocalFile>>>;
+
+/// The maximum size of a file that is held in memory, in bytes.
+const SHORT_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
+/// The content of a file on the control node.
+#[derive(Clone, Debug)]
+pub enum LocalContent {
+    /// The complete content.
+    Short(Vec<u8>),
+    /// A reference to a file that is too large to hold in memory for each host.
+    Long(LocalFile),
+}
+
+/// Reads local files. Each large file is hashed once per run.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LocalFiles {
+    long: Arc<Mutex<BTreeMap<PathBuf, HashSlot>>>,
+}
+
+impl LocalFiles {
+    /// Reads a small file completely. For a large file, returns only what is needed to upload it.
+    pub(super) fn read(&self, path: &Path) -> io::Result<LocalContent> {
+        let size = fs::File::open(path)?.metadata()?.len();
+        if size <= SHORT_BYTES_MAX {
+            return fs::read(path).map(LocalContent::Short);
+        }
+        let slot = Arc::clone(self.long.lock().entry(path.to_owned()).or_default());
+        // Concurrent callers wait here while the file is hashed.
+        let mut known = slot.lock();
+        if let Some(file) = known.as_ref().filter(|file| file.size == size) {
+            return Ok(LocalContent::Long(file.clone()));
+        }
+        let sha256 = k3sup_rs_ssh::hashes().hash(path).map_err(io::Error::other)?;
+        let file =
+            LocalFile { path: std::path::absolute(path)?.to_string_lossy().into(), sha256, size };
+        *known = Some(file.clone());
+        Ok(LocalContent::Long(file))
+    }
+}

@@ -1,0 +1,207 @@
+//! Supplies modules with content from the control node: rendered templates, files, directories and
+//! Python modules.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use k3sup_rs_ansible::modules;
+use k3sup_rs_ansible::modules::{LocalTree, ModuleInput, TreeFile, script_of};
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_ansible::template::{Syntax, TemplateError, TemplateFile, Vars};
+use serde_json::Value as Json;
+
+use super::context::RunContext;
+use super::host::HostRun;
+use super::inspect::is_local_host;
+use super::job::ItemOutcome;
+use super::local_files::LocalContent;
+use super::tree;
+
+/// The arguments of `template` that configure the template syntax.
+const SYNTAX: [&str; 9] = [
+    "trim_blocks",
+    "lstrip_blocks",
+    "newline_sequence",
+    "variable_start_string",
+    "variable_end_string",
+    "block_start_string",
+    "block_end_string",
+    "comment_start_string",
+    "comment_end_string",
+];
+
+type Supplied = Result<(), Box<ItemOutcome>>;
+
+fn failed(why: String) -> Box<ItemOutcome> {
+    Box::new(ItemOutcome::failed(why))
+}
+
+/// Adds to `input` the control node content that the module of `step` needs.
+pub(super) fn content(
+    context: &RunContext<'_>,
+    host: &HostRun,
+    step: &TaskStep,
+    vars: &Vars,
+    input: &mut ModuleInput,
+) -> Supplied {
+    host.name().clone_into(&mut input.host);
+    input.ones_own = context.library.is_user_playbook();
+    input.is_here = is_local_host(&host.fleet.connection_vars());
+    let spec = step.task.module;
+    let name = spec.name;
+    if !modules::find(name).is_some_and(|built_in| std::ptr::eq(built_in, spec)) {
+        return python(context, step, vars, input);
+    }
+    let text = |key: &str| input.args.get(key).and_then(Json::as_str).map(str::to_owned);
+    let is = |key: &str| {
+        let value = input.args.get(key);
+        value.map(|value| match value {
+            Json::String(text) => {
+                ["yes", "true", "on", "1"].contains(&text.to_lowercase().as_str())
+            }
+            value => value.as_bool().unwrap_or(false),
+        })
+    };
+    let remote = is("remote_src").unwrap_or(false);
+    match (name, text("src")) {
+        ("template", Some(src)) => template(context, step, vars, input, &src),
+        ("copy", Some(src)) if !remote => file_or_tree(context, step, input, &src, true),
+        ("unarchive", Some(src))
+            if !remote && is("copy") != Some(false) && !src.contains("://") =>
+        {
+            file_or_tree(context, step, input, &src, true)
+        }
+        ("uri", Some(src)) if !remote => file_or_tree(context, step, input, &src, true),
+        ("uri", None) if !remote && text("body_format").as_deref() == Some("form-multipart") => {
+            files_of_form(context, step, input)
+        }
+        ("synchronize", Some(src)) if text("mode").as_deref() != Some("pull") => {
+            file_or_tree(context, step, input, &src, false)
+        }
+        ("assemble", Some(src)) if is("remote_src") == Some(false) => {
+            file_or_tree(context, step, input, &src, true)
+        }
+        ("script", _) => {
+            let line = text("cmd").or(text("_raw_params")).unwrap_or_default();
+            file_or_tree(context, step, input, &script_of(&line).0, true)
+        }
+        _ => Ok(()),
+    }
+}
+
+fn template(
+    context: &RunContext<'_>,
+    step: &TaskStep,
+    vars: &Vars,
+    input: &mut ModuleInput,
+    src: &str,
+) -> Supplied {
+    let place = &step.task.place;
+    let found = context.library.template_at(src, place).map_err(failed)?;
+    let syntax = syntax(input)
+        .map_err(|error| Box::new(ItemOutcome::from_template_error(&error, &step.task.mark)))?;
+    // Built-in templates are written for their exact output and need no Ansible-specific handling.
+    let rendered = if input.ones_own {
+        let path = std::path::absolute(&found.file.name).unwrap_or_default();
+        let file =
+            TemplateFile { name: src, path: &path.to_string_lossy(), text: &found.file.text };
+        let managed = context.options.plays.managed.as_deref();
+        let managed = managed.filter(|_| vars.get("ansible_managed").is_none());
+        let about = super::template_vars::template(&path, input.args.get("dest"), managed);
+        context.engine.render_file(file, &vars.clone().with(about), syntax)
+    } else {
+        context.engine.render_as(&found.file.text, vars, syntax)
+    };
+    let rendered = rendered.map_err(|error| {
+        let line = error.line.map(|line| format!(":{line}")).unwrap_or_default();
+        let message = format!("{}{line}: {error}", found.file.name);
+        Box::new(ItemOutcome::from_template_error(
+            &TemplateError { message, ..error },
+            &step.task.mark,
+        ))
+    })?;
+    if rendered.secret {
+        input.secrets.insert("content".to_owned());
+    }
+    input.local_mode = tree::mode_of(Path::new(&found.file.name));
+    input.content = Some(Bytes::from(rendered.text));
+    Ok(())
+}
+
+/// Returns the template syntax that the task specifies.
+fn syntax(input: &ModuleInput) -> Result<Syntax, TemplateError> {
+    let mut syntax = Syntax::default();
+    for name in SYNTAX {
+        match input.args.get(name) {
+            Some(Json::String(text)) => syntax.set(name, text)?,
+            Some(other) => syntax.set(name, &other.to_string())?,
+            None => {}
+        }
+    }
+    Ok(syntax)
+}
+
+/// Supplies the file `src`, or the directory with all of its content. With `follow`, symlinks are
+/// replaced by their targets.
+fn file_or_tree(
+    context: &RunContext<'_>,
+    step: &TaskStep,
+    input: &mut ModuleInput,
+    src: &str,
+    follow: bool,
+) -> Supplied {
+    let place = &step.task.place;
+    let path = context.library.path_at("files", src.trim_end_matches('/'), place);
+    if let Some(path) = path.as_ref().filter(|path| path.is_dir()) {
+        let found = tree::read(&context.library, path, follow).map_err(failed)?;
+        input.tree = Some(found);
+        return Ok(());
+    }
+    input.local_mode = path.as_deref().and_then(tree::mode_of);
+    match context.library.file_at(src, place).map_err(failed)? {
+        LocalContent::Short(bytes) => input.content = Some(Bytes::from(bytes)),
+        LocalContent::Long(file) => input.local = Some(file),
+    }
+    Ok(())
+}
+
+/// Supplies the files that the fields of a form refer to.
+fn files_of_form(context: &RunContext<'_>, step: &TaskStep, input: &mut ModuleInput) -> Supplied {
+    let mut tree = LocalTree::default();
+    let fields = input.args.get("body").and_then(Json::as_object);
+    for field in fields.into_iter().flat_map(serde_json::Map::values) {
+        let name = field.get("filename").and_then(Json::as_str);
+        let Some(name) = name.filter(|_| field.get("content").is_none()) else { continue };
+        let content = match context.library.file_at(name, &step.task.place).map_err(failed)? {
+            LocalContent::Short(bytes) => bytes,
+            LocalContent::Long(file) => {
+                std::fs::read(&file.path).map_err(|error| failed(format!("{name}: {error}")))?
+            }
+        };
+        let content = modules::LocalContent::Short(Bytes::from(content));
+        tree.files.push(TreeFile { path: name.to_owned(), mode: 0, content });
+    }
+    input.tree = Some(tree);
+    Ok(())
+}
+
+/// Supplies a module that is not built in.
+fn python(
+    context: &RunContext<'_>,
+    step: &TaskStep,
+    vars: &Vars,
+    input: &mut ModuleInput,
+) -> Supplied {
+    let (places, collections) = context.library.module_search_paths(&step.task.place);
+    let python = context.library.python();
+    let module = python.module(step.task.module.name, &places, &collections);
+    input.python = Some(module.map_err(failed)?);
+    let named = "{{ ansible_python_interpreter | default('') }}";
+    let named =
+        context.engine.render(named, vars).map(|rendered| rendered.text).unwrap_or_default();
+    let named = Some(named).filter(|named| !named.is_empty());
+    let named = named.or_else(|| std::env::var("ANSIBLE_PYTHON_INTERPRETER").ok());
+    // `auto` and similar values leave the choice to interpreter discovery.
+    input.interpreter = named.filter(|named| named.starts_with('/'));
+    Ok(())
+}

@@ -1,0 +1,87 @@
+//! Applies `changed_when` and `failed_when`, with which a playbook overrides a task's result.
+
+use k3sup_rs_ansible::playbook::SpannedText;
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_ansible::template::{Var, Vars};
+use serde_json::Value as Json;
+
+use super::context::RunContext;
+use super::event::Status;
+use super::job::ItemOutcome;
+
+/// Returns `outcome` as overridden by the task's conditions.
+pub(super) fn apply_result_conditions(
+    context: &RunContext<'_>,
+    step: &TaskStep,
+    vars: &Vars,
+    mut outcome: ItemOutcome,
+) -> ItemOutcome {
+    if outcome.status == Status::Skipped {
+        return outcome;
+    }
+    let mut failed = outcome.status == Status::Failed;
+    let mut changed = outcome.changed();
+    set(&mut outcome, "failed", failed);
+    set(&mut outcome, "changed", changed);
+    let holds = |outcome: &ItemOutcome, texts: &[SpannedText]| -> Result<bool, String> {
+        let vars = vars_with_result(step, vars, outcome);
+        for text in texts {
+            match context.engine.condition(&text.text, &vars) {
+                Ok(true) => {}
+                Ok(false) => return Ok(false),
+                Err(error) => return Err(format!("{}: `{}`: {error}", text.mark, text.text)),
+            }
+        }
+        Ok(true)
+    };
+    let mut condition_error = None;
+    if let Some(conditions) = &step.task.changed_when {
+        match holds(&outcome, conditions) {
+            Ok(holds) => changed = holds,
+            Err(why) => condition_error = Some(why),
+        }
+        set(&mut outcome, "changed", changed);
+    }
+    if let Some(conditions) = step.task.failed_when.as_ref().filter(|_| condition_error.is_none()) {
+        match holds(&outcome, conditions) {
+            Ok(true) => {
+                failed = true;
+                let why = || Some("`failed_when` is true".to_owned());
+                outcome.message = outcome.message.take().or_else(why);
+            }
+            Ok(false) => {
+                if failed {
+                    outcome.message = None;
+                    outcome.hint = None;
+                }
+                failed = false;
+            }
+            Err(why) => condition_error = Some(why),
+        }
+        set(&mut outcome, "failed_when_result", failed);
+    }
+    if let Some(why) = condition_error {
+        failed = true;
+        outcome.message = Some(why);
+    }
+    set(&mut outcome, "failed", failed);
+    outcome.status = match (failed, changed) {
+        (true, _) => Status::Failed,
+        (false, true) => Status::Changed,
+        (false, false) => Status::Ok,
+    };
+    outcome
+}
+
+/// Returns `vars` extended with the facts and registered result of `outcome`.
+pub(super) fn vars_with_result(step: &TaskStep, vars: &Vars, outcome: &ItemOutcome) -> Vars {
+    let mut vars = vars.clone().with(outcome.facts.clone());
+    if let Some(name) = &step.task.register {
+        vars.set(name.as_str(), Var::Plain(Json::Object(outcome.result.clone())));
+    }
+    vars
+}
+
+fn set(outcome: &mut ItemOutcome, key: &str, value: bool) {
+    outcome.result.insert(key.to_owned(), value.into());
+}

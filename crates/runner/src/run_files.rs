@@ -1,0 +1,87 @@
+//! The state that a run stores on a host for other runs: the operation lock and the markers of
+//! pending handlers.
+
+use k3sup_rs_cluster::protocol::{LockHolder, Read, ReadResult};
+
+use super::context::RunContext;
+use super::host::HostRun;
+
+/// The path of root's lock, relative to the host's root directory.
+pub(super) const LOCK: &str = "/run/k3sup-rs/lock";
+
+/// The directory of root's handler markers.
+const MARKS: &str = "/var/lib/k3sup-rs/pending";
+
+/// The directory that holds another user's lock and markers, relative to that user's home.
+const PRIVATE: &str = "/.local/state/k3sup-rs";
+
+/// The maximum size of a lock file to read, in bytes.
+pub(super) const HOLDER_BYTES_MAX: u64 = 4096;
+
+/// The locations of the lock and markers on a host, and what other runs left there.
+#[derive(Debug, Default)]
+pub(super) struct HostRunFiles {
+    /// The path of the lock file, which is empty until the host has been observed.
+    pub(super) lock: String,
+    /// The directory of handler markers.
+    pub(super) directory: String,
+    pub(super) holder: Option<LockHolder>,
+    /// The file names of the markers.
+    pub(super) marks: Vec<String>,
+}
+
+impl HostRunFiles {
+    /// Returns whether the locations have been determined.
+    pub(super) fn has_paths(&self) -> bool {
+        !self.lock.is_empty()
+    }
+
+    /// Returns the reads that fetch the markers and the lock.
+    pub(super) fn reads(&self) -> Vec<Read> {
+        vec![
+            Read::Directory { path: self.directory.clone() },
+            Read::File { path: self.lock.clone(), bytes_max: HOLDER_BYTES_MAX },
+        ]
+    }
+}
+
+impl HostRun {
+    /// Determines the locations of the lock and markers from the facts that were just read.
+    pub(super) fn locate_run_files(&mut self) {
+        let Some(facts) = self.facts() else { return };
+        let runs_as_root = facts.is_root || self.writing_user().is_some_and(|user| user == "root");
+        let (root, home) = (self.root(), &facts.machine.home);
+        (self.notes.lock, self.notes.directory) = if runs_as_root || facts.lab_root.is_some() {
+            (format!("{root}{LOCK}"), format!("{root}{MARKS}"))
+        } else {
+            (format!("{home}{PRIVATE}/lock"), format!("{home}{PRIVATE}/pending"))
+        };
+    }
+
+    /// Loads the lock and markers that other runs left, before the first change. This needs no
+    /// round trip if they were part of the initial reads.
+    pub(super) async fn read_run_files(&mut self, context: &RunContext<'_>) {
+        if self.is_out || !self.notes.has_paths() {
+            return;
+        }
+        let reads = self.notes.reads();
+        let mut seen: Vec<ReadResult> =
+            reads.iter().filter_map(|read| self.world.peek(read).cloned()).collect();
+        self.forget_reads(&reads);
+        if seen.len() < reads.len() {
+            // A read error is reported later, when the lock is acquired.
+            let answers =
+                self.read_all_uncached(context, self.writing_user().as_deref(), reads).await;
+            seen = answers.into_iter().flatten().flatten().collect();
+        }
+        for observed in seen {
+            match observed {
+                ReadResult::Names(Some(names)) => self.notes.marks = names,
+                ReadResult::File(Some(text)) => {
+                    self.notes.holder = serde_json::from_slice(&text).ok();
+                }
+                _ => {}
+            }
+        }
+    }
+}

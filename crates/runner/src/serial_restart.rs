@@ -1,0 +1,54 @@
+//! Handles user-defined playbooks that restart all servers at once, as many do. The servers are
+//! restarted one at a time instead, each when the others can keep the quorum without it.
+
+use std::time::{Duration, Instant};
+
+use k3sup_rs_ansible::playbook::program::TaskStep;
+use k3sup_rs_cluster::protocol::{Change, ServiceAction};
+use k3sup_rs_core::error::Failure;
+
+use super::Run;
+use super::job::Job;
+use super::wait::pause;
+
+/// The time that a restarted server gets to become a healthy member again.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+
+impl Run<'_> {
+    /// Returns whether `jobs`, which are unsafe to run concurrently, may be safe one at a time.
+    /// That does not hold for stopping servers, which do not come back.
+    pub(super) fn can_run_serially(&self, jobs: &[Job]) -> bool {
+        let stops = |change: &&Change| {
+            matches!(change, Change::Service { action: ServiceAction::Stop, .. })
+        };
+        self.context.library.is_user_playbook()
+            && jobs.iter().flat_map(Job::changes).filter(stops).count() < 2
+    }
+
+    /// Executes the jobs one at a time, each as soon as it is safe.
+    pub(super) async fn execute_serially(
+        &mut self,
+        jobs: &mut Vec<Job>,
+        step: &TaskStep,
+    ) -> Result<(), Failure> {
+        self.context.warn("changing one server at a time, so that the cluster keeps its quorum");
+        for job in std::mem::take(jobs) {
+            let mut turn = vec![job];
+            // Waiting does not fix a problem that existed before this run changed anything.
+            let may_recover = self.changed || !jobs.is_empty();
+            let started_at = Instant::now();
+            while let Some(dangers) = self.dangers(&turn).await?.filter(|found| !found.is_empty()) {
+                if !may_recover
+                    || started_at.elapsed() > RECOVERY_TIMEOUT
+                    || self.context.is_interrupted()
+                {
+                    return self.refuse(&dangers);
+                }
+                pause(&self.context, Duration::from_secs(1)).await;
+            }
+            self.act(&mut turn, step, 1).await;
+            jobs.append(&mut turn);
+        }
+        Ok(())
+    }
+}

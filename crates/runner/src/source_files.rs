@@ -1,0 +1,102 @@
+//! Reads the text files on the control node that playbooks refer to.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use k3sup_rs_ansible::playbook::{PlaybookSource, SourceFile, TaskLocation};
+use k3sup_rs_core::limits::YAML_BYTES_MAX;
+
+use super::library::Library;
+
+impl PlaybookSource for Library {
+    fn file(&self, path: &str) -> Result<SourceFile, String> {
+        self.playbook(path).map(|found| found.file)
+    }
+
+    fn read(&self, path: &str) -> Result<Option<SourceFile>, String> {
+        let path = expand_home(path);
+        if self.is_user_playbook() && path.is_file() {
+            source_file(&path).map(Some)
+        } else {
+            Ok(None)
+        }
+    }
+
+    fn list(&self, path: &str) -> Option<Vec<String>> {
+        if !self.is_user_playbook() {
+            return None;
+        }
+        let entries = fs::read_dir(expand_home(path)).ok()?;
+        let names = entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
+        let mut names: Vec<String> = names.filter(|name| !name.starts_with('.')).collect();
+        names.sort();
+        Some(names)
+    }
+
+    fn roles(&self) -> Vec<String> {
+        self.shared.roles.clone()
+    }
+
+    fn collections(&self) -> Vec<String> {
+        self.shared.collections.clone()
+    }
+
+    fn module(&self, name: &str, place: &TaskLocation) -> Result<String, String> {
+        if !self.is_user_playbook() {
+            return Err(format!("`{name}` is not built in"));
+        }
+        let (places, collections) = self.module_search_paths(place);
+        self.python().source(name, &places, &collections)
+    }
+}
+
+/// Returns the local destination of a file that a task at `place` fetches. A relative path is
+/// resolved against the playbook's directory.
+pub(super) fn local_destination(name: &str, place: &TaskLocation) -> PathBuf {
+    let path = expand_home(name);
+    let last = place.chain().last().map_or("", |place| place.directory.as_str());
+    if path.is_absolute() { path } else { Path::new(last).join(path) }
+}
+
+/// Reads the text of `path`, or returns `None` if it is not a file. A link that leads out of `root`
+/// is rejected.
+pub(super) fn read(path: &Path, root: Option<&Path>) -> Result<Option<String>, String> {
+    if !path.is_file() {
+        return Ok(None);
+    }
+    let show = |error: std::io::Error| format!("cannot read {}: {error}", path.display());
+    let real = path.canonicalize().map_err(show)?;
+    if let Some(root) = root
+        && !real.starts_with(root.canonicalize().map_err(show)?)
+    {
+        return Err(format!("{} leads out of {}", path.display(), root.display()));
+    }
+    let length = fs::metadata(&real).map_err(show)?.len();
+    if length > YAML_BYTES_MAX as u64 {
+        return Err(format!("{} is larger than {YAML_BYTES_MAX} bytes", path.display()));
+    }
+    fs::read_to_string(&real).map(Some).map_err(show)
+}
+
+/// Formats `path` for display, using `.` for the working directory.
+pub(super) fn display_path(path: &Path) -> String {
+    let text = path.display().to_string();
+    if text.is_empty() { ".".to_owned() } else { text }
+}
+
+/// Expands a leading `~` in `name` to the home directory.
+pub(super) fn expand_home(name: &str) -> PathBuf {
+    let rest = name.strip_prefix("~/").zip(std::env::var_os("HOME"));
+    rest.map_or_else(
+        || PathBuf::from(name),
+        |(rest, expand_home)| Path::new(&expand_home).join(rest),
+    )
+}
+
+/// Reads the file `path` for a user-defined playbook, whose links may lead anywhere.
+pub(super) fn source_file(path: &Path) -> Result<SourceFile, String> {
+    let path = path.strip_prefix(".").unwrap_or(path);
+    let text = read(path, None)?.ok_or_else(|| format!("{} is not a file", path.display()))?;
+    let directory = path.parent().map_or_else(|| ".".to_owned(), display_path);
+    Ok(SourceFile { name: path.display().to_string(), text, directory })
+}

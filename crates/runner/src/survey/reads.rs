@@ -1,0 +1,293 @@
+//! Builds the survey's reads for one host and interprets their results. Performs no I/O.
+
+use k3sup_rs_ansible::modules::HostState;
+use k3sup_rs_cluster::checks::{HostObservation, PortObservation, SpaceObservation};
+use k3sup_rs_cluster::layout::Role;
+use k3sup_rs_cluster::protocol::{
+    CommandSpec, MeasureRequest, MeasureResult, PortListener, Read, ReadResult, ServiceFacts,
+};
+use k3sup_rs_cluster::rolling::skew::Version;
+use k3sup_rs_cluster::snapshots::ServerSnapshotStatus;
+
+use super::SurveyDepth;
+use crate::address::NodeLocation;
+use crate::distribution::node_reads;
+use crate::host::HostRun;
+
+/// The initial space that a server's store needs: two log segments, a snapshot and certificates.
+const STORE_BYTES_MIN: u64 = 128 * 1024 * 1024;
+
+/// The space that an agent's files need.
+const AGENT_BYTES_MIN: u64 = 4 * 1024 * 1024;
+
+/// The timeout for `k3s --version`, in milliseconds.
+const VERSION_TIMEOUT_MS: u64 = 30_000;
+
+pub(super) fn vitals() -> Read {
+    Read::Measure(MeasureRequest::Vitals)
+}
+
+pub(super) fn certificates(place: &NodeLocation) -> MeasureRequest {
+    MeasureRequest::Certificates { data_dir: place.layout.data_dir.clone() }
+}
+
+pub(super) fn metrics(place: &NodeLocation, host: &HostRun) -> MeasureRequest {
+    let is_lab = host.facts().is_some_and(|facts| facts.lab_root.is_some());
+    MeasureRequest::Metrics(node_reads(place).metrics(&place.node_ip, is_lab))
+}
+
+/// Returns all reads for `host`, to be sent in one request.
+pub(super) fn survey_reads(
+    place: Option<&NodeLocation>,
+    host: &HostRun,
+    depth: SurveyDepth,
+) -> Vec<Read> {
+    if !depth.basics {
+        return Vec::new();
+    }
+    let mut reads = vec![vitals()];
+    let has_node = matches!(host.fleet.role, Some(Role::Server | Role::Agent));
+    let Some(place) = place.filter(|_| has_node) else { return reads };
+    let layout = &place.layout;
+    let path = |path: &str| Read::Path {
+        path: path.to_owned(),
+        follow: false,
+        hash: path == layout.binary,
+    };
+    reads.extend(place.listens.iter().map(listener));
+    reads.push(service(place));
+    reads.extend(targets(place).map(|path| Read::Space { path }));
+    reads.extend([path(&layout.binary), path(&layout.unit_file)]);
+    // Only the check of cgroup v1 depends on the version.
+    let cgroups = host.facts().and_then(|facts| facts.cgroups);
+    if node_reads(place).includes_kubernetes()
+        && cgroups.is_some_and(|cgroups| cgroups.version == 1)
+    {
+        reads.push(version(place));
+    }
+    if depth.node {
+        reads.extend(snapshots(place));
+        reads.push(log(place));
+        reads.push(Read::Measure(certificates(place)));
+        if host.fleet.role == Some(Role::Server) {
+            reads.push(Read::Measure(metrics(place, host)));
+        }
+    }
+    reads
+}
+
+fn listener((address, port): &(String, u16)) -> Read {
+    Read::Listener { address: address.clone(), port: *port }
+}
+
+fn service(place: &NodeLocation) -> Read {
+    Read::Service { name: place.layout.service.clone() }
+}
+
+fn log(place: &NodeLocation) -> Read {
+    Read::Measure(node_reads(place).service_log())
+}
+
+fn snapshots(place: &NodeLocation) -> Option<Read> {
+    node_reads(place).snapshots().map(Read::Measure)
+}
+
+fn version(place: &NodeLocation) -> Read {
+    let argv = vec![place.layout.binary.clone(), "--version".to_owned()];
+    Read::Command(CommandSpec { argv, timeout_ms: VERSION_TIMEOUT_MS, ..CommandSpec::default() })
+}
+
+/// Returns the paths that will be written: data, configuration, binary and unit.
+fn targets(place: &NodeLocation) -> impl Iterator<Item = String> {
+    let layout = &place.layout;
+    [&layout.data_dir, &layout.config_dir, &layout.binary, &layout.unit_file]
+        .map(Clone::clone)
+        .into_iter()
+}
+
+/// Fills `seen` with the results of the reads.
+pub(super) fn fill(
+    seen: &mut HostObservation,
+    place: &NodeLocation,
+    host: &HostRun,
+    world: &HostState,
+) {
+    let Some(ReadResult::Service(service)) = world.peek(&service(place)) else { return };
+    seen.ports = Some(ports(place, service, world));
+    seen.service = Some(service.clone());
+    if let Some(ReadResult::Measured(MeasureResult::Log(text))) = world.peek(&log(place)) {
+        seen.last_words = Some(text.clone());
+    }
+    if let Some(ReadResult::Measured(MeasureResult::Snapshots(Some(standing)))) =
+        snapshots(place).and_then(|read| world.peek(&read))
+    {
+        seen.snapshots =
+            Some(ServerSnapshotStatus { node: seen.name.clone(), ..*standing.clone() });
+    }
+    if let Some(ReadResult::Output(output)) = world.peek(&version(place)) {
+        let text = String::from_utf8_lossy(&output.stdout);
+        seen.k3s_version = text.split_whitespace().find_map(Version::parse);
+    }
+    let executor = host.facts().map(|facts| facts.executor_sha256.as_str());
+    // A node that is installed and running is not rewritten.
+    let is_new = seen.view.as_ref().is_none_or(|view| !view.ready);
+    let binary_bytes = std::fs::metadata("/proc/self/exe").map_or(0, |own| own.len());
+    let has_data = seen.disk.is_some();
+    let data_bytes = match host.fleet.role {
+        Some(Role::Server) if !has_data => STORE_BYTES_MIN,
+        Some(Role::Server) => 0,
+        _ => AGENT_BYTES_MIN,
+    };
+    seen.spaces =
+        spaces(place, world, executor, if is_new { (data_bytes, binary_bytes) } else { (0, 0) });
+}
+
+/// Returns the free space at each path that will be written. `bytes` is the space needed for data
+/// and for the binary.
+fn spaces(
+    place: &NodeLocation,
+    world: &HostState,
+    executor: Option<&str>,
+    bytes: (u64, u64),
+) -> Vec<SpaceObservation> {
+    let layout = &place.layout;
+    let existing = |path: &str| {
+        let hash = path == layout.binary;
+        let read = Read::Path { path: path.to_owned(), follow: false, hash };
+        match world.peek(&read) {
+            Some(ReadResult::Path(Some(facts))) => Some(facts),
+            _ => None,
+        }
+    };
+    let same_binary = existing(&layout.binary)
+        .is_some_and(|facts| facts.sha256.is_some() && facts.sha256.as_deref() == executor);
+    let (data_bytes, binary_bytes) = bytes;
+    let wanted = [
+        (&layout.data_dir, data_bytes, true),
+        (&layout.config_dir, 0, true),
+        (&layout.binary, binary_bytes, !same_binary),
+        (&layout.unit_file, 0, existing(&layout.unit_file).is_none()),
+    ];
+    let space = |(path, needed_bytes, _): (&String, u64, bool)| {
+        let read = Read::Space { path: path.clone() };
+        let Some(ReadResult::Space { free_bytes, total_bytes, writable }) = world.peek(&read)
+        else {
+            return None;
+        };
+        Some(SpaceObservation {
+            path: path.clone(),
+            needed_bytes,
+            free_bytes: *free_bytes,
+            total_bytes: *total_bytes,
+            not_writable: writable.clone().err(),
+            grows: *path == layout.data_dir,
+        })
+    };
+    wanted.into_iter().filter(|(.., is_written)| *is_written).filter_map(space).collect()
+}
+
+/// Returns the ports that the node needs, and any other process that is using them.
+fn ports(place: &NodeLocation, service: &ServiceFacts, world: &HostState) -> Vec<PortObservation> {
+    let own = |found: &PortListener| match (found.pid, service.pid) {
+        (Some(pid), Some(own)) => pid == own,
+        // If the listener cannot be identified, assume that it is the node, provided that it is
+        // running.
+        _ => service.active || service.starting,
+    };
+    let port = |at: &(String, u16)| {
+        let taken_by = match world.peek(&listener(at)) {
+            Some(ReadResult::Listener(Some(found))) if !own(found) => Some(holder(found)),
+            _ => None,
+        };
+        PortObservation { port: at.1, taken_by }
+    };
+    place.listens.iter().map(port).collect()
+}
+
+/// Describes the process that holds a port, as far as it could be identified.
+fn holder(found: &PortListener) -> String {
+    match (&found.process, found.pid) {
+        (Some(process), Some(pid)) => format!("{process} (pid {pid})"),
+        (None, Some(pid)) => format!("process {pid}"),
+        _ => "a process that this user cannot inspect".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use k3sup_rs_cluster::layout::{Distribution, Layout};
+    use k3sup_rs_cluster::protocol::{PathFacts, PathKind};
+
+    use super::*;
+
+    fn place() -> NodeLocation {
+        NodeLocation {
+            layout: Layout::new(Distribution::Embedded, Role::Server, None),
+            node_ip: "10.0.0.1".to_owned(),
+            supervisor: "10.0.0.1:6443".to_owned(),
+            port: 6443,
+            listens: vec![("10.0.0.1".to_owned(), 2380)],
+            k3s: None,
+        }
+    }
+
+    fn world(answers: Vec<(Read, ReadResult)>) -> HostState {
+        let mut world = HostState::default();
+        for (read, answer) in answers {
+            world.insert(read, Ok(answer));
+        }
+        world
+    }
+
+    #[test]
+    fn a_port_is_taken_by_another_but_not_by_the_node_itself() {
+        let taken = |by: u32| {
+            let found = PortListener { pid: Some(by), process: Some("nginx".to_owned()) };
+            let read = listener(&("10.0.0.1".to_owned(), 2380));
+            let service = ServiceFacts { active: true, pid: Some(7), ..ServiceFacts::default() };
+            ports(&place(), &service, &world(vec![(read, ReadResult::Listener(Some(found)))]))
+        };
+        let seen = |taken_by: Option<&str>| PortObservation {
+            port: 2380,
+            taken_by: taken_by.map(Into::into),
+        };
+        assert_eq!(taken(8), [seen(Some("nginx (pid 8)"))]);
+        assert_eq!(taken(7), [seen(None)]);
+    }
+
+    #[test]
+    fn space_is_required_only_where_files_are_written() {
+        let place = place();
+        let layout = &place.layout;
+        let space = |path: &str| {
+            let free = ReadResult::Space { free_bytes: 7, total_bytes: 9, writable: Ok(()) };
+            (Read::Space { path: path.to_owned() }, free)
+        };
+        let file = |path: &str, hash: bool| {
+            let facts = PathFacts {
+                kind: PathKind::File,
+                mode: 0o644,
+                owner: "root".to_owned(),
+                group: "root".to_owned(),
+                size: 1,
+                sha256: hash.then(|| "abc".to_owned()),
+                ..PathFacts::default()
+            };
+            let read = Read::Path { path: path.to_owned(), follow: false, hash };
+            (read, ReadResult::Path(Some(facts)))
+        };
+        let mut answers: Vec<(Read, ReadResult)> =
+            targets(&place).map(|path| space(&path)).collect();
+        let paths = |answers: &[(Read, ReadResult)], executor| -> Vec<(String, u64)> {
+            let seen = spaces(&place, &world(answers.to_vec()), Some(executor), (20, 10));
+            seen.into_iter().map(|space| (space.path, space.needed_bytes)).collect()
+        };
+        let (data, config) = ((layout.data_dir.clone(), 20), (layout.config_dir.clone(), 0));
+        let (binary, unit) = ((layout.binary.clone(), 10), (layout.unit_file.clone(), 0));
+        let all = [data.clone(), config.clone(), binary.clone(), unit];
+        assert_eq!(paths(&answers, "abc"), all);
+        answers.extend([file(&layout.binary, true), file(&layout.unit_file, false)]);
+        assert_eq!(paths(&answers, "other"), [data.clone(), config.clone(), binary]);
+        assert_eq!(paths(&answers, "abc"), [data, config]);
+    }
+}

@@ -1,0 +1,346 @@
+//! Records the outcome of a task for its host: registered results, facts, handler notifications,
+//! failures and the report.
+
+use k3sup_rs_ansible::plan::{is_restricted_variable, keywords};
+use k3sup_rs_ansible::playbook::program::{FailureOutcome, PlayProgram, TaskStep};
+use k3sup_rs_ansible::template::Var;
+use serde_json::{Map, Value as Json, json};
+
+use super::Run;
+use super::event::{HIDDEN, Status, TaskResult};
+use super::host::HostRun;
+use super::initial_reads::mark_host_lost;
+use super::job::{ItemOutcome, ItemStage, Job, JobItem};
+use super::play::PlayState;
+
+/// The modules whose facts become plain variables only.
+const SET_VARIABLES: [&str; 2] = ["set_fact", "include_vars"];
+
+/// Modules whose results add hosts and groups to the inventory.
+const CHANGE_INVENTORY: [&str; 2] = ["add_host", "group_by"];
+
+/// A finished loop item and its outcome.
+struct FinishedItem {
+    item: JobItem,
+    outcome: ItemOutcome,
+}
+
+impl Run<'_> {
+    /// Records the outcome of the `jobs` of the host at index `owner`, for all `hosts` on whose
+    /// behalf it ran.
+    pub(super) fn record_task_result(
+        &mut self,
+        program: &PlayProgram,
+        step: &TaskStep,
+        name: &str,
+        owner: usize,
+        jobs: Vec<Job>,
+        hosts: &[usize],
+    ) {
+        if let Some((target, error)) =
+            jobs.iter().find_map(|job| job.lost.clone().map(|error| (job.target, error)))
+        {
+            let ignored =
+                |job: &Job| job.items.iter().any(|item| item.task_keywords.ignore_unreachable);
+            if jobs.iter().any(ignored) {
+                self.record_ignored_unreachable(step, name, owner, &error.to_string());
+                return;
+            }
+            let Some(target_host) = self.hosts.get_mut(target) else { return };
+            mark_host_lost(&self.context, target_host, name, &error);
+            if owner != target {
+                self.count(owner, Status::Failed, false, false);
+                self.fail(program, step, &[owner], &ItemOutcome::failed(error.to_string()));
+            }
+            return;
+        }
+        let mut items: Vec<JobItem> = jobs.into_iter().flat_map(|job| job.items).collect();
+        items.sort_by_key(|item| item.number);
+        let finished: Vec<FinishedItem> = items.into_iter().map(finish_item).collect();
+        let is_loop = step.task.loop_.is_some();
+        let total = total(&finished);
+        let ignored = total == Status::Failed
+            && finished.iter().any(|finished| finished.item.task_keywords.ignore_errors);
+        self.report(step, name, owner, &finished, total, ignored);
+        let changed = finished.iter().any(|finished| finished.outcome.changed());
+        self.count(owner, total, ignored, changed);
+        let unknown = finished.iter().any(|finished| finished.outcome.unknown);
+        let result = combined(&finished, is_loop, total);
+        let var = if unknown || (total == Status::Unknown && self.context.options.check) {
+            Var::Unknown
+        } else {
+            Var::Plain(Json::Object(result.clone()))
+        };
+        for &host_index in hosts {
+            if let Some(name) = &step.task.register
+                && let Some(host) = self.hosts.get_mut(host_index)
+            {
+                host.set_var(name.as_str(), var.clone());
+            }
+            self.store_facts(step, host_index, &finished);
+        }
+        // The keys of any other module's result are chosen by the host.
+        if CHANGE_INVENTORY.contains(&step.task.module.name) {
+            for finished in &finished {
+                self.apply_inventory_changes(owner, &finished.outcome);
+            }
+        }
+        if total == Status::Changed
+            && let Some(host) = self.hosts.get_mut(owner)
+        {
+            for notify in finished.iter().flat_map(|finished| &finished.item.task_keywords.notify) {
+                if !host.notified.contains(notify) {
+                    host.notified.push(notify.clone());
+                }
+            }
+            self.changed = true;
+        }
+        if total == Status::Failed && !ignored {
+            self.fail(program, step, hosts, &ItemOutcome { result, ..ItemOutcome::default() });
+        }
+    }
+
+    /// Records an unreachable host for a task with `ignore_unreachable`.
+    fn record_ignored_unreachable(&mut self, step: &TaskStep, name: &str, owner: usize, why: &str) {
+        let Some(host) = self.hosts.get_mut(owner) else { return };
+        host.recap.ok += 1;
+        host.recap.ignored += 1;
+        if let Some(register) = &step.task.register {
+            let result = json!({ "unreachable": true, "changed": false, "msg": why });
+            host.set_var(register.as_str(), Var::Plain(result));
+        }
+        let host = host.name().to_owned();
+        self.context.result(TaskResult {
+            host,
+            task: name.to_owned(),
+            status: Status::Unreachable,
+            message: Some(why.to_owned()),
+            ignored: true,
+            ..TaskResult::default()
+        });
+    }
+
+    /// Stores a task's facts on the host at index `place`, or on the hosts to which the task was
+    /// delegated.
+    fn store_facts(&mut self, step: &TaskStep, host_index: usize, finished: &[FinishedItem]) {
+        let delegates = step.inherited.delegate_facts.as_ref();
+        for FinishedItem { item, outcome } in finished {
+            let mut fact_owner = host_index;
+            let delegates =
+                keywords::eval_keyword(&self.context.engine, delegates, false, &item.vars);
+            if delegates.unwrap_or(false) && step.inherited.delegate_to.is_some() {
+                fact_owner = item.target;
+            }
+            let Some(host) = self.hosts.get_mut(fact_owner) else { continue };
+            let sets_variables = SET_VARIABLES.contains(&step.task.module.name);
+            if sets_variables {
+                host.set_vars(outcome.facts.clone());
+            }
+            if outcome.unknown && step.task.module.name == "set_fact" {
+                for name in step.task.args.keys().filter(|name| *name != "cacheable") {
+                    host.set_var(name, Var::Unknown);
+                }
+            }
+            if sets_variables {
+                continue;
+            }
+            if let Some(Json::Object(found)) = outcome.result.get("ansible_facts") {
+                for name in found.keys().filter(|name| is_restricted_variable(name)) {
+                    let host = host.name();
+                    self.context.warn(format!(
+                        "{host}: ignored the fact `{name}`: a host must not set this variable"
+                    ));
+                }
+                host.add_module_facts(found.clone());
+            }
+        }
+    }
+
+    /// Records that the hosts at the indices `places` failed at `step`.
+    pub(super) fn fail(
+        &mut self,
+        program: &PlayProgram,
+        step: &TaskStep,
+        host_indices: &[usize],
+        outcome: &ItemOutcome,
+    ) {
+        for &host_index in host_indices {
+            let Some(host) = self.hosts.get_mut(host_index) else { continue };
+            host.failed_now = true;
+            match host.flow.fail(program, step) {
+                FailureOutcome::Rescued => {
+                    // If one host ran the task for all, only that host's failure was counted.
+                    host.recap.rescued += host.recap.failed.min(1);
+                    host.recap.failed = host.recap.failed.saturating_sub(1);
+                    let own = &step.task.name;
+                    let task = json!({
+                        "name": if own == step.task.module.name { "" } else { own },
+                        "action": step.task.module.name,
+                        "args": step.task.args,
+                        "tags": step.inherited.tags,
+                    });
+                    let mut result = outcome.result.clone();
+                    if let Some(message) = &outcome.message {
+                        result.entry("msg").or_insert_with(|| message.as_str().into());
+                    }
+                    result.insert("failed".to_owned(), true.into());
+                    let result = Var::Plain(Json::Object(result));
+                    host.set_var("ansible_failed_task", Var::Plain(task));
+                    host.set_var("ansible_failed_result", result);
+                }
+                FailureOutcome::Nobody => {}
+            }
+        }
+    }
+
+    /// Stops the other hosts of `wave` after `step` if any error is fatal or too many hosts have
+    /// failed. An enclosing `rescue` then handles those hosts too.
+    pub(super) fn stop_others(
+        &mut self,
+        playing: &PlayState<'_>,
+        program: &PlayProgram,
+        step: &TaskStep,
+        wave: &[usize],
+    ) {
+        // In built-in playbooks, the other hosts continue if a rescue handles the failure on one.
+        let own = self.context.library.is_user_playbook();
+        let failed = |host: &HostRun| host.failed_now && (own || host.flow.is_dead());
+        if !wave.iter().any(|host_index| self.hosts.get(*host_index).is_some_and(failed)) {
+            return;
+        }
+        let fatal = self.shared_keyword(
+            step.inherited.any_errors_fatal.as_ref(),
+            false,
+            step,
+            &playing.vars,
+            wave,
+        );
+        if !fatal && !self.too_many_failed(playing, wave) {
+            return;
+        }
+        for host_index in wave {
+            let Some(host) = self.hosts.get_mut(*host_index) else { continue };
+            if host.failed_now || host.is_out || host.flow.is_dead() {
+                continue;
+            }
+            if own {
+                host.stopped = host.flow.fail(program, step) == FailureOutcome::Nobody;
+            } else {
+                host.flow.leave();
+                host.stopped = true;
+            }
+        }
+    }
+
+    pub(super) fn count(&mut self, owner: usize, total: Status, ignored: bool, changed: bool) {
+        let Some(host) = self.hosts.get_mut(owner) else { return };
+        let recap = &mut host.recap;
+        match total {
+            Status::Ok => recap.ok += 1,
+            Status::Changed => {
+                recap.ok += 1;
+                recap.changed += 1;
+            }
+            Status::Failed if ignored => {
+                recap.ok += 1;
+                recap.ignored += 1;
+                recap.changed += u32::from(changed);
+            }
+            Status::Failed => recap.failed += 1,
+            Status::Skipped | Status::Unknown => recap.skipped += 1,
+            Status::Unreachable => recap.unreachable = 1,
+        }
+    }
+
+    fn report(
+        &self,
+        step: &TaskStep,
+        name: &str,
+        owner: usize,
+        finished: &[FinishedItem],
+        total: Status,
+        ignored: bool,
+    ) {
+        let Some(host) = self.hosts.get(owner) else { return };
+        let host = host.name().to_owned();
+        if step.task.loop_.is_some() && finished.is_empty() {
+            self.context.result(TaskResult {
+                host,
+                task: name.to_owned(),
+                status: total,
+                message: Some("the loop has no items".to_owned()),
+                ..TaskResult::default()
+            });
+            return;
+        }
+        for FinishedItem { item, outcome } in finished {
+            let silent = item.task_keywords.no_log;
+            let hidden = || Some(HIDDEN.to_owned());
+            self.context.result(TaskResult {
+                host: host.clone(),
+                task: name.to_owned(),
+                item: item.label.clone().filter(|_| !silent),
+                status: outcome.status,
+                message: if silent { hidden() } else { outcome.message.clone() },
+                hint: outcome.hint.clone().filter(|_| !silent),
+                reasons: if silent { Vec::new() } else { outcome.reasons.clone() },
+                diff: outcome.diff.clone().filter(|_| !silent),
+                ignored: ignored && outcome.status == Status::Failed,
+            });
+        }
+    }
+}
+
+fn finish_item(mut item: JobItem) -> FinishedItem {
+    let nothing = ItemStage::Ended(Box::default());
+    let outcome = match std::mem::replace(&mut item.stage, nothing) {
+        ItemStage::Ended(outcome) => *outcome,
+        _ => ItemOutcome::failed("the task was not run"),
+    };
+    FinishedItem { item, outcome }
+}
+
+/// Returns a task's overall status from the statuses of its items.
+fn total(finished: &[FinishedItem]) -> Status {
+    let any = |status: Status| finished.iter().any(|finished| finished.outcome.status == status);
+    let order = [Status::Failed, Status::Changed, Status::Unknown, Status::Ok];
+    order.into_iter().find(|status| any(*status)).unwrap_or(Status::Skipped)
+}
+
+/// Returns the value for `register`.
+fn combined(finished: &[FinishedItem], is_loop: bool, total: Status) -> Map<String, Json> {
+    let one = |FinishedItem { item, outcome }: &FinishedItem| {
+        let mut map = outcome.result.clone();
+        map.insert("changed".to_owned(), outcome.changed().into());
+        map.insert("failed".to_owned(), (outcome.status == Status::Failed).into());
+        if outcome.status == Status::Skipped {
+            map.insert("skipped".to_owned(), true.into());
+        } else if let Some(message) = &outcome.message
+            && outcome.status == Status::Failed
+        {
+            map.entry("msg").or_insert_with(|| message.as_str().into());
+        }
+        map.extend(item.turn.result_fields.clone());
+        map
+    };
+    // A loop whose list could not be evaluated has no items.
+    if let [only] = finished
+        && (!is_loop || only.item.label.is_none())
+    {
+        return one(only);
+    }
+    let results: Vec<Json> = finished.iter().map(|finished| Json::Object(one(finished))).collect();
+    let message = match total {
+        Status::Skipped => "All items skipped",
+        Status::Failed => "One or more items failed",
+        _ => "All items completed",
+    };
+    let changed = finished.iter().any(|finished| finished.outcome.changed());
+    Map::from_iter([
+        ("results".to_owned(), Json::Array(results)),
+        ("changed".to_owned(), changed.into()),
+        ("failed".to_owned(), (total == Status::Failed).into()),
+        ("skipped".to_owned(), (total == Status::Skipped).into()),
+        ("msg".to_owned(), message.into()),
+    ])
+}

@@ -1,0 +1,121 @@
+//! Interactive prompts: confirmations of destructive actions, and passwords.
+
+use std::io::IsTerminal;
+use std::path::Path;
+use std::sync::Arc;
+
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::secret::Secret;
+use k3sup_rs_runner::reach::LoginOptions;
+
+use super::output::with_progress_hidden;
+
+/// The maximum password length. Longer input is assumed to be a mistake.
+const PASSWORD_BYTES_MAX: usize = 4096;
+
+/// Asks a yes-or-no question, unless `yes` is set. Without a terminal, the answer is no.
+pub fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
+    if yes {
+        return Ok(());
+    }
+    if !std::io::stdin().is_terminal() {
+        return Err(Failure::new(ExitCode::Declined, format!("not confirmed: {question}"))
+            .hint("pass --yes to confirm without a terminal"));
+    }
+    let answer = dialoguer::Confirm::new().with_prompt(question).default(false).interact();
+    match answer {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(Failure::new(ExitCode::Declined, "nothing was changed")),
+        Err(error) => {
+            Err(Failure::new(ExitCode::Error, format!("cannot prompt for confirmation: {error}")))
+        }
+    }
+}
+
+/// Options that prompt for passwords before a run, once for all hosts.
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
+pub struct Passwords {
+    /// Prompt for the SSH password
+    #[arg(long, short = 'k')]
+    pub ask_pass: bool,
+    /// Prompt for the privilege escalation password; leave it empty to reuse the SSH password
+    #[arg(long, short = 'K')]
+    pub ask_become_pass: bool,
+}
+
+impl Passwords {
+    /// Prompts for the requested passwords. Without a terminal, reads one line of standard input
+    /// for each, the SSH password first.
+    pub fn ask(self) -> Result<LoginOptions, Failure> {
+        let password = self.ask_pass.then(|| secret("SSH password")).transpose()?;
+        let mut become_password =
+            self.ask_become_pass.then(|| secret("become password")).transpose()?;
+        if become_password.as_ref().is_some_and(|typed| typed.expose().is_empty()) {
+            become_password.clone_from(&password);
+        }
+        Ok(LoginOptions {
+            password,
+            become_password,
+            passphrases: Some(Arc::new(passphrase)),
+            ..LoginOptions::default()
+        })
+    }
+}
+
+fn secret(what: &str) -> Result<Secret, Failure> {
+    if std::io::stdin().is_terminal() {
+        let typed = dialoguer::Password::new().with_prompt(what).allow_empty_password(true);
+        return typed.interact().map(Secret::new).map_err(|error| {
+            Failure::new(ExitCode::Error, format!("cannot prompt for the {what}: {error}"))
+        });
+    }
+    line(&mut std::io::stdin().lock()).map(Secret::new).ok_or_else(|| {
+        Failure::new(ExitCode::BadInput, format!("no {what} on standard input")).hint(
+            "run the command in a terminal, or supply one line of standard input per password",
+        )
+    })
+}
+
+/// Prompts for a non-empty secret, with confirmation if `twice` is set. Without a terminal, reads a
+/// line of standard input.
+pub fn new_secret(what: &str, twice: bool) -> Result<Secret, Failure> {
+    let given = if twice && std::io::stdin().is_terminal() {
+        let again = format!("{what}, again");
+        let typed = dialoguer::Password::new()
+            .with_prompt(what)
+            .with_confirmation(again, "the entries do not match");
+        typed.interact().map(Secret::new).map_err(|error| {
+            Failure::new(ExitCode::Error, format!("cannot prompt for the {what}: {error}"))
+        })?
+    } else {
+        secret(what)?
+    };
+    if given.is_empty() {
+        return Err(Failure::new(ExitCode::BadInput, format!("the {what} is empty")));
+    }
+    Ok(given)
+}
+
+/// Reads one line byte by byte, leaving the remaining input for other readers.
+fn line(input: &mut impl std::io::Read) -> Option<String> {
+    let mut line = Vec::new();
+    let mut byte = [0];
+    while line.len() < PASSWORD_BYTES_MAX && input.read_exact(&mut byte).is_ok() {
+        if byte == *b"\n" {
+            return String::from_utf8(line).ok();
+        }
+        line.extend(byte);
+    }
+    String::from_utf8(line).ok().filter(|line| !line.is_empty())
+}
+
+/// Prompts for the passphrase of a private key. Returns `None` without a terminal.
+fn passphrase(key: &Path) -> Option<Secret> {
+    if !std::io::stdin().is_terminal() {
+        return None;
+    }
+    let question = format!("passphrase for {}", key.display());
+    let typed = dialoguer::Password::new().with_prompt(question).allow_empty_password(true);
+    let typed = with_progress_hidden(|| typed.interact().ok());
+    typed.filter(|typed| !typed.is_empty()).map(Secret::new)
+}

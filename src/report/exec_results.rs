@@ -1,0 +1,168 @@
+//! Renders the results of `exec`, grouping hosts with identical results. Performs no I/O.
+
+use k3sup_rs_core::error::ExitCode;
+use serde::Serialize;
+use serde_json::{Map, Value as Json};
+
+use super::style::{Paint, Style};
+use super::text::clean;
+
+/// The result fields that are shown separately or omitted.
+const HANDLED_FIELDS: [&str; 15] = [
+    "changed",
+    "failed",
+    "rc",
+    "stdout",
+    "stderr",
+    "msg",
+    "stdout_lines",
+    "stderr_lines",
+    "cmd",
+    "start",
+    "end",
+    "delta",
+    "unreachable",
+    "skipped",
+    "invocation",
+];
+
+/// The result from one host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ExecHostResult {
+    /// The host.
+    pub host: String,
+    /// Whether the host was unreachable.
+    pub unreachable: bool,
+    /// The module's full result.
+    #[serde(flatten)]
+    said: Map<String, Json>,
+}
+
+impl ExecHostResult {
+    /// Creates a result from a module's output.
+    pub fn new(host: &str, fields: Json) -> Self {
+        let fields = match fields {
+            Json::Object(mut fields) => {
+                fields.remove("unreachable");
+                fields
+            }
+            other => Map::from_iter([("msg".to_owned(), other)]),
+        };
+        Self { host: host.to_owned(), unreachable: false, said: fields }
+    }
+
+    /// Creates a result for an unreachable host.
+    pub fn unreachable(host: &str, why: &str) -> Self {
+        let fields = Map::from_iter([("msg".to_owned(), why.into())]);
+        Self { host: host.to_owned(), unreachable: true, said: fields }
+    }
+
+    /// Returns the exit code for this result alone.
+    pub fn code(&self) -> ExitCode {
+        match self.said.get("failed") {
+            _ if self.unreachable => ExitCode::Unreachable,
+            Some(Json::Bool(true)) => ExitCode::HostFailed,
+            _ => ExitCode::Ok,
+        }
+    }
+
+    fn text(&self, key: &str) -> &str {
+        self.said.get(key).and_then(Json::as_str).unwrap_or_default().trim_end()
+    }
+
+    /// Returns a short status, which is empty for a successful command.
+    fn state(&self) -> String {
+        let is = |key: &str| self.said.get(key) == Some(&Json::Bool(true));
+        match self.said.get("rc").and_then(Json::as_i64) {
+            _ if self.unreachable => "UNREACHABLE".to_owned(),
+            Some(0) => String::new(),
+            Some(code) => format!("exit code {code}"),
+            None if is("failed") => "FAILED".to_owned(),
+            None if is("skipped") => "skipped".to_owned(),
+            None if is("changed") => "changed".to_owned(),
+            None => "ok".to_owned(),
+        }
+    }
+
+    /// Returns the result's output as text.
+    fn body(&self) -> String {
+        let mut parts = vec![self.text("stdout").to_owned(), self.text("stderr").to_owned()];
+        // For a failed command, `msg` only repeats the exit code.
+        if !self.said.contains_key("rc") || parts.concat().is_empty() {
+            parts.push(self.text("msg").to_owned());
+        }
+        let rest = self.said.iter().filter(|(key, _)| !HANDLED_FIELDS.contains(&key.as_str()));
+        let rest: Map<String, Json> =
+            rest.map(|(key, value)| (key.clone(), value.clone())).collect();
+        if !rest.is_empty() && !self.said.contains_key("stdout") {
+            parts.push(k3sup_rs_core::yaml::to_text(&Json::Object(rest)).unwrap_or_default());
+        }
+        parts.retain(|part| !part.trim().is_empty());
+        parts.iter().map(|part| clean(part.trim_end())).collect::<Vec<_>>().join("\n")
+    }
+}
+
+/// Renders each distinct result once, with the hosts that returned it. A single successful command
+/// is shown without a heading.
+pub fn text(answers: &[ExecHostResult], style: Style) -> String {
+    if let [only] = answers
+        && only.state().is_empty()
+    {
+        return only.body();
+    }
+    let mut groups: Vec<(String, String, ExitCode, Vec<&str>)> = Vec::new();
+    for answer in answers {
+        let (state, body) = (answer.state(), answer.body());
+        match groups.iter_mut().find(|group| (&group.0, &group.1) == (&state, &body)) {
+            Some(group) => group.3.push(&answer.host),
+            None => groups.push((state, body, answer.code(), vec![&answer.host])),
+        }
+    }
+    let shown = groups.into_iter().map(|(state, body, code, hosts)| {
+        let paint = if code == ExitCode::Ok { Paint::Ok } else { Paint::Failed };
+        let hosts = hosts.join(", ");
+        let head = match (state.is_empty(), body.is_empty()) {
+            (true, true) => format!("{hosts}: no output"),
+            (true, false) => format!("{hosts}:"),
+            (false, true) => format!("{hosts} ({state})"),
+            (false, false) => format!("{hosts} ({state}):"),
+        };
+        let head = style.paint(paint, &head);
+        if body.is_empty() { head } else { format!("{head}\n{body}") }
+    });
+    shown.collect::<Vec<_>>().join("\n\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn equal_answers_are_shown_once() {
+        let up =
+            |host| ExecHostResult::new(host, json!({ "rc": 0, "stdout": "up\n", "changed": true }));
+        let answers = [
+            up("a"),
+            ExecHostResult::new(
+                "b",
+                json!({ "rc": 3, "stdout": "", "stderr": "no\n", "msg": "x", "failed": true }),
+            ),
+            up("c"),
+            ExecHostResult::unreachable("d", "no route"),
+            ExecHostResult::new("e", json!({ "ping": "pong", "changed": false })),
+        ];
+        assert_eq!(
+            text(&answers, Style::default()),
+            "a, c:\nup\n\nb (exit code 3):\nno\n\nd (UNREACHABLE):\nno route\n\ne (ok):\nping: pong"
+        );
+        assert_eq!(text(&[up("a")], Style::default()), "up");
+        let silent = |host| ExecHostResult::new(host, json!({ "rc": 0, "stdout": "" }));
+        assert_eq!(text(&[silent("a"), silent("b")], Style::default()), "a, b: no output");
+        let codes = answers.map(|answer| answer.code());
+        let expected =
+            [ExitCode::Ok, ExitCode::HostFailed, ExitCode::Ok, ExitCode::Unreachable, ExitCode::Ok];
+        assert_eq!(codes, expected);
+    }
+}
