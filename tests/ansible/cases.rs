@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::BINARY;
-use crate::support::prerequisites;
+use crate::support::{BINARY, prerequisites};
 
 /// Names of cases that are known to fail, one a line. It only ever gets shorter.
 const KNOWN: &str = include_str!("../cases/known-failures.txt");

@@ -1,10 +1,10 @@
 //! A playbook of one's own, on hosts that are no cluster.
 
-use crate::support;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
+use crate::support;
 use crate::support::{Lab, shown};
 
 const INVENTORY: &str = "\

@@ -5,8 +5,7 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use crate::support::prerequisites;
-use crate::support::{BINARY, Lab, shown};
+use crate::support::{BINARY, Lab, prerequisites, shown};
 
 /// A directory to work in, which is also home.
 struct Desk(tempfile::TempDir);

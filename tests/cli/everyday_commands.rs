@@ -6,8 +6,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value as Json;
 
-use crate::support::prerequisites;
-use crate::support::{Lab, shown};
+use crate::support::{Lab, prerequisites, shown};
 
 #[test]
 #[ignore = "needs Chromium: run `cargo xtask test`"]

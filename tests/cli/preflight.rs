@@ -5,9 +5,10 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::Output;
 
+use serde_json::Value as Json;
+
 use crate::support::store::Store;
 use crate::support::{Lab, shown, wait_for};
-use serde_json::Value as Json;
 
 fn run(lab: &Lab, verb: &str, more: &[&str]) -> Output {
     lab.run([&[verb, "-i", lab.inventory_path()], more].concat())

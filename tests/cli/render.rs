@@ -1,11 +1,10 @@
 //! What `render` prints, judged by the programs that read it.
 
-use crate::support;
-use crate::support::prerequisites;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
-use crate::support::shown;
+use crate::support;
+use crate::support::{prerequisites, shown};
 
 const INVENTORY: &str = "
 all:

@@ -2,8 +2,9 @@
 
 use std::process::{Child, Stdio};
 
-use crate::support::{Lab, shown, wait_for};
 use serde_json::Value as Json;
+
+use crate::support::{Lab, shown, wait_for};
 
 /// A playbook that changes something, and then takes its time.
 const SLOW: &str = "\

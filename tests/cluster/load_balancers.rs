@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::prerequisites;
-use crate::support::store::Store;
-use crate::support::{Lab, shown, wait_for};
 use k3sup_rs::rpc::client::connect;
 use k3sup_rs::rpc::pb::etcdserverpb as pb;
+
+use crate::support::store::Store;
+use crate::support::{Lab, prerequisites, shown, wait_for};
 
 /// A lab with three servers and a load balancer.
 fn balanced(patient: bool) -> Lab {

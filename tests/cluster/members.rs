@@ -3,11 +3,12 @@
 
 use std::time::Instant;
 
+use serde_json::Value as Json;
+
 use crate::support::cluster::{Writer, assert_one_cluster};
 use crate::support::seed::{Random, max_kills};
 use crate::support::store::Store;
 use crate::support::{Lab, leader, shown, wait_for};
-use serde_json::Value as Json;
 
 fn member_id(status: &Json, node: &str) -> String {
     let members = status["members"].as_array().unwrap();

@@ -1,9 +1,9 @@
 //! Whole clusters are restored, brought back and recovered, with real processes: all that can go wrong
 //! before anything stops is refused, and a control machine that is killed anywhere is run again.
 
-use crate::support;
 use std::path::{Path, PathBuf};
 
+use crate::support;
 use crate::support::cluster::{Writer, assert_one_cluster, cluster_on_disk};
 use crate::support::seed::{Random, max_kills};
 use crate::support::store::{Pairs, Store, retry_transient};

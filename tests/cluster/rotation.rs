@@ -8,8 +8,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::support::store::{MAX_TRANSIENT_ERRORS, Store, is_transient};
-use crate::support::{Lab, shown, wait_for};
 use http::HeaderValue;
 use k3sup_rs::node::http::{Connector, basic};
 use k3sup_rs::pki::token::ca_hash;
@@ -17,6 +15,9 @@ use k3sup_rs::pki::{Token, tls};
 use k3sup_rs::rpc::client::{Client, TlsFiles, connect};
 use k3sup_rs::rpc::pb::etcdserverpb::PutRequest;
 use serde_json::Value as Json;
+
+use crate::support::store::{MAX_TRANSIENT_ERRORS, Store, is_transient};
+use crate::support::{Lab, shown, wait_for};
 
 /// Clients that call until they are asked how it went.
 struct Callers {

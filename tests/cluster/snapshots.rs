@@ -4,13 +4,14 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use k3sup_rs::node::http::Connector;
+use k3sup_rs::pki::{KeyPairPem, tls};
+use serde_json::Value as Json;
+
 use crate::support::cluster::{Writer, assert_one_cluster};
 use crate::support::s3::S3;
 use crate::support::store::Store;
 use crate::support::{Lab, shown, wait_for};
-use k3sup_rs::node::http::Connector;
-use k3sup_rs::pki::{KeyPairPem, tls};
-use serde_json::Value as Json;
 
 /// How long a server may take for its counters.
 const LIMIT: Duration = Duration::from_secs(30);

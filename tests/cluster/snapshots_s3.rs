@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::support::Lab;
-use crate::support::bucket::{MockS3, Quirks};
-use crate::support::s3::{MINIO_KEYS, Minio, S3};
-use crate::support::seed::Random;
-use crate::support::subnet;
 use k3sup_rs::cluster::snapshots::SnapshotView;
 use k3sup_rs::node::config::S3Config;
 use k3sup_rs::node::snapshots::s3::{Bucket, S3Error};
 use k3sup_rs::node::wire::WireSecret;
 use k3sup_rs::secret::Secret;
+
+use crate::support::bucket::{MockS3, Quirks};
+use crate::support::s3::{MINIO_KEYS, Minio, S3};
+use crate::support::seed::Random;
+use crate::support::{Lab, subnet};
 
 fn config(endpoint: &str, timeout: Duration) -> S3Config {
     S3Config {

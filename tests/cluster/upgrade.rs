@@ -6,12 +6,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use serde_json::Value as Json;
+
 use crate::support::cluster::{Writer, assert_one_cluster};
-use crate::support::prerequisites;
 use crate::support::seed::{Random, max_kills};
 use crate::support::store::Store;
-use crate::support::{BINARY, Lab, build, shown, wait_for};
-use serde_json::Value as Json;
+use crate::support::{BINARY, Lab, build, prerequisites, shown, wait_for};
 
 /// This very program as a build of another version.
 fn build(lab: &Lab, version: &str) -> PathBuf {

@@ -1,14 +1,15 @@
 //! The failure drill: it measures, loses nothing, puts back what it stopped, also when it is
 //! interrupted or killed.
 
-use crate::support;
 use std::process::Stdio;
 
+use rustix::process::{Pid, Signal};
+use serde_json::Value as Json;
+
+use crate::support;
 use crate::support::drill::verdict;
 use crate::support::store::Store;
 use crate::support::{Lab, shown, wait_for};
-use rustix::process::{Pid, Signal};
-use serde_json::Value as Json;
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]

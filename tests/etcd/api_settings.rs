@@ -1,14 +1,10 @@
 //! What can be set of the API, and orders that only a running clock gives, beside a real etcd: both
 //! answer and refuse in the same way.
 
-use crate::support;
-use crate::support::subnet;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use crate::support::etcd::Etcd;
-use crate::support::member::SingleMember;
 use k3sup_rs::rpc::client::{Client, connect};
 use k3sup_rs::rpc::pb::etcdserverpb as pb;
 use pb::kv_client::KvClient;
@@ -16,6 +12,11 @@ use pb::request_op::Request as Op;
 use pb::watch_client::WatchClient;
 use tonic::Code;
 use tonic::transport::Endpoint;
+
+use crate::support;
+use crate::support::etcd::Etcd;
+use crate::support::member::SingleMember;
+use crate::support::subnet;
 
 /// A real etcd and a member of ours, started with the same flags.
 fn pair(flags: &[&str]) -> (Etcd, SingleMember) {

@@ -1,14 +1,15 @@
 //! `Maintenance.Downgrade` beside a real etcd: both give the same answers and refusals, in a row of
 //! requests that goes through all of them; and with three members, all know of a downgrade.
 
-use crate::support;
-use crate::support::etcd::{Etcd, SLOW_ELECTIONS};
-use crate::support::member::SingleMember;
-use crate::support::three_members::ThreeMembers;
 use k3sup_rs::rpc::client::{Client, connect};
 use k3sup_rs::rpc::pb::etcdserverpb as pb;
 use pb::downgrade_request::DowngradeAction::{self as Action, Cancel, Enable, Validate};
 use tonic::Code;
+
+use crate::support;
+use crate::support::etcd::{Etcd, SLOW_ELECTIONS};
+use crate::support::member::SingleMember;
+use crate::support::three_members::ThreeMembers;
 
 /// What an etcd of 3.5 says when it does not answer in time.
 const LATE: &str = "etcdserver: request timed out";

@@ -1,20 +1,21 @@
 //! `k3sup-rs etcd --auth-token=jwt,…` beside a real etcd with the same keys: each believes the other's
 //! tokens, and both refuse the same ones in the same words.
 
-use crate::support;
-use crate::support::subnet;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::support::etcd::{Etcd, etcd_program};
-use crate::support::member::{Member, SingleMember};
 use k3sup_rs::rpc::pb::authpb::{Permission, permission};
 use k3sup_rs::rpc::pb::etcdserverpb as pb;
 use pb::auth_client::AuthClient;
 use pb::kv_client::KvClient;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
+
+use crate::support;
+use crate::support::etcd::{Etcd, etcd_program};
+use crate::support::member::{Member, SingleMember};
+use crate::support::subnet;
 
 /// How long tokens hold here: longer than any test takes …
 const TTL: Duration = Duration::from_secs(600);

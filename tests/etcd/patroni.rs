@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::support::prerequisites;
-use crate::support::three_members::ThreeMembers;
-use crate::support::{shown, wait_for};
 use serde_json::Value;
+
+use crate::support::three_members::ThreeMembers;
+use crate::support::{prerequisites, shown, wait_for};
 
 /// Where the database's programs are.
 fn postgresql() -> PathBuf {

@@ -3,15 +3,14 @@
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use crate::support::member::Member;
-use crate::support::prerequisites;
-use crate::support::store::{Store, retry_transient};
-use crate::support::subnet;
-use crate::support::three_members::ThreeMembers;
-use crate::support::{BINARY, shown, wait_for};
 use k3sup_rs::pki::{Authority, CertificatePurpose, LeafSpec};
 use k3sup_rs::rpc::client::TlsFiles;
 use k3sup_rs::rpc::pb::etcdserverpb as pb;
+
+use crate::support::member::Member;
+use crate::support::store::{Store, retry_transient};
+use crate::support::three_members::ThreeMembers;
+use crate::support::{BINARY, prerequisites, shown, subnet, wait_for};
 
 fn run(directory: &Path, arguments: &[&str]) -> Output {
     let mut command = Command::new(BINARY);

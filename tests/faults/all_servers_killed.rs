@@ -5,10 +5,11 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use crate::support::seed::Random;
 use crate::support::store::{Pairs, Store};
 use crate::support::{Lab, wait_for};
-use rustix::process::{Pid, Signal, kill_process};
 
 /// How often the power is cut.
 const CUTS: usize = 30;

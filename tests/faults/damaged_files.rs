@@ -6,9 +6,6 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::member::SingleMember;
-use crate::support::seed::Random;
-use crate::support::store::Store;
 use k3sup_rs::inventory::{ExtraVars, Inventory};
 use k3sup_rs::node::snapshots::inspect::{inspect, read_metadata};
 use k3sup_rs::pki::{Token, tls};
@@ -20,6 +17,10 @@ use k3sup_rs::store::types::{Command as Write, Put};
 use k3sup_rs::store::wal::{Wal, WalOptions};
 use russh::keys::{Algorithm, PrivateKey};
 use sha2::{Digest as _, Sha256};
+
+use crate::support::member::SingleMember;
+use crate::support::seed::Random;
+use crate::support::store::Store;
 
 /// How often each file is changed.
 fn rounds() -> u32 {

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Instant;
 
+use serde_json::Value as Json;
+
 use crate::support::seed::{Random, max_kills};
 use crate::support::{Lab, shown};
-use serde_json::Value as Json;
 
 const SERVERS: usize = 3;
 const AGENTS: usize = 1;

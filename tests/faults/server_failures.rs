@@ -4,13 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::support::store::Store;
-use crate::support::{Lab, wait_for};
 use k3sup_rs::node::http::Connector;
 use k3sup_rs::pki::tls;
 use rustix::process::Signal;
 use serde_json::Value as Json;
 use tonic::{Code, Status};
+
+use crate::support::store::Store;
+use crate::support::{Lab, wait_for};
 
 /// Every server's number but `away`.
 fn others(away: &[usize]) -> Vec<usize> {

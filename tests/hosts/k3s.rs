@@ -8,8 +8,7 @@ use crate::fleet::{Fleet, Wanted};
 use crate::machines::{Login, Network, tree};
 use crate::pods;
 use crate::support::drill::verdict;
-use crate::support::prerequisites;
-use crate::support::{shown, wait_for};
+use crate::support::{prerequisites, shown, wait_for};
 
 const HOSTS: [Wanted; 5] = [
     ("server1", 11, Login::Root),

@@ -6,9 +6,8 @@ use crate::fleet::Fleet;
 use crate::k3s::fleet;
 use crate::machines::Login;
 use crate::pods;
-use crate::support::prerequisites;
 use crate::support::store::Store;
-use crate::support::{shown, wait_for};
+use crate::support::{prerequisites, shown, wait_for};
 
 /// Runs a command that must fail, and returns its output.
 #[track_caller]

@@ -9,8 +9,7 @@ use crate::k3s::{SERVER_FLAGS, fleet, node_flags};
 use crate::machines::{Login, NET};
 use crate::pods;
 use crate::support::k3s_lifecycle::{self, Hosts, SERVERS, edit, ok};
-use crate::support::prerequisites;
-use crate::support::{shown, wait_for};
+use crate::support::{prerequisites, shown, wait_for};
 
 const HOSTS: [Wanted; 4] = [
     ("server1", 11, Login::Root),

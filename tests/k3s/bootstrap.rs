@@ -4,10 +4,10 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use crate::support::k3s::{beside, lab, state};
-use crate::support::prerequisites;
-use crate::support::{Lab, shown, wait_for};
 use serde_json::Value;
+
+use crate::support::k3s::{beside, lab, state};
+use crate::support::{Lab, prerequisites, shown, wait_for};
 
 /// Adds servers by their numbers, before those that are there.
 fn add_servers(lab: &Lab, numbers: &[usize]) {

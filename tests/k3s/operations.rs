@@ -3,9 +3,10 @@
 
 use std::path::{Path, PathBuf};
 
+use serde_json::Value as Json;
+
 use crate::support::k3s::{Release, fake, lab, state};
 use crate::support::{Lab, shown, wait_for};
-use serde_json::Value as Json;
 
 /// The script as another version of K3s.
 fn release(lab: &Lab, version: &str) -> PathBuf {

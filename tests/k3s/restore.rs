@@ -5,15 +5,16 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::k3s::{lab, state};
-use crate::support::s3::S3;
-use crate::support::seed::{Random, max_kills};
-use crate::support::{Lab, wait_for};
 use k3sup_rs::node::config::S3Config;
 use k3sup_rs::node::snapshots::inspect::inspect;
 use k3sup_rs::node::snapshots::s3::Bucket;
 use k3sup_rs::node::wire::WireSecret;
 use k3sup_rs::secret::Secret;
+
+use crate::support::k3s::{lab, state};
+use crate::support::s3::S3;
+use crate::support::seed::{Random, max_kills};
+use crate::support::{Lab, wait_for};
 
 const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
 

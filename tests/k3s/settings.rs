@@ -3,10 +3,10 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use serde_json::Value;
 
 use crate::support::k3s::{self, state};
 use crate::support::{Lab, shown};
-use serde_json::Value;
 
 const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
 

@@ -7,8 +7,7 @@ use serde_json::Value;
 
 use crate::support::bucket::{MockS3, Quirks};
 use crate::support::k3s::{self, Release};
-use crate::support::subnet;
-use crate::support::{Lab, shown};
+use crate::support::{Lab, shown, subnet};
 
 /// A release that prunes S3 on every save, and keeps five there unless it is told otherwise.
 const PRUNES_ON_SAVE: &str = "v1.33.5+k3s1";

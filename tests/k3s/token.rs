@@ -6,10 +6,11 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::time::Duration;
 
-use crate::support::k3s::{self, state};
-use crate::support::{Lab, shown, wait_for};
 use k3sup_rs::node::http::{Connector, basic};
 use k3sup_rs::pki::{Token, tls};
+
+use crate::support::k3s::{self, state};
+use crate::support::{Lab, shown, wait_for};
 
 const HOSTS: [&str; 4] = ["server1", "server2", "server3", "agent1"];
 

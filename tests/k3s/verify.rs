@@ -3,12 +3,13 @@
 
 use std::process::Stdio;
 
-use crate::support::drill::{verdict, whole};
-use crate::support::k3s::{self, Release, beside};
-use crate::support::{Lab, shown, wait_for};
 use k3sup_rs::pki::{Authority, CertificatePurpose, KeyPairPem, LeafSpec};
 use rustix::process::{Pid, Signal};
 use serde_json::Value as Json;
+
+use crate::support::drill::{verdict, whole};
+use crate::support::k3s::{self, Release, beside};
+use crate::support::{Lab, shown, wait_for};
 
 /// A lab whose K3s has an API server.
 pub(crate) fn lab(servers: usize, agents: usize) -> Lab {

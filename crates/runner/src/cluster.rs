@@ -19,9 +19,9 @@ use k3sup_rs_distribution::settings::{
 use serde_json::{Value as Json, json};
 
 use super::address::NodeLocation;
-use super::fleet::{Fleet, FleetHost};
-use super::host::HostRun;
 use crate::distribution::provisioner;
+use crate::hosts::fleet::{Fleet, FleetHost};
+use crate::hosts::host::HostRun;
 
 /// The variables that are unknown until the hosts have been observed.
 pub(super) const VARS_AFTER_OBSERVATION: &[&str] =

@@ -13,10 +13,10 @@ use parking_lot::Mutex;
 
 use super::RunSummary;
 use super::event::{Event, EventSink, TaskResult};
-use super::fleet::FleetHost;
 use super::journal::{Journal, JournalFooter};
-use super::library::Library;
-use super::mask::Masker;
+use crate::files::library::Library;
+use crate::hosts::fleet::FleetHost;
+use crate::variables::mask::Masker;
 
 /// Opens sessions on hosts.
 pub trait Connector: Send + Sync {

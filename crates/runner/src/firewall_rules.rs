@@ -13,8 +13,8 @@ use k3sup_rs_distribution::settings::configured_address;
 use serde_json::{Map, Value as Json, json};
 
 use super::Run;
-use super::vars::PlayVars;
 use crate::distribution::provisioner;
+use crate::variables::vars::PlayVars;
 
 /// Returns whether the run manages the host's firewall.
 pub(super) fn manages_firewall(engine: &Engine, vars: &Vars) -> bool {
@@ -57,7 +57,7 @@ impl Run<'_> {
         }
         let engine = &self.context.engine;
         let places = &self.cluster.locations;
-        let neighbour = |host: &super::fleet::FleetHost| {
+        let neighbour = |host: &crate::hosts::fleet::FleetHost| {
             let address = places.get(&host.name).map(|place| place.node_ip.clone());
             let address =
                 address.unwrap_or_else(|| configured_address(engine, &host.name, &host.vars));

@@ -9,9 +9,9 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::{SourceDiagnostic, SourcePosition, report};
 use serde_json::Value as Json;
 
-use super::fleet::Fleet;
-use super::library::{Library, LibraryFile};
-use super::play_setup::{LOCAL, select};
+use crate::execution::play_setup::{LOCAL, select};
+use crate::files::library::{Library, LibraryFile};
+use crate::hosts::fleet::Fleet;
 
 /// Checks everything that a run of `playbook` on `fleet` would read on the control node.
 ///
@@ -85,7 +85,8 @@ pub(super) fn check_start_task(
 ) -> Result<(), Failure> {
     let Some(start) = &options.plays.start_at else { return Ok(()) };
     let is_it = |step: &TaskStep| {
-        options.is_wanted(&step.inherited.tags) && super::selection::is_named(step, start)
+        options.is_wanted(&step.inherited.tags)
+            && crate::execution::selection::is_named(step, start)
     };
     if playbook.plays.iter().any(|play| PlayProgram::of(play).tasks().any(|step| is_it(step))) {
         return Ok(());

@@ -13,61 +13,25 @@ mod cluster;
 mod context;
 pub mod control;
 mod distribution;
-mod dynamic_inventory;
 pub mod event;
+mod execution;
 #[cfg(test)]
 mod fake;
-mod fetch_file;
+mod files;
 mod firewall_rules;
-mod fleet;
-mod free;
-mod handlers;
 pub mod history;
-mod host;
-mod host_facts;
-mod hostvars_cache;
-mod include;
-mod initial_reads;
+mod hosts;
 mod inspect;
-mod invalidation;
-mod items;
-mod job;
 mod journal;
-mod library;
 mod listing;
-mod local_actions;
-mod local_files;
-mod lock;
-mod login;
-mod mask;
-mod meta;
-mod module_content;
 pub mod operator;
-mod pending;
-mod perform;
-mod play;
-mod play_setup;
 mod preflight;
 mod preview;
-mod prompts;
-mod python;
 pub mod reach;
-mod reconnect;
-mod result_conditions;
-mod rolling;
-mod run_files;
-mod selection;
-mod serial_restart;
-mod source_files;
 mod survey;
-mod task;
-mod task_result;
-mod template_vars;
 #[cfg(test)]
 mod tests;
-mod tree;
-mod vars;
-mod wait;
+mod variables;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -82,10 +46,13 @@ pub use context::{Connector, Options, PlayDefaults};
 use context::{EventSinks, RunContext};
 pub use distribution::k3s_versions;
 use event::{Event, EventSink};
-pub use fleet::{Fleet, FleetHost};
+use execution::play_setup::LOCALHOST;
+pub use files::library::{Library, LibraryFile, SharedSearchPaths};
 use futures::future::LocalBoxFuture;
-use host::HostRun;
-use hostvars_cache::{CowArc, HostVarsCache};
+pub use hosts::fleet::{Fleet, FleetHost};
+use hosts::host::HostRun;
+pub use hosts::lock::OperationLock;
+use hosts::lock::RunLock;
 pub use inspect::inspect;
 pub use journal::{Journal, JournalFooter, JournalHeader};
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
@@ -94,15 +61,12 @@ use k3sup_rs_ansible::template::Var;
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::safety::SafetyRule;
 use k3sup_rs_core::error::{ExitCode, Failure};
-pub use library::{Library, LibraryFile, SharedSearchPaths};
 pub use listing::{ListedPlay, ListedTask, list};
-pub use lock::OperationLock;
-use lock::RunLock;
 use parking_lot::Mutex;
-use play_setup::LOCALHOST;
 pub use preflight::{SurveyPurpose, examine};
 pub use preview::{Preview, PreviewRequest, preview};
 use serde_json::{Value as Json, json};
+use variables::hostvars_cache::{CowArc, HostVarsCache};
 
 /// The Ansible version whose playbook semantics are implemented.
 const ANSIBLE_VERSION: &str = "2.19.0";
@@ -261,7 +225,7 @@ impl<'a> Run<'a> {
         }
         let cluster = ClusterState::new(&fleet.cluster_name, &fleet.token)
             .map_err(|error| bad(format!("invalid token: {error}")))?;
-        let mut masker = mask::Masker::default();
+        let mut masker = variables::mask::Masker::default();
         masker.add_secret(cluster.secret());
         let vars = fleet.hosts.iter().flat_map(|host| host.vars.iter().map(|(_, var)| var));
         for var in vars.chain(fleet.extra.values()) {
@@ -331,7 +295,7 @@ impl<'a> Run<'a> {
         self.gather(playbook).await?;
         self.refuse_differing_settings()?;
         if !self.context.options.past_fence {
-            initial_reads::check_fences(self)?;
+            hosts::initial_reads::check_fences(self)?;
         }
         if self.installs_k3s && !self.context.options.past_fence {
             let applies_settings = self.uses_bootstrap_plan(playbook);
@@ -351,7 +315,7 @@ impl<'a> Run<'a> {
             for host in &mut self.hosts {
                 host.is_out |= host.flow.is_dead();
             }
-            if matches!(end, play::PlayEnd::Stop) {
+            if matches!(end, execution::play::PlayEnd::Stop) {
                 break;
             }
         }

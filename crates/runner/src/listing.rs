@@ -10,8 +10,8 @@ use k3sup_rs_core::error::Failure;
 use serde::Serialize;
 
 use super::inspect::{inspect, limited_hosts, read};
-use super::play_setup::select;
 use super::{Fleet, Library, Options};
+use crate::execution::play_setup::select;
 
 /// A play as a run would execute it.
 #[derive(Debug, Serialize)]

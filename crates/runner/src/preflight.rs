@@ -15,9 +15,9 @@ use k3sup_rs_core::error::Failure;
 
 use super::address::NodeLocation;
 use super::event::{Event, EventSink};
-use super::host::HostRun;
 use super::survey::SurveyDepth;
 use super::{Job, Run};
+use crate::hosts::host::HostRun;
 
 /// The purpose of a survey.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

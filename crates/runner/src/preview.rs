@@ -14,12 +14,12 @@ use k3sup_rs_core::secret::Secret;
 use serde_json::{Map, json};
 
 use super::cluster::ClusterState;
-use super::fleet::{Fleet, FleetHost};
-use super::host::HostRun;
-use super::hostvars_cache::{CowArc, HostVarsCache};
-use super::library::Library;
-use super::mask::Masker;
-use super::vars::{PlayVars, VarScope};
+use crate::files::library::Library;
+use crate::hosts::fleet::{Fleet, FleetHost};
+use crate::hosts::host::HostRun;
+use crate::variables::hostvars_cache::{CowArc, HostVarsCache};
+use crate::variables::mask::Masker;
+use crate::variables::vars::{PlayVars, VarScope};
 
 /// A request to preview a template.
 #[derive(Clone, Debug)]

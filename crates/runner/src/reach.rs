@@ -20,7 +20,7 @@ use k3sup_rs_ssh::{
 };
 
 use super::context::Connector;
-use super::fleet::{Fleet, FleetHost};
+use crate::hosts::fleet::{Fleet, FleetHost};
 
 /// A callback that receives a host's name and its connection progress.
 pub type ProgressCallback = Arc<dyn Fn(&str, Progress) + Send + Sync>;

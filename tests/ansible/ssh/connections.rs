@@ -6,16 +6,16 @@
     reason = "a test's helpers fail by panicking, and say what they skip"
 )]
 
-use crate::support::prerequisites;
-use crate::support::sshd;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::support::sshd::{Sshd, key, options, public, reach, status};
 use k3sup_rs::host::protocol::{Change, CommandSpec, Read, ReadResult};
 use k3sup_rs::remote::hostkey::HostKeyMode;
 use k3sup_rs::remote::{ConnectOptions, RemoteError, SshTarget};
 use russh::keys::Algorithm;
+
+use crate::support::sshd::{Sshd, key, options, public, reach, status};
+use crate::support::{prerequisites, sshd};
 
 /// Whether the host lets us in, with a program that is no executor; else the refusal.
 async fn let_in(ssh: SshTarget, options: &ConnectOptions) -> Result<(), RemoteError> {

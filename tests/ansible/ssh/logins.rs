@@ -10,11 +10,12 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use crate::support::prerequisites;
-use crate::support::sshd::{Sshd, key, options, reach, save, user};
 use k3sup_rs::remote::hostkey::HostKeyMode;
 use k3sup_rs::remote::{RemoteError, SshTarget};
 use russh::keys::Algorithm;
+
+use crate::support::prerequisites;
+use crate::support::sshd::{Sshd, key, options, reach, save, user};
 
 /// A set-up of a person's keys and configuration.
 struct Login {

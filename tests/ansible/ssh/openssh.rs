@@ -12,9 +12,6 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::support::build::executor;
-use crate::support::prerequisites;
-use crate::support::sshd::{Sshd, key, public, save};
 use k3sup_rs::host::protocol::{CommandSpec, Read, ReadResult};
 use k3sup_rs::remote::hostkey::{HostKeyMode, HostKeys};
 use k3sup_rs::remote::ssh::keys::KeyRing;
@@ -24,6 +21,10 @@ use k3sup_rs::remote::{
 use russh::keys::{Algorithm, EcdsaCurve, PrivateKey};
 use russh::server::{Auth, Config, Handler};
 use tokio::net::TcpListener;
+
+use crate::support::build::executor;
+use crate::support::prerequisites;
+use crate::support::sshd::{Sshd, key, public, save};
 
 const ECDSA: Algorithm = Algorithm::Ecdsa { curve: EcdsaCurve::NistP256 };
 

@@ -9,11 +9,12 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-use crate::support::prerequisites;
-use crate::support::sshd::{Sshd, options, reach, status};
 use k3sup_rs::host::protocol::{Change, ChangeResult, CommandSpec, FileContent, Read, ReadResult};
 use k3sup_rs::remote::hostkey::HostKeyMode;
 use k3sup_rs::remote::{Become, Method, RemoteError, Session, SshTarget};
+
+use crate::support::prerequisites;
+use crate::support::sshd::{Sshd, options, reach, status};
 
 /// So that each has a name of its own.
 static PEOPLE: AtomicU32 = AtomicU32::new(0);

@@ -14,7 +14,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::support::build::executor;
 use k3sup_rs::host::protocol::{Change, ChangeResult, CommandSpec, FileContent, Read, ReadResult};
 use k3sup_rs::lab::{LabHost, SSH_PORT};
 use k3sup_rs::remote::hostkey::{HostKeyMode, HostKeys};
@@ -26,6 +25,8 @@ use russh::keys::ssh_key::LineEnding;
 use russh::keys::{Algorithm, EcdsaCurve, PrivateKey, PublicKey};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
+
+use crate::support::build::executor;
 
 /// A lab host in a directory of its own, ended with the test.
 struct Host {

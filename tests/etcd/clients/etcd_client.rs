@@ -6,9 +6,8 @@ use std::process::{Command, Output};
 
 use crate::support::member::Member;
 use crate::support::namespace::Namespace;
-use crate::support::prerequisites;
 use crate::support::three_members::ThreeMembers;
-use crate::support::{shown, wait_for};
+use crate::support::{prerequisites, shown, wait_for};
 
 /// What the names are in the network: `node4` is one that a test adds.
 const HOSTS: &str = "127.0.0.1 localhost\n127.0.0.4 node4\n";

@@ -5,9 +5,8 @@ mod etcd_client;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::support::prerequisites;
-use crate::support::shown;
 use crate::support::three_members::ThreeMembers;
+use crate::support::{prerequisites, shown};
 
 /// A script of `tests/etcd/clients`.
 fn script(name: &str) -> PathBuf {

@@ -3,13 +3,13 @@
 
 mod transcript;
 
-use crate::support;
 use std::path::PathBuf;
 use std::process::Stdio;
 
 use k3sup_rs::cluster::snapshots::SnapshotFormat;
 use serde_json::Value;
 
+use crate::support;
 use crate::support::etcd::{Etcd, Etcdctl, clients, etcd_program, text};
 use crate::support::member::SingleMember;
 use crate::support::{Lab, wait_for};

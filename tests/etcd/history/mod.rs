@@ -8,12 +8,12 @@ mod random;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use crate::support::BINARY;
-use crate::support::etcd::{Etcd, SLOW_ELECTIONS};
-use crate::support::subnet;
 use k3sup_rs::rpc::client::{Client, TlsFiles, connect};
 use k3sup_rs::rpc::pb::etcdserverpb as pb;
 use random::{Answer, Op, Random, ask, events};
+
+use crate::support::etcd::{Etcd, SLOW_ELECTIONS};
+use crate::support::{BINARY, subnet};
 
 /// Requests in each half of a history.
 const REQUESTS: usize = 2500;

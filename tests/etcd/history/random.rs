@@ -2,8 +2,7 @@
 
 use futures::{StreamExt, stream};
 use k3sup_rs::rpc::client::Client;
-use k3sup_rs::rpc::pb::etcdserverpb as pb;
-use k3sup_rs::rpc::pb::mvccpb;
+use k3sup_rs::rpc::pb::{etcdserverpb as pb, mvccpb};
 use pb::request_op::Request as Inner;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

@@ -3,19 +3,19 @@
 
 mod standalone;
 
-use crate::support;
-use crate::support::subnet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::LazyLock;
 
+use k3sup_rs::node::snapshots::inspect::inspect;
+
+use crate::support;
 use crate::support::etcd::{COMMAND_TIMEOUT, Etcd, Etcdctl, etcd_program, text};
 use crate::support::server::Server;
 use crate::support::store::{Store, retry_transient};
 use crate::support::three_members::ThreeMembers;
-use crate::support::{BINARY, shown, wait_for};
-use k3sup_rs::node::snapshots::inspect::inspect;
+use crate::support::{BINARY, shown, subnet, wait_for};
 
 /// The address of the server that etcd's data is moved to. It stays the same across resets and restarts.
 static SERVER: LazyLock<String> = LazyLock::new(subnet::address);

@@ -11,9 +11,8 @@ use super::{COMPACTED, content, ctl, fill, tools, utl, works};
 use crate::support::etcd::{Etcd, Etcdctl, text};
 use crate::support::member::Member;
 use crate::support::store::Store;
-use crate::support::subnet;
 use crate::support::three_members::ThreeMembers;
-use crate::support::{BINARY, shown, wait_for};
+use crate::support::{BINARY, shown, subnet, wait_for};
 
 const BUMP: i64 = 1_000_000;
 

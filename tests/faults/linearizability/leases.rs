@@ -1,7 +1,8 @@
 //! A client who keeps leases alive, and sees that none ends before its time.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use k3sup_rs::rpc::client::{Client, connect};

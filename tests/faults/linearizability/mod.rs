@@ -12,21 +12,21 @@ mod links;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicI64};
 use std::time::{Duration, Instant};
 
+use disk::Disk;
+use k3sup_rs::rpc::client::connect;
+use k3sup_rs::rpc::pb::etcdserverpb as pb;
+use links::Ways;
+use rustix::process::{Pid, Signal, kill_process};
+
 use crate::support::member::Member;
-use crate::support::prerequisites;
 use crate::support::seed::Random;
 use crate::support::store::Store;
 use crate::support::three_members::ThreeMembers;
-use crate::support::wait_for;
-use k3sup_rs::rpc::client::connect;
-use k3sup_rs::rpc::pb::etcdserverpb as pb;
-use rustix::process::{Pid, Signal, kill_process};
-
-use disk::Disk;
-use links::Ways;
+use crate::support::{prerequisites, wait_for};
 
 /// Clients, holders of leases, and watchers.
 const CLIENTS: usize = 8;

@@ -14,11 +14,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::UNIX_EPOCH;
 
 use crate::support::member::Member;
-use crate::support::prerequisites;
 use crate::support::seed::Random;
 use crate::support::store::Store;
-use crate::support::subnet;
-use crate::support::{BINARY, wait_for};
+use crate::support::{BINARY, prerequisites, subnet, wait_for};
 
 /// Clients that write at the same time, each to keys of its own.
 const WRITERS: usize = 4;

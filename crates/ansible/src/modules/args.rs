@@ -5,8 +5,8 @@ use k3sup_rs_cluster::protocol::{Change, PathFacts, PathKind};
 use serde::{Deserialize, Deserializer, de};
 use serde_json::{Map, Value as Json};
 
-use super::mode::Mode;
 use super::types::{ModuleInput, ModulePlan, PlanError};
+use crate::modules::files::mode::Mode;
 
 /// Lists the argument keys of a module that creates or edits files: the given keys, those of
 /// [`Attributes`], and the label keys.

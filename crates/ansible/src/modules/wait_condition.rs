@@ -153,7 +153,7 @@ impl WaitCondition {
             (Self::Present(true), ReadResult::Path(_)) => Err("the path does not exist".to_owned()),
             (Self::Present(false), ReadResult::Path(_)) => Err("the path still exists".to_owned()),
             (Self::Voter { node }, ReadResult::Cluster(view)) => {
-                super::member::is_voter(view.as_deref(), node)
+                crate::modules::cluster::member::is_voter(view.as_deref(), node)
             }
             (Self::Spare { node }, ReadResult::Cluster(view)) => {
                 rolling::check_can_stop(view.as_deref(), node)

@@ -13,7 +13,7 @@ use k3sup_rs_k3s::{K3sProvisioner, K3sReads};
 
 use crate::address::NodeLocation;
 use crate::event::EventSink;
-use crate::library::{Library, LibraryFile};
+use crate::files::library::{Library, LibraryFile};
 use crate::{Job, Run};
 
 const ALL: [&dyn Provisioner; 2] = [&BuiltInProvisioner, &K3sProvisioner];

@@ -12,8 +12,8 @@ use k3sup_rs_distribution::{Provisioner, RunHost, RunState};
 use serde_json::Map;
 
 use crate::Run;
-use crate::host::HostRun;
-use crate::vars::PlayVars;
+use crate::hosts::host::HostRun;
+use crate::variables::vars::PlayVars;
 
 impl Run<'_> {
     /// Returns the distribution that this run provisions.

@@ -8,17 +8,17 @@ use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::template::{Var, is_safe_name};
 use serde_json::{Map, Value as Json};
 
-use super::Run;
-use super::fleet::FleetHost;
-use super::host::HostRun;
 use super::items::loop_iterations;
 use super::job::ItemOutcome;
 use super::play_setup::LOCAL;
-use super::vars::PlayVars;
+use crate::Run;
+use crate::hosts::fleet::FleetHost;
+use crate::hosts::host::HostRun;
+use crate::variables::vars::PlayVars;
 
 impl Run<'_> {
     /// Adds the host or group that a task on the host at index `owner` created.
-    pub(super) fn apply_inventory_changes(&mut self, owner: usize, outcome: &ItemOutcome) {
+    pub(crate) fn apply_inventory_changes(&mut self, owner: usize, outcome: &ItemOutcome) {
         if let Some(Json::Object(host)) = outcome.result.get("add_host") {
             self.add_host(host);
         }
@@ -89,7 +89,7 @@ impl Run<'_> {
 
     /// Ensures that the run includes every host to which `step` is delegated from the hosts at the
     /// indices `places`. A playbook may delegate to any host.
-    pub(super) fn add_delegate_hosts(
+    pub(crate) fn add_delegate_hosts(
         &mut self,
         step: &TaskStep,
         vars: &PlayVars,

@@ -12,14 +12,14 @@ use futures::stream::FuturesUnordered;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, ProgramStep, TaskStep};
 use k3sup_rs_core::error::Failure;
 
-use super::Run;
-use super::context::RunContext;
-use super::event::Event;
-use super::host::HostRun;
 use super::job::Job;
 use super::perform::{execute_job, plan_job};
 use super::play::PlayState;
 use super::task::FOR_ALL;
+use crate::Run;
+use crate::context::RunContext;
+use crate::event::Event;
+use crate::hosts::host::HostRun;
 
 /// A host's progress through the play.
 struct HostProgress {
@@ -52,7 +52,7 @@ impl RunningTask {
 
 impl Run<'_> {
     /// Runs `program` independently on each host of `wave`.
-    pub(super) async fn run_free_strategy(
+    pub(crate) async fn run_free_strategy(
         &mut self,
         playing: &mut PlayState<'_>,
         program: &PlayProgram,

@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use k3sup_rs_ansible::playbook::program::{HostFlow, ProgramStep, TaskStep};
 use k3sup_rs_core::error::Failure;
 
+use super::pending;
 use super::play::PlayState;
-use super::{Run, pending};
+use crate::Run;
 
 impl Run<'_> {
     /// Runs the notified handlers in order.
-    pub(super) async fn flush(
+    pub(crate) async fn flush(
         &mut self,
         playing: &mut PlayState<'_>,
         wave: &[usize],
@@ -60,7 +61,12 @@ impl Run<'_> {
                 continue;
             }
             if let Err(error) = pending::clear_markers(&self.context, host).await {
-                super::initial_reads::mark_host_lost(&self.context, host, "handlers", &error);
+                crate::hosts::initial_reads::mark_host_lost(
+                    &self.context,
+                    host,
+                    "handlers",
+                    &error,
+                );
             }
         }
         Ok(())

@@ -7,10 +7,10 @@ use k3sup_rs_ansible::playbook::{DynamicInclude, IncludeSource, VarLayer, open};
 use k3sup_rs_ansible::template::Trust;
 use serde_json::{Map, Value as Json};
 
-use super::Run;
-use super::event::{Event, Status, TaskResult};
 use super::job::{ItemOutcome, ItemStage};
 use super::play::PlayState;
+use crate::Run;
+use crate::event::{Event, Status, TaskResult};
 
 /// A group of hosts that include the same thing with the same arguments.
 struct IncludeGroup {
@@ -23,7 +23,7 @@ struct IncludeGroup {
 impl Run<'_> {
     /// Resolves the include `step`, which precedes index `next` in `program`, and inserts its
     /// tasks.
-    pub(super) fn include(
+    pub(crate) fn include(
         &mut self,
         playing: &mut PlayState<'_>,
         program: &mut PlayProgram,

@@ -6,22 +6,22 @@ use k3sup_rs_ansible::template::{EvaluatedValue, TemplateError, Trust, Var, Vars
 use k3sup_rs_core::secret::MASK;
 use serde_json::{Map, Value as Json, json};
 
-use super::context::RunContext;
 use super::job::ItemOutcome;
+use crate::context::RunContext;
 
 /// One iteration of a loop. A task without a loop has a single iteration that sets no variables.
 #[derive(Clone, Debug, Default)]
-pub(super) struct LoopIteration {
+pub(crate) struct LoopIteration {
     /// The variables of this iteration.
-    pub(super) vars: VarLayer,
+    pub(crate) vars: VarLayer,
     /// The fields that this iteration adds to its result.
-    pub(super) result_fields: Map<String, Json>,
+    pub(crate) result_fields: Map<String, Json>,
     /// The item as it is displayed if there is no label.
-    pub(super) shown: String,
+    pub(crate) shown: String,
 }
 
 /// Returns the iterations of `step`.
-pub(super) fn loop_iterations(
+pub(crate) fn loop_iterations(
     context: &RunContext<'_>,
     step: &TaskStep,
     vars: &Vars,

@@ -15,30 +15,31 @@ use k3sup_rs_core::yaml::SourcePosition;
 use k3sup_rs_ssh::RemoteError;
 use serde_json::{Map, Value as Json, json};
 
-use super::cluster::ClusterState;
-use super::context::RunContext;
-use super::event::Status;
-use super::host::HostRun;
 use super::items::{LoopIteration, loop_iterations};
-use super::vars::VarScope;
-use super::{local_actions, module_content};
+use super::local_actions;
+use crate::cluster::ClusterState;
+use crate::context::RunContext;
+use crate::event::Status;
+use crate::files::module_content;
+use crate::hosts::host::HostRun;
+use crate::variables::vars::VarScope;
 
 /// A task for one host, or the subset of its items that run on the same host as the same user.
-pub(super) struct Job {
+pub(crate) struct Job {
     /// The index of the host that the task belongs to.
-    pub(super) owner: usize,
+    pub(crate) owner: usize,
     /// The index of the host that the job runs on.
-    pub(super) target: usize,
+    pub(crate) target: usize,
     /// The user that the job runs as.
-    pub(super) user: Option<String>,
-    pub(super) items: Vec<JobItem>,
+    pub(crate) user: Option<String>,
+    pub(crate) items: Vec<JobItem>,
     /// The error, if the target was lost while the job ran.
-    pub(super) lost: Option<RemoteError>,
+    pub(crate) lost: Option<RemoteError>,
 }
 
 impl Job {
     /// Returns the changes planned so far.
-    pub(super) fn changes(&self) -> impl Iterator<Item = &Change> {
+    pub(crate) fn changes(&self) -> impl Iterator<Item = &Change> {
         self.items.iter().flat_map(|item| match &item.stage {
             ItemStage::Planned(_, planned) => planned.plan.changes.as_slice(),
             _ => &[],
@@ -47,38 +48,38 @@ impl Job {
 }
 
 /// One item of a task. A task without a loop has exactly one.
-pub(super) struct JobItem {
+pub(crate) struct JobItem {
     /// The item's position in the loop.
-    pub(super) number: usize,
+    pub(crate) number: usize,
     /// The index of the host that the item runs on.
-    pub(super) target: usize,
-    pub(super) label: Option<String>,
-    pub(super) vars: Vars,
-    pub(super) turn: LoopIteration,
-    pub(super) task_keywords: EvaluatedKeywords,
-    pub(super) stage: ItemStage,
+    pub(crate) target: usize,
+    pub(crate) label: Option<String>,
+    pub(crate) vars: Vars,
+    pub(crate) turn: LoopIteration,
+    pub(crate) task_keywords: EvaluatedKeywords,
+    pub(crate) stage: ItemStage,
 }
 
 /// The evaluated task keywords for an item.
 #[derive(Clone, Debug, Default)]
-pub(super) struct EvaluatedKeywords {
-    pub(super) ignore_errors: bool,
-    pub(super) ignore_unreachable: bool,
-    pub(super) no_log: bool,
+pub(crate) struct EvaluatedKeywords {
+    pub(crate) ignore_errors: bool,
+    pub(crate) ignore_unreachable: bool,
+    pub(crate) no_log: bool,
     /// The number of attempts after the first.
-    pub(super) retries: u32,
-    pub(super) delay_seconds: u32,
-    pub(super) notify: Vec<String>,
+    pub(crate) retries: u32,
+    pub(crate) delay_seconds: u32,
+    pub(crate) notify: Vec<String>,
     /// The time limit in seconds, if the task runs in the background without being polled.
-    pub(super) background: Option<u32>,
+    pub(crate) background: Option<u32>,
     /// The timeout for the task's commands, in seconds.
-    pub(super) timeout: Option<u32>,
+    pub(crate) timeout: Option<u32>,
     /// The pause between the previous item and this one, in seconds.
-    pub(super) pause: u32,
+    pub(crate) pause: u32,
 }
 
 /// The processing stage of an item.
-pub(super) enum ItemStage {
+pub(crate) enum ItemStage {
     /// The arguments have been rendered.
     Ready(Box<ModuleInput>),
     /// The item has been planned.
@@ -89,30 +90,30 @@ pub(super) enum ItemStage {
 
 /// The outcome of an item.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ItemOutcome {
-    pub(super) status: Status,
-    pub(super) result: Map<String, Json>,
-    pub(super) message: Option<String>,
-    pub(super) hint: Option<String>,
-    pub(super) reasons: Vec<String>,
-    pub(super) diff: Option<String>,
+pub(crate) struct ItemOutcome {
+    pub(crate) status: Status,
+    pub(crate) result: Map<String, Json>,
+    pub(crate) message: Option<String>,
+    pub(crate) hint: Option<String>,
+    pub(crate) reasons: Vec<String>,
+    pub(crate) diff: Option<String>,
     /// The variables to set on the host.
-    pub(super) facts: BTreeMap<String, Var>,
+    pub(crate) facts: BTreeMap<String, Var>,
     /// Whether, in check mode, the result would be known only after applying the change.
-    pub(super) unknown: bool,
+    pub(crate) unknown: bool,
 }
 
 impl ItemOutcome {
-    pub(super) fn new(status: Status, message: impl Into<String>) -> Self {
+    pub(crate) fn new(status: Status, message: impl Into<String>) -> Self {
         Self { status, message: Some(message.into()), ..Self::default() }
     }
 
-    pub(super) fn failed(message: impl Into<String>) -> Self {
+    pub(crate) fn failed(message: impl Into<String>) -> Self {
         Self::new(Status::Failed, message)
     }
 
     /// Returns the outcome for the task at `mark` whose template cannot be rendered.
-    pub(super) fn from_template_error(error: &TemplateError, mark: &SourcePosition) -> Self {
+    pub(crate) fn from_template_error(error: &TemplateError, mark: &SourcePosition) -> Self {
         match error.kind {
             ErrorKind::NotYetKnown => Self {
                 unknown: true,
@@ -123,11 +124,11 @@ impl ItemOutcome {
     }
 
     /// Returns whether something was changed, even if the item failed afterwards.
-    pub(super) fn changed(&self) -> bool {
+    pub(crate) fn changed(&self) -> bool {
         self.status == Status::Changed || self.result.get("changed") == Some(&Json::Bool(true))
     }
 
-    pub(super) fn skipped(condition: &SpannedText) -> Self {
+    pub(crate) fn skipped(condition: &SpannedText) -> Self {
         let mut outcome = Self::new(Status::Skipped, format!("`{}` is false", condition.text));
         outcome.result = Map::from_iter([
             ("skipped".to_owned(), json!(true)),
@@ -144,17 +145,17 @@ fn expression(text: &str) -> Json {
 }
 
 /// The inputs needed to prepare a task.
-pub(super) struct TaskContext<'a, 'c> {
-    pub(super) context: &'a RunContext<'c>,
-    pub(super) cluster: &'a ClusterState,
-    pub(super) scope: &'a VarScope<'a>,
-    pub(super) hosts: &'a [HostRun],
+pub(crate) struct TaskContext<'a, 'c> {
+    pub(crate) context: &'a RunContext<'c>,
+    pub(crate) cluster: &'a ClusterState,
+    pub(crate) scope: &'a VarScope<'a>,
+    pub(crate) hosts: &'a [HostRun],
 }
 
 impl TaskContext<'_, '_> {
     /// Evaluates `step` for the host at index `owner`, as far as possible without contacting a
     /// host. Items that run on a different host or as a different user become separate jobs.
-    pub(super) fn prepare(&self, owner: usize, step: &TaskStep) -> Vec<Job> {
+    pub(crate) fn prepare(&self, owner: usize, step: &TaskStep) -> Vec<Job> {
         let Some(host) = self.hosts.get(owner) else { return Vec::new() };
         let mut new_facts = VarLayer::new();
         let vars = self.scope.step(host, step, &new_facts, VarLayer::new());
@@ -236,7 +237,7 @@ impl TaskContext<'_, '_> {
             let Some(runs_on) = runs_on else {
                 return Err(Box::new(ItemOutcome::failed("no host")));
             };
-            user = super::login::user(engine, &runs_on.fleet, &step.inherited, &vars)
+            user = crate::hosts::login::user(engine, &runs_on.fleet, &step.inherited, &vars)
                 .map_err(|error| refused(&error))?;
             let input = self.input(runs_on, step, &vars, user.clone())?;
             local_actions::stage(self.context, step, &vars, input)
@@ -295,7 +296,7 @@ impl TaskContext<'_, '_> {
             Some("local" | "ansible.builtin.local")
                 if !self.hosts.get(owner).is_some_and(sets_connection) =>
             {
-                self.find(super::LOCALHOST)
+                self.find(crate::LOCALHOST)
             }
             _ => Ok(owner),
         }
@@ -304,7 +305,7 @@ impl TaskContext<'_, '_> {
     /// Returns the index of the host named `name`.
     fn find(&self, name: &str) -> Result<usize, String> {
         let at = |name: &str| self.hosts.iter().position(|host| host.name() == name);
-        let local = matches!(name, "127.0.0.1" | "::1").then_some(super::LOCALHOST);
+        let local = matches!(name, "127.0.0.1" | "::1").then_some(crate::LOCALHOST);
         let place = at(name).or_else(|| local.and_then(at));
         match place {
             Some(place) if self.hosts.get(place).is_some_and(|host| host.lost_reason.is_some()) => {
@@ -345,7 +346,7 @@ impl TaskContext<'_, '_> {
 }
 
 /// Makes `ready`, `member` and `token` default to the host's own node.
-pub(super) fn fill_node(
+pub(crate) fn fill_node(
     cluster: &ClusterState,
     host: &HostRun,
     step: &TaskStep,

@@ -9,14 +9,14 @@ use k3sup_rs_ansible::playbook::{VarLayer, check_arguments, layer, read_vars};
 use k3sup_rs_ansible::template::{Var, Vars, tagged_unsafe, unsafe_content};
 use serde_json::{Map, Value as Json, json};
 
-use super::context::RunContext;
-use super::event::Status;
 use super::job::{ItemOutcome, ItemStage};
 use super::result_conditions::apply_result_conditions;
+use crate::context::RunContext;
+use crate::event::Status;
 
 /// Returns the next stage of `step` with `input`. A task that only affects the run is finished
 /// immediately.
-pub(super) fn stage(
+pub(crate) fn stage(
     context: &RunContext<'_>,
     step: &TaskStep,
     vars: &Vars,

@@ -5,12 +5,12 @@ use k3sup_rs_ansible::playbook::program::{HostFlow, PlayProgram, TaskStep};
 use k3sup_rs_core::error::Failure;
 use serde_json::Value as Json;
 
-use super::Run;
 use super::play::PlayState;
+use crate::Run;
 
 impl Run<'_> {
     /// Performs the action of `step` on the hosts whose conditions hold.
-    pub(super) async fn meta(
+    pub(crate) async fn meta(
         &mut self,
         playing: &mut PlayState<'_>,
         program: &PlayProgram,
@@ -35,7 +35,8 @@ impl Run<'_> {
         if chosen.is_empty() {
             return Ok(());
         }
-        let mut each = |host_indices: &[usize], change: &dyn Fn(&mut super::host::HostRun)| {
+        let mut each = |host_indices: &[usize],
+                        change: &dyn Fn(&mut crate::hosts::host::HostRun)| {
             for host_index in host_indices {
                 self.hosts.get_mut(*host_index).into_iter().for_each(change);
             }

@@ -6,8 +6,8 @@ use k3sup_rs_cluster::protocol::{Change, FileContent};
 use k3sup_rs_ssh::RemoteError;
 use sha2::{Digest, Sha256};
 
-use super::context::RunContext;
-use super::host::HostRun;
+use crate::context::RunContext;
+use crate::hosts::host::HostRun;
 
 fn path(host: &HostRun, name: &str) -> String {
     format!("{}/{}", host.notes.directory, file_name(host, name))
@@ -34,7 +34,7 @@ fn file_name(host: &HostRun, name: &str) -> String {
 /// Returns the changes that create missing markers for the handlers `names`, or all of them if
 /// `again` is set because their state is unknown. The changes are meant for the request of `user`.
 /// Markers that belong to another user are created immediately instead.
-pub(super) async fn mark_pending(
+pub(crate) async fn mark_pending(
     context: &RunContext<'_>,
     host: &mut HostRun,
     user: Option<&str>,
@@ -87,7 +87,7 @@ fn marker_changes(host: &mut HostRun, names: &[String], again: bool) -> Vec<Chan
 }
 
 /// Notifies the handlers that an earlier run left pending. Called at the start of a play.
-pub(super) fn restore_pending(host: &mut HostRun, handlers: &PlayProgram) {
+pub(crate) fn restore_pending(host: &mut HostRun, handlers: &PlayProgram) {
     let known = handlers.tasks().flat_map(|step| {
         let name = &step.task.name;
         let full = step.role().map(|_| step.full_name(name));
@@ -102,7 +102,7 @@ pub(super) fn restore_pending(host: &mut HostRun, handlers: &PlayProgram) {
 }
 
 /// Removes the markers after the handlers have run.
-pub(super) async fn clear_markers(
+pub(crate) async fn clear_markers(
     context: &RunContext<'_>,
     host: &mut HostRun,
 ) -> Result<(), RemoteError> {

@@ -14,21 +14,21 @@ use k3sup_rs_cluster::protocol::{Change, ChangeResult, HostError, HostErrorKind}
 use k3sup_rs_ssh::RemoteError;
 use serde_json::{Value as Json, json};
 
-use super::context::RunContext;
-use super::event::{Event, Status};
-use super::fetch_file::fetch;
-use super::host::HostRun;
 use super::job::{EvaluatedKeywords, ItemOutcome, ItemStage, Job, JobItem};
 use super::pending;
-use super::reconnect::{ChangeOutcome, already_applied, refuse_retry, remaining_plan};
 use super::result_conditions::{apply_result_conditions, vars_with_result};
 use super::wait::{node_service, pause, service_log, wait_for};
+use crate::context::RunContext;
+use crate::event::{Event, Status};
+use crate::files::fetch_file::fetch;
+use crate::hosts::host::HostRun;
+use crate::hosts::reconnect::{ChangeOutcome, already_applied, refuse_retry, remaining_plan};
 
 /// The maximum number of times that a module may request more observations before producing a plan.
 const OBSERVATION_ROUNDS_MAX: usize = 8;
 
 /// Plans every item of `job` that does not depend on what an earlier item changes.
-pub(super) async fn plan_job(
+pub(crate) async fn plan_job(
     context: &RunContext<'_>,
     host: &mut HostRun,
     job: &mut Job,
@@ -128,7 +128,7 @@ fn apply_time_limits(
 }
 
 /// Executes the planned items and plans the remaining ones, item by item.
-pub(super) async fn execute_job(
+pub(crate) async fn execute_job(
     context: &RunContext<'_>,
     host: &mut HostRun,
     job: &mut Job,
@@ -454,7 +454,7 @@ fn not_started(error: &HostError) -> [(String, Json); 5] {
 }
 
 /// Derives an outcome from the plan alone.
-pub(super) fn outcome_of(planned: &PlannedTask, changed: bool) -> ItemOutcome {
+pub(crate) fn outcome_of(planned: &PlannedTask, changed: bool) -> ItemOutcome {
     let plan = &planned.plan;
     let changed = changed || plan.result.get("changed") == Some(&Json::Bool(true));
     let mut outcome = ItemOutcome {
@@ -521,7 +521,7 @@ fn failure(outcome: &ItemOutcome) -> String {
 }
 
 /// Predicts an item's outcome from its plan in check mode, without sending anything.
-pub(super) fn predict_outcome(
+pub(crate) fn predict_outcome(
     context: &RunContext<'_>,
     host: &mut HostRun,
     item: &mut JobItem,

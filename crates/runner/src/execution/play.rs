@@ -10,12 +10,13 @@ use k3sup_rs_ansible::playbook::{HostOrder, IncludedTasks, Play};
 use k3sup_rs_ansible::template::Vars;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
-use super::event::{Event, Status, TaskResult};
-use super::vars::{PlayVars, VarScope};
-use super::{Run, pending};
+use super::pending;
+use crate::Run;
+use crate::event::{Event, Status, TaskResult};
+use crate::variables::vars::{PlayVars, VarScope};
 
 /// The overall outcome of a play.
-pub(super) enum PlayEnd {
+pub(crate) enum PlayEnd {
     /// The next play can start.
     Continue,
     /// So many hosts failed that the run ends.
@@ -23,20 +24,20 @@ pub(super) enum PlayEnd {
 }
 
 /// The state of a play in progress.
-pub(super) struct PlayState<'a> {
-    pub(super) play: &'a Play,
-    pub(super) vars: PlayVars,
+pub(crate) struct PlayState<'a> {
+    pub(crate) play: &'a Play,
+    pub(crate) vars: PlayVars,
     /// The play's handlers, followed by those added by includes.
-    pub(super) handlers: PlayProgram,
+    pub(crate) handlers: PlayProgram,
     /// The role dependencies that have already run, with their parameters.
-    pub(super) done: Vec<String>,
+    pub(crate) done: Vec<String>,
     /// Whether `meta: end_play` has ended the play for the remaining hosts.
-    pub(super) is_over: bool,
+    pub(crate) is_over: bool,
 }
 
 impl PlayState<'_> {
     /// Adds the handlers and role variables of an include to the rest of the play.
-    pub(super) fn add_included(&mut self, opened: &IncludedTasks) {
+    pub(crate) fn add_included(&mut self, opened: &IncludedTasks) {
         let more = PlayProgram::handlers(self.play, &opened.handlers);
         // An include in a loop brings the same handlers each time.
         let known = |step: &ProgramStep| match step {
@@ -56,7 +57,7 @@ impl PlayState<'_> {
 
 impl Run<'_> {
     /// Runs `play` on those of its hosts that are still in the run.
-    pub(super) async fn play(&mut self, play: &Play) -> Result<PlayEnd, Failure> {
+    pub(crate) async fn play(&mut self, play: &Play) -> Result<PlayEnd, Failure> {
         let mut hosts: Vec<usize> = self.active_hosts(&self.hosts_of(play)?);
         if hosts.is_empty() {
             if self.context.library.is_user_playbook() {
@@ -139,7 +140,7 @@ impl Run<'_> {
     }
 
     /// Executes `program`, which grows as its tasks include others.
-    pub(super) fn steps<'s>(
+    pub(crate) fn steps<'s>(
         &'s mut self,
         playing: &'s mut PlayState<'_>,
         program: &'s mut PlayProgram,
@@ -172,7 +173,7 @@ impl Run<'_> {
                 }
                 if failed > 0 {
                     let dead = self.hosts.iter().filter(|host| host.flow.is_dead());
-                    let dead: HashSet<&str> = dead.map(super::host::HostRun::name).collect();
+                    let dead: HashSet<&str> = dead.map(crate::hosts::host::HostRun::name).collect();
                     playing.vars.retain_hosts(|name| !dead.contains(name));
                 }
             }
@@ -182,7 +183,7 @@ impl Run<'_> {
     }
 
     /// Executes `step`, which precedes index `next` in `program`.
-    pub(super) async fn step(
+    pub(crate) async fn step(
         &mut self,
         playing: &mut PlayState<'_>,
         program: &mut PlayProgram,
@@ -229,7 +230,7 @@ impl Run<'_> {
     }
 
     /// Returns whether so many hosts of `wave` failed that the whole run ends.
-    pub(super) fn too_many_failed(&self, playing: &PlayState<'_>, wave: &[usize]) -> bool {
+    pub(crate) fn too_many_failed(&self, playing: &PlayState<'_>, wave: &[usize]) -> bool {
         let Some(most) = &playing.play.max_fail_percentage else { return false };
         let failed = wave.iter().filter(|host_index| self.is_out(**host_index)).count();
         #[expect(clippy::cast_precision_loss, reason = "numbers of hosts are small")]
@@ -242,7 +243,7 @@ impl Run<'_> {
 
     /// Reports the steps left undone by an interruption before step `next`, and returns the
     /// failure.
-    pub(super) fn interrupted(&self, program: &PlayProgram, next: usize) -> Failure {
+    pub(crate) fn interrupted(&self, program: &PlayProgram, next: usize) -> Failure {
         let steps = program.steps.iter().skip(next).filter_map(|step| match step {
             ProgramStep::Task(step) => Some(step.task.name.clone()),
             ProgramStep::Flush => None,
@@ -255,7 +256,7 @@ impl Run<'_> {
 
     /// Returns the indices of the hosts in `names` that are still in the run. For a user-defined
     /// playbook they are in pattern order, as in Ansible.
-    pub(super) fn active_hosts(&self, names: &[String]) -> Vec<usize> {
+    pub(crate) fn active_hosts(&self, names: &[String]) -> Vec<usize> {
         let left = self.hosts.iter().enumerate().filter(|(_, host)| !host.is_out);
         let left: HashMap<&str, usize> =
             left.map(|(host_index, host)| (host.name(), host_index)).collect();
@@ -286,16 +287,16 @@ impl Run<'_> {
         }
     }
 
-    pub(super) fn names(&self, host_indices: &[usize]) -> Vec<String> {
+    pub(crate) fn names(&self, host_indices: &[usize]) -> Vec<String> {
         let hosts = host_indices.iter().filter_map(|host_index| self.hosts.get(*host_index));
         hosts.map(|host| host.name().to_owned()).collect()
     }
 
-    pub(super) fn is_out(&self, host_index: usize) -> bool {
+    pub(crate) fn is_out(&self, host_index: usize) -> bool {
         self.hosts.get(host_index).is_none_or(|host| host.is_out || host.flow.is_dead())
     }
 
-    pub(super) fn scope<'v>(&self, vars: &'v PlayVars) -> VarScope<'v> {
+    pub(crate) fn scope<'v>(&self, vars: &'v PlayVars) -> VarScope<'v> {
         let is_user_defined = self.context.library.is_user_playbook();
         let mut cache = self.hostvars_cache.borrow_mut();
         let (hosts, others) =
@@ -310,7 +311,7 @@ impl Run<'_> {
     }
 
     /// Returns the variables of a play that do not depend on a host.
-    pub(super) fn vars_of_play(&self, play: &PlayVars) -> Vars {
+    pub(crate) fn vars_of_play(&self, play: &PlayVars) -> Vars {
         let mut vars = Vars::new();
         for layer in play.defaults.iter().chain(&play.vars).chain(&play.roles) {
             vars.push(Arc::clone(layer));

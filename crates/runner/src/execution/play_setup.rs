@@ -11,20 +11,21 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::report;
 use serde_json::{Value as Json, json};
 
-use super::fleet::Fleet;
-use super::initial_reads::mark_host_lost;
-use super::vars::PlayVars;
-use super::{Run, login};
+use crate::Run;
+use crate::hosts::fleet::Fleet;
+use crate::hosts::initial_reads::mark_host_lost;
+use crate::hosts::login;
+use crate::variables::vars::PlayVars;
 
 /// The name of the implicit control node host, used if the inventory has no host with this name.
-pub(super) const LOCALHOST: &str = "localhost";
+pub(crate) const LOCALHOST: &str = "localhost";
 
 /// All names that refer to the control node.
-pub(super) const LOCAL: [&str; 3] = [LOCALHOST, "127.0.0.1", "::1"];
+pub(crate) const LOCAL: [&str; 3] = [LOCALHOST, "127.0.0.1", "::1"];
 
 /// Returns the hosts that match `pattern`. In a user-defined playbook, an unknown group is empty
 /// and `localhost` always exists.
-pub(super) fn select<'a>(
+pub(crate) fn select<'a>(
     fleet: &'a Fleet,
     pattern: &str,
     is_user_defined: bool,
@@ -42,7 +43,7 @@ pub(super) fn select<'a>(
 
 impl Run<'_> {
     /// Returns the names of the hosts of `play`, restricted by `--limit`.
-    pub(super) fn hosts_of(&self, play: &Play) -> Result<Vec<String>, Failure> {
+    pub(crate) fn hosts_of(&self, play: &Play) -> Result<Vec<String>, Failure> {
         let bad =
             |why: String| Failure::new(ExitCode::BadInput, format!("{}: {why}", play.hosts.mark));
         let mut pattern = play.hosts.text.clone();
@@ -72,7 +73,7 @@ impl Run<'_> {
     }
 
     /// Builds a play's variables for the hosts at the indices `places`.
-    pub(super) fn play_vars(
+    pub(crate) fn play_vars(
         &self,
         play: &Play,
         host_indices: &[usize],
@@ -149,7 +150,7 @@ impl Run<'_> {
     }
 
     /// Sets each host's initial connection settings from the first play that targets it.
-    pub(super) fn set_initial_logins(&mut self, playbook: &Playbook) {
+    pub(crate) fn set_initial_logins(&mut self, playbook: &Playbook) {
         if !self.context.library.is_user_playbook() {
             return;
         }
@@ -164,7 +165,7 @@ impl Run<'_> {
     }
 
     /// Returns whether `play` belongs to a user-defined playbook and starts by gathering facts.
-    pub(super) fn gathers(&self, play: &Play, vars: &PlayVars) -> bool {
+    pub(crate) fn gathers(&self, play: &Play, vars: &PlayVars) -> bool {
         let vars = self.vars_of_play(vars);
         let wanted =
             keywords::eval_keyword(&self.context.engine, play.gather_facts.as_ref(), true, &vars);
@@ -175,7 +176,7 @@ impl Run<'_> {
 
     /// Observes the hosts of a user-defined play: all of them if it gathers facts, otherwise only
     /// those that were not reached at the start of the run.
-    pub(super) async fn observe_play_hosts(
+    pub(crate) async fn observe_play_hosts(
         &mut self,
         play: &Play,
         host_indices: &[usize],

@@ -5,12 +5,12 @@ use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::template::{Var, Vars};
 use serde_json::Value as Json;
 
-use super::context::RunContext;
-use super::event::Status;
 use super::job::ItemOutcome;
+use crate::context::RunContext;
+use crate::event::Status;
 
 /// Returns `outcome` as overridden by the task's conditions.
-pub(super) fn apply_result_conditions(
+pub(crate) fn apply_result_conditions(
     context: &RunContext<'_>,
     step: &TaskStep,
     vars: &Vars,
@@ -74,7 +74,7 @@ pub(super) fn apply_result_conditions(
 }
 
 /// Returns `vars` extended with the facts and registered result of `outcome`.
-pub(super) fn vars_with_result(step: &TaskStep, vars: &Vars, outcome: &ItemOutcome) -> Vars {
+pub(crate) fn vars_with_result(step: &TaskStep, vars: &Vars, outcome: &ItemOutcome) -> Vars {
     let mut vars = vars.clone().with(outcome.facts.clone());
     if let Some(name) = &step.task.register {
         vars.set(name.as_str(), Var::Plain(Json::Object(outcome.result.clone())));

@@ -7,8 +7,8 @@ use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
-use super::Run;
-use super::event::Event;
+use crate::Run;
+use crate::event::Event;
 
 impl Run<'_> {
     /// Sorts the remaining hosts of a play. Before the first wave, also checks that the whole
@@ -16,7 +16,7 @@ impl Run<'_> {
     ///
     /// # Errors
     /// Returns an error, before anything is stopped, if the rollout is not feasible.
-    pub(super) async fn sort_rolling(
+    pub(crate) async fn sort_rolling(
         &mut self,
         host_indices: &mut [usize],
         first: bool,
@@ -24,7 +24,8 @@ impl Run<'_> {
         if !first && !self.context.options.check {
             self.reobserve_cluster().await;
         }
-        let node = |host: &super::host::HostRun| self.cluster.node_name(host.name()).to_owned();
+        let node =
+            |host: &crate::hosts::host::HostRun| self.cluster.node_name(host.name()).to_owned();
         let name = |place: &usize| self.hosts.get(*place).map(node);
         let mut names: Vec<String> = host_indices.iter().filter_map(name).collect();
         if first && let Err(finding) = rolling::feasible(self.best_view(), &names) {
@@ -39,7 +40,7 @@ impl Run<'_> {
     }
 
     /// Rereads the servers' disk and node state.
-    pub(super) async fn reobserve_cluster(&mut self) {
+    pub(crate) async fn reobserve_cluster(&mut self) {
         for host in &mut self.hosts {
             if let Some(place) = self.cluster.locations.get(host.name())
                 && host.fleet.role == Some(Role::Server)
@@ -51,7 +52,7 @@ impl Run<'_> {
     }
 
     /// Returns the cluster view of a server that sees a leader, or else that of any server.
-    pub(super) fn best_view(&self) -> Option<&ClusterView> {
+    pub(crate) fn best_view(&self) -> Option<&ClusterView> {
         k3sup_rs_cluster::split_brain::best_view(
             self.hosts.iter().filter_map(|host| self.cluster.view(host)),
         )
@@ -61,7 +62,7 @@ impl Run<'_> {
     ///
     /// # Errors
     /// Returns an error if there are any findings.
-    pub(super) fn refuse(&self, findings: &[SafetyFinding]) -> Result<(), Failure> {
+    pub(crate) fn refuse(&self, findings: &[SafetyFinding]) -> Result<(), Failure> {
         self.report_findings(findings, true);
         let Some(first) = findings.first() else { return Ok(()) };
         let mut failure = Failure::new(ExitCode::Refused, format!("not safe: {first}"));
@@ -70,7 +71,7 @@ impl Run<'_> {
     }
 
     /// Reports `findings`. `refuses` says whether they end the run.
-    pub(super) fn report_findings(&self, findings: &[SafetyFinding], refuses: bool) {
+    pub(crate) fn report_findings(&self, findings: &[SafetyFinding], refuses: bool) {
         for finding in findings {
             let message = self.context.masker.text(&finding.message);
             let rule = finding.rule.name().to_owned();

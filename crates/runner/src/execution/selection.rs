@@ -5,11 +5,11 @@ use k3sup_rs_ansible::playbook::{Setting, WaveSize};
 use serde_json::Value as Json;
 
 use super::play::PlayState;
-use super::{Options, Run};
+use crate::{Options, Run};
 
 impl Run<'_> {
     /// Returns whether `step` or its template mentions the variable `word`.
-    pub(super) fn mentions(&self, step: &TaskStep, variable: &str) -> bool {
+    pub(crate) fn mentions(&self, step: &TaskStep, variable: &str) -> bool {
         let is_mentioned_in = |text: &str| text.contains(variable);
         let task = &step.task;
         let args = Json::Object(task.args.clone()).to_string();
@@ -26,19 +26,19 @@ impl Run<'_> {
     }
 
     /// Returns whether `--tags` and `--skip-tags` select this task.
-    pub(super) fn is_tagged(&self, step: &TaskStep) -> bool {
+    pub(crate) fn is_tagged(&self, step: &TaskStep) -> bool {
         self.context.options.is_wanted(&step.inherited.tags)
     }
 
     /// Returns whether `step` precedes the `--start-at-task` task. Always returns `false` once that
     /// task has been reached.
-    pub(super) fn is_before_start(&mut self, step: &TaskStep) -> bool {
+    pub(crate) fn is_before_start(&mut self, step: &TaskStep) -> bool {
         self.start_at.take_if(|start| is_named(step, start));
         self.start_at.is_some()
     }
 
     /// Returns the size of each wave for a play on `count` hosts.
-    pub(super) fn wave_sizes(&self, playing: &PlayState<'_>, count: usize) -> Vec<usize> {
+    pub(crate) fn wave_sizes(&self, playing: &PlayState<'_>, count: usize) -> Vec<usize> {
         let resolve_size = |setting: &Setting<WaveSize>| match setting {
             Setting::Is(size) => Some(*size),
             Setting::Asked(text) => {
@@ -76,7 +76,7 @@ impl Run<'_> {
 
 impl Options {
     /// Returns whether `--tags` and `--skip-tags` select an item with these tags.
-    pub(super) fn is_wanted(&self, tags: &[String]) -> bool {
+    pub(crate) fn is_wanted(&self, tags: &[String]) -> bool {
         let has = |word: &str| tags.iter().any(|tag| tag == word);
         let named = |wanted: &[String]| {
             let is = |word: &str| wanted.iter().any(|tag| tag == word);
@@ -102,7 +102,7 @@ impl Options {
 
 /// Returns whether `name`, which may contain wildcards, matches the name of `step` with or without
 /// its role prefix.
-pub(super) fn is_named(step: &TaskStep, name: &str) -> bool {
+pub(crate) fn is_named(step: &TaskStep, name: &str) -> bool {
     let own = &step.task.name;
     let fits =
         |pattern: glob::Pattern| pattern.matches(own) || pattern.matches(&step.full_name(own));

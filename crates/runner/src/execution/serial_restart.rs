@@ -7,9 +7,9 @@ use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_cluster::protocol::{Change, ServiceAction};
 use k3sup_rs_core::error::Failure;
 
-use super::Run;
 use super::job::Job;
 use super::wait::pause;
+use crate::Run;
 
 /// The time that a restarted server gets to become a healthy member again.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -17,7 +17,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 impl Run<'_> {
     /// Returns whether `jobs`, which are unsafe to run concurrently, may be safe one at a time.
     /// That does not hold for stopping servers, which do not come back.
-    pub(super) fn can_run_serially(&self, jobs: &[Job]) -> bool {
+    pub(crate) fn can_run_serially(&self, jobs: &[Job]) -> bool {
         let stops = |change: &&Change| {
             matches!(change, Change::Service { action: ServiceAction::Stop, .. })
         };
@@ -26,7 +26,7 @@ impl Run<'_> {
     }
 
     /// Executes the jobs one at a time, each as soon as it is safe.
-    pub(super) async fn execute_serially(
+    pub(crate) async fn execute_serially(
         &mut self,
         jobs: &mut Vec<Job>,
         step: &TaskStep,

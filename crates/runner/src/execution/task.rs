@@ -13,19 +13,19 @@ use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::safety::SafetyFinding;
 use k3sup_rs_core::error::Failure;
 
-use super::Run;
-use super::event::Event;
 use super::job::{Job, TaskContext};
 use super::perform::{execute_job, plan_job, predict_outcome};
 use super::play::PlayState;
-use super::vars::{PlayVars, VarScope};
+use crate::Run;
+use crate::event::Event;
+use crate::variables::vars::{PlayVars, VarScope};
 
 /// The modules that run once for all hosts, regardless of the task's keywords.
-pub(super) const FOR_ALL: [&str; 2] = ["add_host", "pause"];
+pub(crate) const FOR_ALL: [&str; 2] = ["add_host", "pause"];
 
 impl Run<'_> {
     /// Runs `step` on those hosts of `wave` that reach it.
-    pub(super) async fn task(
+    pub(crate) async fn task(
         &mut self,
         playing: &PlayState<'_>,
         program: &PlayProgram,
@@ -90,7 +90,7 @@ impl Run<'_> {
     }
 
     /// Returns the hosts of `wave` that reach `step`.
-    pub(super) fn hosts_reaching(&self, wave: &[usize], step: &TaskStep) -> Vec<usize> {
+    pub(crate) fn hosts_reaching(&self, wave: &[usize], step: &TaskStep) -> Vec<usize> {
         let comes = |host_index: &usize| {
             self.hosts
                 .get(*host_index)
@@ -100,7 +100,7 @@ impl Run<'_> {
     }
 
     /// Returns whether one host runs `step` on behalf of all.
-    pub(super) fn once(&self, step: &TaskStep, vars: &PlayVars, host_indices: &[usize]) -> bool {
+    pub(crate) fn once(&self, step: &TaskStep, vars: &PlayVars, host_indices: &[usize]) -> bool {
         let run_once =
             self.shared_keyword(step.inherited.run_once.as_ref(), false, step, vars, host_indices);
         run_once || FOR_ALL.contains(&step.task.module.name)
@@ -113,7 +113,7 @@ impl Run<'_> {
     }
 
     /// Evaluates a keyword that applies to all hosts, using the first host's variables.
-    pub(super) fn shared_keyword<T: keywords::KeywordValue>(
+    pub(crate) fn shared_keyword<T: keywords::KeywordValue>(
         &self,
         setting: Option<&Setting<T>>,
         default: T,
@@ -136,7 +136,7 @@ impl Run<'_> {
     }
 
     /// Returns the display name of `step`.
-    pub(super) fn name_of(
+    pub(crate) fn name_of(
         &self,
         step: &TaskStep,
         vars: &PlayVars,
@@ -154,7 +154,7 @@ impl Run<'_> {
         }
     }
 
-    pub(super) fn prepare(
+    pub(crate) fn prepare(
         &self,
         step: &TaskStep,
         vars: &PlayVars,
@@ -167,7 +167,7 @@ impl Run<'_> {
 
     /// Executes the planned jobs. If a host's items run on several targets, each job waits for the
     /// previous one.
-    pub(super) async fn act(&mut self, jobs: &mut Vec<Job>, step: &TaskStep, most: u32) {
+    pub(crate) async fn act(&mut self, jobs: &mut Vec<Job>, step: &TaskStep, most: u32) {
         let mut rest = std::mem::take(jobs);
         while !rest.is_empty() {
             let mut owners = BTreeSet::new();
@@ -239,7 +239,7 @@ impl Run<'_> {
     /// Acquires the lock and returns the safety findings for the combined plan, before anything is
     /// sent. Returns `None` if no change can be dangerous. Otherwise the cluster has been observed
     /// again.
-    pub(super) async fn dangers(
+    pub(crate) async fn dangers(
         &mut self,
         jobs: &[Job],
     ) -> Result<Option<Vec<SafetyFinding>>, Failure> {
@@ -284,7 +284,7 @@ impl Run<'_> {
 
 impl<'c> Run<'c> {
     /// Returns the inputs needed to prepare tasks.
-    pub(super) fn task_context<'a>(&'a self, scope: &'a VarScope<'a>) -> TaskContext<'a, 'c> {
+    pub(crate) fn task_context<'a>(&'a self, scope: &'a VarScope<'a>) -> TaskContext<'a, 'c> {
         TaskContext { context: &self.context, cluster: &self.cluster, scope, hosts: &self.hosts }
     }
 }

@@ -6,12 +6,12 @@ use k3sup_rs_ansible::playbook::program::{FailureOutcome, PlayProgram, TaskStep}
 use k3sup_rs_ansible::template::Var;
 use serde_json::{Map, Value as Json, json};
 
-use super::Run;
-use super::event::{HIDDEN, Status, TaskResult};
-use super::host::HostRun;
-use super::initial_reads::mark_host_lost;
 use super::job::{ItemOutcome, ItemStage, Job, JobItem};
 use super::play::PlayState;
+use crate::Run;
+use crate::event::{HIDDEN, Status, TaskResult};
+use crate::hosts::host::HostRun;
+use crate::hosts::initial_reads::mark_host_lost;
 
 /// The modules whose facts become plain variables only.
 const SET_VARIABLES: [&str; 2] = ["set_fact", "include_vars"];
@@ -28,7 +28,7 @@ struct FinishedItem {
 impl Run<'_> {
     /// Records the outcome of the `jobs` of the host at index `owner`, for all `hosts` on whose
     /// behalf it ran.
-    pub(super) fn record_task_result(
+    pub(crate) fn record_task_result(
         &mut self,
         program: &PlayProgram,
         step: &TaskStep,
@@ -157,7 +157,7 @@ impl Run<'_> {
     }
 
     /// Records that the hosts at the indices `places` failed at `step`.
-    pub(super) fn fail(
+    pub(crate) fn fail(
         &mut self,
         program: &PlayProgram,
         step: &TaskStep,
@@ -195,7 +195,7 @@ impl Run<'_> {
 
     /// Stops the other hosts of `wave` after `step` if any error is fatal or too many hosts have
     /// failed. An enclosing `rescue` then handles those hosts too.
-    pub(super) fn stop_others(
+    pub(crate) fn stop_others(
         &mut self,
         playing: &PlayState<'_>,
         program: &PlayProgram,
@@ -232,7 +232,7 @@ impl Run<'_> {
         }
     }
 
-    pub(super) fn count(&mut self, owner: usize, total: Status, ignored: bool, changed: bool) {
+    pub(crate) fn count(&mut self, owner: usize, total: Status, ignored: bool, changed: bool) {
         let Some(host) = self.hosts.get_mut(owner) else { return };
         let recap = &mut host.recap;
         match total {

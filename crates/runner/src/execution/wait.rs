@@ -9,9 +9,9 @@ use k3sup_rs_distribution::Provisioner;
 use k3sup_rs_ssh::RemoteError;
 use serde_json::{Map, Value as Json};
 
-use super::context::RunContext;
-use super::host::HostRun;
+use crate::context::RunContext;
 use crate::distribution::provisioner;
+use crate::hosts::host::HostRun;
 
 /// The interval at which a pause checks for an interruption.
 const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -23,17 +23,17 @@ const OFFLINE_TIMEOUT: Duration = Duration::from_secs(20);
 const LOG_LINES: u32 = 20;
 
 /// The outcome of a wait.
-pub(super) struct WaitOutcome {
+pub(crate) struct WaitOutcome {
     /// `Ok`, or the unmet condition.
-    pub(super) ended: Result<(), String>,
+    pub(crate) ended: Result<(), String>,
     /// The duration of the wait, in seconds.
-    pub(super) seconds: u64,
+    pub(crate) seconds: u64,
     /// The fields that the last observation adds to the task's result.
-    pub(super) result_fields: Map<String, Json>,
+    pub(crate) result_fields: Map<String, Json>,
 }
 
 /// Performs a chain of waits in order.
-pub(super) async fn wait_for(
+pub(crate) async fn wait_for(
     context: &RunContext<'_>,
     host: &mut HostRun,
     user: Option<&str>,
@@ -128,7 +128,7 @@ async fn observe(
 }
 
 /// Sleeps for `time`, returning early if the run is interrupted.
-pub(super) async fn pause(context: &RunContext<'_>, time: Duration) {
+pub(crate) async fn pause(context: &RunContext<'_>, time: Duration) {
     let started_at = Instant::now();
     while !context.is_interrupted() && started_at.elapsed() < time {
         tokio::time::sleep(INTERRUPT_POLL_INTERVAL.min(time.saturating_sub(started_at.elapsed())))
@@ -137,7 +137,7 @@ pub(super) async fn pause(context: &RunContext<'_>, time: Duration) {
 }
 
 /// Returns the service name of the host's node.
-pub(super) fn node_service(host: &HostRun) -> String {
+pub(crate) fn node_service(host: &HostRun) -> String {
     let role = host.fleet.role.unwrap_or(Role::Server);
     match host.facts() {
         Some(facts) => Layout::on_host(host.distribution, role, facts).service,
@@ -146,7 +146,7 @@ pub(super) fn node_service(host: &HostRun) -> String {
 }
 
 /// Returns the last lines of a service's log.
-pub(super) async fn service_log(
+pub(crate) async fn service_log(
     context: &RunContext<'_>,
     host: &mut HostRun,
     user: Option<&str>,

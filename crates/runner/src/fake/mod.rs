@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
 use super::context::Connector;
-use super::fleet::FleetHost;
+use crate::hosts::fleet::FleetHost;
 
 /// All fake hosts and the clusters that their nodes form.
 #[derive(Clone, Debug, Default)]

@@ -13,16 +13,16 @@ use k3sup_rs_ssh::RemoteError;
 use serde_json::{Map, Value as Json, json};
 use sha1::Digest as _;
 
-use super::context::RunContext;
-use super::host::HostRun;
 use super::source_files::local_destination;
+use crate::context::RunContext;
+use crate::hosts::host::HostRun;
 
 /// The maximum size of one read, in bytes.
 const PART_BYTES: u32 = 4 * 1024 * 1024;
 
 /// Copies `file` to the control node and returns the task's result fields, or the reason for the
 /// failure. Links below `mirror_root` are not followed.
-pub(super) async fn fetch(
+pub(crate) async fn fetch(
     context: &RunContext<'_>,
     host: &mut HostRun,
     user: Option<&str>,

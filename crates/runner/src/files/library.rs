@@ -24,7 +24,7 @@ pub struct Library {
     /// The name and text of an in-memory playbook.
     inline_playbook: Option<(String, String)>,
     /// Additional locations of roles and collections, besides the playbook's own.
-    pub(super) shared: Arc<SharedSearchPaths>,
+    pub(crate) shared: Arc<SharedSearchPaths>,
     /// The local files to copy to hosts.
     files: LocalFiles,
     /// The external (Python) modules.
@@ -201,7 +201,7 @@ impl Library {
 
     /// Returns the variables of a group that a playbook created, from `group_vars` next to the
     /// playbook and in the inventory's directory.
-    pub(super) fn group_vars(&self, inventory: &str, group: &str) -> VarLayer {
+    pub(crate) fn group_vars(&self, inventory: &str, group: &str) -> VarLayer {
         let own = self.directories.iter().map(|directory| directory.path.clone());
         let mut places = vec![PathBuf::from(inventory)];
         places.extend(own);
@@ -221,13 +221,13 @@ impl Library {
     }
 
     /// Returns the external (Python) modules.
-    pub(super) fn python(&self) -> &Python {
+    pub(crate) fn python(&self) -> &Python {
         &self.python
     }
 
     /// Returns the directories around `place` that may have modules in `library`, and the
     /// directories that contain collections.
-    pub(super) fn module_search_paths(&self, place: &TaskLocation) -> (Vec<String>, Vec<String>) {
+    pub(crate) fn module_search_paths(&self, place: &TaskLocation) -> (Vec<String>, Vec<String>) {
         let places = place.searched();
         let beside = places.iter().map(|place| format!("{place}/collections"));
         let collections = beside.chain(self.shared.collections.iter().cloned()).collect();
@@ -267,7 +267,7 @@ impl Library {
 
     /// Starts hashing the large ones among `files` in the background, while connections to hosts
     /// are being opened.
-    pub(super) fn read_ahead(&self, files: Vec<(String, Arc<TaskLocation>)>) {
+    pub(crate) fn read_ahead(&self, files: Vec<(String, Arc<TaskLocation>)>) {
         let library = self.clone();
         // Errors are reported when a task requests the file.
         std::thread::spawn(move || {

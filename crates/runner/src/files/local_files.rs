@@ -25,13 +25,13 @@ pub enum LocalContent {
 
 /// Reads local files. Each large file is hashed once per run.
 #[derive(Clone, Debug, Default)]
-pub(super) struct LocalFiles {
+pub(crate) struct LocalFiles {
     long: Arc<Mutex<BTreeMap<PathBuf, HashSlot>>>,
 }
 
 impl LocalFiles {
     /// Reads a small file completely. For a large file, returns only what is needed to upload it.
-    pub(super) fn read(&self, path: &Path) -> io::Result<LocalContent> {
+    pub(crate) fn read(&self, path: &Path) -> io::Result<LocalContent> {
         let size = fs::File::open(path)?.metadata()?.len();
         if size <= SHORT_BYTES_MAX {
             return fs::read(path).map(LocalContent::Short);

@@ -10,12 +10,12 @@ use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::template::{Syntax, TemplateError, TemplateFile, Vars};
 use serde_json::Value as Json;
 
-use super::context::RunContext;
-use super::host::HostRun;
-use super::inspect::is_local_host;
-use super::job::ItemOutcome;
 use super::local_files::LocalContent;
 use super::tree;
+use crate::context::RunContext;
+use crate::execution::job::ItemOutcome;
+use crate::hosts::host::HostRun;
+use crate::inspect::is_local_host;
 
 /// The arguments of `template` that configure the template syntax.
 const SYNTAX: [&str; 9] = [
@@ -37,7 +37,7 @@ fn failed(why: String) -> Box<ItemOutcome> {
 }
 
 /// Adds to `input` the control node content that the module of `step` needs.
-pub(super) fn content(
+pub(crate) fn content(
     context: &RunContext<'_>,
     host: &HostRun,
     step: &TaskStep,
@@ -107,7 +107,8 @@ fn template(
             TemplateFile { name: src, path: &path.to_string_lossy(), text: &found.file.text };
         let managed = context.options.plays.managed.as_deref();
         let managed = managed.filter(|_| vars.get("ansible_managed").is_none());
-        let about = super::template_vars::template(&path, input.args.get("dest"), managed);
+        let about =
+            crate::variables::template_vars::template(&path, input.args.get("dest"), managed);
         context.engine.render_file(file, &vars.clone().with(about), syntax)
     } else {
         context.engine.render_as(&found.file.text, vars, syntax)

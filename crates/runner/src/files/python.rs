@@ -25,7 +25,7 @@ const SHARED: &[&str] = &[".ansible/plugins/modules", "/usr/share/ansible/plugin
 
 /// The Ansible installation on the control node. It is cheap to clone and is located lazily.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Python(Arc<PythonCache>);
+pub(crate) struct Python(Arc<PythonCache>);
 
 #[derive(Debug, Default)]
 struct PythonCache {
@@ -53,7 +53,7 @@ struct ModuleLocation {
 impl Python {
     /// Returns the source of the module `name` for a playbook whose files are in `places`. An error
     /// explains what is missing and how to install it.
-    pub(super) fn source(
+    pub(crate) fn source(
         &self,
         name: &str,
         places: &[String],
@@ -66,7 +66,7 @@ impl Python {
 
     /// Returns the module `name` with all of its dependencies. An error explains what is missing
     /// and how to install it.
-    pub(super) fn module(
+    pub(crate) fn module(
         &self,
         name: &str,
         places: &[String],

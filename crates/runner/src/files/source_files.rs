@@ -52,7 +52,7 @@ impl PlaybookSource for Library {
 
 /// Returns the local destination of a file that a task at `place` fetches. A relative path is
 /// resolved against the playbook's directory.
-pub(super) fn local_destination(name: &str, place: &TaskLocation) -> PathBuf {
+pub(crate) fn local_destination(name: &str, place: &TaskLocation) -> PathBuf {
     let path = expand_home(name);
     let last = place.chain().last().map_or("", |place| place.directory.as_str());
     if path.is_absolute() { path } else { Path::new(last).join(path) }
@@ -60,7 +60,7 @@ pub(super) fn local_destination(name: &str, place: &TaskLocation) -> PathBuf {
 
 /// Reads the text of `path`, or returns `None` if it is not a file. A link that leads out of `root`
 /// is rejected.
-pub(super) fn read(path: &Path, root: Option<&Path>) -> Result<Option<String>, String> {
+pub(crate) fn read(path: &Path, root: Option<&Path>) -> Result<Option<String>, String> {
     if !path.is_file() {
         return Ok(None);
     }
@@ -79,13 +79,13 @@ pub(super) fn read(path: &Path, root: Option<&Path>) -> Result<Option<String>, S
 }
 
 /// Formats `path` for display, using `.` for the working directory.
-pub(super) fn display_path(path: &Path) -> String {
+pub(crate) fn display_path(path: &Path) -> String {
     let text = path.display().to_string();
     if text.is_empty() { ".".to_owned() } else { text }
 }
 
 /// Expands a leading `~` in `name` to the home directory.
-pub(super) fn expand_home(name: &str) -> PathBuf {
+pub(crate) fn expand_home(name: &str) -> PathBuf {
     let rest = name.strip_prefix("~/").zip(std::env::var_os("HOME"));
     rest.map_or_else(
         || PathBuf::from(name),
@@ -94,7 +94,7 @@ pub(super) fn expand_home(name: &str) -> PathBuf {
 }
 
 /// Reads the file `path` for a user-defined playbook, whose links may lead anywhere.
-pub(super) fn source_file(path: &Path) -> Result<SourceFile, String> {
+pub(crate) fn source_file(path: &Path) -> Result<SourceFile, String> {
     let path = path.strip_prefix(".").unwrap_or(path);
     let text = read(path, None)?.ok_or_else(|| format!("{} is not a file", path.display()))?;
     let directory = path.parent().map_or_else(|| ".".to_owned(), display_path);

@@ -11,12 +11,12 @@ use super::library::Library;
 use super::local_files::LocalContent;
 
 /// Returns the permission bits of `path`, if it exists.
-pub(super) fn mode_of(path: &Path) -> Option<u32> {
+pub(crate) fn mode_of(path: &Path) -> Option<u32> {
     fs::metadata(path).ok().map(|found| found.permissions().mode() & 0o7777)
 }
 
 /// Reads the directory `root` recursively. With `follow`, symlinks are replaced by their targets.
-pub(super) fn read(library: &Library, root: &Path, follow: bool) -> Result<LocalTree, String> {
+pub(crate) fn read(library: &Library, root: &Path, follow: bool) -> Result<LocalTree, String> {
     let mut tree = LocalTree::default();
     read_directory(library, root, "", follow, &mut tree)?;
     Ok(tree)

@@ -53,7 +53,7 @@ pub struct FleetHost {
 
 impl FleetHost {
     /// Returns the variables that currently determine how the host is reached.
-    pub(super) fn connection_vars(&self) -> Vars {
+    pub(crate) fn connection_vars(&self) -> Vars {
         self.vars.clone().with(self.login.clone())
     }
 
@@ -81,7 +81,7 @@ impl Fleet {
 
     /// Like `select`, but borrows the names. If `all_may_miss` is set, any unknown name matches no
     /// hosts instead of being an error.
-    pub(super) fn select_among(
+    pub(crate) fn select_among(
         &self,
         pattern: &str,
         allow_unknown: bool,

@@ -13,90 +13,90 @@ use k3sup_rs_cluster::protocol::{Change, ChangeResult, Facts, HostError, Read, R
 use k3sup_rs_ssh::{RemoteError, Session};
 use serde_json::{Map, Value as Json};
 
-use super::context::RunContext;
-use super::event::HostRecap;
 use super::fleet::FleetHost;
-use super::host_facts::GatheredFacts;
-use super::play_setup::LOCALHOST;
 use super::reconnect::{ChangeOutcome, LockEffect};
 use super::run_files::HostRunFiles;
+use crate::context::RunContext;
+use crate::event::HostRecap;
+use crate::execution::play_setup::LOCALHOST;
+use crate::variables::host_facts::GatheredFacts;
 
 /// The pseudo-user that identifies the session of an earlier login, which holds the run's lock and
 /// markers.
 const LOCK_SESSION: &str = "";
 
 /// The state of a host during a run.
-pub(super) struct HostRun {
-    pub(super) fleet: FleetHost,
+pub(crate) struct HostRun {
+    pub(crate) fleet: FleetHost,
     /// The distribution to provision on the host.
-    pub(super) distribution: Distribution,
+    pub(crate) distribution: Distribution,
     sessions: BTreeMap<Option<String>, Box<dyn Session>>,
     /// The request with which each session acquired the operation lock.
     locks: BTreeMap<Option<String>, Change>,
     /// The number of times that a connection was lost.
     disconnects: u32,
     /// The observed state of the host.
-    pub(super) world: HostState,
+    pub(crate) world: HostState,
     /// The reads whose results are stale. The next request repeats them.
     stale: BTreeSet<StaleRead>,
     /// The variables from `register` and `set_fact`.
-    pub(super) registered_vars: Arc<VarLayer>,
-    pub(super) flow: HostFlow,
+    pub(crate) registered_vars: Arc<VarLayer>,
+    pub(crate) flow: HostFlow,
     /// Whether the host has failed or was lost, and no longer takes part.
-    pub(super) is_out: bool,
+    pub(crate) is_out: bool,
     /// The reason that the host was lost.
-    pub(super) lost_reason: Option<String>,
+    pub(crate) lost_reason: Option<String>,
     /// A suggested fix for the loss.
-    pub(super) lost_hint: Option<String>,
+    pub(crate) lost_hint: Option<String>,
     /// Whether the current step failed on this host.
-    pub(super) failed_now: bool,
+    pub(crate) failed_now: bool,
     /// Whether the host was stopped because other hosts failed.
-    pub(super) stopped: bool,
+    pub(crate) stopped: bool,
     /// Whether `meta: end_host` or `end_play` ended this play for the host.
-    pub(super) ended_play: bool,
+    pub(crate) ended_play: bool,
     /// Whether the host is only observed, because it is a server outside `--limit`.
-    pub(super) observe_only: bool,
+    pub(crate) observe_only: bool,
     /// Whether one of the host's plays has `become: true`, in which case it is also observed as
     /// root.
-    pub(super) becomes: bool,
+    pub(crate) becomes: bool,
     /// Whether any task becomes root on this host.
-    pub(super) has_root: bool,
+    pub(crate) has_root: bool,
     /// Whether the playbook is user-defined and the host is not a server. A server's state must be
     /// fully known in advance.
-    pub(super) connects_lazily: bool,
+    pub(crate) connects_lazily: bool,
     /// The error from trying to reach the host at the start of the run. It is reported once a task
     /// needs the host.
-    pub(super) connect_error: Option<RemoteError>,
+    pub(crate) connect_error: Option<RemoteError>,
     /// The user as whom `world` was read. Another user may see different things.
     seen_by: Option<String>,
     /// The login and user of the session that holds the run's lock and markers, once tasks use a
     /// different login.
     lock_login: Option<(FleetHost, Option<String>)>,
-    pub(super) notes: HostRunFiles,
+    pub(crate) notes: HostRunFiles,
     /// The most recently gathered facts.
-    pub(super) gathered: GatheredFacts,
+    pub(crate) gathered: GatheredFacts,
     /// The handler names that tasks have notified in this play.
-    pub(super) notified: Vec<String>,
+    pub(crate) notified: Vec<String>,
     /// The indices of the handlers that are due to run.
-    pub(super) due: BTreeSet<usize>,
+    pub(crate) due: BTreeSet<usize>,
     /// The current play, if other plays may have handlers with the same names.
-    pub(super) play: Option<String>,
+    pub(crate) play: Option<String>,
     /// Whether the host is the implicit control node, which is not in the inventory.
-    pub(super) implicit: bool,
+    pub(crate) implicit: bool,
     /// All facts as variables, once the host has been observed.
-    pub(super) fact_vars: Option<Arc<VarLayer>>,
+    pub(crate) fact_vars: Option<Arc<VarLayer>>,
     /// The facts returned by modules, in addition to the gathered ones.
-    pub(super) found_by_modules: Map<String, Json>,
+    pub(crate) found_by_modules: Map<String, Json>,
     /// The module facts as variables. As in Ansible, they override the inventory's variables but
     /// not the play's.
-    pub(super) module_facts: Arc<VarLayer>,
+    pub(crate) module_facts: Arc<VarLayer>,
     /// The names of pending handlers, whose markers are on the host.
-    pub(super) pending_handlers: BTreeSet<String>,
+    pub(crate) pending_handlers: BTreeSet<String>,
     /// The changes made since other hosts on the same machine were last notified.
-    pub(super) changes: Vec<Change>,
+    pub(crate) changes: Vec<Change>,
     /// The changes that would have been made, in check mode.
-    pub(super) predicted: Vec<Change>,
-    pub(super) recap: HostRecap,
+    pub(crate) predicted: Vec<Change>,
+    pub(crate) recap: HostRecap,
 }
 
 /// A stale read with a sort key, which makes requests deterministic.
@@ -116,7 +116,7 @@ impl Ord for StaleRead {
 }
 
 impl HostRun {
-    pub(super) fn new(fleet: FleetHost, distribution: Distribution, witness: bool) -> Self {
+    pub(crate) fn new(fleet: FleetHost, distribution: Distribution, witness: bool) -> Self {
         let recap = HostRecap { host: fleet.name.clone(), ..HostRecap::default() };
         Self {
             fleet,
@@ -158,23 +158,23 @@ impl HostRun {
     }
 
     /// Creates the implicit control node host, for an inventory that does not list it.
-    pub(super) fn implicit(distribution: Distribution) -> Self {
+    pub(crate) fn implicit(distribution: Distribution) -> Self {
         let mut fleet = FleetHost::new(LOCALHOST);
         fleet.vars.set("ansible_connection", Var::Plain("local".into()));
         Self { implicit: true, connects_lazily: true, ..Self::new(fleet, distribution, false) }
     }
 
-    pub(super) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.fleet.name
     }
 
     /// Returns whether any session is open.
-    pub(super) fn is_connected(&self) -> bool {
+    pub(crate) fn is_connected(&self) -> bool {
         !self.sessions.is_empty()
     }
 
     /// Returns the host's facts, if they have been read.
-    pub(super) fn facts(&self) -> Option<&Facts> {
+    pub(crate) fn facts(&self) -> Option<&Facts> {
         match self.world.peek(&Read::Facts) {
             Some(ReadResult::Facts(facts)) => Some(facts),
             _ => None,
@@ -183,25 +183,25 @@ impl HostRun {
 
     /// Returns the lab host's directory, or an empty string for a real host or before facts are
     /// known.
-    pub(super) fn root(&self) -> &str {
+    pub(crate) fn root(&self) -> &str {
         self.facts().and_then(|facts| facts.lab_root.as_deref()).unwrap_or_default()
     }
 
     /// Returns the user that tasks run as, or `None` for the login user. The inventory's setting
     /// takes precedence.
-    pub(super) fn user(&self, keyword: Option<bool>, user: Option<&str>) -> Option<String> {
+    pub(crate) fn user(&self, keyword: Option<bool>, user: Option<&str>) -> Option<String> {
         let becomes = self.fleet.become_.or(keyword).unwrap_or(false);
         becomes.then(|| user.unwrap_or(&self.fleet.become_user).to_owned())
     }
 
     /// Returns the user as whom the host is observed outside its tasks.
-    pub(super) fn observing_user(&self) -> Option<String> {
+    pub(crate) fn observing_user(&self) -> Option<String> {
         self.user(Some(self.becomes), None)
     }
 
     /// Returns the user who writes the run's own files, namely the lock and handler markers. This
     /// is root if any task becomes root.
-    pub(super) fn writing_user(&self) -> Option<String> {
+    pub(crate) fn writing_user(&self) -> Option<String> {
         match self.lock_login {
             Some(_) => Some(LOCK_SESSION.to_owned()),
             None => self.user(Some(self.becomes || self.has_root), None),
@@ -209,7 +209,7 @@ impl HostRun {
     }
 
     /// Uses these connection variables from now on.
-    pub(super) fn log_in(&mut self, login: VarLayer) {
+    pub(crate) fn log_in(&mut self, login: VarLayer) {
         if login != self.fleet.login {
             self.log_out();
             self.fleet.login = login;
@@ -218,7 +218,7 @@ impl HostRun {
 
     /// Closes the sessions so that the next task logs in again. The session that holds the lock
     /// stays open, because the next login may not be allowed to release it.
-    pub(super) fn log_out(&mut self) {
+    pub(crate) fn log_out(&mut self) {
         let (writer, keeper) = (self.writing_user(), Some(LOCK_SESSION.to_owned()));
         let (session, lock) = (self.sessions.remove(&writer), self.locks.remove(&writer));
         let login = self.lock_login.take().unwrap_or_else(|| (self.fleet.clone(), writer));
@@ -233,11 +233,11 @@ impl HostRun {
     }
 
     /// Returns whether the observed state was read as `user`.
-    pub(super) fn was_seen_by(&self, user: Option<&str>) -> bool {
+    pub(crate) fn was_seen_by(&self, user: Option<&str>) -> bool {
         self.seen_by.as_deref() == user
     }
 
-    pub(super) async fn session(
+    pub(crate) async fn session(
         &mut self,
         context: &RunContext<'_>,
         user: Option<&str>,
@@ -261,7 +261,7 @@ impl HostRun {
     }
 
     /// Performs `reads` and all stale reads in one round trip.
-    pub(super) async fn read(
+    pub(crate) async fn read(
         &mut self,
         context: &RunContext<'_>,
         user: Option<&str>,
@@ -302,14 +302,14 @@ impl HostRun {
     }
 
     /// Closes the session of `user`.
-    pub(super) fn close_session(&mut self, user: Option<&str>) {
+    pub(crate) fn close_session(&mut self, user: Option<&str>) {
         if let Some(session) = self.sessions.remove(&user.map(str::to_owned)) {
             self.recap.round_trips += session.round_trips();
         }
     }
 
     /// Closes all sessions, for example because the machine is rebooting.
-    pub(super) fn close_sessions(&mut self) {
+    pub(crate) fn close_sessions(&mut self) {
         self.lock_login = None;
         self.locks.remove(&Some(LOCK_SESSION.to_owned()));
         let users: Vec<Option<String>> = self.sessions.keys().cloned().collect();
@@ -319,18 +319,18 @@ impl HostRun {
     }
 
     /// Records a lost connection and returns the total so far.
-    pub(super) fn count_disconnect(&mut self) -> u32 {
+    pub(crate) fn count_disconnect(&mut self) -> u32 {
         self.disconnects += 1;
         self.disconnects
     }
 
     /// Returns the change that reacquires the lock that the session of `user` held.
-    pub(super) fn lock_of(&self, user: Option<&str>) -> Option<Change> {
+    pub(crate) fn lock_of(&self, user: Option<&str>) -> Option<Change> {
         self.locks.get(&user.map(str::to_owned)).cloned()
     }
 
     /// Performs one read without caching the result.
-    pub(super) async fn read_uncached(
+    pub(crate) async fn read_uncached(
         &mut self,
         context: &RunContext<'_>,
         user: Option<&str>,
@@ -345,7 +345,7 @@ impl HostRun {
 
     /// Performs reads in one round trip without caching them. Returns one result for each, in
     /// order.
-    pub(super) async fn read_all_uncached(
+    pub(crate) async fn read_all_uncached(
         &mut self,
         context: &RunContext<'_>,
         user: Option<&str>,
@@ -361,7 +361,7 @@ impl HostRun {
     }
 
     /// Applies `changes` in one round trip and invalidates the observations that they affect.
-    pub(super) async fn change(
+    pub(crate) async fn change(
         &mut self,
         context: &RunContext<'_>,
         user: Option<&str>,
@@ -392,7 +392,7 @@ impl HostRun {
     }
 
     /// Applies idempotent `changes`, retrying if the connection is lost.
-    pub(super) async fn apply_idempotent(
+    pub(crate) async fn apply_idempotent(
         &mut self,
         context: &RunContext<'_>,
         user: Option<&str>,
@@ -409,22 +409,22 @@ impl HostRun {
     }
 
     /// Invalidates the observations that `changes` affect, so that the next request rereads them.
-    pub(super) fn forget(&mut self, changes: &[Change]) {
+    pub(crate) fn forget(&mut self, changes: &[Change]) {
         self.forget_where(|read| changes.iter().any(|change| affects(change, read)));
     }
 
     /// Invalidates the observations that change on their own while a node starts.
-    pub(super) fn forget_volatile(&mut self) {
+    pub(crate) fn forget_volatile(&mut self) {
         self.forget_where(is_volatile);
     }
 
     /// Invalidates the observations that something outside this run may have changed.
-    pub(super) fn forget_files(&mut self) {
+    pub(crate) fn forget_files(&mut self) {
         self.forget_where(|read| reads_files(read) || matches!(read, Read::Command(_)));
     }
 
     /// Recovers from a possible reboot, after which observations are stale and the lock is gone.
-    pub(super) async fn recover_after_reboot(
+    pub(crate) async fn recover_after_reboot(
         &mut self,
         context: &RunContext<'_>,
         user: Option<&str>,
@@ -451,12 +451,12 @@ impl HostRun {
     }
 
     /// Invalidates `reads` so that they are repeated.
-    pub(super) fn forget_reads(&mut self, reads: &[Read]) {
+    pub(crate) fn forget_reads(&mut self, reads: &[Read]) {
         self.world.forget(|read| reads.contains(read));
     }
 
     /// Marks the host as lost.
-    pub(super) fn lose(&mut self) {
+    pub(crate) fn lose(&mut self) {
         self.flow.leave();
         self.failed_now = true;
         self.is_out = true;
@@ -467,7 +467,7 @@ impl HostRun {
     }
 
     /// Returns the total round trips of the open sessions.
-    pub(super) fn round_trips(&self) -> u64 {
+    pub(crate) fn round_trips(&self) -> u64 {
         self.sessions.values().map(|session| session.round_trips()).sum()
     }
 }

@@ -12,11 +12,12 @@ use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_ssh::RemoteError;
 
-use super::event::{Event, Status, TaskResult};
 use super::host::HostRun;
-use super::items::loop_iterations;
-use super::vars::{PlayVars, VarScope};
-use super::{Run, job};
+use crate::Run;
+use crate::event::{Event, Status, TaskResult};
+use crate::execution::items::loop_iterations;
+use crate::execution::job;
+use crate::variables::vars::{PlayVars, VarScope};
 
 /// The maximum size of a fence file to read.
 const FENCE_BYTES_MAX: u64 = 64 * 1024;
@@ -24,7 +25,7 @@ const FENCE_BYTES_MAX: u64 = 64 * 1024;
 impl Run<'_> {
     /// Connects to all hosts and observes them: first their facts, then everything that the
     /// playbook's tasks need to read.
-    pub(super) async fn gather(&mut self, playbook: &Playbook) -> Result<(), Failure> {
+    pub(crate) async fn gather(&mut self, playbook: &Playbook) -> Result<(), Failure> {
         self.set_initial_logins(playbook);
         let participates = self.participating_hosts(playbook);
         let facts =
@@ -120,7 +121,7 @@ impl Run<'_> {
     }
 
     /// Performs each host's `reads`, on all hosts concurrently.
-    pub(super) async fn read_all(&mut self, reads: Vec<Vec<Read>>) {
+    pub(crate) async fn read_all(&mut self, reads: Vec<Vec<Read>>) {
         let context = &self.context;
         let work = self.hosts.iter_mut().zip(reads).filter(|(host, reads)| {
             !(host.is_out
@@ -143,7 +144,7 @@ impl Run<'_> {
     }
 
     /// Rereads the servers' disk and node state where changes have made it stale.
-    pub(super) async fn refresh_cluster(&mut self) {
+    pub(crate) async fn refresh_cluster(&mut self) {
         let reads = self
             .hosts
             .iter()
@@ -166,7 +167,7 @@ fn fence_read(data_dir: &str) -> Read {
 
 /// Refuses to run while a server is fenced. A fence marks an unfinished operation, and only the
 /// command that set it knows what remains to be done.
-pub(super) fn check_fences(run: &Run<'_>) -> Result<(), Failure> {
+pub(crate) fn check_fences(run: &Run<'_>) -> Result<(), Failure> {
     let fence = |host: &HostRun| {
         let place = run.cluster.locations.get(host.name())?;
         match host.world.peek(&fence_read(&place.layout.data_dir)) {
@@ -193,8 +194,8 @@ pub(super) fn check_fences(run: &Run<'_>) -> Result<(), Failure> {
 }
 
 /// Removes a host from the run because it is unreachable or denies access.
-pub(super) fn mark_host_lost(
-    context: &super::context::RunContext<'_>,
+pub(crate) fn mark_host_lost(
+    context: &crate::context::RunContext<'_>,
     host: &mut super::host::HostRun,
     task: &str,
     error: &RemoteError,

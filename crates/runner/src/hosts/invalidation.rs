@@ -7,9 +7,9 @@ use std::sync::LazyLock;
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_cluster::protocol::Change;
 
-use super::Run;
 use super::host::HostRun;
-use super::inspect::is_local_host;
+use crate::Run;
+use crate::inspect::is_local_host;
 
 /// The control node's machine ID, which is available before any facts are gathered.
 static LOCAL_MACHINE_ID: LazyLock<String> = LazyLock::new(|| {
@@ -28,7 +28,7 @@ impl HostRun {
 
 impl Run<'_> {
     /// Invalidates the observations of hosts that `step` may have changed indirectly.
-    pub(super) fn invalidate_other_hosts(&mut self, step: &TaskStep) {
+    pub(crate) fn invalidate_other_hosts(&mut self, step: &TaskStep) {
         let mut changes_by_machine: HashMap<Option<String>, Vec<(usize, Vec<Change>)>> =
             HashMap::new();
         let mut may_affect_any_host = matches!(step.task.module.name, "pause" | "wait_for");

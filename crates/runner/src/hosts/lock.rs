@@ -9,10 +9,10 @@ use k3sup_rs_cluster::protocol::{Change, HostErrorKind, LockHolder, Read};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use sha2::{Digest, Sha256};
 
-use super::context::RunContext;
 use super::host::HostRun;
-use super::operator::owner;
 use super::run_files::{HOLDER_BYTES_MAX, LOCK};
+use crate::context::RunContext;
+use crate::operator::owner;
 
 /// The lifetime of a lock that is no longer renewed, in milliseconds. It exceeds the longest step,
 /// which is a start that waits for a quorum.
@@ -57,7 +57,7 @@ impl OperationLock {
 
 /// The locks that a run holds.
 #[derive(Debug, Default)]
-pub(super) struct RunLock {
+pub(crate) struct RunLock {
     /// The indices of the locked hosts.
     held: BTreeSet<usize>,
     taken: bool,
@@ -67,7 +67,7 @@ impl RunLock {
     /// Acquires the lock, unless it is already held, on all servers, or on all hosts if there are
     /// no servers. The first host in inventory order is locked first, so that exactly one of two
     /// competing operators wins. The others are then locked concurrently.
-    pub(super) async fn take(
+    pub(crate) async fn take(
         &mut self,
         context: &RunContext<'_>,
         hosts: &mut [HostRun],
@@ -106,7 +106,7 @@ impl RunLock {
     }
 
     /// Releases the lock wherever it is held. On a host that was lost, the lock expires by itself.
-    pub(super) async fn release(&mut self, context: &RunContext<'_>, hosts: &mut [HostRun]) {
+    pub(crate) async fn release(&mut self, context: &RunContext<'_>, hosts: &mut [HostRun]) {
         self.taken = false;
         let held = std::mem::take(&mut self.held);
         let holds =

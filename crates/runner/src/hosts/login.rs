@@ -8,13 +8,13 @@ use k3sup_rs_ansible::playbook::{Inherited, Play, VarLayer};
 use k3sup_rs_ansible::template::{Engine, TemplateError, Var, Vars};
 use serde_json::Value as Json;
 
-use super::Run;
 use super::fleet::FleetHost;
-use super::vars::PlayVars;
+use crate::Run;
+use crate::variables::vars::PlayVars;
 
 impl Run<'_> {
     /// Switches the hosts at the indices `places` to the connection settings of `play`.
-    pub(super) fn log_in_for_play(&mut self, play: &Play, vars: &PlayVars, host_indices: &[usize]) {
+    pub(crate) fn log_in_for_play(&mut self, play: &Play, vars: &PlayVars, host_indices: &[usize]) {
         let scope = self.scope(vars);
         for &host_index in host_indices {
             let Some(host) = self.hosts.get_mut(host_index) else { continue };
@@ -25,7 +25,7 @@ impl Run<'_> {
 
     /// Switches the hosts at the indices `places` to the connection settings of `step`, unless it
     /// runs elsewhere.
-    pub(super) fn log_in_for_task(
+    pub(crate) fn log_in_for_task(
         &mut self,
         step: &TaskStep,
         vars: &PlayVars,
@@ -92,7 +92,7 @@ fn login(engine: &Engine, host: &FleetHost, inherited: &Inherited, vars: &Vars) 
 
 /// Returns the user that tasks run as, or `None` for the login user. Variables override keywords
 /// here too, but for a task delegated from another host only inventory variables apply.
-pub(super) fn user(
+pub(crate) fn user(
     engine: &Engine,
     host: &FleetHost,
     inherited: &Inherited,

@@ -9,10 +9,10 @@ use k3sup_rs_cluster::protocol::{
 };
 use k3sup_rs_ssh::RemoteError;
 
-use super::context::RunContext;
-use super::event::Status;
 use super::host::HostRun;
-use super::job::ItemOutcome;
+use crate::context::RunContext;
+use crate::event::Status;
+use crate::execution::job::ItemOutcome;
 
 /// The number of lost connections after which a host is abandoned.
 const DISCONNECTS_MAX: u32 = 3;
@@ -22,7 +22,7 @@ const DISCONNECTS_MAX: u32 = 3;
 const SETTLE_MS: u64 = 180_000;
 
 /// The result of sending changes to a host.
-pub(super) enum ChangeOutcome {
+pub(crate) enum ChangeOutcome {
     /// One result for each attempted change.
     Results(Vec<Result<ChangeResult, HostError>>),
     /// The connection was lost and restored. The host's observed state shows what was applied.
@@ -31,7 +31,7 @@ pub(super) enum ChangeOutcome {
 
 impl HostRun {
     /// Reconnects after `error` on the session of `user`.
-    pub(super) async fn reconnect(
+    pub(crate) async fn reconnect(
         &mut self,
         context: &RunContext<'_>,
         user: Option<&str>,
@@ -52,7 +52,7 @@ impl HostRun {
     }
 
     /// Reacquires the lock and repeats all earlier observations.
-    pub(super) async fn resynchronize(
+    pub(crate) async fn resynchronize(
         &mut self,
         context: &RunContext<'_>,
         user: Option<&str>,
@@ -85,7 +85,7 @@ impl HostRun {
 }
 
 /// The effect of a change on the lock.
-pub(super) enum LockEffect {
+pub(crate) enum LockEffect {
     /// Acquires the lock. Holds the change that reacquires it.
     Acquires(Change),
     /// Releases the lock.
@@ -93,7 +93,7 @@ pub(super) enum LockEffect {
 }
 
 impl LockEffect {
-    pub(super) fn of(change: &Change) -> Option<Self> {
+    pub(crate) fn of(change: &Change) -> Option<Self> {
         match change {
             Change::Lock { path, holder, ttl_ms, .. } => Some(Self::Acquires(Change::Lock {
                 path: path.clone(),
@@ -111,7 +111,7 @@ impl LockEffect {
 /// Returns the failure that prevents executing `now`, which was replanned after the connection was
 /// lost during `before`, or `None` if it may run. Only actions that were planned and found safe
 /// earlier may run.
-pub(super) fn refuse_retry(before: &PlannedTask, now: &PlannedTask) -> Option<ItemOutcome> {
+pub(crate) fn refuse_retry(before: &PlannedTask, now: &PlannedTask) -> Option<ItemOutcome> {
     let runs = |planned: &PlannedTask| {
         planned.plan.changes.iter().any(|change| matches!(change, Change::Run(_)))
     };
@@ -134,7 +134,7 @@ pub(super) fn refuse_retry(before: &PlannedTask, now: &PlannedTask) -> Option<It
 
 /// Returns `now` without the work that was already done. If `before` started a service that is now
 /// running, a restart of that service is unnecessary.
-pub(super) fn remaining_plan(before: &PlannedTask, mut now: Box<PlannedTask>) -> Box<PlannedTask> {
+pub(crate) fn remaining_plan(before: &PlannedTask, mut now: Box<PlannedTask>) -> Box<PlannedTask> {
     let acted = |change: &Change, wanted: ServiceAction| match change {
         Change::Service { name, action, .. } if *action == wanted => Some(name.clone()),
         _ => None,
@@ -156,7 +156,7 @@ pub(super) fn remaining_plan(before: &PlannedTask, mut now: Box<PlannedTask>) ->
 }
 
 /// Adjusts the outcome of a change that had already been applied when the connection was lost.
-pub(super) fn already_applied(mut outcome: ItemOutcome, step: &TaskStep) -> ItemOutcome {
+pub(crate) fn already_applied(mut outcome: ItemOutcome, step: &TaskStep) -> ItemOutcome {
     if outcome.status == Status::Ok && step.task.changed_when.is_none() {
         outcome.status = Status::Changed;
         outcome.result.insert("changed".to_owned(), true.into());

@@ -3,11 +3,11 @@
 
 use k3sup_rs_cluster::protocol::{LockHolder, Read, ReadResult};
 
-use super::context::RunContext;
 use super::host::HostRun;
+use crate::context::RunContext;
 
 /// The path of root's lock, relative to the host's root directory.
-pub(super) const LOCK: &str = "/run/k3sup-rs/lock";
+pub(crate) const LOCK: &str = "/run/k3sup-rs/lock";
 
 /// The directory of root's handler markers.
 const MARKS: &str = "/var/lib/k3sup-rs/pending";
@@ -16,28 +16,28 @@ const MARKS: &str = "/var/lib/k3sup-rs/pending";
 const PRIVATE: &str = "/.local/state/k3sup-rs";
 
 /// The maximum size of a lock file to read, in bytes.
-pub(super) const HOLDER_BYTES_MAX: u64 = 4096;
+pub(crate) const HOLDER_BYTES_MAX: u64 = 4096;
 
 /// The locations of the lock and markers on a host, and what other runs left there.
 #[derive(Debug, Default)]
-pub(super) struct HostRunFiles {
+pub(crate) struct HostRunFiles {
     /// The path of the lock file, which is empty until the host has been observed.
-    pub(super) lock: String,
+    pub(crate) lock: String,
     /// The directory of handler markers.
-    pub(super) directory: String,
-    pub(super) holder: Option<LockHolder>,
+    pub(crate) directory: String,
+    pub(crate) holder: Option<LockHolder>,
     /// The file names of the markers.
-    pub(super) marks: Vec<String>,
+    pub(crate) marks: Vec<String>,
 }
 
 impl HostRunFiles {
     /// Returns whether the locations have been determined.
-    pub(super) fn has_paths(&self) -> bool {
+    pub(crate) fn has_paths(&self) -> bool {
         !self.lock.is_empty()
     }
 
     /// Returns the reads that fetch the markers and the lock.
-    pub(super) fn reads(&self) -> Vec<Read> {
+    pub(crate) fn reads(&self) -> Vec<Read> {
         vec![
             Read::Directory { path: self.directory.clone() },
             Read::File { path: self.lock.clone(), bytes_max: HOLDER_BYTES_MAX },
@@ -47,7 +47,7 @@ impl HostRunFiles {
 
 impl HostRun {
     /// Determines the locations of the lock and markers from the facts that were just read.
-    pub(super) fn locate_run_files(&mut self) {
+    pub(crate) fn locate_run_files(&mut self) {
         let Some(facts) = self.facts() else { return };
         let runs_as_root = facts.is_root || self.writing_user().is_some_and(|user| user == "root");
         let (root, home) = (self.root(), &facts.machine.home);
@@ -60,7 +60,7 @@ impl HostRun {
 
     /// Loads the lock and markers that other runs left, before the first change. This needs no
     /// round trip if they were part of the initial reads.
-    pub(super) async fn read_run_files(&mut self, context: &RunContext<'_>) {
+    pub(crate) async fn read_run_files(&mut self, context: &RunContext<'_>) {
         if self.is_out || !self.notes.has_paths() {
             return;
         }

@@ -17,8 +17,8 @@ use k3sup_rs_cluster::safety::SafetyRule;
 use k3sup_rs_core::pki::token::Token;
 
 use super::Run;
-use super::host::HostRun;
-use super::initial_reads::mark_host_lost;
+use crate::hosts::host::HostRun;
+use crate::hosts::initial_reads::mark_host_lost;
 
 /// The measurements to take on a host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

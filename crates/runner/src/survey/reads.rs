@@ -12,7 +12,7 @@ use k3sup_rs_cluster::snapshots::ServerSnapshotStatus;
 use super::SurveyDepth;
 use crate::address::NodeLocation;
 use crate::distribution::node_reads;
-use crate::host::HostRun;
+use crate::hosts::host::HostRun;
 
 /// The initial space that a server's store needs: two log segments, a snapshot and certificates.
 const STORE_BYTES_MIN: u64 = 128 * 1024 * 1024;

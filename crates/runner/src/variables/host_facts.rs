@@ -10,23 +10,23 @@ use k3sup_rs_cluster::protocol::{HostError, Read, ReadResult};
 use k3sup_rs_ssh::RemoteError;
 use serde_json::{Map, Value as Json};
 
-use super::context::RunContext;
-use super::host::HostRun;
+use crate::context::RunContext;
+use crate::hosts::host::HostRun;
 
 /// The facts gathered from a host.
 #[derive(Debug, Default)]
-pub(super) struct GatheredFacts {
+pub(crate) struct GatheredFacts {
     facts: Map<String, Json>,
     /// The user who gathered the facts. Some facts describe that user.
     user: Option<String>,
     /// Whether the host has been unchanged since the facts were gathered.
-    pub(super) is_fresh: bool,
+    pub(crate) is_fresh: bool,
 }
 
 impl HostRun {
     /// Records the result of `read`. As in Ansible, facts in a user-defined play stay unchanged
     /// until they are gathered again.
-    pub(super) fn record_observation(&mut self, read: Read, answer: Result<ReadResult, HostError>) {
+    pub(crate) fn record_observation(&mut self, read: Read, answer: Result<ReadResult, HostError>) {
         let is_wanted = read == Read::Facts && (self.play.is_none() || self.fact_vars.is_none());
         self.world.insert(read, answer);
         if is_wanted {
@@ -37,7 +37,7 @@ impl HostRun {
     }
 
     /// Gathers facts as `user`, unless the current ones are still valid.
-    pub(super) async fn gather(
+    pub(crate) async fn gather(
         &mut self,
         context: &RunContext<'_>,
         user: Option<&str>,
@@ -61,24 +61,24 @@ impl HostRun {
     }
 
     /// Records facts that a module returned.
-    pub(super) fn add_module_facts(&mut self, facts: Map<String, Json>) {
+    pub(crate) fn add_module_facts(&mut self, facts: Map<String, Json>) {
         self.found_by_modules.extend(facts);
         self.rebuild_fact_vars();
     }
 
     /// Clears the facts that modules returned.
-    pub(super) fn clear_facts(&mut self) {
+    pub(crate) fn clear_facts(&mut self) {
         self.found_by_modules.clear();
         self.rebuild_fact_vars();
     }
 
     /// Sets a variable on the host.
-    pub(super) fn set_var(&mut self, name: impl Into<String>, var: Var) {
+    pub(crate) fn set_var(&mut self, name: impl Into<String>, var: Var) {
         Arc::make_mut(&mut self.registered_vars).insert(name.into(), var);
     }
 
     /// Sets several variables on the host.
-    pub(super) fn set_vars(&mut self, vars: VarLayer) {
+    pub(crate) fn set_vars(&mut self, vars: VarLayer) {
         if !vars.is_empty() {
             Arc::make_mut(&mut self.registered_vars).extend(vars);
         }

@@ -11,17 +11,17 @@ use k3sup_rs_ansible::template::{HostVars, OtherHosts, Var, Vars};
 use k3sup_rs_cluster::layout::Role;
 use serde_json::{Value as Json, json};
 
-use super::cluster::{ClusterState, VARS_AFTER_FACTS};
-use super::fleet::{Fleet, FleetHost};
-use super::host::HostRun;
+use crate::cluster::{ClusterState, VARS_AFTER_FACTS};
 use crate::distribution::server_keys;
+use crate::hosts::fleet::{Fleet, FleetHost};
+use crate::hosts::host::HostRun;
 
 /// A copy-on-write value: it is cloned if it is modified while shared.
 #[derive(Debug, Default)]
-pub(super) struct CowArc<T>(Arc<T>);
+pub(crate) struct CowArc<T>(Arc<T>);
 
 impl<T> CowArc<T> {
-    pub(super) fn new(value: T) -> Self {
+    pub(crate) fn new(value: T) -> Self {
         Self(Arc::new(value))
     }
 }
@@ -42,7 +42,7 @@ impl<T: Clone> DerefMut for CowArc<T> {
 
 /// The cached variables of the run's hosts, with the inputs that they were built from.
 #[derive(Debug, Default)]
-pub(super) struct HostVarsCache {
+pub(crate) struct HostVarsCache {
     common: Option<Arc<SharedHostInputs>>,
     hosts: Vec<CachedHostVars>,
     all: Arc<HostVars>,
@@ -61,7 +61,7 @@ struct CachedHostVars {
 impl HostVarsCache {
     /// Returns the current variables of the run's `hosts`, and a provider for those of all other
     /// hosts.
-    pub(super) fn current(
+    pub(crate) fn current(
         &mut self,
         fleet: &CowArc<Fleet>,
         hosts: &[HostRun],

@@ -11,13 +11,13 @@ const TEXT_CHARS_MAX: usize = 64 * 1024;
 
 /// Masks the secrets of a run.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Masker {
+pub(crate) struct Masker {
     secrets: Vec<Secret>,
 }
 
 impl Masker {
     /// Registers a secret to mask.
-    pub(super) fn add_secret(&mut self, secret: &Secret) {
+    pub(crate) fn add_secret(&mut self, secret: &Secret) {
         if secret.expose().len() >= LENGTH_MIN && !self.secrets.contains(secret) {
             self.secrets.push(secret.clone());
             self.secrets.sort_by_key(|secret| std::cmp::Reverse(secret.expose().len()));
@@ -25,7 +25,7 @@ impl Masker {
     }
 
     /// Returns `text` with secrets masked and control characters removed.
-    pub(super) fn text(&self, text: &str) -> String {
+    pub(crate) fn text(&self, text: &str) -> String {
         let mut text = strip(text);
         for secret in &self.secrets {
             if text.contains(secret.expose()) {

@@ -8,7 +8,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use serde_json::{Map, Value as Json, json};
 
-use super::Run;
+use crate::Run;
 
 /// The value that Ansible uses for an unanswered prompt without a default.
 const NO_ANSWER: &str = "None";
@@ -16,7 +16,7 @@ const NO_ANSWER: &str = "None";
 impl Run<'_> {
     /// Prompts for the variables that the plays of `playbook` request and the command line does not
     /// set.
-    pub(super) fn ask_for_vars(&mut self, playbook: &Playbook) -> Result<(), Failure> {
+    pub(crate) fn ask_for_vars(&mut self, playbook: &Playbook) -> Result<(), Failure> {
         for play in playbook.plays.iter().filter(|play| !play.prompts.is_empty()) {
             let known = Vars::new().with(layer(&play.vars)).with(Arc::clone(&self.fleet.extra));
             let mut answers = VarLayer::new();
@@ -31,7 +31,7 @@ impl Run<'_> {
     }
 
     /// Returns the answers to the prompts of `play`.
-    pub(super) fn prompted(&self, play: &Play) -> Option<Arc<VarLayer>> {
+    pub(crate) fn prompted(&self, play: &Play) -> Option<Arc<VarLayer>> {
         self.answers.get(&play.mark.to_string()).map(Arc::clone)
     }
 

@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 
 /// Returns Ansible's `template_…` variables for the template at `path` that is written to `dest`,
 /// plus `ansible_managed` if `ansible.cfg` defines it.
-pub(super) fn template(path: &Path, dest: Option<&Json>, managed: Option<&str>) -> VarLayer {
+pub(crate) fn template(path: &Path, dest: Option<&Json>, managed: Option<&str>) -> VarLayer {
     let date = |time: SystemTime| DateTime::<Local>::from(time).format("%F %T%.6f").to_string();
     let file = path.metadata().ok();
     let changed =

@@ -8,30 +8,30 @@ use k3sup_rs_ansible::playbook::{VarLayer, layer};
 use k3sup_rs_ansible::template::{HostVars, OtherHosts, Var, Vars};
 use serde_json::{Map, Value as Json, json};
 
-use super::host::HostRun;
+use crate::hosts::host::HostRun;
 
 /// The variable sources that all hosts share at one point in the run.
-pub(super) struct VarScope<'a> {
-    pub(super) hosts: Arc<HostVars>,
-    pub(super) others: Arc<dyn OtherHosts>,
-    pub(super) play: &'a PlayVars,
-    pub(super) run: Arc<VarLayer>,
-    pub(super) extra: Arc<VarLayer>,
+pub(crate) struct VarScope<'a> {
+    pub(crate) hosts: Arc<HostVars>,
+    pub(crate) others: Arc<dyn OtherHosts>,
+    pub(crate) play: &'a PlayVars,
+    pub(crate) run: Arc<VarLayer>,
+    pub(crate) extra: Arc<VarLayer>,
 }
 
 /// The variables that a play provides to its tasks.
 #[derive(Clone, Debug, Default)]
-pub(super) struct PlayVars {
+pub(crate) struct PlayVars {
     /// The defaults of the play's roles, which have the lowest precedence.
-    pub(super) defaults: Vec<Arc<VarLayer>>,
+    pub(crate) defaults: Vec<Arc<VarLayer>>,
     /// The play's own variables and those of its `vars_files`.
-    pub(super) vars: Vec<Arc<VarLayer>>,
+    pub(crate) vars: Vec<Arc<VarLayer>>,
     /// The variables from files that differ per host.
-    pub(super) files: BTreeMap<String, Arc<VarLayer>>,
+    pub(crate) files: BTreeMap<String, Arc<VarLayer>>,
     /// The variables of the play's roles.
-    pub(super) roles: Vec<Arc<VarLayer>>,
+    pub(crate) roles: Vec<Arc<VarLayer>>,
     /// The variables that give the play's name and roles.
-    pub(super) names: Arc<VarLayer>,
+    pub(crate) names: Arc<VarLayer>,
     /// The play's hosts: all of them, those that remain, and those of the current wave.
     hosts: [Vec<String>; 3],
     /// The host lists as variables.
@@ -40,7 +40,7 @@ pub(super) struct PlayVars {
 
 impl PlayVars {
     /// Creates the variables of a play that has not started yet.
-    pub(super) fn new(
+    pub(crate) fn new(
         names: VarLayer,
         defaults: Vec<Arc<VarLayer>>,
         vars: Vec<Arc<VarLayer>>,
@@ -49,20 +49,20 @@ impl PlayVars {
     }
 
     /// Records that the play starts on `hosts`.
-    pub(super) fn begin(&mut self, hosts: Vec<String>) {
+    pub(crate) fn begin(&mut self, hosts: Vec<String>) {
         self.hosts = [hosts.clone(), hosts, Vec::new()];
         self.name_hosts();
     }
 
     /// Records that a wave of hosts starts.
-    pub(super) fn begin_wave(&mut self, wave: Vec<String>) {
+    pub(crate) fn begin_wave(&mut self, wave: Vec<String>) {
         let [_, _, batch] = &mut self.hosts;
         *batch = wave;
         self.name_hosts();
     }
 
     /// Removes the hosts that have dropped out of the play.
-    pub(super) fn retain_hosts(&mut self, is_left: impl Fn(&str) -> bool) {
+    pub(crate) fn retain_hosts(&mut self, is_left: impl Fn(&str) -> bool) {
         let [_, left, batch] = &mut self.hosts;
         batch.retain(|name| is_left(name));
         let before = left.len();
@@ -87,7 +87,7 @@ impl PlayVars {
 
 impl VarScope<'_> {
     /// Returns the variables for an evaluation on `host` that is not a playbook task.
-    pub(super) fn task(
+    pub(crate) fn task(
         &self,
         host: &HostRun,
         task: &Map<String, Json>,
@@ -103,7 +103,7 @@ impl VarScope<'_> {
 
     /// Returns the variables of `step` on `host`. `made` holds the facts that earlier loop items
     /// set, and `item` the current item's variables.
-    pub(super) fn step(
+    pub(crate) fn step(
         &self,
         host: &HostRun,
         step: &TaskStep,

@@ -3,13 +3,13 @@
 use k3sup_rs_cluster::protocol::Change;
 use serde::Deserialize;
 
-use super::types::{
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
 
 const ARGUMENTS: &[&str] = &["path", "data_dir"];
 
-pub(super) static AUTHORITIES: ModuleSpec =
+pub(crate) static AUTHORITIES: ModuleSpec =
     module_spec("authorities", ARGUMENTS, ARGUMENTS, no_reads, plan);
 
 #[derive(Deserialize)]

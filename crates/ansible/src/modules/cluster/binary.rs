@@ -5,17 +5,18 @@ use k3sup_rs_cluster::rolling::skew;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::args::{Attributes, text};
-use super::content::{self, DesiredContent, DesiredFile};
-use super::mode::Mode;
-use super::types::{
+use crate::modules::args::{Attributes, text};
+use crate::modules::files::content;
+use crate::modules::files::content::{DesiredContent, DesiredFile};
+use crate::modules::files::mode::Mode;
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, path_read,
 };
 
 /// The timeout for querying a binary's version, in milliseconds.
 const VERSION_TIMEOUT_MS: u64 = 10_000;
 
-pub(super) static BINARY: ModuleSpec = module_spec(
+pub(crate) static BINARY: ModuleSpec = module_spec(
     "binary",
     &["path", "dest", "mode", "owner", "group"],
     &["path|dest"],

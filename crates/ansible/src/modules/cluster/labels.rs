@@ -3,9 +3,9 @@
 
 use k3sup_rs_cluster::protocol::Change;
 
-use super::args::text;
-use super::host_commands::run;
-use super::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError};
+use crate::modules::args::text;
+use crate::modules::host_commands::run;
+use crate::modules::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError};
 
 /// The module arguments and their chcon(1) options, in the order of a label's parts.
 const PARTS: [(&str, &str); 4] =
@@ -95,13 +95,13 @@ mod tests {
     use k3sup_rs_cluster::protocol::{Facts, Output, Read, ReadResult};
     use serde_json::json;
 
-    use super::super::tests::{file_facts, input};
     use super::*;
+    use crate::modules::tests::{file_facts, input};
 
     fn planned(args: serde_json::Value) -> Vec<String> {
         let (input, mut world) = (input(args), HostState::default());
         loop {
-            let reads = match plan(super::super::find("file").unwrap(), &input, &world) {
+            let reads = match plan(crate::modules::files::find("file").unwrap(), &input, &world) {
                 Ok(plan) => {
                     let line = |change: &Change| match change {
                         Change::Run(spec) => spec.argv.join(" "),

@@ -8,13 +8,13 @@ use k3sup_rs_cluster::view::{ClusterView, MemberView};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::args::{k3s_node, text};
-use super::types::{
+use crate::modules::args::{k3s_node, text};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, Wait, WaitCondition, module_spec,
     unexpected_response,
 };
 
-pub(super) static MEMBER: ModuleSpec = module_spec(
+pub(crate) static MEMBER: ModuleSpec = module_spec(
     "member",
     &["state", "node", "ids", "data_dir", "supervisor", "timeout"],
     &["state"],
@@ -76,7 +76,7 @@ fn belongs(member: &MemberView, node: &str) -> bool {
 }
 
 /// Checks that the member of `node` is a voter and responds. The error is the unmet condition.
-pub(super) fn is_voter(view: Option<&ClusterView>, node: &str) -> Result<(), String> {
+pub(crate) fn is_voter(view: Option<&ClusterView>, node: &str) -> Result<(), String> {
     let view = view.ok_or("the node does not respond")?;
     let node_members = view.members.iter().filter(|member| belongs(member, node));
     match node_members.max_by_key(|member| (member.voter, member.healthy)) {

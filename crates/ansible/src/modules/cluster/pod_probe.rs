@@ -8,14 +8,14 @@ use k3sup_rs_cluster::protocol::{Change, ChangeResult, PodProbe, Read, ReadResul
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::types::{
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
     unexpected_response,
 };
 
 const TIMEOUT_SECONDS_DEFAULT: u64 = 180;
 
-pub(super) static POD_PROBE: ModuleSpec = ModuleSpec {
+pub(crate) static POD_PROBE: ModuleSpec = ModuleSpec {
     conclude,
     ..module_spec("pod_probe", &["nodes", "if_stuck", "timeout"], &[], no_reads, plan)
 };

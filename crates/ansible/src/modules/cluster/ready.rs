@@ -5,14 +5,14 @@ use k3sup_rs_cluster::protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::args::{k3s_node, text};
-use super::types::{
+use crate::modules::args::{k3s_node, text};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, Wait, WaitCondition, module_spec,
 };
 
 const TIMEOUT_SECONDS_DEFAULT: u64 = 300;
 
-pub(super) static READY: ModuleSpec =
+pub(crate) static READY: ModuleSpec =
     module_spec("ready", &["data_dir", "supervisor", "timeout"], &[], observe, plan);
 
 #[derive(Deserialize)]

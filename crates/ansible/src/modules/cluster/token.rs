@@ -8,12 +8,12 @@ use k3sup_rs_core::secret::Secret;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::args::{k3s_node, text};
-use super::types::{
+use crate::modules::args::{k3s_node, text};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
 };
 
-pub(super) static TOKEN: ModuleSpec =
+pub(crate) static TOKEN: ModuleSpec =
     module_spec("token", &["value", "data_dir", "supervisor"], &["value"], observe, plan);
 
 #[derive(Deserialize)]

@@ -3,11 +3,11 @@
 use serde::Deserialize;
 use serde_json::Value as Json;
 
-use super::types::{
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
 
-pub(super) static ASSERT: ModuleSpec = ModuleSpec {
+pub(crate) static ASSERT: ModuleSpec = ModuleSpec {
     expressions: &["that"],
     ..module_spec(
         "assert",

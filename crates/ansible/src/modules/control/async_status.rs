@@ -5,8 +5,8 @@ use k3sup_rs_cluster::protocol::{Change, CommandSpec, Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::args::text;
-use super::types::{
+use crate::modules::args::text;
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
 };
 
@@ -29,7 +29,7 @@ else echo none; fi"#;
 const CLEANUP_SCRIPT: &str =
     r#"f="${HOME:-/tmp}/.k3sup-rs-jobs/$0"; rm -f "$f.out" "$f.err" "$f.rc""#;
 
-pub(super) static ASYNC_STATUS: ModuleSpec =
+pub(crate) static ASYNC_STATUS: ModuleSpec =
     module_spec("async_status", &["jid", "mode"], &["jid"], observe, plan);
 
 /// Wraps `command` so that it runs in the background as the job `id` and is terminated after

@@ -6,9 +6,9 @@ use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec, Output, Read
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::args::text;
-use super::times;
-use super::types::{
+use crate::modules::args::text;
+use crate::modules::files::times;
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
 };
 use crate::template::plain_text;
@@ -16,7 +16,7 @@ use crate::template::plain_text;
 /// The default `timeout` in seconds (one day), after which a command is killed.
 const TIMEOUT_SECONDS_DEFAULT: u64 = 24 * 3600;
 
-pub(super) static COMMAND: ModuleSpec = ModuleSpec {
+pub(crate) static COMMAND: ModuleSpec = ModuleSpec {
     free_form: Some("cmd"),
     conclude,
     ..module_spec(
@@ -41,7 +41,7 @@ pub(super) static COMMAND: ModuleSpec = ModuleSpec {
     )
 };
 
-pub(super) static SHELL: ModuleSpec = ModuleSpec {
+pub(crate) static SHELL: ModuleSpec = ModuleSpec {
     free_form: Some("cmd"),
     conclude,
     ..module_spec(
@@ -65,7 +65,7 @@ pub(super) static SHELL: ModuleSpec = ModuleSpec {
     )
 };
 
-pub(super) static RAW: ModuleSpec = ModuleSpec {
+pub(crate) static RAW: ModuleSpec = ModuleSpec {
     free_form: Some("cmd"),
     conclude: conclude_untrimmed,
     ..module_spec(
@@ -77,7 +77,7 @@ pub(super) static RAW: ModuleSpec = ModuleSpec {
     )
 };
 
-pub(super) static SCRIPT: ModuleSpec = ModuleSpec {
+pub(crate) static SCRIPT: ModuleSpec = ModuleSpec {
     free_form: Some("cmd"),
     conclude: conclude_untrimmed,
     ..module_spec(
@@ -252,7 +252,7 @@ fn glob_matches(
     }
 }
 
-pub(super) fn conclude(input: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
+pub(crate) fn conclude(input: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
     let ends = text_of(input.args.get("strip_empty_ends")).to_lowercase();
     set_exit_result(result, done, matches!(ends.as_str(), "false" | "no"));
 }

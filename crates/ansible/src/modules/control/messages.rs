@@ -3,19 +3,19 @@
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::types::{
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
 
-pub(super) static DEBUG: ModuleSpec = ModuleSpec {
+pub(crate) static DEBUG: ModuleSpec = ModuleSpec {
     expressions: &["var"],
     ..module_spec("debug", &["msg", "var", "verbosity"], &[], no_reads, debug)
 };
 
-pub(super) static FAIL: ModuleSpec =
+pub(crate) static FAIL: ModuleSpec =
     ModuleSpec { free_form: Some("msg"), ..module_spec("fail", &["msg"], &[], no_reads, fail) };
 
-pub(super) static SET_FACT: ModuleSpec =
+pub(crate) static SET_FACT: ModuleSpec =
     ModuleSpec { any_key: true, ..module_spec("set_fact", &[], &[], no_reads, set_fact) };
 
 #[derive(Deserialize)]

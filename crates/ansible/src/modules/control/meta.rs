@@ -3,18 +3,18 @@
 use k3sup_rs_cluster::protocol::Read;
 use serde::Deserialize;
 
-use super::types::{
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, Wait, WaitCondition, module_spec,
     no_reads,
 };
 
 /// The `meta` module (`flush_handlers`, `end_play` and so on). The runner performs the actions.
-pub(super) static META: ModuleSpec = ModuleSpec {
+pub(crate) static META: ModuleSpec = ModuleSpec {
     free_form: Some("action"),
     ..module_spec("meta", &["action"], &["action"], no_reads, meta)
 };
 
-pub(super) static PAUSE: ModuleSpec =
+pub(crate) static PAUSE: ModuleSpec =
     module_spec("pause", &["seconds", "minutes", "prompt", "echo"], &[], no_reads, pause);
 
 #[derive(Deserialize)]

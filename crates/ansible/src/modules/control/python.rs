@@ -13,8 +13,8 @@ use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec, FileContent,
 use parking_lot::Mutex;
 use serde_json::{Map, Value as Json, json};
 
-use super::host_commands::{outputs, text};
-use super::types::{
+use crate::modules::host_commands::{outputs, text};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, PythonModule, module_spec, no_reads,
     path_read,
 };

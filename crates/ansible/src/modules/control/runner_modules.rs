@@ -2,7 +2,7 @@
 //! those that include other tasks. They declare arguments but have no plan, and never read or
 //! change a host.
 
-use super::types::{
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
 
@@ -29,23 +29,23 @@ const ROLE: &[&str] = &[
 ];
 
 /// Expanded by the playbook parser; never reaches a host.
-pub(super) static IMPORT_TASKS: ModuleSpec =
+pub(crate) static IMPORT_TASKS: ModuleSpec =
     ModuleSpec { free_form: Some("file"), ..runner_module("import_tasks", &["file"], &["file"]) };
 
 /// Expanded when a host reaches the task.
-pub(super) static INCLUDE_TASKS: ModuleSpec = ModuleSpec {
+pub(crate) static INCLUDE_TASKS: ModuleSpec = ModuleSpec {
     free_form: Some("file"),
     ..runner_module("include_tasks", &["file", "apply"], &["file"])
 };
 
 /// Like [`IMPORT_TASKS`].
-pub(super) static IMPORT_ROLE: ModuleSpec = runner_module("import_role", ROLE, &["name|role"]);
+pub(crate) static IMPORT_ROLE: ModuleSpec = runner_module("import_role", ROLE, &["name|role"]);
 
 /// Like [`INCLUDE_TASKS`].
-pub(super) static INCLUDE_ROLE: ModuleSpec = runner_module("include_role", ROLE, &["name|role"]);
+pub(crate) static INCLUDE_ROLE: ModuleSpec = runner_module("include_role", ROLE, &["name|role"]);
 
 /// Loads variables from files on the control node.
-pub(super) static INCLUDE_VARS: ModuleSpec = ModuleSpec {
+pub(crate) static INCLUDE_VARS: ModuleSpec = ModuleSpec {
     free_form: Some("file"),
     ..runner_module(
         "include_vars",
@@ -65,18 +65,18 @@ pub(super) static INCLUDE_VARS: ModuleSpec = ModuleSpec {
 };
 
 /// Adds a host for later plays.
-pub(super) static ADD_HOST: ModuleSpec =
+pub(crate) static ADD_HOST: ModuleSpec =
     ModuleSpec { any_key: true, ..runner_module("add_host", &[], &["name|hostname|host"]) };
 
 /// Adds the hosts that run the task to a group for later plays.
-pub(super) static GROUP_BY: ModuleSpec = runner_module("group_by", &["key", "parents"], &["key"]);
+pub(crate) static GROUP_BY: ModuleSpec = runner_module("group_by", &["key", "parents"], &["key"]);
 
 /// Sets values that are shown at the end of the run.
-pub(super) static SET_STATS: ModuleSpec =
+pub(crate) static SET_STATS: ModuleSpec =
     runner_module("set_stats", &["data", "per_host", "aggregate"], &["data"]);
 
 /// Validates a role's arguments against its specification.
-pub(super) static VALIDATE_ARGUMENT_SPEC: ModuleSpec = runner_module(
+pub(crate) static VALIDATE_ARGUMENT_SPEC: ModuleSpec = runner_module(
     "validate_argument_spec",
     &["argument_spec", "provided_arguments", "validate_args_context"],
     &["argument_spec"],

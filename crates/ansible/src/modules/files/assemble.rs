@@ -4,17 +4,17 @@ use bytes::Bytes;
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use serde::Deserialize;
 
-use super::args::{Attributes, file_keys};
 use super::content::{self, DesiredContent, DesiredFile, validator};
 use super::edit::file_read;
 use super::paths::file_name;
-use super::types::{
+use crate::modules::args::{Attributes, file_keys};
+use crate::modules::types::{
     HostState, LocalContent, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
     unexpected_response,
 };
 use crate::pattern::{Pattern, RegexFlags};
 
-pub(super) static ASSEMBLE: ModuleSpec = module_spec(
+pub(crate) static ASSEMBLE: ModuleSpec = module_spec(
     "assemble",
     file_keys![
         "src",

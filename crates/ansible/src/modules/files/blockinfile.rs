@@ -2,12 +2,14 @@
 
 use serde::Deserialize;
 
-use super::args::{State, file_keys};
 use super::edit::{self, EditArgs, EditableFile, ensure_final_newline, lines};
-use super::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec};
+use crate::modules::args::{State, file_keys};
+use crate::modules::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
+};
 use crate::pattern::{Pattern, RegexFlags};
 
-pub(super) static BLOCKINFILE: ModuleSpec = module_spec(
+pub(crate) static BLOCKINFILE: ModuleSpec = module_spec(
     "blockinfile",
     file_keys![
         "path",
@@ -154,7 +156,7 @@ fn insertion(text: &str, lines: &[String], args: &Args) -> Result<usize, String>
 mod tests {
     use serde_json::json;
 
-    use super::super::tests::edited;
+    use crate::modules::tests::edited;
 
     #[test]
     fn blocks_are_inserted_updated_and_removed() {

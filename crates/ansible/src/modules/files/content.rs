@@ -8,29 +8,31 @@ use k3sup_rs_cluster::protocol::{
 use k3sup_rs_core::secret::Secret;
 use sha1::Digest as _;
 
-use super::args::Attributes;
-use super::diff::{Diff, DiffSide};
-use super::types::{HostState, LocalFile, ModuleInput, ModulePlan, PlanError, unexpected_response};
+use crate::modules::args::Attributes;
+use crate::modules::diff::{Diff, DiffSide};
+use crate::modules::types::{
+    HostState, LocalFile, ModuleInput, ModulePlan, PlanError, unexpected_response,
+};
 
 /// The maximum size of a file that is read for a diff, in bytes.
 const DIFF_BYTES_MAX: u64 = 128 * 1024;
 
 /// The desired state of a file.
-pub(super) struct DesiredFile {
-    pub(super) path: String,
-    pub(super) content: DesiredContent,
-    pub(super) attributes: Attributes,
+pub(crate) struct DesiredFile {
+    pub(crate) path: String,
+    pub(crate) content: DesiredContent,
+    pub(crate) attributes: Attributes,
     /// The permission bits of a new file, if `attributes` has no mode.
-    pub(super) mode_new: u32,
-    pub(super) backup: bool,
+    pub(crate) mode_new: u32,
+    pub(crate) backup: bool,
     /// Whether to overwrite an existing file whose content differs.
-    pub(super) force: bool,
+    pub(crate) force: bool,
     /// The command that validates the new file, or empty for no validation.
-    pub(super) validate: Vec<String>,
+    pub(crate) validate: Vec<String>,
 }
 
 /// The desired content of a file.
-pub(super) enum DesiredContent {
+pub(crate) enum DesiredContent {
     Bytes(Bytes),
     Secret(Bytes),
     /// A file on the control node that is too large to load into memory for each host.
@@ -77,7 +79,7 @@ impl DesiredContent {
 }
 
 /// Plans the changes that bring the file to the `wanted` state.
-pub(super) fn plan(
+pub(crate) fn plan(
     input: &ModuleInput,
     world: &HostState,
     wanted: DesiredFile,
@@ -183,7 +185,7 @@ fn before(
 
 /// Splits `validate` into arguments. As in Ansible, no shell is used, and `%s` is replaced by the
 /// file path.
-pub(super) fn validator(text: Option<&str>) -> Result<Vec<String>, PlanError> {
+pub(crate) fn validator(text: Option<&str>) -> Result<Vec<String>, PlanError> {
     let Some(text) = text else { return Ok(Vec::new()) };
     let words = shell_words::split(text)
         .map_err(|error| PlanError::failed(format!("argument `validate`: {error}")))?;

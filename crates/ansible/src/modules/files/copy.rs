@@ -5,17 +5,17 @@ use k3sup_rs_cluster::protocol::{Change, PathKind, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::args::{Attributes, file_keys, text};
 use super::content::{self, DesiredContent, DesiredFile, validator};
 use super::mode::Mode;
 use super::paths::file_name;
 use super::tree::{self, TreeCopyOptions, TreeSource};
-use super::types::{
+use crate::modules::args::{Attributes, file_keys, text};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, path_read,
 };
 use crate::template::plain_text;
 
-pub(super) static COPY: ModuleSpec = module_spec(
+pub(crate) static COPY: ModuleSpec = module_spec(
     "copy",
     file_keys![
         "dest",
@@ -38,7 +38,7 @@ pub(super) static COPY: ModuleSpec = module_spec(
 
 /// The `template` module. The runner renders the content and handles the delimiter and whitespace
 /// options.
-pub(super) static TEMPLATE: ModuleSpec = module_spec(
+pub(crate) static TEMPLATE: ModuleSpec = module_spec(
     "template",
     file_keys![
         "src",

@@ -7,45 +7,47 @@ use k3sup_rs_core::limits::OUTPUT_BYTES_MAX;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::args::{Attributes, State, text};
 use super::content::{self, DesiredContent, DesiredFile, validator};
 use super::paths::parent;
-use super::types::{HostState, ModuleInput, ModulePlan, PlanError, path_read, unexpected_response};
+use crate::modules::args::{Attributes, State, text};
+use crate::modules::types::{
+    HostState, ModuleInput, ModulePlan, PlanError, path_read, unexpected_response,
+};
 
 /// The arguments common to all modules that edit a text file.
 #[derive(Deserialize)]
-pub(super) struct EditArgs {
+pub(crate) struct EditArgs {
     #[serde(alias = "dest", alias = "destfile", alias = "name")]
-    pub(super) path: String,
+    pub(crate) path: String,
     #[serde(default)]
-    pub(super) backup: bool,
-    pub(super) validate: Option<String>,
+    pub(crate) backup: bool,
+    pub(crate) validate: Option<String>,
 }
 
 impl EditArgs {
     /// Returns the arguments for `path` with default options.
-    pub(super) fn at(path: &str) -> Self {
+    pub(crate) fn at(path: &str) -> Self {
         Self { path: path.to_owned(), backup: false, validate: None }
     }
 }
 
 /// Returns the reads for the file's attributes and content.
-pub(super) fn observe(args: &Map<String, Json>) -> Vec<Read> {
+pub(crate) fn observe(args: &Map<String, Json>) -> Vec<Read> {
     let path = text(args, &["path", "dest", "destfile", "name"]);
     let path = path.filter(|path| path.starts_with('/') && !path.contains('$'));
     path.map_or_else(Vec::new, |path| vec![path_read(path, true), file_read(path)])
 }
 
-pub(super) fn file_read(path: &str) -> Read {
+pub(crate) fn file_read(path: &str) -> Read {
     Read::File { path: path.to_owned(), bytes_max: OUTPUT_BYTES_MAX as u64 }
 }
 
 /// A text file on the host.
-pub(super) struct EditableFile {
+pub(crate) struct EditableFile {
     /// The path after following symbolic links.
-    pub(super) path: String,
+    pub(crate) path: String,
     /// The content, or `None` if the file does not exist.
-    pub(super) content: Option<String>,
+    pub(crate) content: Option<String>,
     /// Whether the file is not UTF-8, in which case each character represents one byte.
     bytewise: bool,
 }
@@ -53,7 +55,7 @@ pub(super) struct EditableFile {
 impl EditableFile {
     /// Opens `file` for editing. Returns `None` if the file does not exist and `state` is absent.
     /// With `create`, a missing file is treated as empty.
-    pub(super) fn open_for_edit(
+    pub(crate) fn open_for_edit(
         input: &ModuleInput,
         world: &HostState,
         file: &EditArgs,
@@ -72,7 +74,7 @@ impl EditableFile {
     }
 
     /// Reads the text file at `path`.
-    pub(super) fn open(world: &HostState, path: &str) -> Result<Self, PlanError> {
+    pub(crate) fn open(world: &HostState, path: &str) -> Result<Self, PlanError> {
         let (path, found) = world.resolve_links(path, true)?;
         if found.is_some_and(|facts| facts.kind == PathKind::Directory) {
             return Err(PlanError::failed(format!("{path} is a directory")));
@@ -93,7 +95,7 @@ impl EditableFile {
     }
 
     /// Plans the changes that replace the content with `after`.
-    pub(super) fn plan_write(
+    pub(crate) fn plan_write(
         self,
         input: &ModuleInput,
         world: &HostState,
@@ -136,7 +138,7 @@ impl EditableFile {
     }
 
     /// Plans only mode and owner corrections, leaving the content unchanged.
-    pub(super) fn plan_unchanged(
+    pub(crate) fn plan_unchanged(
         self,
         input: &ModuleInput,
         world: &HostState,
@@ -150,17 +152,17 @@ impl EditableFile {
 }
 
 /// Splits `text` into lines, keeping the line endings.
-pub(super) fn lines(text: &str) -> Vec<String> {
+pub(crate) fn lines(text: &str) -> Vec<String> {
     text.split_inclusive('\n').map(str::to_owned).collect()
 }
 
 /// Returns `line` without its line ending.
-pub(super) fn trim_line_ending(line: &str) -> &str {
+pub(crate) fn trim_line_ending(line: &str) -> &str {
     line.trim_end_matches(['\r', '\n'])
 }
 
 /// Appends a newline to the last of `lines` if it has none.
-pub(super) fn ensure_final_newline(lines: &mut [String]) {
+pub(crate) fn ensure_final_newline(lines: &mut [String]) {
     if let Some(last) = lines.last_mut().filter(|last| !last.ends_with('\n')) {
         last.push('\n');
     }

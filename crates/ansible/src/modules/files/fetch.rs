@@ -4,14 +4,14 @@ use k3sup_rs_cluster::protocol::{PathKind, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::args::text;
 use super::paths::{file_name, stays_below};
-use super::types::{
+use crate::modules::args::text;
+use crate::modules::types::{
     FetchItem, FetchItemKind, HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError,
     module_spec, path_read,
 };
 
-pub(super) static FETCH: ModuleSpec = module_spec(
+pub(crate) static FETCH: ModuleSpec = module_spec(
     "fetch",
     &["src", "dest", "flat", "fail_on_missing", "validate_checksum"],
     &["src", "dest"],
@@ -82,7 +82,7 @@ mod tests {
     use k3sup_rs_cluster::protocol::ReadResult;
     use serde_json::json;
 
-    use super::super::tests::{file_facts, input, plan_with};
+    use crate::modules::tests::{file_facts, input, plan_with};
 
     #[test]
     fn a_fetched_file_stays_below_dest() {

@@ -4,15 +4,15 @@ use k3sup_rs_cluster::protocol::{Change, FileContent, PathFacts, PathKind, Read}
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::args::{Attributes, file_keys, text};
-use super::diff::{Diff, DiffSide};
 use super::paths::{file_name, normalize_path, parent};
 use super::times::seconds;
-use super::types::{
+use crate::modules::args::{Attributes, file_keys, text};
+use crate::modules::diff::{Diff, DiffSide};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, path_read,
 };
 
-pub(super) static FILE: ModuleSpec = module_spec(
+pub(crate) static FILE: ModuleSpec = module_spec(
     "file",
     file_keys![
         "path",

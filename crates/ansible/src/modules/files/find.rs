@@ -4,19 +4,19 @@ use k3sup_rs_cluster::protocol::{PathFacts, PathKind, Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 
-use super::args::text;
-use super::coerce::CoercingDeserializer;
 use super::edit::file_read;
 use super::mode::Mode;
 use super::paths::file_name;
 use super::stat::stat_fields;
 use super::tree::DEPTH_MAX;
-use super::types::{
+use crate::modules::args::text;
+use crate::modules::coerce::CoercingDeserializer;
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
 };
 use crate::pattern::{Pattern, RegexFlags};
 
-pub(super) static FIND: ModuleSpec = module_spec(
+pub(crate) static FIND: ModuleSpec = module_spec(
     "find",
     &[
         "paths",
@@ -290,7 +290,7 @@ fn parse_with_unit(text: &str, units: &str, each: &[i64]) -> Result<i64, PlanErr
 }
 
 /// Converts a shell glob to a regular expression that matches a whole name.
-pub(super) fn shell_pattern(glob: &str) -> String {
+pub(crate) fn shell_pattern(glob: &str) -> String {
     let mut out = String::from("(?s)^");
     let mut rest = glob.chars();
     while let Some(each) = rest.next() {

@@ -2,11 +2,13 @@
 
 use serde::Deserialize;
 
-use super::args::{State, file_keys};
 use super::edit::{self, EditArgs, EditableFile, ensure_final_newline, lines};
-use super::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec};
+use crate::modules::args::{State, file_keys};
+use crate::modules::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
+};
 
-pub(super) static INI_FILE: ModuleSpec = module_spec(
+pub(crate) static INI_FILE: ModuleSpec = module_spec(
     "ini_file",
     file_keys![
         "path",
@@ -296,7 +298,7 @@ fn set(
 mod tests {
     use serde_json::json;
 
-    use super::super::tests::edited;
+    use crate::modules::tests::edited;
 
     #[test]
     fn an_option_is_set_in_its_section() {

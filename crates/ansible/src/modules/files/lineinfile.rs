@@ -2,12 +2,14 @@
 
 use serde::Deserialize;
 
-use super::args::{State, file_keys};
 use super::edit::{self, EditArgs, EditableFile, ensure_final_newline, lines, trim_line_ending};
-use super::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec};
+use crate::modules::args::{State, file_keys};
+use crate::modules::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
+};
 use crate::pattern::{Pattern, RegexFlags, expand};
 
-pub(super) static LINEINFILE: ModuleSpec = module_spec(
+pub(crate) static LINEINFILE: ModuleSpec = module_spec(
     "lineinfile",
     file_keys![
         "path",
@@ -227,7 +229,7 @@ fn absent(
 mod tests {
     use serde_json::json;
 
-    use super::super::tests::edited;
+    use crate::modules::tests::edited;
 
     #[test]
     fn lines_are_replaced_added_or_removed() {

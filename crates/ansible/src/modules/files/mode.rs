@@ -8,7 +8,7 @@ const UMASK: u32 = 0o022;
 
 /// The argument `mode`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Mode {
+pub(crate) enum Mode {
     /// `"0644"`, or a number that YAML read as octal.
     Bits(u32),
     /// A symbolic mode such as `u=rwX,go=rX`.
@@ -19,7 +19,7 @@ pub(super) enum Mode {
 
 /// One clause of a symbolic mode, such as `u+rw`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ModeClause {
+pub(crate) struct ModeClause {
     /// The classes `u`, `g` and `o`. Empty means all of them, subject to the umask.
     who: String,
     /// The operators (`+`, `-` or `=`), each with the letters that follow it.
@@ -28,7 +28,7 @@ pub(super) struct ModeClause {
 
 impl Mode {
     /// Returns the result of applying this mode to the `current` bits.
-    pub(super) fn apply(&self, current: u32, is_directory: bool) -> u32 {
+    pub(crate) fn apply(&self, current: u32, is_directory: bool) -> u32 {
         match self {
             Self::Bits(bits) => *bits,
             Self::Preserve => current,
@@ -39,7 +39,7 @@ impl Mode {
     }
 
     /// Returns the bits for a new file or directory.
-    pub(super) fn for_new(&self, is_directory: bool) -> u32 {
+    pub(crate) fn for_new(&self, is_directory: bool) -> u32 {
         let default = if is_directory { 0o777 } else { 0o666 };
         self.apply(default & !UMASK, is_directory)
     }

@@ -1,7 +1,7 @@
 //! Expands user-written paths: `~`, `~user`, `$HOME` and `..` are resolved before a path is sent to
 //! a host.
 
-use super::types::{HostState, ModuleInput, PlanError};
+use crate::modules::types::{HostState, ModuleInput, PlanError};
 
 /// The source of the home directory for `~`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -14,13 +14,13 @@ enum HomeSource {
 
 impl HostState {
     /// Expands `path` as a program on the host would.
-    pub(super) fn expand_path(&self, input: &ModuleInput, path: &str) -> Result<String, PlanError> {
+    pub(crate) fn expand_path(&self, input: &ModuleInput, path: &str) -> Result<String, PlanError> {
         self.expand_with_home(input, path, HomeSource::Environment)
     }
 
     /// Expands `path` for transfers from the control node: `~` is the home directory in the login
     /// user's account, regardless of the environment.
-    pub(super) fn expand_login_path(
+    pub(crate) fn expand_login_path(
         &self,
         input: &ModuleInput,
         path: &str,
@@ -75,7 +75,7 @@ impl HostState {
 }
 
 /// Returns `path` without `..`, `.` and double slashes, keeping a trailing slash.
-pub(super) fn normalize_path(path: String) -> String {
+pub(crate) fn normalize_path(path: String) -> String {
     if !path.starts_with('/') || !path.split('/').any(|part| part == "..") {
         return path;
     }
@@ -92,12 +92,12 @@ pub(super) fn normalize_path(path: String) -> String {
 }
 
 /// Returns whether `path`, appended to a directory, lexically stays inside it.
-pub(super) fn stays_below(path: &str) -> bool {
+pub(crate) fn stays_below(path: &str) -> bool {
     !path.split('/').any(|part| part == "..")
 }
 
 /// Returns the parent directory of `path`.
-pub(super) fn parent(path: &str) -> &str {
+pub(crate) fn parent(path: &str) -> &str {
     match path.trim_end_matches('/').rsplit_once('/') {
         Some(("", _)) | None => "/",
         Some((parent, _)) => parent,
@@ -105,7 +105,7 @@ pub(super) fn parent(path: &str) -> &str {
 }
 
 /// Returns the last component of `path`.
-pub(super) fn file_name(path: &str) -> &str {
+pub(crate) fn file_name(path: &str) -> &str {
     path.trim_end_matches('/').rsplit('/').next().unwrap_or_default()
 }
 

@@ -2,12 +2,14 @@
 
 use serde::Deserialize;
 
-use super::args::file_keys;
 use super::edit::{self, EditArgs, EditableFile};
-use super::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec};
+use crate::modules::args::file_keys;
+use crate::modules::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
+};
 use crate::pattern::{Pattern, RegexFlags};
 
-pub(super) static REPLACE: ModuleSpec = module_spec(
+pub(crate) static REPLACE: ModuleSpec = module_spec(
     "replace",
     file_keys![
         "path", "dest", "destfile", "name", "regexp", "replace", "after", "before", "backup",
@@ -80,7 +82,7 @@ fn section(text: &str, args: &Args) -> Result<Option<(usize, usize)>, String> {
 mod tests {
     use serde_json::json;
 
-    use super::super::tests::edited;
+    use crate::modules::tests::edited;
 
     #[test]
     fn matches_are_replaced_within_the_selected_section() {

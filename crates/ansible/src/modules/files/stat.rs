@@ -6,13 +6,13 @@ use k3sup_rs_cluster::protocol::{PathFacts, PathKind, Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 
-use super::args::text;
 use super::edit::file_read;
-use super::types::{
+use crate::modules::args::text;
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
 };
 
-pub(super) static STAT: ModuleSpec = module_spec(
+pub(crate) static STAT: ModuleSpec = module_spec(
     "stat",
     &[
         "path",
@@ -36,7 +36,7 @@ pub(super) static STAT: ModuleSpec = module_spec(
     stat,
 );
 
-pub(super) static SLURP: ModuleSpec =
+pub(crate) static SLURP: ModuleSpec =
     module_spec("slurp", &["src", "path"], &["src|path"], observe_slurp, slurp);
 
 #[derive(Deserialize)]
@@ -60,7 +60,7 @@ fn digest(path: &str, algorithm: &str) -> Read {
 
 fn observe_stat(args: &Map<String, Json>) -> Vec<Read> {
     let args: Result<StatArgs, _> =
-        StatArgs::deserialize(super::coerce::CoercingDeserializer(args.clone().into()));
+        StatArgs::deserialize(crate::modules::coerce::CoercingDeserializer(args.clone().into()));
     match args {
         Ok(args) if args.path.starts_with('/') => {
             let algorithm = args.checksum_algorithm.as_deref().unwrap_or("sha1");
@@ -95,7 +95,7 @@ fn stat(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
 }
 
 /// Returns the metadata of `path` in the format of Ansible's `stat` and `find`.
-pub(super) fn stat_fields(path: &str, facts: &PathFacts) -> Map<String, Json> {
+pub(crate) fn stat_fields(path: &str, facts: &PathFacts) -> Map<String, Json> {
     let inode = &facts.inode;
     // Type bits of inode(7).
     let is = |kind: u32| inode.mode & 0o170_000 == kind;

@@ -8,13 +8,13 @@ use serde::Deserialize;
 use super::find::shell_pattern;
 use super::paths::{file_name, stays_below};
 use super::tree::{self, TreeCopyOptions, TreeSource};
-use super::types::{
+use crate::modules::types::{
     FetchItem, FetchItemKind, HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError,
     module_spec, no_reads,
 };
 use crate::pattern::{Pattern, RegexFlags};
 
-pub(super) static SYNCHRONIZE: ModuleSpec = module_spec(
+pub(crate) static SYNCHRONIZE: ModuleSpec = module_spec(
     "synchronize",
     &[
         "src",
@@ -196,8 +196,8 @@ mod tests {
     use k3sup_rs_cluster::protocol::{PathFacts, Read, ReadResult};
     use serde_json::json;
 
-    use super::super::tests::{file_facts, input, plan_with};
     use super::*;
+    use crate::modules::tests::{file_facts, input, plan_with};
 
     #[test]
     fn a_listing_of_the_host_stays_below_dest() {

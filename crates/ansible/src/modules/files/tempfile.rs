@@ -4,12 +4,12 @@ use k3sup_rs_cluster::protocol::ChangeResult;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::host_commands::{outputs, run, text};
-use super::types::{
+use crate::modules::host_commands::{outputs, run, text};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
 
-pub(super) static TEMPFILE: ModuleSpec = ModuleSpec {
+pub(crate) static TEMPFILE: ModuleSpec = ModuleSpec {
     conclude,
     ..module_spec("tempfile", &["state", "path", "prefix", "suffix"], &[], no_reads, plan)
 };

@@ -6,26 +6,26 @@ use bytes::Bytes;
 use k3sup_rs_cluster::protocol::{Change, FileContent, PathFacts, PathKind, Read, ReadResult};
 use sha2::{Digest as _, Sha256};
 
-use super::args::Attributes;
 use super::mode::Mode;
-use super::types::{
+use crate::modules::args::Attributes;
+use crate::modules::types::{
     HostState, LocalContent, LocalTree, ModuleInput, ModulePlan, PlanError, unexpected_response,
 };
 
 /// The maximum directory depth that is read.
-pub(super) const DEPTH_MAX: u32 = 64;
+pub(crate) const DEPTH_MAX: u32 = 64;
 
 /// Options for copying a tree.
 #[derive(Default)]
-pub(super) struct TreeCopyOptions {
+pub(crate) struct TreeCopyOptions {
     /// The mode of created directories. Defaults to the source's mode, then 0755.
-    pub(super) directory_mode: Option<Mode>,
+    pub(crate) directory_mode: Option<Mode>,
     /// Whether to delete paths that are not in the source.
-    pub(super) delete: bool,
+    pub(crate) delete: bool,
 }
 
 /// The tree to copy.
-pub(super) struct TreeSource {
+pub(crate) struct TreeSource {
     /// The relative directory paths, parents first, with the modes to preserve.
     directories: Vec<(String, Option<u32>)>,
     files: Vec<TreeSourceFile>,
@@ -44,8 +44,8 @@ struct TreeSourceFile {
 impl TreeSource {
     /// Creates a source from a tree on the control node. With `keeps_mode`, its permission bits are
     /// preserved.
-    pub(super) fn from_local(tree: &LocalTree, keeps_mode: bool) -> Self {
-        let file = |file: &super::types::TreeFile| {
+    pub(crate) fn from_local(tree: &LocalTree, keeps_mode: bool) -> Self {
+        let file = |file: &crate::modules::types::TreeFile| {
             let (sha256, content) = match &file.content {
                 LocalContent::Short(bytes) => {
                     (hex::encode(Sha256::digest(bytes)), FileContent::Bytes(Bytes::clone(bytes)))
@@ -66,14 +66,14 @@ impl TreeSource {
     }
 
     /// Retains only the paths for which `keeps` returns true.
-    pub(super) fn retain(&mut self, keeps: impl Fn(&str) -> bool) {
+    pub(crate) fn retain(&mut self, keeps: impl Fn(&str) -> bool) {
         self.directories.retain(|(path, _)| keeps(path));
         self.files.retain(|file| keeps(&file.path));
         self.links.retain(|(path, _)| keeps(path));
     }
 
     /// Creates a source from the tree at `root` on the host.
-    pub(super) fn on_host(world: &HostState, root: &str) -> Result<Self, PlanError> {
+    pub(crate) fn on_host(world: &HostState, root: &str) -> Result<Self, PlanError> {
         let mut source = Self { directories: Vec::new(), files: Vec::new(), links: Vec::new() };
         for (path, facts) in world.tree(root, true)? {
             let Some(name) = path.strip_prefix(root).map(|name| name.trim_start_matches('/'))
@@ -100,7 +100,7 @@ impl TreeSource {
 
 impl HostState {
     /// Returns `root` and everything below it, or nothing if it does not exist.
-    pub(super) fn tree(&self, root: &str, hash: bool) -> Result<&[(String, PathFacts)], PlanError> {
+    pub(crate) fn tree(&self, root: &str, hash: bool) -> Result<&[(String, PathFacts)], PlanError> {
         let read = Read::Tree { path: root.to_owned(), depth: DEPTH_MAX, follow: false, hash };
         match self.get(&read)? {
             ReadResult::Tree(found) => Ok(found.as_deref().unwrap_or_default()),
@@ -111,7 +111,7 @@ impl HostState {
 
 /// Plans the changes that make `dest` match `source`. Paths that `spared` selects are never
 /// removed.
-pub(super) fn plan(
+pub(crate) fn plan(
     input: &ModuleInput,
     world: &HostState,
     args: &TreeCopyOptions,

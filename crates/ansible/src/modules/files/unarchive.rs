@@ -6,10 +6,10 @@ use k3sup_rs_cluster::protocol::{
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::args::{Attributes, file_keys};
-use super::host_commands::{change_command, conclude_self_reported};
 use super::paths::file_name;
-use super::types::{
+use crate::modules::args::{Attributes, file_keys};
+use crate::modules::host_commands::{change_command, conclude_self_reported};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
 
@@ -67,7 +67,7 @@ fi
 echo "${said:-unchanged}"
 "#;
 
-pub(super) static UNARCHIVE: ModuleSpec = ModuleSpec {
+pub(crate) static UNARCHIVE: ModuleSpec = ModuleSpec {
     conclude,
     ..module_spec(
         "unarchive",

@@ -9,9 +9,9 @@ use serde::Deserialize;
 use serde_json::Value as Json;
 use sha2::{Digest as _, Sha256};
 
-use super::edit::file_read;
-use super::paths::file_name;
-use super::types::{HostState, LocalContent, ModuleInput, PlanError, unexpected_response};
+use crate::modules::files::edit::file_read;
+use crate::modules::files::paths::file_name;
+use crate::modules::types::{HostState, LocalContent, ModuleInput, PlanError, unexpected_response};
 use crate::template::{json_text, plain_text};
 
 /// The length of a base64 line in a MIME message (RFC 2045).
@@ -19,7 +19,7 @@ const BASE64_LINE_LENGTH: usize = 76;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum BodyFormat {
+pub(crate) enum BodyFormat {
     #[default]
     Raw,
     Json,
@@ -28,13 +28,13 @@ pub(super) enum BodyFormat {
 }
 
 /// A request body and its content type.
-pub(super) struct UriRequestBody {
-    pub(super) bytes: Bytes,
-    pub(super) kind: Option<String>,
+pub(crate) struct UriRequestBody {
+    pub(crate) bytes: Bytes,
+    pub(crate) kind: Option<String>,
 }
 
 /// Encodes `body` in `format`.
-pub(super) fn body(
+pub(crate) fn body(
     input: &ModuleInput,
     world: &HostState,
     body: &Json,
@@ -227,8 +227,8 @@ mod tests {
     use super::*;
 
     fn sent(value: &Json, format: BodyFormat) -> Result<String, PlanError> {
-        let tree = super::super::types::LocalTree {
-            files: vec![super::super::types::TreeFile {
+        let tree = crate::modules::types::LocalTree {
+            files: vec![crate::modules::types::TreeFile {
                 path: "files/logo.png".to_owned(),
                 mode: 0o644,
                 content: LocalContent::Short(Bytes::from_static(b"\x89PNG")),

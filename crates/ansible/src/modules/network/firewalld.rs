@@ -2,12 +2,12 @@
 
 use serde::Deserialize;
 
-use super::host_commands::{query_command, run, text};
-use super::types::{
+use crate::modules::host_commands::{query_command, run, text};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
 
-pub(super) static FIREWALLD: ModuleSpec = module_spec(
+pub(crate) static FIREWALLD: ModuleSpec = module_spec(
     "firewalld",
     &[
         "service",
@@ -151,7 +151,7 @@ mod tests {
     use k3sup_rs_cluster::protocol::{Change, Output, Read, ReadResult};
     use serde_json::json;
 
-    use super::super::tests::{input, plan_with};
+    use crate::modules::tests::{input, plan_with};
 
     #[test]
     fn port_is_opened_only_in_scopes_where_it_is_closed() {

@@ -6,19 +6,19 @@ use k3sup_rs_cluster::protocol::{
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::args::{Attributes, text};
 use super::http::{HttpArgs, http_date, http_keys};
-use super::paths::file_name;
-use super::types::{
+use super::uri::set_response_fields;
+use crate::modules::args::{Attributes, text};
+use crate::modules::files::paths::file_name;
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, path_read,
     unexpected_response,
 };
-use super::uri::set_response_fields;
 
 /// The default request timeout, in seconds.
 const TIMEOUT_SECONDS_DEFAULT: u64 = 10;
 
-pub(super) static GET_URL: ModuleSpec = ModuleSpec {
+pub(crate) static GET_URL: ModuleSpec = ModuleSpec {
     conclude,
     ..module_spec(
         "get_url",

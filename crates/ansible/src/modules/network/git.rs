@@ -4,8 +4,8 @@ use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::host_commands::{change_command, outputs, text};
-use super::types::{
+use crate::modules::host_commands::{change_command, outputs, text};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
 
@@ -71,7 +71,7 @@ fi
 printf '%s\n%s\n' "$before" "$(git rev-parse HEAD)"
 "#;
 
-pub(super) static GIT: ModuleSpec = ModuleSpec {
+pub(crate) static GIT: ModuleSpec = ModuleSpec {
     conclude,
     ..module_spec(
         "git",

@@ -7,7 +7,7 @@ use k3sup_rs_cluster::protocol::HttpRequest;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::types::{HostState, ModuleInput, PlanError};
+use crate::modules::types::{HostState, ModuleInput, PlanError};
 
 /// Lists the argument keys of a module that sends requests: the given keys and those of
 /// [`HttpArgs`].
@@ -20,17 +20,17 @@ macro_rules! http_keys {
           "attributes", "attr"]
     };
 }
-pub(super) use http_keys;
+pub(crate) use http_keys;
 
 /// The arguments that configure an HTTP request.
 #[derive(Deserialize)]
-pub(super) struct HttpArgs {
-    pub(super) url: String,
+pub(crate) struct HttpArgs {
+    pub(crate) url: String,
     #[serde(default)]
-    pub(super) headers: Map<String, Json>,
-    pub(super) timeout: Option<u64>,
+    pub(crate) headers: Map<String, Json>,
+    pub(crate) timeout: Option<u64>,
     #[serde(default)]
-    pub(super) force: bool,
+    pub(crate) force: bool,
     http_agent: Option<String>,
     use_proxy: Option<bool>,
     validate_certs: Option<bool>,
@@ -47,7 +47,7 @@ pub(super) struct HttpArgs {
 
 impl HttpArgs {
     /// Builds a `GET` request for `url`.
-    pub(super) fn get(
+    pub(crate) fn get(
         &self,
         input: &ModuleInput,
         world: &HostState,
@@ -111,7 +111,7 @@ fn split_credentials(url: &str) -> (String, Option<String>) {
 }
 
 /// Formats `ns` since the Unix epoch as an HTTP date.
-pub(super) fn http_date(ns: i64) -> String {
+pub(crate) fn http_date(ns: i64) -> String {
     DateTime::from_timestamp_nanos(ns).format("%a, %d %b %Y %H:%M:%S GMT").to_string()
 }
 

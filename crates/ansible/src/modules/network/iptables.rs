@@ -2,13 +2,13 @@
 
 use serde::Deserialize;
 
-use super::args::State;
-use super::host_commands::{query_command, run, text};
-use super::types::{
+use crate::modules::args::State;
+use crate::modules::host_commands::{query_command, run, text};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
 
-pub(super) static IPTABLES: ModuleSpec = module_spec(
+pub(crate) static IPTABLES: ModuleSpec = module_spec(
     "iptables",
     &[
         "table",
@@ -299,7 +299,7 @@ mod tests {
     use k3sup_rs_cluster::protocol::{Change, Output, Read, ReadResult};
     use serde_json::json;
 
-    use super::super::tests::{input, plan_with};
+    use crate::modules::tests::{input, plan_with};
 
     #[test]
     fn a_rule_is_added_where_it_is_missing() {

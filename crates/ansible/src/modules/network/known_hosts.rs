@@ -6,13 +6,13 @@ use hmac::{Hmac, KeyInit as _, Mac as _};
 use serde::Deserialize;
 use sha1::{Digest as _, Sha1};
 
-use super::args::State;
-use super::edit::{EditArgs, EditableFile, ensure_final_newline, lines};
-use super::types::{
+use crate::modules::args::State;
+use crate::modules::files::edit::{EditArgs, EditableFile, ensure_final_newline, lines};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
 
-pub(super) static KNOWN_HOSTS: ModuleSpec = module_spec(
+pub(crate) static KNOWN_HOSTS: ModuleSpec = module_spec(
     "known_hosts",
     &["name", "host", "key", "path", "hash_host", "state"],
     &["name|host"],

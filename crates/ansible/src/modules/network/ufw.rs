@@ -3,8 +3,8 @@
 use k3sup_rs_cluster::protocol::Change;
 use serde::Deserialize;
 
-use super::host_commands::{change_command, conclude_self_reported};
-use super::types::{
+use crate::modules::host_commands::{change_command, conclude_self_reported};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
 
@@ -20,7 +20,7 @@ said=$(ufw "$@" 2>&1) || { echo "$said" >&2; exit 1; }
 if [ "$(look)" = "$before" ]; then echo unchanged; else echo changed; fi
 "#;
 
-pub(super) static UFW: ModuleSpec = ModuleSpec {
+pub(crate) static UFW: ModuleSpec = ModuleSpec {
     conclude: conclude_self_reported,
     ..module_spec(
         "ufw",
@@ -181,7 +181,7 @@ mod tests {
     use k3sup_rs_cluster::protocol::Change;
     use serde_json::json;
 
-    use super::super::tests::{input, plan_with};
+    use crate::modules::tests::{input, plan_with};
 
     #[test]
     fn rules_use_ufw_syntax() {

@@ -7,11 +7,11 @@ use k3sup_rs_cluster::protocol::{
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::args::{Attributes, text};
 use super::body::{BodyFormat, UriRequestBody, body};
-use super::edit::file_read;
 use super::http::{HttpArgs, http_date, http_keys};
-use super::types::{
+use crate::modules::args::{Attributes, text};
+use crate::modules::files::edit::file_read;
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, path_read,
     unexpected_response,
 };
@@ -19,7 +19,7 @@ use super::types::{
 /// The default request timeout, in seconds.
 const TIMEOUT_SECONDS_DEFAULT: u64 = 30;
 
-pub(super) static URI: ModuleSpec = ModuleSpec {
+pub(crate) static URI: ModuleSpec = ModuleSpec {
     conclude,
     ..module_spec(
         "uri",
@@ -195,13 +195,13 @@ fn conclude(input: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeR
     }
 }
 
-pub(super) fn header<'a>(response: &'a HostHttpResponse, name: &str) -> Option<&'a str> {
+pub(crate) fn header<'a>(response: &'a HostHttpResponse, name: &str) -> Option<&'a str> {
     let found = response.headers.iter().find(|(known, _)| known == name);
     found.map(|(_, value)| value.as_str())
 }
 
 /// Adds an HTTP response to the result under Ansible's keys.
-pub(super) fn set_response_fields(result: &mut Map<String, Json>, response: &HostHttpResponse) {
+pub(crate) fn set_response_fields(result: &mut Map<String, Json>, response: &HostHttpResponse) {
     for (name, value) in &response.headers {
         let name = name.replace('-', "_");
         match result.get_mut(&name) {

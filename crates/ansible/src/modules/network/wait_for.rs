@@ -5,9 +5,9 @@ use k3sup_rs_cluster::protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::coerce::CoercingDeserializer;
-use super::edit::file_read;
-use super::types::{
+use crate::modules::coerce::CoercingDeserializer;
+use crate::modules::files::edit::file_read;
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, Wait, WaitCondition, module_spec,
     no_reads, path_read,
 };
@@ -16,7 +16,7 @@ use crate::pattern::{Pattern, RegexFlags};
 /// The default timeout of one connection attempt, in seconds.
 const CONNECT_SECONDS: u64 = 5;
 
-pub(super) static WAIT_FOR: ModuleSpec = module_spec(
+pub(crate) static WAIT_FOR: ModuleSpec = module_spec(
     "wait_for",
     &[
         "host",
@@ -37,7 +37,7 @@ pub(super) static WAIT_FOR: ModuleSpec = module_spec(
     plan,
 );
 
-pub(super) static WAIT_FOR_CONNECTION: ModuleSpec = module_spec(
+pub(crate) static WAIT_FOR_CONNECTION: ModuleSpec = module_spec(
     "wait_for_connection",
     &["timeout", "connect_timeout", "delay", "sleep"],
     &[],

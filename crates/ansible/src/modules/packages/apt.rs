@@ -3,9 +3,9 @@
 use k3sup_rs_cluster::protocol::{Change, CommandSpec};
 use serde::Deserialize;
 
-use super::host_commands::{change_command, query_command, text};
 use super::package::{PackageArgs, conclude};
-use super::types::{
+use crate::modules::host_commands::{change_command, query_command, text};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads, path_read,
 };
 
@@ -25,7 +25,7 @@ exit $code
 /// The default dpkg options for locally modified configuration files.
 const DPKG_OPTIONS: &str = "force-confdef,force-confold";
 
-pub(super) static APT: ModuleSpec = ModuleSpec {
+pub(crate) static APT: ModuleSpec = ModuleSpec {
     conclude,
     ..module_spec(
         "apt",
@@ -146,7 +146,7 @@ impl Args {
     }
 }
 
-pub(super) fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+pub(crate) fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let request: PackageArgs<State> = input.decode()?;
     let state = request.state.unwrap_or(State::Present);
@@ -330,7 +330,7 @@ mod tests {
     use k3sup_rs_cluster::protocol::{Change, Output, Read, ReadResult};
     use serde_json::{Value as Json, json};
 
-    use super::super::tests::{input, plan_with};
+    use crate::modules::tests::{input, plan_with};
 
     fn command(args: Json) -> Option<String> {
         let output = "installed\tcurl\tamd64\t7.88.1-10\nconfig-files\tvim\tamd64\t9\n";

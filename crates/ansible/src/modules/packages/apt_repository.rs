@@ -3,10 +3,10 @@
 use k3sup_rs_cluster::protocol::{Change, Read, ReadResult};
 use serde::Deserialize;
 
-use super::args::State;
-use super::edit::{EditArgs, EditableFile, file_read};
-use super::host_commands::run;
-use super::types::{
+use crate::modules::args::State;
+use crate::modules::files::edit::{EditArgs, EditableFile, file_read};
+use crate::modules::host_commands::run;
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
     unexpected_response,
 };
@@ -14,7 +14,7 @@ use super::types::{
 /// The main apt sources list.
 const SOURCES: &str = "/etc/apt/sources.list";
 
-pub(super) static APT_REPOSITORY: ModuleSpec = module_spec(
+pub(crate) static APT_REPOSITORY: ModuleSpec = module_spec(
     "apt_repository",
     &[
         "repo",

@@ -3,9 +3,9 @@
 use k3sup_rs_cluster::protocol::{Change, CommandSpec};
 use serde::Deserialize;
 
-use super::host_commands::{change_command, query_command, text};
 use super::package::{PackageArgs, State, conclude};
-use super::types::{
+use crate::modules::host_commands::{change_command, query_command, text};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
 
@@ -45,11 +45,11 @@ const KEYS: &[&str] = &[
     "use",
 ];
 
-pub(super) static DNF: ModuleSpec =
+pub(crate) static DNF: ModuleSpec =
     ModuleSpec { conclude, ..module_spec("dnf", KEYS, &[], no_reads, plan) };
-pub(super) static DNF5: ModuleSpec =
+pub(crate) static DNF5: ModuleSpec =
     ModuleSpec { conclude, ..module_spec("dnf5", KEYS, &[], no_reads, plan) };
-pub(super) static YUM: ModuleSpec =
+pub(crate) static YUM: ModuleSpec =
     ModuleSpec { conclude, ..module_spec("yum", KEYS, &[], no_reads, plan) };
 
 #[derive(Deserialize)]
@@ -129,7 +129,7 @@ impl Args {
     }
 }
 
-pub(super) fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+pub(crate) fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let request: PackageArgs = input.decode()?;
     let mut plan = ModulePlan::default();
@@ -240,7 +240,7 @@ mod tests {
     use k3sup_rs_cluster::protocol::{Change, Output, Read, ReadResult};
     use serde_json::{Value as Json, json};
 
-    use super::super::tests::{input, plan_with};
+    use crate::modules::tests::{input, plan_with};
 
     fn commands(args: Json) -> Vec<String> {
         let output = "curl-7.76.1-26.el9.x86_64\nno package provides vim\n";

@@ -4,11 +4,13 @@ use k3sup_rs_cluster::protocol::{Change, ChangeResult, PackageAction, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::host_commands::{outputs, text};
-use super::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec};
 use super::{apt, dnf};
+use crate::modules::host_commands::{outputs, text};
+use crate::modules::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
+};
 
-pub(super) static PACKAGE: ModuleSpec = ModuleSpec {
+pub(crate) static PACKAGE: ModuleSpec = ModuleSpec {
     // Accept any argument of the host's package manager.
     any_key: true,
     conclude,
@@ -17,17 +19,17 @@ pub(super) static PACKAGE: ModuleSpec = ModuleSpec {
 
 /// The arguments common to all package managers. `S` is the type of the package state.
 #[derive(Deserialize)]
-pub(super) struct PackageArgs<S = State> {
+pub(crate) struct PackageArgs<S = State> {
     #[serde(alias = "pkg", alias = "package", default)]
     name: Vec<String>,
-    pub(super) state: Option<S>,
+    pub(crate) state: Option<S>,
     #[serde(alias = "update-cache", alias = "expire-cache", default)]
-    pub(super) update_cache: bool,
+    pub(crate) update_cache: bool,
 }
 
 impl<S> PackageArgs<S> {
     /// Returns the package names, skipping empty strings.
-    pub(super) fn names(&self) -> Vec<&str> {
+    pub(crate) fn names(&self) -> Vec<&str> {
         self.name.iter().map(String::as_str).filter(|name| !name.is_empty()).collect()
     }
 }
@@ -35,7 +37,7 @@ impl<S> PackageArgs<S> {
 /// The desired state of a package.
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum State {
+pub(crate) enum State {
     #[serde(alias = "installed")]
     Present,
     #[serde(alias = "removed")]
@@ -44,8 +46,9 @@ pub(super) enum State {
 }
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
-    let request =
-        PackageArgs::<State>::deserialize(super::coerce::CoercingDeserializer(args.clone().into()));
+    let request = PackageArgs::<State>::deserialize(crate::modules::coerce::CoercingDeserializer(
+        args.clone().into(),
+    ));
     request.into_iter().map(|request| Read::Packages { names: request.name }).collect()
 }
 
@@ -87,7 +90,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
 }
 
 /// Sets `changed` from the summary that apt or dnf prints.
-pub(super) fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
+pub(crate) fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
     let mut changed = None;
     for output in outputs(done) {
         let stdout = text(&output.stdout);

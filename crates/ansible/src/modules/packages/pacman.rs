@@ -2,13 +2,13 @@
 
 use serde::Deserialize;
 
-use super::host_commands::{query_command, run, text};
 use super::package::{PackageArgs, State};
-use super::types::{
+use crate::modules::host_commands::{query_command, run, text};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
 
-pub(super) static PACMAN: ModuleSpec = module_spec(
+pub(crate) static PACMAN: ModuleSpec = module_spec(
     "pacman",
     &["name", "pkg", "package", "state", "force", "update_cache", "upgrade", "extra_args"],
     &["name|pkg|package|update_cache|upgrade"],

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use k3sup_rs_cluster::protocol::{Change, CommandSpec, HttpRequest, Read, ReadResult};
 use serde::Deserialize;
 
-use super::edit::file_read;
-use super::host_commands::{change_command, conclude_self_reported};
-use super::types::{
+use crate::modules::files::edit::file_read;
+use crate::modules::host_commands::{change_command, conclude_self_reported};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
     unexpected_response,
 };
@@ -60,7 +60,7 @@ else
 fi
 "#;
 
-pub(super) static APT_KEY: ModuleSpec = ModuleSpec {
+pub(crate) static APT_KEY: ModuleSpec = ModuleSpec {
     conclude: conclude_self_reported,
     ..module_spec(
         "apt_key",
@@ -71,7 +71,7 @@ pub(super) static APT_KEY: ModuleSpec = ModuleSpec {
     )
 };
 
-pub(super) static RPM_KEY: ModuleSpec = ModuleSpec {
+pub(crate) static RPM_KEY: ModuleSpec = ModuleSpec {
     conclude: conclude_self_reported,
     ..module_spec("rpm_key", &["key", "state", "validate_certs"], &["key"], no_reads, rpm)
 };

@@ -4,9 +4,9 @@ use k3sup_rs_cluster::protocol::Change;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::args::{State, file_keys};
-use super::edit::{EditArgs, EditableFile};
-use super::types::{
+use crate::modules::args::{State, file_keys};
+use crate::modules::files::edit::{EditArgs, EditableFile};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
 
@@ -50,7 +50,7 @@ const KEYS: &[&str] = &[
     "username",
 ];
 
-pub(super) static YUM_REPOSITORY: ModuleSpec = module_spec(
+pub(crate) static YUM_REPOSITORY: ModuleSpec = module_spec(
     "yum_repository",
     file_keys![
         "name",

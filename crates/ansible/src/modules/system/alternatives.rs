@@ -2,12 +2,12 @@
 
 use serde::Deserialize;
 
-use super::host_commands::run;
-use super::types::{
+use crate::modules::host_commands::run;
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
 
-pub(super) static ALTERNATIVES: ModuleSpec = module_spec(
+pub(crate) static ALTERNATIVES: ModuleSpec = module_spec(
     "alternatives",
     &["name", "path", "link", "priority", "state", "subcommands", "slaves"],
     &["name"],

@@ -4,17 +4,17 @@ use k3sup_rs_cluster::protocol::{Change, HttpRequest, Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::args::{State, text as argument};
-use super::edit::{EditArgs, EditableFile, ensure_final_newline, lines};
-use super::paths::parent;
-use super::types::{
+use crate::modules::args::{State, text as argument};
+use crate::modules::files::edit::{EditArgs, EditableFile, ensure_final_newline, lines};
+use crate::modules::files::paths::parent;
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
 };
 
 /// Key type prefixes, which mark the end of the options in a line (sshd(8)).
 const KEY_TYPE_PREFIXES: &[&str] = &["ssh-", "ecdsa-", "sk-ssh-", "sk-ecdsa-"];
 
-pub(super) static AUTHORIZED_KEY: ModuleSpec = module_spec(
+pub(crate) static AUTHORIZED_KEY: ModuleSpec = module_spec(
     "authorized_key",
     &[
         "user",

@@ -4,17 +4,17 @@ use bytes::Bytes;
 use k3sup_rs_cluster::protocol::{Change, CommandSpec};
 use serde::Deserialize;
 
-use super::args::State;
-use super::edit::{EditArgs, EditableFile};
-use super::host_commands::{change_command, query_command, text};
-use super::types::{
+use crate::modules::args::State;
+use crate::modules::files::edit::{EditArgs, EditableFile};
+use crate::modules::host_commands::{change_command, query_command, text};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
 };
 
 /// The prefix of the comment line that names the job below it.
 const MARK: &str = "#Ansible: ";
 
-pub(super) static CRON: ModuleSpec = module_spec(
+pub(crate) static CRON: ModuleSpec = module_spec(
     "cron",
     &[
         "name",

@@ -4,10 +4,12 @@ use k3sup_rs_cluster::protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::host_commands::{query_command, text};
-use super::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec};
+use crate::modules::host_commands::{query_command, text};
+use crate::modules::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
+};
 
-pub(super) static GETENT: ModuleSpec = module_spec(
+pub(crate) static GETENT: ModuleSpec = module_spec(
     "getent",
     &["database", "key", "service", "split", "fail_key"],
     &["database"],
@@ -33,7 +35,7 @@ fn getent_read(args: &Args) -> Read {
 }
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
-    let args = Args::deserialize(super::coerce::CoercingDeserializer(args.clone().into()));
+    let args = Args::deserialize(crate::modules::coerce::CoercingDeserializer(args.clone().into()));
     args.iter().map(getent_read).collect()
 }
 

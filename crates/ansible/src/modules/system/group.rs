@@ -4,11 +4,13 @@ use k3sup_rs_cluster::protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::args::{State, text};
-use super::host_commands::{query_command, run};
-use super::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec};
+use crate::modules::args::{State, text};
+use crate::modules::host_commands::{query_command, run};
+use crate::modules::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
+};
 
-pub(super) static GROUP: ModuleSpec = module_spec(
+pub(crate) static GROUP: ModuleSpec = module_spec(
     "group",
     &["name", "state", "gid", "system", "local", "non_unique", "force"],
     &["name"],

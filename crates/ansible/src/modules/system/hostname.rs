@@ -5,9 +5,9 @@ use k3sup_rs_cluster::protocol::{Change, FileContent, Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 
-use super::edit::file_read;
-use super::host_commands::{run, text};
-use super::types::{
+use crate::modules::files::edit::file_read;
+use crate::modules::host_commands::{run, text};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, path_read,
     unexpected_response,
 };
@@ -18,10 +18,10 @@ const STATIC_HOSTNAME_PATH: &str = "/etc/hostname";
 /// The file with the current host name.
 const CURRENT_HOSTNAME_PATH: &str = "/proc/sys/kernel/hostname";
 
-pub(super) static HOSTNAME: ModuleSpec =
+pub(crate) static HOSTNAME: ModuleSpec =
     module_spec("hostname", &["name", "use"], &["name"], observe_name, hostname);
 
-pub(super) static TIMEZONE: ModuleSpec = module_spec(
+pub(crate) static TIMEZONE: ModuleSpec = module_spec(
     "timezone",
     &["name", "hwclock", "rtc"],
     &["name|hwclock|rtc"],

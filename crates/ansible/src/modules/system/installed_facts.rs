@@ -5,8 +5,10 @@ use k3sup_rs_cluster::protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 
-use super::host_commands::{query_command, text};
-use super::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec};
+use crate::modules::host_commands::{query_command, text};
+use crate::modules::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
+};
 
 /// A script that lists the installed packages with the available package manager.
 const PACKAGES: &str = r#"
@@ -42,10 +44,10 @@ fi
 exit 0
 ";
 
-pub(super) static PACKAGE_FACTS: ModuleSpec =
+pub(crate) static PACKAGE_FACTS: ModuleSpec =
     module_spec("package_facts", &["manager", "strategy"], &[], observe_packages, packages);
 
-pub(super) static SERVICE_FACTS: ModuleSpec =
+pub(crate) static SERVICE_FACTS: ModuleSpec =
     module_spec("service_facts", &[], &[], observe_services, services);
 
 fn observe_packages(_: &Map<String, Json>) -> Vec<Read> {

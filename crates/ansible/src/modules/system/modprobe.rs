@@ -5,10 +5,10 @@ use k3sup_rs_cluster::protocol::{Change, FileContent, Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::args::{State, text as argument};
-use super::edit::file_read;
-use super::host_commands::{run, text};
-use super::types::{
+use crate::modules::args::{State, text as argument};
+use crate::modules::files::edit::file_read;
+use crate::modules::host_commands::{run, text};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
 };
 
@@ -18,7 +18,7 @@ const MODULES_LOAD_DIR: &str = "/etc/modules-load.d";
 /// The directory with module parameters (modprobe.d(5)).
 const MODPROBE_DIR: &str = "/etc/modprobe.d";
 
-pub(super) static MODPROBE: ModuleSpec =
+pub(crate) static MODPROBE: ModuleSpec =
     module_spec("modprobe", &["name", "state", "params", "persistent"], &["name"], observe, plan);
 
 #[derive(Deserialize)]

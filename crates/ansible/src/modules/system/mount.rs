@@ -3,14 +3,14 @@
 use k3sup_rs_cluster::protocol::{Change, ReadResult};
 use serde::Deserialize;
 
-use super::edit::{EditArgs, EditableFile, file_read};
-use super::host_commands::{run, text};
-use super::types::{
+use crate::modules::files::edit::{EditArgs, EditableFile, file_read};
+use crate::modules::host_commands::{run, text};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
     unexpected_response,
 };
 
-pub(super) static MOUNT: ModuleSpec = module_spec(
+pub(crate) static MOUNT: ModuleSpec = module_spec(
     "mount",
     &[
         "path",

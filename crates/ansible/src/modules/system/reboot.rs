@@ -4,9 +4,9 @@ use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::edit::file_read;
-use super::host_commands::{query_command, run, text};
-use super::types::{
+use crate::modules::files::edit::file_read;
+use crate::modules::host_commands::{query_command, run, text};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, Wait, WaitCondition, module_spec,
     unexpected_response,
 };
@@ -17,7 +17,7 @@ const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 /// Runs the reboot command in the background, so that it outlives the response and the connection.
 const SCRIPT: &str = r#"nohup /bin/sh -c "sleep $0; $1" >/dev/null 2>&1 </dev/null &"#;
 
-pub(super) static REBOOT: ModuleSpec = module_spec(
+pub(crate) static REBOOT: ModuleSpec = module_spec(
     "reboot",
     &[
         "pre_reboot_delay",

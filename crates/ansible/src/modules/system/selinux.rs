@@ -4,9 +4,9 @@ use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::edit::{EditArgs, EditableFile, ensure_final_newline, file_read, lines};
-use super::host_commands::{run, text};
-use super::types::{
+use crate::modules::files::edit::{EditArgs, EditableFile, ensure_final_newline, file_read, lines};
+use crate::modules::host_commands::{run, text};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, no_reads,
     unexpected_response,
 };
@@ -14,7 +14,7 @@ use super::types::{
 /// The file that contains `1` in enforcing mode. It does not exist if SELinux is disabled.
 const ENFORCE_PATH: &str = "/sys/fs/selinux/enforce";
 
-pub(super) static SELINUX: ModuleSpec = module_spec(
+pub(crate) static SELINUX: ModuleSpec = module_spec(
     "selinux",
     &["policy", "state", "configfile", "conf", "file"],
     &["state"],
@@ -22,7 +22,7 @@ pub(super) static SELINUX: ModuleSpec = module_spec(
     selinux,
 );
 
-pub(super) static SEBOOLEAN: ModuleSpec = module_spec(
+pub(crate) static SEBOOLEAN: ModuleSpec = module_spec(
     "seboolean",
     &["name", "state", "persistent", "ignore_selinux_state"],
     &["name", "state"],

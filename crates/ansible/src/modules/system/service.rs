@@ -4,9 +4,11 @@ use k3sup_rs_cluster::protocol::{Change, Read, ServiceAction, ServiceFacts};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 
-use super::args::text;
-use super::host_commands::{query_command, run, text as text_of};
-use super::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec};
+use crate::modules::args::text;
+use crate::modules::host_commands::{query_command, run, text as text_of};
+use crate::modules::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
+};
 
 /// The default `timeout` for starting a service, in seconds. Joining a cluster with a lot of data
 /// takes minutes.
@@ -38,9 +40,9 @@ const KEYS: &[&str] = &[
 const REQUIRED: &[&str] =
     &["name|service|unit|daemon_reload|daemon-reload|daemon_reexec|daemon-reexec"];
 
-pub(super) static SERVICE: ModuleSpec = module_spec("service", KEYS, REQUIRED, observe, plan);
-pub(super) static SYSTEMD: ModuleSpec = module_spec("systemd", KEYS, REQUIRED, observe, plan);
-pub(super) static SYSTEMD_SERVICE: ModuleSpec =
+pub(crate) static SERVICE: ModuleSpec = module_spec("service", KEYS, REQUIRED, observe, plan);
+pub(crate) static SYSTEMD: ModuleSpec = module_spec("systemd", KEYS, REQUIRED, observe, plan);
+pub(crate) static SYSTEMD_SERVICE: ModuleSpec =
     module_spec("systemd_service", KEYS, REQUIRED, observe, plan);
 
 #[derive(Deserialize)]

@@ -4,16 +4,18 @@ use k3sup_rs_cluster::protocol::Read;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::facts::facts;
-use super::find::shell_pattern;
-use super::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec};
+use crate::modules::facts::facts;
+use crate::modules::files::find::shell_pattern;
+use crate::modules::types::{
+    HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
+};
 use crate::pattern::{Pattern, RegexFlags};
 
 const KEYS: &[&str] = &["gather_subset", "filter", "gather_timeout", "fact_path", "parallel"];
 
-pub(super) static SETUP: ModuleSpec = module_spec("setup", KEYS, &[], observe, plan);
-pub(super) static GATHER_FACTS: ModuleSpec = module_spec("gather_facts", KEYS, &[], observe, plan);
-pub(super) static PING: ModuleSpec = module_spec("ping", &["data"], &[], observe, ping);
+pub(crate) static SETUP: ModuleSpec = module_spec("setup", KEYS, &[], observe, plan);
+pub(crate) static GATHER_FACTS: ModuleSpec = module_spec("gather_facts", KEYS, &[], observe, plan);
+pub(crate) static PING: ModuleSpec = module_spec("ping", &["data"], &[], observe, ping);
 
 #[derive(Deserialize)]
 struct Args {

@@ -4,17 +4,17 @@ use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::args::{State, text};
-use super::edit::{EditArgs, EditableFile, file_read, observe as observe_file};
-use super::host_commands::{run, text as plain_text};
-use super::types::{
+use crate::modules::args::{State, text};
+use crate::modules::files::edit::{EditArgs, EditableFile, file_read, observe as observe_file};
+use crate::modules::host_commands::{run, text as plain_text};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
 };
 
 /// The default file of parameters that are applied at boot.
 const FILE: &str = "/etc/sysctl.conf";
 
-pub(super) static SYSCTL: ModuleSpec = module_spec(
+pub(crate) static SYSCTL: ModuleSpec = module_spec(
     "sysctl",
     &[
         "name",

@@ -6,10 +6,10 @@ use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec, Read, ReadRe
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::args::{State, text as argument};
-use super::edit::file_read;
-use super::host_commands::{change_command, outputs, run, text};
-use super::types::{
+use crate::modules::args::{State, text as argument};
+use crate::modules::files::edit::file_read;
+use crate::modules::host_commands::{change_command, outputs, run, text};
+use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec, unexpected_response,
 };
 
@@ -19,7 +19,7 @@ const ASKPASS_SCRIPT: &str = r#"SSH_ASKPASS="$0" SSH_ASKPASS_REQUIRE=force exec 
 /// The file with the password hashes (shadow(5)).
 const SHADOW: &str = "/etc/shadow";
 
-pub(super) static USER: ModuleSpec = ModuleSpec {
+pub(crate) static USER: ModuleSpec = ModuleSpec {
     conclude,
     ..module_spec(
         "user",
@@ -360,7 +360,7 @@ fn key(
         return Ok(());
     }
     let owner = Some(args.name.clone());
-    let directory = super::paths::parent(&path).to_owned();
+    let directory = crate::modules::files::paths::parent(&path).to_owned();
     if world.path(&directory, false)?.is_none() {
         let (path, owner) = (directory, owner.clone());
         plan.changes.push(Change::MakeDirectory { path, mode: 0o700, owner, group: None });
@@ -426,8 +426,8 @@ mod tests {
     use k3sup_rs_cluster::protocol::Output;
     use serde_json::json;
 
-    use super::super::tests::{input, plan_with};
     use super::*;
+    use crate::modules::tests::{input, plan_with};
 
     fn ada() -> UserFacts {
         UserFacts {

@@ -1,0 +1,21 @@
+//! Modules that manage files and their contents.
+
+pub(crate) mod assemble;
+pub(crate) mod blockinfile;
+pub(crate) mod content;
+pub(crate) mod copy;
+pub(crate) mod edit;
+pub(crate) mod fetch;
+pub(crate) mod file;
+pub(crate) mod find;
+pub(crate) mod ini_file;
+pub(crate) mod lineinfile;
+pub(crate) mod mode;
+pub(crate) mod paths;
+pub(crate) mod replace;
+pub(crate) mod stat;
+pub(crate) mod synchronize;
+pub(crate) mod tempfile;
+pub(crate) mod times;
+pub(crate) mod tree;
+pub(crate) mod unarchive;

@@ -1,0 +1,9 @@
+//! Modules that manage packages and repositories.
+
+pub(crate) mod apt;
+pub(crate) mod apt_repository;
+pub(crate) mod dnf;
+pub(crate) mod package;
+pub(crate) mod pacman;
+pub(crate) mod signing_keys;
+pub(crate) mod yum_repository;

@@ -1,0 +1,21 @@
+//! Executes plays: strategies, tasks, loops, handlers and their results.
+
+pub(crate) mod dynamic_inventory;
+pub(crate) mod free;
+pub(crate) mod handlers;
+pub(crate) mod include;
+pub(crate) mod items;
+pub(crate) mod job;
+pub(crate) mod local_actions;
+pub(crate) mod meta;
+pub(crate) mod pending;
+pub(crate) mod perform;
+pub(crate) mod play;
+pub(crate) mod play_setup;
+pub(crate) mod result_conditions;
+pub(crate) mod rolling;
+pub(crate) mod selection;
+pub(crate) mod serial_restart;
+pub(crate) mod task;
+pub(crate) mod task_result;
+pub(crate) mod wait;

@@ -1,0 +1,9 @@
+//! Files on the control node: playbooks, templates, Python modules and files for hosts.
+
+pub(crate) mod fetch_file;
+pub(crate) mod library;
+pub(crate) mod local_files;
+pub(crate) mod module_content;
+pub(crate) mod python;
+pub(crate) mod source_files;
+pub(crate) mod tree;

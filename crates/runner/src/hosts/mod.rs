@@ -1,0 +1,10 @@
+//! The hosts of a run: their sessions, cached observations and locks.
+
+pub(crate) mod fleet;
+pub(crate) mod host;
+pub(crate) mod initial_reads;
+pub(crate) mod invalidation;
+pub(crate) mod lock;
+pub(crate) mod login;
+pub(crate) mod reconnect;
+pub(crate) mod run_files;
