@@ -1,5 +1,6 @@
-//! Small playbooks and inventories, each for something that people do with Ansible: the product must leave, count
-//! and list the same. `tests/cases` holds them with the results that Ansible produced, and the script that compares.
+//! Small playbooks and inventories that each cover one common use of Ansible. The product must
+//! produce the same files, counts and listings as Ansible. `tests/cases` holds the cases, the
+//! results that Ansible produced, and the script that compares them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,7 +9,7 @@ use std::process::Command;
 use crate::support::BINARY;
 use crate::support::prerequisites;
 
-/// Names of cases that are known to fail, one a line. It only ever gets shorter.
+/// Names of cases that are known to fail, one per line. The list may only shrink.
 const KNOWN: &str = include_str!("../cases/known-failures.txt");
 
 /// Returns `PATH` with ansible-core in front, whose libraries Python modules import.
@@ -20,7 +21,7 @@ fn path() -> std::ffi::OsString {
     std::env::join_paths(all).unwrap()
 }
 
-/// Runs `program`, which must end well.
+/// Runs `program` and asserts that it succeeds.
 fn must(program: &str, arguments: &[&str]) {
     assert!(Command::new(program).args(arguments).status().unwrap().success(), "{program} fails");
 }
@@ -41,7 +42,7 @@ fn playbooks_and_inventories_come_to_the_same_as_with_ansible() {
     let errors = String::from_utf8_lossy(&output.stderr);
     let last = told.lines().last().unwrap_or_default();
     assert!(last.contains(" passed, "), "the cases did not run\n{told}{errors}");
-    // `name: what is different`, and a last line with the counts.
+    // The output has one `name: difference` line per failure, and a last line with the counts.
     let failed: BTreeMap<&str, &str> = told
         .lines()
         .filter(|line| *line != last)

@@ -1,4 +1,4 @@
-//! A playbook of one's own, on hosts that are no cluster.
+//! User-defined playbooks, run on hosts that do not form a cluster.
 
 use crate::support;
 use std::fs;
@@ -39,8 +39,8 @@ const PLAYBOOK: &str = "\
       debug: {msg: the page is new}
 ";
 
-/// A lab of two hosts in group `web`, with the playbook beside the inventory. It has the name of the one that
-/// `up` runs, which wants servers.
+/// Returns a lab of two hosts in group `web`, with the playbook next to the inventory. The playbook
+/// has the same name as the one that `up` runs, which requires servers.
 fn lab() -> Lab {
     let lab = Lab::new(1, 0);
     let hosts = INVENTORY.replace(
@@ -67,7 +67,7 @@ fn a_playbook_of_ones_own_changes_hosts_once() {
     let playbook = lab.dir.path().join("site.yml");
     let play = ["play", "-i", lab.inventory_path(), playbook.to_str().unwrap()];
 
-    // A command's files are as on any host, also where a login's umask is narrow.
+    // Files that a command creates get the usual mode, even if the login's umask is restrictive.
     let narrow = Command::new("sh")
         .args(["-c", "umask 077 && exec \"$@\"", "sh", support::BINARY])
         .args(play)
@@ -139,7 +139,7 @@ fn in_a_check_a_fact_is_as_unknown_as_the_result_that_it_is_made_of() {
     assert!(shown(&output).contains("`word` is not known yet"), "{}", shown(&output));
 }
 
-/// In the place of `docker`: its container is a directory, once that is there.
+/// A fake `docker` whose container is a directory. It fails until that directory exists.
 const DOCKER: &str = r#"#!/bin/sh
 [ "$1 $2 $3 $4" = "exec --interactive --user=app box" ] || exit 125
 [ -d box ] || { echo "No such container: box" >&2; exit 1; }
@@ -147,7 +147,7 @@ shift 4
 exec env -u XDG_CACHE_HOME HOME="$PWD/box" K3SUP_LAB_ROOT="$PWD/box" "$@"
 "#;
 
-/// Makes the container, then works in it.
+/// A playbook that creates the container, then runs tasks in it.
 const IN_A_CONTAINER: &str = r#"
 - hosts: box
   gather_facts: false

@@ -1,7 +1,7 @@
-//! What a host says is data: it never runs on the control node, and never decides where tasks run.
+//! Host output is data: it never runs on the control node, and never decides where tasks run.
 //!
-//! The host is a lab host. Its output is the file `answer`, and the only thing that a payload does is to
-//! create the file `marker` in the test's directory.
+//! The host is a lab host. Its output is the file `answer`, and a payload only creates the file
+//! `marker` in the test's directory.
 
 use std::fs;
 use std::path::PathBuf;
@@ -21,7 +21,7 @@ impl Project {
         let vars =
             format!("ansible_connection: lab, ansible_host: {net}.31, of_inventory: inventory");
         fs::write(&project.0.inventory, format!("all: {{hosts: {{web1: {{{vars}}}}}}}\n")).unwrap();
-        // A module whose result is the host's answer.
+        // A module that returns the file `answer` as its result.
         let answer = project.path("answer");
         project.write("library/report", &format!("#!/bin/sh\ncat {}\n", answer.display()));
         project

@@ -1,5 +1,5 @@
-//! Broken and hostile input ends in a clear error: what a person reads, the exit code as documented
-//! in docs/exit-codes.md, and nothing changed.
+//! Invalid and malicious input produces a clear error message and the exit code documented in
+//! docs/exit-codes.md, and changes nothing.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 use crate::support::prerequisites;
 use crate::support::{BINARY, Lab, shown};
 
-/// A directory to work in, which is also home.
+/// A temporary working directory, which is also the home directory.
 struct Desk(tempfile::TempDir);
 
 impl Desk {
@@ -40,7 +40,8 @@ impl Desk {
             .unwrap()
     }
 
-    /// Runs it, wants this exit code and these lines on standard error, and nothing made or changed.
+    /// Runs the command, and asserts its exit code, that standard error contains `lines`, and that
+    /// no file was created or removed.
     #[track_caller]
     fn refuses(&self, args: &[&str], code: i32, lines: &[&str]) {
         let before = listing(self.0.path());
@@ -54,7 +55,7 @@ impl Desk {
     }
 }
 
-/// All paths below `dir`, in order.
+/// Returns all paths below `dir`, sorted.
 fn listing(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut waiting = vec![dir.to_owned()];
@@ -73,7 +74,7 @@ fn listing(dir: &Path) -> Vec<PathBuf> {
 
 const UP: &[&str] = &["up", "-i", "inv.yaml", "--yes"];
 
-/// An inventory with these lines of variables and groups.
+/// Returns an inventory with these variables and groups.
 fn inventory(vars: &str, groups: &str) -> String {
     format!("all:\n  vars: {{cluster_name: x, ansible_connection: lab{vars}}}\n{groups}")
 }
@@ -102,7 +103,7 @@ fn broken_inventories_are_refused_with_file_line_and_column() {
         ),
         (
             inventory("", &format!("{SERVERS}        {{}}\n")),
-            "inv.yaml:4:5: the group of servers has no hosts",
+            "inv.yaml:4:5: the server group has no hosts",
         ),
         (
             inventory(
@@ -120,7 +121,8 @@ fn broken_inventories_are_refused_with_file_line_and_column() {
                 "",
                 &format!("{SERVERS}{one}        server2: {{ansible_host: 127.78.90.11}}\n"),
             ),
-            "inv.yaml:7:19: host `server2` has the address and port 127.78.90.11 of `server1` on line 6",
+            "inv.yaml:7:19: host `server2` has the same address and port (127.78.90.11) \
+                 as `server1` on line 6",
         ),
         (String::new(), "the inventory has no hosts"),
         ("all: {\n  vars: [\n : :\n".to_owned(), "inv.yaml:4:1: "),
@@ -217,7 +219,7 @@ fn a_host_where_nothing_answers_is_unreachable() {
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(said.contains("cannot connect to 127.78.90.31:9"), "{}", shown(&output));
 
-    // Takes connections and says nothing, as behind a firewall that swallows.
+    // This listener accepts connections but never responds, like a firewall that drops packets.
     let silent = TcpListener::bind("127.78.90.32:0").unwrap();
     let port = silent.local_addr().unwrap().port();
     let text = format!(
@@ -229,7 +231,7 @@ fn a_host_where_nothing_answers_is_unreachable() {
     assert_eq!(output.status.code(), Some(4), "{}", shown(&output));
 }
 
-/// Nothing of a node is on any host of the lab.
+/// Asserts that none of `hosts` has any files of a node.
 #[track_caller]
 fn untouched(lab: &Lab, hosts: &[&str]) {
     for host in hosts {
@@ -253,7 +255,7 @@ fn a_taken_port_is_named_before_any_host_is_changed() {
     drop(taken);
 }
 
-/// A small file system over a directory, unmounted with the test.
+/// A small file system mounted over a directory, unmounted on drop.
 struct Mount(PathBuf);
 
 impl Mount {
@@ -270,7 +272,7 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // Lazily: a lab host that is on its way down may still have files open.
+        // Unmount lazily: a lab host that is shutting down may still have files open.
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
     }
 }

@@ -1,5 +1,5 @@
-//! Verbs for every day, on one living cluster: ad hoc commands, inventories that are no files, reboots, a cluster that is
-//! watched, a page about it.
+//! Everyday commands on one running cluster: ad hoc commands, alternative inventory sources,
+//! reboots, `status --watch` and the HTML report.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Stdio};
@@ -44,7 +44,7 @@ fn runs_commands(lab: &Lab) {
     assert!(story.contains(" exec "), "{story}");
 }
 
-/// A verb with this on its standard input.
+/// Runs a command with `text` on its standard input.
 fn given(lab: &Lab, args: &[&str], text: &str) -> std::process::Output {
     let mut command = lab.command(args);
     let command = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -75,19 +75,19 @@ fn reads_inventories_that_are_no_files(lab: &Lab) {
     let typed = lab.ok(["inventory", "list", "-i", "ops@web1,web2:2222"]);
     assert!(typed.contains("ssh ops@web1") && typed.contains("ssh web2:2222"), "{typed}");
 
-    // Nobody names one: what lies there is taken, and said.
+    // Without `-i`, the inventory in the current directory is used and reported.
     let elsewhere = lab.dir.path().join("elsewhere");
     std::fs::create_dir(&elsewhere).unwrap();
     std::fs::copy(&lab.inventory, elsewhere.join("hosts.yml")).unwrap();
     let nodes = lab.command(["nodes"]).current_dir(&elsewhere).output().unwrap();
-    assert!(nodes.status.success() && shown(&nodes).contains("is hosts.yml"), "{}", shown(&nodes));
+    assert!(nodes.status.success() && shown(&nodes).contains("using inventory hosts.yml"), "{}", shown(&nodes));
     std::fs::write(elsewhere.join("hosts.ini"), "x\n").unwrap();
     let unclear = lab.command(["nodes"]).current_dir(&elsewhere).output().unwrap();
     assert_eq!(unclear.status.code(), Some(5), "{}", shown(&unclear));
     assert!(shown(&unclear).contains("hosts.ini, hosts.yml"), "{}", shown(&unclear));
 }
 
-/// A lab host shares this machine: its node is restarted in the place of a reboot.
+/// Checks `reboot`. A lab host shares this machine, so its node is restarted instead of rebooted.
 fn reboots_who_needs_it(lab: &Lab) {
     let pid = |host: &str| {
         let file = lab.host_dir(host).join("run/k3sup.pid");

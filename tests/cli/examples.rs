@@ -1,5 +1,5 @@
-//! What comes with the program for trying it out: inventories of virtual machines and the scripts that
-//! make them (the machines themselves are not started here), and the example of a lab in CI, which is run.
+//! The shipped examples: the virtual machine inventories and their provisioning scripts (no machine
+//! is started here), and the example of a lab in CI, which is run.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +10,7 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 const SCRIPTS: [&str; 3] = ["vagrant/provision", "multipass/provision", "examples/lab-in-ci"];
 
-/// `k3sup-rs ARGUMENTS` on a machine where nothing else is configured.
+/// Runs `k3sup-rs ARGUMENTS` with an empty home directory and returns its output.
 #[track_caller]
 fn ours(args: &[&str]) -> String {
     let home = tempfile::tempdir().expect("temporary directory");
@@ -54,7 +54,7 @@ fn inventories_of_virtual_machines_lead_to_three_servers_behind_a_balancer() {
     }
 }
 
-/// Whether each machine of the Vagrantfile is in the inventory, under the same address.
+/// Each machine of the Vagrantfile must be in the inventory with the same address.
 #[test]
 fn the_vagrantfile_and_its_inventory_agree() {
     let read = |name: &str| std::fs::read_to_string(Path::new(ROOT).join(name)).expect("a file");

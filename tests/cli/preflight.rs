@@ -1,5 +1,5 @@
-//! `preflight` and `doctor` with the real binary on lab hosts: what is fine is found fine, and what is
-//! wrong is named, with its cause and the right exit code.
+//! `preflight` and `doctor` with the real binary on lab hosts: healthy hosts pass, and each problem
+//! is reported with its cause and the right exit code.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -13,26 +13,26 @@ fn run(lab: &Lab, verb: &str, more: &[&str]) -> Output {
     lab.run([&[verb, "-i", lab.inventory_path()], more].concat())
 }
 
-/// What `verb --output json` finds, and its exit code.
+/// Returns the findings of `verb --output json` and its exit code.
 #[track_caller]
 fn findings(lab: &Lab, verb: &str) -> (Vec<Json>, Option<i32>) {
     let output = run(lab, verb, &["--output", "json"]);
     let report: Option<Json> = serde_json::from_slice(&output.stdout).ok();
-    assert!(report.is_some(), "no JSON: {}", shown(&output));
+    assert!(report.is_some(), "invalid JSON: {}", shown(&output));
     let report = report.unwrap();
     (report["findings"].as_array().expect("findings").clone(), output.status.code())
 }
 
-/// The findings of `check` on `host` (an empty name is the cluster).
+/// Returns the findings of `check` on `host`. An empty name selects the cluster.
 fn of<'a>(findings: &'a [Json], check: &str, host: &str) -> Vec<&'a Json> {
     let here =
         |found: &&Json| found["check"] == check && found["host"].as_str().unwrap_or("") == host;
     findings.iter().filter(here).collect()
 }
 
-/// Those that are worse than unknown, without what says something of this machine and not of the
-/// cluster: its disk may be slow, it may be busy, have little room, and have stood still, so that another
-/// leader was elected.
+/// Returns the warnings and bad findings, except those that describe the test machine rather than
+/// the cluster. The machine may be busy, have a slow or nearly full disk, or have stalled long
+/// enough to cause an election.
 fn wrong(findings: &[Json]) -> Vec<&Json> {
     const MACHINE: [&str; 5] = ["fsync", "cpus", "memory", "disk", "rtt"];
     let counts = |found: &&Json| {
@@ -48,7 +48,8 @@ fn tells_of_elections(found: &Json) -> bool {
         && found["value"].as_str().is_some_and(|value| value.contains(" changes in "))
 }
 
-/// What the doctor finds. It ends with 1 when anything is bad, and a warning is no failure.
+/// Returns the findings of `doctor`, and asserts that it exits with 1 exactly when a finding is
+/// bad. A warning is not a failure.
 #[track_caller]
 fn diagnosed(lab: &Lab) -> Vec<Json> {
     let (found, code) = findings(lab, "doctor");
@@ -57,7 +58,7 @@ fn diagnosed(lab: &Lab) -> Vec<Json> {
     found
 }
 
-/// Gives all servers variables.
+/// Sets a variable on the server group.
 fn with_servers_var(lab: &Lab, var: &str) {
     let text = std::fs::read_to_string(&lab.inventory).unwrap();
     let group = "    servers:\n";
@@ -66,7 +67,7 @@ fn with_servers_var(lab: &Lab, var: &str) {
     std::fs::write(&lab.inventory, changed).unwrap();
 }
 
-/// Gives a server variables of its own.
+/// Sets a variable on one host.
 fn with_host_var(lab: &Lab, host: &str, var: &str) {
     let text = std::fs::read_to_string(&lab.inventory).unwrap();
     let changed = text.replacen(&format!("{host}: {{"), &format!("{host}: {{{var}, "), 1);
@@ -82,7 +83,7 @@ fn fresh_hosts_are_found_fit_and_left_as_they_were() {
     assert_eq!(code, Some(0), "{found:#?}");
     assert_eq!(wrong(&found), Vec::<&Json>::new());
     for host in ["server1", "server2", "server3", "agent1"] {
-        // Six ways lead from each to the servers.
+        // Each host has six connections to the servers.
         assert_eq!(of(&found, "network", host)[0]["value"], "6/6", "{found:#?}");
         assert_eq!(of(&found, "identity", host)[0]["value"], "unique");
     }
@@ -91,14 +92,14 @@ fn fresh_hosts_are_found_fit_and_left_as_they_were() {
     assert!(of(&found, "fsync", "agent1").is_empty(), "an agent has no log");
     assert_eq!(of(&found, "data", "server1")[0]["value"], "none");
     for part in ["var/lib", "etc/k3sup", "usr/local/bin/k3sup-rs"] {
-        assert!(!lab.host_dir("server1").join(part).exists(), "{part} was made");
+        assert!(!lab.host_dir("server1").join(part).exists(), "{part} was created");
     }
     let left = std::fs::read_dir(lab.host_dir("server1")).unwrap().flatten();
     let left: Vec<_> =
         left.filter(|entry| entry.file_name().to_string_lossy().contains("speed")).collect();
     assert!(left.is_empty(), "{left:?}");
 
-    // A pipe gets lines.
+    // Output to a pipe is plain lines.
     let text = run(&lab, "preflight", &[]);
     let text = String::from_utf8(text.stdout).unwrap();
     assert!(text.lines().any(|line| line.starts_with("ok       server1    clock")), "{text}");
@@ -113,7 +114,7 @@ fn fresh_hosts_are_found_fit_and_left_as_they_were() {
     let none = run(&lab, "doctor", &["--limit", "server9"]);
     assert_eq!(none.status.code(), Some(5), "{}", shown(&none));
 
-    // The ports are free again: the cluster comes up on them.
+    // The ports have been released, so the cluster can start on them.
     lab.up(&[]);
 }
 
@@ -126,7 +127,7 @@ fn what_would_stop_a_cluster_is_named_with_its_exit_code() {
     let port = of(&found, "ports", "server2")[0]["message"].as_str().unwrap().to_owned();
     assert!(port.starts_with("port 2380 is taken by "), "{port}");
     assert_eq!(of(&found, "servers", "")[0]["value"], "even-servers");
-    // Who has the port answers, so the way to it is open.
+    // The process that holds the port accepts connections, so the port is reachable.
     assert_eq!(of(&found, "network", "server1")[0]["value"], "3/3");
     let text = run(&lab, "preflight", &["--force"]);
     assert_eq!(text.status.code(), Some(2), "a taken port cannot be forced: {}", shown(&text));
@@ -147,7 +148,7 @@ fn what_would_stop_a_cluster_is_named_with_its_exit_code() {
     assert!(!lab.host_dir("server1").join("etc/k3sup").exists());
 }
 
-/// A certificate that ends in `days` from now, in the place of the server's own.
+/// Replaces the server's certificate with one that expires in `days` days.
 fn let_certificate_end(lab: &Lab, host: &str, days: i64) {
     let path = lab.host_dir(host).join("var/lib/k3sup/server/tls/etcd/server-client.crt");
     assert!(path.exists());
@@ -186,14 +187,14 @@ fn a_doctor_finds_a_living_cluster_well_and_then_what_is_wrong_with_it() {
     assert!(of(&found, "leader", "").into_iter().any(tells_of_elections));
 
     let_certificate_end(&lab, "server2", 5);
-    // Of a server that is silent for a second worse is said.
+    // A server that is unresponsive for a second briefly causes worse findings.
     let found = wait_for("nothing worse than warnings", || {
         let found = diagnosed(&lab);
         let only_warned = wrong(&found).iter().all(|found| found["severity"] == "warning");
         only_warned.then_some(found)
     });
     let message = of(&found, "certificates", "server2")[0]["message"].as_str().unwrap().to_owned();
-    assert!(message.ends_with("etcd/server-client.crt ends in 5 days"), "{message}");
+    assert!(message.ends_with("etcd/server-client.crt expires in 5 days"), "{message}");
     assert_eq!(of(&found, "certificates", "server2")[0]["severity"], "warning");
     let_certificate_end(&lab, "server2", -3);
     let found = diagnosed(&lab);
@@ -219,7 +220,7 @@ fn full_store(lab: &Lab) {
     assert!(!alarms[0]["why"].as_str().unwrap().is_empty());
 }
 
-/// One server away, then two.
+/// Checks the findings with one server offline, then two.
 fn lost_servers(lab: &Lab) {
     lab.lab("kill", "server3");
     let found = wait_for("the loss of a member to be seen", || {

@@ -1,4 +1,4 @@
-//! What `render` prints, judged by the programs that read it.
+//! The output of `render`, validated by the programs that consume it.
 
 use crate::support;
 use crate::support::prerequisites;
@@ -62,7 +62,8 @@ impl Place {
             .unwrap()
     }
 
-    /// What is printed for `args`, in the file `name`.
+    /// Renders `args`, applies the replacements in `change`, and writes the result to the file
+    /// `name`.
     fn file(&self, name: &str, args: &[&str], change: &[(&str, &str)]) -> PathBuf {
         let output = self.render(args);
         assert!(output.status.success(), "{}", shown(&output));
@@ -87,7 +88,7 @@ fn the_balancers_take_their_configurations() {
     let haproxy = place.file("haproxy.cfg", &["haproxy"], &[]);
     let output = judge("haproxy", &["-c", "-f", haproxy.to_str().unwrap()]);
     assert!(output.status.success(), "{}", shown(&output));
-    // Paths that only root may open.
+    // Replace the paths that only root may open.
     let own = place.path("own");
     let own = own.to_str().unwrap();
     let changes = [("/run/nginx.pid", own), ("/var/log/nginx/error.log", own)];
@@ -97,7 +98,7 @@ fn the_balancers_take_their_configurations() {
     assert!(output.status.success(), "{}", shown(&output));
     // keepalived checks its configuration only for root.
     prerequisites::root();
-    // keepalived looks for the interface, and takes none that is loopback.
+    // keepalived requires an existing interface that is not a loopback.
     let interfaces = std::fs::read_dir("/sys/class/net").unwrap().flatten();
     let mut interfaces = interfaces.map(|entry| entry.file_name().into_string().unwrap());
     let interface = interfaces
@@ -108,7 +109,7 @@ fn the_balancers_take_their_configurations() {
     let keepalived = place.file("keepalived.conf", &args, &[]);
     let output = judge("keepalived", &["-t", "-f", keepalived.to_str().unwrap()]);
     assert!(output.status.success(), "{}", shown(&output));
-    // IPv6: no password is known to it, and none is written.
+    // VRRP for IPv6 has no password, so none is written.
     let v6 = ["-e", "loadbalancer_vip=2001:db8::10/64", "-e", "node_ip=2001:db8::22"];
     let args = ["keepalived", "--host", "lb2", "-e", &interface];
     let keepalived = place.file("keepalived6.conf", &[&args[..], &v6].concat(), &[]);
@@ -163,7 +164,7 @@ fn user_data_for_k3s_has_the_settings_of_its_role_and_the_inventorys_channel() {
     assert!(!server.contains("loadbalancer.yaml"), "the names are in the settings: {server}");
     assert!(agent.contains("- rack=a"), "{agent}");
     for key in ["flannel-backend", "tls-san", "node-ip"] {
-        assert!(!agent.contains(key), "K3s dies of `{key}` there: {agent}");
+        assert!(!agent.contains(key), "a K3s agent exits on `{key}`: {agent}");
     }
     for expected in ["INSTALL_K3S_CHANNEL=v1.35 ", "HTTPS_PROXY=http://proxy:3128 "] {
         assert!(agent.contains(expected), "{expected}: {agent}");
@@ -207,7 +208,7 @@ fn a_token_is_printed_only_when_asked_for_and_never_without_a_warning() {
         shown(&open)
     );
     assert!(String::from_utf8_lossy(&open.stderr).contains("warning: "), "{}", shown(&open));
-    // A node of ours joins only a cluster that it can check.
+    // A built-in node only joins a cluster that it can verify.
     let bare = place.render(&["cloud-init", "--host", "server2", "--with-token"]);
     assert_eq!(bare.status.code(), Some(5), "{}", shown(&bare));
     assert!(String::from_utf8_lossy(&bare.stderr).contains("token show"), "{}", shown(&bare));
@@ -221,5 +222,5 @@ fn who_is_meant_must_be_clear() {
     assert!(String::from_utf8_lossy(&two.stderr).contains("--host: lb1, lb2"), "{}", shown(&two));
     let other = place.render(&["haproxy", "--host", "server1"]);
     assert_eq!(other.status.code(), Some(5));
-    assert!(String::from_utf8_lossy(&other.stderr).contains("it is for lb1"), "{}", shown(&other));
+    assert!(String::from_utf8_lossy(&other.stderr).contains("it applies to: lb1"), "{}", shown(&other));
 }

@@ -1,11 +1,11 @@
-//! The journal of runs, and two operators at once, with real processes.
+//! The run journal and two concurrent operators, with real processes.
 
 use std::process::{Child, Stdio};
 
 use crate::support::{Lab, shown, wait_for};
 use serde_json::Value as Json;
 
-/// A playbook that changes something, and then takes its time.
+/// A playbook that makes a change and then pauses for a long time.
 const SLOW: &str = "\
 - hosts: servers
   tasks:
@@ -15,12 +15,12 @@ const SLOW: &str = "\
       pause: {seconds: 600}
 ";
 
-/// A process that is killed when the test is over.
+/// A process that is killed on drop.
 struct Killed(Child);
 
 impl Drop for Killed {
     fn drop(&mut self) {
-        // It may be over already.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -88,7 +88,7 @@ fn the_second_operator_is_told_who_works_and_what_died_is_seen() {
     {
         assert!(story.contains(part), "{part}: {story}");
     }
-    // Its lock is of a process that is gone: nobody waits for it.
+    // The lock belongs to a dead process, so the next run does not wait for it.
     lab.up(&[]);
     assert_eq!(runs(&lab)[0]["outcome"], "ok");
     let table = lab.ok(["runs", "ls", "--limit", "2"]);

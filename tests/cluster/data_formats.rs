@@ -1,5 +1,5 @@
-//! Files of older formats: the directory of a real server, recorded when a format was new, is read by
-//! the present program; one of a newer format is refused, and says why.
+//! On-disk format compatibility. The current program reads the data directory of a real server that
+//! was recorded when its format was introduced, and refuses a newer format with a clear error.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};
@@ -15,7 +15,7 @@ use crate::support::subnet::AddressLock;
 /// The address that the fixture was recorded with.
 const ADDRESS: &str = "127.93.1.11";
 
-/// How many keys the recorded server wrote; every third was deleted again.
+/// The number of keys that the recorded server wrote. Every third key was then deleted.
 const KEYS: usize = 60;
 
 fn fixture() -> PathBuf {
@@ -44,7 +44,7 @@ fn home() -> (tempfile::TempDir, PathBuf) {
     (home, data)
 }
 
-/// Unpacks the recorded directory as private as it was.
+/// Unpacks the recorded directory with its original private permissions.
 fn unpack(to: &Path) {
     let mut archive = zip::ZipArchive::new(File::open(fixture()).unwrap()).unwrap();
     for at in 0..archive.len() {
@@ -78,7 +78,7 @@ fn a_directory_of_the_first_format_is_read() {
         let found = pairs.get(&key(number)).map(|(value, _)| value.clone());
         assert_eq!(found, expected, "{}", key(number));
     }
-    // It goes on from there, and what it writes now it reads again.
+    // The server continues from that revision, and can read its new writes after a restart.
     let next = retry_transient("a write", || store.put("after", "here"));
     assert!(next > revision);
     server.stop();
@@ -102,7 +102,7 @@ fn a_directory_of_a_newer_format_is_refused_by_name() {
     assert!(said.contains("identity.json: has format 2, this version reads up to 1"), "{said}");
 }
 
-/// Records the fixture anew: only for a format that is new, under a new name.
+/// Records the fixture. Run this only for a new format, under a new file name.
 #[test]
 #[ignore = "rewrites a file in tests/fixtures"]
 fn manual_record_fixture() {

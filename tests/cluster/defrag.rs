@@ -84,7 +84,7 @@ fn a_store_full_of_history_is_diagnosed_and_repaired_with_the_leader_last() {
     assert_eq!(store.get("kept", false).unwrap().as_deref(), Some("value"));
     assert_eq!(diagnose(&lab, "status").0, Some(0));
 
-    // Without an alarm there is availability to lose.
+    // Without an alarm the cluster is serving, so defragmenting could cost availability.
     lab.lab("kill", "server3");
     let refused = lab.refused("defrag", &[], 6);
     assert!(refused.contains("server3") && refused.contains("--force"), "{refused}");

@@ -1,14 +1,14 @@
-//! Who may not join a cluster is told why, and the cluster is as it was.
+//! A rejected join reports the reason and leaves the cluster unchanged.
 
 use std::fs;
 
 use crate::support::{Lab, shown};
 
-/// What a server that wants to join says and ends with.
+/// Starts a joining server, and asserts its exit code and error message.
 #[track_caller]
 fn refused(lab: &Lab, token: &str, more: &[&str], code: i32, says: &str) {
     let dir = lab.dir.path().join("joiner");
-    // What an earlier try left behind is not part of this one.
+    // Remove the leftovers of the previous attempt.
     let _ = fs::remove_dir_all(&dir);
     fs::create_dir(&dir).unwrap();
     let file = |name: &str, text: &str| {
@@ -27,7 +27,7 @@ fn refused(lab: &Lab, token: &str, more: &[&str], code: i32, says: &str) {
     let output = lab.run(args);
     assert_eq!(output.status.code(), Some(code), "{}", shown(&output));
     assert!(String::from_utf8_lossy(&output.stderr).contains(says), "{}", shown(&output));
-    assert!(!data.join("server/db/etcd/identity.json").exists(), "it is no member");
+    assert!(!data.join("server/db/etcd/identity.json").exists(), "the server must not become a member");
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! A lab behind HAProxy: requests go on while each server in turn is killed, and through a reload.
+//! A lab behind HAProxy: requests keep succeeding while each server in turn is killed, and during a
+//! reload.
 
 use std::time::{Duration, Instant};
 
@@ -8,14 +9,14 @@ use crate::support::{Lab, shown, wait_for};
 use k3sup_rs::rpc::client::connect;
 use k3sup_rs::rpc::pb::etcdserverpb as pb;
 
-/// A lab with three servers and a load balancer.
+/// Returns a lab with three servers and a load balancer.
 fn balanced(patient: bool) -> Lab {
     prerequisites::file("/usr/sbin/haproxy");
     let lab = Lab::new(3, 0);
     let mut text = std::fs::read_to_string(&lab.inventory).unwrap();
     text.push_str("    loadbalancers:\n");
     if patient {
-        // A loaded machine answers late; here it is not about who is up.
+        // A loaded machine responds slowly, and these tests are not about health checks.
         text.push_str(
             "      vars: {loadbalancer_check_interval: 9s, loadbalancer_check_timeout: 9s}\n",
         );
@@ -32,7 +33,7 @@ fn address(lab: &Lab) -> String {
     format!("{}.31", lab.net)
 }
 
-/// How many voters answer.
+/// Returns the number of healthy voters.
 fn healthy(lab: &Lab) -> usize {
     let Some(status) = lab.status() else { return 0 };
     let members = status["members"].as_array().unwrap().iter();
@@ -58,7 +59,7 @@ fn requests_through_haproxy_go_on_while_each_server_in_turn_is_killed() {
             store.put(&server, "after").ok()
         });
         eprintln!("{server} killed: put number {tries} went through after {:?}", killed.elapsed());
-        // HAProxy may find out about the server only now, and cut what went to it.
+        // HAProxy may detect the dead server only now, and close the connections to it.
         let value = wait_for("a get", || store.get(&server, false).ok());
         assert_eq!(value.as_deref(), Some("after"));
         lab.lab("start", &server);
@@ -82,7 +83,7 @@ fn a_reload_keeps_connections_and_refuses_none() {
         request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
     };
     let requests = tokio_stream::iter([request]);
-    // An open end: the stream of requests must not end before that of events.
+    // Keep the request stream open for as long as the event stream.
     let requests = tokio_stream::StreamExt::chain(requests, futures::stream::pending());
     let mut events = runtime
         .block_on(async { client.watch.watch(requests).await })
@@ -115,7 +116,7 @@ fn a_reload_keeps_connections_and_refuses_none() {
     wait_for("a put through the new process", || store.put("watched", "now").ok());
     let event = runtime
         .block_on(async { tokio::time::timeout(Duration::from_secs(60), events.message()).await });
-    let event = event.expect("an event").expect("the old connection lives").expect("a message");
+    let event = event.expect("an event").expect("the old connection is still open").expect("a message");
     assert!(!event.events.is_empty(), "{event:?}");
 }
 

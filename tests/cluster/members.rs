@@ -1,5 +1,6 @@
-//! Nodes are restarted, removed and replaced, and a single server becomes three, with real processes and
-//! a client that writes all the time: nothing acknowledged is lost, and there is one cluster.
+//! Restarts, removes and replaces nodes, and grows a single server to three, with real processes
+//! and a continuously writing client. No acknowledged write is lost, and the servers remain one
+//! cluster.
 
 use std::time::Instant;
 
@@ -17,7 +18,7 @@ fn member_id(status: &Json, node: &str) -> String {
     own.unwrap()["id"].as_str().unwrap().to_owned()
 }
 
-/// The line that names `host` goes out of the inventory.
+/// Removes the line of `host` from the inventory.
 fn without(lab: &Lab, host: &str) {
     let text = std::fs::read_to_string(&lab.inventory).unwrap();
     let rest: Vec<&str> =
@@ -25,14 +26,14 @@ fn without(lab: &Lab, host: &str) {
     std::fs::write(&lab.inventory, rest.join("\n") + "\n").unwrap();
 }
 
-/// The process of a host's node.
+/// Returns the PID of a host's node.
 fn pid(lab: &Lab, host: &str, service: &str) -> String {
     let file = lab.host_dir(host).join(format!("run/{service}.pid"));
     let text = std::fs::read_to_string(file).unwrap();
     text.split_whitespace().next().unwrap().to_owned()
 }
 
-/// All that was acknowledged is there, and the servers are one cluster; a run of `up` changes nothing.
+/// Asserts that all acknowledged writes are present and that the servers form one cluster.
 #[track_caller]
 fn assert_good(lab: &Lab, writer: Writer, servers: &[usize]) {
     writer.wait_for_more(5);
@@ -60,7 +61,7 @@ fn a_restart_is_one_server_at_a_time_and_the_leader_last() {
     wait_for("a check that puts the leader last", || {
         let leads = leader(&lab.wait_until_healthy(3, 5));
         let check = lab.operate(&["restart", "--check", "-v"]);
-        // There was an election in between: this time there is no leader, or another one.
+        // An election happened in the meantime: there is now no leader, or a different one.
         if shown(&check).contains("has no leader that a quorum follows") {
             return None;
         }
@@ -70,7 +71,7 @@ fn a_restart_is_one_server_at_a_time_and_the_leader_last() {
         }
         let text = String::from_utf8_lossy(&check.stdout).into_owned();
         let plays: Vec<&str> =
-            text.lines().filter(|line| line.contains("the leader last")).collect();
+            text.lines().filter(|line| line.contains("leader last")).collect();
         assert_eq!(plays.len(), 3, "{text}");
         assert!(plays[2].contains(&format!("last: {leads}")), "{leads} leads: {text}");
         Some(())
@@ -82,10 +83,10 @@ fn a_restart_is_one_server_at_a_time_and_the_leader_last() {
     let hands_over = || {
         let leads = leader(&lab.wait_until_healthy(3, 5));
         lab.operate_ok(&["restart"]);
-        // An election of its own may have given the lead back to it.
+        // An unrelated election may have returned leadership to the same server.
         leader(&lab.wait_until_healthy(3, 5)) != leads
     };
-    assert!((0..3).any(|_| hands_over()), "who led comes back as a follower");
+    assert!((0..3).any(|_| hands_over()), "the former leader must return as a follower");
     for (at, old) in before.iter().enumerate() {
         assert_ne!(pid(&lab, &format!("server{}", at + 1), "k3sup"), *old);
     }
@@ -107,7 +108,7 @@ fn who_is_removed_is_gone_from_everywhere_and_the_last_server_stays() {
     assert!(!lab.host_dir("agent2").join("var/lib/k3sup").exists());
     without(&lab, "agent2");
 
-    // A dead one: its host is not there to be cleared.
+    // Remove a dead server, whose host cannot be cleaned up.
     lab.lab("kill", "server3");
     let status = lab.wait_for_status();
     let refused = lab.operate(&["remove", "server1"]);
@@ -118,7 +119,7 @@ fn who_is_removed_is_gone_from_everywhere_and_the_last_server_stays() {
     without(&lab, "server3");
     let status_after = lab.wait_until_healthy(2, 3);
     assert_eq!(status["cluster_id"], status_after["cluster_id"]);
-    // `server:` of the others names a server that is there.
+    // The `server:` setting of the other servers points to a remaining server.
     for host in ["server1", "server2"] {
         let file = lab.host_dir(host).join("etc/k3sup/config.yaml.d/bootstrap.yaml");
         let text = std::fs::read_to_string(file).unwrap();
@@ -145,7 +146,7 @@ fn a_server_is_replaced_by_itself_at_a_new_address_and_by_another() {
     let first = lab.wait_until_healthy(3, 4);
     let writer = Writer::start(&lab, &[1], "during-replace");
 
-    // The same host, whose node works; and with an empty disk.
+    // Replace a server on the same host: first with a healthy node, then with an empty disk.
     lab.operate_ok(&["replace", "server2"]);
     let second = lab.wait_until_healthy(3, 4);
     assert_ne!(member_id(&first, "server2"), member_id(&second, "server2"));
@@ -164,7 +165,7 @@ fn a_server_is_replaced_by_itself_at_a_new_address_and_by_another() {
     assert_eq!(gone.status.code(), Some(4), "{}", shown(&gone));
     let address = format!("{}.33", lab.net);
     let said = lab.operate_ok(&["replace", "server3", "--with", &address]);
-    assert!(said.contains(&format!("server3 is at {address} now")), "{said}");
+    assert!(said.contains(&format!("server3 is now at {address}")), "{said}");
     let fourth = lab.wait_until_healthy(3, 4);
     assert_ne!(member_id(&third, "server3"), member_id(&fourth, "server3"));
     let text = std::fs::read_to_string(&lab.inventory).unwrap();
@@ -176,7 +177,7 @@ fn a_server_is_replaced_by_itself_at_a_new_address_and_by_another() {
     std::fs::write(&lab.inventory, &edited).unwrap();
     assert_up_changes_nothing(&lab, 4);
 
-    // A new name on a new host, while the old one works.
+    // A new name on a new host, while the old server is running.
     let missing = lab.operate(&["replace", "server3", "--with", "server4"]);
     assert_eq!(missing.status.code(), Some(5), "{}", shown(&missing));
     let with_four = edited.replace(
@@ -185,7 +186,7 @@ fn a_server_is_replaced_by_itself_at_a_new_address_and_by_another() {
     );
     std::fs::write(&lab.inventory, &with_four).unwrap();
     let said = lab.operate_ok(&["replace", "server3", "--with", "server4"]);
-    assert!(said.contains("server4 has taken the place of server3"), "{said}");
+    assert!(said.contains("server4 has replaced server3"), "{said}");
     let fifth = lab.wait_until_healthy(3, 4);
     assert!(!member_id(&fifth, "server4").is_empty());
     without(&lab, "server3");
@@ -193,7 +194,7 @@ fn a_server_is_replaced_by_itself_at_a_new_address_and_by_another() {
     assert_eq!(first["cluster_id"], fifth["cluster_id"]);
     assert_good(&lab, writer, &[1, 2, 4]);
 
-    // An agent, too.
+    // An agent can be replaced too.
     lab.operate_ok(&["replace", "agent1"]);
     lab.wait_until_healthy(3, 4);
 }
@@ -214,7 +215,7 @@ fn a_replacement_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
     let mut kills = 0;
     while kills < most {
         let status = lab.wait_until_healthy(3, 3);
-        // Of the servers the one that leads, or another: it does not matter which is replaced.
+        // Replace any server, whether or not it is the leader.
         let victim = format!("server{}", 1 + random.below(3));
         eprintln!("replace {victim}, {} leads", leader(&status));
         let mut over = false;
@@ -237,7 +238,7 @@ fn a_replacement_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
 fn a_single_server_becomes_the_first_of_three_with_its_data() {
     let lab = Lab::new(1, 0);
     lab.up(&[]);
-    // As somebody would have started it by hand: without `cluster-init`.
+    // Configure the server as if it had been started manually, without `cluster-init`.
     let bootstrap = lab.host_dir("server1").join("etc/k3sup/config.yaml.d/bootstrap.yaml");
     std::fs::write(&bootstrap, "# nothing\n").unwrap();
     lab.operate_ok(&["restart"]);

@@ -1,5 +1,5 @@
-//! Whole clusters are restored, brought back and recovered, with real processes: all that can go wrong
-//! before anything stops is refused, and a control machine that is killed anywhere is run again.
+//! Restores, rolls back and recovers whole clusters, with real processes. Foreseeable errors are
+//! refused before anything stops, and a run that is killed at any point can be resumed.
 
 use crate::support;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use crate::support::{Lab, wait_for};
 
 const ALL: [usize; 3] = [1, 2, 3];
 
-/// A snapshot of the cluster in a file of the test's.
+/// Saves a snapshot of the cluster to a file in the test's directory.
 fn snapshot(lab: &Lab, name: &str) -> PathBuf {
     let path = lab.dir.path().join(name);
     let bytes = wait_for("a snapshot", || Store::of(lab, &ALL).snapshot().ok());
@@ -23,7 +23,7 @@ fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// Nobody is fenced, every server votes, and every node is ready; nobody else is there.
+/// Asserts that no server is fenced, every server votes, and exactly `nodes` nodes are ready.
 fn whole(lab: &Lab, nodes: usize) {
     for server in ["server1", "server2", "server3"] {
         let fence = lab.host_dir(server).join("var/lib/k3sup/server/fence.json");
@@ -32,7 +32,7 @@ fn whole(lab: &Lab, nodes: usize) {
     lab.wait_until_healthy(ALL.len(), nodes);
 }
 
-/// What is in the store.
+/// Returns the contents of the store.
 fn pairs(lab: &Lab) -> Pairs {
     retry_transient("a read", || Store::of(lab, &ALL).all()).1
 }
@@ -48,7 +48,7 @@ fn a_living_cluster_goes_to_a_snapshot_and_back_again() {
     writer.wait_for_more(20);
     let before = cluster_on_disk(&lab, "server1").unwrap();
 
-    // What is refused is refused while the client writes on.
+    // A refused restore does not interrupt the client's writes.
     let mut damaged = std::fs::read(&file).unwrap();
     let middle = damaged.len() / 2;
     damaged[middle] ^= 1;
@@ -71,13 +71,13 @@ fn a_living_cluster_goes_to_a_snapshot_and_back_again() {
 
     let said = lab.ok(lab.args("restore", &["--snapshot", text(&file)]));
     eprintln!("{said}");
-    assert!(said.contains("3 of 3 members hold the same: revision "), "{said}");
-    assert!(said.contains("a snapshot of the present state is on server"), "{said}");
+    assert!(said.contains("3 of 3 members hold the same data: revision "), "{said}");
+    assert!(said.contains("a safety snapshot of the current state is on server"), "{said}");
     let written = writer.stop();
     let after = assert_one_cluster(&lab, &ALL);
     assert_ne!(after, before);
     let restored = pairs(&lab);
-    // What the client wrote into the new cluster has revisions of its own.
+    // Writes to the new cluster have their own revisions.
     for (key, made) in written.acknowledged.iter().filter(|(_, made)| **made <= revision) {
         let found = restored.get(key);
         assert_eq!(found, Some(&(key.clone(), *made)), "in the snapshot and lost: {key}");
@@ -91,16 +91,16 @@ fn a_living_cluster_goes_to_a_snapshot_and_back_again() {
     whole(&lab, 4);
     let back = pairs(&lab);
     let first_lost = written.acknowledged.iter().find(|(key, _)| !back.contains_key(*key));
-    // Only what was written into the cluster that was undone is not there.
+    // Only writes to the rolled-back cluster are missing.
     let count = back.keys().filter(|key| key.starts_with("w/")).count();
     assert!(count >= 50, "{count} of them, first lost {first_lost:?}");
 
-    // A node that only the snapshot knows is forgotten. Each run left a journal with its steps.
+    // A node that exists only in the snapshot is removed. Each run left a journal of its steps.
     lab.lab("kill", "agent1");
     let inventory = std::fs::read_to_string(&lab.inventory).unwrap();
     let (servers, _) = inventory.split_once("    agents:\n").unwrap();
     std::fs::write(&lab.inventory, servers).unwrap();
-    // The newest one that is meant is not the one of the state that was to be put right.
+    // `latest` must not select the safety snapshot of the state that a restore replaced.
     lab.ok(["snapshot", "save", "-i", lab.inventory_path(), "--name", "mine"]);
     lab.ok(lab.args("restore", &["--snapshot", text(&file)]));
     let said = lab.ok(lab.args("restore", &["--snapshot", "latest"]));
@@ -117,7 +117,7 @@ fn a_living_cluster_goes_to_a_snapshot_and_back_again() {
     let mut runs = runs.as_array().unwrap().iter();
     let run = runs.find(|run| run["what"] == "restore --snapshot latest").unwrap();
     let story = lab.ok(["runs", "show", run["id"].as_str().unwrap()]);
-    for step in ["server1: stop the node", "compare what the members hold", "forget node agent1"] {
+    for step in ["server1: stop the node", "compare the members' data", "remove stale node agent1"] {
         assert!(story.contains(step), "{step}: {story}");
     }
 }
@@ -128,8 +128,8 @@ fn snapshot_revision(file: &Path) -> i64 {
     view.revision
 }
 
-/// A snapshot of a single server that is gone becomes three servers; the quorum of these is lost and
-/// recovered; who was away meanwhile does not come back with old data.
+/// Restores the snapshot of a lost single server to three servers, then loses their quorum and
+/// recovers it. Servers that were offline do not return with old data.
 #[test]
 fn one_server_becomes_three_and_a_lost_quorum_is_recovered() {
     let lab = Lab::new(3, 0);
@@ -144,7 +144,7 @@ fn one_server_becomes_three_and_a_lost_quorum_is_recovered() {
     std::fs::remove_dir_all(lab.host_dir("server1")).unwrap();
 
     lab.ok(lab.args("restore", &["--snapshot", text(&file)]));
-    // The CA of the server that is gone is gone with it: the bundle is another one.
+    // The CA was lost with the server, so the client bundle is new.
     let first = cluster_on_disk(&lab, "server1").unwrap();
     written.assert_all_in(&pairs(&lab));
     assert_eq!(assert_one_cluster(&lab, &ALL), first);
@@ -197,7 +197,7 @@ fn killed_anywhere_and_run_again_it_ends_in_one_restored_cluster() {
     let how: &[&str] = if is_fenced(&lab) { &["--resume"] } else { &how };
     lab.ok(lab.args("restore", how));
     check_restored(&lab, &written, revision);
-    eprintln!("{kills} kills, {} undisturbed ends", ends + 1);
+    eprintln!("{kills} kills, {} uninterrupted runs", ends + 1);
 }
 
 fn check_restored(lab: &Lab, written: &support::cluster::WriteLog, revision: i64) {

@@ -1,5 +1,5 @@
-//! Certificates, the token and the CAs of a running cluster are replaced, with clients that call all
-//! the while: one that keeps its connection, and one that makes a new one for every call.
+//! Rotates the certificates, the token and the CAs of a running cluster while two clients send
+//! requests: one keeps its connection, and the other reconnects for every request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -18,18 +18,18 @@ use k3sup_rs::rpc::client::{Client, TlsFiles, connect};
 use k3sup_rs::rpc::pb::etcdserverpb::PutRequest;
 use serde_json::Value as Json;
 
-/// Clients that call until they are asked how it went.
+/// Background clients that send requests until they are stopped.
 struct Callers {
     stop: Arc<AtomicBool>,
     calls: Arc<AtomicUsize>,
     threads: Vec<JoinHandle<Vec<String>>>,
-    /// Where the second one finds its certificates: a link.
+    /// A symbolic link to the certificates of the second client.
     bundle: PathBuf,
     dir: PathBuf,
 }
 
 fn client(bundle: &Path, endpoints: &[String]) -> Result<Client, String> {
-    // The link is followed once, so that the three files belong together.
+    // Resolve the link once, so that the three files come from the same bundle.
     let bundle = std::fs::canonicalize(bundle).unwrap();
     connect(endpoints, Some(&TlsFiles::in_bundle(&bundle))).map_err(|error| error.to_string())
 }
@@ -39,7 +39,7 @@ async fn put(client: &Client, key: &str) -> Result<(), String> {
         PutRequest { key: key.to_owned().into(), value: "x".into(), ..PutRequest::default() };
     let mut kv = client.kv.clone();
     let call = tokio::time::timeout(Duration::from_secs(60), kv.put(request)).await;
-    let called = call.map_err(|_| "no answer".to_owned())?;
+    let called = call.map_err(|_| "the request timed out".to_owned())?;
     called.map(drop).map_err(|status| format!("{status:?}"))
 }
 
@@ -60,7 +60,7 @@ impl Callers {
         Self { threads: threads.into(), ..callers }
     }
 
-    /// Gives the second client what the control machine has now, all at once.
+    /// Atomically switches the second client to the control node's current bundle.
     fn take_bundle(&self, lab: &Lab, name: &str) {
         let copy = self.dir.join(name);
         std::fs::create_dir(&copy).unwrap();
@@ -72,13 +72,13 @@ impl Callers {
         std::fs::rename(&link, &self.bundle).unwrap();
     }
 
-    /// Some calls are made from now on.
+    /// Waits until more requests have succeeded.
     fn more(&self) {
         let before = self.calls.load(Ordering::Relaxed);
         wait_for("calls", || (self.calls.load(Ordering::Relaxed) > before + 20).then_some(()));
     }
 
-    /// Stops them: no call may have failed for more than a [passing](is_transient) reason.
+    /// Stops the clients, and asserts that all failures were [transient](is_transient).
     fn end(self) {
         self.more();
         self.stop.store(true, Ordering::Relaxed);
@@ -88,7 +88,7 @@ impl Callers {
     }
 }
 
-/// Calls until `stop`; what failed.
+/// Sends requests until `stop` is set, and returns the errors.
 fn call(
     anew: bool,
     bundle: &Path,
@@ -114,7 +114,7 @@ fn call(
                 Err(error) if is_transient(&error) && passing < MAX_TRANSIENT_ERRORS => {
                     passing += 1
                 }
-                Err(error) => failed.push(format!("call {number}, anew {anew}: {error}")),
+                Err(error) => failed.push(format!("call {number}, reconnect {anew}: {error}")),
             }
             number += 1;
         }
@@ -122,7 +122,7 @@ fn call(
     })
 }
 
-/// The certificates of all nodes: file by host, with its issuer, and the file's content.
+/// Returns the `certificate check` rows of all nodes, keyed by host and file name.
 fn certificates(lab: &Lab) -> BTreeMap<(String, String), Json> {
     let args = ["certificate", "check", "-i", lab.inventory_path(), "--output", "json"];
     let found: Json = serde_json::from_str(&lab.ok(args)).unwrap();
@@ -135,7 +135,7 @@ fn content(lab: &Lab, host: &str, file: &str) -> String {
     std::fs::read_to_string(lab.host_dir(host).join("var/lib/k3sup").join(file)).unwrap()
 }
 
-/// All members hold the same.
+/// Asserts that all members hold the same data.
 fn same_everywhere(lab: &Lab) {
     let revision = wait_for("a revision", || Store::of(lab, &[1, 2, 3]).revision().ok());
     let hash = |number| wait_for("a hash", || Store::of(lab, &[number]).hash(revision).ok());
@@ -145,7 +145,7 @@ fn same_everywhere(lab: &Lab) {
     assert_eq!(status["members"].as_array().unwrap().len(), 3, "{status:#}");
 }
 
-/// What a server's supervisor answers to the cluster's token.
+/// Returns the HTTP status with which a server's supervisor responds to this cluster token.
 fn answer(lab: &Lab, server: usize, secret: &str) -> u16 {
     ask(lab, server, &basic("server", &secret.into()), "GET", "/v1-k3sup/status", b"")
 }
@@ -199,11 +199,11 @@ fn certificates_and_the_token_are_replaced_and_no_call_fails() {
 
     let first = token(&lab);
     let args = ["token", "rotate", "-i", lab.inventory_path(), "--yes"];
-    // Killed at some moments, then run again.
+    // Kill the rotation at several points, then run it again.
     for delay in [30, 300, 900, 1500] {
         let mut child = lab.command(args).stdout(std::process::Stdio::null()).spawn().unwrap();
         std::thread::sleep(Duration::from_millis(delay));
-        // It may be over already.
+        // The process may have exited already.
         let _ = child.kill();
         child.wait().unwrap();
         if lab.bundle().join("token.next").exists() {
@@ -226,7 +226,7 @@ fn certificates_and_the_token_are_replaced_and_no_call_fails() {
     let kept = std::fs::read_to_string(lab.host_dir("agent1").join("etc/k3sup/token")).unwrap();
     assert_eq!(kept.trim(), second.text().expose());
     callers.end();
-    // The agent that was not restarted registers with the new token, when it has to.
+    // The agent was not restarted, but uses the new token when it has to register again.
     let forget = br#"{"name":"agent1"}"#;
     let own = basic("server", &second.password);
     let created = || {
@@ -253,7 +253,7 @@ fn agents_have_a_token_of_their_own_and_another_one_ends_it() {
     lab.up(&[]);
     let kept = || std::fs::read_to_string(lab.host_dir("agent1").join("etc/k3sup/token")).unwrap();
     assert!(kept().trim().ends_with("::node:only-for-agents"), "{}", kept());
-    // It joins agents and reads nothing.
+    // The agent token can join agents but cannot read anything.
     let answers = |secret: &str| {
         let own = basic("node", &secret.into());
         [1, 2].map(|server| ask(&lab, server, &own, "GET", "/v1-k3sup/status", b""))
@@ -263,7 +263,7 @@ fn agents_have_a_token_of_their_own_and_another_one_ends_it() {
     lab.up(&[]);
     assert!(kept().trim().ends_with("::node:another-for-agents"), "{}", kept());
     assert_eq!((answers("only-for-agents"), answers("another-for-agents")), ([401; 2], [403; 2]));
-    // The cluster's own is as it was.
+    // The server token is unchanged.
     assert_eq!(answer(&lab, 2, token(&lab).password.expose()), 200);
     let again = lab.up(&[]);
     assert_eq!(again.matches("changed=0").count(), 3, "{again}");
@@ -283,9 +283,9 @@ fn the_cas_are_replaced_while_clients_call_and_the_old_ones_end() {
     until("trust");
     callers.take_bundle(&lab, "trusting");
     callers.more();
-    // Told as often as one likes.
+    // A stage is idempotent.
     until("trust");
-    assert_eq!(token(&lab), old, "the old CA signs still");
+    assert_eq!(token(&lab), old, "the old CA still signs");
     until("sign");
     callers.take_bundle(&lab, "signed");
     callers.more();
@@ -293,12 +293,12 @@ fn the_cas_are_replaced_while_clients_call_and_the_old_ones_end() {
     assert_ne!(new.ca_hash, old.ca_hash);
     assert_eq!(new.password.expose(), old.password.expose());
 
-    // A kill in the last stage, and again.
+    // Kill the last stage, then run it again.
     let args = ["certificate", "rotate-ca", "-i", inventory, "--yes"];
     let mut child = lab.command(args).stdout(std::process::Stdio::null()).spawn().unwrap();
     let previous =
         |n: usize| lab.host_dir(&format!("server{n}")).join("var/lib/k3sup/server/tls/previous");
-    wait_for("one server to forget", || (!previous(1).exists()).then_some(()));
+    wait_for("one server to remove the old CAs", || (!previous(1).exists()).then_some(()));
     child.kill().unwrap();
     child.wait().unwrap();
     lab.ok(args);
@@ -317,7 +317,8 @@ fn the_cas_are_replaced_while_clients_call_and_the_old_ones_end() {
         assert!(kept.starts_with(&format!("K10{hash}::server:")), "{kept}");
     }
     assert_eq!(content(&lab, "agent1", "agent/server-ca.crt"), ca);
-    // Who has only the old certificates is let in nowhere, and believes nobody.
+    // A client with the old certificates is rejected, and a client with the old CA trusts no
+    // server.
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let dir = lab.dir.path().join("clients");
     let endpoints = lab.endpoints(&[1]);

@@ -1,5 +1,4 @@
-//! Snapshots of a whole cluster, with real processes, a client that writes all the time, and a real S3
-//! server.
+//! Cluster snapshots, with real processes, a continuously writing client and a real S3 server.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,18 +11,18 @@ use k3sup_rs::node::http::Connector;
 use k3sup_rs::pki::{KeyPairPem, tls};
 use serde_json::Value as Json;
 
-/// How long a server may take for its counters.
+/// The timeout for fetching a server's metrics.
 const LIMIT: Duration = Duration::from_secs(30);
 
 fn snapshots_dir(lab: &Lab, server: &str) -> PathBuf {
     lab.host_dir(server).join("var/lib/k3sup/server/db/snapshots")
 }
 
-/// `snapshot ls` as JSON.
+/// Returns the output of `snapshot ls` as JSON.
 fn listed(lab: &Lab) -> Vec<Json> {
     let output = lab.run(["snapshot", "ls", "-i", lab.inventory_path(), "--output", "json"]);
     let list: Option<Json> = serde_json::from_slice(&output.stdout).ok();
-    assert!(list.is_some(), "no list: {}", shown(&output));
+    assert!(list.is_some(), "invalid snapshot list: {}", shown(&output));
     let list = list.unwrap();
     list["snapshots"].as_array().unwrap().clone()
 }
@@ -81,18 +80,18 @@ fn they_are_taken_while_a_client_writes_and_are_seen_in_one_table() {
     }
     snapshot_ok(&lab, &["verify", "--all"]);
 
-    // A damaged file is found out, and no other is blamed for it.
+    // Verification reports the damaged file and no other.
     let victim = name_of(of(&list, "server2")[0]);
     damage(&snapshots_dir(&lab, "server2").join(&victim));
     let output = snapshot(&lab, &["verify", "--all"]);
     assert_eq!(output.status.code(), Some(1), "{}", shown(&output));
     let text = shown(&output);
-    assert!(text.contains(&format!("not right: {victim}")), "{text}");
+    assert!(text.contains(&format!("damaged snapshots: {victim}")), "{text}");
     let refused = snapshot(&lab, &["fetch", &victim, "-o", "x.snap", "--plain"]);
     assert_eq!(refused.status.code(), Some(6), "{}", shown(&refused));
     assert!(!lab.dir.path().join("x.snap").exists());
 
-    // Removing asks, shows first, and takes only what it was told.
+    // `rm` supports a preview, requires confirmation, and removes only the named snapshot.
     let check = snapshot(&lab, &["rm", &victim, "--check"]);
     assert_eq!(check.status.code(), Some(7), "{}", shown(&check));
     assert_eq!(snapshot(&lab, &["rm", &victim]).status.code(), Some(9));
@@ -104,7 +103,8 @@ fn they_are_taken_while_a_client_writes_and_are_seen_in_one_table() {
     );
     assert_eq!(listed(&lab).len(), 2);
 
-    // Each left a journal, what was refused as well as what was done; looking leaves none.
+    // Each operation left a journal, whether it succeeded or was refused. Read-only commands leave
+    // none.
     let runs: Json = serde_json::from_str(&lab.ok(["runs", "ls", "--output", "json"])).unwrap();
     let runs: Vec<(&str, &str)> = runs
         .as_array()
@@ -151,7 +151,7 @@ fn a_bundle_brings_a_snapshot_to_another_server_with_its_token() {
     assert_eq!(mode & 0o777, 0o600);
     snapshot_ok(&lab, &["verify"]);
 
-    // Cut off, and opened with another passphrase: refused, and nothing is there.
+    // A truncated bundle and a wrong passphrase are both refused, and nothing is uploaded.
     std::fs::write(lab.dir.path().join("cut.age"), &bundle[..bundle.len() - 100]).unwrap();
     let refused = snapshot(&lab, &[&["push", "cut.age"], &key[..]].concat());
     assert_eq!(refused.status.code(), Some(5), "{}", shown(&refused));
@@ -190,7 +190,7 @@ fn s3_holds_copies_and_its_failures_harm_nothing() {
     assert!(of(&list, "s3").iter().all(|found| found["revision"].as_i64().unwrap() > 0));
     snapshot_ok(&lab, &["verify", "--all"]);
 
-    // Each server's retention is its own: the newer ones of one do not push out the other's.
+    // Retention is per server: one server's newer snapshots do not evict another's.
     for _ in 0..3 {
         snapshot_ok(&lab, &["save", "--on", "server1", "--name", "etcd-snapshot"]);
     }
@@ -205,11 +205,11 @@ fn s3_holds_copies_and_its_failures_harm_nothing() {
     assert_eq!((scheduled("server1", "server1"), scheduled("server2", "server2")), (2, 1));
     let left = of(&list, "s3").iter().map(|found| name_of(found)).next_back().unwrap();
     snapshot_ok(&lab, &["fetch", &left, "--from", "s3", "-o", "from-s3.snap", "--plain"]);
-    // A restore takes it from there by itself: by its URL, and when no server has it any more by name.
+    // A restore downloads from S3: by URL, or by name if no server has the snapshot any more.
     let restore =
         |what: &str| lab.ok(["restore", "-i", lab.inventory_path(), "--yes", "--snapshot", what]);
     let said = restore(&format!("s3://{}/lab/{left}", s3.bucket));
-    assert!(said.contains("2 of 2 members hold the same"), "{said}");
+    assert!(said.contains("2 of 2 members hold the same data"), "{said}");
     for server in ["server1", "server2"] {
         std::fs::remove_dir_all(snapshots_dir(&lab, server)).unwrap();
     }
@@ -218,7 +218,7 @@ fn s3_holds_copies_and_its_failures_harm_nothing() {
     assert_one_cluster(&lab, &[1, 2]);
     assert!(s3.objects().iter().all(|key| key.starts_with("lab/")));
 
-    // S3 is gone: the local one is taken all the same, and the failure is told.
+    // With S3 down, the local snapshot is still taken and the upload failure is reported.
     s3.stop();
     let output = snapshot(&lab, &["save", "--on", "server1", "--name", "without"]);
     let text = shown(&output);
@@ -233,7 +233,7 @@ fn s3_holds_copies_and_its_failures_harm_nothing() {
         let standing = status["snapshots"].as_array()?;
         standing.iter().any(|server| server["problem"].is_string()).then_some(())
     });
-    // Whoever looks hears of it.
+    // All diagnostic commands report the problem.
     let inventory = ["-i", lab.inventory_path()];
     for verb in [&["status"][..], &["doctor"], &["up", "--check"]] {
         let said = shown(&lab.run([verb, &inventory].concat()));
@@ -242,7 +242,7 @@ fn s3_holds_copies_and_its_failures_harm_nothing() {
     assert!(counter(&lab, 1, "k3sup_snapshot_not_in_s3").is_some_and(|missing| missing > 0.5));
 }
 
-/// What a server's counters say.
+/// Returns the value of one of a server's metrics.
 fn counter(lab: &Lab, server: usize, name: &str) -> Option<f64> {
     let bundle = lab.bundle();
     let read = |name: &str| std::fs::read_to_string(bundle.join(name)).ok();
@@ -266,13 +266,13 @@ fn a_schedule_fires_and_what_fails_is_seen_in_status_and_metrics() {
     assert!(counter(&lab, 1, "k3sup_snapshot_overdue").is_some_and(|overdue| overdue < 0.5));
     wait_for("a scheduled snapshot", || counter(&lab, 1, good).filter(|when| *when > 0.0));
     let standing = || lab.status().map(|status| status["snapshots"][0].clone());
-    // The next one may be taken between the two looks.
+    // Another snapshot may be taken between the two queries.
     wait_for("the newest one in the status", || {
         let list = listed(&lab);
         assert!(name_of(&list[0]).starts_with("etcd-snapshot-server1-"), "{list:#?}");
         (standing()?["last"] == list.last()?["name"]).then_some(())
     });
-    // Where nothing can be written the next one fails, and is not silent about it.
+    // With an unwritable directory, the next snapshot fails and the failure is reported.
     let dir = snapshots_dir(&lab, "server1");
     std::fs::remove_dir_all(&dir).unwrap();
     std::fs::write(&dir, "no directory").unwrap();
@@ -376,7 +376,7 @@ fn snapshots_of_k3s_are_taken_by_k3s_and_shown_in_one_table() {
     assert_eq!(output.status.code(), Some(1), "{}", shown(&output));
     snapshot_ok(&lab, &["rm", &victim, "--yes"]);
     assert!(!path.exists());
-    // It is not one of the embedded node's, and the other way round.
+    // Snapshots of K3s and of the built-in node are not interchangeable.
     snapshot_ok(&lab, &["fetch", "latest", "-o", "k3s.snap", "--plain"]);
     let text = std::fs::read_to_string(&lab.inventory).unwrap();
     let embedded = lab.dir.path().join("embedded.yaml");
@@ -391,7 +391,7 @@ fn snapshots_of_k3s_are_taken_by_k3s_and_shown_in_one_table() {
         embedded.to_str().unwrap(),
     ]);
     assert_eq!(refused.status.code(), Some(6), "{}", shown(&refused));
-    assert!(shown(&refused).contains("it is a snapshot of etcd or K3s"), "{}", shown(&refused));
+    assert!(shown(&refused).contains("this is a snapshot of etcd or K3s"), "{}", shown(&refused));
 }
 
 #[test]
@@ -400,7 +400,7 @@ fn settings_that_cannot_be_meant_are_refused_with_their_line_and_without_secrets
         ("{schedule: 'often'}", "`often` is not a schedule"),
         ("{schedules: '0 3 * * *'}", "unknown field `schedules`"),
         ("{retention: many}", "retention"),
-        ("{s3: {bucket: b, access_key: a}}", "access-key and secret-key go together"),
+        ("{s3: {bucket: b, access_key: a}}", "access-key and secret-key must be set together"),
         ("{s3: {secret_key: hunter2, access_key: a}}", "bucket is required"),
         ("{s3: {bucket: b, secret_key: [hunter2]}}", "s3.secret_key"),
         ("{name: '../x'}", "the name `../x`"),

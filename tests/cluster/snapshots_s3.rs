@@ -1,4 +1,4 @@
-//! Copies of snapshots in a real S3 server, and what happens when it refuses, hangs, or is cut off.
+//! Snapshot copies in a real S3 server, including rejected, hanging and interrupted requests.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -31,7 +31,7 @@ fn config(endpoint: &str, timeout: Duration) -> S3Config {
     }
 }
 
-/// A file of `bytes` bytes that no compression shortens, as a snapshot's view.
+/// Writes an incompressible file of `bytes` bytes, and returns its path and a snapshot view of it.
 fn file(dir: &Path, bytes: usize) -> (std::path::PathBuf, SnapshotView) {
     let path = dir.join("etcd-snapshot-s1-7");
     let mut random = Random::new();
@@ -42,7 +42,7 @@ fn file(dir: &Path, bytes: usize) -> (std::path::PathBuf, SnapshotView) {
     (path, view)
 }
 
-/// Leads to `to` until `bytes` went there, and closes everything from then on.
+/// Starts a proxy to `to` that closes all connections once it has forwarded `bytes` bytes.
 fn cut_after(address: &str, to: String, bytes: usize) -> String {
     let listener = TcpListener::bind(format!("{address}:0")).unwrap();
     let endpoint = listener.local_addr().unwrap().to_string();
@@ -77,7 +77,7 @@ fn carry(mut client: TcpStream, to: &str, left: &AtomicUsize) {
 async fn an_upload_that_is_cut_off_leaves_no_object_and_the_file_as_it_was() {
     let s3 = S3::start();
     let home = tempfile::tempdir().unwrap();
-    // Three parts: the cut is in the second.
+    // The upload has three parts, and is interrupted in the second.
     let (path, view) = file(home.path(), 20 * 1024 * 1024);
     let before = std::fs::read(&path).unwrap();
     let through = cut_after(&subnet::address(), s3.endpoint(), 12 * 1024 * 1024);
@@ -156,7 +156,7 @@ async fn every_service_takes_and_removes_snapshots_in_its_own_manner() {
     ] {
         eprintln!("{service}");
         let running = MockS3::start(quirks);
-        // One request, and parts.
+        // Test both a single-request and a multipart upload.
         for bytes in [1000, 9 * 1024 * 1024] {
             round(&config(&running.endpoint, Duration::from_secs(60)), bytes).await;
         }
@@ -203,7 +203,7 @@ async fn a_minio_at_home_is_believed_by_its_own_certificate() {
         secret_key: Sent(Secret::new(MINIO_KEYS.1)),
         ..config(&minio.endpoint, Duration::from_secs(60))
     };
-    // Its objects are locked: they are hidden, and stay for a day.
+    // The bucket has Object Lock: deleted objects are hidden, and retained for a day.
     round(&settings, 9 * 1024 * 1024).await;
     let stranger =
         S3Config { endpoint_ca: String::new(), timeout: Duration::from_secs(3), ..settings };

@@ -1,10 +1,10 @@
-//! From an inventory to a running cluster and through its failures, with real processes over real
+//! `up` from an inventory to a running cluster, including failures, with real processes over real
 //! SSH.
 
 use crate::support::{Lab, shown, wait_for};
 
-/// What `up` waited for: all are there, and vote if they should. Whether they answer in time just now is
-/// another matter.
+/// Asserts the state that `up` waited for: all nodes have joined and all servers vote. Health is
+/// only awaited, because a member may be slow to respond at any moment.
 #[track_caller]
 fn assert_joined(lab: &Lab, servers: usize, nodes: usize) {
     let status = lab.wait_for_status();
@@ -21,7 +21,8 @@ fn one_command_makes_a_cluster_and_a_second_one_changes_nothing() {
     let first = lab.up(&[]);
     assert!(first.lines().count() <= 40, "{first}");
     for part in [
-        "Servers, one after another\n  server1: Directories, Binary",
+        "Set up the servers, one at a time\n  server1: Create the directories, Install \
+             the binary",
         "\nagent2  : ok=",
         "changed 5 of 5",
     ] {
@@ -50,7 +51,7 @@ fn one_command_makes_a_cluster_and_a_second_one_changes_nothing() {
     drift_is_told_to_cron(&lab);
 }
 
-/// `up --check --quiet` says nothing, until something is no longer as it should be.
+/// `up --check --quiet` prints nothing until a host drifts from the desired state.
 fn drift_is_told_to_cron(lab: &Lab) {
     let quiet = || lab.run(["up", "-i", lab.inventory_path(), "--check", "--quiet"]);
     let silent = quiet();
@@ -60,7 +61,7 @@ fn drift_is_told_to_cron(lab: &Lab) {
     let drifted = quiet();
     assert_eq!(drifted.status.code(), Some(7), "{}", shown(&drifted));
     let report = String::from_utf8_lossy(&drifted.stdout).into_owned();
-    assert!(report.contains("  agent1: ") && report.contains("Configuration"), "{report}");
+    assert!(report.contains("  agent1: ") && report.contains("Write the configuration"), "{report}");
     assert!(report.lines().count() <= 12, "{report}");
 }
 

@@ -1,5 +1,5 @@
-//! Another version on every host, with real processes and a client that writes all the time: versions
-//! side by side work, a binary that does not come up is taken back, and a killed run goes on.
+//! Upgrades all hosts, with real processes and a continuously writing client. Mixed versions work
+//! together, a binary that fails to start is rolled back, and a killed run can be resumed.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt as _;
@@ -13,14 +13,14 @@ use crate::support::store::Store;
 use crate::support::{BINARY, Lab, build, shown, wait_for};
 use serde_json::Value as Json;
 
-/// This very program as a build of another version.
+/// Returns a copy of this program that reports another version.
 fn build(lab: &Lab, version: &str) -> PathBuf {
     let path = lab.dir.path().join(format!("k3sup-rs-{version}"));
     build::of_version(Path::new(BINARY), version, &path);
     path
 }
 
-/// A program that says its version and does nothing else.
+/// Returns a program that only supports the `version` command.
 fn broken(lab: &Lab) -> PathBuf {
     let script = "#!/bin/sh\n# k3sup-rs build 0.2.0;\n[ \"$1\" = version ] && exit 0\nexit 1\n";
     write(&lab.dir.path().join("broken"), script.as_bytes())
@@ -44,7 +44,7 @@ fn upgraded(lab: &Lab, to: &Path, more: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// The versions of the nodes once all are ready and all members vote and answer.
+/// Returns the nodes' versions, once all nodes are ready and all members are healthy voters.
 #[track_caller]
 fn versions(lab: &Lab, servers: usize, nodes: usize) -> Vec<(String, String)> {
     let status = lab.wait_until_healthy(servers, nodes);
@@ -53,10 +53,10 @@ fn versions(lab: &Lab, servers: usize, nodes: usize) -> Vec<(String, String)> {
     nodes.map(|node| (text(&node["name"]), text(&node["version"]))).collect()
 }
 
-/// Waits until all nodes say that they run `version`.
+/// Waits until all nodes report `version`.
 #[track_caller]
 fn all_run(lab: &Lab, servers: usize, nodes: usize, version: &str) {
-    wait_for("all nodes to say their version", || {
+    wait_for("all nodes to report the version", || {
         let seen = versions(lab, servers, nodes);
         seen.iter().all(|(_, runs)| runs == version).then_some(())
     });
@@ -87,10 +87,11 @@ fn versions_live_side_by_side_and_one_follows_the_other() {
 
     let check = upgrade(&lab, &next, &["--check"]);
     assert_eq!(check.status.code(), Some(7), "{}", shown(&check));
-    // One of them first: both versions serve one cluster, and each takes over from the other.
+    // Upgrade one server first: both versions serve one cluster, and each can take over from the
+    // other.
     upgraded(&lab, &next, &["--limit", "server2"]);
     let both = BTreeSet::from(["v0.1.0".to_owned(), "v0.2.0".to_owned()]);
-    // A node says its version when it registers, a moment after it is ready.
+    // A node reports its version when it registers, a moment after it is ready.
     wait_for("both versions", || {
         let seen = versions(&lab, 3, 4).into_iter().map(|(_, version)| version);
         (seen.collect::<BTreeSet<_>>() == both).then_some(())
@@ -102,7 +103,7 @@ fn versions_live_side_by_side_and_one_follows_the_other() {
     writer.wait_for_more(20);
 
     let said = upgraded(&lab, &next, &[]);
-    assert!(said.contains("The nodes run 0.2.0 now, and this program is 0.1.0"), "{said}");
+    assert!(said.contains("The nodes now run 0.2.0, but this program is 0.1.0"), "{said}");
     all_run(&lab, 3, 4, "v0.2.0");
     for host in ["server1", "server2", "server3", "agent1"] {
         let previous = std::fs::read(binary(&lab, host, ".previous")).unwrap();
@@ -111,7 +112,7 @@ fn versions_live_side_by_side_and_one_follows_the_other() {
     }
     let again = upgraded(&lab, &next, &[]);
     assert_eq!(again.matches("changed=0").count(), 4, "{again}");
-    // An older control machine does not take the newer binary away.
+    // An older control node does not replace the newer binary.
     let up = lab.up(&[]);
     assert_eq!(up.matches("changed=0").count(), 4, "{up}");
 
@@ -173,7 +174,7 @@ fn an_upgrade_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
     lab.up(&[]);
     versions(&lab, 3, 3);
     let writer = Writer::start(&lab, &[1, 2, 3], "during-kills");
-    // Two builds of one version: each round goes to the other one.
+    // Two builds of one version: each round switches to the other.
     let builds = [build(&lab, "0.2.0"), {
         let mut bytes = std::fs::read(build(&lab, "0.2.0")).unwrap();
         bytes.extend_from_slice(b"another build");
@@ -201,7 +202,7 @@ fn an_upgrade_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
         all_run(&lab, 3, 3, "v0.2.0");
         for host in ["server1", "server2", "server3"] {
             let runs = std::fs::read(binary(&lab, host, "")).unwrap();
-            assert!(runs == std::fs::read(to).unwrap(), "{host} has another binary");
+            assert!(runs == std::fs::read(to).unwrap(), "{host} has the wrong binary");
             assert!(!binary(&lab, host, ".upgrading").exists());
         }
     }
@@ -224,7 +225,7 @@ fn manual_a_cluster_of_an_earlier_release_is_upgraded_under_load() {
     let next = build(&lab, "0.2.0");
     upgraded(&lab, &next, &["--limit", "server2"]);
     writer.wait_for_more(100);
-    // The lead moves while both releases are members.
+    // Leadership moves while the cluster has members of both releases.
     lab.operate_ok(&["restart"]);
     upgraded(&lab, &next, &[]);
     all_run(&lab, 3, 4, "v0.2.0");

@@ -1,5 +1,5 @@
-//! The failure drill: it measures, loses nothing, puts back what it stopped, also when it is
-//! interrupted or killed.
+//! The failure drill measures outages, loses no writes, and restarts the services that it stopped,
+//! even if it is interrupted or killed.
 
 use crate::support;
 use std::process::Stdio;
@@ -18,10 +18,10 @@ fn the_drill_measures_loses_nothing_and_puts_all_back() {
     let args = ["verify", "-i", lab.inventory_path(), "--seconds", "1"];
     let check = lab.run([&args[..], &["--check"]].concat());
     assert_eq!(check.status.code(), Some(7), "{}", shown(&check));
-    // An election of its own may have made another one lead meanwhile.
+    // An unrelated election may have changed the leader in the meantime.
     let drill = || verdict(&lab.ok([&args[..], &["--output", "json"]].concat()));
     let met_last = |told: &Json| told["failures"][5]["led"] == true;
-    let told = (0..3).map(|_| drill()).find(met_last).expect("the leader is met last");
+    let told = (0..3).map(|_| drill()).find(met_last).expect("the leader is tested last");
     let rows = told["failures"].as_array().unwrap();
     let kinds: Vec<&str> = rows.iter().map(|row| row["failure"].as_str().unwrap()).collect();
     assert_eq!(kinds, ["stopped", "stopped", "stopped", "killed", "killed", "killed"], "{told:#}");
@@ -46,7 +46,8 @@ fn the_drill_measures_loses_nothing_and_puts_all_back() {
     let text = lab.ok(["runs", "ls"]);
     assert!(text.contains("verify --quorum-loss") && text.contains("   verify   "), "{text}");
 
-    // Interrupted: it puts back by itself. Killed: the next one does.
+    // An interrupted drill restarts the services itself. After a kill, the next drill restarts
+    // them.
     for signal in [Signal::INT, Signal::KILL] {
         let args = ["verify", "-i", lab.inventory_path(), "--seconds", "60"];
         let child = lab.command(args).stdout(Stdio::piped()).spawn().unwrap();
@@ -103,6 +104,6 @@ fn a_cluster_that_is_no_lab_is_not_drilled_without_asking() {
     assert_eq!(ended(plain, &[]), Some(9));
     assert_eq!(ended(plain, &["--quorum-loss"]), Some(9));
     assert_eq!(ended(plain, &["--limit", "s1"]), Some(5));
-    // Nobody is asked about a lab; this one has no server that runs.
+    // A lab needs no confirmation. This one has no running server.
     assert_eq!(ended(lab, &[]), Some(4));
 }

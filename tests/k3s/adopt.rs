@@ -1,4 +1,5 @@
-//! K3s clusters that others made are adopted, left as they are, and grow: with a script in K3s's place.
+//! Adopts K3s clusters that other tools installed, leaves them unchanged, and extends them. Uses
+//! the fake K3s.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -7,14 +8,15 @@ use std::process::Output;
 use crate::support::k3s::{fake, state, wait_for_kubelets};
 use crate::support::{Lab, shown};
 
-/// A lab whose hosts are up and have nothing on them.
+/// A lab of running, empty hosts on which a test installs K3s as other tools would.
 pub(crate) struct Others {
     pub(crate) lab: Lab,
-    /// The inventory of what was adopted.
+    /// The path of the inventory that `adopt` generates.
     pub(crate) adopted: String,
 }
 
-/// How a node is started: the arguments in its unit, its environment file, its configuration file.
+/// The startup settings of a node: the arguments in its unit, its environment file and its
+/// configuration file.
 #[derive(Default)]
 pub(crate) struct Node<'a> {
     pub(crate) service: &'a str,
@@ -70,7 +72,7 @@ impl Others {
         wait_for_kubelets(&self.lab);
     }
 
-    /// As a person whose home is the lab's directory.
+    /// Runs the program with the lab's directory as the home directory.
     pub(crate) fn run(&self, args: &[&str]) -> Output {
         self.lab.command(args).env("HOME", self.lab.dir.path()).output().unwrap()
     }
@@ -115,12 +117,12 @@ impl Others {
         shown(&adopted)
     }
 
-    /// Every process of K3s by its host: another one after a restart.
+    /// Returns the K3s process of each host. The value changes after a restart.
     pub(crate) fn processes(&self) -> String {
         state(&self.lab)["alive"].to_string()
     }
 
-    /// All files that installers wrote, with their texts.
+    /// Returns all files that the installers wrote, with their contents.
     fn files(&self) -> Vec<(String, Vec<u8>)> {
         fn below(directory: &Path, found: &mut Vec<(String, Vec<u8>)>) {
             let mut entries: Vec<_> = std::fs::read_dir(directory).unwrap().flatten().collect();
@@ -173,7 +175,7 @@ impl Others {
         self.ok(&[args, &["-i", &self.adopted, "--yes"]].concat());
     }
 
-    /// Replaces the server that founded the cluster, takes a snapshot and goes back to it.
+    /// Replaces the server that created the cluster, then takes a snapshot and restores it.
     fn is_mended(&self, nodes: usize) {
         self.operate(&["replace", "server1"]);
         self.ok(&["snapshot", "save", "-i", &self.adopted]);
@@ -223,7 +225,7 @@ fn a_cluster_of_k3s_own_installer() {
     );
     others.is_adopted_and_grows(4);
 
-    // It is not written over, and what it says now is done on all servers.
+    // The inventory is not overwritten, and a change to it is applied on all servers.
     let again = others.adopt(&others.lab.server_address(1), &[]);
     assert_eq!(again.status.code(), Some(6), "{}", shown(&again));
     others.edit("        - traefik,servicelb\n", "        - traefik\n");
@@ -270,7 +272,7 @@ fn a_cluster_of_k3s_ansible() {
         },
     );
     others.is_adopted_and_grows(4);
-    // No node would start again with the token of the installer's files.
+    // After these rotations, no node could start with the token in the installer's files.
     others.operate(&["token", "rotate"]);
     others.operate(&["certificate", "rotate-ca"]);
     others.is_mended(5);
@@ -319,7 +321,7 @@ fn a_cluster_of_k3sup_with_services_of_ones_own_names() {
     others.is_adopted_and_grows(4);
     others.is_mended(5);
 
-    // Nodes are known by what the cluster calls them, also under another name in the inventory.
+    // Nodes are identified by their name in the cluster, even if the inventory name differs.
     others.edit("        agent1:\n", "        worker:\n");
     others.ok(&["restart", "-i", &others.adopted, "--yes"]);
     others.ok(&["remove", "worker", "-i", &others.adopted, "--yes"]);

@@ -1,5 +1,5 @@
-//! `distribution: k3s` on lab hosts: the real engine over real SSH, with a script in K3s's place that
-//! behaves as its command line does; and with a real K3s when there is one.
+//! `distribution: k3s` on lab hosts: the real engine over real SSH, with the fake K3s, or with a
+//! real K3s if one is available.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -9,7 +9,7 @@ use crate::support::prerequisites;
 use crate::support::{Lab, shown, wait_for};
 use serde_json::Value;
 
-/// Adds servers by their numbers, before those that are there.
+/// Adds the servers with these numbers to the inventory, before the existing ones.
 fn add_servers(lab: &Lab, numbers: &[usize]) {
     let text = std::fs::read_to_string(&lab.inventory).unwrap();
     let host =
@@ -20,7 +20,7 @@ fn add_servers(lab: &Lab, numbers: &[usize]) {
 }
 
 fn members(lab: &Lab) -> Vec<String> {
-    let status = lab.status().expect("a server answers");
+    let status = lab.status().expect("a server responds");
     let members = status["members"].as_array().unwrap().iter();
     members.map(|member| member["name"].as_str().unwrap().to_owned()).collect()
 }
@@ -52,7 +52,7 @@ fn three_servers_and_an_agent_come_up_and_a_second_run_changes_nothing() {
     assert_eq!(members(&lab).len(), 3);
     assert_eq!(state(&lab)["founded"], 1);
 
-    // After the bring-up every server can be built anew: none would found a second cluster.
+    // After the first `up`, any server can be reinstalled without creating a second cluster.
     for host in ["server1", "server2", "server3"] {
         let bootstrap = config(&lab, host, "config.yaml.d/bootstrap.yaml");
         assert!(!bootstrap.contains("cluster-init"), "{host}: {bootstrap}");
@@ -66,7 +66,7 @@ fn three_servers_and_an_agent_come_up_and_a_second_run_changes_nothing() {
         assert!(text.contains("CriticalAddonsOnly=true:NoExecute"), "{text}");
     }
     let agent = config(&lab, "agent1", "config.yaml");
-    assert!(agent.contains("zone=a") && !agent.contains("flannel"), "an agent dies of it: {agent}");
+    assert!(agent.contains("zone=a") && !agent.contains("flannel"), "an agent exits on a server setting: {agent}");
     private_and_complete(&lab);
 
     let second = lab.up(&["-v"]);
@@ -75,7 +75,7 @@ fn three_servers_and_an_agent_come_up_and_a_second_run_changes_nothing() {
     assert_eq!(check.status.code(), Some(0), "{}", shown(&check));
 }
 
-/// What K3s's own installer writes is there, and what is secret is nobody else's.
+/// Asserts that the files of the K3s installer exist, and that secret files are private.
 fn private_and_complete(lab: &Lab) {
     for (host, service) in [("server2", "k3s"), ("agent1", "k3s-agent")] {
         let dir = lab.host_dir(host);
@@ -141,7 +141,7 @@ fn all_servers_that_are_down_with_data_start_together() {
 fn a_failed_join_is_diagnosed_from_the_log() {
     let lab = lab(1, 0, "");
     lab.up(&[]);
-    // A second server with another person's token.
+    // Add a second server with the wrong token.
     add_servers(&lab, &[2]);
     let wrong = lab.dir.path().join("wrong.yaml");
     std::fs::write(&wrong, "token: 00000000000000000000000000000000\n").unwrap();
@@ -151,8 +151,8 @@ fn a_failed_join_is_diagnosed_from_the_log() {
     assert_eq!(output.status.code(), Some(2), "{}", shown(&output));
     let all = shown(&output);
     assert!(all.contains("the token is not the cluster's"), "{all}");
-    assert!(all.contains("encrypted with different token"), "the line itself: {all}");
-    // With the right one it joins.
+    assert!(all.contains("encrypted with different token"), "the log line is missing: {all}");
+    // With the right token, the server joins.
     lab.up(&[]);
     assert_eq!(members(&lab).len(), 2);
 }
@@ -164,7 +164,7 @@ fn what_cannot_work_is_refused_before_a_host_is_touched() {
     for (line, code, expected) in [
         ("    config: {cluster-init: true}\n", 5, "no second cluster"),
         ("    datastore_endpoint: etcd\n", 5, "must be like postgres://"),
-        ("    k3s_version: v1.36.3+k3s1\n", 5, "give one of `k3s_binary`"),
+        ("    k3s_version: v1.36.3+k3s1\n", 5, "set only one of `k3s_binary`"),
     ] {
         lab.add_vars(line);
         let output = lab.run(["up", "-i", lab.inventory_path(), "--yes"]);
@@ -173,12 +173,12 @@ fn what_cannot_work_is_refused_before_a_host_is_touched() {
         lab.replace_in_inventory(line, "");
     }
     assert!(!lab.host_dir("server1").join("usr/local/bin/k3s").exists());
-    // Data in Dqlite has no way into etcd.
+    // Dqlite data cannot be migrated to etcd.
     let dqlite = lab.host_dir("server1").join("var/lib/rancher/k3s/server/db/state.dqlite");
     std::fs::create_dir_all(&dqlite).unwrap();
     let output = lab.run(["up", "-i", lab.inventory_path(), "--yes"]);
     assert_eq!(output.status.code(), Some(6), "{}", shown(&output));
-    assert!(shown(&output).contains("no way from Dqlite to etcd"), "{}", shown(&output));
+    assert!(shown(&output).contains("Dqlite, which cannot be migrated to etcd"), "{}", shown(&output));
     assert!(!shown(&output).contains("nothing to change"), "{}", shown(&output));
 }
 
@@ -197,13 +197,13 @@ fn different_settings_are_a_row_of_the_table_and_stop_a_run() {
     assert_eq!(row("settings")["value"], "different");
     let message = row("settings")["message"].as_str().unwrap();
     assert!(message.contains("`cluster-cidr` must be equal"), "{message}");
-    assert_eq!(row("reach")["value"], "yes", "the other checks are there, too");
+    assert_eq!(row("reach")["value"], "yes", "the other checks still run");
     assert_eq!(row("servers")["value"], "even-servers");
     let up = lab.run(["up", "-i", lab.inventory_path(), "--yes"]);
     assert_eq!(up.status.code(), Some(5), "{}", shown(&up));
     assert!(!lab.host_dir("server1").join("usr/local/bin/k3s").exists());
 
-    // Two servers are as good as three where the data is elsewhere, also before they answer.
+    // With an external datastore, two servers are as good as three, even before they are running.
     lab.add_vars("    datastore_endpoint: postgres://k3s@db.example.com:5432/k3s\n");
     let output = lab.run(["preflight", "-i", lab.inventory_path(), "--output", "json"]);
     assert!(!shown(&output).contains("even-servers"), "{}", shown(&output));
@@ -214,7 +214,7 @@ fn different_settings_are_a_row_of_the_table_and_stop_a_run() {
 fn a_single_server_on_sqlite_becomes_three_with_etcd() {
     let lab = lab(1, 0, "");
     lab.up(&[]);
-    // As if it had been started alone, without a word of other servers.
+    // Make the server look as if it had been started standalone.
     lab.lab("stop", "server1");
     let db = lab.host_dir("server1").join("var/lib/rancher/k3s/server/db");
     std::fs::remove_dir_all(db.join("etcd")).unwrap();
@@ -231,13 +231,13 @@ fn a_single_server_on_sqlite_becomes_three_with_etcd() {
     assert_eq!(members(&lab).len(), 0);
 
     add_servers(&lab, &[0, 2]);
-    // One of before 1.22 has no way there, and would found an empty cluster.
+    // K3s before 1.22 cannot migrate, and would create an empty cluster.
     let age = lab.host_dir("server1").join("fake-k3s-version");
     std::fs::write(&age, "v1.21.14+k3s1").unwrap();
     let output = lab.run(["up", "-i", lab.inventory_path(), "--yes"]);
     assert_eq!(output.status.code(), Some(2), "{}", shown(&output));
     assert!(shown(&output).contains("cannot copy SQLite to etcd"), "{}", shown(&output));
-    assert!(db.join("state.db").exists() && !db.join("etcd").exists(), "nothing was touched");
+    assert!(db.join("state.db").exists() && !db.join("etcd").exists(), "the data must be unchanged");
     std::fs::remove_file(&age).unwrap();
 
     // A step that fails while the only server is stopped must not leave it stopped.
@@ -245,12 +245,12 @@ fn a_single_server_on_sqlite_becomes_three_with_etcd() {
     std::fs::create_dir_all(&broken).unwrap();
     std::fs::write(broken.join("bootstrap.yaml.j2"), "{{ no_such_variable }}").unwrap();
     let said = lab.refused("up", &["--playbook-dir", "broken"], 2);
-    assert!(said.contains("the step \"Found the store\" failed on server1"), "{said}");
+    assert!(said.contains("the step \"Write the cluster-init configuration\" failed on server1"), "{said}");
     assert!(lab.status().is_some() && !db.join("etcd").exists(), "{said}");
 
     lab.up(&[]);
     assert_eq!(members(&lab).len(), 3);
-    assert_eq!(state(&lab)["founded"], 1, "it is the cluster that it was");
+    assert_eq!(state(&lab)["founded"], 1, "no second cluster was created");
     assert!(db.join("state.db.migrated").exists());
     let saved = std::fs::read_dir(db.parent().unwrap()).unwrap().flatten();
     let saved = saved.map(|entry| entry.path()).filter(|path| path.join("state.db").exists());
@@ -276,7 +276,8 @@ fn an_external_datastore_has_no_founder_and_no_members() {
     assert_eq!(second.matches("changed=0").count(), 3, "{second}");
 }
 
-/// A tarball for hosts without a registry that is longer than any message to a host.
+/// Configures an air-gap image archive that is larger than any message to a host, and returns its
+/// content.
 fn images(lab: &Lab) -> Vec<u8> {
     let bytes: Vec<u8> = (0..20_000_003_u32).map(|n| (n / 251).to_le_bytes()[0]).collect();
     let path = lab.dir.path().join("images.tar");
@@ -292,7 +293,7 @@ fn the_kubeconfig_is_fetched_and_merged() {
     let images = images(&lab);
     lab.up(&[]);
     let pushed = lab.host_dir("server1").join("var/lib/rancher/k3s/agent/images/images.tar");
-    assert!(std::fs::read(&pushed).unwrap() == images, "a long file arrives as it is");
+    assert!(std::fs::read(&pushed).unwrap() == images, "a large file arrives intact");
     assert!(!pushed.with_file_name("images.tar.k3sup-part").exists());
     let kept = lab.bundle().join("kubeconfig");
     let mode = std::fs::metadata(&kept).unwrap().permissions().mode() & 0o777;
@@ -334,7 +335,7 @@ fn a_node_leaves_its_cluster_before_it_is_removed_and_reset_leaves_nothing() {
     }
 }
 
-/// With a real K3s that can run without containers: one server, its API and its store.
+/// Runs one server, with its API and its store, on a real K3s that can run without containers.
 #[test]
 #[ignore = "needs a real K3s: set K3SUP_TEST_K3S"]
 fn manual_a_real_k3s_comes_up() {

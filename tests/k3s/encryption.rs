@@ -132,7 +132,7 @@ fn an_interrupted_enable_is_completed_when_the_first_server_runs_only_etcd() {
     assert!(lab.ok(status).contains("All servers have the same keys."));
     let starts = server_starts(&lab);
     lab.operate_ok(&["secrets-encrypt", "enable"]);
-    assert_eq!(server_starts(&lab), starts, "nothing is left to do");
+    assert_eq!(server_starts(&lab), starts, "a second run restarts nothing");
 }
 
 #[test]

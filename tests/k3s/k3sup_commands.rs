@@ -1,12 +1,11 @@
-//! The examples of k3sup's README with this program's name, on hosts that have nothing yet: with a script in K3s's
-//! place.
+//! The examples in k3sup's README, run with this program on empty hosts and the fake K3s.
 
 use std::process::Output;
 
 use crate::support::k3s::{self, state};
 use crate::support::{Lab, shown};
 
-/// A lab whose hosts are up, and how a person reaches them.
+/// A lab of running hosts, with the SSH flags that a user needs to reach them.
 struct Home {
     lab: Lab,
     login: [String; 4],
@@ -23,7 +22,7 @@ impl Home {
         Self { lab, login }
     }
 
-    /// Runs a verb as a person whose home is the lab's directory.
+    /// Runs a command with the lab's directory as the home directory.
     fn run(&self, args: &[&str]) -> Output {
         let args = args.iter().copied().chain(self.login.iter().map(String::as_str));
         self.lab.command(args).env("HOME", self.lab.dir.path()).output().unwrap()
@@ -73,7 +72,7 @@ fn a_server_two_agents_and_one_more_server() {
     assert_eq!(known["founded"], 1, "{known:#}");
     assert_eq!(known["alive"].as_object().unwrap().len(), 3, "{known:#}");
 
-    // Nothing is said in another way: nothing is done.
+    // Joining again with the same settings changes nothing.
     let again = home.ok(&["join", "--ip", &agent, "--server-ip", &first, "-e", &binary]);
     assert!(again.contains("nothing to change"), "{again}");
     assert_eq!(state(&home.lab)["alive"], known["alive"]);
@@ -100,7 +99,7 @@ fn a_plan_is_a_script_that_makes_the_cluster() {
     };
     let script = ours(&["plan", "hosts.json", "--servers", "1", "--user", "ubuntu"]);
     assert!(script.status.success(), "{}", shown(&script));
-    // The verbs in it are played by `echo`.
+    // `echo` stands in for `k3sup-rs` in the script.
     let bin = dir.path().join("bin");
     std::fs::create_dir(&bin).unwrap();
     std::os::unix::fs::symlink("/bin/echo", bin.join("k3sup-rs")).unwrap();

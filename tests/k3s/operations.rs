@@ -1,5 +1,5 @@
-//! The life of a K3s cluster on lab hosts, with the script of `tests/k3s` in K3s's place: restart,
-//! upgrade, replace, remove.
+//! Operations on a K3s cluster of lab hosts, with the fake K3s: restart, upgrade, replace and
+//! remove.
 
 use std::path::{Path, PathBuf};
 
@@ -7,19 +7,19 @@ use crate::support::k3s::{Release, fake, lab, state};
 use crate::support::{Lab, shown, wait_for};
 use serde_json::Value as Json;
 
-/// The script as another version of K3s.
+/// Writes a fake K3s of this version and returns its path.
 fn release(lab: &Lab, version: &str) -> PathBuf {
     Release::of(version).write(&lab.dir.path().join(format!("k3s-{version}"))).into()
 }
 
-/// The only cluster that was ever founded, as the script keeps it.
+/// Returns the fake's state of the cluster, and asserts that only one cluster was ever created.
 fn cluster(lab: &Lab) -> Json {
     let state = state(lab);
     assert_eq!(state["founded"], 1, "{state:#}");
     state["clusters"].as_object().unwrap().values().next().unwrap().clone()
 }
 
-/// Waits for `servers` members and `nodes` ready nodes; gives the nodes' versions.
+/// Waits for `servers` members and `nodes` ready nodes, and returns the nodes' versions.
 #[track_caller]
 fn versions(lab: &Lab, servers: usize, nodes: usize) -> Vec<String> {
     wait_for("members and ready nodes", || {
@@ -52,7 +52,7 @@ fn jobs_that_watch_the_snapshots_come_and_go_with_the_setting() {
     let text = std::fs::read_to_string(manifest("server1")).unwrap();
     assert_eq!(text.matches("kind: CronJob").count(), 2, "{text}");
     assert!(text.contains("registry.example.com/busybox"), "{text}");
-    // Whichever server leads, K3s applies the same.
+    // K3s applies the same manifest whichever server is the leader.
     assert_eq!(text, std::fs::read_to_string(manifest("server2")).unwrap());
     let printed = lab.ok(["render", "snapshot-monitor", "-i", lab.inventory_path()]);
     assert_eq!(printed.matches("kind: CronJob").count(), 2, "{printed}");
@@ -72,9 +72,9 @@ fn jobs_that_watch_the_snapshots_come_and_go_with_the_setting() {
         ("{monitor: {schedule: hourly}}", "cron has five fields"),
         (
             "{monitor: {schedule: 'TZ=UTC 0 3 * * *'}}",
-            "a job's has no time zone; write `0 3 * * *`",
+            "a CronJob schedule cannot have a time zone; write `0 3 * * *`",
         ),
-        ("{schedule: '0 3 * * 7'}", "Sunday is 0 there, not 7; write `0 3 * * 0`"),
+        ("{schedule: '0 3 * * 7'}", "Sunday must be 0, not 7; write `0 3 * * 0`"),
     ] {
         let wrong = format!("    snapshot: {wrong}\n");
         lab.replace_in_inventory("    snapshot: {}\n", &wrong);
@@ -85,7 +85,8 @@ fn jobs_that_watch_the_snapshots_come_and_go_with_the_setting() {
     }
 }
 
-/// Each node is stopped for it and runs again; a K3s that cannot is not touched.
+/// Checks that certificate rotation stops and restarts each node, and leaves a K3s without that
+/// command unchanged.
 fn certificates_are_made_anew(lab: &Lab) {
     let started = |lab: &Lab| state(lab)["alive"].clone();
     let before = started(lab);
@@ -93,8 +94,8 @@ fn certificates_are_made_anew(lab: &Lab) {
     std::fs::write(&version, "v1.21.2+k3s1").unwrap();
     let refused = lab.operate(&["certificate", "rotate"]);
     assert_eq!(refused.status.code(), Some(2), "{}", shown(&refused));
-    assert!(shown(&refused).contains("Nothing was touched"), "{}", shown(&refused));
-    assert_eq!(started(lab), before, "nobody was restarted");
+    assert!(shown(&refused).contains("Nothing was changed. Upgrade first"), "{}", shown(&refused));
+    assert_eq!(started(lab), before, "no node may be restarted");
     std::fs::remove_file(version).unwrap();
 
     let broken = lab.host_dir("server1").join("fake-k3s-keeps-certificates");
@@ -116,7 +117,7 @@ fn certificates_are_made_anew(lab: &Lab) {
 #[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_cluster_is_restarted_upgraded_and_changes_its_members() {
     let lab = lab(3, 1, "");
-    // K3s called members after their hosts once, and they keep their names.
+    // K3s used to name members after their hosts, and such members keep their names.
     let hostname = lab.host_dir("server2").join("fake-k3s-hostname");
     std::fs::create_dir_all(lab.host_dir("server2")).unwrap();
     std::fs::write(hostname, "ip-10-0-0-2").unwrap();
@@ -135,7 +136,7 @@ fn a_cluster_is_restarted_upgraded_and_changes_its_members() {
     let unknown = lab.operate(&["upgrade", "--to", "newest"]);
     assert_eq!(unknown.status.code(), Some(5), "{}", shown(&unknown));
     let said = lab.operate_ok(&["upgrade", "--to", to]);
-    assert!(said.contains("Say so in the inventory, too"), "{said}");
+    assert!(said.contains("Update the inventory too"), "{said}");
     assert_eq!(versions(&lab, 3, 4), vec!["v1.37.0+k3s1"; 4]);
     let state = cluster(&lab);
     assert_eq!(state["drained"], serde_json::json!(["agent1"]), "servers are not drained");
@@ -160,14 +161,14 @@ fn a_cluster_is_restarted_upgraded_and_changes_its_members() {
     assert_eq!(
         cluster(&lab)["drained"],
         serde_json::json!(["agent1", "agent1"]),
-        "its work moves first"
+        "the agent is drained first"
     );
     for left in
         ["usr/local/bin/k3s", "usr/local/bin/k3s.previous", "etc/rancher", "var/lib/rancher"]
     {
         assert!(!lab.host_dir("agent1").join(left).exists(), "{left}");
     }
-    // As it was told; else the next verb brings it back.
+    // Update the inventory as instructed, or the next command would add the agent back.
     let agents =
         format!("    agents:\n      hosts:\n        agent1: {{ansible_host: {}.21}}\n", lab.net);
     lab.replace_in_inventory(&agents, "");

@@ -1,6 +1,6 @@
-//! `restore` and `recover` with `distribution: k3s` on lab hosts, with the script of `tests/k3s` in K3s's
-//! place: K3s's own cluster-reset, a fence that the service manager keeps, the way back, and a control
-//! machine that is killed anywhere.
+//! `restore` and `recover` with `distribution: k3s` on lab hosts, with the fake K3s: K3s's
+//! cluster-reset, fencing through the service manager, rollback, and runs that are killed at any
+//! point.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -29,7 +29,8 @@ fn data(lab: &Lab, host: &str) -> PathBuf {
     lab.host_dir(host).join("var/lib/rancher/k3s")
 }
 
-/// Three members, all nodes ready, nobody fenced; no old data ever ran, and no server while one was reset.
+/// Asserts that there are three members, all nodes are ready and no server is fenced, and that no
+/// server ever started with old data or ran during a reset.
 #[track_caller]
 fn whole(lab: &Lab, nodes: usize) {
     wait_for("members and ready nodes", || {
@@ -44,7 +45,7 @@ fn whole(lab: &Lab, nodes: usize) {
         assert!(!unit.exists(), "{server}'s unit is fenced");
         let settings = lab.host_dir(server).join("etc/rancher/k3s/config.yaml.d/bootstrap.yaml");
         let settings = std::fs::read_to_string(settings).unwrap();
-        assert!(settings.contains("server: https://"), "{server} would found: {settings}");
+        assert!(settings.contains("server: https://"), "{server} would create a new cluster: {settings}");
     }
     let state = state(lab);
     assert!(state["revived"].is_null(), "old data was started: {}", state["revived"]);
@@ -81,12 +82,12 @@ fn a_lost_quorum_is_recovered_and_that_is_undone() {
     whole(&lab, 4);
     assert_eq!(configmaps(&lab), "both\nlate");
     assert_eq!(state(&lab)["resets"], 1);
-    assert_eq!(take_aside(&lab, "server2"), 1, "what it had is kept");
+    assert_eq!(take_aside(&lab, "server2"), 1, "the old data is kept");
     let again = lab.up(&[]);
     assert_eq!(again.matches("changed=0").count(), 4, "{again}");
 }
 
-/// Takes a snapshot on a server, into a file of the test's.
+/// Takes a snapshot on a server and copies it to the test's directory.
 fn snapshot(lab: &Lab, name: &str) -> PathBuf {
     let said = lab.ok(["snapshot", "save", "-i", lab.inventory_path(), "--name", name]);
     let name = said.split_whitespace().find(|word| word.starts_with(name)).unwrap();
@@ -100,7 +101,7 @@ fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// The snapshot as K3s packs it.
+/// Compresses the snapshot as K3s does.
 fn zipped(file: &Path) -> PathBuf {
     let packed = PathBuf::from(format!("{}.zip", text(file)));
     let code = "import sys, zipfile, os; z = zipfile.ZipFile(sys.argv[2], 'w', zipfile.ZIP_DEFLATED); \
@@ -113,7 +114,7 @@ fn zipped(file: &Path) -> PathBuf {
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_living_cluster_goes_to_a_snapshot_and_back_again() {
-    // S3 by K3s's own settings: the reset must not look for the file there.
+    // S3 is configured in K3s's own settings, but the reset must not look for the file there.
     let s3 =
         "    config: {etcd-s3: true, etcd-s3-bucket: b, etcd-s3-endpoint: 'http://127.0.0.1:9/'}\n";
     let lab = lab(3, 1, s3);
@@ -127,7 +128,7 @@ fn a_living_cluster_goes_to_a_snapshot_and_back_again() {
     let file = snapshot(&lab, "mine");
     kubectl(&lab, "server1", &["create", "configmap", "later"]);
 
-    // What is refused is refused while everything runs on.
+    // A refused restore leaves the cluster running.
     let mut damaged = std::fs::read(&file).unwrap();
     damaged[9000] ^= 1;
     let bad = lab.dir.path().join("damaged-server1-1790000000");
@@ -150,7 +151,7 @@ fn a_living_cluster_goes_to_a_snapshot_and_back_again() {
     assert!(state(&lab)["resets"].is_null());
 
     let said = lab.ok(lab.args("restore", &["--snapshot", text(&file)]));
-    assert!(said.contains("a snapshot of the present state is on server"), "{said}");
+    assert!(said.contains("a safety snapshot of the current state is on server"), "{said}");
     whole(&lab, 4);
     assert_eq!(configmaps(&lab), "saved");
     let again = lab.up(&[]);
@@ -159,10 +160,10 @@ fn a_living_cluster_goes_to_a_snapshot_and_back_again() {
     lab.ok(lab.args("restore", &["--rollback"]));
     whole(&lab, 4);
     assert_eq!(configmaps(&lab), "saved\nlater");
-    assert_eq!(take_aside(&lab, "server1"), 0, "it was brought back");
+    assert_eq!(take_aside(&lab, "server1"), 0, "the old data was moved back");
 }
 
-/// As K3s puts it there: in its folder, by its name, and nothing beside it.
+/// Uploads a snapshot as K3s does: into its folder, under its name, with no other objects.
 fn upload(s3: &S3, file: &Path) {
     let view = inspect(file).unwrap();
     let config = S3Config {
@@ -196,7 +197,7 @@ fn a_snapshot_in_s3_is_fetched_and_restored() {
     let name = file.file_name().unwrap().to_str().unwrap();
     for url in [format!("s3://{}/k3s/{name}", s3.bucket), name.to_owned()] {
         for server in SERVERS {
-            // Only the first has some.
+            // Only the first server has snapshots.
             let _ = std::fs::remove_dir_all(data(&lab, server).join("server/db/snapshots"));
         }
         kubectl(&lab, "server1", &["create", "configmap", "later"]);
@@ -242,7 +243,7 @@ fn killed_anywhere_and_run_again_it_ends_in_one_restored_cluster() {
         let how: &[&str] = if is_fenced(&lab) { &["--resume"] } else { &how };
         if lab.killed_at_step(&lab.args("restore", how), lines) {
             kills += 1;
-            // Whoever starts a server that is not done starts nothing.
+            // Rebooting a host whose restore is unfinished must not start K3s.
             for server in SERVERS.iter().filter(|_| random.below(3) == 0) {
                 lab.lab("kill", server);
                 lab.lab("start", server);
@@ -258,7 +259,7 @@ fn killed_anywhere_and_run_again_it_ends_in_one_restored_cluster() {
     lab.ok(lab.args("restore", how));
     whole(&lab, 4);
     assert_eq!(configmaps(&lab), "saved");
-    eprintln!("{kills} kills, {} undisturbed ends", ends + 1);
+    eprintln!("{kills} kills, {} uninterrupted runs", ends + 1);
 }
 
 fn is_fenced(lab: &Lab) -> bool {

@@ -1,4 +1,5 @@
-//! A restore of K3s refuses what it can foresee, goes across rotations, and rolls back from every failure.
+//! A K3s restore refuses foreseeable errors, works across rotations, and can be rolled back after
+//! any failure.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Settings and verbs that K3s's users have beside the bring-up, on lab hosts: the real engine, and the script of
-//! `tests/k3s` in K3s's place.
+//! K3s settings and commands beyond the initial installation, on lab hosts with the real engine and
+//! the fake K3s.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -32,7 +32,7 @@ fn secrets_are_encrypted_in_a_cluster_that_runs_and_get_new_keys() {
     let early = lab.run(encrypt(&lab, "enable"));
     assert!(shown(&early).contains("`secrets-encryption: true`"), "{}", shown(&early));
 
-    // Each server would make a key of its own.
+    // With `up`, each server would generate its own key.
     lab.add_vars("    config: {secrets-encryption: true}\n");
     let up = lab.run(["up", "-i", lab.inventory_path(), "--yes"]);
     assert_eq!(up.status.code(), Some(2), "{}", shown(&up));
@@ -42,7 +42,7 @@ fn secrets_are_encrypted_in_a_cluster_that_runs_and_get_new_keys() {
     let on = encryption(&lab);
     assert_eq!((&on["enable"], &on["hashmatch"]), (&true.into(), &true.into()), "{on}");
     assert_eq!(on["stage"], "reencrypt_finished");
-    assert!(state(&lab)["keys_apart"].is_null(), "a server made a key of its own");
+    assert!(state(&lab)["keys_apart"].is_null(), "a server generated its own key");
     let again = lab.up(&[]);
     assert_eq!(again.matches("changed=0").count(), SERVERS.len(), "{again}");
 
@@ -88,7 +88,7 @@ fn servers_keep_the_store_or_run_the_api() {
     let again = lab.up(&[]);
     assert_eq!(again.matches("changed=0").count(), 4, "{again}");
 
-    // What is asked of the API is asked where it is.
+    // API requests go to a server that runs the API.
     lab.operate_ok(&["restart"]);
     lab.operate_ok(&["remove", "agent1"]);
     assert!(state(&lab)["clusters"].as_object().unwrap().values().all(|cluster| {
@@ -116,7 +116,7 @@ fn the_keys_of_s3_are_in_a_secret_of_the_cluster() {
         String::from_utf8(BASE64_STANDARD.decode(text).unwrap()).unwrap()
     };
     assert_eq!(data("etcd-s3-bucket"), "b");
-    assert_eq!(data("etcd-s3-endpoint"), "127.0.0.1:1", "its client takes no URL");
+    assert_eq!(data("etcd-s3-endpoint"), "127.0.0.1:1", "K3s's S3 client does not accept a URL");
     assert_eq!(data("etcd-s3-insecure"), "True");
     assert_eq!(data("etcd-s3-skip-ssl-verify"), "True");
     let config = lab.host_dir("server1").join("etc/rancher/k3s/config.yaml.d/snapshot-s3.yaml");

@@ -10,7 +10,7 @@ use crate::support::k3s::{self, Release};
 use crate::support::subnet;
 use crate::support::{Lab, shown};
 
-/// A release that prunes S3 on every save, and keeps five there unless it is told otherwise.
+/// A release that prunes S3 on every save, and keeps five snapshots there by default.
 const PRUNES_ON_SAVE: &str = "v1.33.5+k3s1";
 
 /// Returns a lab of this K3s version, with more variables.

@@ -1,6 +1,5 @@
-//! `token rotate` with `distribution: k3s` on lab hosts: the real engine, and the script of `tests/k3s` in
-//! K3s's place, which answers on the servers' own port as K3s does and starts with no other token than the
-//! one that its store knows.
+//! `token rotate` with `distribution: k3s` on lab hosts, with the real engine and the fake K3s.
+//! Like K3s, the fake responds on the server port and starts only with the token in its store.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -13,11 +12,12 @@ use k3sup_rs::pki::{Token, tls};
 
 const HOSTS: [&str; 4] = ["server1", "server2", "server3", "agent1"];
 
-/// After how many changes the control machine is killed, run by run: the new token is the cluster's and no
-/// host has it; servers have it; two of them were restarted; all were, and the agent has it.
+/// The number of changes after which each successive run is killed. The resulting states are: the
+/// cluster has the new token but no host does; the servers have it; two servers were restarted; all
+/// were restarted and the agent has it.
 const KILLED_AFTER: [usize; 4] = [1, 2, 2, 4];
 
-/// Three servers that can be asked, and an agent.
+/// Returns a lab with an agent and three servers that serve HTTPS.
 fn lab(vars: &str) -> Lab {
     let lab = k3s::lab(3, 1, vars);
     k3s::issue_certificates(&lab);
@@ -33,7 +33,7 @@ fn token(lab: &Lab) -> String {
     token.password.expose().to_owned()
 }
 
-/// What a server answers to a token.
+/// Returns the HTTP status with which a server responds to a token.
 fn answer(lab: &Lab, server: usize, secret: &str) -> u16 {
     let host = lab.host_dir(&format!("server{server}"));
     let ca = host.join("var/lib/rancher/k3s/server/tls/server-ca.crt");
@@ -46,7 +46,7 @@ fn answer(lab: &Lab, server: usize, secret: &str) -> u16 {
     tokio::runtime::Runtime::new().unwrap().block_on(asked).unwrap().status
 }
 
-/// Three members and four ready nodes.
+/// Waits for three members and four ready nodes.
 #[track_caller]
 fn whole(lab: &Lab) {
     wait_for("members and ready nodes", || {
@@ -56,7 +56,8 @@ fn whole(lab: &Lab) {
     });
 }
 
-/// Every server takes this token and not the other; the hosts' files have it, and `up` finds nothing to do.
+/// Asserts that every server accepts `new` and rejects `old`, that the hosts' token files contain
+/// `new`, and that `up` changes nothing.
 #[track_caller]
 fn taken(lab: &Lab, new: &str, old: &str) {
     whole(lab);
@@ -73,13 +74,13 @@ fn taken(lab: &Lab, new: &str, old: &str) {
     assert_eq!(again.matches("changed=0").count(), HOSTS.len(), "{again}");
 }
 
-/// Starts it and kills it when it has made so many changes.
+/// Starts the command and kills it after `steps` changes.
 fn killed_after(lab: &Lab, args: &[&str], steps: usize) {
     let args = [args, &["-v"]].concat();
     let mut child = lab.command(args).stdout(Stdio::piped()).spawn().unwrap();
     let out = BufReader::new(child.stdout.take().unwrap());
     let changed = out.lines().map_while(Result::ok).filter(|line| line.starts_with("changed: "));
-    assert_eq!(changed.take(steps).count(), steps, "it was over before");
+    assert_eq!(changed.take(steps).count(), steps, "the command finished before it was killed");
     child.kill().unwrap();
     child.wait().unwrap();
 }
@@ -93,7 +94,7 @@ fn a_new_token_reaches_all_nodes_however_often_it_is_killed_and_the_old_one_ends
     let old = token(&lab);
     let check = lab.run(rotate(&lab, &["--check"]));
     assert_eq!(check.status.code(), Some(7), "{}", shown(&check));
-    assert!(state(&lab)["rotations"].is_null(), "a check asks for nothing");
+    assert!(state(&lab)["rotations"].is_null(), "check mode must not request a rotation");
 
     for (run, steps) in KILLED_AFTER.into_iter().enumerate() {
         killed_after(&lab, &rotate(&lab, &[]), steps);
@@ -101,7 +102,7 @@ fn a_new_token_reaches_all_nodes_however_often_it_is_killed_and_the_old_one_ends
         let up = lab.run(["up", "-i", lab.inventory_path(), "--yes"]);
         assert_eq!(up.status.code(), Some(6), "{}", shown(&up));
         if run == 0 {
-            // It boots while its file has a token that is over: K3s starts again and again.
+            // The server boots with an obsolete token in its file, so K3s restarts in a loop.
             lab.lab("kill", "server2");
             lab.lab("start", "server2");
         }
@@ -115,13 +116,13 @@ fn a_new_token_reaches_all_nodes_however_often_it_is_killed_and_the_old_one_ends
     let state = state(&lab);
     assert_eq!(state["founded"], 1);
     let asked = state["rotations"].as_array().unwrap();
-    assert_eq!(asked.len(), 1, "the cluster is asked once: {asked:?}");
+    assert_eq!(asked.len(), 1, "the rotation is requested once: {asked:?}");
     assert_eq!((asked[0]["token"].as_str(), asked[0]["wrong"].as_str()), (Some(&*new), Some("")));
     let kept = std::fs::read_dir(lab.bundle()).unwrap().flatten().map(|entry| entry.path());
     let mut kept = kept.filter(|path| path.to_string_lossy().contains("token.old-"));
     assert_eq!(std::fs::read_to_string(kept.next().unwrap()).unwrap().trim(), old);
 
-    // Who comes anew comes with the new token.
+    // A reinstalled server joins with the new token.
     lab.lab("kill", "server3");
     std::fs::remove_dir_all(lab.host_dir("server3")).unwrap();
     lab.up(&[]);
@@ -142,26 +143,26 @@ fn what_k3s_cannot_go_over_to_is_refused_before_anything_is_touched() {
         assert!(shown(&output).contains(expected), "{}", shown(&output));
     };
     refused(&["--new-token-file", file.to_str().unwrap()], 5, "form of a bootstrap token");
-    refused(&["--limit", "server1"], 5, "leave out --limit");
-    // One server of an age that has no such command.
+    refused(&["--limit", "server1"], 5, "omit --limit");
+    // One server is too old to have the command.
     let age = lab.host_dir("server2").join("fake-k3s-version");
     std::fs::write(&age, "v1.26.5+k3s1").unwrap();
-    refused(&[], 2, "this server cannot replace a token");
+    refused(&[], 2, "this server cannot rotate the token");
     std::fs::remove_file(&age).unwrap();
-    // One that is there and cannot be reached: it would start again with a token that is over.
+    // One server is running but unreachable: it would restart with an obsolete token.
     let inventory = std::fs::read_to_string(&lab.inventory).unwrap();
     let address = format!("ansible_host: {}", lab.server_address(3));
     let away = format!("{address}, ansible_connection: ssh, ansible_port: 1");
     std::fs::write(&lab.inventory, inventory.replace(&address, &away)).unwrap();
     refused(&[], 4, "cannot reach server3: nothing was changed");
     std::fs::write(&lab.inventory, inventory).unwrap();
-    assert!(state(&lab)["rotations"].is_null(), "nothing was asked for");
+    assert!(state(&lab)["rotations"].is_null(), "no rotation was requested");
     assert!(!lab.bundle().join("token.next").exists());
     assert_eq!(token(&lab), old);
     let again = lab.up(&[]);
     assert_eq!(again.matches("changed=0").count(), HOSTS.len(), "{again}");
 
-    // Agents with a token of their own keep it, and go on.
+    // Agents with a separate token keep it and continue to work.
     let agent = lab.host_dir("agent1").join("etc/rancher/k3s/token");
     let before = std::fs::read_to_string(&agent).unwrap();
     std::fs::write(&file, "a-token-of-my-own\n").unwrap();
@@ -172,7 +173,7 @@ fn what_k3s_cannot_go_over_to_is_refused_before_anything_is_touched() {
     for server in 1..=3 {
         assert_eq!(answer(&lab, server, &old), 401, "server{server}");
     }
-    // Theirs is replaced by `up`, and the old one joins no agent any more.
+    // `up` replaces the agent token, after which the old one can no longer join agents.
     let inventory = std::fs::read_to_string(&lab.inventory).unwrap();
     std::fs::write(&lab.inventory, inventory.replace("agents-only", "of-agents")).unwrap();
     lab.up(&[]);
@@ -196,12 +197,13 @@ fn new_cas_reach_all_nodes_and_their_tokens_also_when_it_is_killed() {
     let rotate = ["certificate", "rotate-ca", "-i", lab.inventory_path(), "--yes"];
     let check = lab.run([&rotate[..], &["--check"]].concat());
     assert_eq!(check.status.code(), Some(7), "{}", shown(&check));
-    assert!(state(&lab)["first_ca"].is_null(), "a check asks for nothing");
+    assert!(state(&lab)["first_ca"].is_null(), "check mode must not request a rotation");
 
-    // The CAs, three tokens, the cluster, and a restart: servers have different CAs then.
+    // Kill the run after the CAs, three tokens, the datastore and one restart, when the servers
+    // have different CAs.
     killed_after(&lab, &rotate, 6);
     lab.ok(rotate);
-    assert_eq!(state(&lab)["first_ca"].as_object().unwrap().len(), 1, "CAs are made once");
+    assert_eq!(state(&lab)["first_ca"].as_object().unwrap().len(), 1, "the CAs are generated once");
     let new = read("server1", "var/lib/rancher/k3s/server/token");
     assert_ne!(new, old);
     for host in HOSTS {

@@ -1,5 +1,5 @@
-//! What `up` checks on a K3s cluster, and what a run with nothing to change costs. On lab hosts,
-//! with the fake K3s.
+//! The checks that `up` runs on a K3s cluster, and the cost of a run with nothing to change. On lab
+//! hosts, with the fake K3s.
 
 use serde_json::{Value as Json, json};
 

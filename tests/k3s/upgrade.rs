@@ -1,4 +1,4 @@
-//! What a failed `upgrade` or `reboot` of K3s leaves behind, and what `upgrade` does before it
+//! The state after a failed `upgrade` or `reboot` of K3s, and the steps of `upgrade` before it
 //! replaces a binary. On lab hosts, with the fake K3s.
 
 use std::path::{Path, PathBuf};
@@ -59,7 +59,7 @@ fn a_refused_drain_leaves_the_agent_as_it_was() {
         assert!(said.contains("the step \"Drain the node\" failed on agent1"), "{said}");
         assert!(said.contains(reason) && !said.contains("does not come up"), "{said}");
         assert_runs(&lab, "agent1", fake(), VERSION);
-        assert_eq!(state(&lab)["alive"]["agent1"], process, "it was restarted");
+        assert_eq!(state(&lab)["alive"]["agent1"], process, "the agent was restarted");
         assert_eq!(cluster(&lab)["cordoned"], cordoned);
     };
     let budget = lab.host_dir("agent1").join("fake-k3s-disruption-budget");
@@ -102,7 +102,7 @@ fn a_rollback_goes_to_the_binary_that_ran_before_this_upgrade() {
     std::fs::write(&record, "").unwrap();
     cordon(&lab, "agent1");
     let said = upgrade_agent(&release(&lab, VERSION, true));
-    assert!(said.contains("(the step \"Restart\" failed); it runs the previous one"), "{said}");
+    assert!(said.contains("(the step \"Restart the service\" failed); it runs the previous one"), "{said}");
     assert_runs(&lab, "agent1", fake(), VERSION);
     assert_eq!(cluster(&lab)["cordoned"], json!([]));
     assert!(!record.exists());

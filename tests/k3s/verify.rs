@@ -1,5 +1,5 @@
-//! The failure drill with `distribution: k3s` on lab hosts: the script of `tests/k3s` plays K3s and its API
-//! server, which keeps the objects that are created, loses answers, and when it is told to also objects.
+//! The failure drill with `distribution: k3s` on lab hosts. The fake K3s includes an API server
+//! that stores created objects, drops some responses and, on request, loses objects.
 
 use std::process::Stdio;
 
@@ -10,7 +10,7 @@ use k3sup_rs::pki::{Authority, KeyPairPem, Leaf, Purpose};
 use rustix::process::{Pid, Signal};
 use serde_json::Value as Json;
 
-/// A lab whose K3s has an API server.
+/// Returns a lab whose K3s has an API server.
 pub(crate) fn lab(servers: usize, agents: usize) -> Lab {
     let lab = k3s::lab(servers, agents, "");
     let tls = lab.dir.path().join("tls");
@@ -35,7 +35,7 @@ pub(crate) fn lab(servers: usize, agents: usize) -> Lab {
     lab
 }
 
-/// The objects of drills that are there; `None` when their namespace is gone or going.
+/// Returns the number of drill objects, or `None` if their namespace is deleted or terminating.
 fn objects(lab: &Lab) -> Option<usize> {
     let space = beside(lab, "fake-k3s-objects/k3sup-verify");
     let going = beside(lab, "fake-k3s-objects/k3sup-verify.going").exists();
@@ -47,7 +47,7 @@ fn objects(lab: &Lab) -> Option<usize> {
 fn the_drill_writes_as_users_do_and_sees_a_lost_object() {
     let lab = lab(3, 0);
     lab.up(&[]);
-    // Long enough for some hundred objects, also where processor time is short.
+    // Long enough for a few hundred objects, even on a slow machine.
     let args = ["verify", "-i", lab.inventory_path(), "--seconds", "3"];
     let check = lab.run([&args[..], &["--check"]].concat());
     assert_eq!(check.status.code(), Some(7), "{}", shown(&check));
@@ -58,15 +58,16 @@ fn the_drill_writes_as_users_do_and_sees_a_lost_object() {
     let measured = |row: &Json| row["outage_ms"].is_u64() && row["back_ms"].is_u64();
     assert!(rows.iter().all(measured), "{told:#}");
     assert!(rows.iter().all(|row| row["writes"].as_u64() > Some(0)), "{told:#}");
-    // More than a page, and every twentieth of them only because it was there when it was tried again.
+    // More than one page of objects. Every twentieth counts only because its retry found that it
+    // already existed.
     assert!(told["acknowledged"].as_u64() > Some(100), "{told:#}");
     assert_eq!(told["lost"], Json::Array(Vec::new()));
-    // The script has no etcd to ask.
+    // The fake has no etcd to query.
     assert!(told["uncompared"].as_str().unwrap().starts_with("server1: "), "{told:#}");
     assert_eq!(objects(&lab), None, "the drill's objects are left");
     whole(&lab);
 
-    // At once again: the namespace of before is still going.
+    // Run again immediately, while the previous namespace is still terminating.
     let quorum = [&args[..], &["--quorum-loss"]].concat();
     let told = verdict(&lab.ok([&quorum[..], &["--output", "json"]].concat()));
     let row = &told["failures"][0];
@@ -75,16 +76,16 @@ fn the_drill_writes_as_users_do_and_sees_a_lost_object() {
     assert_eq!(told["lost"], Json::Array(Vec::new()));
     whole(&lab);
 
-    // One object in ten is acknowledged and not kept.
+    // One object in ten is acknowledged but not stored.
     let forgets = beside(&lab, "fake-k3s-forgets");
     std::fs::write(&forgets, "").unwrap();
     let lost = lab.run(&quorum);
     assert_eq!(lost.status.code(), Some(1), "{}", shown(&lost));
     assert!(shown(&lost).contains("acknowledged writes are LOST"), "{}", shown(&lost));
-    assert!(objects(&lab) > Some(0), "what is there is kept to be looked at");
+    assert!(objects(&lab) > Some(0), "the objects are kept for inspection");
     std::fs::remove_file(&forgets).unwrap();
 
-    // Interrupted: it puts back by itself, and takes away what the drill before it left.
+    // An interrupted drill restarts the services itself, and removes the previous drill's objects.
     let args = ["verify", "-i", lab.inventory_path(), "--seconds", "60"];
     let child = lab.command(args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     wait_for("a server to be stopped", || {
@@ -114,5 +115,5 @@ fn a_server_whose_data_is_in_no_etcd_is_not_drilled() {
     lab.up(&[]);
     let refused = lab.run(["verify", "-i", lab.inventory_path()]);
     assert_eq!(refused.status.code(), Some(6), "{}", shown(&refused));
-    assert!(shown(&refused).contains("their data is elsewhere"), "{}", shown(&refused));
+    assert!(shown(&refused).contains("the servers have no embedded etcd members"), "{}", shown(&refused));
 }

@@ -1,5 +1,5 @@
-//! Which K3s the nodes run: it moves only when somebody names another version, and only where it can go. On lab
-//! hosts, with the script of `tests/k3s` in K3s's place.
+//! The K3s version of the nodes changes only when the user specifies another one, and only along a
+//! supported upgrade path. On lab hosts, with the fake K3s.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 use crate::support::k3s::{Release, VERSION, fake, lab, state};
 use crate::support::{Lab, shown};
 
-/// Another version of K3s at `path`; with `broken` it starts its etcd and then ends.
+/// Writes a fake K3s of this version to `path`. With `broken`, it exits after starting etcd.
 fn release(path: &Path, version: &str, broken: bool) -> String {
     Release { broken, ..Release::of(version) }.write(path)
 }
@@ -18,7 +18,7 @@ fn program(lab: &Lab, host: &str) -> PathBuf {
     lab.host_dir(host).join("usr/local/bin/k3s")
 }
 
-/// The versions of the cluster's nodes.
+/// Returns the versions of the cluster's nodes.
 fn versions(lab: &Lab) -> Vec<String> {
     let state = state(lab);
     let cluster = state["clusters"].as_object().unwrap().values().next().unwrap();
@@ -36,7 +36,7 @@ fn a_new_node_gets_the_version_that_the_others_have_and_nobody_moves() {
     lab.replace_in_inventory(fake(), &running);
     lab.up(&[]);
 
-    // The inventory names no version any more, only places where nobody answers.
+    // The inventory no longer specifies a version, only unreachable URLs.
     let nowhere = "k3s_channel: stable\n    k3s_channel_url: https://127.0.0.1:9\n    \
                    k3s_artifact_url: https://127.0.0.1:9";
     lab.replace_in_inventory(&format!("k3s_binary: {running}"), nowhere);
@@ -54,17 +54,18 @@ fn a_new_node_gets_the_version_that_the_others_have_and_nobody_moves() {
     lab.up(&[]);
     assert_eq!(versions(&lab), ["v1.33.5+k3s1"; 2]);
 
-    // Another version that is named goes through the gate, whatever brings it; nothing is touched before.
+    // Every command checks the version skew of a newly specified version before it changes
+    // anything.
     let before = std::fs::read(program(&lab, "server1")).unwrap();
     for (version, next) in [
-        ("v1.34.2+k3s1", "go to v1.33.7+k3s3 first"),
-        ("v1.35.6+k3s1", "go to v1.33.7+k3s3 first"),
-        ("v1.32.5+k3s1", "there is no way back"),
+        ("v1.34.2+k3s1", "upgrade to v1.33.7+k3s3 first"),
+        ("v1.35.6+k3s1", "upgrade to v1.33.7+k3s3 first"),
+        ("v1.32.5+k3s1", "downgrades are not supported"),
     ] {
         let named = release(&lab.dir.path().join(format!("k3s-{version}")), version, false);
         let file = serde_json::json!({ "k3s_channel": null, "k3s_binary": named }).to_string();
         let file = ["-e", &file];
-        // Each verb asks the same gate: one version is enough to see that.
+        // All commands share the check, so one version is enough to test each of them.
         let verbs = [&["up"][..], &["upgrade"], &["replace", "agent1"]];
         let count = if version.starts_with("v1.34") { verbs.len() } else { 1 };
         for verb in verbs.iter().take(count) {
@@ -101,7 +102,7 @@ fn replace_and_remove_change_the_k3s_of_no_other_node() {
     assert_untouched();
 }
 
-/// The first three numbers of the lab's addresses.
+/// Returns the first three octets of the lab's addresses.
 fn net(lab: &Lab) -> String {
     let address = lab.server_address(1);
     address.rsplit_once('.').unwrap().0.to_owned()
@@ -128,13 +129,13 @@ fn a_k3s_that_does_not_come_up_is_taken_back_only_where_its_etcd_allows() {
     let newer = release(&path("newer-etcd"), "v1.33.11+k3s1", true);
     let said = upgrade(&newer);
     assert!(
-        said.contains("cannot go back") && said.contains("etcd 3.5 in v1.33.10+k3s1"),
+        said.contains("cannot be rolled back") && said.contains("etcd 3.5 in v1.33.10+k3s1"),
         "{said}"
     );
     assert_eq!(std::fs::read(program(&lab, "server1")).unwrap(), std::fs::read(&newer).unwrap());
 }
 
-/// In the place of `curl -fsSL -o FILE URL`: the mirror is the directory beside it.
+/// A fake `curl -fsSL -o FILE URL` that copies from the `mirror` directory next to it.
 const CURL: &str = "#!/bin/sh\nexec cp \"${0%/*}/mirror/${4#https://mirror.invalid/}\" \"$3\"\n";
 
 #[test]
@@ -175,5 +176,5 @@ fn hosts_download_releases_themselves_and_a_check_tells_of_the_restart() {
     assert_eq!(versions(&lab), [newer]);
     run("reset", &[], 0);
     let left = std::fs::read_dir(lab.host_dir("server1").join("usr/local/bin"));
-    assert_eq!(left.into_iter().flatten().count(), 0, "downloads go with K3s");
+    assert_eq!(left.into_iter().flatten().count(), 0, "reset removes the downloads too");
 }

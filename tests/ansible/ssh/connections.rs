@@ -1,9 +1,9 @@
-//! Ways to a host over a real sshd: jump hosts, host certificates, IPv6, the person's configuration, and
-//! links that are cut. What is not installed, or needs root, is skipped, and said.
+//! Connections to a host over a real sshd: jump hosts, host certificates, IPv6, the user's SSH
+//! configuration and dropped connections. The tests need OpenSSH, and some need root.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a test's helpers fail by panicking, and say what they skip"
+    reason = "test helpers fail by panicking"
 )]
 
 use crate::support::prerequisites;
@@ -17,7 +17,7 @@ use k3sup_rs::remote::hostkey::HostKeyMode;
 use k3sup_rs::remote::{ConnectOptions, RemoteError, SshTarget};
 use russh::keys::Algorithm;
 
-/// Whether the host lets us in, with a program that is no executor; else the refusal.
+/// Logs in to the host with a dummy executor. Returns the error if the login itself fails.
 async fn let_in(ssh: SshTarget, options: &ConnectOptions) -> Result<(), RemoteError> {
     match reach(ssh, None, options).await.err().unwrap() {
         RemoteError::Executor { .. } => Ok(()),
@@ -41,7 +41,7 @@ async fn each_jump_host_is_checked_under_its_own_name() {
     let line = |sshd: &Sshd| format!("[127.0.0.1]:{} {}\n", sshd.port, sshd.host_key());
     let learned = std::fs::read_to_string(&known).unwrap();
     assert_eq!(learned, line(&outer) + &line(&inner));
-    // Twice more, at the same time: the jump host is not logged into again.
+    // Two more concurrent connections reuse the login to the jump host.
     let again = || let_in(through(&outer, &inner), &first);
     let (one, two) = tokio::join!(again(), again());
     one.and(two).unwrap();
@@ -102,7 +102,7 @@ async fn names_are_written_hashed_where_that_is_wanted() {
     assert!(find.stdout(Stdio::null()).status().unwrap().success());
 }
 
-/// Whether `ssh` accepts the host's key.
+/// Returns whether `ssh` accepts the host's key.
 fn openssh_accepts(sshd: &Sshd, mode: &str) -> bool {
     let output = Command::new("ssh")
         .args(["-F", "/dev/null", "-p", &sshd.port.to_string(), "-l", "nobody"])
@@ -121,8 +121,9 @@ fn openssh_accepts(sshd: &Sshd, mode: &str) -> bool {
     accepted
 }
 
-/// How a certificate is signed (`ssh-keygen` arguments), what is known, and who accepts that: we in
-/// the mode `yes`. `<HOST>` is the name with its port, `<CA>` the authority, `<OWN>` the host's key.
+/// Host certificate cases: a description, the `ssh-keygen` signing arguments, the `known_hosts`
+/// content, and whether the host is accepted in mode `yes`. `<HOST>` is the name with its port,
+/// `<CA>` the authority and `<OWN>` the host's key.
 const CERTIFICATES: &[(&str, &[&str], &str, bool)] = &[
     ("for this name", &["-n", "127.0.0.1"], "@cert-authority <HOST> <CA>\n", true),
     ("for all names", &[], "@cert-authority <HOST> <CA>\n", true),
@@ -171,7 +172,8 @@ async fn host_certificates_are_judged_as_openssh_does() {
     }
 }
 
-/// Links to `port`, through the returned one; those that are open are cut by a message.
+/// Starts a TCP proxy to `port`. Returns the proxy's port and a sender that drops all open
+/// connections.
 async fn links(port: u16) -> (u16, tokio::sync::broadcast::Sender<()>) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let own = listener.local_addr().unwrap().port();
@@ -201,7 +203,7 @@ async fn what_a_cut_link_leaves_under_way_is_waited_for() {
     let (port, cut) = links(sshd.port).await;
     let mut session = reach(SshTarget { port, ..sshd.target() }, None, &options).await.unwrap();
     let (begun, go, ended) = (sshd.path("begun"), sshd.path("go"), sshd.path("ended"));
-    // It ends with the test's directory, too.
+    // The script also exits when the test's directory is removed.
     let script = format!(
         "touch {0}; while [ -e {0} ] && [ ! -e {1} ]; do sleep 0.1; done; touch {2}",
         begun.display(),
@@ -219,7 +221,7 @@ async fn what_a_cut_link_leaves_under_way_is_waited_for() {
     assert!(matches!(error, RemoteError::Unreachable { .. }), "{error:?}");
     let mut session = reach(sshd.target(), None, &options).await.unwrap();
     let answers = session.read(vec![Read::Idle { timeout_ms: 0 }]).await.unwrap();
-    assert_eq!(answers, [Ok(Observed::Idle(false))], "it is under way");
+    assert_eq!(answers, [Ok(Observed::Idle(false))], "the command is still running");
     std::fs::write(go, "").unwrap();
     let answers = session.read(vec![Read::Idle { timeout_ms: 120_000 }]).await.unwrap();
     assert_eq!(answers, [Ok(Observed::Idle(true))]);
@@ -245,7 +247,7 @@ fn the_command_line_follows_the_configuration() {
     std::fs::write(home.path().join("known"), line(&gate)).unwrap();
     let said = status(home.path(), &config, "", &[], "");
     assert!(said.contains("is not known") && !said.contains("jump host"), "{said}");
-    // The inventory counts before the file.
+    // The inventory takes precedence over the SSH configuration.
     let lax = "      ansible_host_key_checking: accept-new\n";
     let said = status(home.path(), &config, lax, &[], "");
     assert!(said.contains("one: no node answers"), "{said}");
@@ -292,7 +294,8 @@ async fn a_run_goes_on_after_its_link_was_cut() {
         assert!(!run.is_finished(), "{:?}", run.await);
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
-    // The answer to the first task may be on its way; then that one is looked at anew.
+    // The response to the first task may still be in flight, in which case that task is checked
+    // again.
     cut.send(()).unwrap();
     std::fs::write(at("go"), "").unwrap();
     let output = run.await.unwrap().unwrap();

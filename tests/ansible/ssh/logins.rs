@@ -1,9 +1,9 @@
-//! If `ssh host` gets in, so does `k3sup-rs`, and by the same keys: a table of set-ups, each tried with both on one
-//! real sshd. What is not installed is skipped, and said.
+//! Checks that `k3sup-rs` can log in whenever `ssh host` can, with the same keys. Each setup in a
+//! table is tried with both programs against one real sshd.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a test's helpers fail by panicking, and say what they skip"
+    reason = "test helpers fail by panicking"
 )]
 
 use std::io::Write as _;
@@ -16,20 +16,20 @@ use k3sup_rs::remote::hostkey::HostKeyMode;
 use k3sup_rs::remote::{RemoteError, SshTarget};
 use russh::keys::Algorithm;
 
-/// A set-up of a person's keys and configuration.
+/// A setup of a user's keys and SSH configuration.
 struct Login {
     about: &'static str,
-    /// Keys that are made: each is `NAME`, or `NAME:TYPE`.
+    /// The keys to generate, each as `NAME` or `NAME:TYPE`.
     keys: &'static [&'static str],
-    /// Those that sshd's authority signs, with more arguments of `ssh-keygen`.
+    /// The keys that sshd's certificate authority signs, with extra `ssh-keygen` arguments.
     signed: &'static [(&'static str, &'static [&'static str])],
-    /// Those that sshd knows.
+    /// The keys that sshd authorizes.
     known: &'static [&'static str],
-    /// What the agent has, in this order.
+    /// The keys in the SSH agent, in order.
     agent: &'static [&'static str],
-    /// Files that are gone afterwards.
+    /// The files to delete after the setup.
     gone: &'static [&'static str],
-    /// What `~/.ssh/config` says; `DIR` is where the keys are.
+    /// The content of `~/.ssh/config`. `DIR` is the key directory.
     config: &'static str,
     gets_in: bool,
 }
@@ -46,7 +46,7 @@ const NOTHING: Login = Login {
 };
 
 const LOGINS: &[Login] = &[
-    Login { about: "a key that nobody knows", gets_in: false, ..NOTHING },
+    Login { about: "an unauthorized key", gets_in: false, ..NOTHING },
     Login { about: "a certificate beside the key", signed: &[("id", &[])], ..NOTHING },
     Login {
         about: "an RSA key's certificate beside it",
@@ -55,7 +55,7 @@ const LOGINS: &[Login] = &[
         ..NOTHING
     },
     Login {
-        about: "a certificate that is over",
+        about: "an expired certificate",
         signed: &[("id", &["-V", "-2d:-1d"])],
         gets_in: false,
         ..NOTHING
@@ -131,7 +131,7 @@ const LOGINS: &[Login] = &[
     },
 ];
 
-/// Made once: RSA takes its time.
+/// Generates the key `spec` in `dir`. RSA keys are slow to generate.
 fn make(dir: &Path, spec: &str) {
     let (name, kind) = spec.split_once(':').unwrap_or((spec, "ed25519"));
     let path = dir.join(name);
@@ -158,7 +158,7 @@ impl Agent {
         agent
     }
 
-    /// Adds a key, with its certificate when there is one beside it.
+    /// Adds a key, and its certificate if there is one next to it.
     fn add(&self, dir: &Path, name: &str) {
         let ask = dir.join("ask");
         std::fs::write(&ask, "#!/bin/sh\necho sesame\n").unwrap();
@@ -181,7 +181,7 @@ impl Drop for Agent {
 }
 
 impl Login {
-    /// Makes its keys and its configuration in `dir`.
+    /// Creates the keys and the configuration of this setup in `dir`.
     fn prepare(&self, dir: &Path, sshd: &Sshd) -> Option<Agent> {
         std::fs::create_dir(dir).unwrap();
         self.keys.iter().for_each(|spec| make(dir, spec));
@@ -205,7 +205,7 @@ impl Login {
             std::fs::remove_file(dir.join(name)).unwrap();
         }
         let socket = agent.as_ref().map_or("none".into(), |agent| agent.1.display().to_string());
-        // Nothing of whoever runs the test: a key that is no file.
+        // Naming a nonexistent key file excludes the keys of the user who runs the test.
         let nothing =
             if self.config.contains("IdentityFile") { "" } else { "IdentityFile DIR/none\n" };
         let config = format!("IdentityAgent {socket}\n{nothing}{}\n", self.config);
@@ -223,7 +223,7 @@ fn whoever_ssh_lets_in_gets_in() {
     }
     let authority = key(Algorithm::Ed25519);
     let prepare = |dir: &Path| save(&authority, &dir.join("authority"));
-    // All log in at once.
+    // All hosts log in concurrently.
     let more = "TrustedUserCAKeys DIR/authority.pub\nMaxStartups 100";
     let client = key(Algorithm::Ed25519);
     let sshd = Sshd::with(more, "127.0.0.1", &client, prepare);
@@ -255,7 +255,7 @@ fn whoever_ssh_lets_in_gets_in() {
         let said = status.env("NO_COLOR", "1").stdin(Stdio::null()).output().unwrap();
         String::from_utf8_lossy(&said.stderr).into_owned()
     };
-    // One brings the executor, and the others find it there.
+    // The first login uploads the executor, and the others reuse it.
     status(&inventory[1]);
     let said = status(&inventory.concat());
     for (number, login) in LOGINS.iter().enumerate() {
@@ -287,7 +287,7 @@ async fn a_server_that_turns_an_address_away_is_heard() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
-        // OpenSSH's words while `PerSourcePenalties` count.
+        // OpenSSH sends this line while `PerSourcePenalties` apply.
         let (mut client, _) = listener.accept().await.unwrap();
         let said =
             tokio::io::AsyncWriteExt::write_all(&mut client, b"Not allowed at this time\r\n");

@@ -1,10 +1,10 @@
-//! Beside OpenSSH: the same host keys and `known_hosts` files judged by `ssh` and by us, and the
-//! executor over a real `sshd`. What is not installed is skipped, and said.
+//! Comparisons with OpenSSH: `ssh` and our client verify the same host keys against the same
+//! `known_hosts` files. Also runs the executor over a real `sshd`.
 
 #![expect(
     clippy::unwrap_used,
     clippy::panic,
-    reason = "a test's helpers fail by panicking, and say what they skip"
+    reason = "test helpers fail by panicking"
 )]
 
 use std::path::{Path, PathBuf};
@@ -27,11 +27,11 @@ use tokio::net::TcpListener;
 
 const ECDSA: Algorithm = Algorithm::Ecdsa { curve: EcdsaCurve::NistP256 };
 
-/// A server with these keys that takes this password, from nobody else anything.
+/// An SSH server handler that accepts only this password.
 #[derive(Clone)]
 struct Door {
     password: Option<&'static str>,
-    /// Ask for it by keyboard-interactive.
+    /// Whether to request the password through keyboard-interactive authentication.
     asks: bool,
 }
 
@@ -106,7 +106,7 @@ async fn reach(ssh: SshTarget, options: &ConnectOptions) -> Result<Box<dyn Sessi
     connect(&target, options, &|_| {}).await
 }
 
-/// Whether we take the server's key: then only the login fails.
+/// Returns whether our client accepts the server's key, in which case only the login fails.
 async fn we_accept(dir: &Path, host: &str, port: u16, mode: HostKeyMode) -> bool {
     let target = SshTarget { port, ..SshTarget::new(host, "nobody") };
     match reach(target, &options(dir, mode)).await.err().unwrap() {
@@ -116,7 +116,7 @@ async fn we_accept(dir: &Path, host: &str, port: u16, mode: HostKeyMode) -> bool
     }
 }
 
-/// Whether `ssh` does.
+/// Returns whether `ssh` accepts the server's key.
 async fn openssh_accepts(dir: &Path, host: &str, port: u16, mode: &str) -> bool {
     let output = tokio::process::Command::new("ssh")
         .args(["-F", "/dev/null", "-p", &port.to_string(), "-l", "nobody"])
@@ -144,8 +144,8 @@ async fn openssh_accepts(dir: &Path, host: &str, port: u16, mode: &str) -> bool 
     accepted
 }
 
-/// Rows of `known_hosts` text: `HOST` is the name with its port, `OWN` the server's key, `OTHER`
-/// and `THIRD` two more of its type, `ECDSA` one of another type.
+/// Test cases of `known_hosts` content. `HOST` is the name with its port, `OWN` the server's key,
+/// `OTHER` and `THIRD` two more keys of the same type, and `ECDSA` a key of another type.
 const ROWS: &[(&str, &str)] = &[
     ("nothing is known", ""),
     ("the key is known", "HOST OWN\n"),
@@ -159,16 +159,16 @@ const ROWS: &[(&str, &str)] = &[
     ("a pattern with another key", "[127.0.0.*]:* OTHER\n"),
     ("a pattern with the right key", "[127.0.0.?]:* OWN\n"),
     ("negated: the line does not count", "*,!HOST OTHER\n"),
-    ("negation of somebody else", "*,!somebody OTHER\n"),
+    ("negation of another host", "*,!somebody OTHER\n"),
     ("tabs", "HOST\tOTHER\n"),
     ("indented", "   HOST OTHER\n"),
-    ("a comment is no key", "# HOST OTHER\n"),
+    ("a comment is not a key", "# HOST OTHER\n"),
     ("several names on a line", "a,HOST,b OTHER\n"),
     ("without the port", "127.0.0.1 OWN\n"),
     ("another key without the port", "127.0.0.1 OTHER\n"),
     ("another port", "[127.0.0.1]:1 OTHER\n"),
     ("damaged lines", "HOST\nHOST ssh-ed25519 AAAA\n@unknown HOST OTHER\n"),
-    ("no end of line", "HOST OTHER"),
+    ("no trailing newline", "HOST OTHER"),
     ("authority and plain", "@cert-authority HOST THIRD\nHOST OWN\n"),
 ];
 
@@ -200,7 +200,7 @@ async fn host_keys_are_judged_as_openssh_does() {
             }
             let us = we_accept(ours_dir.path(), "127.0.0.1", port, mode).await;
             let them = openssh_accepts(theirs_dir.path(), "127.0.0.1", port, theirs).await;
-            // A revoked key is refused even where checking is off: there we are stricter.
+            // Unlike `ssh`, our client refuses a revoked key even when checking is off.
             let stricter = row.contains("revoked and") || row.contains("and revoked");
             if us != them && !(stricter && mode == HostKeyMode::Off && !us) {
                 differences.push(format!("{row}, {theirs}: we {us}, ssh {them}"));
@@ -281,7 +281,7 @@ async fn a_password_is_tried_by_either_method_and_once() {
         let error = reach(target("guess"), &options).await.err().unwrap();
         assert!(matches!(error, RemoteError::Authentication { .. }), "{error:?}");
         assert!(!format!("{error:?}").contains("guess"), "{error:?}");
-        // Let in, and only then refused: this server opens no channel.
+        // The login succeeds, and the error comes afterwards: this server opens no channel.
         let error = reach(target("s3cret"), &options).await.err().unwrap();
         assert!(matches!(error, RemoteError::Unreachable { .. }), "{error:?}");
         assert!(error.to_string().contains("channel"), "{error}");
@@ -310,7 +310,7 @@ async fn the_executor_runs_over_a_real_sshd_and_ends_with_the_session() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     assert!(!sshd.log().contains("auth-agent"), "{}", sshd.log());
-    // What this test put into the cache of whoever runs it.
+    // Remove the executor that this test put into the current user's cache.
     std::fs::remove_file(&facts.executor_path).unwrap();
 }
 
@@ -343,7 +343,7 @@ async fn a_key_can_stay_in_the_agent() {
         .stderr(Stdio::null())
         .status();
     assert!(added.unwrap().success());
-    // The private half is gone from the disk: only the agent has it.
+    // The private key is no longer on disk: only the agent has it.
     std::fs::write(&client, "").unwrap();
     let ring = KeyRing::new(sshd.dir.path().join("none")).with_agent(Some(socket));
     let options = ConnectOptions {
@@ -351,13 +351,14 @@ async fn a_key_can_stay_in_the_agent() {
         executor: Executor::at("/bin/true"),
         ..options(sshd.dir.path(), HostKeyMode::AcceptNew)
     };
-    // Named by the inventory, it is found among eight; the server would stop at six.
+    // The key that the inventory names is found among eight, although the server allows only six
+    // attempts.
     let named = reach(sshd.target(), &options).await.err().unwrap();
     let unnamed = SshTarget { keys: Vec::new(), identities_only: false, ..sshd.target() };
     let unnamed = reach(unnamed, &options).await.err().unwrap();
     agent.kill().unwrap();
     agent.wait().unwrap();
-    // Let in: what is pushed is no executor.
+    // The login succeeds: the error is that the uploaded program is not an executor.
     assert!(matches!(named, RemoteError::Executor { .. }), "{named:?}");
     assert!(matches!(unnamed, RemoteError::Authentication { .. }), "{unnamed:?}");
 }
@@ -370,7 +371,7 @@ async fn a_server_with_weak_algorithms_only_is_refused() {
         let options = options(sshd.dir.path(), HostKeyMode::AcceptNew);
         let error = reach(sshd.target(), &options).await.err().unwrap();
         assert!(matches!(error, RemoteError::Unreachable { .. }), "{error:?}");
-        assert!(error.to_string().contains("in common that is safe"), "{error}");
+        assert!(error.to_string().contains("algorithm in common; the server offers"), "{error}");
     }
 }
 

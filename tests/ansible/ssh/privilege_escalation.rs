@@ -1,7 +1,6 @@
-//! Becoming another user by the real sudo and doas over a real sshd. What is not installed, or needs
-//! root, is skipped, and said.
+//! Privilege escalation with the real sudo and doas over a real sshd. The tests need root.
 
-#![expect(clippy::unwrap_used, clippy::panic, reason = "a test's helpers fail by panicking")]
+#![expect(clippy::unwrap_used, clippy::panic, reason = "test helpers fail by panicking")]
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -15,10 +14,10 @@ use k3sup_rs::host::protocol::{Change, CommandSpec, Done, FileContent, Observed,
 use k3sup_rs::remote::hostkey::HostKeyMode;
 use k3sup_rs::remote::{Become, Method, RemoteError, Session, SshTarget};
 
-/// So that each has a name of its own.
+/// A counter that gives each test user a unique name.
 static PEOPLE: AtomicU32 = AtomicU32::new(0);
 
-/// A user of this machine with a password, and what sudo and doas let it do; gone with the test.
+/// A temporary local user with a password and sudo or doas rules, removed on drop.
 struct Person {
     name: String,
 }
@@ -45,7 +44,7 @@ impl Person {
         Path::new("/etc/sudoers.d").join(&self.name)
     }
 
-    /// `WHO` is the user.
+    /// Writes the user's sudoers rules. `WHO` is replaced with the user name.
     fn may(&self, rules: &str) {
         let rules = rules.replace("WHO", &self.name) + "\n";
         std::fs::write(self.sudoers(), rules).unwrap();
@@ -66,7 +65,8 @@ impl Drop for Person {
     }
 }
 
-/// Looks for the password where no secret may be, all the time.
+/// A background thread that continuously searches all command lines and environments for the
+/// password.
 struct Watch {
     stop: Arc<AtomicBool>,
     thread: Option<std::thread::JoinHandle<Vec<String>>>,
@@ -100,7 +100,7 @@ impl Watch {
     }
 }
 
-/// The executor answers as root, and every byte gets through.
+/// Asserts that the executor runs as root and that binary data reaches it unchanged.
 async fn works(session: Result<Box<dyn Session>, RemoteError>, about: &str) {
     let mut session = session.unwrap_or_else(|error| panic!("{about}: {error:?}"));
     let argv = ["id", "-u"].map(str::to_owned).to_vec();
@@ -121,10 +121,10 @@ async fn works(session: Result<Box<dyn Session>, RemoteError>, about: &str) {
         validate: Vec::new(),
     };
     assert_eq!(session.change(vec![put]).await.unwrap(), [Ok(Done::Ok)], "{about}");
-    assert!(std::fs::read(&path).unwrap() == bytes, "{about}: the bytes are other ones");
+    assert!(std::fs::read(&path).unwrap() == bytes, "{about}: the file content differs");
 }
 
-/// A refusal of sudo: its words and its hint.
+/// Returns the message and the hint of a failed privilege escalation.
 fn refused(session: Result<Box<dyn Session>, RemoteError>, about: &str) -> String {
     match session.err().unwrap() {
         RemoteError::Become { message, hint } => format!("{message} ({})", hint.unwrap()),
@@ -194,7 +194,7 @@ async fn a_host_without_sudo_says_so() {
     assert!(said.contains("not found") && said.contains("install sudo"), "{said}");
 }
 
-/// `doas.conf`, gone with the test.
+/// A guard that removes `doas.conf` on drop.
 struct Rules<'a>(&'a Path);
 
 impl Drop for Rules<'_> {
@@ -257,7 +257,7 @@ fn passwords_are_asked_for_on_the_command_line() {
     assert_eq!(watch.found(), Vec::<String>::new());
 }
 
-/// Plays that log in as FIRST, who may become anybody, and as SECOND, who may not.
+/// Plays that log in as FIRST, who may become any user, and as SECOND, who may not.
 const TWO_LOGINS: &str = r#"
 - hosts: all
   remote_user: FIRST
@@ -283,7 +283,7 @@ const TWO_LOGINS: &str = r#"
     - assert: {that: [who.stdout == 'SECOND', ansible_user_id == 'SECOND']}
 "#;
 
-/// A play in which nobody is root.
+/// A play that never runs as root.
 const NO_ROOT: &str = r#"
 - hosts: all
   remote_user: SECOND

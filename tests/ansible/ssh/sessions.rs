@@ -1,9 +1,9 @@
-//! Reaching a host over real SSH: a lab host's server on loopback, keys, host keys, the push of the
-//! executor, lost links.
+//! SSH sessions with a lab host's server on loopback: client keys, host keys, the executor upload
+//! and lost connections.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a test's helpers fail by panicking, and say what they skip"
+    reason = "test helpers fail by panicking"
 )]
 
 use std::net::{IpAddr, SocketAddr};
@@ -27,7 +27,7 @@ use russh::keys::{Algorithm, EcdsaCurve, PrivateKey, PublicKey};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 
-/// A lab host in a directory of its own, ended with the test.
+/// A lab host in its own directory, stopped on drop.
 struct Host {
     dir: tempfile::TempDir,
     address: IpAddr,
@@ -35,7 +35,7 @@ struct Host {
 }
 
 impl Host {
-    /// `number` makes the loopback address: one per test.
+    /// Starts a host. `number` selects the loopback address and must be unique per test.
     fn start(number: u8) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let address = IpAddr::from([127, 78, 1, number]);
@@ -66,7 +66,7 @@ impl Host {
         self.process = Some(process);
         let until = Instant::now() + Duration::from_secs(120);
         while std::net::TcpStream::connect((self.address, SSH_PORT)).is_err() {
-            assert!(Instant::now() < until, "the lab host does not come up");
+            assert!(Instant::now() < until, "the lab host did not start");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -78,7 +78,7 @@ impl Host {
         }
     }
 
-    /// Gives the host another key and starts it again.
+    /// Replaces the host key and restarts the host.
     fn change_key(&mut self, algorithm: Algorithm) {
         self.power_off();
         let key = PrivateKey::random(&mut rand::rng(), algorithm).unwrap();
@@ -92,7 +92,7 @@ impl Host {
         PrivateKey::from_openssh(text).unwrap().public_key().clone()
     }
 
-    /// The executors and left-overs in the login user's cache.
+    /// Returns the executors and leftover files in the login user's cache.
     fn cache(&self) -> Vec<String> {
         let Ok(entries) = std::fs::read_dir(self.root().join("root/.cache/k3sup-rs")) else {
             return Vec::new();
@@ -100,7 +100,7 @@ impl Host {
         entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
     }
 
-    /// One executor is in the cache, and the stamp that says when it was verified.
+    /// Asserts that the cache holds one executor and the stamp that records when it was verified.
     fn has_one_executor(&self) {
         let mut names = self.cache();
         names.sort_unstable();
@@ -138,7 +138,7 @@ fn options(known_hosts: &Path, mode: HostKeyMode) -> ConnectOptions {
     }
 }
 
-/// Connects and gives what was told on the way.
+/// Connects, and returns the result with the reported progress events.
 async fn reach(
     target: &SshTarget,
     options: &ConnectOptions,
@@ -263,7 +263,7 @@ async fn a_key_that_is_not_accepted_is_named() {
     let error = reach(&target, &options).await.0.err().unwrap();
     assert!(matches!(error, RemoteError::Authentication { .. }), "{error:?}");
     assert!(error.to_string().contains(wrong.to_str().unwrap()), "{error}");
-    // The right one after a wrong one is fine.
+    // The right key still works after a wrong one.
     let target = SshTarget { keys: vec![wrong, host.target().keys.remove(0)], ..host.target() };
     assert!(reach(&target, &options).await.0.is_ok());
 }
@@ -273,7 +273,7 @@ async fn nobody_there_is_said_within_the_limit() {
     let dir = tempfile::tempdir().unwrap();
     let mut options = options(&dir.path().join("known"), HostKeyMode::AcceptNew);
     options.connect_timeout = Duration::from_secs(3);
-    // Takes connections and says nothing.
+    // This listener accepts connections but never responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let target = SshTarget {
         port: silent.local_addr().unwrap().port(),
@@ -289,7 +289,8 @@ async fn nobody_there_is_said_within_the_limit() {
     assert!(error.to_string().contains("refused"), "{error}");
 }
 
-/// A link to `to` that is cut once so many bytes went there; 0 is never.
+/// Starts a proxy to `to` that drops a connection after forwarding `cut_after` bytes; 0 means
+/// never.
 async fn link(to: SocketAddr, cut_after: Arc<AtomicU64>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -337,13 +338,14 @@ async fn a_link_cut_while_pushing_leaves_nothing_behind() {
         SshTarget { address: address.ip().to_string(), port: address.port(), ..host.target() };
     for percent in [1, 50, 99] {
         cut.store(size / 100 * percent, Ordering::SeqCst);
-        // Below the two minutes that a chunk may take: noticed by the cut, not by the clock.
+        // The limit is below the two-minute chunk timeout, so the error must come from the
+        // disconnect.
         let limit = Duration::from_secs(110);
         let reached = tokio::time::timeout(limit, reach(&target, &options)).await;
-        let error = reached.expect("the cut is not noticed").0.err().unwrap();
+        let error = reached.expect("the disconnect was not detected").0.err().unwrap();
         assert!(matches!(error, RemoteError::Unreachable { .. }), "{error:?}");
         assert!(error.to_string().contains("pushing"), "{error}");
-        // The host notices the end of its input a moment later.
+        // The host detects the end of its input a moment later.
         let until = Instant::now() + Duration::from_secs(120);
         while !host.cache().is_empty() {
             assert!(Instant::now() < until, "left behind: {:?}", host.cache());
@@ -379,9 +381,9 @@ async fn a_link_cut_under_a_big_change_is_noticed_and_leaves_the_old_file() {
         backup: false,
         validate: Vec::new(),
     };
-    // Below the limit for an answer: noticed by the cut, not by the clock.
+    // The limit is below the response timeout, so the error must come from the disconnect.
     let made = tokio::time::timeout(Duration::from_secs(120), session.change(vec![put])).await;
-    let error = made.expect("the cut is not noticed").unwrap_err();
+    let error = made.expect("the disconnect was not detected").unwrap_err();
     assert!(matches!(error, RemoteError::Unreachable { .. }), "{error:?}");
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "old");
 }
@@ -391,7 +393,7 @@ async fn a_lost_host_is_a_typed_loss_and_stays_lost() {
     let mut host = Host::start(6);
     let options = options(&host.dir.path().join("known"), HostKeyMode::AcceptNew);
     let mut session = reach(&host.target(), &options).await.0.unwrap();
-    // It ends with the test's directory, long after the host is lost.
+    // The script exits when the test's directory is removed, long after the host is lost.
     let script = format!("while test -d {}; do sleep 0.1; done", host.dir.path().display());
     let waits = CommandSpec { timeout_ms: 120_000, ..command(&["sh", "-c", &script]) };
     let slow = tokio::spawn(async move {
@@ -412,7 +414,7 @@ async fn twenty_first_contacts_at_once_write_twenty_lines() {
     let host = Host::start(7);
     let known = host.dir.path().join("known");
     let options = options(&known, HostKeyMode::AcceptNew);
-    // Pushed once, so that the twenty only connect.
+    // Upload the executor first, so that the twenty sessions only connect.
     reach(&host.target(), &options).await.0.unwrap();
     let to = SocketAddr::new(host.address, SSH_PORT);
     let mut contacts = Vec::new();
@@ -438,7 +440,7 @@ async fn twenty_first_contacts_at_once_write_twenty_lines() {
 async fn a_binary_for_another_machine_is_refused_before_it_is_pushed() {
     let host = Host::start(8);
     let mut bytes = std::fs::read(crate::support::BINARY).unwrap();
-    // `e_machine` of elf(5): 21 is a 64-bit PowerPC, where no test runs.
+    // `e_machine` of elf(5): 21 is 64-bit PowerPC, on which the tests never run.
     bytes[18..20].copy_from_slice(&21_u16.to_le_bytes());
     let other = host.dir.path().join("other");
     std::fs::write(&other, bytes).unwrap();
