@@ -95,7 +95,7 @@ def serve_api(address: tuple[str, int], cluster: str) -> None:
         def act(self, store: str, verb: str, parts: list[str], query: str, body: Json) -> tuple[int, Any]:
             namespace = parts[1] if len(parts) > 1 else body.get("metadata", {}).get("name")
             space, going = f"{store}/{namespace}", f"{store}/{namespace}.going"
-            # A namespace goes only after a while.
+            # Deleting a namespace takes a while.
             if os.path.exists(going) and time.time() - os.path.getmtime(going) > 2:
                 for name in os.listdir(space):
                     os.remove(f"{space}/{name}")
@@ -132,7 +132,7 @@ def serve_api(address: tuple[str, int], cluster: str) -> None:
                 return 409, "AlreadyExists"
             finally:
                 os.remove(part)
-            # Now and then an answer is lost.
+            # Occasionally a response is dropped.
             return 201, "no answer" if self.server.created % 20 == 0 else body
 
         def page(self, space: str, query: str) -> Json:

@@ -1,4 +1,4 @@
-"""Tokens and certificate authorities, and how a server founds or joins a cluster."""
+"""Tokens and certificate authorities, and how a server creates or joins a cluster."""
 
 import binascii
 import hashlib
@@ -53,7 +53,7 @@ def cluster_at(state: Json, url: str) -> Json | None:
         for member in cluster["members"]:
             if member["address"] == address[1] and alive(state, member["node"]) and quorum(state, cluster):
                 return cluster
-        # Servers that keep no store are no members.
+        # Servers without etcd are not members.
         for node in cluster["nodes"].values():
             name, is_server = node["metadata"]["name"], "node-role.kubernetes.io/control-plane" in node["metadata"]["labels"]
             if is_server and (cluster["external"] or quorum(state, cluster)) and node["status"]["addresses"][0]["address"] == address[1] and alive(state, name):

@@ -136,7 +136,7 @@ def from_shelf(state: Json, member: str) -> Json | None:
     for life in reversed(state.get("shelf", [])):
         if any(one["name"] == member for one in life["members"]):
             if any(is_alive(pid) and node.startswith("server") for node, pid in state["alive"].items()):
-                # Old data beside new data: a real K3s may bring the old cluster back to life.
+                # With both old and new data running, a real K3s may revive the old cluster.
                 state["revived"] = state.get("revived", []) + [member]
                 return None
             state["clusters"][life["ca_hash"]] = life

@@ -110,7 +110,7 @@ def save(flags: Json, cluster: Json, member: Json, directory: str) -> None:
     os.chmod(f"{directory}/{name}", 0o600)
     log("info", f"Snapshot {name} saved." if asks_the_server() else f"Saving etcd snapshot to {directory}/{name}")
     if bucket:
-        # A failed upload is only logged by the server, and S3 is pruned all the same.
+        # A failed upload is only logged by the server, and S3 is pruned anyway.
         try:
             bucket.upload(name, content)
             log("info", f"Snapshot {name} saved.")

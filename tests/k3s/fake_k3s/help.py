@@ -19,7 +19,7 @@ SERVER_FLAGS = """
 """.split()
 # Accepted, but not listed by `--help`.
 HIDDEN_SERVER_FLAGS = ["disable-agent", "disable-apiserver", "disable-controller-manager", "disable-etcd", "disable-scheduler"]
-# The first releases with a server flag. The last one is invented, to play a K3s that is newer than the product.
+# The first releases with a server flag. The last one is invented, to simulate a K3s that is newer than the product.
 LATER_SERVER_FLAGS = {"etcd-arg": "1.22.4", "etcd-snapshot-compress": "1.23.2", "flag-of-the-future": "1.99.0"}
 
 

@@ -78,14 +78,14 @@ def kubectl(args: list[str]) -> None:
             name = rest[2]
             if cluster["nodes"].pop(name, None):
                 cluster["cordoned"] = [one for one in cluster.get("cordoned", []) if one != name]
-                # Its unit would start it again, to join anew or to found a cluster.
+                # Its unit would start it again, and it would rejoin or create a cluster.
                 if any(one["node"] == name for one in cluster["members"]) and alive(state, name):
                     state["removed_running"] = name
                 cluster["electing"] = [one["node"] for one in cluster["members"][:1]] == [name]
                 cluster["members"] = [one for one in cluster["members"] if one["node"] != name]
                 print(f'node "{name}" deleted')
         elif rest[:2] == ["delete", "secret"]:
-            # The first member leads: once it is gone, nothing is written until there is another leader.
+            # The first member is the leader: once it is removed, writes fail until another is elected.
             if cluster.pop("electing", False):
                 sys.exit("Unable to connect to the server: net/http: request canceled")
             for secret in rest[2:]:

@@ -17,7 +17,7 @@ STARTUP = 0.6
 
 
 def is_unlabelled() -> bool:
-    """Return whether to play a server that has just joined, which K3s has not labelled yet."""
+    """Return whether to simulate a server that has just joined, which K3s has not labelled yet."""
     return os.path.exists(ROOT + "/fake-k3s-unlabelled")
 
 

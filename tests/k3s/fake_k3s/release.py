@@ -1,4 +1,4 @@
-"""The K3s release being played, and helpers that select behaviour by its version."""
+"""The K3s simulated release, and helpers that select behaviour by its version."""
 
 import os
 
@@ -13,7 +13,7 @@ BROKEN: bool = False
 
 
 def version() -> str:
-    """Return the version being played. A test can override it for one host with a file."""
+    """Return the simulated version. A test can override it for one host with a file."""
     other = ROOT + "/fake-k3s-version"
     return read(other).strip() if os.path.exists(other) else VERSION
 
@@ -25,12 +25,12 @@ def numbers(text: str) -> tuple[int, int]:
 
 
 def minor() -> int:
-    """Return the minor number of the version being played."""
+    """Return the minor number of the simulated version."""
     return numbers(version())[0]
 
 
 def since(*first_releases: str) -> bool:
-    """Return whether the version being played has a change that first appeared in these releases.
+    """Return whether the simulated version has a change that first appeared in these releases.
 
     K3s backports most changes, so name the first patch release of every minor version that received it, for
     example `since("1.28.3", "1.27.7", "1.26.10")`. Minor versions newer than all of them have the change.

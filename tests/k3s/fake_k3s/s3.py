@@ -11,7 +11,7 @@ DEFAULT_RETENTION = 5
 
 
 def has_retention_flag() -> bool:
-    """`etcd-s3-retention` came in August 2025 (pkg/cli/cmds/etcd_snapshot.go, k3s#12669 and its backports)."""
+    """`etcd-s3-retention` was added in August 2025 (pkg/cli/cmds/etcd_snapshot.go, k3s#12669 and its backports)."""
     return release.since("1.33.4", "1.32.8", "1.31.12")
 
 

@@ -21,7 +21,7 @@ from .supervisor import supervise
 
 
 def server(config: Json) -> None:
-    """Found, join or resume a cluster, then serve until terminated."""
+    """Create, join or resume a cluster, then serve until terminated."""
     data_dir, name = config["data-dir"], config["node-name"]
     db = f"{data_dir}/server/db"
     token = token_of(config)
@@ -57,7 +57,7 @@ def server(config: Json) -> None:
                 fatal("Error: invalid flag use; --server is required with --disable-etcd")
             cluster = join(state, config, token, data_dir)
         elif config.get("cluster-init") and not config.get("server"):
-            # From SQLite the cluster goes on with its CA and its nodes.
+            # A cluster that migrates from SQLite keeps its CA and its nodes.
             cluster = own_cluster(state, data_dir) if os.path.exists(f"{db}/state.db") else None
             cluster = cluster or found(state, config, token, data_dir)
             member = add_member(state, cluster, config, db)
@@ -69,7 +69,7 @@ def server(config: Json) -> None:
             cluster = join(state, config, token, data_dir)
             member = add_member(state, cluster, config, db)
         else:
-            # K3s alone: SQLite.
+            # A standalone server uses SQLite.
             fresh = not os.path.exists(f"{db}/state.db")
             cluster = found(state, config, token or os.urandom(16).hex(), data_dir) if fresh else own_cluster(state, data_dir)
             write(f"{db}/state.db", "sqlite")
@@ -88,7 +88,7 @@ def server(config: Json) -> None:
         state["alive"][name] = os.getpid()
         state["no_api"] = [node for node in state.get("no_api", []) if node != name] + [name] * bool(config.get("disable-apiserver"))
         write(f"{data_dir}/agent/kubelet.kubeconfig", json.dumps({"cluster": hash_}))
-        # A server's own password is compared with its own file; what the cluster knows of it is only warned about.
+        # A server's own password is compared with its own file; a mismatch with the cluster's copy is only a warning.
         if not register(cluster, config, "server", member and member["name"]):
             log("warning", f"error ensuring node password secret for pre-validated node '{name}': hash does not match")
     data = lambda name: base64.b64encode(read(f"{release.TLS}/{name}").encode()).decode()

@@ -83,7 +83,7 @@ def settings(command: str, args: list[str]) -> Json:
             config.setdefault(name, os.environ[variable])
     config.setdefault("data-dir", DEFAULT_DATA_DIR)
     config.setdefault("node-name", os.path.basename(ROOT))
-    # The node's name has it, its member's has not.
+    # The ID suffix is part of the node name, but not of the member name.
     config["host-name"] = config["node-name"]
     if config.get("with-node-id"):
         path = f"{ROOT}/etc/rancher/node/id"

@@ -13,7 +13,7 @@ from .token import rotate
 
 
 def supervise(address: str, name: str, data_dir: str, known: str) -> None:
-    """Serve in the background. Until its next start, a server accepts the token `known` at this one."""
+    """Serve in the background. Until its next start, a server accepts the token `known` that it started with."""
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def answer(self, status: int, message: str = "") -> None:
