@@ -1,14 +1,15 @@
-//! The same playbook, run by Ansible and by this program on the same hosts: 20 tasks, from
-//! nothing and with nothing to change; and a file of 64 MiB beside `scp`. "First run" is on hosts that
-//! have no executor; the one "of a build" packs it too.
+//! Compares Ansible and this program on the same hosts: a playbook of 20 tasks, on clean hosts and
+//! with nothing to change, and the upload of a 64 MiB file against `scp`. "First run" uses hosts
+//! without an executor; "first run of a build" also compresses the executor.
 //!
-//! `K3SUP_TEST_HOSTS=$(cargo xtask host-image hosts-python python3) cargo bench --bench ansible [-- ROUNDS hosts=1,5,10]`
-//! as root; the recorded results are in docs/benchmarks.md. `BENCH_BINARY` is the program to measure,
-//! if not the one that was built for this. Hosts are systemd-nspawn machines with Debian's OpenSSH and
-//! systemd. In each round both do the same on the same hosts, and hosts must be the same afterwards.
+//! Run `K3SUP_TEST_HOSTS=$(cargo xtask host-image hosts-python python3) cargo bench --bench ansible
+//! [-- ROUNDS
+//! hosts=1,5,10]` as root; the recorded results are in docs/benchmarks.md. `BENCH_BINARY` overrides
+//! the program to measure. The hosts are systemd-nspawn machines with Debian's OpenSSH and systemd.
+//! In each round, both tools must leave the hosts in the same state.
 //!
-//! Processor time is counted when this process is in a control group of its own:
-//! `mkdir /sys/fs/cgroup/cpuacct/bench; echo $$ >/sys/fs/cgroup/cpuacct/bench/cgroup.procs` in the shell.
+//! CPU time is measured only if this process is in its own cgroup: run `mkdir
+//! /sys/fs/cgroup/cpuacct/bench; echo $$ >/sys/fs/cgroup/cpuacct/bench/cgroup.procs` in the shell.
 
 #![allow(
     clippy::expect_used,
@@ -17,13 +18,13 @@
     clippy::print_stderr,
     clippy::print_stdout,
     unreachable_pub,
-    reason = "a benchmark fails by panicking and tells by printing"
+    reason = "benchmarks fail by panicking, and print their results"
 )]
 
-#[allow(dead_code, reason = "not all that tests do with control groups is done here")]
+#[allow(dead_code, reason = "the benchmark uses only part of this test module")]
 #[path = "../../tests/hosts/cgroups.rs"]
 mod cgroups;
-#[expect(dead_code, reason = "not all that tests do with machines is done here")]
+#[expect(dead_code, reason = "the benchmark uses only part of this test module")]
 #[path = "../../tests/hosts/machines.rs"]
 mod machines;
 mod site;
@@ -42,7 +43,7 @@ fn main() {
     let counts: Vec<usize> =
         hosts.split(',').map(|word| word.parse().expect("hosts=1,5")).collect();
     let most = counts.iter().max().copied().unwrap_or(1);
-    let site = Site::boot(u8::try_from(most).expect("few hosts"));
+    let site = Site::boot(u8::try_from(most).expect("at most 255 hosts"));
     println!("{}\n", site.about());
     for count in counts {
         table::head("Ansible");
@@ -52,7 +53,7 @@ fn main() {
     }
 }
 
-/// First runs and runs with nothing to change.
+/// Measures first runs and runs with nothing to change.
 fn playbook(site: &Site, count: usize, rounds: usize) {
     let [mut fresh, mut first, mut known, mut quiet] =
         ["first run of a build", "first run", "first run, pushed before", "no change"]
@@ -67,7 +68,7 @@ fn playbook(site: &Site, count: usize, rounds: usize) {
         fresh.add(theirs, site.play(Tool::Ours, count, true));
         site.clean(count, true);
         first.add(theirs, site.play(Tool::Ours, count, true));
-        assert_eq!(made, site.state(count), "hosts are not what Ansible made of them");
+        assert_eq!(made, site.state(count), "the hosts differ from the state that Ansible produced");
         quiet.add(theirs_quiet, site.play(Tool::Ours, count, false));
         site.clean(count, false);
         known.add(theirs, site.play(Tool::Ours, count, true));
@@ -77,7 +78,7 @@ fn playbook(site: &Site, count: usize, rounds: usize) {
     }
 }
 
-/// The push of a file; hosts have the executor.
+/// Measures a file upload to hosts that already have the executor.
 fn file(site: &Site, count: usize, rounds: usize) {
     let mut row = Row::new("64 MiB", count);
     for _ in 0..rounds {

@@ -1,4 +1,4 @@
-//! The hosts of the site, and the tools that work on them.
+//! The benchmark's hosts and the tools that configure them.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -12,13 +12,13 @@ use crate::took::{Took, Watch};
 /// The playbook with its templates and files.
 const PLAYBOOK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/ansible/web/notes.yml");
 
-/// Where `cargo xtask tools` installs Ansible.
+/// The directory in which `cargo xtask tools` installs Ansible.
 const ANSIBLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/ansible/bin");
 
-/// Length of the file that is pushed.
+/// The size of the uploaded file.
 const FILE_BYTES: usize = 64 * 1024 * 1024;
 
-/// What makes a host as if nothing had been there.
+/// A script that undoes the playbook and the upload on a host.
 const CLEAN: &str = "\
 systemctl disable --now -q notes.service 2>/dev/null
 rm -rf /etc/notes /srv/notes /var/log/notes /usr/local/bin/notes /etc/systemd/system/notes.service \
@@ -26,7 +26,7 @@ rm -rf /etc/notes /srv/notes /var/log/notes /usr/local/bin/notes /etc/systemd/sy
 : >/etc/motd
 systemctl daemon-reload; systemctl reset-failed -q notes.service 2>/dev/null; true";
 
-/// What the playbook is about, as it is.
+/// A script that prints the state that the playbook manages.
 const STATE: &str = "\
 cd / && find etc/notes srv/notes var/log/notes usr/local/bin/notes etc/motd \
 etc/systemd/system/notes.service -printf '%M %u %g %p %l\n' | sort
@@ -34,7 +34,7 @@ find etc/notes srv/notes var/log/notes usr/local/bin/notes etc/motd \
 etc/systemd/system/notes.service -type f -exec sha256sum {} + | sort
 systemctl is-enabled notes; systemctl is-active notes";
 
-/// Who works.
+/// The tool being measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tool {
     Ansible,
@@ -42,9 +42,9 @@ pub enum Tool {
     Ours,
 }
 
-/// Hosts in a network of their own.
+/// The hosts, in a private network.
 pub struct Site {
-    // Dropped before what they stand on.
+    // The machines must drop before their network.
     machines: Vec<Machine>,
     network: Network,
     binary: PathBuf,
@@ -76,7 +76,7 @@ impl Site {
         self.network.dir.path().join(name)
     }
 
-    /// Writes what the tools need here.
+    /// Writes the tools' configuration and input files.
     fn prepare(&self) {
         let known: String = self.machines.iter().map(known_host).collect();
         fs::write(self.path("known_hosts"), known).expect("a file");
@@ -96,7 +96,7 @@ impl Site {
         fs::write(self.path("ansible.cfg"), config).expect("a file");
     }
 
-    /// The inventory of the first `count` hosts, which both tools read.
+    /// Writes an inventory of the first `count` hosts for both tools, and returns its path.
     fn inventory(&self, count: usize) -> PathBuf {
         let mut text = format!(
             "web:\n  vars:\n    ansible_user: root\n    ansible_ssh_private_key_file: {}\n    \
@@ -113,7 +113,7 @@ impl Site {
         path
     }
 
-    /// A program here, in the hosts' network.
+    /// Returns a command that runs on the control node, in the hosts' network.
     fn command(&self, program: impl AsRef<Path>) -> Command {
         let mut command = self.network.command("env");
         command.current_dir(self.network.home()).args(["-i", "LANG=C.UTF-8", "NO_COLOR=1"]);
@@ -124,7 +124,8 @@ impl Site {
         command
     }
 
-    /// Runs the playbook; every host must say that something was changed, or that nothing was.
+    /// Runs the playbook. Asserts that every host changed if `changes` is set, and that none did
+    /// otherwise.
     pub fn play(&self, tool: Tool, count: usize, changes: bool) -> Took {
         let inventory = self.inventory(count);
         let mut command = match tool {
@@ -144,7 +145,7 @@ impl Site {
         took
     }
 
-    /// Pushes the long file; it must arrive.
+    /// Uploads the large file and verifies its checksum.
     pub fn push(&self, tool: Tool, count: usize) -> Took {
         let mut commands = Vec::new();
         if tool == Tool::Ours {
@@ -181,7 +182,8 @@ impl Site {
         took
     }
 
-    /// Removes what was made; with `executor` also the executor, and Ansible's open connections.
+    /// Cleans the hosts and closes Ansible's connections. With `executor`, also removes the
+    /// executor.
     pub fn clean(&self, count: usize, executor: bool) {
         for machine in &self.machines[..count] {
             self.network.must_on(machine, CLEAN);
@@ -193,24 +195,24 @@ impl Site {
         for socket in sockets {
             let mut ssh = self.command("ssh");
             ssh.args(["-O", "exit", "-S"]).arg(socket.path()).arg("host");
-            // A connection that has ended by itself is fine.
+            // The connection may have closed already.
             let _ = ssh.stdin(Stdio::null()).output();
         }
     }
 
-    /// Removes what our runs left here: the next packs the executor anew.
+    /// Clears the control node's cache, so that the next run compresses the executor again.
     pub fn forget(&self) {
-        // Nothing is there before the first.
+        // The cache does not exist before the first run.
         let _ = fs::remove_dir_all(self.network.home().join(".cache/k3sup-rs"));
     }
 
-    /// What hosts are after a run.
+    /// Returns the state of each host.
     pub fn state(&self, count: usize) -> Vec<String> {
         let machines = &self.machines[..count];
         machines.iter().map(|machine| self.network.must_on(machine, STATE)).collect()
     }
 
-    /// What is compared.
+    /// Returns the versions of the compared tools.
     pub fn about(&self) -> String {
         let version = |program: &str, argument: &str| {
             let output = done(program, self.command(program).arg(argument));
@@ -227,13 +229,13 @@ impl Site {
     }
 }
 
-/// A line of `known_hosts`.
+/// Returns a machine's `known_hosts` line.
 fn known_host(machine: &Machine) -> String {
     let public = fs::read_to_string(machine.root.join("etc/ssh/ssh_host_ed25519_key.pub"));
     format!("{} {}", machine.address, public.expect("a host key"))
 }
 
-/// Runs a program to its end, which must be a good one.
+/// Runs a program, asserts that it succeeds, and returns its output.
 #[track_caller]
 fn done(what: &str, command: &mut Command) -> Output {
     let output = command.stdin(Stdio::null()).output();

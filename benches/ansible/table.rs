@@ -1,8 +1,8 @@
-//! The tables of results: medians of rounds.
+//! Result tables, with medians over the rounds.
 
 use crate::took::Took;
 
-/// One kind of run, again and again.
+/// The measurements of one scenario over all rounds.
 pub(crate) struct Row {
     what: &'static str,
     hosts: usize,
@@ -15,13 +15,13 @@ impl Row {
         Self { what, hosts, theirs: Vec::new(), ours: Vec::new() }
     }
 
-    /// What one round showed.
+    /// Records one round.
     pub(crate) fn add(&mut self, theirs: Took, ours: Took) {
         self.theirs.push(theirs);
         self.ours.push(ours);
     }
 
-    /// The ratio is the median of the rounds' ratios.
+    /// Prints the row. Its ratio is the median of the per-round ratios.
     pub(crate) fn print(self) {
         let wall = |took: &Took| took.wall.as_secs_f64();
         let ratios = self.theirs.iter().zip(&self.ours);
@@ -40,7 +40,7 @@ impl Row {
     }
 }
 
-/// Prints the head of a table of what `other` takes and what we take.
+/// Prints the header of a table that compares `other` with this program.
 pub(crate) fn head(other: &str) {
     println!(
         "| {:<24} | hosts | rounds | {other:>7} s |     CPU s |   ours s |    CPU s |     × |",

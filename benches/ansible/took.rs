@@ -1,17 +1,17 @@
-//! What a run takes: time, and processor time of all that takes part in it.
+//! Measures the wall-clock time of a run, and the CPU time of all processes involved.
 
 use std::fs;
 use std::time::{Duration, Instant};
 
-/// What a run took.
+/// The duration of a run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Took {
     pub(crate) wall: Duration,
-    /// Of the tool, what it started, and the hosts; `None` where nobody counts it.
+    /// The CPU time of the tool, its children and the hosts, or `None` without CPU accounting.
     pub(crate) cpu: Option<Duration>,
 }
 
-/// Counts from now on.
+/// A running measurement.
 pub(crate) struct Watch {
     begun: Instant,
     cpu: Option<Duration>,
@@ -29,8 +29,8 @@ impl Watch {
     }
 }
 
-/// Processor time of this process's control group, in which the hosts are, too. Only of one of its own: in
-/// the group of all processes everything would be counted.
+/// Returns the CPU time of this process's cgroup, which includes the hosts. Returns `None` in the
+/// root cgroup, which would count unrelated processes.
 fn cpu() -> Option<Duration> {
     let own = fs::read_to_string("/proc/self/cgroup").ok()?;
     own.lines().find_map(|line| {

@@ -1,13 +1,14 @@
-//! `etcdctl check perf --load=l` against a member of this node, a member of etcd (both stand-alone and
-//! without TLS), and a server that answers every call at once and keeps nothing: what the client can ask
-//! for on this machine, which is as far as any server can come.
+//! Runs `etcdctl check perf --load=l` against the built-in node and etcd (both stand-alone, without
+//! TLS), and against a no-op server. The no-op server shows the most that the client can send on
+//! this machine, which is the limit for any server.
 //!
-//! The client takes a request every 125 µs from a bucket with room for one (etcd
-//! `etcdctl/ctlv3/command/check.go`): what it misses by waking up late it does not make up for. So
-//! what it prints as throughput tells as much of the cores that it shares with the server as of the server.
+//! The client takes one request every 125 µs from a token bucket of size one (etcd
+//! `etcdctl/ctlv3/command/check.go`), so it never makes up for a late wake-up. Its reported
+//! throughput therefore depends as much on the cores that it shares with the server as on the
+//! server.
 //!
-//! `cargo bench --bench check [-- ROUNDS]` with etcd 3.5 and etcdctl in PATH; a round takes three minutes.
-//! The recorded results are in docs/benchmarks.md.
+//! Run `cargo bench --bench check [-- ROUNDS]` with etcd 3.5 and etcdctl in PATH. A round takes
+//! three minutes. The recorded results are in docs/benchmarks.md.
 
 #![allow(
     clippy::expect_used,
@@ -15,10 +16,10 @@
     clippy::panic,
     clippy::print_stdout,
     clippy::cast_precision_loss,
-    reason = "a benchmark fails by panicking and tells by printing"
+    reason = "benchmarks fail by panicking, and print their results"
 )]
 
-#[allow(dead_code, reason = "this bench needs one member of it")]
+#[allow(dead_code, reason = "this benchmark needs only a single member")]
 #[path = "../store/cluster.rs"]
 mod cluster;
 
@@ -46,25 +47,25 @@ fn main() {
     }
 }
 
-/// Puts per second of a member.
+/// Returns the puts per second that a member achieves.
 fn member(mut command: Command) -> u64 {
     command.args(["--log-level", "error"]);
     let _member = cluster::alone(command);
     check_perf()
 }
 
-/// Puts per second of the server that keeps nothing.
+/// Returns the puts per second that the no-op server achieves.
 fn instant() -> u64 {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let service = pb::kv_server::KvServer::new(Instantly);
     let server = tonic::transport::Server::builder().tcp_nodelay(true).add_service(service);
     runtime.spawn(server.serve(ETCDCTL_DEFAULT.parse().expect("an address")));
     wait("the server to listen", || TcpStream::connect(ETCDCTL_DEFAULT).is_ok());
-    // The server ends with the runtime.
+    // The server stops when the runtime is dropped.
     check_perf()
 }
 
-/// Runs the check; gives the throughput that it prints.
+/// Runs the check and returns the reported throughput.
 fn check_perf() -> u64 {
     let check = ["check", "perf", "--load=l"];
     let output = Command::new("etcdctl").env("ETCDCTL_API", "3").args(check).output();
@@ -77,12 +78,12 @@ fn check_perf() -> u64 {
     rate.expect("a throughput")
 }
 
-/// Answers at once.
+/// A KV service that responds immediately and stores nothing.
 struct Instantly;
 
 type Answer<T> = Result<Response<T>, Status>;
 
-/// An answer that says nothing.
+/// Returns an empty response.
 fn empty<T: Default>() -> Response<T> {
     Response::new(T::default())
 }
@@ -100,7 +101,7 @@ impl pb::kv_server::Kv for Instantly {
     }
 
     async fn put(&self, _: Request<pb::PutRequest>) -> Answer<pb::PutResponse> {
-        // The client looks for the header.
+        // The client requires a header.
         let header = Some(pb::ResponseHeader::default());
         Ok(Response::new(pb::PutResponse { header, prev_kv: None }))
     }

@@ -1,14 +1,15 @@
-//! How time and memory of the control machine grow with the number of hosts: large inventories, `up` with
-//! many agents, and 20 plays with one host in a hundred that never answers.
+//! Measures how time and memory on the control node scale with the number of hosts: large
+//! inventories, `up` with many agents, and 20 plays in which 1% of the hosts never respond.
 //!
-//! `cargo bench --bench fleet [-- AGENTS…]`; needs GNU time. Inventories have 200 times as many hosts.
+//! Run `cargo bench --bench fleet [-- AGENTS…]`; it needs GNU time. The inventory scenarios use 200
+//! times as many hosts.
 
 #![allow(
     clippy::expect_used,
     clippy::indexing_slicing,
     clippy::panic,
     clippy::print_stdout,
-    reason = "a benchmark fails by panicking and tells by printing"
+    reason = "benchmarks fail by panicking, and print their results"
 )]
 
 #[path = "../../tests/support/mod.rs"]
@@ -25,7 +26,7 @@ const PLAY: &str = "\
     - copy: {dest: '{{ lab_root }}/greeting', content: 'from {{ inventory_hostname }}'}
 ";
 
-/// Runs the program with `hosts.ini`, which must end with `code`, and prints a row.
+/// Runs the program with `hosts.ini`, asserts that it exits with `code`, and prints a row.
 fn row(lab: &Lab, what: &str, hosts: usize, args: &[&str], code: i32) {
     let timed =
         [&["--quiet", "--format=%e %M", "--output=took", BINARY], args, &["-i", "hosts.ini"]];
@@ -38,13 +39,13 @@ fn row(lab: &Lab, what: &str, hosts: usize, args: &[&str], code: i32) {
     println!("| {what} | {hosts} | {seconds} | {mib} | {lines} |");
 }
 
-/// A group of `count` hosts on `127.<net>.0.0/16`, a line each.
+/// Returns an INI group of `count` hosts in `127.<net>.0.0/16`.
 fn group(name: &str, net: u8, count: usize) -> String {
     let host = |n| format!("{name}{n} ansible_host=127.{net}.{}.{}\n", n / 250, n % 250 + 1);
     format!("[{name}s]\n{}", (0..count).map(host).collect::<String>())
 }
 
-/// A lab of three servers and `agents`, with `more` in its inventory.
+/// Creates a lab with three servers and `agents` agents, and appends `more` to its inventory.
 fn lab(agents: usize, more: &str) -> Lab {
     let lab = Lab::new(0, 0);
     let (servers, agents) = (group("server", 74, 3), group("agent", 73, agents));

@@ -1,16 +1,16 @@
-//! What a client sees of a cluster's life: the longest time without an acknowledged write while the
-//! leader is killed (beside etcd), while all servers are restarted one by one, and while a server is
-//! replaced; how long `replace` takes until the new member votes; and how long a restore of 100,000 keys
-//! takes until all three members have them and a client writes again (beside etcd).
+//! Measures the effect of lifecycle operations on clients: the longest time without an acknowledged
+//! write during a leader kill (compared with etcd), a rolling restart and a server replacement; the
+//! time until the member added by `replace` votes; and the time until a restore of 100,000 keys has
+//! reached all three members and writes resume (compared with etcd).
 //!
-//! `cargo bench --bench life [-- ROUNDS]`; the recorded results are in docs/benchmarks.md.
+//! Run `cargo bench --bench life [-- ROUNDS]`; the recorded results are in docs/benchmarks.md.
 
 #![allow(
     clippy::expect_used,
     clippy::indexing_slicing,
     clippy::panic,
     clippy::print_stdout,
-    reason = "a benchmark fails by panicking and tells by printing"
+    reason = "benchmarks fail by panicking, and print their results"
 )]
 
 #[path = "../store/cluster.rs"]
@@ -27,13 +27,13 @@ use k3sup_rs::rpc::client::{Client, TlsFiles, connect};
 use k3sup_rs::rpc::pb::etcdserverpb::{PutRequest, StatusRequest};
 use support::Lab;
 
-/// How long the client waits for one server before it asks the next.
+/// The time that the client waits for one server before it tries the next.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(250);
 
-/// How long it is watched before and after what is done.
+/// The observation period before and after an operation.
 const AROUND: Duration = Duration::from_secs(3);
 
-/// A client that writes all the time, to one server after the other until one answers.
+/// A client that writes continuously, and moves to the next server on failure.
 struct Watcher {
     stop: Arc<AtomicBool>,
     thread: std::thread::JoinHandle<Duration>,
@@ -76,7 +76,7 @@ impl Watcher {
         Self { stop, thread }
     }
 
-    /// The longest time without an acknowledged write.
+    /// Stops the client and returns the longest time without an acknowledged write.
     fn end(self) -> Duration {
         std::thread::sleep(AROUND);
         self.stop.store(true, Ordering::Relaxed);
@@ -90,7 +90,7 @@ pub(crate) fn clients(endpoints: &[String], tls: &TlsFiles) -> Vec<Client> {
     endpoints.iter().map(one).collect()
 }
 
-/// The place of the member that leads.
+/// Returns the index of the leader.
 fn leader(cluster: &cluster::Cluster) -> usize {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
@@ -107,7 +107,7 @@ fn leader(cluster: &cluster::Cluster) -> usize {
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        panic!("no member leads");
+        panic!("no member is the leader");
     })
 }
 
@@ -140,7 +140,7 @@ fn main() {
     let etcd: Option<Vec<_>> = (0..rounds).map(|_| Some(leader_kill(cluster::etcd(3)?))).collect();
     match etcd {
         Some(spans) => print("leader kill: outage", "etcd", spans),
-        None => println!("no etcd here to compare with"),
+        None => println!("etcd is not installed, so it is not compared"),
     }
     let lab = Lab::new(3, 0);
     lab.up(&[]);

@@ -1,4 +1,5 @@
-//! A restore of 100,000 keys to three members: a whole `k3sup-rs restore`, and what etcd's manual says.
+//! Restores 100,000 keys to three members, with `k3sup-rs restore` and with the procedure in etcd's
+//! manual.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +16,7 @@ const KEYS: usize = 100_000;
 /// Bytes of each value.
 const VALUE_BYTES: usize = 256;
 
-/// Puts that are on their way at once while the keys are written.
+/// The number of concurrent puts while the keys are written.
 const WRITERS: usize = 64;
 
 pub(crate) fn run(rounds: usize) {
@@ -26,7 +27,8 @@ pub(crate) fn run(rounds: usize) {
     }
 }
 
-/// From the command's start until it has ended (it compares all members itself) and a client writes.
+/// Measures from the start of the command until it has finished (it compares all members itself)
+/// and a write succeeds.
 fn ours() -> Duration {
     let lab = Lab::new(3, 0);
     lab.up(&[]);
@@ -40,7 +42,7 @@ fn ours() -> Duration {
     begun.elapsed()
 }
 
-/// From the first member's stop until every member has all keys and a client writes.
+/// Measures from stopping the first member until every member has all keys and a write succeeds.
 fn etcd() -> Option<Duration> {
     let mut cluster = cluster::etcd(3)?;
     let (endpoints, tls) = (cluster.endpoints.clone(), cluster.tls.clone());
@@ -67,7 +69,7 @@ fn fill(endpoints: &[String], tls: &TlsFiles) {
                         value: vec![b'x'; VALUE_BYTES].into(),
                         ..PutRequest::default()
                     };
-                    // A member that only begins may not be there yet.
+                    // A member that is still starting may not be ready.
                     while kv.put(request.clone()).await.is_err() {
                         tokio::time::sleep(PATIENCE).await;
                     }
@@ -78,7 +80,7 @@ fn fill(endpoints: &[String], tls: &TlsFiles) {
     });
 }
 
-/// Waits until each member says by itself that it has all keys, and one acknowledges a write.
+/// Waits until each member has all keys locally, and one acknowledges a write.
 fn written(endpoints: &[String], tls: &TlsFiles) {
     for endpoint in endpoints {
         let store = Store::with(std::slice::from_ref(endpoint), tls);

@@ -1,5 +1,5 @@
-//! Clusters to measure: this node and etcd, on loopback addresses and on the same disk, both with
-//! mutual TLS for clients and peers. Each is ended when dropped.
+//! The clusters to measure: the built-in node and etcd, on loopback addresses and the same disk,
+//! both with mutual TLS for clients and peers. Each is killed when dropped.
 
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use k3sup_rs::pki::{Authority, Leaf, Purpose};
 use k3sup_rs::rpc::client::TlsFiles;
 
-/// Where etcdctl looks when it is told nothing else, and etcd listens.
-#[allow(dead_code, reason = "one bench has etcdctl ask")]
+/// The default client address of etcdctl and etcd.
+#[allow(dead_code, reason = "only one benchmark uses etcdctl")]
 pub(crate) const ETCDCTL_DEFAULT: &str = "127.0.0.1:2379";
 
 /// A running cluster.
@@ -22,7 +22,7 @@ pub(crate) struct Cluster {
     dir: tempfile::TempDir,
 }
 
-/// A member's process, and how it is started again.
+/// A member's process, and the command that restarts it.
 struct Member {
     command: Command,
     log: PathBuf,
@@ -38,13 +38,13 @@ impl Member {
 
 impl Cluster {
     /// Resident memory of all members, in MiB.
-    #[allow(dead_code, reason = "one bench kills members, the other measures them")]
+    #[allow(dead_code, reason = "each benchmark uses only part of this module")]
     pub(crate) fn rss_mib(&self) -> f64 {
         self.status_mib("VmRSS:")
     }
 
-    /// The most that each member ever had resident, added up, in MiB.
-    #[allow(dead_code, reason = "one bench kills members, the other measures them")]
+    /// Returns the sum of the members' peak resident memory, in MiB.
+    #[allow(dead_code, reason = "each benchmark uses only part of this module")]
     pub(crate) fn peak_mib(&self) -> f64 {
         self.status_mib("VmHWM:")
     }
@@ -53,8 +53,8 @@ impl Cluster {
         self.members.iter().map(|member| status_kib(member.child.id(), name)).sum::<f64>() / 1024.0
     }
 
-    /// Kills the member whose endpoint is at this place.
-    #[allow(dead_code, reason = "one bench kills members, the other measures them")]
+    /// Kills the member with this endpoint index.
+    #[allow(dead_code, reason = "each benchmark uses only part of this module")]
     pub(crate) fn kill(&mut self, at: usize) {
         let member = &mut self.members[at].child;
         member.kill().expect("killed");
@@ -62,25 +62,25 @@ impl Cluster {
     }
 
     /// CPU time of all members so far.
-    #[allow(dead_code, reason = "one bench kills members, the other measures them")]
+    #[allow(dead_code, reason = "each benchmark uses only part of this module")]
     pub(crate) fn cpu(&self) -> Duration {
         self.members.iter().map(|member| cpu(member.child.id())).sum()
     }
 
-    /// Bytes that all members had the kernel write to the disk so far.
-    #[allow(dead_code, reason = "one bench kills members, the other measures them")]
+    /// Returns the total bytes that the members have written to disk.
+    #[allow(dead_code, reason = "each benchmark uses only part of this module")]
     pub(crate) fn written(&self) -> u64 {
         self.members.iter().map(|member| written(member.child.id())).sum()
     }
 
-    /// Bytes of all members' files, as far as blocks are taken by them.
-    #[allow(dead_code, reason = "one bench kills members, the other measures them")]
+    /// Returns the disk space allocated to the members' files, in bytes.
+    #[allow(dead_code, reason = "each benchmark uses only part of this module")]
     pub(crate) fn files_bytes(&self) -> u64 {
         blocks(self.dir.path())
     }
 
-    /// Ends all members as `systemctl stop` does.
-    #[allow(dead_code, reason = "one bench kills members, the other measures them")]
+    /// Stops all members with SIGTERM, as `systemctl stop` does.
+    #[allow(dead_code, reason = "each benchmark uses only part of this module")]
     pub(crate) fn stop(&mut self) {
         for member in &self.members {
             let pid = rustix::process::Pid::from_child(&member.child);
@@ -91,8 +91,8 @@ impl Cluster {
         }
     }
 
-    /// Starts all members again on what they have, and waits until they listen.
-    #[allow(dead_code, reason = "one bench kills members, the other measures them")]
+    /// Restarts all members with their existing data, and waits until they listen.
+    #[allow(dead_code, reason = "each benchmark uses only part of this module")]
     pub(crate) fn start(&mut self) {
         for member in &mut self.members {
             member.child = spawn(&mut member.command, &member.log);
@@ -107,7 +107,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for Member { child, .. } in &mut self.members {
-            // Gone already is as good.
+            // The process may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -120,7 +120,8 @@ fn cpu(pid: u32) -> Duration {
     let fields: Vec<&str> =
         stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     let ticks = |at: usize| fields.get(at).and_then(|n| n.parse::<u64>().ok()).unwrap_or(0);
-    // `utime` and `stime`, counted from behind the name; Linux always tells them in 1/100 s.
+    // `utime` and `stime`, indexed from after the process name. Linux always reports them in 1/100
+    // s.
     Duration::from_millis((ticks(11) + ticks(12)) * 10)
 }
 
@@ -130,7 +131,7 @@ fn written(pid: u32) -> u64 {
     line.and_then(|bytes| bytes.parse().ok()).unwrap_or(0)
 }
 
-/// Bytes of the blocks of all files below `path`.
+/// Returns the disk space allocated to all files below `path`, in bytes.
 fn blocks(path: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt as _;
     let Ok(facts) = path.symlink_metadata() else { return 0 };
@@ -151,7 +152,7 @@ fn directory() -> tempfile::TempDir {
     tempfile::tempdir_in(base).expect("a directory for the data")
 }
 
-/// `count` members of this node.
+/// Starts `count` members of the built-in node.
 pub(crate) fn ours(count: usize) -> Cluster {
     let dir = directory();
     let mut cluster = Cluster {
@@ -189,8 +190,8 @@ pub(crate) fn ours(count: usize) -> Cluster {
     cluster
 }
 
-/// One member that needs no other, of this node or of etcd, without TLS and where etcdctl looks for it.
-#[allow(dead_code, reason = "one bench has etcdctl ask")]
+/// Starts one stand-alone member, ours or etcd's, without TLS at etcdctl's default address.
+#[allow(dead_code, reason = "only one benchmark uses etcdctl")]
 pub(crate) fn alone(mut command: Command) -> Cluster {
     let dir = directory();
     command.arg("--data-dir").arg(dir.path().join("data"));
@@ -204,7 +205,7 @@ pub(crate) fn alone(mut command: Command) -> Cluster {
     }
 }
 
-/// `count` members of etcd; `None` when it is not installed.
+/// Starts `count` etcd members, or returns `None` if etcd is not installed.
 pub(crate) fn etcd(count: usize) -> Option<Cluster> {
     Command::new("etcd").arg("--version").stdout(Stdio::null()).status().ok()?;
     let dir = directory();
@@ -215,7 +216,7 @@ pub(crate) fn etcd(count: usize) -> Option<Cluster> {
     Some(cluster)
 }
 
-/// The peers of etcd's members, as `--initial-cluster` takes them.
+/// Returns the value of `--initial-cluster` for etcd.
 fn etcd_peers(count: usize) -> String {
     let one = |n| format!("etcd{n}=https://127.76.1.1{n}:2380");
     (1..=count).map(one).collect::<Vec<_>>().join(",")
@@ -252,8 +253,8 @@ impl Cluster {
         }
     }
 
-    /// What etcd's manual says for a snapshot in the file `snapshot`, with no pause between the steps:
-    /// all members stop, each gets its data from the file (all at once), all start.
+    /// Restores `snapshot` as etcd's manual describes, without pauses: stops all members, restores
+    /// their data in parallel, and starts them.
     #[allow(dead_code, reason = "one bench restores")]
     pub(crate) fn restore_etcd(&mut self, snapshot: &Path) {
         for Member { mut child, .. } in self.members.drain(..) {
@@ -276,20 +277,20 @@ impl Cluster {
         self.start_etcd("restored");
     }
 
-    /// Where files of the members may be.
+    /// Returns the directory that holds the members' files.
     #[allow(dead_code, reason = "one bench restores")]
     pub(crate) fn dir(&self) -> &Path {
         self.dir.path()
     }
 }
 
-/// One certificate for everything: who is whom is not what is measured.
+/// Creates one certificate for all roles, because identity is not being measured.
 fn etcd_tls(dir: &Path, count: usize) -> TlsFiles {
     let authority = Authority::create("bench").expect("a CA");
     let leaf = Leaf {
         common_name: "bench".to_owned(),
         organization: None,
-        // Members also look at where their peers call from, which is 127.0.0.1 on loopback.
+        // Members also check a peer's source address, which is 127.0.0.1 on loopback.
         sans: (1..=count)
             .map(|n| format!("127.76.1.1{n}"))
             .chain(["127.0.0.1".to_owned()])
@@ -314,7 +315,7 @@ fn spawn(command: &mut Command, log: &Path) -> Child {
 pub(crate) fn wait(what: &str, mut done: impl FnMut() -> bool) {
     let started = Instant::now();
     while !done() {
-        assert!(started.elapsed() < Duration::from_secs(60), "waited in vain for {what}");
+        assert!(started.elapsed() < Duration::from_secs(60), "timed out waiting for {what}");
         std::thread::sleep(Duration::from_millis(100));
     }
 }

@@ -1,4 +1,4 @@
-//! Watch fan-out: how long after a put was sent each watcher has its event.
+//! Watch fan-out: the delay between sending a put and each watcher receiving its event.
 
 use std::time::{Duration, Instant};
 
@@ -13,12 +13,12 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use super::cluster::Cluster;
 use super::load::{Measured, connections};
 
-/// What is watched: one prefix, by all.
+/// The prefix that all watchers watch.
 pub(crate) const PREFIX: &str = "watched/";
 
-/// Puts one key after another for `span`, each when all `watchers` have the one before, and measures
-/// each event from the moment its put was sent. The watchers of a connection share a stream, as those
-/// of etcd's own client do.
+/// Puts keys for `span`, each after all `watchers` have received the previous one, and measures
+/// each event from the time its put was sent. The watchers of a connection share a stream, as in
+/// etcd's own client.
 pub(crate) async fn run(cluster: &Cluster, watchers: usize, span: Duration) -> Measured {
     let connections = connections(cluster, watchers).await;
     let (seen, mut heard) = mpsc::unbounded_channel();
@@ -48,10 +48,10 @@ pub(crate) async fn run(cluster: &Cluster, watchers: usize, span: Duration) -> M
     Measured::of(latencies, begun.elapsed())
 }
 
-/// A stream of answers, and what keeps its requests' half open.
+/// A response stream, and the sender that keeps its request side open.
 pub(crate) type Opened = (tonic::Streaming<WatchResponse>, mpsc::UnboundedSender<WatchRequest>);
 
-/// A stream with so many watchers.
+/// Opens a stream with this many watchers.
 pub(crate) async fn open(mut connection: Client, watchers: usize) -> Opened {
     let (ask, asked) = mpsc::unbounded_channel();
     let create = WatchCreateRequest {
@@ -62,7 +62,7 @@ pub(crate) async fn open(mut connection: Client, watchers: usize) -> Opened {
     for _ in 0..watchers {
         let request =
             WatchRequest { request_union: Some(RequestUnion::CreateRequest(create.clone())) };
-        ask.send(request).expect("it is heard");
+        ask.send(request).expect("the request stream is open");
     }
     let answers = connection.watch.watch(UnboundedReceiverStream::new(asked)).await;
     let mut answers = answers.expect("a stream").into_inner();

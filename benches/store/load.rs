@@ -1,5 +1,5 @@
-//! The load: so many clients, each sends one request after another and waits for the answer. What they
-//! ask for is `work`'s.
+//! The load generator: each client sends one request at a time. The `work` module defines the
+//! requests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,13 +12,13 @@ use k3sup_rs::rpc::pb::etcdserverpb::{PutRequest, RequestOp, StatusRequest, TxnR
 use super::cluster::Cluster;
 use super::work::{Asker, Work, put};
 
-/// Puts in one transaction while keys are filled in; etcd takes up to 128.
+/// The number of puts per transaction when keys are preloaded. etcd allows up to 128.
 const FILL_PUTS: usize = 100;
 
-/// Connections, at most; there are no more than clients.
+/// The maximum number of connections. There is at most one per client.
 const CONNECTIONS_MAX: usize = 32;
 
-/// What a run measured.
+/// The results of a run.
 pub(crate) struct Measured {
     pub(crate) count: usize,
     pub(crate) per_second: f64,
@@ -34,7 +34,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Requests from so many tasks for so long.
+    /// Runs the workload with `clients` tasks for `span`.
     pub(crate) async fn run(&self, cluster: &Cluster) -> Measured {
         let connections = connections(cluster, self.clients).await;
         let begin = |n| Asker::begin(self.work, n, connections[n % connections.len()].clone());
@@ -52,7 +52,7 @@ impl Load {
 }
 
 impl Measured {
-    /// What `latencies` come to that were seen within `elapsed`.
+    /// Summarizes the `latencies` that were observed within `elapsed`.
     pub(crate) fn of(mut latencies: Vec<Duration>, elapsed: Duration) -> Self {
         latencies.sort_unstable();
         let at = |share: f64| latencies[((latencies.len() - 1) as f64 * share) as usize];
@@ -75,7 +75,7 @@ async fn client(mut asker: Asker, until: Instant) -> Vec<Duration> {
     latencies
 }
 
-/// Exactly so many puts, of keys that are drawn from all.
+/// Sends exactly `puts` puts of random keys.
 pub(crate) async fn puts(cluster: &Cluster, clients: usize, puts: usize) {
     let connections = connections(cluster, clients).await;
     let begun = Arc::new(AtomicUsize::new(0));
@@ -95,7 +95,7 @@ pub(crate) async fn puts(cluster: &Cluster, clients: usize, puts: usize) {
     }
 }
 
-/// Writes the keys numbered `keys`, each once, in transactions of many.
+/// Writes each key in the range `keys` once, in batched transactions.
 pub(crate) async fn fill(cluster: &Cluster, clients: usize, keys: std::ops::Range<usize>) {
     let connections = connections(cluster, clients).await;
     let next = Arc::new(AtomicUsize::new(keys.start));
@@ -122,7 +122,7 @@ pub(crate) async fn fill(cluster: &Cluster, clients: usize, keys: std::ops::Rang
     }
 }
 
-/// Open connections, shared evenly by the endpoints, the first of which is the leader's.
+/// Opens connections, spread evenly over the endpoints. The first endpoint is the leader's.
 pub(crate) async fn connections(cluster: &Cluster, clients: usize) -> Vec<Client> {
     let endpoints = &cluster.endpoints;
     let connections: Vec<Client> = (0..clients.min(CONNECTIONS_MAX))
@@ -138,7 +138,7 @@ pub(crate) fn one(cluster: &Cluster, endpoint: &str) -> Client {
     connect(&[endpoint.to_owned()], Some(&cluster.tls)).expect("a client")
 }
 
-/// Waits until every member takes writes, and puts the leader first.
+/// Waits until every member accepts writes, and moves the leader's endpoint to the front.
 pub(crate) async fn ready(cluster: &mut Cluster) {
     let mut leader = 0;
     for (n, endpoint) in cluster.endpoints.iter().enumerate() {
@@ -153,7 +153,8 @@ pub(crate) async fn ready(cluster: &mut Cluster) {
     cluster.endpoints.rotate_left(leader);
 }
 
-/// Members that have just started may need a moment until they have a leader and vote.
+/// Waits until a member accepts a write. A new member needs a moment to find the leader and become
+/// a voter.
 pub(crate) async fn warm_up(mut connection: Client) {
     for _ in 0..600 {
         let request = PutRequest { key: "warm".into(), ..PutRequest::default() };
@@ -162,5 +163,5 @@ pub(crate) async fn warm_up(mut connection: Client) {
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    panic!("the cluster takes no writes");
+    panic!("the cluster accepts no writes");
 }

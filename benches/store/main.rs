@@ -1,15 +1,15 @@
-//! Requests per second, latency, CPU time and bytes written of clusters of 1 and 3 members at 1 to 1000
-//! clients; the latency of watch events; memory, files and the time of a start: beside etcd (the one that
-//! is found in PATH) on the same disk, driven by the same generator, with the same TLS.
+//! Measures throughput, latency, CPU time and bytes written for clusters of 1 and 3 members with 1
+//! to 1000 clients, as well as watch latency, memory, file sizes and startup time. The etcd in PATH
+//! is measured too, with the same disk, load generator and TLS setup.
 //!
-//! `cargo bench --bench store [-- SECONDS] [rounds=5] [members=1,3] [clients=1,64,512,1000]
-//! [work=put,get,local,range,txn,mixed,keep] [watchers=1,100,1000] [puts=200000] [keys=100000,1000000]
-//! [etcd=no]`; an empty list leaves a part out. `soak=30` alone works for so many minutes on three members.
-//! The recorded results are in docs/benchmarks.md.
+//! Run `cargo bench --bench store [-- SECONDS] [rounds=5] [members=1,3] [clients=1,64,512,1000]
+//! [work=put,get,local,range,txn,mixed,keep] [watchers=1,100,1000] [puts=200000]
+//! [keys=100000,1000000] [etcd=no]`. An empty list skips that part. `soak=30` runs only a soak test
+//! of that many minutes on three members. The recorded results are in docs/benchmarks.md.
 //!
-//! Both clusters run at the same time and are loaded in turn, round after round, so that whatever
-//! else the machine does hits both alike. What is printed is the median of the rounds; the ratio is
-//! the median of the ratios of neighbouring rounds.
+//! Both clusters run at the same time and are loaded alternately, so that background activity
+//! affects both equally. Each figure is the median over the rounds, and each ratio is the median of
+//! the ratios of adjacent rounds.
 
 #![allow(
     clippy::expect_used,
@@ -19,7 +19,7 @@
     clippy::cast_precision_loss,
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "a benchmark fails by panicking, tells by printing, and counts roughly"
+    reason = "benchmarks fail by panicking, print their results, and need no exact arithmetic"
 )]
 
 mod cluster;
@@ -40,10 +40,10 @@ use work::{KEYS, Work};
 #[global_allocator]
 static ALLOCATOR: k3sup_rs_allocator::Allocator = k3sup_rs_allocator::Allocator;
 
-/// Clients that fill a cluster in before it is asked for keys.
+/// The number of clients that preload the keys.
 const FILL_CLIENTS: usize = 64;
 
-/// What to measure.
+/// The command-line options.
 struct Options {
     span: Duration,
     rounds: usize,
@@ -134,7 +134,7 @@ async fn main() {
     }
 }
 
-/// Both clusters, ready to be used.
+/// Starts both clusters and waits until they are ready.
 async fn start(options: &Options, members: usize) -> (Cluster, Option<Cluster>) {
     let mut ours = cluster::ours(members);
     load::ready(&mut ours).await;
@@ -145,7 +145,7 @@ async fn start(options: &Options, members: usize) -> (Cluster, Option<Cluster>) 
     (ours, etcd)
 }
 
-/// Each kind of work with each number of clients, on clusters that have all keys.
+/// Measures each workload with each number of clients, on preloaded clusters.
 async fn requests(options: &Options, members: usize) {
     for &clients in &options.clients {
         let (ours, etcd) = start(options, members).await;
@@ -162,7 +162,7 @@ async fn requests(options: &Options, members: usize) {
     }
 }
 
-/// Events to each number of watchers.
+/// Measures event delivery for each number of watchers.
 async fn watches(options: &Options, members: usize) {
     for &watchers in &options.watchers {
         let (ours, etcd) = start(options, members).await;
@@ -172,7 +172,7 @@ async fn watches(options: &Options, members: usize) {
     }
 }
 
-/// So many rounds on each, ours first in every other.
+/// Runs `rounds` rounds on each cluster, alternating which goes first.
 async fn in_turn(
     rounds: usize,
     (ours, etcd): (&Cluster, Option<&Cluster>),
@@ -192,7 +192,7 @@ async fn in_turn(
     measured
 }
 
-/// One round, and what it took.
+/// Runs one round and records its CPU time and disk writes.
 async fn watched(cluster: &Cluster, run: &impl AsyncFn(&Cluster) -> Measured) -> Round {
     let (cpu, written) = (cluster.cpu(), cluster.written());
     let measured = run(cluster).await;
@@ -203,7 +203,7 @@ async fn watched(cluster: &Cluster, run: &impl AsyncFn(&Cluster) -> Measured) ->
     }
 }
 
-/// Memory after the same number of puts.
+/// Measures memory after the same number of puts.
 async fn memory(options: &Options) {
     let puts = options.puts;
     println!(
@@ -231,7 +231,7 @@ async fn memory(options: &Options) {
     }
 }
 
-/// What clusters take that have so many keys.
+/// Measures resource usage for each number of keys.
 async fn sizes(options: &Options) {
     println!("\nAt so many keys of 256 B, all members together:\n");
     let mut rows = Vec::new();

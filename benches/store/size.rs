@@ -1,4 +1,4 @@
-//! What a cluster takes: memory after so many keys or puts, bytes on disk, and how long a start takes.
+//! Resource usage: memory after a number of keys or puts, disk space, and startup time.
 
 use std::time::{Duration, Instant};
 
@@ -7,15 +7,15 @@ use k3sup_rs::rpc::pb::etcdserverpb::RangeRequest;
 use super::cluster::Cluster;
 use super::load;
 
-/// From the last put until memory is measured: what was left to do in the background is done.
+/// The delay between the last put and the memory measurement, which lets background work finish.
 pub(crate) const SETTLE: Duration = Duration::from_secs(8);
-/// Clients of a fill.
+/// The number of clients that preload the keys.
 const CLIENTS: usize = 64;
 
-/// What one cluster takes.
+/// The resource usage of one cluster.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Size {
-    /// Resident memory of all members, MiB: fresh, at its most, and when the work was done.
+    /// The resident memory of all members in MiB: initial, peak, and after the load.
     pub(crate) fresh_mib: f64,
     pub(crate) peak_mib: f64,
     pub(crate) after_mib: f64,
@@ -23,13 +23,13 @@ pub(crate) struct Size {
     pub(crate) written_per_key: f64,
     /// Bytes of all members' files, per key.
     pub(crate) files_per_key: f64,
-    /// From the start of all members until a linearizable get is answered.
+    /// The time from starting all members until a linearizable get succeeds.
     pub(crate) start: Duration,
     /// Resident memory of all members some seconds after that start, MiB.
     pub(crate) started_mib: f64,
 }
 
-/// Memory of a fresh cluster, after so many puts of keys that are drawn from all, and at its most, MiB.
+/// Returns the resident memory in MiB: initial, after `puts` puts of random keys, and peak.
 pub(crate) async fn after_puts(cluster: &Cluster, puts: usize) -> (f64, f64, f64) {
     let fresh = cluster.rss_mib();
     load::puts(cluster, CLIENTS, puts).await;
@@ -37,7 +37,7 @@ pub(crate) async fn after_puts(cluster: &Cluster, puts: usize) -> (f64, f64, f64
     (fresh, cluster.rss_mib(), cluster.peak_mib())
 }
 
-/// Fills `keys` different keys into a fresh cluster, stops it by SIGTERM and starts it again.
+/// Loads `keys` distinct keys into a new cluster, stops it with SIGTERM and restarts it.
 pub(crate) async fn at_keys(cluster: &mut Cluster, keys: usize) -> Size {
     let mut size = Size { fresh_mib: cluster.rss_mib(), ..Size::default() };
     let before = cluster.written();
@@ -56,13 +56,13 @@ pub(crate) async fn at_keys(cluster: &mut Cluster, keys: usize) -> Size {
     let request = RangeRequest { key: last.into(), ..RangeRequest::default() };
     let found = client.kv.range(request).await.expect("a get").into_inner();
     size.start = started.elapsed();
-    assert_eq!(found.kvs.len(), 1, "the last key is there");
+    assert_eq!(found.kvs.len(), 1, "the last key exists");
     tokio::time::sleep(SETTLE).await;
     size.started_mib = cluster.rss_mib();
     size
 }
 
-/// Prints the table of what clusters take at so many keys.
+/// Prints the table of resource usage by number of keys.
 pub(crate) fn table(rows: &[(usize, usize, Size, Option<Size>)]) {
     println!(
         "| keys | members | who | fresh MiB | peak MiB | filled MiB | started MiB | written B/key | files B/key | start s | filled × | started × |"

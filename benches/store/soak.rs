@@ -1,5 +1,6 @@
-//! A long time of everyday work: gets, puts, leases that end, watchers, and a compaction now and then. Told each
-//! minute is what must not grow: memory, files, and how long a request takes.
+//! A soak test with an everyday workload: gets, puts, expiring leases, watchers and periodic
+//! compaction. Every minute it prints the figures that must not grow: memory, file sizes and
+//! latency.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,27 +16,27 @@ use super::fanout;
 use super::load::{self, Measured, connections};
 use super::work::{Asker, KEYS, Work};
 
-/// Clients that ask all the time …
+/// The number of clients.
 const CLIENTS: usize = 64;
 
-/// … each after such a pause: a busy cluster, not one that is asked for all it has.
+/// The pause between a client's requests, which keeps the cluster busy but not saturated.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Watchers of keys that leases end.
+/// The number of watchers of the leased keys.
 const WATCHERS: usize = 100;
 
-/// A lease with a key is granted this often, and lives so many seconds.
+/// The interval between lease grants. Each lease has one key and lives for `LEASE_S` seconds.
 const LEASE_EVERY: Duration = Duration::from_millis(100);
 const LEASE_S: i64 = 5;
 
-/// What is older than so many revisions is compacted, this often.
+/// The number of revisions that each periodic compaction keeps.
 const KEPT_REVISIONS: i64 = 10_000;
 const COMPACT_EVERY: Duration = Duration::from_secs(10);
 
-/// How often it is told how things stand.
+/// The interval between reports.
 const TOLD_EVERY: Duration = Duration::from_secs(60);
 
-/// Works for `span` on a cluster that has all keys, and prints a table.
+/// Preloads the cluster, runs the workload for `span`, and prints a table.
 pub(crate) async fn run(cluster: &Cluster, span: Duration) {
     load::fill(cluster, CLIENTS, 0..KEYS).await;
     let connections = connections(cluster, CLIENTS).await;
@@ -70,7 +71,7 @@ pub(crate) async fn run(cluster: &Cluster, span: Duration) {
             cluster.files_bytes() as f64 / f64::from(1 << 20),
         );
         if let Some(ended) = tasks.try_join_next() {
-            ended.expect("a task goes on");
+            ended.expect("no task panics");
             panic!("a task ended early");
         }
     }
@@ -87,7 +88,7 @@ async fn client(n: usize, connection: Client, latencies: Arc<parking_lot::Mutex<
     }
 }
 
-/// Keys whose leases end by themselves.
+/// Writes keys with leases that are left to expire.
 async fn leases(mut connection: Client) {
     for number in 0_u64.. {
         let request = LeaseGrantRequest { ttl: LEASE_S, id: 0 };

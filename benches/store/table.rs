@@ -1,10 +1,10 @@
-//! The table of results: medians of rounds.
+//! The result table, with medians over the rounds.
 
 use std::time::Duration;
 
 use super::load::Measured;
 
-/// What one round showed.
+/// The measurements of one round.
 pub(crate) struct Round {
     pub(crate) measured: Measured,
     /// CPU time of all members together.
@@ -27,7 +27,7 @@ impl Round {
     }
 }
 
-/// Prints the table's head.
+/// Prints the table header.
 pub(crate) fn head() {
     println!(
         "| work  | members | clients |   ops/s |  p50 ms |  p99 ms | CPU µs/op | disk B/op | etcd ops/s |  p50 ms |  p99 ms | CPU µs/op | disk B/op | ops × | p50 × | p99 × |"
@@ -37,7 +37,7 @@ pub(crate) fn head() {
     );
 }
 
-/// Prints what the rounds of one kind of work showed.
+/// Prints the row for one workload.
 pub(crate) fn row(work: &str, members: usize, clients: usize, ours: &[Round], etcd: &[Round]) {
     let ratio = |of: fn(&Round) -> f64| {
         median(ours.iter().zip(etcd).map(|(ours, etcd)| of(ours) / of(etcd)).collect())

@@ -1,4 +1,4 @@
-//! What a client asks for, and what it keeps between its requests.
+//! The workloads, and the state that a client keeps between requests.
 
 use bytes::Bytes;
 use k3sup_rs::rpc::client::Client;
@@ -16,41 +16,41 @@ use tonic::Streaming;
 /// Bytes of each value.
 const VALUE_BYTES: usize = 256;
 
-/// Every value.
+/// The value of every key.
 static VALUE: [u8; VALUE_BYTES] = [b'x'; VALUE_BYTES];
 
-/// Number of different keys, unless more are filled in.
+/// The default number of distinct keys.
 pub(crate) const KEYS: usize = 100_000;
 
-/// Keys of one range.
+/// The number of keys in a range request.
 const RANGE_KEYS: usize = 500;
 
-/// How often a stream of keep-alives is opened at most.
+/// The maximum number of attempts to open a keep-alive stream.
 const STREAM_TRIES: usize = 20;
 
-/// How long a lease lives, in seconds: longer than a round.
+/// The TTL of a lease in seconds, which is longer than a round.
 const LEASE_S: i64 = 600;
 
-/// Of a hundred requests of mixed work, how many are gets.
+/// The percentage of gets in the mixed workload.
 const GETS_PERCENT: u32 = 80;
 
-/// What a client asks for.
+/// The kind of request that a client sends.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Work {
     /// Put a value.
     Put,
     /// A linearizable get of one key.
     Get,
-    /// A serializable get of one key, which any member answers alone.
+    /// A serializable get of one key, which any member serves locally.
     Local,
     /// A linearizable range of 500 keys with their values.
     Range,
-    /// What the API server of Kubernetes sends for an update: a put if the key's revision is what the client
-    /// knows, else a get (`k8s.io/apiserver/pkg/storage/etcd3/store.go`). Each client has a key of its own.
+    /// An update as the Kubernetes API server sends it: a put if the key has the expected revision,
+    /// else a get (`k8s.io/apiserver/pkg/storage/etcd3/store.go`). Each client has its own key.
     Txn,
     /// Four linearizable gets to one put.
     Mixed,
-    /// A lease is kept alive; each client has a lease and a stream of its own.
+    /// A lease keep-alive. Each client has its own lease and stream.
     Keep,
 }
 
@@ -84,14 +84,14 @@ pub(crate) fn put(number: usize) -> PutRequest {
     PutRequest { key: key(number), value: Bytes::from_static(&VALUE), ..PutRequest::default() }
 }
 
-/// A client with what it remembers.
+/// A client and its state.
 pub(crate) struct Asker {
     work: Work,
     number: usize,
     connection: Client,
-    /// The revision of its own key.
+    /// The revision of the client's key.
     revision: i64,
-    /// Its lease, and the stream on which it is kept alive.
+    /// The client's lease and keep-alive stream.
     lease: Option<Kept>,
 }
 
@@ -102,7 +102,7 @@ struct Kept {
 }
 
 impl Asker {
-    /// The client with this number; its first request may follow at once.
+    /// Creates the client with this number, ready for its first request.
     pub(crate) async fn begin(work: Work, number: usize, connection: Client) -> Self {
         let mut asker = Self { work, number, connection, revision: 0, lease: None };
         if work == Work::Keep {
@@ -111,7 +111,7 @@ impl Asker {
         asker
     }
 
-    /// One request and its answer.
+    /// Sends one request and waits for the response.
     pub(crate) async fn ask(&mut self) {
         let drawn = rand::rng().random_range(0..KEYS);
         match self.work {
@@ -165,7 +165,8 @@ impl Asker {
         };
         let answer = self.connection.kv.txn(request).await.expect("a transaction succeeds");
         let answer = answer.into_inner();
-        // Only the first of a cluster that has the key from an earlier round fails, and tells.
+        // The comparison fails only on the first request, if an earlier round wrote the key. The
+        // response then contains the revision.
         self.revision = if answer.succeeded {
             answer.header.expect("a header").revision
         } else {
@@ -179,12 +180,12 @@ impl Asker {
         let id = granted.into_inner().id;
         for _ in 0..STREAM_TRIES {
             let (ask, asked) = mpsc::unbounded_channel();
-            // The stream is open with its first request.
-            ask.send(LeaseKeepAliveRequest { id }).expect("it is heard");
+            // The first request opens the stream.
+            ask.send(LeaseKeepAliveRequest { id }).expect("the request stream is open");
             let stream = UnboundedReceiverStream::new(asked);
             let answers = self.connection.lease.lease_keep_alive(stream).await.expect("a stream");
             let mut answers = answers.into_inner();
-            // A member of etcd's that is behind refuses, and ends the stream.
+            // An etcd member that is lagging rejects the request and closes the stream.
             if answers.message().await.is_ok() {
                 return Kept { id, ask, answers };
             }
@@ -194,7 +195,7 @@ impl Asker {
 
     async fn keep(&mut self) {
         let kept = self.lease.as_mut().expect("a lease");
-        kept.ask.send(LeaseKeepAliveRequest { id: kept.id }).expect("it is heard");
+        kept.ask.send(LeaseKeepAliveRequest { id: kept.id }).expect("the request stream is open");
         kept.answered().await;
     }
 }
@@ -206,7 +207,7 @@ impl Kept {
     }
 }
 
-/// The revision of the key that a transaction's `failure` found.
+/// Returns the key's revision from a transaction's `failure` branch.
 fn known(responses: &[k3sup_rs::rpc::pb::etcdserverpb::ResponseOp]) -> Option<i64> {
     use k3sup_rs::rpc::pb::etcdserverpb::response_op::Response;
     match responses.first()?.response.as_ref()? {

@@ -1,15 +1,15 @@
-//! How long `up` takes on the lab's three servers and two agents, from nothing and with nothing to
-//! change, and how many round trips each host costs.
+//! Measures the duration of `up` and the round trips per host on a lab of three servers and two
+//! agents, from scratch and with nothing to change.
 //!
-//! `cargo bench --bench up [-- RUNS]`; the recorded results are in docs/benchmarks.md. Each run has
-//! a lab of its own, which is removed after it.
+//! Run `cargo bench --bench up [-- RUNS]`; the recorded results are in docs/benchmarks.md. Each run
+//! uses its own temporary lab.
 
 #![allow(
     clippy::expect_used,
     clippy::indexing_slicing,
     clippy::panic,
     clippy::print_stdout,
-    reason = "a benchmark fails by panicking and tells by printing"
+    reason = "benchmarks fail by panicking, and print their results"
 )]
 
 #[path = "../../tests/support/mod.rs"]
@@ -23,7 +23,7 @@ use support::Lab;
 /// Runs with nothing to change after each cold one.
 const QUIET_RUNS: usize = 3;
 
-/// One kind of run, again and again.
+/// The measurements of one scenario over all runs.
 #[derive(Default)]
 struct Series {
     spans: Vec<Duration>,
@@ -32,8 +32,8 @@ struct Series {
 }
 
 impl Series {
-    /// Runs `up` once more. Every host must say how many tasks changed something, and `quiet` runs
-    /// must say none did.
+    /// Runs `up` once. Asserts that every host is in the recap, and that none changed if `quiet` is
+    /// set.
     fn run(&mut self, lab: &Lab, quiet: bool) {
         let begun = Instant::now();
         let output = lab.up(&["-v"]);
@@ -51,7 +51,7 @@ impl Series {
         assert_eq!(hosts, 5, "not all hosts are in the recap:\n{output}");
     }
 
-    /// The median of an even number of runs is the lower of the two in the middle.
+    /// Prints the row. For an even number of runs, the median is the lower middle value.
     fn print(mut self, name: &str) {
         self.spans.sort_unstable();
         let seconds = |at: usize| self.spans[at].as_secs_f64();

@@ -1,5 +1,5 @@
-//! What can be set of the API, and orders that only a running clock gives, beside a real etcd: both
-//! answer and refuse in the same way.
+//! Compares API limits, keep-alives, lease ordering and metrics with a real etcd. Both must give
+//! the same responses and errors.
 
 use crate::support;
 use crate::support::subnet;
@@ -116,7 +116,7 @@ async fn a_connection_has_no_more_streams_than_are_allowed() {
         }
         let third = tokio::time::timeout(Duration::from_secs(1), kv.put(put_of("a".into(), 1)));
         assert!(third.await.is_err(), "{url}: a third call was answered");
-        // A stream that ends makes room for another call.
+        // Closing a stream makes room for another call.
         streams.pop();
         let next = tokio::time::timeout(Duration::from_secs(60), kv.put(put_of("a".into(), 1)));
         next.await.expect("an answer").unwrap();
@@ -132,7 +132,7 @@ fn a_silent_client_is_dropped_after_the_times_given() {
         let begun = Instant::now();
         let mut stream = TcpStream::connect(url.strip_prefix("http://").unwrap()).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
-        // The preface and an empty frame of settings; from then on not a word.
+        // Send the preface and an empty SETTINGS frame, then stay silent.
         stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
         let mut said = Vec::new();
         let ended = stream.read_to_end(&mut said);
@@ -159,7 +159,7 @@ async fn leases_are_listed_in_the_order_of_their_ends() {
     }
 }
 
-/// What `/metrics` has of these families.
+/// Returns the sorted lines of `/metrics` for these families.
 fn counted(url: &str, families: &[&str]) -> Vec<String> {
     let mut stream = TcpStream::connect(url.strip_prefix("http://").unwrap()).unwrap();
     stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: m\r\nConnection: close\r\n\r\n").unwrap();

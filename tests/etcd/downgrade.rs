@@ -1,5 +1,5 @@
-//! `Maintenance.Downgrade` beside a real etcd: both give the same answers and refusals, in a row of
-//! requests that goes through all of them; and with three members, all know of a downgrade.
+//! Compares `Maintenance.Downgrade` with a real etcd over a sequence of requests that covers every
+//! response and error. Also checks that a downgrade reaches all of three members.
 
 use crate::support;
 use crate::support::etcd::{Etcd, SLOW_ELECTIONS};
@@ -10,7 +10,7 @@ use k3sup_rs::rpc::pb::etcdserverpb as pb;
 use pb::downgrade_request::DowngradeAction::{self as Action, Cancel, Enable, Validate};
 use tonic::Code;
 
-/// What an etcd of 3.5 says when it does not answer in time.
+/// The timeout error of etcd 3.5.
 const LATE: &str = "etcdserver: request timed out";
 
 async fn ask(client: &Client, action: i32, version: &str) -> Result<String, (Code, String)> {
@@ -35,7 +35,7 @@ fn is_late(answer: &Result<String, (Code, String)>) -> bool {
 async fn the_same_is_answered_and_refused() {
     let real = Etcd::start();
     let real = real_ready(real).await;
-    // So patient that what comes too late is always etcd's.
+    // Raise our request timeout, so that only etcd can time out.
     let ours = SingleMember::start_with(&SLOW_ELECTIONS);
     let (real_client, own_client) =
         (real.client(), connect(std::slice::from_ref(&ours.url), None).unwrap());
@@ -85,7 +85,7 @@ async fn the_same_is_answered_and_refused() {
                 etcds = ask(&real_client, action, version).await;
             }
         }
-        // etcd 3.5 records a change, but does not answer in time.
+        // etcd 3.5 records the change, but the request times out.
         let is_recorded = action != i32::from(Validate) && own.as_deref() == Ok("3.5.0");
         if !(is_recorded && is_late(&etcds)) {
             assert_eq!(own, etcds, "request {number}: {action} {version:?}");
@@ -93,14 +93,14 @@ async fn the_same_is_answered_and_refused() {
     }
 }
 
-/// A version beside ours as `version` is beside that of the real etcd, which is one minor release behind.
+/// Shifts `version` up by one minor release, because the real etcd is one behind ours.
 fn later(version: &str) -> String {
     let shift =
         |text: String, minor| text.replace(&format!("3.{minor}"), &format!("3.{}", minor + 1));
     (3..=6).rev().fold(version.to_owned(), shift)
 }
 
-/// The version of a cluster is decided a little after its members begin.
+/// Waits for the cluster version, which etcd determines shortly after it starts.
 async fn real_ready(real: Etcd) -> Etcd {
     let client = real.client();
     let unknown = "etcdserver: cluster version not found during downgrade";

@@ -1,5 +1,5 @@
-//! `k3sup-rs etcd --auth-token=jwt,…` beside a real etcd with the same keys: each believes the other's
-//! tokens, and both refuse the same ones in the same words.
+//! Compares `k3sup-rs etcd --auth-token=jwt,…` with a real etcd that has the same keys. Each
+//! accepts the other's tokens, and both reject the same tokens with the same errors.
 
 use crate::support;
 use crate::support::subnet;
@@ -16,10 +16,10 @@ use pb::kv_client::KvClient;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
-/// How long tokens hold here: longer than any test takes …
+/// The default token lifetime, which is longer than any test.
 const TTL: Duration = Duration::from_secs(600);
 
-/// … but for those whose end is waited for.
+/// The token lifetime in tests of expiry.
 const SHORT: Duration = Duration::from_secs(4);
 
 fn key(name: &str) -> String {
@@ -32,7 +32,7 @@ fn flag(method: &str, private: Option<&str>, public: Option<&str>) -> String {
     flag_for(TTL, method, private, public)
 }
 
-/// The same for tokens that hold so long.
+/// Like `flag`, with the given token lifetime.
 fn flag_for(ttl: Duration, method: &str, private: Option<&str>, public: Option<&str>) -> String {
     let mut flag = format!("--auth-token=jwt,sign-method={method},ttl={}s", ttl.as_secs());
     for (name, file) in [("priv-key", private), ("pub-key", public)] {
@@ -73,7 +73,8 @@ impl Side {
         AuthClient::new(self.channel.clone())
     }
 
-    /// Root, and `u` who may read and write `u`.
+    /// Creates `root` and the user `u`, who may read and write the key `u`, and enables
+    /// authentication.
     async fn prepare(&self) {
         let mut auth = self.auth();
         for (name, role) in [("root", "root"), ("u", "r")] {
@@ -108,7 +109,7 @@ impl Side {
         KvClient::new(self.channel.clone()).put(with(token, put)).await.map(drop)
     }
 
-    /// What is told of a token by calls of every kind of check.
+    /// Uses a token in one call for each kind of permission check, and returns the errors.
     async fn judge(&self, token: &str) -> Vec<Option<(Code, String)>> {
         let range = pb::RangeRequest { key: "u".into(), serializable: true, ..Default::default() };
         let ranged = KvClient::new(self.channel.clone()).range(with(token, range)).await.map(drop);
@@ -186,7 +187,7 @@ async fn both_refuse_the_same_tokens_in_the_same_words() {
     };
     assert_eq!(told(ours.login("u", "no").await), told(real.login("u", "no").await));
 
-    // Of a revision before the present one.
+    // Change the auth revision, which invalidates the earlier tokens.
     for side in [&ours, &real] {
         let user = pb::AuthUserAddRequest { name: "w".into(), ..Default::default() };
         let root = side.login("root", "p").await.unwrap();

@@ -1,5 +1,5 @@
-//! Patroni, which keeps a pair of database servers highly available, with its state in three
-//! members, over JSON.
+//! Runs Patroni, which keeps a PostgreSQL pair highly available, against the JSON API of three
+//! members.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use crate::support::three_members::ThreeMembers;
 use crate::support::{shown, wait_for};
 use serde_json::Value;
 
-/// Where the database's programs are.
+/// Returns the directory of the PostgreSQL programs.
 fn postgresql() -> PathBuf {
     let versions = std::fs::read_dir("/usr/lib/postgresql").expect("PostgreSQL is installed");
     let bins = versions.flatten().map(|version| version.path().join("bin"));
@@ -45,8 +45,8 @@ impl Node {
         node
     }
 
-    /// So patient that a machine that stands still for seconds is no loss of the store to it. Patroni wants
-    /// `loop_wait` and twice `retry_timeout` to be within `ttl`.
+    /// Returns the configuration, with timeouts that tolerate a machine that stalls for seconds.
+    /// Patroni requires `loop_wait` plus twice `retry_timeout` to be within `ttl`.
     fn config(&self, etcd: &str) -> String {
         let Self { name, address, directory, .. } = self;
         let (directory, bin) = (directory.display(), postgresql());
@@ -84,7 +84,7 @@ impl Node {
     fn start(&mut self) {
         let log = self.directory.join("log");
         let log = std::fs::File::options().create(true).append(true).open(log).unwrap();
-        // PostgreSQL does not run as root: the user is called so, and stays who it is.
+        // PostgreSQL refuses to run as root, so map the current user to `postgres`.
         let child = Command::new("unshare")
             .args(["--user", "--map-user=postgres", "--map-group=postgres", "--"])
             .arg(&self.python)
@@ -99,10 +99,10 @@ impl Node {
         self.process = Some(child);
     }
 
-    /// Cuts the power of both processes.
+    /// Kills both processes.
     fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
-            // It may have ended by itself.
+            // The process may have exited already.
             let _ = process.kill();
             let _ = process.wait();
         }
@@ -131,7 +131,7 @@ impl Node {
         wait_for(&format!("{} to be {path}", self.name), || self.is(path).then_some(()));
     }
 
-    /// What Patroni says of itself.
+    /// Returns Patroni's status.
     fn state(&self) -> Value {
         let url = format!("http://{}:8008/patroni", self.address);
         let output = Command::new("curl").args(["-s", &url]).output().expect("curl");
@@ -173,7 +173,7 @@ impl Drop for Node {
     }
 }
 
-/// Writes numbers without a pause, until it is told to stop.
+/// A client that inserts numbers until it is stopped.
 struct Writer {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<(Vec<u64>, Vec<String>)>,
@@ -205,7 +205,7 @@ impl Writer {
         Self { stop, thread }
     }
 
-    /// What was acknowledged, and what was refused.
+    /// Stops the client, and returns the acknowledged numbers and the errors.
     fn stop(self) -> (Vec<u64>, Vec<String>) {
         self.stop.store(true, Ordering::SeqCst);
         self.thread.join().expect("the writer")
@@ -216,7 +216,7 @@ fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
 }
 
-/// The member that leads, by its number.
+/// Returns the number of the leader.
 fn leader(trio: &ThreeMembers) -> usize {
     wait_for("a leader", || {
         [1, 2, 3].into_iter().find(|member| {
@@ -248,7 +248,8 @@ fn a_pair_fails_over_and_survives_the_loss_of_our_leader() {
     b.becomes("synchronous");
     a.done("CREATE TABLE t (n bigint)");
 
-    // The primary and its Patroni die while clients write; what was acknowledged is on the other.
+    // Kill the primary and its Patroni during writes. The replica must have all acknowledged
+    // writes.
     let writer = Writer::start(&a.address, 0);
     wait_for("some writes", || (a.numbers().len() >= 20).then_some(()));
     a.kill();
@@ -258,11 +259,11 @@ fn a_pair_fails_over_and_survives_the_loss_of_our_leader() {
     let failed_over = b.numbers();
     assert!(written.iter().all(|number| failed_over.contains(number)), "{written:?}");
 
-    // The old primary comes back behind the new one.
+    // The old primary returns as a replica.
     a.start();
     a.becomes("synchronous");
 
-    // Our leader dies while clients write to the new primary: it stays the primary.
+    // Kill the store's leader during writes. The new primary must stay primary.
     let before = b.state();
     let next = written.last().map_or(0, |last| last + 1000);
     let writer = Writer::start(&b.address, next);
@@ -270,7 +271,7 @@ fn a_pair_fails_over_and_survives_the_loss_of_our_leader() {
     members[killed - 1].kill();
     let since = now();
     for node in [&a, &b] {
-        // Longer than Patroni waits for its store before it gives its primary up.
+        // Wait longer than Patroni waits for its store before it demotes the primary.
         wait_for(&format!("{} to see its store again and again", node.name), || {
             let seen = node.state()["dcs_last_seen"].as_u64()?;
             (seen > since + 25).then_some(())
@@ -281,7 +282,7 @@ fn a_pair_fails_over_and_survives_the_loss_of_our_leader() {
     written.extend(more);
     let after = b.state();
     assert!(b.is("primary") && a.is("replica"), "{before} {after}");
-    assert_eq!(after["timeline"], before["timeline"], "somebody was promoted meanwhile");
+    assert_eq!(after["timeline"], before["timeline"], "an unexpected promotion took place");
     assert!(!b.log().contains("demot"), "{}", b.log());
     assert_ne!(leader(&trio), killed);
     members[killed - 1] = trio.start(killed, &all, &[]);

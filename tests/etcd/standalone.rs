@@ -19,7 +19,7 @@ fn run(directory: &Path, arguments: &[&str]) -> Output {
     command.stdin(Stdio::null()).output().unwrap()
 }
 
-/// Waits until each of these members lists the new one, which asks any of them when it starts.
+/// Waits until each of these members lists the new member, which may query any of them at startup.
 fn each_lists(trio: &ThreeMembers, members: &[usize], new: u64) {
     for member in members {
         let store = trio.store(&[*member]);
@@ -30,7 +30,7 @@ fn each_lists(trio: &ThreeMembers, members: &[usize], new: u64) {
     }
 }
 
-/// Waits until each of these members has a key by itself: any two of three may have it alone.
+/// Waits until each of these members has the key locally. A commit only needs two of three.
 fn each_has(trio: &ThreeMembers, members: &[usize], key: &str) {
     for member in members {
         let store = trio.store(&[*member]);
@@ -56,10 +56,10 @@ fn three_members_begin_survive_and_come_back() {
     });
     assert_eq!(listed.len(), 3);
 
-    // Killed, one after the other and all at once: what was acknowledged stays.
+    // Acknowledged writes survive killing the members one at a time and all at once.
     for member in all {
         members[member - 1].kill();
-        // A call that was on its way to the killed one, or was sent on to it, tells nothing.
+        // A call that was sent or forwarded to the killed member has an unknown outcome.
         let others: Vec<usize> = all.into_iter().filter(|other| *other != member).collect();
         let (others, key) = (trio.store(&others), format!("without{member}"));
         wait_for("a write without one", || others.put(&key, "x").ok());
@@ -78,13 +78,13 @@ fn three_members_begin_survive_and_come_back() {
     let hashes: Vec<u32> = all.iter().map(|member| wait_for("a hash", || hash(member))).collect();
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
 
-    // One that lost its data does not begin a cluster of its own beside the others.
+    // A member that lost its data must not bootstrap a second cluster.
     members[0].kill();
     std::fs::remove_dir_all(trio.directory.path().join("m1")).unwrap();
     let said = trio.start(1, &all, &[]).wait_for_exit();
     assert!(said.contains("has already been bootstrapped"), "{said}");
 
-    // It is replaced the way etcd's manual says.
+    // Replace the member as etcd's manual describes.
     let others = trio.store(&[2, 3]);
     let (_, listed) = others.members().unwrap();
     let lost = listed.iter().find(|member| member.name == "m1").unwrap();
@@ -152,7 +152,7 @@ fn the_last_of_three_is_forced_to_be_alone() {
     assert_eq!(kept.count(), 1);
 }
 
-/// What a member answers over JSON: the status, and the body.
+/// Sends an HTTP request, and returns the status and body.
 fn ask(url: &str, headers: &[&str], body: Option<&str>) -> (u16, String) {
     let mut command = Command::new(prerequisites::program("curl"));
     command.args(["-sS", "-w", "\n%{http_code}", "--max-time", "120"]);
@@ -168,7 +168,7 @@ fn ask(url: &str, headers: &[&str], body: Option<&str>) -> (u16, String) {
     (status.parse().unwrap(), said.to_owned())
 }
 
-/// What a member says of itself, and who it says leads: 0 is nobody.
+/// Returns a member's status, its ID and the leader's ID, which is 0 if there is no leader.
 fn standing(url: &str) -> (serde_json::Value, u64, u64) {
     let (_, said) = ask(&format!("{url}/v3/maintenance/status"), &[], Some("{}"));
     let said: serde_json::Value = serde_json::from_str(&said).unwrap_or_default();
@@ -177,17 +177,17 @@ fn standing(url: &str) -> (serde_json::Value, u64, u64) {
     (said, own.unwrap_or(0), leader.unwrap_or(0))
 }
 
-/// The numbers of a family, without their labels.
+/// Returns the values of a metric family, without labels.
 fn numbers<'a>(metrics: &'a str, family: &str) -> Vec<&'a str> {
     let of = |line: &'a str| line.strip_prefix(family)?.strip_prefix('{')?.rsplit(' ').next();
     metrics.lines().filter_map(of).collect()
 }
 
-/// What holds of a member that lost its leader, or led and lost its quorum: all as with etcd.
+/// Asserts that a member without a leader or quorum behaves as etcd does.
 fn names_no_leader(trio: &ThreeMembers, member: usize) {
     let url = trio.url(member, 2379);
     let strict = "Grpc-Metadata-Hasleader: true";
-    // One that is open already ends by itself, also when it began while there was a leader.
+    // An open watch ends, even if it started while there was a leader.
     let create = r#"{"create_request":{"key":"YQ=="}}"#;
     let (_, ended) = ask(&format!("{url}/v3/watch"), &[strict], Some(create));
     assert!(ended.contains("etcdserver: no leader"), "{ended}");
@@ -419,7 +419,7 @@ fn what_is_wrong_is_said_before_anything_is_touched() {
     };
     refused(&["--nmae=x"], "did you mean --name?");
     refused(&["--initial-cluster=x=http://127.0.0.1:1"], "couldn't find local name");
-    refused(&["grpc-proxy", "start"], "is not served");
+    refused(&["grpc-proxy", "start"], "grpc-proxy is not supported");
     assert_eq!(std::fs::read_dir(here).unwrap().count(), 0);
     let help = run(here, &["--help"]);
     assert!(shown(&help).contains("--initial-cluster-token"), "{}", shown(&help));

@@ -1,5 +1,5 @@
-//! All servers are killed at once while they are written to, again and again: nothing that was
-//! acknowledged is lost, and revisions never go back.
+//! Repeatedly kills all servers at once during writes. No acknowledged write may be lost, and
+//! revisions must never decrease.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -10,17 +10,17 @@ use crate::support::store::{Pairs, Store};
 use crate::support::{Lab, wait_for};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// How often the power is cut.
+/// The number of power cuts.
 const CUTS: usize = 30;
 
-/// Clients that write at the same time.
+/// The number of concurrent writers.
 const WRITERS: usize = 4;
 
-/// What was acknowledged: key → value and revision. Each key is written once.
+/// The value and revision of each acknowledged key. Each key is written once.
 type Acknowledged = Mutex<Pairs>;
 
-/// Writes while `going` is; notes what was acknowledged. No acknowledgement is older than what was
-/// acknowledged before its write began.
+/// Writes until `going` is dropped, and records acknowledged writes. Asserts that each revision is
+/// newer than any acknowledged before the write started.
 fn write(
     lab: &Lab,
     cut: usize,
@@ -45,7 +45,7 @@ fn write(
     }
 }
 
-/// The processes of the servers' nodes that run.
+/// Returns the PIDs of the running servers.
 fn processes(lab: &Lab) -> Vec<Pid> {
     let pid = |number: usize| {
         let file = lab.host_dir(&format!("server{number}")).join("run/k3sup.pid");
@@ -55,17 +55,17 @@ fn processes(lab: &Lab) -> Vec<Pid> {
     (1..=3).filter_map(pid).collect()
 }
 
-/// SIGKILL to all nodes at once; the hosts stay up and start them again.
+/// Sends SIGKILL to all nodes at once. The hosts stay up and restart them.
 fn kill_nodes(lab: &Lab) {
-    // Two that are back are enough to write; the third may be on its way.
+    // Writes resume with two servers, so the third may still be starting.
     let pids = wait_for("three nodes", || Some(processes(lab)).filter(|pids| pids.len() == 3));
     for pid in pids {
-        // One that died by itself would be seen by what follows.
+        // Later checks detect a node that died on its own.
         let _ = kill_process(pid, Signal::KILL);
     }
 }
 
-/// Everything acknowledged is there, as it was acknowledged.
+/// Asserts that every acknowledged write is present with its value and revision.
 fn check(all: &Store, acknowledged: &Acknowledged, newest: &AtomicI64) {
     let (revision, pairs) = wait_for("the cluster to be back", || all.all().ok());
     assert!(revision >= newest.load(Ordering::SeqCst), "{revision} < {newest:?}");
@@ -86,7 +86,8 @@ fn no_acknowledged_write_is_lost_when_all_servers_are_killed() {
     for cut in 1..=CUTS {
         let going = Arc::new(());
         let before = acknowledged.lock().unwrap().len();
-        // What fails here drops it too, or the writers would be waited for, for ever.
+        // Move `going` into the scope so that a panic drops it. Otherwise the writers would never
+        // stop.
         std::thread::scope(|scope| {
             let going = going;
             for writer in 0..WRITERS {
@@ -100,7 +101,7 @@ fn no_acknowledged_write_is_lost_when_all_servers_are_killed() {
             std::thread::sleep(random.upto(Duration::from_millis(700)));
             kill_nodes(&lab);
             drop(going);
-            // The nodes alone, which their hosts start again, or the hosts too.
+            // Sometimes kill the hosts as well as the nodes.
             if random.below(2) == 0 {
                 lab.ok(["lab", "kill"]);
                 lab.ok(["lab", "start"]);

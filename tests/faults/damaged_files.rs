@@ -1,7 +1,8 @@
-//! Whatever a file holds, reading it ends with an answer or a refusal: no panic, and no more memory and time than a
-//! cap allows. Files that the product made are changed at random, and read by it, in a process of their own.
+//! Fuzzes the file readers: any content must give a result or an error, without a panic and within
+//! memory and CPU limits. Valid files are mutated at random and read in a child process.
 //!
-//! `K3SUP_TEST_DAMAGED=N` is how many changes of each file there are, else 400; `K3SUP_TEST_SEED` repeats them.
+//! `K3SUP_TEST_DAMAGED` sets the number of mutations per file (default 400), and `K3SUP_TEST_SEED`
+//! repeats a run.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -21,12 +22,12 @@ use k3sup_rs::store::wal::{Wal, WalOptions};
 use russh::keys::{Algorithm, PrivateKey};
 use sha2::{Digest as _, Sha256};
 
-/// How often each file is changed.
+/// Returns the number of mutations per file.
 fn rounds() -> u32 {
     std::env::var("K3SUP_TEST_DAMAGED").map_or(400, |rounds| rounds.parse().unwrap())
 }
 
-/// Set in the process that reads: where the files are.
+/// The variable that passes the directory of the files to the child process.
 const FILES: &str = "K3SUP_TEST_DAMAGED_FILES";
 
 const INVENTORY: &str = "\
@@ -75,7 +76,7 @@ fn small_log() -> WalOptions {
     WalOptions { segment_bytes: 8192, ..WalOptions::default() }
 }
 
-/// The files of the product, by what reads them.
+/// Writes a valid sample file for each reader.
 fn make(dir: &Path) {
     let state = State::new();
     for index in 1..200 {
@@ -119,7 +120,7 @@ fn make(dir: &Path) {
     }
 }
 
-/// Reads a file as the product does. What comes of it does not matter.
+/// Reads a file as the product does, and ignores the result.
 fn read(name: &str, path: &Path) {
     let text = || String::from_utf8_lossy(&std::fs::read(path).unwrap()).into_owned();
     match name {
@@ -129,7 +130,7 @@ fn read(name: &str, path: &Path) {
         }
         "inventory.yaml" | "inventory.ini" => drop(Inventory::load(path, ExtraVars::default())),
         "ssh_config" => {
-            // It works out how each host would be reached, and connects to none.
+            // This resolves the connection settings without connecting.
             let hosts = path.with_extension("ini");
             std::fs::write(&hosts, format!("web1 ansible_ssh_args='-F {}'", path.display()))
                 .unwrap();
@@ -153,7 +154,8 @@ fn read(name: &str, path: &Path) {
     }
 }
 
-/// Changes a few places: single bytes, numbers at their limits, pieces that go, come twice, or come from elsewhere.
+/// Applies a few mutations: changed bytes, extreme integers, and deleted, repeated or copied
+/// ranges.
 fn damage(bytes: &mut Vec<u8>, random: &mut Random) {
     for _ in 0..=random.below(4) {
         let at = usize::try_from(random.below(bytes.len() as u64 + 1)).unwrap();
@@ -183,7 +185,7 @@ fn damage(bytes: &mut Vec<u8>, random: &mut Random) {
     }
 }
 
-/// In the process with a cap.
+/// Mutates and reads the files. Runs in the child process, under resource limits.
 fn read_damaged(files: &Path) {
     let mut random = Random::new();
     let work = tempfile::tempdir().unwrap();
@@ -193,7 +195,7 @@ fn read_damaged(files: &Path) {
     for file in names {
         let name = file.file_name().unwrap().to_str().unwrap();
         let whole = std::fs::read(&file).unwrap();
-        // Its last bytes are the SHA-256 of all before: with the right one the rest is looked at, too.
+        // These files end in a SHA-256. Recompute it so that the reader gets past the checksum.
         let has_hash = matches!(name, "snapshot" | "database");
         for round in 0..rounds() {
             let mut bytes = whole.clone();

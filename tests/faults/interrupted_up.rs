@@ -1,5 +1,4 @@
-//! `up` is killed at random moments and run again: it always ends in the state that an undisturbed
-//! run ends in.
+//! Kills `up` at random moments and reruns it. The result must equal that of an uninterrupted run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -18,7 +17,7 @@ fn hosts() -> Vec<String> {
     servers.chain((1..=AGENTS).map(|number| format!("agent{number}"))).collect()
 }
 
-/// The clusters that the servers' disks say they belong to.
+/// Returns the cluster IDs stored on the servers' disks.
 fn clusters(lab: &Lab) -> BTreeSet<String> {
     let of = |host: String| {
         let file = lab.host_dir(&host).join("var/lib/k3sup/server/db/etcd/identity.json");
@@ -28,13 +27,13 @@ fn clusters(lab: &Lab) -> BTreeSet<String> {
     hosts().into_iter().filter_map(of).collect()
 }
 
-/// What differs from cluster to cluster and from join to join.
+/// Returns whether a path differs between clusters or joins.
 fn is_fresh_each_time(path: &str) -> bool {
     let volatile = ["/run/", "/var/log/", "/tmp/", "/db/etcd/", "/k3sup-rs-hash-"];
     volatile.iter().any(|part| path.contains(part))
 }
 
-/// All files of all hosts, with the contents of those that say how the node is set up.
+/// Returns all files of all hosts, with the contents of configuration files.
 fn files(lab: &Lab) -> BTreeMap<String, String> {
     fn walk(root: &Path, dir: &Path, found: &mut BTreeMap<String, String>) {
         for path in std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
@@ -48,7 +47,7 @@ fn files(lab: &Lab) -> BTreeMap<String, String> {
                 continue;
             }
             let readable = ["yaml", "service"].iter().any(|kind| name.ends_with(kind));
-            // What the node itself writes has the addresses of the moment in it.
+            // The file that the node writes contains the current addresses.
             let told = readable && !name.ends_with("k3sup.yaml");
             let text = if told { std::fs::read_to_string(&path).unwrap() } else { String::new() };
             found.insert(name, text);
@@ -62,7 +61,7 @@ fn files(lab: &Lab) -> BTreeMap<String, String> {
     found
 }
 
-/// The end state: what an undisturbed run leaves, and nothing left to change.
+/// Asserts that the state equals that of an uninterrupted run, and that `up` changes nothing.
 fn check(lab: &Lab, cluster: Option<&str>, expected: &BTreeMap<String, String>) {
     let again = lab.up(&[]);
     assert_eq!(again.matches("changed=0").count(), NODES, "{again}");
@@ -98,7 +97,7 @@ fn up_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
     let most = max_kills();
     let (mut kills, mut checks) = (0, 0);
     while kills < most {
-        // Later moments are reached too: each run goes on where the one before was killed.
+        // Each run continues from the last kill, so later steps are reached too.
         if !lab.killed_after(&["up"], random.upto(whole_run / 2)) {
             kills += 1;
             let founded = clusters(lab);
@@ -111,7 +110,7 @@ fn up_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
         }
         check(lab, cluster.as_deref(), &expected);
         checks += 1;
-        // From an empty lab again, or with a server that lost its disk, or with one that is down.
+        // Continue with an empty lab, a server that lost its disk, or a server that is down.
         let victim = format!("server{}", 1 + random.below(SERVERS as u64));
         match random.below(4) {
             0 => {

@@ -1,5 +1,5 @@
-//! Servers die, lose their disks, freeze and come back, with real processes: what the cluster
-//! promises holds all the while.
+//! Checks the cluster's guarantees while real server processes are killed, lose their disks, freeze
+//! and return.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use serde_json::Value as Json;
 use tonic::{Code, Status};
 
-/// Every server's number but `away`.
+/// Returns the numbers of all servers except those in `away`.
 fn others(away: &[usize]) -> Vec<usize> {
     (1..=3).filter(|number| !away.contains(number)).collect()
 }
@@ -21,12 +21,12 @@ fn name(number: usize) -> String {
     format!("server{number}")
 }
 
-/// A number in hex from the status.
+/// Returns a string field of the status, such as a hexadecimal ID.
 fn text(value: &Json) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-/// The member ids by the servers' names.
+/// Returns the member IDs by server name.
 fn members(status: &Json) -> BTreeMap<String, String> {
     let members = status["members"].as_array().unwrap().iter();
     let named = |member: &Json| {
@@ -39,7 +39,7 @@ fn members(status: &Json) -> BTreeMap<String, String> {
     members.map(named).collect()
 }
 
-/// The number of the server that leads.
+/// Returns the number of the leader.
 fn leader(lab: &Lab) -> usize {
     wait_for("a leader", || {
         let status = lab.status()?;
@@ -49,13 +49,13 @@ fn leader(lab: &Lab) -> usize {
     })
 }
 
-/// Puts again and again until it is acknowledged.
+/// Retries a put until it is acknowledged.
 fn put(store: &Store, key: &str, value: &str) -> i64 {
     wait_for("a write to be acknowledged", || store.put(key, value).ok())
 }
 
-/// The refusal of a call that nobody can answer, once it is the server's own: on a machine that stood still
-/// the client may have given up first. The call must never go well.
+/// Returns the server's timeout error for a call that must fail for lack of quorum. Retries if the
+/// client times out first, as it can on a stalled machine.
 fn timed_out<T: std::fmt::Debug>(call: impl Fn() -> Result<T, Status>) -> Status {
     let own = |refused: &Status| {
         !matches!(refused.code(), Code::DeadlineExceeded | Code::Cancelled)
@@ -69,7 +69,7 @@ fn timed_out<T: std::fmt::Debug>(call: impl Fn() -> Result<T, Status>) -> Status
     refused
 }
 
-/// All servers hold the same at the same revision.
+/// Asserts that all servers hold the same data at the same revision.
 fn same_everywhere(lab: &Lab) {
     let revision = wait_for("a revision", || Store::of(lab, &[1, 2, 3]).revision().ok());
     let hash = |number| wait_for("a hash", || Store::of(lab, &[number]).hash(revision).ok());
@@ -77,7 +77,7 @@ fn same_everywhere(lab: &Lab) {
     assert_eq!(hashes.iter().collect::<BTreeSet<_>>().len(), 1, "{hashes:?} at {revision}");
 }
 
-/// The agents' local endpoints lead to a live server: supervisor, and store.
+/// Asserts that the agents' local supervisor and store endpoints reach a live server.
 fn endpoints_answer(lab: &Lab) {
     let ca = std::fs::read_to_string(lab.bundle().join("ca.crt")).unwrap();
     let config = tls::client(&ca, None, &[]).unwrap();
@@ -102,7 +102,7 @@ fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
 }
 
-/// Waits until each agent was heard of after `since`; until then none may be not ready.
+/// Waits for a heartbeat from each agent after `since`, and asserts that all stay ready meanwhile.
 fn agents_stay_ready(lab: &Lab, since: u64) {
     wait_for("heartbeats of the agents", || {
         let status = lab.status()?;
@@ -116,7 +116,7 @@ fn agents_stay_ready(lab: &Lab, since: u64) {
     });
 }
 
-/// The process of a server's node.
+/// Returns the PID of a server's node process.
 fn process(lab: &Lab, number: usize) -> rustix::process::Pid {
     let file = lab.host_dir(&name(number)).join("run/k3sup.pid");
     let text = std::fs::read_to_string(file).unwrap();
@@ -129,7 +129,7 @@ fn one_killed_server_is_not_missed() {
     let lab = Lab::new(3, 2);
     lab.up(&[]);
     endpoints_answer(&lab);
-    // The leader, and then one that does not lead.
+    // Kill the leader, then a follower.
     for round in ["leader", "other"] {
         let leads = leader(&lab);
         let victim = if round == "leader" { leads } else { others(&[leads])[0] };
@@ -155,7 +155,7 @@ fn one_killed_server_is_not_missed() {
 fn without_a_quorum_nothing_is_written_and_nothing_lost() {
     let lab = Lab::new(3, 0);
     lab.up(&[]);
-    // Once a follower is left over, once the leader.
+    // The survivor is first a follower, then the leader.
     for round in ["follower", "leader"] {
         let leads = leader(&lab);
         let left = if round == "leader" { leads } else { others(&[leads])[0] };
@@ -193,7 +193,8 @@ fn a_server_that_lost_its_disk_comes_back_as_a_new_member() {
     let lab = Lab::new(3, 0);
     lab.up(&[]);
     let store = Store::of(&lab, &[1, 2, 3]);
-    // Under a running host, after a power cut, and not only the first of the inventory.
+    // Lose the disk on a running host, after a power cut, and on a server that is not first in the
+    // inventory.
     for (victim, power_cut) in [(1, false), (1, true), (3, true)] {
         let key = format!("before-{victim}-{power_cut}");
         let revision = put(&store, &key, "kept");
@@ -231,7 +232,7 @@ fn servers_that_are_all_down_are_started_together() {
         lab.ok(["lab", verb]);
         assert!(lab.status().is_none());
         if !enabled {
-            // The hosts come up without their nodes: it is `up` that starts them.
+            // Disable the services, so that `up` has to start the nodes.
             for number in 1..=3 {
                 let units = lab.host_dir(&name(number)).join("etc/systemd/system");
                 std::fs::remove_dir_all(units.join("multi-user.target.wants")).unwrap();
@@ -258,8 +259,8 @@ fn a_frozen_leader_neither_loses_writes_nor_splits_the_cluster() {
     let pid = process(&lab, frozen);
     rustix::process::kill_process(pid, Signal::STOP).unwrap();
     let frozen_at = now();
-    // A client that only knows the frozen member waits until it thaws: its write is made in the new
-    // term, or refused; never acknowledged and lost.
+    // A client of the frozen member waits until it resumes. Its write either commits in the new
+    // term or fails; it is never acknowledged and lost.
     let waiting = std::thread::scope(|scope| {
         let late = scope.spawn(|| Store::of(&lab, &[frozen]).put("late", "from the frozen one"));
         let rest = Store::of(&lab, &others(&[frozen]));

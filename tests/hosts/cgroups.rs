@@ -1,27 +1,26 @@
-//! A control group of its own for each machine.
+//! A separate cgroup for each machine.
 //!
-//! systemd-nspawn that is not registered with the outer systemd stays in the group it was started
-//! in. Machines of one group would share it: the systemd of each moves its services into
-//! `system.slice/ssh.service` and the like below it and removes these when they are empty, under the
-//! feet of the others; now and then a service of another machine then could not start. So it is with
-//! kubelets and their `kubepods`.
+//! A systemd-nspawn that is not registered with the outer systemd stays in the cgroup in which it
+//! was started. If machines shared one, each systemd would create child groups such as
+//! `system.slice/ssh.service` and remove them when empty, which occasionally keeps another
+//! machine's service from starting. The same applies to kubelets and their `kubepods`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A group in each hierarchy; removed when dropped.
+/// A cgroup in each hierarchy, removed when dropped.
 pub struct Group(Vec<PathBuf>);
 
 impl Group {
-    /// A new group beside that of this process, or below it.
+    /// Creates a cgroup below that of this process.
     pub fn new(name: &str) -> Self {
         let own = fs::read_to_string("/proc/self/cgroup").expect("control groups");
         let made = own.lines().filter_map(|line| {
             let (mount, own) = hierarchy(line)?;
             let path = mount.join(own.trim_start_matches('/')).join(name);
-            // A machine that boots again has it already.
+            // The cgroup already exists if the machine is rebooting.
             fs::create_dir_all(&path).expect("a control group");
-            // Nobody may enter a group without processors and memory.
+            // A process cannot join a cpuset that has no CPUs or memory nodes.
             for file in ["cpuset.cpus", "cpuset.mems"] {
                 let all = path.parent().map(|above| above.join(file));
                 if let Some(all) = all.and_then(|all| fs::read(all).ok()) {
@@ -33,7 +32,7 @@ impl Group {
         Self(made.collect())
     }
 
-    /// Files to which a process writes its number to enter the group.
+    /// Returns the files to which a process writes its PID to join the cgroup.
     pub fn doors(&self) -> impl Iterator<Item = PathBuf> {
         self.0.iter().map(|path| path.join("cgroup.procs"))
     }
@@ -45,7 +44,7 @@ impl Drop for Group {
     }
 }
 
-/// Where the hierarchy of a line of `/proc/self/cgroup` is mounted, and the process's group in it.
+/// Parses a line of `/proc/self/cgroup` into the hierarchy's mount point and the process's cgroup.
 fn hierarchy(line: &str) -> Option<(PathBuf, &str)> {
     let (_, rest) = line.split_once(':')?;
     let (controllers, own) = rest.split_once(':')?;
@@ -58,7 +57,7 @@ fn hierarchy(line: &str) -> Option<(PathBuf, &str)> {
     mount.is_dir().then_some((mount, own))
 }
 
-/// Groups are removed from the innermost on. What still has a process, which is about to end, stays.
+/// Removes cgroups depth-first. One that still contains an exiting process remains.
 fn remove(group: &Path) {
     for entry in fs::read_dir(group).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {

@@ -1,4 +1,4 @@
-//! What must hold of a cluster on hosts after whatever was done to it.
+//! Invariants that a cluster on real hosts must satisfy after any operation.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,8 @@ use crate::fleet::Fleet;
 use crate::support::cluster::{MemberProbe, Writer, assert_one};
 use crate::support::{is_healthy, wait_for};
 
-/// Runs a test in a thread of its own: one that enters the machines' network never leaves it.
+/// Runs a test in its own thread, because a thread never leaves the machines' network once it has
+/// entered.
 pub fn in_a_thread(test: fn()) {
     if let Err(panic) = std::thread::spawn(test).join() {
         std::panic::resume_unwind(panic);
@@ -20,7 +21,8 @@ pub fn servers(fleet: &Fleet) -> Vec<&str> {
     fleet.groups["servers"].iter().map(String::as_str).collect()
 }
 
-/// The status once it [is whole](is_healthy), with all servers and agents of the inventory.
+/// Waits until the cluster [is healthy](is_healthy) with all nodes of the inventory, and returns
+/// the status.
 #[track_caller]
 pub fn whole(fleet: &Fleet) -> Json {
     let count = |group: &str| fleet.groups.get(group).map_or(0, Vec::len);
@@ -37,8 +39,8 @@ pub fn writer(fleet: &Fleet, prefix: &str) -> Writer {
     writer
 }
 
-/// One cluster of the inventory's servers, all of which hold the same; no fence; and the balancers send
-/// to these servers and no other. Gives the cluster's number.
+/// Asserts that the inventory's servers form one cluster with identical data, that none is fenced,
+/// and that the load balancers use exactly these servers. Returns the cluster ID.
 #[track_caller]
 pub fn assert_agreed(fleet: &Fleet) -> u64 {
     whole(fleet);
@@ -61,7 +63,7 @@ pub fn assert_agreed(fleet: &Fleet) -> u64 {
     cluster
 }
 
-/// All that was acknowledged is there, on one cluster, and `up` changes nothing.
+/// Asserts that one cluster holds all acknowledged writes, and that `up` changes nothing.
 #[track_caller]
 pub fn assert_good(fleet: &Fleet, writer: Writer) {
     writer.wait_for_more(20);
@@ -72,7 +74,7 @@ pub fn assert_good(fleet: &Fleet, writer: Writer) {
     assert_up_changes_nothing(fleet);
 }
 
-/// `up` finds nothing to do on any host.
+/// Asserts that `up` changes nothing on any host.
 #[track_caller]
 pub fn assert_up_changes_nothing(fleet: &Fleet) {
     let hosts: usize = fleet.groups.values().map(Vec::len).sum();

@@ -1,4 +1,5 @@
-//! What goes wrong on real hosts: refused by name, nothing half done, and mended by the next run.
+//! Failures on real hosts: each is reported with its cause, leaves no partial state, and is
+//! repaired by the next run.
 
 use std::process::Output;
 
@@ -8,14 +9,14 @@ use crate::support::{shown, wait_for};
 
 const HOSTS: [Wanted; 2] = [("server1", 11, Login::Root), ("agent1", 21, Login::Password)];
 
-/// Where `agent1` keeps what is pushed to it.
+/// The directory for files uploaded to `agent1`.
 const CACHE: &str = "home/ops/.cache/k3sup-rs";
 
 fn up(fleet: &Fleet, more: &[&str]) -> Output {
     fleet.run(&[&["up", "-i", &fleet.inventory(), "--yes"], more].concat())
 }
 
-/// `up` must end with `code` and say all of `words`.
+/// Asserts that `up` exited with `code` and printed all of `words`.
 #[track_caller]
 fn refused(output: &Output, code: i32, words: &[&str]) {
     assert_eq!(output.status.code(), Some(code), "{}", shown(output));
@@ -41,7 +42,7 @@ fn what_goes_wrong_is_named_and_mended() {
     assert_eq!(last.matches("changed=0 ").count(), 2, "{last}");
 }
 
-/// A host of another machine type, and one with an old C library, get nothing pushed.
+/// Checks that nothing is uploaded to a host with another architecture or an old C library.
 fn wrong_machines(fleet: &Fleet) {
     let pretend = |program: &str, says: &str| {
         let path = format!("/usr/local/bin/{program}");
@@ -53,12 +54,12 @@ fn wrong_machines(fleet: &Fleet) {
         fleet.on("agent1", &format!("rm {path}"));
         output
     };
-    refused(&pretend("uname", "riscv64"), 4, &["agent1 is riscv64", ".ci/dist riscv64"]);
+    refused(&pretend("uname", "riscv64"), 4, &["agent1 is riscv64", "cargo xtask dist riscv64"]);
     refused(&pretend("getconf", "glibc 2.5"), 4, &["agent1 is", "with glibc 2.5", "needs glibc"]);
     assert!(!fleet.machine("agent1").root.join(CACHE).exists(), "something was pushed");
 }
 
-/// sudo is asked once, and nothing is changed.
+/// Checks that a wrong sudo password is tried only once, and that nothing changes.
 fn wrong_password(fleet: &mut Fleet) {
     let right = std::mem::replace(&mut fleet.network.password, "not this one".to_owned());
     let output = up(fleet, &["--limit", "agent1"]);
@@ -70,7 +71,7 @@ fn wrong_password(fleet: &mut Fleet) {
     assert!(!fleet.machine("agent1").root.join("etc/k3sup").exists());
 }
 
-/// No room for the executor, then none for the node's binary.
+/// Checks a full disk, first for the executor and then for the node's binary.
 fn full_disks(fleet: &Fleet) {
     let cache = format!("/{CACHE}");
     fleet.on(
@@ -82,12 +83,12 @@ fn full_disks(fleet: &Fleet) {
     refused(&output, 4, &["no space left on the host"]);
     fleet.on("server1", "mount -t tmpfs -o size=1m tmpfs /usr/local/bin");
     let output = up(fleet, &["--limit", "server1"]);
-    assert_eq!(fleet.on("server1", "ls -A /usr/local/bin"), "", "a part of it is left");
+    assert_eq!(fleet.on("server1", "ls -A /usr/local/bin"), "", "a partial file remains");
     fleet.on("server1", "umount /usr/local/bin");
     refused(&output, 2, &["server1", "/usr/local/bin/k3sup-rs", "of space"]);
 }
 
-/// Another program has the port.
+/// Checks a port that another process uses.
 fn taken_port(fleet: &Fleet) {
     fleet.on("server1", "systemd-run -q --unit=thief systemd-socket-activate --accept -l 2379 cat");
     let output = up(fleet, &[]);
@@ -97,7 +98,7 @@ fn taken_port(fleet: &Fleet) {
     fleet.wait_ready(2);
 }
 
-/// A host whose cable is pulled is unreachable, the other one is looked at all the same.
+/// Checks that a disconnected host is unreachable, and that the other host is still processed.
 fn pulled_cable(fleet: &Fleet) {
     let agent = fleet.machine("agent1");
     fleet.network.cable(agent, false);
@@ -110,7 +111,7 @@ fn pulled_cable(fleet: &Fleet) {
     fleet.wait_ready(2);
 }
 
-/// A host with another key than before is refused; the other host is looked at all the same.
+/// Checks that a changed host key is refused, and that the other host is still processed.
 fn changed_key(fleet: &Fleet) {
     fleet.on(
         "agent1",

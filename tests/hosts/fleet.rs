@@ -1,4 +1,4 @@
-//! Machines that the product works on: an inventory, the binary, and what it says.
+//! A set of test machines with their inventory, the binary under test and its output.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -13,24 +13,24 @@ use crate::support::etcd::COMMAND_TIMEOUT;
 use crate::support::store::Store;
 use crate::support::{BINARY, shown, wait_for};
 
-/// Machines by role, and the control machine beside them.
+/// The test machines and their control node.
 pub struct Fleet {
-    // Dropped in this order: machines before what they stand on.
+    // Fields drop in order: the machines must go before their network.
     machines: BTreeMap<String, Machine>,
-    /// Their network.
+    /// The machines' network.
     pub network: Network,
     /// Hosts of the inventory, by group.
     pub groups: BTreeMap<&'static str, Vec<String>>,
-    /// Variables of a group, as YAML in braces.
+    /// The variables of each group, as a YAML flow mapping.
     pub vars: BTreeMap<&'static str, String>,
-    /// Lines of variables of all hosts.
+    /// YAML lines with the variables of all hosts.
     pub common: String,
-    /// Everything that the product said so far.
+    /// All output of the product so far.
     pub said: Mutex<Vec<u8>>,
     binary: PathBuf,
 }
 
-/// What a machine is called, the last octet of its address, and who logs in.
+/// A machine's name, the last octet of its address, and its login mode.
 pub type Wanted = (&'static str, u8, Login);
 
 impl Fleet {
@@ -46,7 +46,7 @@ impl Fleet {
             machines.insert((*name).to_owned(), network.boot(name, *last, *login));
         }
         let binary = network.dir.path().join("k3sup-rs");
-        // Debug information is most of the binary; pushing it takes time and shows nothing.
+        // Debug information makes up most of the binary and only slows the upload.
         let stripped =
             Command::new("strip").args(["--strip-debug", BINARY, "-o"]).arg(&binary).status();
         if !stripped.is_ok_and(|status| status.success()) {
@@ -59,8 +59,8 @@ impl Fleet {
         fleet
     }
 
-    /// HAProxy waits long for the answer of a server that took its connection: on a machine that stood still
-    /// it would cut the connections of one that is well. Whose port is closed is found out as quickly.
+    /// Raises HAProxy's health check timeout, so that it does not disconnect a healthy server on a
+    /// stalled machine. A closed port is still detected as quickly.
     pub fn be_patient(&mut self) {
         self.vars.insert("loadbalancers", "{loadbalancer_check_timeout: 9s}".to_owned());
     }
@@ -75,24 +75,24 @@ impl Fleet {
         }
     }
 
-    /// A machine by its name.
+    /// Returns the machine with this name.
     #[track_caller]
     pub fn machine(&self, name: &str) -> &Machine {
         self.machines.get(name).unwrap_or_else(|| panic!("no machine {name}"))
     }
 
-    /// All machines.
+    /// Returns all machines.
     pub fn machines(&self) -> impl Iterator<Item = &Machine> {
         self.machines.values()
     }
 
-    /// Runs a script as root on a host; it must go well.
+    /// Runs a script as root on a host, and asserts that it succeeds.
     #[track_caller]
     pub fn on(&self, name: &str, script: &str) -> String {
         self.network.must_on(self.machine(name), script)
     }
 
-    /// Writes the inventory from `groups` and `vars`, and gives its path.
+    /// Writes the inventory from `groups` and `vars`, and returns its path.
     pub fn inventory(&self) -> String {
         let mut text = format!(
             "all:\n  vars:\n    cluster_name: hosts\n    ansible_ssh_private_key_file: {}\n{}  children:\n",
@@ -121,29 +121,30 @@ impl Fleet {
         path.to_str().expect("UTF-8 path").to_owned()
     }
 
-    /// The product on the control machine, which is in the machines' network.
+    /// Returns a command that runs the product in the machines' network.
     pub fn command(&self, args: &[&str]) -> Command {
         let home = self.network.home();
         let mut command = self.network.command("env");
-        // Playbooks of the working directory would win over the built-in ones.
+        // Playbooks in the working directory would override the built-in ones.
         command.current_dir(&home);
         command.arg("-i").arg("PATH=/usr/sbin:/usr/bin:/sbin:/bin").arg("NO_COLOR=1");
         command.arg(format!("HOME={}", home.display())).arg(&self.binary).args(args);
         if args.first() == Some(&"up") {
-            // All machines have one disk, which other tests use too: its speed says nothing.
+            // All machines share one disk with other tests, so the disk latency check is
+            // meaningless.
             command.arg("--force");
         }
         command
     }
 
-    /// Runs the product to its end.
+    /// Runs the product and returns its output.
     pub fn run(&self, args: &[&str]) -> Output {
         let output = self.command(args).output().expect("the binary runs");
         self.said.lock().expect("no panic").extend([&output.stdout[..], &output.stderr].concat());
         output
     }
 
-    /// Runs it with the inventory; it must go well. Gives what it prints.
+    /// Runs a command on the inventory, asserts that it succeeds, and returns standard output.
     #[track_caller]
     pub fn ok(&self, verb: &str, more: &[&str]) -> String {
         let output = self.run(&[&[verb, "-i", &self.inventory()], more].concat());
@@ -151,7 +152,7 @@ impl Fleet {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// Boots a machine again: orderly, or after a power cut.
+    /// Reboots a machine, either cleanly or by cutting its power.
     #[track_caller]
     pub fn boot_again(&mut self, name: &str, orderly: bool) {
         let machine = self.machines.get_mut(name).expect("a machine");
@@ -164,35 +165,36 @@ impl Fleet {
         self.machines.get_mut(name).expect("a machine").switch_off();
     }
 
-    /// Boots a machine that is off; does not wait for it.
+    /// Starts a machine that is off, without waiting for it to boot.
     #[track_caller]
     pub fn switch_on(&mut self, name: &str) {
         let machine = self.machines.get_mut(name).expect("a machine");
         self.network.switch_on(machine);
     }
 
-    /// Another build of the product on the control machine.
+    /// Switches the control node to another build of the product.
     pub fn use_build(&mut self, binary: &Path) {
         binary.clone_into(&mut self.binary);
     }
 
-    /// The build on the control machine.
+    /// Returns the path of the control node's build.
     pub fn binary(&self) -> &Path {
         &self.binary
     }
 
-    /// Data directory of a node, as this machine sees it.
+    /// Returns a node's data directory, as seen from outside its machine.
     pub fn data(&self, name: &str) -> PathBuf {
         self.machine(name).root.join("var/lib/k3sup")
     }
 
-    /// What `status` says; `None` when nobody answers.
+    /// Returns the output of `status`, or `None` if no server responds.
     pub fn status(&self) -> Option<serde_json::Value> {
         let output = self.run(&["status", "-i", &self.inventory(), "--output", "json"]);
         serde_json::from_slice(&output.stdout).ok()
     }
 
-    /// A client of these hosts with the client bundle, for a thread that is in their network.
+    /// Returns a client of these hosts that uses the client bundle. The calling thread must be in
+    /// their network.
     pub fn store(&self, hosts: &[&str]) -> Store {
         let url = |host: &&str| format!("https://{}:2379", self.machine(host).address);
         let tls = TlsFiles::in_bundle(&self.bundle());
@@ -209,12 +211,12 @@ impl Fleet {
         });
     }
 
-    /// Where `up` put the client bundle on the control machine.
+    /// Returns the directory of the client bundle on the control node.
     pub fn bundle(&self) -> PathBuf {
         self.network.home().join(".config/k3sup-rs/clusters/hosts")
     }
 
-    /// `etcdctl` on the control machine with the client bundle.
+    /// Returns an `etcdctl` command that uses the client bundle.
     pub fn etcdctl_command(&self, line: &str) -> Command {
         let env = self.bundle().join("etcdctl.env");
         let limits = format!("{COMMAND_TIMEOUT} --dial-timeout=60s");
@@ -224,7 +226,7 @@ impl Fleet {
         command
     }
 
-    /// Runs it; it must go well. Gives what it prints.
+    /// Runs `etcdctl`, asserts that it succeeds, and returns standard output.
     #[track_caller]
     pub fn etcdctl(&self, line: &str) -> String {
         let output = self.etcdctl_command(line).output().expect("sh runs");
@@ -232,7 +234,7 @@ impl Fleet {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// How much a service is exposed, in tenths, by systemd's own judgement.
+    /// Returns a service's exposure score from `systemd-analyze security`, in tenths.
     #[track_caller]
     pub fn exposure(&self, host: &str, unit: &str) -> u32 {
         let said = self.on(host, &format!("systemd-analyze security --no-pager {unit} | tail -1"));

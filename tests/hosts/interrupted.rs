@@ -1,8 +1,8 @@
-//! Verbs that are disturbed on the way: a host loses its power, or its link, at some step. Run again, they
-//! end as if nothing had been.
+//! Operations during which a host loses power or its network link. Running them again must give the
+//! same result as an uninterrupted run.
 //!
-//! The points are chosen by a seed that is printed; `K3SUP_TEST_SEED` repeats a run, and
-//! `K3SUP_TEST_DISTURBED` says at how many points (docs/testing.md).
+//! A printed seed selects the faults. `K3SUP_TEST_SEED` repeats a run, and `K3SUP_TEST_DISTURBED`
+//! sets the number of faults (docs/testing.md).
 
 use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
@@ -25,46 +25,46 @@ const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
 
 const VERBS: [&str; 4] = ["upgrade", "replace", "restore", "recover"];
 
-/// How many points there are when nobody says: one of each verb.
+/// The default number of faults: one for each operation.
 const POINTS: usize = 4;
 
-/// Another version of the product, of the same length.
+/// A different product version with the same string length.
 const NEXT: &str = "0.2.0";
 
-/// How often a verb is run again at most: each run may find a host that is still on its way up.
+/// The maximum number of retries. Each may encounter a host that is still booting.
 const RUNS: usize = 6;
 
-/// What is done to a host in the middle.
+/// The fault that is injected into a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Blow {
-    /// Its power is cut, and it boots again.
+    /// The host loses power and then boots again.
     Power,
-    /// Its cable is pulled, and plugged in again.
+    /// The host is disconnected and then reconnected.
     Link,
 }
 
-/// One point: what is disturbed, when and how.
+/// The operation to interrupt, and the time and kind of the fault.
 #[derive(Debug)]
 struct Point {
     verb: &'static str,
-    /// After so many lines of its output that say that something was done.
+    /// The number of completed steps to wait for in the output.
     steps: usize,
-    /// And so much later.
+    /// An additional delay after those steps.
     pause: Duration,
     blow: Blow,
     victim: &'static str,
-    /// How long the host is away, unless the run ends before.
+    /// The duration of the outage, unless the run ends earlier.
     away: Duration,
 }
 
 struct Bench {
     fleet: Fleet,
     random: Random,
-    /// Two builds of one version: an upgrade always has the other one to go to.
+    /// Two builds of the same version, so that there is always another one to upgrade to.
     builds: [PathBuf; 2],
     round: usize,
     upgrades: usize,
-    /// What must be there.
+    /// The writes that must survive.
     written: Vec<WriteLog>,
 }
 
@@ -97,7 +97,7 @@ fn disturbed_by_a_dead_host_or_link_and_run_again_verbs_end_well() {
 
 impl Bench {
     fn point(&mut self, verb: &'static str) -> Point {
-        // As many as an undisturbed run has.
+        // The number of steps in an uninterrupted run.
         let most = match verb {
             "upgrade" => 20,
             "replace" => 6,
@@ -111,7 +111,7 @@ impl Bench {
         Point { verb, steps, pause, blow, victim, away }
     }
 
-    /// A client that writes by all servers.
+    /// Starts a client that writes through all servers.
     fn writer(&self, prefix: &str) -> Writer {
         let writer = Writer::over(self.fleet.store(&SERVERS), prefix);
         writer.wait_for_more(10);
@@ -123,7 +123,7 @@ impl Bench {
         let before = assert_agreed(&self.fleet);
         let writer = self.writer(&format!("round{}", self.round));
         let (args, snapshot) = self.prepare(point.verb);
-        // A restore takes away what is written while it runs: that client stops before.
+        // A restore discards concurrent writes, so stop the client first.
         let writer = match snapshot {
             Some(_) => {
                 writer.wait_for_more(10);
@@ -137,7 +137,7 @@ impl Bench {
             self.run_until_it_is_over(&args, point.verb);
         }
         let after = assert_agreed(&self.fleet);
-        assert_eq!(after != before, matches!(point.verb, "restore" | "recover"), "the cluster");
+        assert_eq!(after != before, matches!(point.verb, "restore" | "recover"), "only restore and recover change the cluster ID");
         if let Some(writer) = writer {
             writer.wait_for_more(10);
             self.written.push(writer.stop());
@@ -145,7 +145,7 @@ impl Bench {
         self.check(point.verb, snapshot);
     }
 
-    /// Makes ready what the verb needs, and gives its arguments; of a restore also the snapshot's revision.
+    /// Prepares an operation. Returns its arguments and, for a restore, the snapshot's revision.
     fn prepare(&mut self, verb: &str) -> (Vec<String>, Option<i64>) {
         match verb {
             "upgrade" => {
@@ -154,7 +154,7 @@ impl Bench {
                 (vec!["upgrade".to_owned(), "--to".to_owned(), to], None)
             }
             "replace" => {
-                // Not always the one that is hit.
+                // The replaced node is chosen independently of the fault's victim.
                 let node = SERVERS[usize::try_from(self.random.below(3)).unwrap()];
                 eprintln!("  replace {node}");
                 (vec!["replace".to_owned(), node.to_owned()], None)
@@ -170,7 +170,7 @@ impl Bench {
         }
     }
 
-    /// What was written is there, and the hosts are as they should be.
+    /// Asserts that all writes survived and that the hosts are in the expected state.
     fn check(&mut self, verb: &str, snapshot: Option<i64>) {
         let store = self.fleet.store(&SERVERS);
         let (_, pairs) = wait_for("a read", || store.all().ok());
@@ -184,14 +184,14 @@ impl Bench {
                 let binary = self.fleet.machine(server).root.join("usr/local/bin/k3sup-rs");
                 assert!(std::fs::read(binary).unwrap() == to, "{server} has another binary");
             }
-            // `up` brings the build that it is.
+            // `up` installs its own build, so switch to the new one.
             let build = self.builds[self.upgrades % 2].clone();
             self.fleet.use_build(&build);
         }
         assert_up_changes_nothing(&self.fleet);
     }
 
-    /// A snapshot of now, in a file on the control machine, and its revision.
+    /// Saves a snapshot on the control node, and returns its path and revision.
     fn snapshot(&self) -> (String, i64) {
         let path = self.fleet.network.dir.path().join(format!("snapshot{}", self.round));
         let bytes = wait_for("a snapshot", || self.fleet.store(&SERVERS).snapshot().ok());
@@ -201,7 +201,7 @@ impl Bench {
         (path.to_str().unwrap().to_owned(), view.revision)
     }
 
-    /// All but the leader lose their disks.
+    /// Deletes the data of all servers except the leader.
     fn lose_quorum(&mut self) {
         let leads = leader(&whole(&self.fleet));
         let others = SERVERS.iter().filter(|server| **server != leads);
@@ -213,7 +213,7 @@ impl Bench {
         others.for_each(|server| self.fleet.network.wait_for_logins(self.fleet.machine(server)));
     }
 
-    /// Runs it and strikes when its moment has come; true when it ended well all the same.
+    /// Runs the operation and injects the fault. Returns true if the operation still succeeded.
     fn run_and_hit(&mut self, args: &[String], point: &Point) -> bool {
         let inventory = self.fleet.inventory();
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
@@ -231,7 +231,7 @@ impl Bench {
                 break;
             }
         }
-        // What it says from here on is read while it is disturbed.
+        // Keep reading the output during the fault.
         let rest = std::thread::spawn(move || lines.map_while(Result::ok).collect::<Vec<_>>());
         std::thread::sleep(point.pause);
         match point.blow {
@@ -266,7 +266,7 @@ impl Bench {
         status.success()
     }
 
-    /// The same command again; a restore that has begun goes on.
+    /// Retries the command until it succeeds. A restore that has started is resumed.
     fn run_until_it_is_over(&mut self, args: &[String], verb: &str) {
         for run in 1..=RUNS {
             let fenced = SERVERS
@@ -281,10 +281,10 @@ impl Bench {
                 return;
             }
             let said = shown(&output);
-            assert!(run < RUNS, "it does not come to an end: {said}");
-            // A cluster that has its quorum again has nothing to recover.
+            assert!(run < RUNS, "the operation still fails after all retries: {said}");
+            // A cluster that has regained quorum needs no recovery.
             if verb == "recover"
-                && ["that is a quorum", "has its quorum"].iter().any(|words| said.contains(words))
+                && ["which is a quorum", "the cluster has quorum"].iter().any(|words| said.contains(words))
             {
                 return;
             }

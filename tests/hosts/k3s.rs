@@ -1,6 +1,8 @@
-//! Real K3s on real hosts, of a binary that a variable names: kubelets, containerd, flannel, etcd.
+//! Tests of a real K3s (kubelets, containerd, flannel, etcd) on real hosts. An environment variable
+//! names the binary.
 //!
-//! Kubelets need cgroups v1 here, which [`crate::cgroups`] gives each machine; [`crate::pods`] does the rest.
+//! Kubelets need cgroup v1 here, which [`crate::cgroups`] provides for each machine.
+//! [`crate::pods`] prepares the rest.
 
 use k3sup_rs::cluster::k3s::installed::of_arguments;
 
@@ -21,8 +23,8 @@ const HOSTS: [Wanted; 5] = [
 
 const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
 
-/// The flags with which K3s runs in these machines: overlays cannot stand on the machines' own, and the size of the
-/// connection tracking table belongs to the machine that runs the tests.
+/// Returns the flags that K3s needs in these machines: overlays cannot be stacked on the machines'
+/// own overlay, and the conntrack table size belongs to the machine that runs the tests.
 pub fn node_flags() -> String {
     format!(
         "--snapshotter=native --kube-proxy-arg=conntrack-max-per-core=0 --pause-image={}",
@@ -78,7 +80,7 @@ fn manual_a_real_k3s_lives_on_real_hosts() {
     leaves_nothing_running(&fleet);
 }
 
-/// `kubectl` by the kubeconfig that `up` fetched, so through HAProxy; from a machine that has K3s.
+/// Runs `kubectl` on the agent with the kubeconfig that `up` fetched, which points to HAProxy.
 fn kubectl(fleet: &Fleet, line: &str) -> Option<String> {
     let kubeconfig = std::fs::read_to_string(fleet.bundle().join("kubeconfig")).expect("fetched");
     assert!(kubeconfig.contains(&format!("https://{}:6443", fleet.machine("lb1").address)));
@@ -118,7 +120,7 @@ fn serves_while_each_server_is_stopped(fleet: &Fleet) {
     }
 }
 
-/// The failure drill loses nothing, the members hold the same, and all is as it was.
+/// Checks that the failure drill loses no writes and leaves a healthy, consistent cluster.
 fn is_drilled(fleet: &Fleet) {
     let told = verdict(&fleet.ok("verify", &["--yes", "--seconds", "2", "--output", "json"]));
     assert_eq!(told["lost"], serde_json::json!([]), "{told:#}");
@@ -127,7 +129,7 @@ fn is_drilled(fleet: &Fleet) {
     all_vote(fleet);
 }
 
-/// What was made after the snapshot is gone, what was there before is there, and nodes are the same.
+/// Checks that a restore removes later objects, and keeps earlier objects and all nodes.
 fn goes_back_to_a_snapshot(fleet: &Fleet) {
     let said = fleet.run(&["snapshot", "save", "-i", &fleet.inventory(), "--name", "mine"]);
     assert!(said.status.success(), "{}", shown(&said));
@@ -141,7 +143,7 @@ fn goes_back_to_a_snapshot(fleet: &Fleet) {
     assert_eq!(again.matches("changed=0 ").count(), 5, "{again}");
 }
 
-/// The first server loses all that it had: it joins the cluster that is there.
+/// Checks that the first server rejoins the existing cluster after losing all its data.
 fn a_server_built_anew_joins(fleet: &Fleet) {
     let (_, before) = members(fleet).expect("members");
     fleet.on("server1", "k3s-killall.sh >/run/killed 2>&1; rm -rf /var/lib/rancher /etc/rancher");
@@ -154,7 +156,7 @@ fn a_server_built_anew_joins(fleet: &Fleet) {
     assert_eq!(kept.as_deref(), Some("b"), "another cluster");
 }
 
-/// `reset`: no process, no mount, no interface and no file of K3s is left.
+/// Checks that `reset` leaves no K3s process, mount, interface or file.
 fn leaves_nothing_running(fleet: &Fleet) {
     fleet.ok("reset", &["--yes"]);
     let look = "ls -d /var/lib/rancher /etc/rancher /root/.kube /usr/local/bin/k3s* /usr/local/bin/kubectl /run/k3s \

@@ -1,4 +1,4 @@
-//! A cluster on real hosts, from nothing to nothing.
+//! The lifecycle of a cluster on real hosts, from `up` to `reset`.
 
 use std::collections::BTreeMap;
 
@@ -24,12 +24,12 @@ const MORE: [Wanted; 3] =
 
 const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
 
-/// How often a recap says that a host did not change.
+/// Returns the number of unchanged hosts in a recap.
 fn unchanged(recap: &str) -> usize {
     recap.matches("changed=0 ").count()
 }
 
-/// Each machine's files.
+/// Returns the files of each machine.
 fn trees(fleet: &Fleet) -> BTreeMap<String, Tree> {
     fleet.machines().map(|machine| (machine.name.clone(), Tree::of(machine))).collect()
 }
@@ -44,7 +44,7 @@ fn a_cluster_lives_on_real_hosts() {
     fleet.be_patient();
     let canaries = Canaries::of(&mut fleet);
     let watch = canaries.watch();
-    // As an administrator may have it already; `reset` puts it back.
+    // An administrator may already run HAProxy; `reset` must restore that state.
     fleet.on("lb1", "systemctl enable --now -q haproxy");
     let mut before = trees(&fleet);
     comes_up(&fleet);
@@ -59,7 +59,7 @@ fn a_cluster_lives_on_real_hosts() {
     keeps_secrets(&fleet, &canaries);
     leaves_no_trace(&fleet, &before);
     watch.end();
-    canaries.look_at("what was said", &fleet.said.lock().unwrap());
+    canaries.look_at("the output", &fleet.said.lock().unwrap());
     canaries.look_over_control(&fleet.network.home());
 }
 
@@ -80,8 +80,8 @@ fn comes_up(fleet: &Fleet) {
     }
 }
 
-/// `etcdctl` and `curl` go on through HAProxy while each server in turn is away: the one it goes to
-/// is never more than one try off.
+/// Checks that `etcdctl` and `curl` work through HAProxy while each server in turn is stopped. One
+/// retry must always be enough.
 fn serves_while_each_server_is_stopped(fleet: &Fleet) {
     let traffic = Traffic::start(fleet);
     traffic.goes_on("while all is well");
@@ -101,7 +101,7 @@ fn serves_while_each_server_is_stopped(fleet: &Fleet) {
     traffic.end(2 * SERVERS.len());
 }
 
-/// A setting of the servers restarts them and nothing else, each when the one before is back.
+/// Checks that changing a server setting restarts only the servers, one at a time.
 fn changes_one_server_at_a_time(fleet: &mut Fleet) {
     let services = |fleet: &Fleet| -> Vec<Unit> {
         SERVERS.iter().map(|server| Unit::of(fleet, server, "k3sup")).collect()
@@ -123,17 +123,16 @@ fn changes_one_server_at_a_time(fleet: &mut Fleet) {
         assert!(new.pid != old.pid && new.stopped > old.ready, "{old:?} -> {new:?}");
     }
     for pair in after.windows(2) {
-        assert!(pair[0].ready < pair[1].stopped, "two were away at once: {after:?}");
+        assert!(pair[0].ready < pair[1].stopped, "two servers were down at once: {after:?}");
     }
-    // There may be none where the machine stands still again and again; the times above tell of it, too.
+    // A machine that stalls often may yield no quick samples. The timestamps above cover that case.
     let mut moments = there.iter().filter(|look| look.is_quick());
     assert!(moments.all(|look| look.count >= 2), "below quorum: {there:?}");
     let seen = |count: usize| there.iter().any(|look| look.count == count);
     assert!(seen(2) && seen(3), "nothing was seen: {there:?}");
 }
 
-/// A service is restarted by hand, a host boots again, another loses its power: all come back by
-/// themselves.
+/// Checks that nodes recover on their own from a service restart, a reboot and a power cut.
 fn survives_restarts(fleet: &mut Fleet) {
     fleet.on("server2", "systemctl restart k3sup");
     fleet.wait_ready(4);
@@ -144,8 +143,8 @@ fn survives_restarts(fleet: &mut Fleet) {
     assert_eq!(unchanged(&after), 5, "{after}");
 }
 
-/// Two servers and an agent are added: they join, HAProxy gets the servers without a restart, and
-/// those who were there are left alone.
+/// Adds two servers and an agent. Checks that they join, that HAProxy picks up the servers without
+/// a restart, and that existing nodes are not restarted.
 fn grows(fleet: &mut Fleet) {
     let old = |fleet: &Fleet| {
         let servers = SERVERS.map(|server| Unit::of(fleet, server, "k3sup").pid);
@@ -166,7 +165,7 @@ fn grows(fleet: &mut Fleet) {
     }
     let members = fleet.etcdctl("member list");
     assert_eq!(members.matches(" started,").count(), 5, "{members}");
-    // The new ones carry the cluster, behind the same balancer.
+    // The new servers keep the cluster available behind the same load balancer.
     for server in ["server1", "server2"] {
         fleet.on(server, "systemctl stop k3sup");
         traffic.goes_on(&format!("without {server}"));
@@ -180,7 +179,7 @@ fn grows(fleet: &mut Fleet) {
     assert_eq!(unchanged(&again), 8, "{again}");
 }
 
-/// Nothing that is secret is where others can read it: keys of the cluster are searched for, too.
+/// Checks that no secret, including the cluster's private keys, is readable by other users.
 fn keeps_secrets(fleet: &Fleet, canaries: &Canaries) {
     let trees = trees(fleet);
     let nodes = fleet.machines().filter(|machine| machine.name != "lb1");
@@ -190,7 +189,7 @@ fn keeps_secrets(fleet: &Fleet, canaries: &Canaries) {
     }
 }
 
-/// `reset`, and every host is as it was before `up`.
+/// Checks that `reset` returns every host to its state before `up`.
 fn leaves_no_trace(fleet: &Fleet, before: &BTreeMap<String, Tree>) {
     fleet.ok("reset", &["--yes"]);
     let mut left = Vec::new();

@@ -1,8 +1,8 @@
-//! Machines for tests: systemd-nspawn on a bridge in a network namespace of their own. Knows
-//! nothing of the product.
+//! Test machines: systemd-nspawn containers on a bridge in a private network namespace. This module
+//! is independent of the product.
 //!
-//! The tree that they boot from is made by `cargo xtask tools`; each machine has a writable layer above it,
-//! in memory. Nothing outside the namespace and a temporary directory is touched.
+//! `cargo xtask tools` builds their root file system, and each machine has a writable in-memory
+//! layer on top. Nothing outside the namespace and a temporary directory is modified.
 
 use std::fs;
 use std::io::Write as _;
@@ -15,31 +15,32 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use crate::cgroups::Group;
 use crate::support::{shown, wait_for};
 
-/// Names the tree that machines boot from.
+/// The environment variable that names the machines' root file system.
 pub const TREE_VARIABLE: &str = "K3SUP_TEST_HOSTS";
 
 /// First three octets of the machines' addresses, which exist only in the namespace.
 pub const NET: &str = "10.77.0";
 
-/// What runc needs. `/proc/sys` stays read-only, apart from the machine's own network settings.
+/// The privileges that runc needs. `/proc/sys` stays read-only, apart from the machine's own
+/// network settings.
 const POD_PRIVILEGES: [&str; 2] = ["--capability=all", "--system-call-filter=add_key keyctl bpf"];
 
-/// How `ops`, the user who logs in, may become root.
+/// The way in which the login user becomes root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Login {
-    /// Root itself logs in.
+    /// Root logs in directly.
     Root,
-    /// sudo asks for nothing.
+    /// `ops` logs in, and sudo needs no password.
     Free,
-    /// sudo asks for [`Network::password`].
+    /// `ops` logs in, and sudo requires [`Network::password`].
     Password,
 }
 
-/// A namespace with a bridge, and what its machines share.
+/// A network namespace with a bridge, and the state that its machines share.
 pub struct Network {
     /// Holds everything that is written. The machines' layers are on a tmpfs in it.
     pub dir: tempfile::TempDir,
-    /// What `ops` types for sudo.
+    /// The sudo password of `ops`.
     pub password: String,
     /// Whether its machines may run containers.
     pub runs_pods: bool,
@@ -50,19 +51,19 @@ pub struct Network {
 
 /// A booted machine.
 pub struct Machine {
-    /// Its host name.
+    /// The host name.
     pub name: String,
-    /// Its address.
+    /// The IP address.
     pub address: String,
-    /// Who logs in.
+    /// The login mode.
     pub login: Login,
-    /// Its root directory, as this machine sees it.
+    /// The root directory, as seen from outside the machine.
     pub root: PathBuf,
-    /// What of it differs from `tree`: the layer that it writes to.
+    /// The writable layer, which holds the differences from `tree`.
     pub written: PathBuf,
-    /// The tree that it boots from.
+    /// The root file system that the machine boots from.
     pub tree: PathBuf,
-    /// The other end of its cable.
+    /// The bridge end of the machine's veth pair.
     cable: String,
     process: Child,
     // Dropped after the process has ended.
@@ -76,12 +77,12 @@ pub fn tree() -> PathBuf {
             "{TREE_VARIABLE} is not set: run `cargo xtask test`, which builds the root file system and sets it"
         );
     };
-    assert!(tree.join("lib/systemd/systemd").exists(), "{} is no tree to boot", tree.display());
+    assert!(tree.join("lib/systemd/systemd").exists(), "{} is not a bootable root file system", tree.display());
     assert!(rustix::process::geteuid().is_root(), "machines need root");
     tree.canonicalize().expect("a path")
 }
 
-/// Runs a program to its end, which must be a good one.
+/// Runs a program, asserts that it succeeds, and returns standard output.
 #[track_caller]
 fn must(program: &str, args: &[&str]) -> String {
     let output = Command::new(program).args(args).stdin(Stdio::null()).output();
@@ -101,7 +102,7 @@ fn write(path: &Path, content: &str, mode: u32) {
 }
 
 impl Network {
-    /// An empty one.
+    /// Creates a network without machines.
     pub fn new(tree: PathBuf) -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
@@ -123,7 +124,7 @@ impl Network {
         network
     }
 
-    /// `ip` in the namespace.
+    /// Runs `ip` in the namespace.
     #[track_caller]
     pub fn ip(&self, args: &[&str]) -> String {
         must("ip", &[&["-n", &self.name], args].concat())
@@ -136,7 +137,8 @@ impl Network {
         command
     }
 
-    /// Network interfaces are called by it: short, and another one for each process and network.
+    /// Returns a short name that is unique to the process and network. Interface names derive from
+    /// it.
     fn machine_name(&self, name: &str) -> String {
         format!("{name}-{}", std::process::id() % 1000 * 10 + self.number % 10)
     }
@@ -145,7 +147,7 @@ impl Network {
         self.dir.path().join("hosts")
     }
 
-    /// The home directory of who runs the product.
+    /// Returns the home directory of the user that runs the product.
     pub fn home(&self) -> PathBuf {
         self.dir.path().join("home")
     }
@@ -202,10 +204,10 @@ impl Network {
         command.spawn().expect("systemd-nspawn starts")
     }
 
-    /// Boots a machine again: orderly, or after a power cut.
+    /// Reboots a machine, either cleanly or by cutting its power.
     pub fn boot_again(&self, machine: &mut Machine, orderly: bool) {
         if orderly {
-            // It does not answer: its SSH server is stopped, too.
+            // Ignore the result: the reboot also stops the SSH server.
             self.on(machine, "systemctl reboot");
         } else {
             cut_power(&machine.process);
@@ -214,14 +216,14 @@ impl Network {
         self.wait(machine);
     }
 
-    /// Boots a machine that is off; does not wait for it.
+    /// Starts a machine that is off, without waiting for it to boot.
     pub fn switch_on(&self, machine: &mut Machine) {
-        // systemd-nspawn leaves it to who runs it to start it again.
+        // systemd-nspawn exits on a reboot and leaves the restart to its caller.
         machine.process.wait().expect("a machine that ran");
         machine.process = self.start(&machine.name, &machine.root, &machine.group);
     }
 
-    /// From now on this thread, and those that it makes, are in the machines' network.
+    /// Moves this thread, and the threads that it later spawns, into the machines' network.
     pub fn enter(&self) {
         let path = Path::new("/run/netns").join(&self.name);
         let namespace = fs::File::open(path).expect("a namespace");
@@ -229,12 +231,12 @@ impl Network {
         rustix::thread::move_into_link_name_space(namespace.as_fd(), kind).expect("entered");
     }
 
-    /// What makes the tree this machine.
+    /// Writes the machine's identity and login configuration into its root file system.
     fn prepare(&self, root: &Path, name: &str, address: &str, login: Login) {
         write(&root.join("etc/hostname"), &format!("{name}\n"), 0o644);
-        // No clones of each other.
+        // Give each machine a unique ID.
         write(&root.join("etc/machine-id"), &format!("{:032x}\n", rand::random::<u128>()), 0o444);
-        // The tree's copy would make them clones again.
+        // The D-Bus copy of the ID would be the same on all machines.
         let _ = fs::remove_file(root.join("var/lib/dbus/machine-id"));
         write(&root.join("etc/hosts"), &format!("127.0.0.1 localhost\n127.0.1.1 {name}\n"), 0o644);
         let unit = format!(
@@ -296,7 +298,7 @@ impl Network {
         ssh.output().expect("ssh runs")
     }
 
-    /// Like [`Self::on`], and it must go well; gives what was printed.
+    /// Like [`Self::on`], but asserts success and returns standard output.
     #[track_caller]
     pub fn must_on(&self, machine: &Machine, script: &str) -> String {
         let output = self.on(machine, script);
@@ -313,7 +315,8 @@ impl Network {
         });
     }
 
-    /// Waits until a machine lets people in. Its boot is not over while its node waits for a quorum to join.
+    /// Waits until a machine accepts logins. Its boot does not finish while its node waits for a
+    /// quorum.
     #[track_caller]
     pub fn wait_for_logins(&self, machine: &Machine) {
         wait_for(&format!("{} to take logins", machine.name), || {
@@ -324,28 +327,28 @@ impl Network {
         });
     }
 
-    /// Pulls a machine's cable, or plugs it in again.
+    /// Connects or disconnects a machine's network link.
     pub fn cable(&self, machine: &Machine, plugged: bool) {
         let state = if plugged { "up" } else { "down" };
         self.ip(&["link", "set", &machine.cable, state]);
     }
 }
 
-/// Kills the machine's first process, and with it all that runs there; systemd-nspawn then ends.
-/// Killed itself, it would leave them running.
+/// Kills the machine's init process and thus all its processes, after which systemd-nspawn exits.
+/// Killing systemd-nspawn itself would leave them running.
 fn cut_power(process: &Child) {
     let id = process.id();
     let children = fs::read_to_string(format!("/proc/{id}/task/{id}/children"));
     for child in children.unwrap_or_default().split_whitespace() {
         if let Some(child) = child.parse().ok().and_then(rustix::process::Pid::from_raw) {
-            // It may have ended by itself.
+            // The process may have exited already.
             let _ = rustix::process::kill_process(child, rustix::process::Signal::KILL);
         }
     }
 }
 
 impl Machine {
-    /// Cuts its power; it stays off. What it wrote stays, synced or not.
+    /// Cuts the power and leaves the machine off. Written data survives, even if it was not synced.
     pub fn switch_off(&mut self) {
         cut_power(&self.process);
         self.process.wait().expect("a machine that ran");

@@ -9,7 +9,7 @@
     clippy::unwrap_used,
     clippy::indexing_slicing,
     unreachable_pub,
-    reason = "a test fails by panicking, and tells by printing"
+    reason = "tests fail by panicking, and print diagnostics"
 )]
 
 mod cgroups;

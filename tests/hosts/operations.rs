@@ -1,4 +1,4 @@
-//! The verbs of a cluster's life on real hosts, with a client that writes all the time.
+//! The cluster lifecycle operations on real hosts, with a client that writes continuously.
 
 use std::time::{Duration, Instant};
 
@@ -25,10 +25,10 @@ const HOSTS: [Wanted; 6] = [
 
 const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
 
-/// Another version of the product, of the same length.
+/// A different product version with the same string length.
 const NEXT: &str = "0.2.0";
 
-/// Runs a verb with the inventory; it must go well. Gives what it prints.
+/// Runs a command on the inventory, asserts that it succeeds, and returns standard output.
 #[track_caller]
 fn ok(fleet: &Fleet, args: &[&str]) -> String {
     let output = fleet.run(&[args, &["-i", &fleet.inventory()]].concat());
@@ -40,7 +40,7 @@ fn set_servers(fleet: &mut Fleet, servers: &[&str]) {
     fleet.groups.insert("servers", servers.iter().map(|name| (*name).to_owned()).collect());
 }
 
-/// The host's node loses everything it ever wrote; the host is switched off for it.
+/// Powers off a host and deletes its node's data.
 fn lose_disk(fleet: &mut Fleet, name: &str) {
     fleet.switch_off(name);
     std::fs::remove_dir_all(fleet.data(name)).unwrap();
@@ -70,14 +70,14 @@ fn every_verb_on_real_hosts() {
     });
 }
 
-/// Does a part of the test, and says what it took.
+/// Runs a stage of the test and prints its duration.
 fn stage(name: &str, part: impl FnOnce()) {
     let started = Instant::now();
     part();
     eprintln!("{name}: {:?}", started.elapsed());
 }
 
-/// Saves a snapshot on a server while a client writes; gives its name and revision.
+/// Saves a snapshot on a server, and returns its name and revision.
 fn save(fleet: &Fleet, name: &str, on: &str) -> (String, i64) {
     let args = ["snapshot", "save", "--name", name, "--on", on, "--output", "json"];
     let saved: Json = serde_json::from_str(&ok(fleet, &args)).unwrap();
@@ -101,7 +101,7 @@ fn takes_snapshots(fleet: &Fleet) {
     assert_good(fleet, writer);
 }
 
-/// Services of all nodes of the first cluster.
+/// Returns the services of all nodes.
 fn services(fleet: &Fleet) -> Vec<Unit> {
     let mut units: Vec<_> =
         servers(fleet).iter().map(|server| Unit::of(fleet, server, "k3sup")).collect();
@@ -109,7 +109,7 @@ fn services(fleet: &Fleet) -> Vec<Unit> {
     units
 }
 
-/// No two nodes were away at once, and each is another process than before.
+/// Asserts that every node was restarted, and that no two were down at once.
 #[track_caller]
 fn one_after_another(before: &[Unit], mut after: Vec<Unit>) {
     for (old, new) in before.iter().zip(&after) {
@@ -117,7 +117,7 @@ fn one_after_another(before: &[Unit], mut after: Vec<Unit>) {
     }
     after.sort_by_key(|unit| unit.stopped);
     for pair in after.windows(2) {
-        assert!(pair[0].ready < pair[1].stopped, "two were away at once: {after:?}");
+        assert!(pair[0].ready < pair[1].stopped, "two nodes were down at once: {after:?}");
     }
 }
 
@@ -134,12 +134,12 @@ fn upgrades(fleet: &mut Fleet) {
     let (writer, before) = (writer(fleet, "upgrade"), services(fleet));
     ok(fleet, &["upgrade", "--yes", "--to", next.to_str().unwrap()]);
     one_after_another(&before, services(fleet));
-    wait_for("all nodes to say their version", || {
+    wait_for("all nodes to report the new version", || {
         let status = whole(fleet);
         let nodes = status["nodes"].as_array()?;
         nodes.iter().all(|node| node["version"] == format!("v{NEXT}")).then_some(())
     });
-    // The older program leaves the newer binaries alone, and so does the newer one.
+    // Neither the older nor the newer program may replace the upgraded binaries.
     assert_up_changes_nothing(fleet);
     fleet.use_build(&next);
     assert_good(fleet, writer);
@@ -178,7 +178,7 @@ fn removes_and_takes_in_again(fleet: &mut Fleet) {
     assert_good(fleet, writer);
 }
 
-/// What a server answers to a token.
+/// Returns the HTTP status of a request that uses this token.
 fn answer(fleet: &Fleet, token: &str) -> u16 {
     let token = Token::parse(token).unwrap();
     let ca = std::fs::read_to_string(fleet.bundle().join("ca.crt")).unwrap();
@@ -189,7 +189,7 @@ fn answer(fleet: &Fleet, token: &str) -> u16 {
     tokio::runtime::Runtime::new().unwrap().block_on(asked).unwrap().status
 }
 
-/// Certificates and the token become others: no process ends, and no write fails.
+/// Checks that rotating the certificates and the token restarts no process and fails no write.
 fn rotates(fleet: &Fleet) {
     let leaf = |host: &str| {
         std::fs::read(fleet.data(host).join("server/tls/etcd/server-client.crt")).unwrap()
@@ -214,7 +214,8 @@ fn rotates(fleet: &Fleet) {
     assert_good(fleet, writer);
 }
 
-/// All but the leader lose their disks: what was acknowledged is on the one that is left.
+/// Deletes the data of all servers except the leader, and checks that `recover` keeps all
+/// acknowledged writes.
 fn recovers(fleet: &mut Fleet) {
     let before = assert_agreed(fleet);
     let writer = writer(fleet, "recover");
@@ -233,8 +234,8 @@ fn recovers(fleet: &mut Fleet) {
     assert_good(fleet, writer);
 }
 
-/// Back to a snapshot while one server is away, twice: switched off, and with its cable pulled. It comes
-/// back and neither forms nor disturbs a cluster.
+/// Restores a snapshot twice while a server is offline: once powered off and once disconnected. On
+/// its return, the server must neither form a cluster nor disturb the restored one.
 fn restores(fleet: &mut Fleet) {
     let first = writer(fleet, "before");
     let (name, revision) = save(fleet, "good", "server1");
@@ -262,7 +263,7 @@ fn restores(fleet: &mut Fleet) {
             fleet.network.cable(fleet.machine(away), true);
         }
         let fence = fleet.data(away).join("server/fence.json");
-        wait_for(&format!("{away} to be told and to fence itself"), || {
+        wait_for(&format!("{away} to detect the restore and fence itself"), || {
             fence.exists().then_some(())
         });
         through.wait_for_more(20);
@@ -273,7 +274,7 @@ fn restores(fleet: &mut Fleet) {
         let mut through = through.stop();
         let (_, pairs) = wait_for("a read", || fleet.store(&SERVERS).all().ok());
         first.assert_state_of(revision, &pairs);
-        // What was written before it was restored is not in the snapshot; what came after is there.
+        // Writes from before the restore are not in the snapshot, but later ones must be present.
         through.acknowledged.retain(|key, _| !until.acknowledged.contains_key(key));
         for key in through.acknowledged.keys() {
             assert!(pairs.contains_key(key), "acknowledged and lost: {key}");

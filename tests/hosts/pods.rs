@@ -1,6 +1,7 @@
-//! What a systemd-nspawn machine needs to run pods, and a small application to run on it.
+//! Prepares systemd-nspawn machines to run pods, and defines a small test application.
 //!
-//! The tree must have the packages that docs/testing.md lists. The only image is made from its static busybox.
+//! The root file system must have the packages that docs/testing.md lists. The only image is built
+//! from its static busybox.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};

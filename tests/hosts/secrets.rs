@@ -1,4 +1,4 @@
-//! Canaries: secrets that must not be seen, and where they are looked for.
+//! Canaries: known secrets, and searches for places where they must not appear.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -13,19 +13,19 @@ use crate::fleet::Fleet;
 use crate::machines::Machine;
 use crate::trees::Tree;
 
-/// Secrets, each with what it is and what finds it.
+/// The secrets, each with a description and a pattern that matches it.
 #[derive(Clone)]
 pub struct Canaries(Arc<Mutex<Vec<(String, Regex)>>>);
 
-/// A look at every process of this machine, and so of all test hosts, again and again.
+/// A background scan of all processes on this machine, including those of the test hosts.
 pub struct Watch {
     over: Arc<AtomicBool>,
     thread: JoinHandle<Vec<String>>,
 }
 
 impl Canaries {
-    /// The fleet's token, which is put into the inventory, the password for sudo, and the key for
-    /// SSH.
+    /// Adds a token to the inventory, and registers it along with the sudo password and the SSH
+    /// key.
     pub fn of(fleet: &mut Fleet) -> Self {
         let token = format!("token{:032x}", rand::random::<u128>());
         fleet.common = format!("    token: {token}\n");
@@ -41,17 +41,17 @@ impl Canaries {
         self.0.lock().unwrap().push((what.to_owned(), pattern));
     }
 
-    /// A key in PEM's form: one of its lines.
+    /// Registers one line of a PEM key.
     fn add_key(&self, what: &str, path: &Path) {
         let key = fs::read_to_string(path).unwrap();
         assert!(key.contains("PRIVATE KEY"), "{}", path.display());
-        // The last full one: the first ones are the same in all keys of a kind.
+        // Use the last full line, because the first lines are the same in all keys of a type.
         let line =
             key.lines().filter(|line| !line.starts_with("---")).rfind(|line| line.len() >= 60);
         self.add(what, line.unwrap());
     }
 
-    /// Every private key that a host wrote.
+    /// Registers every private key that a host wrote.
     pub fn add_keys_of(&self, machine: &Machine, tree: &Tree) {
         let keys: Vec<_> = tree.ending(".key").collect();
         assert!(!keys.is_empty(), "{} has no keys", machine.name);
@@ -66,7 +66,7 @@ impl Canaries {
         all.iter().find(|(_, secret)| secret.is_match(text)).map(|(what, _)| what.clone())
     }
 
-    /// None may be in `text`.
+    /// Asserts that `text` contains no secret.
     #[track_caller]
     pub fn look_at(&self, place: &str, text: &[u8]) {
         if let Some(what) = self.found(text) {
@@ -74,7 +74,7 @@ impl Canaries {
         }
     }
 
-    /// None may be in what everybody on the host may read, or in its journal.
+    /// Asserts that a host's journal and world-readable files contain no secret.
     #[track_caller]
     pub fn look_over(&self, fleet: &Fleet, machine: &Machine, tree: &Tree) {
         for path in tree.open_to_all() {
@@ -89,7 +89,7 @@ impl Canaries {
         self.look_at(&format!("{}'s journal", machine.name), journal.as_bytes());
     }
 
-    /// None may be in a file of the control machine that others may read.
+    /// Asserts that no file on the control node that other users can read contains a secret.
     #[track_caller]
     pub fn look_over_control(&self, directory: &Path) {
         for entry in fs::read_dir(directory).unwrap().flatten() {
@@ -103,7 +103,7 @@ impl Canaries {
         }
     }
 
-    /// Begins to look at all processes' arguments and environments.
+    /// Starts scanning the arguments and environments of all processes.
     pub fn watch(&self) -> Watch {
         let over = Arc::new(AtomicBool::new(false));
         let (canaries, done) = (self.clone(), Arc::clone(&over));
@@ -122,7 +122,7 @@ impl Canaries {
     fn processes(&self, seen: &mut Vec<String>) {
         for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
             for name in ["cmdline", "environ"] {
-                // Most of what is in /proc is no process, and a process may be gone already.
+                // Most entries in /proc are not processes, and a process may have exited.
                 let Ok(text) = fs::read(entry.path().join(name)) else { continue };
                 if let Some(what) = self.found(&text) {
                     let argv = fs::read(entry.path().join("cmdline")).unwrap_or_default();
@@ -134,7 +134,7 @@ impl Canaries {
 }
 
 impl Watch {
-    /// Ends it; nothing may have been seen.
+    /// Stops the scan and asserts that it found no secret.
     pub fn end(self) {
         self.over.store(true, Ordering::Relaxed);
         let seen = self.thread.join().unwrap();

@@ -1,6 +1,5 @@
-//! How many servers run while something goes on: each is asked again and again whether it is there,
-//! past the load balancer. (`/readyz` would say no while a new leader is elected, with no server
-//! away.)
+//! Counts the running servers during an operation by pinging each one directly, bypassing the load
+//! balancer. `/readyz` is not used, because it fails during an election even if all servers run.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,35 +8,36 @@ use std::time::{Duration, Instant};
 
 use crate::fleet::Fleet;
 
-/// The looking at it.
+/// A background probe of the servers.
 pub struct Serving {
     over: Arc<AtomicBool>,
     thread: JoinHandle<Vec<Look>>,
 }
 
-/// One look at all hosts.
+/// One probe of all hosts.
 #[derive(Debug)]
 pub struct Look {
-    /// How many answered.
+    /// The number of hosts that responded.
     pub count: usize,
     took: Duration,
 }
 
 impl Look {
-    /// Whether it tells of one moment. A slow one may have met one host before its restart was over, and another
-    /// after its own had begun: from the one to the other it is longer than this.
+    /// Returns whether the probe was fast enough to represent one instant. A slow probe can span
+    /// the end of one host's restart and the start of the next, which are further apart than this
+    /// limit.
     pub fn is_quick(&self) -> bool {
         self.took < Duration::from_millis(500)
     }
 }
 
 impl Serving {
-    /// Begins to ask `hosts`, all at once.
+    /// Starts probing `hosts` in parallel.
     pub fn start(fleet: &Fleet, hosts: &[&str]) -> Self {
         let over = Arc::new(AtomicBool::new(false));
         let done = Arc::clone(&over);
         let mut curl = fleet.network.command("curl");
-        // A server that is there but slow is waited for.
+        // Wait for a server that is running but slow.
         curl.args(["--silent", "--insecure", "--parallel", "--parallel-immediate"]);
         curl.args(["--max-time", "30", "--write-out", " %{http_code} "]);
         for host in hosts {
@@ -48,7 +48,7 @@ impl Serving {
             let mut looks = Vec::new();
             while !done.load(Ordering::Relaxed) {
                 let begun = Instant::now();
-                // One that is stopped makes it fail.
+                // curl fails if a server is stopped, so its exit status is ignored.
                 let output = curl.output().expect("curl runs");
                 let took = begun.elapsed();
                 let count = String::from_utf8_lossy(&output.stdout).matches(" 200 ").count();
@@ -59,9 +59,9 @@ impl Serving {
         Self { over, thread }
     }
 
-    /// Ends it, and gives what was seen.
+    /// Stops probing and returns the samples.
     pub fn end(self) -> Vec<Look> {
         self.over.store(true, Ordering::Relaxed);
-        self.thread.join().expect("the one who asks")
+        self.thread.join().expect("the probe thread does not panic")
     }
 }

@@ -1,4 +1,4 @@
-//! Clients that come through the load balancer all the time: `etcdctl` and `curl`.
+//! Background clients, `etcdctl` and `curl`, that send requests through the load balancer.
 
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::fleet::Fleet;
 use crate::support::{rest, shown};
 
-/// One client that asks again soon after it has its answer.
+/// A client that repeats one request.
 struct Client {
     good: Arc<AtomicUsize>,
     failed: Arc<Mutex<Vec<Failed>>>,
@@ -18,7 +18,7 @@ struct Client {
 
 /// A request that failed.
 struct Failed {
-    /// How many went well before it.
+    /// The number of successful requests before this one.
     after: usize,
     said: String,
 }
@@ -30,7 +30,7 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// Begins: `etcdctl` writes, and `curl` asks a server for the cluster's health on both ports.
+    /// Starts the clients: `etcdctl` writes, and `curl` checks the cluster's health on both ports.
     pub fn start(fleet: &Fleet) -> Self {
         let over = Arc::new(AtomicBool::new(false));
         let bundle = fleet.bundle();
@@ -51,7 +51,7 @@ impl Traffic {
         Self { over, clients }
     }
 
-    /// Waits until each client had some more good answers.
+    /// Waits until each client has had several more successful requests.
     #[track_caller]
     pub fn goes_on(&self, when: &str) {
         for (name, client) in &self.clients {
@@ -59,13 +59,13 @@ impl Traffic {
             let started = Instant::now();
             while client.good.load(Ordering::Relaxed) < before + 8 {
                 let hopeless = started.elapsed() > Duration::from_secs(600);
-                assert!(!hopeless, "{name} has no answers {when}: {:?}", client.last());
+                assert!(!hopeless, "{name} gets no responses {when}: {:?}", client.last());
                 std::thread::sleep(Duration::from_millis(20));
             }
         }
     }
 
-    /// Ends it. No request may have failed twice in a row, and no more than `most` of each client.
+    /// Stops the clients. Asserts that none failed twice in a row, or more than `most` times.
     #[track_caller]
     pub fn end(self, most: usize) {
         self.over.store(true, Ordering::Relaxed);
@@ -74,10 +74,10 @@ impl Traffic {
             client.thread.join().expect("a client");
             let failed = client.failed.lock().expect("no panic");
             let said: Vec<_> = failed.iter().map(|failed| &failed.said).collect();
-            eprintln!("{name}: {good} requests went well, {} did not: {said:#?}", failed.len());
-            assert!(failed.len() <= most, "{name}: too many");
+            eprintln!("{name}: {good} requests succeeded, {} failed: {said:#?}", failed.len());
+            assert!(failed.len() <= most, "{name}: too many requests failed");
             let twice = failed.windows(2).any(|pair| pair[0].after == pair[1].after);
-            assert!(!twice, "{name}: one more try was not enough");
+            assert!(!twice, "{name}: two consecutive requests failed");
         }
     }
 }
@@ -98,14 +98,14 @@ impl Client {
                     let (after, said) = (count.load(Ordering::Relaxed), shown(&output));
                     failures.lock().expect("no panic").push(Failed { after, said });
                 }
-                // Processor time is for those who are tested.
+                // Leave CPU time to the processes under test.
                 std::thread::sleep(Duration::from_millis(50));
             }
         });
         Self { good, failed, thread }
     }
 
-    /// What the last request that failed said.
+    /// Returns the output of the last failed request.
     fn last(&self) -> Option<String> {
         self.failed.lock().expect("no panic").last().map(|failed| failed.said.clone())
     }

@@ -1,6 +1,7 @@
-//! A host's file system, and what differs between two moments.
+//! Snapshots of a host's file system, and the differences between them.
 //!
-//! It is looked at from outside: what the host mounts over it, such as /run and /tmp, is not in it.
+//! The files are read from outside the host, so its own mounts, such as /run and /tmp, are not
+//! included.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,32 +12,32 @@ use sha2::{Digest as _, Sha256};
 
 use crate::machines::Machine;
 
-/// What a host itself writes while it runs, with no word from anybody.
+/// The paths that a running host changes on its own, with the reason.
 const ITS_OWN: [(&str, &str); 4] = [
-    ("var/log", "what happened: journal, logins"),
+    ("var/log", "the journal and login records"),
     ("var/lib/systemd", "clock, random seed, when timers ran"),
-    ("var/tmp", "services' private directories, others after each boot"),
+    ("var/tmp", "services' private directories, which change with each boot"),
     ("var/lib/haproxy/dev/log", "where the unit of HAProxy's package mounts the log's socket"),
 ];
 
-/// What is at a path.
+/// The metadata and content of a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Entry {
-    /// Kind and mode, as in an inode.
+    /// The file type and mode, as in an inode.
     mode: u32,
     owner: (u32, u32),
-    /// Bytes of a file; 0 for everything else.
+    /// The size of a regular file, or 0 for other types.
     size: u64,
     content: Content,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Content {
-    /// Of a file that the host wrote.
+    /// The hash of a file that the host wrote.
     Hash(String),
-    /// It is still that of the tree that hosts boot from.
+    /// The file is unchanged from the base image.
     Untouched,
-    /// Where a link leads.
+    /// The target of a symbolic link.
     Link(PathBuf),
     None,
 }
@@ -45,14 +46,14 @@ enum Content {
 pub struct Tree(BTreeMap<PathBuf, Entry>);
 
 impl Tree {
-    /// Looks at a host's files now.
+    /// Takes a snapshot of a host's files.
     pub fn of(machine: &Machine) -> Self {
         let mut entries = BTreeMap::new();
         walk(machine, Path::new(""), &mut entries);
         Self(entries)
     }
 
-    /// One line for each difference to `later`, of the same machine.
+    /// Returns one line for each difference from `later`, a snapshot of the same machine.
     pub fn differences(&self, later: &Self, machine: &Machine) -> Vec<String> {
         let paths: BTreeSet<_> = self.0.keys().chain(later.0.keys()).collect();
         let differ = paths.into_iter().filter_map(|path| {
@@ -66,7 +67,7 @@ impl Tree {
         differ.collect()
     }
 
-    /// Files that everybody on the host may read and that the host wrote.
+    /// Returns the world-readable files that the host wrote.
     pub fn open_to_all(&self) -> impl Iterator<Item = &Path> {
         let written = |entry: &Entry| matches!(entry.content, Content::Hash(_));
         let open =
@@ -74,7 +75,7 @@ impl Tree {
         open.map(|(path, _)| path.as_path())
     }
 
-    /// Paths of files whose name ends so.
+    /// Returns the files that the host wrote whose names end with `end`.
     pub fn ending(&self, end: &str) -> impl Iterator<Item = &Path> {
         let files = self.0.iter().filter(|(_, entry)| matches!(entry.content, Content::Hash(_)));
         files
@@ -86,7 +87,7 @@ impl Tree {
 impl Entry {
     fn of(machine: &Machine, path: &Path) -> Option<Self> {
         let full = machine.root.join(path);
-        // It may be gone again.
+        // The file may have been deleted in the meantime.
         let meta = fs::symlink_metadata(&full).ok()?;
         let kind = meta.file_type();
         let content = if kind.is_symlink() {
@@ -102,7 +103,7 @@ impl Entry {
         Some(Self { mode: meta.mode(), owner: (meta.uid(), meta.gid()), size, content })
     }
 
-    /// A file that was written again with what it held before is the same.
+    /// Compares two entries. A file that was rewritten with its original content counts as equal.
     fn same(&self, later: &Self, original: &Path) -> bool {
         let known = |entry: &Self| match &entry.content {
             Content::Untouched => hash(original).map_or(Content::None, Content::Hash),

@@ -1,20 +1,21 @@
-//! When services of hosts ran, by their systemd: all hosts of a test share one monotonic clock.
+//! The start and stop times of services, from systemd. All hosts of a test share one monotonic
+//! clock.
 
 use crate::fleet::Fleet;
 
-/// A service at some moment.
+/// The state of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unit {
-    /// Its main process.
+    /// The PID of the main process.
     pub pid: u64,
-    /// When it was last told to stop, in microseconds; 0: never.
+    /// The time of the last stop, in microseconds, or 0 if there was none.
     pub stopped: u64,
-    /// When it was last ready.
+    /// The time at which the service last became ready.
     pub ready: u64,
 }
 
 impl Unit {
-    /// What systemd says of a host's service, which must run.
+    /// Queries systemd for a host's service, which must be running.
     #[track_caller]
     pub fn of(fleet: &Fleet, host: &str, unit: &str) -> Self {
         let names = "MainPID,ActiveExitTimestampMonotonic,ActiveEnterTimestampMonotonic";

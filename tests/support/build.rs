@@ -16,11 +16,11 @@ pub fn executor() -> Arc<Executor> {
 pub fn of_version(own: &Path, version: &str, to: &Path) {
     let mark = concat!("k3sup-rs build ", env!("CARGO_PKG_VERSION"), ";");
     let other = format!("k3sup-rs build {version};");
-    assert_eq!(mark.len(), other.len(), "versions of one length");
+    assert_eq!(mark.len(), other.len(), "both versions must have the same length");
     let mut bytes = std::fs::read(own).expect("a binary");
     let pattern = regex::bytes::Regex::new(&regex::escape(mark)).expect("a pattern");
     let places: Vec<_> = pattern.find_iter(&bytes).map(|found| found.range()).collect();
-    assert!(!places.is_empty(), "the binary has its version in it");
+    assert!(!places.is_empty(), "the binary must contain its version");
     for place in places {
         bytes[place].copy_from_slice(other.as_bytes());
     }

@@ -144,7 +144,7 @@ impl WriteLog {
                 && !self.acknowledged.contains_key(*key)
                 && !self.errors.contains_key(*key)
         });
-        assert_eq!(others.next(), None, "never written");
+        assert_eq!(others.next(), None, "found a key that was never written");
     }
 }
 
@@ -174,7 +174,7 @@ pub fn assert_one(seen: &[MemberProbe]) -> u64 {
     let (cluster, _) = &views[0];
     assert!(views.iter().all(|view| *view == views[0]), "not one cluster: {views:x?}");
     let on_disk: BTreeSet<_> = seen.iter().map(|one| cluster_of(&one.data)).collect();
-    assert_eq!(on_disk, BTreeSet::from([Some(*cluster)]), "what the disks say");
+    assert_eq!(on_disk, BTreeSet::from([Some(*cluster)]), "the cluster IDs on disk differ");
     assert_same(seen);
     *cluster
 }

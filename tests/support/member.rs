@@ -46,14 +46,14 @@ impl Member {
     pub fn ready(&mut self) {
         wait_for("ready to serve client requests", || {
             let status = self.child.try_wait().expect("its state");
-            assert!(status.is_none(), "it ended: {status:?}\n{}", self.log());
+            assert!(status.is_none(), "the member exited: {status:?}\n{}", self.log());
             self.log().contains(r#""msg":"ready to serve client requests""#).then_some(())
         });
     }
 
     /// Waits until the process exits, and returns its log.
     pub fn wait_for_exit(mut self) -> String {
-        wait_for("its end", || self.child.try_wait().expect("its state"));
+        wait_for("the member to exit", || self.child.try_wait().expect("its state"));
         self.log()
     }
 

@@ -84,7 +84,7 @@ impl Lab {
         let until = Instant::now() + delay;
         while Instant::now() < until {
             if let Some(status) = child.try_wait().expect("its state") {
-                let said = std::fs::read_to_string(&said).expect("what it said");
+                let said = std::fs::read_to_string(&said).expect("the command's log");
                 assert!(status.success(), "{status} after an earlier kill: {said}");
                 return true;
             }

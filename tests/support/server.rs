@@ -48,8 +48,8 @@ impl Server {
 
     /// Sends SIGTERM and waits until the process exits.
     pub fn stop(&mut self) {
-        kill_process(Pid::from_child(&self.child), Signal::TERM).expect("it is told");
-        self.child.wait().expect("its end");
+        kill_process(Pid::from_child(&self.child), Signal::TERM).expect("SIGTERM is sent");
+        self.child.wait().expect("the process exits");
     }
 }
 

@@ -95,7 +95,7 @@ impl Sshd {
         let listens = SocketAddr::new(address.parse().unwrap(), port);
         while TcpStream::connect(listens).is_err() {
             assert!(sshd.process.try_wait().unwrap().is_none(), "sshd exited: {}", sshd.log());
-            assert!(Instant::now() < until, "sshd does not come up");
+            assert!(Instant::now() < until, "sshd did not start in time");
             std::thread::sleep(Duration::from_millis(20));
         }
         sshd

@@ -87,7 +87,7 @@ impl Store {
         self.runtime.block_on(async {
             tokio::time::timeout(CALL_LIMIT, call)
                 .await
-                .unwrap_or_else(|_| Err(Status::deadline_exceeded("the test waited long enough")))
+                .unwrap_or_else(|_| Err(Status::deadline_exceeded("the test client timed out")))
         })
     }
 

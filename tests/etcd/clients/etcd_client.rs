@@ -1,5 +1,5 @@
-//! The tests that the crate `etcd-client` ships with itself, as they are. They want a member at
-//! `localhost:2379`, so each run has a network of its own.
+//! Runs the unmodified tests of the `etcd-client` crate. They expect a member at `localhost:2379`,
+//! so each run gets its own network namespace.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -10,10 +10,10 @@ use crate::support::prerequisites;
 use crate::support::three_members::ThreeMembers;
 use crate::support::{shown, wait_for};
 
-/// What the names are in the network: `node4` is one that a test adds.
+/// The namespace's `/etc/hosts`. One test adds `node4` as a member.
 const HOSTS: &str = "127.0.0.1 localhost\n127.0.0.4 node4\n";
 
-/// Members in a network of their own.
+/// Members in a private network namespace.
 struct Cluster {
     shipped: PathBuf,
     trio: ThreeMembers,
@@ -26,12 +26,12 @@ impl Cluster {
         let shipped = prerequisites::tool("K3SUP_TEST_ETCD_CLIENT", "etcd-client");
         let namespace = Namespace::new(HOSTS);
         let trio = ThreeMembers::under("127.0.0".to_owned(), namespace.prefix(Path::new("/")));
-        // What the tests say they expect.
+        // The crate's tests require this token TTL.
         let members = trio.start_cluster(members, &["--auth-token-ttl=2"]);
         Self { shipped, trio, namespace, _members: members }
     }
 
-    /// A call of a member, over JSON.
+    /// Calls a member's JSON API.
     fn ask(&self, member: usize, path: &str, body: &str) -> String {
         let url = format!("{}/v3/{path}", self.trio.url(member, 2379));
         let mut curl = self.namespace.command(Path::new("/"), Path::new("curl"));
@@ -40,37 +40,38 @@ impl Cluster {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// One of the shipped programs.
+    /// Returns the command for one of the crate's test programs.
     fn program(&self, name: &str) -> Command {
         let program = self.shipped.join("tests").join(name);
         self.namespace.command(&self.shipped.join("source"), &program)
     }
 
-    /// Runs one.
+    /// Runs one of the crate's test programs.
     fn run(&self, name: &str, arguments: &[&str]) -> Result<(), String> {
         verdict(&self.program(name).args(arguments).output().unwrap())
     }
 }
 
-/// Whether a program passed and ran something; else what it said.
+/// Returns `Ok` if a program ran at least one test and passed, or else its output.
 fn verdict(output: &Output) -> Result<(), String> {
     let said = String::from_utf8_lossy(&output.stdout);
     let passed = output.status.success() && !said.contains(" 0 passed");
     if passed { Ok(()) } else { Err(shown(output)) }
 }
 
-/// Runs shipped programs on a cluster. Their tokens end after two seconds and their calls with every election,
-/// so they fail on a machine that stands still: then once more on a new cluster, three times in all.
+/// Runs test programs on a new cluster, with up to three attempts. Their tokens expire after two
+/// seconds and their calls fail during elections, so they can fail on a stalled machine.
 fn passes(members: &[usize], run: impl Fn(&Cluster) -> Result<(), String>) {
     for left in (0..3).rev() {
         let cluster = Cluster::begin(members);
         let Err(said) = run(&cluster) else { return };
         assert!(left > 0, "{said}");
-        eprintln!("FAILED, and is run once more: {said}");
+        eprintln!("FAILED, retrying: {said}");
     }
 }
 
-/// All that are not ignored, but `skip`; on the user that they log in as.
+/// Creates the user that the tests log in as, and runs all that are not ignored or excluded by
+/// `skip`.
 fn all(members: &[usize], skip: &[&str]) {
     passes(members, |cluster| {
         cluster.ask(1, "auth/user/add", r#"{"name":"root","password":"rootpwd"}"#);
@@ -89,7 +90,7 @@ fn its_own_tests_pass_against_one_member() {
 #[test]
 #[ignore = "needs root and the tests of the etcd-client crate: run `cargo xtask test`"]
 fn its_own_tests_pass_against_three_members() {
-    // With other members to move to, this one wants a header in the answer; no etcd sends one.
+    // With several members, this test expects a response header that etcd does not send either.
     all(&[1, 2, 3], &["--skip", "test_move_leader"]);
 }
 
@@ -101,7 +102,7 @@ fn its_learner_is_promoted_and_removed() {
         let mut test = cluster.program("client");
         test.args(["--exact", "test_cluster", "--ignored"]);
         let test = std::thread::spawn(move || test.output().unwrap());
-        // The fourth asks any of them when it starts.
+        // The fourth member may query any of the others at startup.
         wait_for("the fourth member in each list", || {
             let listed = |member: &usize| {
                 cluster.ask(*member, "cluster/member/list", "{}").contains("http://node4:2380")

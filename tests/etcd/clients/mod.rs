@@ -1,4 +1,4 @@
-//! Clients of etcd that others wrote, used as applications use them, against one and three members.
+//! Tests third-party etcd clients, used as applications use them, against one and three members.
 
 mod etcd_client;
 
@@ -14,16 +14,16 @@ fn script(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/etcd/clients").join(name)
 }
 
-/// The interpreter of one of the Python environments, with a script to run.
+/// Returns a command that runs a script in one of the Python environments.
 fn python(clients: &Path, environment: &str, name: &str) -> Command {
     let mut command = Command::new(clients.join(environment).join("bin/python"));
-    // No compiled files in the source tree.
+    // Keep bytecode files out of the source tree.
     command.arg("-B").arg(script(name));
     command
 }
 
-/// Runs what `command` makes of the client libraries against a cluster of one and one of three;
-/// `last` are arguments that come after the members.
+/// Runs the client that `command` builds against clusters of one and three members. The arguments
+/// `last` follow the endpoints.
 fn against_one_and_three(command: impl Fn(&Path) -> Command, last: &[&str]) {
     let clients = prerequisites::tool("K3SUP_TEST_CLIENTS", "clients");
     for members in [&[1][..], &[1, 2, 3]] {

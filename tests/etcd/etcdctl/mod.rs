@@ -1,5 +1,5 @@
-//! etcd's own client on a cluster that `up` made: all that an operator does with it, and word for
-//! word what it prints beside a real etcd.
+//! Runs the operator commands of `etcdctl` against a cluster created by `up`, and compares their
+//! output verbatim with that for a real etcd.
 
 mod transcript;
 
@@ -16,17 +16,17 @@ use crate::support::{Lab, wait_for};
 
 const SCRIPT: &str = include_str!("transcript.txt");
 
-/// What the client of our own does of it.
+/// The part of the script that the built-in client supports.
 const OWN: &str = include_str!("own.txt");
 
-/// The client of our own, under the name by which it is one.
+/// Returns a symlink named `etcdctl`, which runs the built-in client.
 fn own(directory: &tempfile::TempDir) -> PathBuf {
     let own = directory.path().join("etcdctl");
     std::os::unix::fs::symlink(support::BINARY, &own).unwrap();
     own
 }
 
-/// A client of one server of the lab.
+/// Returns a client of these lab servers.
 fn client(lab: &Lab, program: &std::path::Path, servers: &[usize]) -> Etcdctl {
     let endpoints = lab.endpoints(servers).join(",");
     Etcdctl { program: program.to_owned(), endpoints, bundle: Some(lab.bundle()) }
@@ -43,7 +43,7 @@ fn it_prints_what_it_prints_with_a_real_etcd() {
         let ours = client(&lab, &program, &[1]);
         let real = Etcdctl { program: program.clone(), endpoints: etcd.url.clone(), bundle: None };
         for one in [&real, &ours] {
-            // Those of the client before.
+            // Wait for the previous client's leases to expire.
             let none = || one.try_ok(&["lease", "list"])?.starts_with("found 0 ").then_some(());
             wait_for("no leases are left", none);
         }
@@ -86,7 +86,7 @@ fn the_client_of_our_own_prints_what_etcds_prints() {
     assert_eq!(differences, 0);
 }
 
-/// Bytes that both clients print of what one member answers.
+/// Both clients must print the same protobuf bytes for the same member.
 #[test]
 #[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 fn the_client_of_our_own_prints_the_messages_of_the_api() {
@@ -121,9 +121,9 @@ fn the_client_of_our_own_prints_the_messages_of_the_api() {
     }
 }
 
-/// What was printed; of a command that failed what the store said and that it failed, for etcd's client
-/// words and numbers its ends in several ways. Without what that says of its next release, and logs of
-/// refusals that it does something about.
+/// Returns the comparable part of a command's output. For a failure this is only the store's error,
+/// because etcd's client varies its wording and exit codes. Notices about the next etcd release and
+/// logs of retried errors are dropped.
 fn essence(printed: &str) -> String {
     if printed.ends_with("\n-> Some(0)") || !printed.contains("\n-> ") {
         let is_aside = |line: &&str| {
@@ -175,7 +175,7 @@ fn it_mirrors_and_fills_a_member() {
     }
 }
 
-/// `make-mirror` copies what is there, follows what is changed, and ends with whoever started it.
+/// Checks that `make-mirror` copies existing keys and follows later changes.
 fn a_prefix_is_mirrored(source: &Etcdctl, copy: &Etcdctl) {
     let copied = || copy.try_ok(&["get", "copy/", "--prefix"]);
     source.ok(&["put", "m/before", "1"]);
@@ -187,18 +187,19 @@ fn a_prefix_is_mirrored(source: &Etcdctl, copy: &Etcdctl) {
         .spawn()
         .unwrap();
     let shows = |wanted: &str| (copied()? == wanted).then_some(());
-    wait_for("what was there", || shows("copy/before\n1\n"));
+    wait_for("the existing key to be copied", || shows("copy/before\n1\n"));
     source.ok(&["put", "m/later", "2"]);
-    wait_for("what came later", || shows("copy/before\n1\ncopy/later\n2\n"));
+    wait_for("the new key to be copied", || shows("copy/before\n1\ncopy/later\n2\n"));
     source.ok(&["del", "m/before"]);
-    wait_for("what is gone", || shows("copy/later\n2\n"));
+    wait_for("the deletion to be copied", || shows("copy/later\n2\n"));
     mirror.kill().unwrap();
     mirror.wait().unwrap();
     source.ok(&["del", "m/", "--prefix"]);
     copy.ok(&["del", "copy/", "--prefix"]);
 }
 
-/// etcd's own opinion of 10,000 keys: it reads from `/metrics` what they take, and clears up.
+/// Runs `check datascale`, which writes 10,000 keys, reads their memory use from `/metrics`, and
+/// deletes them.
 fn many_keys_come_and_go(one: &Etcdctl) {
     let told = one.ok(&["check", "datascale", "--load=s"]);
     assert!(told.contains("PASS: Approximate system memory used"), "{told}");
@@ -230,12 +231,12 @@ fn members_are_listed(lab: &Lab, all: &Etcdctl) {
     }
 }
 
-/// Who leads, and in which term, by a member's status.
+/// Returns the leader and term from a member's status.
 fn leader_of(status: &Value) -> Option<(u64, u64)> {
     Some((status["leader"].as_u64()?, status["raftTerm"].as_u64()?))
 }
 
-/// `endpoint status` of all, as JSON, when they agree on that.
+/// Returns `endpoint status` of all members, if they agree on the leader and term.
 fn statuses(all: &Etcdctl) -> Option<Vec<Value>> {
     let json = all.try_json(&["endpoint", "status", "--cluster"])?;
     let statuses: Vec<Value> = json.as_array()?.iter().map(|one| one["Status"].clone()).collect();
@@ -244,7 +245,7 @@ fn statuses(all: &Etcdctl) -> Option<Vec<Value>> {
     agreed.then_some(statuses)
 }
 
-/// Who leads, and in which term, when all agree.
+/// Returns the leader and term, if all members agree.
 fn leader(all: &Etcdctl) -> Option<(u64, u64)> {
     statuses(all)?.first().and_then(leader_of)
 }
@@ -274,7 +275,7 @@ fn members_tell_how_they_stand(all: &Etcdctl) {
     assert_eq!(table.matches("https://").count(), 3, "{table}");
 
     let revision = statuses[0]["header"]["revision"].as_i64().unwrap().to_string();
-    // It is of the future for one that is behind.
+    // A lagging member rejects this as a future revision.
     let hashes = wait_for("that revision at all", || {
         all.try_json(&["endpoint", "hashkv", "--cluster", "--rev", &revision])
     });
@@ -284,8 +285,8 @@ fn members_tell_how_they_stand(all: &Etcdctl) {
     assert_eq!(all.ok(&["alarm", "list"]), "");
 }
 
-/// Waits until `is_so` of every server's list of members: the list that etcdctl 3.4 gets is the asked one's
-/// own, which may hear of a change a moment later.
+/// Waits until `is_so` holds for every server's member list. etcdctl 3.4 gets the queried member's
+/// local list, which may lag.
 fn lists_become(lab: &Lab, all: &Etcdctl, what: &str, is_so: impl Fn(&str) -> bool) {
     for number in 1..=3 {
         let one = client(lab, &all.program, &[number]);
@@ -332,7 +333,7 @@ fn leadership_moves(lab: &Lab, all: &Etcdctl) {
     assert!((0..5).any(is_moved), "leadership is moved");
 }
 
-/// Moves leadership. `None` when there was an election meanwhile, so that it was another's to move.
+/// Transfers leadership. Returns `None` if an election interfered.
 fn leadership_is_moved(lab: &Lab, all: &Etcdctl) -> Option<()> {
     let before = leader(all)?;
     let json = all.try_json(&["member", "list"])?;
@@ -356,7 +357,7 @@ fn leadership_is_moved(lab: &Lab, all: &Etcdctl) -> Option<()> {
 }
 
 fn leases_end(all: &Etcdctl) {
-    // One that ends before its key is put is granted again.
+    // Retry if the lease expires before the key is written.
     let id = wait_for("a key with a lease", || {
         let granted = all.try_ok(&["lease", "grant", "2"])?;
         let id = granted.split(' ').nth(1)?;
@@ -371,7 +372,7 @@ fn snapshots_are_saved(lab: &Lab, program: &std::path::Path) {
     let path = lab.dir.path().join("saved");
     let saved = one.ok(&["snapshot", "save", path.to_str().unwrap()]);
     assert!(saved.contains("Snapshot saved at"), "{saved}");
-    // A database of etcd's with its hash; tests/moving.rs has etcd itself read one.
+    // The file is an etcd database with its hash. The `migration` tests have etcd itself read one.
     let view = k3sup_rs::node::snapshots::inspect::inspect(&path).unwrap();
     assert_eq!((view.format, view.unhashed, view.problem), (SnapshotFormat::Etcd, false, None));
     assert!(view.revision > 1 && view.keys.is_some_and(|keys| keys > 0) && view.bytes % 512 == 32);
@@ -413,8 +414,8 @@ fn users_and_roles_come_and_go(all: &Etcdctl) {
     assert_eq!(all.ok(&["role", "list"]), "");
 }
 
-/// etcd's own opinion of a small cluster: it writes for a minute, 150 a second at most, and clears up. Whether it
-/// calls that enough is shown only: it depends on what else this machine does (docs/benchmarks.md has it).
+/// Runs `check perf`, which writes up to 150 keys per second for a minute and deletes them. Its
+/// verdict is only printed, because it depends on the machine's load (see docs/benchmarks.md).
 fn performance_is_checked(all: &Etcdctl) {
     let told = text(&all.run(&["check", "perf", "--load=s"]));
     let verdicts = told.rsplit('%').next().unwrap_or_default();

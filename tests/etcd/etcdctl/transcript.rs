@@ -1,5 +1,5 @@
-//! Plays a list of commands through `etcdctl` and notes what it printed, without what must differ
-//! between two clusters.
+//! Runs a script of `etcdctl` commands and records their output, with cluster-specific values
+//! masked.
 
 use std::io::{Read, Write};
 use std::process::Stdio;
@@ -10,16 +10,16 @@ use regex::{Captures, Regex};
 
 use crate::support::etcd::{Etcdctl, text};
 
-/// No command takes so long.
+/// The time to wait for a command's output.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// `{rev}` and `{rev+N}` in a script.
 static REVISION: LazyLock<Regex> = LazyLock::new(|| pattern(r"\{rev(?:\+(\d+))?\}"));
 
-/// What a line of etcdctl's log says went wrong.
+/// The error field in a line of etcdctl's log.
 static ERROR: LazyLock<Regex> = LazyLock::new(|| pattern(r#""error":"((?:[^"\\]|\\.)*)""#));
 
-/// What must differ between two clusters, and what is noted in its place.
+/// Patterns for cluster-specific values, with their replacements.
 static DIFFERENT: LazyLock<[(Regex, &str); 7]> = LazyLock::new(|| {
     [
         (r#""(cluster_id|member_id|raft_term|ID|id|lease|ttl)":-?\d+"#, r#""$1":N"#),
@@ -40,7 +40,7 @@ fn pattern(text: &str) -> Regex {
     Regex::new(text).expect("a pattern")
 }
 
-/// A command of the list, and what it printed.
+/// A command of the script, and its output.
 pub(crate) type Step = (String, String);
 
 /// Plays `script` with two clients concurrently. They must use different stores.
@@ -52,7 +52,7 @@ pub(crate) fn play_both(first: &Etcdctl, second: &Etcdctl, script: &str) -> (Vec
     })
 }
 
-/// Plays `script`; its form is described at its beginning.
+/// Runs `script`. Its format is described in its header.
 fn play(ctl: &Etcdctl, script: &str) -> Vec<Step> {
     let revision = ctl.json(&["get", "nothing"])["header"]["revision"].as_i64();
     let mut player = Player { ctl, revision: revision.expect("a revision"), lease: String::new() };
@@ -93,8 +93,8 @@ impl Player<'_> {
         REVISION.replace_all(text, later).replace("{lease}", &self.lease)
     }
 
-    /// What was printed, without numbers of clusters and leases, times, and the place in etcdctl's
-    /// own source that its log names.
+    /// Normalizes output by removing cluster and lease IDs, times, and source locations in
+    /// etcdctl's log.
     fn normal(&self, printed: &str) -> String {
         let mut lines: Vec<String> = printed
             .lines()
@@ -106,7 +106,7 @@ impl Player<'_> {
                 }
             })
             .collect();
-        // A call that is tried again is logged again.
+        // A retried call is logged again.
         lines.dedup();
         let mut text = lines.join("\n").replace(&self.ctl.endpoints, "ENDPOINT");
         if let Some((_, address)) = self.ctl.endpoints.split_once("//") {
@@ -122,14 +122,14 @@ impl Player<'_> {
     }
 }
 
-/// Runs a command with `input` to its end, or until a line with the word `until` was printed.
+/// Runs a command with `input` until it exits or prints a line that contains `until`.
 fn run(ctl: &Etcdctl, words: &[&str], input: &str, until: Option<&str>) -> String {
     let mut command = ctl.command(words);
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
     command.stderr(if until.is_some() { Stdio::null() } else { Stdio::piped() });
     let mut child = command.spawn().expect("etcdctl runs");
     let mut stdin = child.stdin.take().expect("its input");
-    // It may have ended without reading.
+    // The process may exit without reading its input.
     let _ = stdin.write_all(input.as_bytes());
     let Some(until) = until else {
         drop(stdin);

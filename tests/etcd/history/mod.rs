@@ -1,7 +1,7 @@
-//! The same random history for this program and for a real etcd: every answer, every refusal, every
-//! event and the hash of what is left must be equal.
+//! Sends the same random history to this program and a real etcd. Every response, error and event,
+//! and the final hash, must be equal.
 //!
-//! What is known to differ (docs/etcd-api.md) is not asked for.
+//! Requests with known differences (docs/etcd-api.md) are not generated.
 
 mod random;
 
@@ -18,19 +18,20 @@ use random::{Answer, Op, Random, ask, events};
 /// Requests in each half of a history.
 const REQUESTS: usize = 2500;
 
-/// How many histories there are, one after the other on the same two stores: `K3SUP_TEST_HISTORIES`, else
-/// 2. With 20 there are 100,000 requests.
+/// Returns the number of histories to run on the same two stores: `K3SUP_TEST_HISTORIES`, or 2.
+/// Twenty histories make 100,000 requests.
 fn histories() -> u64 {
     let number = std::env::var("K3SUP_TEST_HISTORIES").unwrap_or_else(|_| "2".to_owned());
     number.parse().expect("K3SUP_TEST_HISTORIES is a number")
 }
 
-/// A directory in memory, if there is such a place: no disk is tried here, and answers come sooner.
+/// Returns a temporary directory, in memory if possible. It is faster, and durability is not under
+/// test.
 fn memory() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
 }
 
-/// A server of a cluster of one; killed when dropped.
+/// A single-server cluster, killed when dropped.
 struct Server {
     child: Child,
     dir: tempfile::TempDir,
@@ -59,7 +60,7 @@ impl Server {
         Self { child, dir, address: address.to_owned() }
     }
 
-    /// A client, once the certificates are there.
+    /// Returns a client, once the certificates exist.
     fn client(&self) -> Option<Client> {
         let tls = self.dir.path().join("data/server/tls");
         let files = TlsFiles {
@@ -77,13 +78,13 @@ impl Drop for Server {
             let log = std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
             eprintln!("--- server\n{log}");
         }
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Waits until a store answers.
+/// Waits until a store responds.
 async fn answering(make: impl Fn() -> Option<Client>) -> Client {
     for _ in 0..600 {
         if let Some(client) = make() {
@@ -106,14 +107,15 @@ struct Pair {
 }
 
 impl Pair {
-    /// Asks both and compares. Gives the answer.
+    /// Sends a request to both stores, asserts that the responses are equal, and returns the
+    /// response.
     async fn ask(&self, number: usize, op: &Op) -> Answer {
         let (ours, real) = tokio::join!(ask(&self.ours, op), ask(&self.real, op));
         assert_eq!(ours, real, "request {number}: ours, then etcd's, of {op:?}");
         ours
     }
 
-    /// Compares the hash of all that is kept.
+    /// Compares the hashes of both stores.
     async fn hash(&self, number: usize, revision: i64) {
         let answer = self.ask(number, &Op::Hash(pb::HashKvRequest { revision })).await;
         assert!(matches!(answer, Answer::Hash(_)), "{answer:?}");
@@ -123,7 +125,8 @@ impl Pair {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd 3.5: run `cargo xtask test`"]
 async fn a_history_is_answered_as_by_a_real_etcd() {
-    // A call that one of the two alone gives up, on a machine that stands still, would be a difference.
+    // Raise the timeouts: on a stalled machine, a timeout in only one store would look like a
+    // difference.
     let etcd = Etcd::start_with(memory(), &subnet::address(), &SLOW_ELECTIONS);
     let server = Server::start(&subnet::address());
     let pair = Pair {
@@ -135,7 +138,7 @@ async fn a_history_is_answered_as_by_a_real_etcd() {
         let start = head;
         let mut random = Random::new(seed);
         let (mut refused, mut number) = (0, 0);
-        // Without compactions first: then the hash is that of all revisions.
+        // Start without compactions, so that the hash covers all revisions.
         for compacts in [false, true] {
             for _ in 0..REQUESTS {
                 number += 1;
@@ -152,10 +155,10 @@ async fn a_history_is_answered_as_by_a_real_etcd() {
         eprintln!("seed {seed}: {number} requests, {refused} refused, revision {head}");
         assert!(refused > number / 50 && refused < number / 2, "{refused} of {number} refused");
 
-        // All that watchers hear, from each of several starts.
+        // Compare the watch events from several start revisions.
         let end = pair.ask(number, &Op::put("end", "END")).await.revision().unwrap();
         for (index, request) in random.watches(start, end).into_iter().enumerate() {
-            // Over connections of their own, which end with them.
+            // Use new connections, so that the watchers end when these are dropped.
             let (our, their) = (server.client().unwrap(), etcd.client());
             let ours = events(&our, request.clone(), end).await;
             let real = events(&their, request.clone(), end).await;

@@ -1,4 +1,4 @@
-//! Random requests to a store, and its answers without what must differ between two stores.
+//! Generates random requests, and normalizes responses so that two stores can be compared.
 
 use futures::{StreamExt, stream};
 use k3sup_rs::rpc::client::Client;
@@ -9,12 +9,12 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tonic::Status;
 
-/// Few keys, so that they meet; no more than 12, because etcd's sorting is stable only that far.
+/// A small key set, so that requests collide. etcd's sort is stable only up to 12 elements.
 const KEYS: [&[u8]; 12] =
     [b"a", b"a\0", b"a/1", b"a/2", b"a/3", b"b", b"b/1", b"c", b"\0", b"zz", b"\xff", b"\xff\xff"];
-/// Numbers of leases, granted or not.
+/// The lease IDs that requests use, whether granted or not.
 const LEASES: std::ops::RangeInclusive<i64> = 1..=5;
-/// So long that none expires.
+/// A TTL long enough that no lease expires.
 const TTL: i64 = 100_000;
 
 /// A request.
@@ -38,13 +38,13 @@ impl Op {
         Self::Put(pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() })
     }
 
-    /// A compaction that is waited for.
+    /// Returns a compaction that responds only when it is complete.
     pub(crate) fn compact(revision: i64) -> Self {
         Self::Compact(pb::CompactionRequest { revision, physical: true })
     }
 }
 
-/// What a store answered.
+/// A store's response.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Answer {
     Range(pb::RangeResponse),
@@ -61,7 +61,7 @@ pub(crate) enum Answer {
 }
 
 impl Answer {
-    /// Whether it was a refusal.
+    /// Returns whether the response is an error.
     pub(crate) fn is_refusal(&self) -> bool {
         matches!(self, Self::Refused(..))
     }
@@ -85,7 +85,7 @@ impl Answer {
     }
 }
 
-/// Keeps of a header only the revision.
+/// Clears all header fields except the revision.
 fn plain(header: &mut Option<pb::ResponseHeader>) {
     if let Some(header) = header {
         assert!(header.cluster_id != 0 && header.member_id != 0 && header.raft_term != 0);
@@ -112,7 +112,7 @@ fn refused(status: &Status) -> Answer {
     Answer::Refused(status.code(), status.message().to_owned())
 }
 
-/// Asks a store.
+/// Sends a request to a store.
 pub(crate) async fn ask(client: &Client, op: &Op) -> Answer {
     let (mut kv, mut lease) = (client.kv.clone(), client.lease.clone());
     match op.clone() {
@@ -141,7 +141,7 @@ pub(crate) async fn ask(client: &Client, op: &Op) -> Answer {
                 Hash,
                 client.maintenance.clone().hash_kv(request),
                 |answer: &mut pb::HashKvResponse| {
-                    // etcd 3.4 does not tell it.
+                    // etcd 3.4 does not report this field.
                     answer.hash_revision = 0;
                 }
             )
@@ -149,7 +149,7 @@ pub(crate) async fn ask(client: &Client, op: &Op) -> Answer {
     }
 }
 
-/// What a watcher was told: a refusal, or its events up to the one at revision `end`.
+/// The result of a watch: a cancellation, or the events up to revision `end`.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Heard {
     created: bool,
@@ -157,7 +157,7 @@ pub(crate) struct Heard {
     events: Vec<mvccpb::Event>,
 }
 
-/// Opens a watcher that has to come to `end`, and gives what it was told.
+/// Watches until revision `end` or a cancellation, and returns the result.
 pub(crate) async fn events(client: &Client, request: pb::WatchCreateRequest, end: i64) -> Heard {
     let create = pb::watch_request::RequestUnion::CreateRequest(request);
     let requests = stream::iter([pb::WatchRequest { request_union: Some(create) }]);
@@ -180,7 +180,7 @@ pub(crate) async fn events(client: &Client, request: pb::WatchCreateRequest, end
     heard
 }
 
-/// Makes requests.
+/// A generator of random requests.
 pub(crate) struct Random(StdRng);
 
 impl Random {
@@ -197,7 +197,7 @@ impl Random {
         self.below(many) == 0
     }
 
-    /// A number, mostly 0.
+    /// Returns `value` one time in four, and otherwise 0.
     fn rarely(&mut self, value: i64) -> i64 {
         if self.one_in(4) { value } else { 0 }
     }
@@ -207,7 +207,7 @@ impl Random {
         bytes::Bytes::from_static(key)
     }
 
-    /// The end of a range; none, more often than not.
+    /// Returns a range end, which is often empty.
     fn end(&mut self) -> bytes::Bytes {
         match self.below(8) {
             0 => bytes::Bytes::from_static(b"\0"),
@@ -279,7 +279,7 @@ impl Random {
         let lease = self.0.random_range(LEASES);
         let value = format!("value {}", self.below(5));
         let (ignore_value, ignore_lease) = (self.one_in(12), self.one_in(12));
-        // Now and then beside the flag that forbids it.
+        // Sometimes set the value together with the flag that forbids it.
         let given = self.one_in(4) || !ignore_value;
         pb::PutRequest {
             key: self.key(),
@@ -292,7 +292,7 @@ impl Random {
     }
 
     fn delete(&mut self) -> pb::DeleteRangeRequest {
-        // Few: there should be something to be deleted.
+        // Range deletions are rare, so that some keys remain.
         let range_end = if self.one_in(4) { self.end() } else { bytes::Bytes::new() };
         pb::DeleteRangeRequest { key: self.key(), range_end, prev_kv: self.one_in(2) }
     }
@@ -313,7 +313,8 @@ impl Random {
             3..7 => Inner::RequestPut(self.put()),
             7 | 8 => {
                 let request = self.delete();
-                // Those that etcd checks otherwise than it says (docs/etcd-api.md).
+                // Avoid the ranges that etcd validates differently from its documentation
+                // (docs/etcd-api.md).
                 let odd = request.range_end.as_ref() <= request.key.as_ref();
                 let range_end = if odd { bytes::Bytes::new() } else { request.range_end };
                 Inner::RequestDeleteRange(pb::DeleteRangeRequest { range_end, ..request })
@@ -345,7 +346,7 @@ impl Random {
         }
     }
 
-    /// Watchers of everything up to the revision `end`, from revisions between `start` and it.
+    /// Returns watch requests for all keys, with start revisions between `start` and `end`.
     pub(crate) fn watches(&mut self, start: i64, end: i64) -> Vec<pb::WatchCreateRequest> {
         let starts =
             [start, start + 1, i64::midpoint(start, end), end - 60, end - 30, end - 10, end];

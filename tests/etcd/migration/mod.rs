@@ -1,5 +1,5 @@
-//! A cluster moves out to etcd and in from it: with etcd's own programs, `etcdctl snapshot save` of one
-//! is what the other begins with, and all revisions, hashes, leases, users and roles are the same.
+//! Migration to and from etcd, using etcd's own tools. Each side starts from the other's
+//! `etcdctl snapshot save`, and must have the same revisions, hashes, leases, users and roles.
 
 mod standalone;
 
@@ -38,7 +38,7 @@ fn utl(program: &Path, arguments: &[&str]) -> Output {
     output
 }
 
-/// Something of everything. Gives the lease.
+/// Writes keys, a lease, users and roles, and compacts. Returns the lease ID.
 fn fill(ctl: &Etcdctl, store: &Store) -> String {
     let granted = ctl.ok(&["lease", "grant", "5000"]);
     let lease = granted.split(' ').nth(1).unwrap().to_owned();
@@ -63,7 +63,7 @@ fn fill(ctl: &Etcdctl, store: &Store) -> String {
     lease
 }
 
-/// All that has to be the same on the other side.
+/// The state that a migration must preserve.
 struct Content {
     revision: i64,
     pairs: support::store::Pairs,
@@ -73,7 +73,7 @@ struct Content {
 }
 
 impl Content {
-    /// Tells what differs, and not all of it.
+    /// Asserts equality, and prints only the part that differs.
     #[track_caller]
     fn assert_same(&self, other: &Self) {
         assert_eq!(self.revision, other.revision);
@@ -90,13 +90,13 @@ impl Content {
 fn content(ctl: &Etcdctl, store: &Store) -> Content {
     let (revision, pairs) = retry_transient("a read", || store.all());
     let hash = |revision| retry_transient("a hash", || store.hash(revision));
-    // At the compacted revision itself etcd remembers the hash from before it compacted.
+    // Skip the compacted revision, for which etcd returns its hash from before the compaction.
     let hashes = (COMPACTED + 1..=revision).map(hash).collect();
     let users = ctl.ok(&["user", "list"]);
     Content { revision, pairs, hashes, users, role: ctl.ok(&["role", "get", "some"]) }
 }
 
-/// The lease holds its key, users log in, what a role does not allow is denied, and it can be written.
+/// Asserts that the lease, logins, permissions and writes work after a migration.
 fn works(ctl: &Etcdctl, store: &Store, lease: &str) {
     let kept = ctl.json(&["lease", "timetolive", lease, "--keys"]);
     assert_eq!(kept["granted-ttl"], 5000);
@@ -169,13 +169,13 @@ fn a_cluster_moves_out_to_etcd() {
     wait_for("etcd answers", || store.revision().ok());
     content(&real, &store).assert_same(&before);
     works(&real, &store, &lease);
-    // It keeps house with what it was given.
+    // etcd can compact and defragment the migrated data.
     real.ok(&["compaction", &before.revision.to_string()]);
     real.ok(&["defrag"]);
     assert_eq!(store.all().unwrap().1.get("last").unwrap().0, "one");
 }
 
-/// A server of a cluster of its own.
+/// Returns the command for a single-server cluster.
 fn server(data: &Path) -> Command {
     let mut command = Command::new(BINARY);
     let beside = |extension: &str| data.with_extension(extension);
@@ -198,7 +198,7 @@ fn reset(data: &Path, from: &Path) -> Output {
     command.output().unwrap()
 }
 
-/// A client of a server, with the files as it calls them in a directory of its own.
+/// Returns an `etcdctl` for a server, with the TLS files copied into a client bundle.
 fn ctl_of(server: &Server, program: &Path, home: &Path) -> Etcdctl {
     let files = server.files();
     let bundle = home.join("client");
@@ -226,13 +226,13 @@ fn a_cluster_moves_in_from_etcd() {
     let home = tempfile::tempdir().unwrap();
     let saved = home.path().join("saved");
     real.ok(&["snapshot", "save", saved.to_str().unwrap()]);
-    // As K3s compresses them, and a copy of the database without a hash.
+    // Also test a zip archive as K3s writes it, and a copy of the database without a hash.
     let zipped = home.path().join("saved.zip");
     let mut archive = zip::ZipWriter::new(File::create(&zipped).unwrap());
     archive.start_file("saved", zip::write::SimpleFileOptions::default()).unwrap();
     std::io::copy(&mut File::open(&saved).unwrap(), &mut archive).unwrap();
     archive.finish().unwrap();
-    // The database is written every so often.
+    // etcd commits its database periodically.
     std::thread::sleep(std::time::Duration::from_secs(1));
     let copied = home.path().join("copied");
     std::fs::copy(&db, &copied).unwrap();
@@ -245,7 +245,8 @@ fn a_cluster_moves_in_from_etcd() {
         let output = reset(&home.path().join("none"), &damaged);
         assert!(!output.status.success(), "cut to {length}");
         let said = text(&output);
-        assert!(said.contains("damage") || said.contains("cut off"), "{length}: {said}");
+        let reasons = ["damage", "cut off", "truncated"];
+        assert!(reasons.iter().any(|reason| said.contains(reason)), "{length}: {said}");
     }
 
     for (name, from) in [("one", &saved), ("two", &zipped), ("three", &copied)] {

@@ -1,5 +1,5 @@
-//! Stand-alone members begin with a snapshot of etcd's: `k3sup-rs etcdctl snapshot status|restore` beside
-//! `etcdutl`.
+//! Restores stand-alone members from an etcd snapshot, and compares
+//! `k3sup-rs etcdctl snapshot status|restore` with `etcdutl`.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -51,7 +51,7 @@ fn same_status(etcdutl: &Path, file: &Path) {
     }
 }
 
-/// A real etcd that is filled, a snapshot of it and a copy of its database.
+/// Fills a real etcd. Returns the lease, the content, a snapshot and a copy of the database.
 fn filled(etcdctl: &Path, home: &Path) -> (String, super::Content, PathBuf, PathBuf) {
     let dir = tempfile::tempdir().unwrap();
     let db = dir.path().join("data/member/snap/db");
@@ -62,7 +62,7 @@ fn filled(etcdctl: &Path, home: &Path) -> (String, super::Content, PathBuf, Path
     let before = content(&real, &store);
     let (saved, copied) = (home.join("saved"), home.join("copied"));
     real.ok(&["snapshot", "save", saved.to_str().unwrap()]);
-    // Its database is written every 100 ms.
+    // etcd commits its database every 100 ms.
     std::thread::sleep(std::time::Duration::from_secs(1));
     std::fs::copy(db, &copied).unwrap();
     (lease, before, saved, copied)
@@ -80,7 +80,7 @@ fn members_begin_with_a_snapshot_of_etcds() {
     let all = [1, 2, 3];
     let refused = restore(&trio, 1, &all, &copied, &[]);
     assert!(text(&refused).contains("it has no hash at its end"), "{}", shown(&refused));
-    // What a restore left that was cut off is in nobody's way.
+    // Leftovers of an interrupted restore must not block a new one.
     std::fs::create_dir_all(trio.directory.path().join("m1/member.part/snap")).unwrap();
     for member in all {
         let from = if member == 3 { &copied } else { &saved };
@@ -97,7 +97,7 @@ fn members_begin_with_a_snapshot_of_etcds() {
     assert_eq!(store.members().unwrap().1.len(), 3);
     works(&own, &store, &lease);
 
-    // Without a minority, and with all again.
+    // Lose one member, then bring it back.
     let pairs = store.all().unwrap().1;
     members[0].kill();
     let two = trio.store(&[2, 3]);

@@ -1,23 +1,26 @@
-//! Whether there is one order in which all calls can have been done, each between its beginning and its end.
+//! The linearizability checker: each call must take effect at one point between its start and its
+//! end.
 //!
-//! Every answer names the revision that it is of, so that order is known: by revisions, reads after the write of
-//! theirs. It is left to check that it agrees with the clock, and that each answer is what this order gives.
+//! Every response contains its revision, so the order is known: by revision, with reads after the
+//! write of the same revision. The checker verifies that this order agrees with real time and
+//! explains every response.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Instant;
 
 use super::clients::{Call, Event, Heard, Held};
 
-/// All that happened to one key, by revisions.
+/// The values of one key by revision.
 type Story = BTreeMap<i64, Option<String>>;
 
-/// What a key had at a revision.
+/// Returns a key's value at a revision.
 fn at(story: Option<&Story>, revision: i64) -> Held {
     let (revision, value) = story?.range(..=revision).next_back()?;
     value.clone().map(|value| (value, *revision))
 }
 
-/// Fails at the first answer that no order explains. `events` is what was written, as a watcher heard it.
+/// Panics at the first response that is not linearizable. `events` are the writes as a watcher
+/// received them.
 pub(super) fn check(calls: &[Call], events: &[Event]) {
     let mut stories: HashMap<&str, Story> = HashMap::new();
     let mut written: HashMap<&str, i64> = HashMap::new();
@@ -26,7 +29,7 @@ pub(super) fn check(calls: &[Call], events: &[Event]) {
         assert_eq!(
             story.insert(*revision, value.clone()),
             None,
-            "{key} is told twice of {revision}"
+            "{key} has two events at revision {revision}"
         );
         if let Some(value) = value {
             let twice = written.insert(value, *revision);
@@ -40,7 +43,7 @@ pub(super) fn check(calls: &[Call], events: &[Event]) {
     clock(calls, &written);
 }
 
-/// An answer must be what the order gives.
+/// Asserts that a response agrees with the revision order.
 fn answer(call: &Call, story: Option<&Story>, written: &HashMap<&str, i64>) {
     match &call.heard {
         Heard::Get { held, revision } => assert_eq!(*held, at(story, *revision), "{call:?}"),
@@ -65,7 +68,8 @@ fn answer(call: &Call, story: Option<&Story>, written: &HashMap<&str, i64>) {
     }
 }
 
-/// The revision of a call, and whether it was made by it. Of a write without an answer the events may know.
+/// Returns a call's revision and whether the call created it. For a write without a response, the
+/// revision comes from the events.
 fn revision(call: &Call, written: &HashMap<&str, i64>) -> Option<(i64, bool)> {
     match &call.heard {
         Heard::Get { revision, .. } => Some((*revision, false)),
@@ -77,11 +81,11 @@ fn revision(call: &Call, written: &HashMap<&str, i64>) -> Option<(i64, bool)> {
     }
 }
 
-/// What began after another call ended is after it in the order, too.
+/// Asserts that a call that started after another ended is also ordered after it.
 fn clock(calls: &[Call], written: &HashMap<&str, i64>) {
     let known = calls.iter().filter_map(|call| revision(call, written).map(|of| (call, of)));
     let known: Vec<(&Call, (i64, bool))> = known.collect();
-    // A write without an answer may be done long after its client gave up.
+    // A write without a response may commit long after its client timed out.
     let has_answer = |call: &Call| {
         !matches!(
             call.heard,
@@ -139,7 +143,7 @@ mod tests {
             [call(start, (0, 10), put("a", Some(2))), call(start, (20, 30), put("b", Some(3)))];
         let with = |more: Call| [&writes[..], &[more]].concat();
         check(&with(call(start, (25, 35), get(Some(("a", 2)), 2))), &events);
-        // A stale read, a write that is lost, one that was done twice, and one that came before its time.
+        // A stale read, a lost write, a duplicated write and reordered writes.
         assert!(wrong(&with(call(start, (40, 50), get(Some(("a", 2)), 2))), &events));
         assert!(wrong(&writes, &events[..1]));
         assert!(wrong(&writes, &[event(2, "a"), event(3, "b"), event(4, "a")]));

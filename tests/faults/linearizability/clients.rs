@@ -1,4 +1,4 @@
-//! Clients who write and read at random, and note what they asked, when, and what they heard.
+//! Clients that read and write at random, and record each request, its timing and its response.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,23 +13,24 @@ use tokio::time::timeout;
 
 use crate::support::seed::Random;
 
-/// How long a client waits for an answer.
+/// The timeout of a call.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Keys that all of them share.
+/// The number of keys that the clients share.
 const KEYS: u64 = 6;
 
-/// What a key had: its value, and the revision that gave it. `None`: no such key.
+/// A key's value and modification revision, or `None` if the key does not exist.
 pub(super) type Held = Option<(String, i64)>;
 
-/// What a client asked and heard.
+/// A request and its response.
 #[derive(Clone, Debug)]
 pub(super) enum Heard {
-    /// A put of a value that nobody else writes; the revision, unless no answer came.
+    /// A put of a unique value. The revision is `None` if no response arrived.
     Put { value: String, revision: Option<i64> },
     /// A linearizable read.
     Get { held: Held, revision: i64 },
-    /// A put if the key is still as it was read; else a read. `None`: no answer.
+    /// A compare-and-swap that reads the key on failure. The outcome is `None` if no response
+    /// arrived.
     Swap { before: i64, value: String, outcome: Option<(bool, Held, i64)> },
     /// A deletion: whether there was a key, and the revision.
     Delete { outcome: Option<(bool, i64)> },
@@ -61,14 +62,15 @@ fn revision(header: Option<pb::ResponseHeader>) -> i64 {
     header.unwrap().revision
 }
 
-/// An answer that came in time and was no refusal.
+/// Returns the response if the call succeeds in time.
 pub(super) async fn heard<T>(
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Option<T> {
     timeout(PATIENCE, call).await.ok()?.ok().map(tonic::Response::into_inner)
 }
 
-/// Calls one member after another until the end is near. Each goes to one member alone, also to one that is cut off.
+/// Makes random calls until `is_over` is set. Each call goes to a single member, which may be
+/// partitioned.
 pub(super) async fn client(
     urls: Vec<String>,
     name: usize,
@@ -80,7 +82,8 @@ pub(super) async fn client(
         urls.iter().map(|url| connect(std::slice::from_ref(url), None).unwrap()).collect();
     let (mut calls, mut known) = (Vec::new(), HashMap::new());
     while !is_over.load(SeqCst) {
-        // All rest until the same moment, so their calls overlap, and an hour's history fits into memory.
+        // All clients sleep until the same instant, so that calls overlap and an hour's history
+        // fits in memory.
         if random.below(3) == 0 {
             let now = std::time::UNIX_EPOCH.elapsed().unwrap().subsec_millis();
             tokio::time::sleep(Duration::from_millis((100 - now % 100).into())).await;
@@ -97,7 +100,7 @@ pub(super) async fn client(
             _ => Some(delete(client, &key).await),
         };
         let ended = Instant::now();
-        // Of a read without an answer nothing is learned.
+        // A read without a response carries no information.
         let Some(heard) = heard else { continue };
         let now = match &heard {
             Heard::Put { revision, .. } => *revision,
@@ -153,10 +156,11 @@ async fn swap(client: &Client, key: &str, before: i64, value: String) -> Heard {
     Heard::Swap { before, value, outcome }
 }
 
-/// What a watcher heard: revision, key, and value unless it was deleted.
+/// A watch event: the revision, the key, and the value unless the key was deleted.
 pub(super) type Event = (i64, String, Option<String>);
 
-/// Follows all keys from the first revision on, through whichever member answers, until `last` was seen.
+/// Watches all keys from the first revision through any available member, until revision `last`
+/// arrives.
 pub(super) async fn watcher(
     urls: Vec<String>,
     seed: u64,
@@ -177,7 +181,7 @@ pub(super) async fn watcher(
         let request = pb::WatchRequest {
             request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
         };
-        // The stream stays open on this side as long as it is listened to.
+        // Keep the request stream open while responses are read.
         let requests =
             tokio_stream::StreamExt::chain(tokio_stream::once(request), tokio_stream::pending());
         let mut stream = heard(client.watch.clone().watch(requests)).await;

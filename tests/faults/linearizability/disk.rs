@@ -1,4 +1,4 @@
-//! A small disk of its own for a member, which can be full.
+//! A small private file system for a member, which a test can fill.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
@@ -6,20 +6,20 @@ use std::process::{Child, Command, Stdio};
 
 use crate::support::prerequisites;
 
-/// Room on it, in MiB: two files of the log, and some.
+/// The size in MiB: two log segments plus some headroom.
 const MIB: usize = 120;
 
-/// A file system in memory, seen by those who are started under it; gone when dropped.
+/// A tmpfs in its own mount namespace, removed when dropped.
 pub(super) struct Disk {
     holder: Child,
     at: PathBuf,
 }
 
 impl Disk {
-    /// Mounts one on a directory.
+    /// Mounts the file system on a directory.
     pub(super) fn new(at: &Path) -> Self {
         prerequisites::disposable_machine();
-        // It ends with the test, however that ends: its input is closed then.
+        // `cat` exits when its input is closed, so it cannot outlive the test.
         let script = format!("mount -t tmpfs -o size={MIB}m disk \"$0\" && echo up && exec cat");
         let mut holder = Command::new("unshare")
             .args(["--mount", "sh", "-c", &script])
@@ -35,7 +35,7 @@ impl Disk {
         disk
     }
 
-    /// The words that start a program that sees it.
+    /// Returns the command prefix that runs a program in the mount namespace.
     pub(super) fn prefix(&self) -> Vec<String> {
         let space = format!("--mount=/proc/{}/ns/mnt", self.holder.id());
         let directory = format!("--wd={}", self.at.parent().unwrap().display());
@@ -55,7 +55,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.holder.kill();
         let _ = self.holder.wait();
     }

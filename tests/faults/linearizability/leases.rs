@@ -1,4 +1,4 @@
-//! A client who keeps leases alive, and sees that none ends before its time.
+//! A client that renews leases and checks that none expires early.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -10,10 +10,11 @@ use k3sup_rs::rpc::pb::etcdserverpb as pb;
 use super::clients::{get, heard, put};
 use crate::support::seed::Random;
 
-/// What a lease is granted for, in seconds.
+/// The TTL of a lease, in seconds.
 const TTL: u8 = 4;
 
-/// Holds one lease after another, with a key; renews it at first, then waits for its end. Gives how many ended.
+/// Repeatedly grants a lease with a key, renews it for a while and waits for it to expire. Returns
+/// the number of expired leases.
 pub(super) async fn holder(urls: Vec<String>, seed: u64, is_over: Arc<AtomicBool>) -> usize {
     let mut random = Random::of(seed);
     let members: Vec<Client> = urls.chunks(1).map(|url| connect(url, None).unwrap()).collect();
@@ -24,7 +25,7 @@ pub(super) async fn holder(urls: Vec<String>, seed: u64, is_over: Arc<AtomicBool
     let mut ended = 0;
     while !is_over.load(SeqCst) {
         let mut member = any().await;
-        // A member's time begins when it is asked, at the earliest.
+        // The TTL starts no earlier than the request is sent.
         let mut renewed = Instant::now();
         let grant = pb::LeaseGrantRequest { ttl: TTL.into(), id: 0 };
         let Some(lease) = heard(member.lease.lease_grant(grant)).await else { continue };
@@ -50,7 +51,7 @@ pub(super) async fn holder(urls: Vec<String>, seed: u64, is_over: Arc<AtomicBool
     ended
 }
 
-/// Whether the lease lives on, if an answer comes.
+/// Renews a lease. Returns whether it is alive, or `None` without a response.
 async fn renew(member: &mut Client, id: i64) -> Option<bool> {
     let once = tokio_stream::once(pb::LeaseKeepAliveRequest { id });
     let mut answers = heard(member.lease.lease_keep_alive(once)).await?;

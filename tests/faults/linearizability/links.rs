@@ -1,5 +1,5 @@
-//! The ways between the members: each is reached by the others through here, and a way can be cut, in which case
-//! what is on it waits, as packets do that are sent again.
+//! TCP proxies between the members that simulate partitions. Data on a cut link is delayed, like
+//! retransmitted packets.
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -7,22 +7,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
-/// How often a cut way is looked at.
+/// The polling interval of a cut link.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// What is known of a member: its process, and whether it is cut off.
+/// A member's PID and partition state.
 #[derive(Default)]
 struct End {
     process: AtomicU32,
     is_cut: AtomicBool,
 }
 
-/// Ways between the members 1 to 3.
+/// The links between members 1 to 3.
 #[derive(Clone, Default)]
 pub(super) struct Ways(Arc<[End; 4]>);
 
 impl Ways {
-    /// Opens them: what comes to `<net>.1<member>:2380` goes to `<net>.<member>:2380`.
+    /// Starts forwarding `<net>.1<member>:2380` to `<net>.<member>:2380`.
     pub(super) fn open(net: &str) -> Self {
         let ways = Self::default();
         for member in 1..=3 {
@@ -38,7 +38,7 @@ impl Ways {
         ways
     }
 
-    /// Who is who.
+    /// Records a member's PID, which identifies its connections.
     pub(super) fn name(&self, member: usize, process: u32) {
         self.0[member].process.store(process, SeqCst);
     }
@@ -79,7 +79,7 @@ impl Ways {
     }
 }
 
-/// Whether a process has the connection that begins at this port.
+/// Returns whether a process owns the connection with this local port.
 fn owns(process: u32, port: u16) -> bool {
     let table = std::fs::read_to_string("/proc/net/tcp").unwrap_or_default();
     let local = format!(":{port:04X}");

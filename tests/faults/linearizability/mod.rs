@@ -1,8 +1,9 @@
-//! Three members are killed, frozen, cut off from each other, given other clocks and full disks, while clients write
-//! and read at each of them. Afterwards one order must explain all that they heard, and each watcher must have heard
-//! all of it, once and in that order. No lease may end before its time.
+//! Kills, freezes and partitions three members, skews their clocks and fills a disk while clients
+//! read and write. The history must be linearizable, every watcher must receive each event once and
+//! in order, and no lease may expire early.
 //!
-//! `K3SUP_TEST_TROUBLE_SECONDS` is how long, else 30; `K3SUP_TEST_SEED` repeats the troubles.
+//! `K3SUP_TEST_TROUBLE_SECONDS` sets the duration (default 30), and `K3SUP_TEST_SEED` repeats the
+//! faults.
 
 mod check;
 mod clients;
@@ -38,13 +39,13 @@ fn faketime() -> String {
     format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH)
 }
 
-/// Three members, and what can trouble them.
+/// Three members and the means to inject faults into them.
 struct Lab {
-    // They end before their directory does.
+    // The members must drop before their directory.
     members: [Option<Member>; 4],
     trio: ThreeMembers,
     ways: Ways,
-    /// That of the third member.
+    /// The third member's disk.
     disk: Disk,
 }
 
@@ -61,7 +62,7 @@ impl Lab {
         lab
     }
 
-    /// What is in this file is added to a member's clock.
+    /// Returns the file that holds a member's clock offset.
     fn clock(&self, member: usize) -> PathBuf {
         self.trio.directory.path().join(format!("clock{member}"))
     }
@@ -79,7 +80,7 @@ impl Lab {
             "FAKETIME_NO_CACHE=1".to_owned(),
             "FAKETIME_DONT_FAKE_MONOTONIC=1".to_owned(),
         ]);
-        // The others find it behind the ways.
+        // Peers connect through the proxies.
         let peer = |member: usize| format!("http://{}.1{member}:2380", self.trio.net);
         let initial: Vec<String> =
             (1..=3).map(|member| format!("m{member}={}", peer(member))).collect();
@@ -100,7 +101,7 @@ impl Lab {
         kill_process(Pid::from_raw(process.cast_signed()).unwrap(), signal).unwrap();
     }
 
-    /// Troubles one member, or all, for a while.
+    /// Injects a temporary fault into one member or all of them.
     fn trouble(&mut self, random: &mut Random) {
         let member = usize::try_from(random.below(3)).unwrap() + 1;
         let lasts = Duration::from_millis(100) + random.upto(Duration::from_millis(2400));
@@ -117,7 +118,7 @@ impl Lab {
                 (1..=3).for_each(|member| self.start(member));
             }
             2 | 3 => {
-                eprintln!("m{member} stands still for {lasts:?}");
+                eprintln!("m{member} is frozen for {lasts:?}");
                 self.signal(member, Signal::STOP);
                 std::thread::sleep(lasts);
                 self.signal(member, Signal::CONT);
@@ -137,7 +138,7 @@ impl Lab {
         }
     }
 
-    /// Fills the third member's disk. What is refused then is allowed again by a person.
+    /// Fills the third member's disk, frees it, and clears the alarm as an operator would.
     fn fill(&mut self, lasts: Duration) {
         eprintln!("the disk of m3 is full for {lasts:?}");
         self.disk.fill(true);
@@ -152,7 +153,7 @@ impl Lab {
     }
 }
 
-/// Takes alarms back, and writes.
+/// Clears the alarms and writes a key.
 fn disarm(urls: &[String]) -> Option<()> {
     let store = Store::plain(urls);
     store.disarm().ok()?;
@@ -192,7 +193,7 @@ fn one_order_explains_all_that_clients_heard() {
         calls.extend(runtime.block_on(client).unwrap());
     }
     let leases: usize = holders.into_iter().map(|holder| runtime.block_on(holder).unwrap()).sum();
-    // The last write: after it nothing happens.
+    // This write ends the history.
     let revision = wait_for("a last write", || {
         runtime.block_on(async {
             let put = pb::PutRequest { key: "key/last".into(), ..Default::default() };
@@ -207,7 +208,7 @@ fn one_order_explains_all_that_clients_heard() {
         watchers.into_iter().map(|watcher| runtime.block_on(watcher).unwrap()).collect();
     for events in &heard {
         assert!(events.windows(2).all(|pair| pair[0].0 < pair[1].0), "events are out of order");
-        assert!(*events == heard[0], "watchers heard different things");
+        assert!(*events == heard[0], "watchers received different events");
     }
     eprintln!(
         "{} calls, {} events, {WATCHERS} watchers, {leases} leases",

@@ -1,5 +1,5 @@
-//! What a disk may hold after its power was cut: all that was made durable, and of the rest any sectors, and of each
-//! directory any first part of its changes. That is less than real file systems promise.
+//! Builds a possible disk image after a power cut: all synced data, any subset of the unsynced
+//! sectors, and any prefix of each directory's unsynced changes. Real file systems guarantee more.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{DirBuilder, File};
@@ -9,7 +9,7 @@ use std::path::Path;
 use super::trace::{Event, Node, Op};
 use crate::support::seed::Random;
 
-/// What a disk writes whole or not at all, in bytes.
+/// The unit of an atomic disk write, in bytes.
 const SECTOR: u64 = 512;
 
 #[derive(Clone, Default)]
@@ -19,7 +19,7 @@ struct Content {
 }
 
 impl Content {
-    /// Writes what lies in one sector.
+    /// Writes data that lies within one sector.
     fn write(&mut self, offset: u64, data: &[u8]) {
         let sector = self.sectors.entry(offset / SECTOR).or_insert_with(|| vec![0; 512]);
         let start = usize::try_from(offset % SECTOR).unwrap();
@@ -37,7 +37,7 @@ impl Content {
     }
 }
 
-/// Since when all of a file or directory was durable when the power was cut.
+/// The start time of the last completed sync of each file and directory before the cut.
 struct Durable(HashMap<Node, u64>);
 
 impl Durable {
@@ -57,7 +57,7 @@ impl Durable {
     }
 }
 
-/// Makes such a disk in `into`, cut at the moment `cut`.
+/// Writes a possible image for a power cut at time `cut` to `into`.
 pub(super) fn write(events: &[Event], cut: u64, random: &mut Random, into: &Path) {
     let durable = Durable::at(cut, events);
     let before: Vec<&Event> = events.iter().filter(|event| event.begun <= cut).collect();
@@ -100,7 +100,7 @@ pub(super) fn write(events: &[Event], cut: u64, random: &mut Random, into: &Path
             Op::Sync(_) => {}
         }
     }
-    // Of each directory's loose changes some first ones.
+    // Keep a random prefix of each directory's unsynced changes.
     let mut kept: Vec<(usize, u64)> = loose.into_iter().collect();
     kept.sort_unstable();
     let mut kept: HashMap<usize, u64> =

@@ -1,8 +1,9 @@
-//! The power goes while a member is written to. What it asks of its disk is recorded, and what a disk may hold after a
-//! cut at any moment is made of that, many times: each time the member starts, and nothing that was acknowledged by
-//! then is lost.
+//! Simulates power cuts during writes. The test records a member's file system calls and builds
+//! many possible disk images from them. On each image the member must start and have all writes
+//! acknowledged before the cut.
 //!
-//! `K3SUP_TEST_POWER_CUTS` is how many cuts there are, else 20. `K3SUP_TEST_SEED` repeats them.
+//! `K3SUP_TEST_POWER_CUTS` sets the number of cuts (default 20), and `K3SUP_TEST_SEED` repeats
+//! them.
 
 mod image;
 mod trace;
@@ -20,16 +21,16 @@ use crate::support::store::Store;
 use crate::support::subnet;
 use crate::support::{BINARY, wait_for};
 
-/// Clients that write at the same time, each to keys of its own.
+/// The number of concurrent writers, each with its own keys.
 const WRITERS: usize = 4;
 
-/// How often each writes. A snapshot is taken every 500 entries.
+/// The number of writes per client. A snapshot is taken every 500 entries.
 const WRITES: usize = 700;
 
-/// Keys of each client: each is written again and again.
+/// The number of keys that each client overwrites.
 const KEYS: usize = 7;
 
-/// One write of a client: moments in nanoseconds since 1970.
+/// A client's write. Times are nanoseconds since the Unix epoch.
 struct Written {
     key: String,
     number: usize,
@@ -41,7 +42,8 @@ fn now() -> u64 {
     u64::try_from(UNIX_EPOCH.elapsed().unwrap().as_nanos()).unwrap()
 }
 
-/// What a member at `address` with its data in `data` is started with. Its elections are quick.
+/// Returns the arguments for a member at `address` with its data in `data` and short election
+/// timeouts.
 fn arguments(address: &str, data: &Path) -> Vec<String> {
     let (url, peer) = (format!("http://{address}:2379"), format!("http://{address}:2380"));
     let flags = [
@@ -65,7 +67,7 @@ fn writer(url: &str, writer: usize, seed: u64) -> Vec<Written> {
     let mut random = Random::of(seed);
     let write = |number| {
         let key = format!("{writer}/{}", random.below(KEYS as u64));
-        // Some large ones, so that the log goes on in a new file.
+        // Some values are large, so that the log rolls over to a new segment.
         let most = if random.below(10) == 0 { 200_000 } else { 3000 };
         let bytes = random.below(most);
         let filling = "x".repeat(usize::try_from(bytes).unwrap());
@@ -76,7 +78,7 @@ fn writer(url: &str, writer: usize, seed: u64) -> Vec<Written> {
     (1..=WRITES).map(write).collect()
 }
 
-/// Records a member while it is written to.
+/// Traces a member under write load.
 fn record(home: &Path, random: &mut Random) -> (Vec<trace::Event>, Vec<Written>) {
     let strace = prerequisites::program("strace");
     let (data, traces) = (home.join("data"), home.join("traces"));
@@ -115,7 +117,7 @@ fn record(home: &Path, random: &mut Random) -> (Vec<trace::Event>, Vec<Written>)
     member.wait().unwrap();
     let files = std::fs::read_dir(&traces).unwrap();
     let files: Vec<PathBuf> = files.map(|file| file.unwrap().path()).collect();
-    // The recorder ends after what it records.
+    // strace exits after the traced process.
     wait_for("the end of the recording", || {
         let is_over = |file: &PathBuf| {
             let text = std::fs::read_to_string(file).unwrap();
@@ -128,7 +130,7 @@ fn record(home: &Path, random: &mut Random) -> (Vec<trace::Event>, Vec<Written>)
     (trace::read(&texts, &data), written)
 }
 
-/// Each key with the least and the greatest number that it may have after a cut.
+/// Returns the lowest and highest value that each key may have after a cut.
 fn expected(written: &[Written], cut: u64) -> BTreeMap<&str, (usize, usize)> {
     let mut expected: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
     for write in written.iter().filter(|write| write.begun <= cut) {
@@ -141,7 +143,7 @@ fn expected(written: &[Written], cut: u64) -> BTreeMap<&str, (usize, usize)> {
     expected
 }
 
-/// Starts a member on such a disk and compares. It must take writes again, too.
+/// Starts a member on a disk image, checks its data, and checks that it accepts writes.
 fn check(address: &str, data: &Path, expected: &BTreeMap<&str, (usize, usize)>) {
     let arguments = arguments(address, data);
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
@@ -178,7 +180,7 @@ fn a_member_starts_after_any_power_cut_with_all_that_it_acknowledged() {
                 while let Some(seed) = seeds.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let mut random = Random::of(*seed);
                     let at = usize::try_from(random.below(events.len() as u64)).unwrap();
-                    // Just as a call ends, or in the middle of it.
+                    // Cut during a call or just as it ends.
                     let event = &events[at];
                     let cut = event.begun + random.below(event.done - event.begun + 1);
                     let home =

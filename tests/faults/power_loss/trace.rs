@@ -1,9 +1,9 @@
-//! What a process asked of its disk, as strace recorded it: each call with the moments of its beginning and end.
+//! Parses strace output into file system operations with their start and end times.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
-/// How strace is run. Each thread has a file of its own, so that no call is torn in two.
+/// The arguments of strace. Each thread gets its own file, so that no call is split across lines.
 pub(super) const ARGUMENTS: &[&str] = &[
     "-D",
     "-ff",
@@ -20,14 +20,14 @@ pub(super) const ARGUMENTS: &[&str] = &[
     "-o",
 ];
 
-/// A file or a directory, known by a number as by an inode.
+/// A file or directory, identified by a number like an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Node {
     File(usize),
     Directory(usize),
 }
 
-/// What was asked. Directory 0 is the one that was recorded.
+/// A file system operation. Directory 0 is the recorded root.
 #[derive(Clone, Debug)]
 pub(super) enum Op {
     Link {
@@ -39,7 +39,7 @@ pub(super) enum Op {
         directory: usize,
         name: String,
     },
-    /// Within one directory, at once.
+    /// An atomic rename within one directory.
     Rename {
         directory: usize,
         from: String,
@@ -57,7 +57,7 @@ pub(super) enum Op {
     Sync(Node),
 }
 
-/// One call; moments are nanoseconds since 1970.
+/// A timed operation. Times are nanoseconds since the Unix epoch.
 #[derive(Clone, Debug)]
 pub(super) struct Event {
     pub begun: u64,
@@ -65,7 +65,7 @@ pub(super) struct Event {
     pub op: Op,
 }
 
-/// A line of strace's.
+/// A parsed line of strace output.
 struct Call<'a> {
     begun: u64,
     done: u64,
@@ -95,7 +95,8 @@ impl<'a> Call<'a> {
         self.arguments[at].parse().unwrap()
     }
 
-    /// The path of an argument, below the directory of the one before it when that is one.
+    /// Returns a path argument, resolved against the preceding directory descriptor if there is
+    /// one.
     fn path(&self, at: usize) -> PathBuf {
         let name = text(self.arguments[at]);
         let below = at.checked_sub(1).and_then(|before| descriptor(self.arguments[before]).1);
@@ -108,7 +109,7 @@ fn nanoseconds(text: &str) -> u64 {
     seconds.parse::<u64>().unwrap() * 1_000_000_000 + rest.parse::<u64>().unwrap()
 }
 
-/// Arguments at the top level. All text is in hexadecimal, so that no comma or bracket is in it.
+/// Splits the top-level arguments. Strings are hex-escaped, so they contain no commas or brackets.
 fn split(arguments: &str) -> Vec<&str> {
     let (mut found, mut start, mut depth) = (Vec::new(), 0, 0);
     for (at, byte) in arguments.bytes().enumerate() {
@@ -126,7 +127,7 @@ fn split(arguments: &str) -> Vec<&str> {
     found
 }
 
-/// `\x61\x62` between quotes or angle brackets.
+/// Decodes `\x61\x62` between quotes or angle brackets.
 fn bytes(text: &str) -> Vec<u8> {
     let digits = |pair: &[u8]| {
         let digit = |byte: u8| char::from(byte).to_digit(16).unwrap();
@@ -140,7 +141,7 @@ fn text(quoted: &str) -> String {
     String::from_utf8(bytes(quoted)).unwrap()
 }
 
-/// `12<path>`; a file that is deleted has no path.
+/// Parses `12<path>`. A deleted file has no path.
 fn descriptor(text: &str) -> (Option<i32>, Option<PathBuf>) {
     let (number, rest) = text.split_once('<').unwrap_or((text, ""));
     let path = rest
@@ -150,23 +151,23 @@ fn descriptor(text: &str) -> (Option<i32>, Option<PathBuf>) {
     (number.parse().ok(), path.map(|path| PathBuf::from(self::text(path))))
 }
 
-/// The buffers of `writev` and its like.
+/// Returns the concatenated buffers of `writev` and similar calls.
 fn buffers(argument: &str) -> Vec<u8> {
     let parts = argument.split("iov_base=").skip(1);
     parts.flat_map(|part| bytes(part.split(',').next().unwrap())).collect()
 }
 
-/// What was recorded so far.
+/// The events and file system state parsed so far.
 #[derive(Default)]
 struct Recording {
     events: Vec<Event>,
     directories: Vec<HashMap<String, Node>>,
     files: usize,
-    /// Where the next write of a descriptor to a file goes.
+    /// The current offset of each open descriptor.
     places: HashMap<(i32, Node), u64>,
 }
 
-/// All that was asked of what is below `root`, in order. `traces` are strace's files.
+/// Returns all operations below `root`, in order. `traces` are the contents of strace's files.
 pub(super) fn read(traces: &[String], root: &Path) -> Vec<Event> {
     let mut calls: Vec<Call<'_>> =
         traces.iter().flat_map(|trace| trace.lines()).filter_map(Call::parse).collect();
@@ -221,8 +222,8 @@ impl Recording {
         }
     }
 
-    /// The descriptor of a call, and what it stands for. Its path tells that: numbers are used again, and the moments
-    /// of two threads are too rough to say in which order.
+    /// Returns a call's descriptor and its file. The file is found by path, because descriptors are
+    /// reused and the timestamps of different threads are too coarse to order them.
     fn subject(&self, call: &Call<'_>, root: &Path) -> Option<(i32, Node)> {
         let (number, path) = descriptor(call.arguments[0]);
         let (number, path) = (number?, path?);
@@ -242,7 +243,7 @@ impl Recording {
         self.add(call, Op::Link { directory, name, node });
     }
 
-    /// The directory that a path is in, and its name there. `None` when it is not below `root`.
+    /// Returns a path's parent directory and name, or `None` if the path is not below `root`.
     fn place(&self, path: &Path, root: &Path) -> Option<(usize, String)> {
         let below = path.strip_prefix(root).ok()?;
         let name = below.file_name()?.to_str().unwrap().to_owned();
@@ -271,7 +272,7 @@ impl Recording {
         if let (Node::File(file), true) = (node, flags.contains("O_TRUNC")) {
             self.add(call, Op::Resize { file, bytes: 0 });
         }
-        assert!(!flags.contains("O_APPEND"), "where it writes is not recorded");
+        assert!(!flags.contains("O_APPEND"), "the offsets of O_APPEND writes are not recorded");
         self.places.insert((number, node), 0);
     }
 
