@@ -1,4 +1,4 @@
-# Twenty tasks as people write them: directories, files, templates, a command, a service. Both tools run this very file.
+# Twenty typical tasks: directories, files, templates, a command, a service. Both tools run this same file.
 - name: Notes
   hosts: web
   vars:

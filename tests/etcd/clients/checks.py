@@ -1,4 +1,4 @@
-"""What the checks of the Python clients share."""
+"""Helpers shared by the checks of the Python clients."""
 
 import sys
 import time
@@ -12,7 +12,7 @@ def endpoints():
 
 
 def eventually(what, condition):
-    """Waits until `condition` gives something true. The limit only ends a hopeless wait."""
+    """Waits until `condition` returns a truthy value. The timeout only ends a hung test."""
     started = time.monotonic()
     while time.monotonic() - started < 60:
         value = condition()
@@ -23,8 +23,8 @@ def eventually(what, condition):
 
 
 def before_it_ends(has_ended, call):
-    """What `call` gives, which grants a short lease and uses it: again while the lease had ended before, which `has_ended`
-    tells of an exception."""
+    """Returns the result of `call`, which grants a short lease and uses it. Retries if it raises an exception for which
+    `has_ended` is true, meaning that the lease expired first."""
     def tried():
         try:
             return [call()]
@@ -37,7 +37,7 @@ def before_it_ends(has_ended, call):
 
 
 def refused(kind, text, call):
-    """Checks that `call` fails with an exception of `kind` whose text has `text`, and gives it."""
+    """Checks that `call` fails with an exception of `kind` whose message contains `text`, and returns it."""
     try:
         value = call()
     except kind as error:
@@ -47,7 +47,7 @@ def refused(kind, text, call):
 
 
 def run(checks):
-    """Runs every function that is called `check_…`, in the order in which they are written."""
+    """Runs every function named `check_…`, in definition order."""
     for name, check in list(checks.items()):
         if not name.startswith("check_"):
             continue

@@ -6,12 +6,12 @@ const etcd = require('etcd3');
 
 const hosts = process.argv[2].split(',').map(endpoint => `http://${endpoint}`);
 const client = new etcd.Etcd3({ hosts });
-// One client per member, for what must be the same everywhere.
+// One client per member, for comparing their state.
 const each = hosts.map(host => new etcd.Etcd3({ hosts: host }));
 const [first] = each;
 const last = each[each.length - 1];
 
-// Waits until `condition` gives something true. The limit only ends a hopeless wait.
+// Waits until `condition` returns a truthy value. The timeout only ends a hung test.
 async function eventually(what, condition) {
   for (let turn = 0; turn < 600; turn += 1) {
     const value = await condition();
@@ -23,7 +23,7 @@ async function eventually(what, condition) {
 
 const once = (emitter, event) => new Promise(resolve => emitter.once(event, resolve));
 
-// Collects what a watcher tells until there are `count` events.
+// Collects a watcher's events until there are `count`.
 function collect(watcher, count) {
   return new Promise((resolve, reject) => {
     const events = [];
@@ -115,7 +115,7 @@ const checks = {
     assert.equal(not.responses[0].response_range.kvs[0].value.toString(), '2');
     const twice = client.if('txn/a', 'Version', '>', 0).then(client.put('txn/c').value('1'), client.put('txn/c').value('2'));
     await assert.rejects(twice.commit(), /duplicate key given in txn request/);
-    // Increments by software transactions of many at once: none is lost.
+    // Concurrent increments in software transactions: none may be lost.
     await client.put('txn/sum').value(0);
     const add = member =>
       member.stm({ retries: 1000 }).transact(async tx => {
@@ -168,7 +168,7 @@ const checks = {
     assert.equal(await last.get('lease/a'), null);
     await assert.rejects(client.put('lease/c').value('').lease(id), etcd.EtcdLeaseInvalidError);
 
-    // One that its client keeps alive outlives its time; one that is left ends. Their time is longer than this machine may stand still.
+    // A renewed lease outlives its TTL, and an abandoned one expires. The TTL exceeds any expected stall of the machine.
     const kept = client.lease(10);
     const lost = once(kept, 'lost');
     const left2 = client.lease(10, { autoKeepAlive: false });
@@ -180,7 +180,7 @@ const checks = {
     await watcher.cancel();
     await Promise.race([once(kept, 'keepaliveSucceeded'), lost]);
     assert.equal(await last.get('lease/kept'), '1');
-    // Revoked behind its back: the client is told.
+    // The client is notified when another client revokes its lease.
     await last.leaseClient.leaseRevoke({ ID: await kept.grant() });
     assert.ok((await lost) instanceof etcd.EtcdLeaseInvalidError);
   },
@@ -215,7 +215,7 @@ const checks = {
     const one = election.campaign('one');
     await one.wait();
     assert.equal(await last.election('chair').leader(), 'one');
-    // The client's observer takes who campaigns meanwhile for the leader.
+    // The client's observer mistakes a concurrent candidate for the leader.
     await eventually('the leader', () => observer.leader() === 'one');
     const two = first.election('chair', 60).campaign('two');
     await one.proclaim('still one');
@@ -233,7 +233,7 @@ const checks = {
     const { members } = await client.cluster.memberList({});
     assert.equal(members.length, hosts.length);
     assert.deepEqual(members.flatMap(member => member.clientURLs).sort(), [...hosts].sort());
-    // What all say when they name one leader: another may be elected between two answers.
+    // The statuses, once all members name the same leader. An election may occur between two responses.
     const agreed = () => eventually('one leader', async () => {
       const status = await Promise.all(each.map(member => member.maintenance.status()));
       return new Set(status.map(answer => answer.leader)).size === 1 && status[0].leader !== '0' && status;
@@ -241,7 +241,7 @@ const checks = {
     const status = await agreed();
     assert.ok(status.every(answer => answer.version.startsWith('3.') && Number(answer.dbSize) > 0));
     if (hosts.length > 1) {
-      // An election meanwhile makes it another's to move: then it is done once more.
+      // Retry if an election changes the leader in the meantime.
       await eventually('the other leader', async () => {
         const before = await agreed();
         const { leader } = before[0];

@@ -1,4 +1,4 @@
-"""The gRPC clients `etcd3` and `pyetcd` (the maintained one of the same interface) of PyPI.
+"""The gRPC clients `etcd3` and `pyetcd` (a maintained client with the same interface) from PyPI.
 
 Arguments: the members, the client's module.
 """
@@ -22,26 +22,26 @@ MEMBERS = endpoints()
 CLIENTS = [etcd3.client(host, port, timeout=20) for host, port in MEMBERS]
 FIRST, LAST = CLIENTS[0], CLIENTS[-1]
 IS = FIRST.transactions
-# What `etcd3` 0.12.0 itself cannot do on a present Python: filters of watches, waiting for a lock.
+# Features that are broken in `etcd3` 0.12.0 on current Python: watch filters and waiting for a lock.
 MAINTAINED = NAME == "pyetcd"
 REFUSALS = (grpc.RpcError, errors.Etcd3Exception)
 ENDED = "NOT_FOUND: etcdserver: requested lease not found"
 
 
 def said_of(error):
-    """gRPC's code and words. The client puts its own exception around some codes."""
+    """Returns the gRPC code and message. The client wraps some codes in its own exceptions."""
     error = error if isinstance(error, grpc.RpcError) else error.__context__
     return f"{error.code().name}: {error.details()}"
 
 
 def refused_with(text, call):
-    """As `refused`, by gRPC's code and words."""
+    """Like `refused`, but matches the gRPC code and message."""
     said = said_of(refused(REFUSALS, "", call))
     assert text in said, said
 
 
 def has_ended(error):
-    """Whether a lease was refused that is not there."""
+    """Returns whether the error says that the lease does not exist."""
     return isinstance(error, REFUSALS) and said_of(error) == ENDED
 
 
@@ -156,7 +156,7 @@ def check_watches():
             deletes, cancel = client.watch("/watch/a", start_revision=start, filters=[rpc.WatchCreateRequest.NOPUT])
             assert next(deletes).mod_revision == start + 3
             cancel()
-    # Three puts of one transaction come in one answer.
+    # Three puts of one transaction arrive in one response.
     answers, cancel = FIRST.watch_prefix_response("/watch/many/")
     LAST.transaction(compare=[], success=[IS.put(f"/watch/many/{key}", "") for key in "abc"], failure=[])
     assert len(next(answers).events) == 3
@@ -233,7 +233,7 @@ def check_members():
     assert ports == {f"{host}:{port}" for host, port in MEMBERS}
 
     def agreed():
-        """The leader that all name: another may be elected between two answers."""
+        """Returns the leader once all members agree. An election may occur between two responses."""
         leaders = [client.status().leader for client in CLIENTS]
         return all(leaders) and len({leader.id for leader in leaders}) == 1 and leaders[0].id
 
@@ -242,7 +242,7 @@ def check_members():
     assert status.version.startswith("3.") and status.db_size > 0 and status.raft_index > 0
 
     def at_last(members):
-        """This client does not ask for a linearizable list: another member may hear of a change later."""
+        """This client does not request a linearizable list, so another member may lag."""
         eventually(f"members {members}", lambda: {m.id: list(m.peer_urls) for m in LAST.members} == members)
 
     before = {member.id: list(member.peer_urls) for member in members}
@@ -266,7 +266,7 @@ def check_maintenance():
     assert len(FIRST.create_alarm(member)) == 1
     refused_with("RESOURCE_EXHAUSTED: etcdserver: mvcc: database space exceeded", lambda: FIRST.put("/alarm", ""))
     assert [alarm.member_id for alarm in LAST.list_alarms()] == [member]
-    # No member is not every member, whatever the client says of it.
+    # Member ID 0 does not mean all members, despite the client's documentation.
     FIRST.disarm_alarm()
     assert len(list(LAST.list_alarms())) == 1
     FIRST.disarm_alarm(member)
@@ -297,7 +297,7 @@ def check_errors():
 
 def log_in(member, name):
     client = etcd3.client(*member, timeout=20, user=name, password="secret")
-    # The client sends the token twice, as gRPC's own credentials too, and those do not go without TLS.
+    # The client sends the token twice, also as gRPC call credentials, which require TLS.
     client.call_credentials = client.watcher._credentials = None
     return client
 
@@ -319,7 +319,7 @@ def check_users():
                      lambda: etcd3.client(*MEMBERS[0], timeout=20, user="reader", password="wrong"))
         for member in MEMBERS:
             reader = log_in(member, "reader")
-            # A token is good on a member once the member has applied the log-in.
+            # A token is valid on a member once that member has applied the login.
             assert eventually("the token", lambda: reader.get("/auth/a")[0]) == b"1"
             refused_with("PERMISSION_DENIED: etcdserver: permission denied", lambda: reader.put("/auth/a", "2"))
             refused_with("PERMISSION_DENIED: etcdserver: permission denied", lambda: reader.get("/auths"))

@@ -23,13 +23,13 @@ def post(client, path, body):
 
 
 def refused_with(kind, words, call):
-    """As `refused`, by the words of the server's JSON."""
+    """Like `refused`, but matches the message in the JSON response."""
     error = refused(kind, "", call)
     assert words in error.detail_text, error.detail_text
 
 
 def has_ended(error):
-    """Whether a lease was refused that is not there."""
+    """Returns whether the error says that the lease does not exist."""
     return isinstance(error, Etcd3Exception) and "requested lease not found" in (error.detail_text or "")
 
 
@@ -135,7 +135,7 @@ def check_watches():
         event = client.watch_once("/watch/a", timeout=60, start_revision=start + 1)
         assert event["kv"]["value"] == b"2"
     refused(WatchTimedOut, "", lambda: FIRST.watch_prefix_once("/watch/never", timeout=0.5))
-    # A burst: each answer is a piece of the stream of its own.
+    # A burst: each response is a separate chunk of the stream.
     events, cancel = FIRST.watch_prefix("/watch/burst/", prev_kv=False)
     threads = [threading.Thread(target=burst, args=(client, turn)) for turn, client in enumerate(CLIENTS * 3)]
     for thread in threads:
@@ -210,7 +210,7 @@ def check_members():
         f"{host}:{port}" for host, port in MEMBERS}
 
     def agreed():
-        """What all say when they name one leader: another may be elected between two answers."""
+        """The statuses, once all members name the same leader. An election may occur between two responses."""
         status = [client.status() for client in CLIENTS]
         leaders = {answer.get("leader") for answer in status}
         return len(leaders) == 1 and None not in leaders and status
@@ -219,7 +219,7 @@ def check_members():
     assert {answer["header"]["member_id"] for answer in status} == {member["ID"] for member in members}
     added = post(LAST, "/cluster/member/add", {"peerURLs": ["http://127.0.0.9:12380"], "isLearner": True})
     assert added["member"]["isLearner"]
-    # A list that is not asked to be linearizable may come before another member hears of a change.
+    # A list that is not linearizable may lag behind a change.
     eventually("a member more", lambda: len(FIRST.members()) == len(MEMBERS) + 1)
     post(FIRST, "/cluster/member/remove", {"ID": added["member"]["ID"]})
     eventually("a member less", lambda: len(LAST.members()) == len(MEMBERS))
