@@ -1,5 +1,5 @@
 # The virtual machines that multipass/provision creates. Their addresses are known only once they run, so the script
-# writes them to a variables file. Pass it to each command: -e @multipass/.state/addresses.yaml. See docs/trying.md.
+# writes them to a variables file. Pass it to each command: -e @multipass/.state/addresses.yaml. See docs/guide/trying.md.
 all:
   vars:
     cluster_name: multipass

@@ -1,5 +1,5 @@
 # The virtual machines of vagrant/Vagrantfile. Run vagrant/provision first to write their SSH configuration. See
-# docs/trying.md.
+# docs/guide/trying.md.
 all:
   vars:
     cluster_name: vagrant

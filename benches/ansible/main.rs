@@ -68,7 +68,11 @@ fn playbook(site: &Site, count: usize, rounds: usize) {
         fresh.add(theirs, site.play(Tool::Ours, count, true));
         site.clean(count, true);
         first.add(theirs, site.play(Tool::Ours, count, true));
-        assert_eq!(made, site.state(count), "the hosts differ from the state that Ansible produced");
+        assert_eq!(
+            made,
+            site.state(count),
+            "the hosts differ from the state that Ansible produced"
+        );
         quiet.add(theirs_quiet, site.play(Tool::Ours, count, false));
         site.clean(count, false);
         known.add(theirs, site.play(Tool::Ours, count, true));

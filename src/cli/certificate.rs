@@ -10,6 +10,8 @@ use k3sup_rs_node::node::supervisor::rotation::CaRolloverStage;
 
 use super::output::{self, Format};
 use super::playbook::RunArgs;
+#[doc(hidden)]
+pub use crate::compat::cli_certificate::*;
 use crate::ops::certificate::{self, CaRotation, RotateCaRequest};
 use crate::ops::local_node::LocalNode;
 

@@ -11,7 +11,8 @@ use super::Cli;
 /// Returns the documentation pages, including the README.
 fn pages() -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let folders = [root.join("docs"), root.join("docs/operations")];
+    let folders = ["", "guide", "internals", "operations", "reference"]
+        .map(|folder| root.join("docs").join(folder));
     let files = folders.iter().flat_map(|folder| fs::read_dir(folder).unwrap());
     let pages = files.map(|file| file.unwrap().path());
     pages

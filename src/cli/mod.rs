@@ -63,6 +63,8 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 pub use k3sup_rs_etcdctl as etcdctl;
 
 #[doc(hidden)]
+pub use crate::compat::cli::*;
+#[doc(hidden)]
 pub use crate::ops::ansible_cfg;
 
 const AFTER_HELP: &str = "\

@@ -6,6 +6,8 @@ pub use k3sup_rs_terminal::output::{
 };
 pub use k3sup_rs_terminal::table::{boxed, render, table, table_of};
 
+#[doc(hidden)]
+pub use crate::compat::cli_output::*;
 pub use crate::ops::units::{age, bytes};
 
 /// The output format of a command.

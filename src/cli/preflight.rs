@@ -24,11 +24,11 @@ Examples:
 
 Without --fix, the checks make no lasting changes: they write and delete a small file to measure
 disk speed, and briefly listen on ports so that the other hosts can probe them. --fix enables the
-memory cgroup on a Raspberry Pi, which K3s requires, and reboots the machine. docs/preflight.md
+memory cgroup on a Raspberry Pi, which K3s requires, and reboots the machine. docs/reference/preflight.md
 lists all checks and their thresholds. `up` runs the same checks on hosts that have no data yet.
 
 Exits with 0 if a cluster can be created, 2 if a host fails a check, 4 if a host is unreachable, 5
-if settings differ, and 6 if `up` would be refused as unsafe. See docs/exit-codes.md.")]
+if settings differ, and 6 if `up` would be refused as unsafe. See docs/reference/exit-codes.md.")]
 pub struct Args {
     #[command(flatten)]
     target: Target,

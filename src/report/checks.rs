@@ -168,19 +168,19 @@ pub fn diagnosis(findings: &[Finding], style: Style) -> String {
     let count_severity =
         |severity| findings.iter().filter(|finding| finding.severity == severity).count();
     let (bad, warnings) = (count_severity(Severity::Bad), count_severity(Severity::Warning));
-    let checked = count(findings.len(), "thing");
+    let checked = count(findings.len(), "check");
     let unknown = match count_severity(Severity::Unknown) {
         0 => String::new(),
         some => format!(", {some} could not be measured"),
     };
     if bad + warnings == 0 {
         return format!(
-            "{}: {checked} looked at, nothing is wrong{unknown}",
+            "{}: {checked} done, no problems found{unknown}",
             mark(Severity::Good, style)
         );
     }
     let summary = format!(
-        "{checked} looked at: {}, {}{unknown}",
+        "{checked} done: {}, {}{unknown}",
         count(bad, "bad finding"),
         count(warnings, "warning")
     );
@@ -249,7 +249,7 @@ mod tests {
     fn what_is_wrong_is_told_with_why_and_what_to_do_the_worst_first() {
         insta::assert_snapshot!(diagnosis(&findings(), Style::default()));
         let fine = [finding(Check::Reach, Some("server1"), Severity::Good, "yes", "")];
-        assert_eq!(diagnosis(&fine, Style::default()), "ok: 1 thing looked at, nothing is wrong");
+        assert_eq!(diagnosis(&fine, Style::default()), "ok: 1 check done, no problems found");
         let painted = wrong(&findings(), Style { colour: true });
         assert!(painted.starts_with("\u{1b}[31mbad\u{1b}[0m: "), "{painted}");
     }

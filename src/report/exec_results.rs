@@ -6,6 +6,8 @@ use serde_json::{Map, Value as Json};
 
 use super::style::{Paint, Style};
 use super::text::clean;
+#[doc(hidden)]
+pub use crate::compat::report_exec_results::*;
 
 /// The result fields that are shown separately or omitted.
 const HANDLED_FIELDS: [&str; 15] = [

@@ -21,3 +21,6 @@ pub(crate) mod verify;
 
 pub(crate) use k3sup_rs_terminal::escape as terminal;
 pub use k3sup_rs_terminal::style;
+
+#[doc(hidden)]
+pub use crate::compat::report::*;

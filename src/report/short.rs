@@ -7,6 +7,8 @@ use k3sup_rs_runner::event::{Event, HIDDEN, HostRecap, Status, TaskResult};
 
 use super::style::Paint;
 use super::text::{self, COUNTS, Count, Detail, clean};
+#[doc(hidden)]
+pub use crate::compat::report_short::*;
 
 /// Steps that take at least this long are shown with their duration.
 const LONG: Duration = Duration::from_secs(2);

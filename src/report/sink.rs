@@ -11,6 +11,8 @@ use super::live::LiveProgress;
 use super::short::CompactOutput;
 use super::terminal::printable;
 use super::text::{Detail, lines};
+#[doc(hidden)]
+pub use crate::compat::report_sink::*;
 
 /// The level of detail at which a run is shown.
 pub enum Verbosity {

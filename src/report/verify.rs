@@ -37,7 +37,7 @@ pub(crate) fn text(verdict: &Verdict) -> String {
     {
         let (members, revision) = (verdict.members.hashes.len(), verdict.members.revision);
         shown.push(format!(
-            "{members} members hold the same at revision {revision} (hash {hash:08x})"
+            "{members} members hold the same data at revision {revision} (hash {hash:08x})"
         ));
     }
     if let Some(why) = &verdict.uncompared {

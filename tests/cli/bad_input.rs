@@ -1,5 +1,5 @@
 //! Invalid and malicious input produces a clear error message and the exit code documented in
-//! docs/exit-codes.md, and changes nothing.
+//! docs/reference/exit-codes.md, and changes nothing.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};

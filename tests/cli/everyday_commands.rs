@@ -79,7 +79,11 @@ fn reads_inventories_that_are_no_files(lab: &Lab) {
     std::fs::create_dir(&elsewhere).unwrap();
     std::fs::copy(&lab.inventory, elsewhere.join("hosts.yml")).unwrap();
     let nodes = lab.command(["nodes"]).current_dir(&elsewhere).output().unwrap();
-    assert!(nodes.status.success() && shown(&nodes).contains("using inventory hosts.yml"), "{}", shown(&nodes));
+    assert!(
+        nodes.status.success() && shown(&nodes).contains("using inventory hosts.yml"),
+        "{}",
+        shown(&nodes)
+    );
     std::fs::write(elsewhere.join("hosts.ini"), "x\n").unwrap();
     let unclear = lab.command(["nodes"]).current_dir(&elsewhere).output().unwrap();
     assert_eq!(unclear.status.code(), Some(5), "{}", shown(&unclear));

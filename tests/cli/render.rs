@@ -221,5 +221,9 @@ fn who_is_meant_must_be_clear() {
     assert!(String::from_utf8_lossy(&two.stderr).contains("--host: lb1, lb2"), "{}", shown(&two));
     let other = place.render(&["haproxy", "--host", "server1"]);
     assert_eq!(other.status.code(), Some(5));
-    assert!(String::from_utf8_lossy(&other.stderr).contains("it applies to: lb1"), "{}", shown(&other));
+    assert!(
+        String::from_utf8_lossy(&other.stderr).contains("it applies to: lb1"),
+        "{}",
+        shown(&other)
+    );
 }

@@ -27,7 +27,10 @@ fn refused(lab: &Lab, token: &str, more: &[&str], code: i32, says: &str) {
     let output = lab.run(args);
     assert_eq!(output.status.code(), Some(code), "{}", shown(&output));
     assert!(String::from_utf8_lossy(&output.stderr).contains(says), "{}", shown(&output));
-    assert!(!data.join("server/db/etcd/identity.json").exists(), "the server must not become a member");
+    assert!(
+        !data.join("server/db/etcd/identity.json").exists(),
+        "the server must not become a member"
+    );
 }
 
 #[test]

@@ -116,7 +116,8 @@ fn a_reload_keeps_connections_and_refuses_none() {
     wait_for("a put through the new process", || store.put("watched", "now").ok());
     let event = runtime
         .block_on(async { tokio::time::timeout(Duration::from_secs(60), events.message()).await });
-    let event = event.expect("an event").expect("the old connection is still open").expect("a message");
+    let event =
+        event.expect("an event").expect("the old connection is still open").expect("a message");
     assert!(!event.events.is_empty(), "{event:?}");
 }
 

@@ -71,8 +71,7 @@ fn a_restart_is_one_server_at_a_time_and_the_leader_last() {
             return None;
         }
         let text = String::from_utf8_lossy(&check.stdout).into_owned();
-        let plays: Vec<&str> =
-            text.lines().filter(|line| line.contains("leader last")).collect();
+        let plays: Vec<&str> = text.lines().filter(|line| line.contains("leader last")).collect();
         assert_eq!(plays.len(), 3, "{text}");
         assert!(plays[2].contains(&format!("last: {leads}")), "{leads} leads: {text}");
         Some(())

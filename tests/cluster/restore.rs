@@ -117,7 +117,8 @@ fn a_living_cluster_goes_to_a_snapshot_and_back_again() {
     let mut runs = runs.as_array().unwrap().iter();
     let run = runs.find(|run| run["what"] == "restore --snapshot latest").unwrap();
     let story = lab.ok(["runs", "show", run["id"].as_str().unwrap()]);
-    for step in ["server1: stop the node", "compare the members' data", "remove stale node agent1"] {
+    for step in ["server1: stop the node", "compare the members' data", "remove stale node agent1"]
+    {
         assert!(story.contains(step), "{step}: {story}");
     }
 }

@@ -61,7 +61,10 @@ fn drift_is_told_to_cron(lab: &Lab) {
     let drifted = quiet();
     assert_eq!(drifted.status.code(), Some(7), "{}", shown(&drifted));
     let report = String::from_utf8_lossy(&drifted.stdout).into_owned();
-    assert!(report.contains("  agent1: ") && report.contains("Write the configuration"), "{report}");
+    assert!(
+        report.contains("  agent1: ") && report.contains("Write the configuration"),
+        "{report}"
+    );
     assert!(report.lines().count() <= 12, "{report}");
 }
 

@@ -137,7 +137,7 @@ fn a_binary_that_does_not_come_up_is_taken_back() {
     let output = upgrade(&lab, &broken(&lab), &["-e", "upgrade_timeout=5"]);
     assert_eq!(output.status.code(), Some(2), "{}", shown(&output));
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(said.contains("does not come up with the new binary"), "{said}");
+    assert!(said.contains("did not start with the new binary"), "{said}");
     all_run(&lab, 3, 3, "v0.1.0");
     let own = std::fs::read(BINARY).unwrap();
     for host in ["server1", "server2", "server3"] {

@@ -2,7 +2,7 @@
 //! same result as an uninterrupted run.
 //!
 //! A printed seed selects the faults. `K3SUP_TEST_SEED` repeats a run, and `K3SUP_TEST_DISTURBED`
-//! sets the number of faults (docs/testing.md).
+//! sets the number of faults (docs/internals/testing.md).
 
 use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
@@ -137,7 +137,11 @@ impl Bench {
             self.run_until_it_is_over(&args, point.verb);
         }
         let after = assert_agreed(&self.fleet);
-        assert_eq!(after != before, matches!(point.verb, "restore" | "recover"), "only restore and recover change the cluster ID");
+        assert_eq!(
+            after != before,
+            matches!(point.verb, "restore" | "recover"),
+            "only restore and recover change the cluster ID"
+        );
         if let Some(writer) = writer {
             writer.wait_for_more(10);
             self.written.push(writer.stop());
@@ -284,7 +288,9 @@ impl Bench {
             assert!(run < RUNS, "the operation still fails after all retries: {said}");
             // A cluster that has regained quorum needs no recovery.
             if verb == "recover"
-                && ["which is a quorum", "the cluster has quorum"].iter().any(|words| said.contains(words))
+                && ["which is a quorum", "the cluster has quorum"]
+                    .iter()
+                    .any(|words| said.contains(words))
             {
                 return;
             }

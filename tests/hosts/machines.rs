@@ -77,7 +77,11 @@ pub fn tree() -> PathBuf {
             "{TREE_VARIABLE} is not set: run `cargo xtask test`, which builds the root file system and sets it"
         );
     };
-    assert!(tree.join("lib/systemd/systemd").exists(), "{} is not a bootable root file system", tree.display());
+    assert!(
+        tree.join("lib/systemd/systemd").exists(),
+        "{} is not a bootable root file system",
+        tree.display()
+    );
     assert!(rustix::process::geteuid().is_root(), "machines need root");
     tree.canonicalize().expect("a path")
 }

@@ -66,7 +66,10 @@ fn three_servers_and_an_agent_come_up_and_a_second_run_changes_nothing() {
         assert!(text.contains("CriticalAddonsOnly=true:NoExecute"), "{text}");
     }
     let agent = config(&lab, "agent1", "config.yaml");
-    assert!(agent.contains("zone=a") && !agent.contains("flannel"), "an agent exits on a server setting: {agent}");
+    assert!(
+        agent.contains("zone=a") && !agent.contains("flannel"),
+        "an agent exits on a server setting: {agent}"
+    );
     private_and_complete(&lab);
 
     let second = lab.up(&["-v"]);
@@ -178,7 +181,11 @@ fn what_cannot_work_is_refused_before_a_host_is_touched() {
     std::fs::create_dir_all(&dqlite).unwrap();
     let output = lab.run(["up", "-i", lab.inventory_path(), "--yes"]);
     assert_eq!(output.status.code(), Some(6), "{}", shown(&output));
-    assert!(shown(&output).contains("Dqlite, which cannot be migrated to etcd"), "{}", shown(&output));
+    assert!(
+        shown(&output).contains("Dqlite, which cannot be migrated to etcd"),
+        "{}",
+        shown(&output)
+    );
     assert!(!shown(&output).contains("nothing to change"), "{}", shown(&output));
 }
 
@@ -237,7 +244,10 @@ fn a_single_server_on_sqlite_becomes_three_with_etcd() {
     let output = lab.run(["up", "-i", lab.inventory_path(), "--yes"]);
     assert_eq!(output.status.code(), Some(2), "{}", shown(&output));
     assert!(shown(&output).contains("cannot copy SQLite to etcd"), "{}", shown(&output));
-    assert!(db.join("state.db").exists() && !db.join("etcd").exists(), "the data must be unchanged");
+    assert!(
+        db.join("state.db").exists() && !db.join("etcd").exists(),
+        "the data must be unchanged"
+    );
     std::fs::remove_file(&age).unwrap();
 
     // A step that fails while the only server is stopped must not leave it stopped.
@@ -245,7 +255,10 @@ fn a_single_server_on_sqlite_becomes_three_with_etcd() {
     std::fs::create_dir_all(&broken).unwrap();
     std::fs::write(broken.join("bootstrap.yaml.j2"), "{{ no_such_variable }}").unwrap();
     let said = lab.refused("up", &["--playbook-dir", "broken"], 2);
-    assert!(said.contains("the step \"Write the cluster-init configuration\" failed on server1"), "{said}");
+    assert!(
+        said.contains("the step \"Write the cluster-init configuration\" failed on server1"),
+        "{said}"
+    );
     assert!(lab.status().is_some() && !db.join("etcd").exists(), "{said}");
 
     lab.up(&[]);

@@ -46,7 +46,10 @@ fn whole(lab: &Lab, nodes: usize) {
         assert!(!unit.exists(), "{server}'s unit is fenced");
         let settings = lab.host_dir(server).join("etc/rancher/k3s/config.yaml.d/bootstrap.yaml");
         let settings = std::fs::read_to_string(settings).unwrap();
-        assert!(settings.contains("server: https://"), "{server} would create a new cluster: {settings}");
+        assert!(
+            settings.contains("server: https://"),
+            "{server} would create a new cluster: {settings}"
+        );
     }
     let state = state(lab);
     assert!(state["revived"].is_null(), "old data was started: {}", state["revived"]);

@@ -57,7 +57,7 @@ fn a_refused_drain_leaves_the_agent_as_it_was() {
     let refused = |verb: &str, more: &[&str], reason: &str, cordoned: Json| {
         let said = lab.refused(verb, more, 2);
         assert!(said.contains("the step \"Drain the node\" failed on agent1"), "{said}");
-        assert!(said.contains(reason) && !said.contains("does not come up"), "{said}");
+        assert!(said.contains(reason) && !said.contains("did not start"), "{said}");
         assert_runs(&lab, "agent1", fake(), VERSION);
         assert_eq!(state(&lab)["alive"]["agent1"], process, "the agent was restarted");
         assert_eq!(cluster(&lab)["cordoned"], cordoned);
@@ -102,7 +102,10 @@ fn a_rollback_goes_to_the_binary_that_ran_before_this_upgrade() {
     std::fs::write(&record, "").unwrap();
     cordon(&lab, "agent1");
     let said = upgrade_agent(&release(&lab, VERSION, true));
-    assert!(said.contains("(the step \"Restart the service\" failed); it runs the previous one"), "{said}");
+    assert!(
+        said.contains("(the step \"Restart the service\" failed); it runs the previous one"),
+        "{said}"
+    );
     assert_runs(&lab, "agent1", fake(), VERSION);
     assert_eq!(cluster(&lab)["cordoned"], json!([]));
     assert!(!record.exists());

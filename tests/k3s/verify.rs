@@ -116,5 +116,9 @@ fn a_server_whose_data_is_in_no_etcd_is_not_drilled() {
     lab.up(&[]);
     let refused = lab.run(["verify", "-i", lab.inventory_path()]);
     assert_eq!(refused.status.code(), Some(6), "{}", shown(&refused));
-    assert!(shown(&refused).contains("the servers have no embedded etcd members"), "{}", shown(&refused));
+    assert!(
+        shown(&refused).contains("the servers have no embedded etcd members"),
+        "{}",
+        shown(&refused)
+    );
 }

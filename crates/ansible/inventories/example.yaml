@@ -1,27 +1,26 @@
-# An inventory of real hosts, in Ansible's form. Each needs an SSH server and a POSIX shell.
-# Group and host variables may also stand in files beside this one: group_vars/servers.yml,
-# host_vars/server1.yml.
+# An inventory of real hosts, in Ansible's format. Each host needs an SSH server and a POSIX shell. Group and host
+# variables may also be in files next to this one: group_vars/servers.yml, host_vars/server1.yml.
 all:
   vars:
-    # The cluster's name; it names the client files on this machine.
+    # The cluster name, which is also used to name the client files on the control node.
     cluster_name: production
-    # What is provisioned: `embedded` (this program's own node) or `k3s`.
+    # The distribution to install: `embedded` (the built-in node) or `k3s`.
     distribution: embedded
-    # The token is made by the first run and kept outside the inventory. To bring your own, put
-    # `token: …` into a file with mode 0600 and add `-e @that-file` to each run.
+    # The first run generates the token and stores it outside the inventory. To use your own, put `token: …` into a file
+    # with mode 0600 and add `-e @that-file` to each run.
 
     ansible_user: ops
     ansible_become: true
     ansible_ssh_private_key_file: ~/.ssh/id_ed25519
-    # Host keys: a new host's key is learned, a changed one refused. `true` wants all keys known.
+    # By default, the key of a new host is accepted and a changed key is refused. `true` accepts only known keys.
     # ansible_host_key_checking: true
   children:
-    # Members of the store. An odd number: three survive the loss of one, five of two.
+    # Servers are the etcd members. Use an odd number: three tolerate one failure, and five tolerate two.
     servers:
       hosts:
         server[1:3].example.com:
       vars:
-        # More settings of the node, as in its configuration file.
+        # Additional node settings, with the same keys as in the node's configuration file.
         config:
           node-label:
             - zone=a

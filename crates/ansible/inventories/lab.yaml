@@ -1,6 +1,6 @@
 # Three servers and two agents on this machine: real SSH, no root, no containers.
 #   k3sup-rs up -i inventories/lab.yaml
-# Another lab beside this one: copy the file, change `cluster_name` and the addresses.
+# To run a second lab, copy this file and change `cluster_name` and the addresses.
 all:
   vars:
     cluster_name: lab

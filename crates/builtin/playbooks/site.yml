@@ -194,7 +194,7 @@
         timeout: 120
       when: not started.changed
 
-# docs/loadbalancers.md lists the variables.
+# docs/guide/loadbalancers.md lists the variables.
 - name: Set up the load balancers, one at a time
   hosts: loadbalancers
   serial: 1

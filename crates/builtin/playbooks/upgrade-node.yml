@@ -97,7 +97,7 @@
     - name: Record the failed step
       set_fact:
         upgrade_failure: >-
-          {{ inventory_hostname }} does not come up with the new binary (the step "{{ ansible_failed_task.name }}"
+          {{ inventory_hostname }} did not start with the new binary (the step "{{ ansible_failed_task.name }}"
           failed)
     - name: Roll back
       block:

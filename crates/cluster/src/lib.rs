@@ -5,6 +5,7 @@
 
 pub mod bootstrap;
 pub mod checks;
+mod compat;
 pub mod drill;
 pub mod fence;
 pub mod k3s;

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-/// Exit codes of the program. A documented contract: docs/exit-codes.md.
+/// Exit codes of the program. A documented contract: docs/reference/exit-codes.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ExitCode {

@@ -9,6 +9,7 @@
 //! - [`vault`]: `ansible-vault` encryption.
 //! - [`digest`]: SHA-256 for bulk data.
 
+mod compat;
 pub mod digest;
 pub mod error;
 pub mod fs;

@@ -144,7 +144,7 @@ fn wait_for_address(host: &LabHost) -> Result<(), LabError> {
 
 fn spawn(host: &LabHost, paths: &HostPaths) -> Result<(), LabError> {
     if !cfg!(target_os = "linux") {
-        return Err(LabError::host(&host.name, "the lab needs Linux: see docs/trying.md"));
+        return Err(LabError::host(&host.name, "the lab needs Linux: see docs/guide/trying.md"));
     }
     let log_path = paths.daemon_log();
     let log = OpenOptions::new()

@@ -10,6 +10,7 @@
 
 pub mod address;
 mod cluster;
+mod compat;
 mod context;
 pub mod control;
 mod distribution;

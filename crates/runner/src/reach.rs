@@ -270,7 +270,7 @@ fn target(
         Said::Ssh(ssh) => {
             let mut target = configs
                 .destination(ssh, login_options)
-                .map_err(|why| unreachable(why, Some("see docs/ssh.md".to_owned())))?;
+                .map_err(|why| unreachable(why, Some("see docs/guide/ssh.md".to_owned())))?;
             target.password = ssh.password.as_ref().or(login_options.password.as_ref()).cloned();
             Connection::Ssh(target)
         }

@@ -82,7 +82,7 @@ impl Binaries {
         Err(RemoteError::Executor {
             message: format!("{}; nothing was pushed", reasons.join("; ")),
             hint: Some(format!(
-                "build a static binary in the k3sup-rs source tree with `.ci/dist \
+                "build a static binary in the k3sup-rs source tree with `cargo xtask dist \
                      {machine}`, then run again with `--bin-dir target/dist`"
             )),
         })
@@ -171,6 +171,6 @@ mod tests {
         assert!(text.contains("with glibc 2.1: this program needs glibc 2."), "{text}");
         assert!(text.contains("is not a Linux binary; nothing was pushed"), "{text}");
         let RemoteError::Executor { hint, .. } = error else { panic!("{text}") };
-        assert!(hint.unwrap().contains(".ci/dist"));
+        assert!(hint.unwrap().contains("cargo xtask dist"));
     }
 }

@@ -7,6 +7,8 @@ pub use args::{BundleKey, SnapshotCommonArgs, SnapshotLockArgs};
 use k3sup_rs_core::error::{ExitCode, Failure};
 pub(super) use show::event as show_event;
 
+#[doc(hidden)]
+pub use crate::compat::cli_snapshot::*;
 use crate::ops::snapshot::{
     self, FetchRequest, PruneRequest, PushRequest, SaveOutcome, SaveRequest, SaveTarget,
     VerifySelection,

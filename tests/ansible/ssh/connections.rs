@@ -1,10 +1,7 @@
 //! Connections to a host over a real sshd: jump hosts, host certificates, IPv6, the user's SSH
 //! configuration and dropped connections. The tests need OpenSSH, and some need root.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test helpers fail by panicking"
-)]
+#![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
 use std::path::Path;
 use std::process::{Command, Stdio};

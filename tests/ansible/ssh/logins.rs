@@ -1,10 +1,7 @@
 //! Checks that `k3sup-rs` can log in whenever `ssh host` can, with the same keys. Each setup in a
 //! table is tried with both programs against one real sshd.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test helpers fail by panicking"
-)]
+#![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};

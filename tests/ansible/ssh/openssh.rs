@@ -1,11 +1,7 @@
 //! Comparisons with OpenSSH: `ssh` and our client verify the same host keys against the same
 //! `known_hosts` files. Also runs the executor over a real `sshd`.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "test helpers fail by panicking"
-)]
+#![expect(clippy::unwrap_used, clippy::panic, reason = "test helpers fail by panicking")]
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

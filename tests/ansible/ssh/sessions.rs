@@ -1,10 +1,7 @@
 //! SSH sessions with a lab host's server on loopback: client keys, host keys, the executor upload
 //! and lost connections.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "test helpers fail by panicking"
-)]
+#![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};

@@ -1,7 +1,7 @@
 //! Sends the same random history to this program and a real etcd. Every response, error and event,
 //! and the final hash, must be equal.
 //!
-//! Requests with known differences (docs/etcd-api.md) are not generated.
+//! Requests with known differences (docs/reference/etcd-api.md) are not generated.
 
 mod random;
 

@@ -313,7 +313,7 @@ impl Random {
             7 | 8 => {
                 let request = self.delete();
                 // Avoid the ranges that etcd validates differently from its documentation
-                // (docs/etcd-api.md).
+                // (docs/reference/etcd-api.md).
                 let odd = request.range_end.as_ref() <= request.key.as_ref();
                 let range_end = if odd { bytes::Bytes::new() } else { request.range_end };
                 Inner::RequestDeleteRange(pb::DeleteRangeRequest { range_end, ..request })

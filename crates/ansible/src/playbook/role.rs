@@ -266,7 +266,7 @@ impl TaskParser<'_> {
         let about = spec.get("short_description").and_then(Json::as_str);
         let about = about.map(|text| format!(" - {text}")).unwrap_or_default();
         let name = format!("Validating arguments against arg spec '{entry}'{about}");
-        let module = crate::modules::files::find("validate_argument_spec")?;
+        let module = crate::modules::find("validate_argument_spec")?;
         let args = Map::from_iter([
             ("argument_spec".to_owned(), options),
             ("provided_arguments".to_owned(), Json::Object(given)),

@@ -253,7 +253,7 @@
         snapshot is defined and snapshot.s3 is defined and snapshot.s3.config_secret is defined
         and inventory_hostname == (servers | selectattr('api') | map(attribute='name') | first)
 
-# docs/loadbalancers.md lists the variables.
+# docs/guide/loadbalancers.md lists the variables.
 - name: Set up the load balancers, one at a time
   hosts: loadbalancers
   serial: 1

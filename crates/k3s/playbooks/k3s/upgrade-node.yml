@@ -115,7 +115,7 @@
     - name: Record the failed step
       set_fact:
         upgrade_failure: >-
-          {{ inventory_hostname }} does not come up with the new K3s (the step "{{ ansible_failed_task.name }}" failed)
+          {{ inventory_hostname }} did not start with the new K3s (the step "{{ ansible_failed_task.name }}" failed)
     - name: Read the new and the previous version
       command:
         argv: ["{{ item }}", --version]

@@ -236,7 +236,7 @@ fn differences(hosts: &[K3sHostSettings]) -> Vec<String> {
 
 fn refused(findings: &[String]) -> Failure {
     Failure::new(ExitCode::BadInput, findings.join("\n"))
-        .hint("nothing was changed; `config` is documented in docs/k3s.md")
+        .hint("nothing was changed; `config` is documented in docs/guide/k3s.md")
 }
 
 /// Validates each host's settings and reports all problems at once.

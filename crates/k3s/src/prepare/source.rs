@@ -250,7 +250,7 @@ pub async fn k3s_newest(lookup: impl Fn(&str) -> Result<Json, String>) -> Result
 fn failed(error: DownloadError) -> Failure {
     Failure::new(ExitCode::Error, format!("cannot get K3s: {}", chain(&error))).hint(
         "without internet access, set `k3s_binary` or `k3s_bin_dir` (and \
-             `k3s_airgap_images`): see docs/k3s.md",
+             `k3s_airgap_images`): see docs/guide/k3s.md",
     )
 }
 

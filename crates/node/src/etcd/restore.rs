@@ -13,6 +13,8 @@ use k3sup_rs_store::store::types::{Command, Revision};
 use super::config::Config;
 use super::data::{DataDir, STAGING_DIR};
 use super::server::new_cluster_identity;
+#[doc(hidden)]
+pub use crate::compat::etcd_restore::*;
 use crate::node::database::HashCheck;
 use crate::node::snapshots::load::load;
 

@@ -17,6 +17,8 @@ use super::keys::ServerKeys;
 use super::records::{SystemRecords, unix_now};
 use super::secrets::AuthThrottle;
 use super::snapshots::manager::SnapshotManager;
+#[doc(hidden)]
+pub use crate::compat::node_context::*;
 
 /// The interval at which a server records the heartbeats that it received, and at which an agent
 /// sends one.

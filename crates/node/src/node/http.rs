@@ -17,6 +17,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use zeroize::Zeroizing;
 
+#[doc(hidden)]
+pub use crate::compat::node_http::*;
+
 /// The maximum size of a response body, in bytes.
 const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
 

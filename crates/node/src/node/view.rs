@@ -12,6 +12,8 @@ use super::context::ServerContext;
 use super::host::version;
 use super::records::unix_now;
 use super::wire::MemberStatusReport;
+#[doc(hidden)]
+pub use crate::compat::node_view::*;
 
 /// Builds the view, querying the supervisors of all other members concurrently with a short
 /// timeout.

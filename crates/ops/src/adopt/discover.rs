@@ -236,7 +236,7 @@ impl HostInspector<'_> {
         }
         let Some(installed) = facts.k3s.first().cloned() else {
             let failure = failed("no K3s service found in systemd or OpenRC".to_owned());
-            return Err(failure.hint("install K3s with `k3sup-rs up`; see docs/k3s.md"));
+            return Err(failure.hint("install K3s with `k3sup-rs up`; see docs/guide/k3s.md"));
         };
         // If the host has two services, use the one that a playbook run would select.
         let installed = external_installation(Distribution::K3s, Role::Server, &facts)

@@ -47,7 +47,7 @@ impl Run<'_> {
             return Ok(());
         }
         Err(Failure::new(ExitCode::BadInput, self.cluster.differences.join("\n"))
-            .hint("nothing was changed; `config` is documented in docs/k3s.md"))
+            .hint("nothing was changed; `config` is documented in docs/guide/k3s.md"))
     }
 
     fn run_host<'h>(&'h self, host: &'h HostRun) -> RunHost<'h> {

@@ -2,7 +2,7 @@
 //!
 //! This module handles messages, request validation, errors and streams. It writes through
 //! [`crate::raft::api`], reads from [`crate::store::state`], and uses [`disk`] for file operations;
-//! it never accesses the disk directly and uses no openraft types. `docs/etcd-api.md` lists the
+//! it never accesses the disk directly and uses no openraft types. `docs/reference/etcd-api.md` lists the
 //! differences from etcd and the omissions.
 
 mod auth;
@@ -40,6 +40,9 @@ pub use caller::{LoginSettings, TokenProvider};
 pub use gateway::HttpAccess;
 pub use limits::Limits;
 pub use server::{ApiScope, ClientListener, serve};
+
+#[doc(hidden)]
+pub use crate::compat::rpc::*;
 
 #[cfg(test)]
 mod tests;

@@ -101,7 +101,7 @@ mod tests {
     fn planned(args: serde_json::Value) -> Vec<String> {
         let (input, mut world) = (input(args), HostState::default());
         loop {
-            let reads = match plan(crate::modules::files::find("file").unwrap(), &input, &world) {
+            let reads = match plan(crate::modules::find("file").unwrap(), &input, &world) {
                 Ok(plan) => {
                     let line = |change: &Change| match change {
                         Change::Run(spec) => spec.argv.join(" "),

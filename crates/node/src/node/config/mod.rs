@@ -2,7 +2,7 @@
 //! the environment.
 //!
 //! Names, merge rules and validation messages follow K3s, with two differences described in
-//! docs/configuration.md: an unknown key is rejected with its file and line, and a K3s setting that
+//! docs/reference/configuration.md: an unknown key is rejected with its file and line, and a K3s setting that
 //! this node lacks is rejected by name.
 
 pub mod etcd;
@@ -28,6 +28,9 @@ pub use parse::ServerUrl;
 pub use schema::NodeCommand;
 pub use snapshots::{S3Config, SnapshotConfig};
 pub use source::ConfigValues;
+
+#[doc(hidden)]
+pub use crate::compat::node_config::*;
 
 /// An invalid configuration, with all findings.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,5 +1,7 @@
 //! The tables of supported flags, and of the K3s flags that this node lacks.
 
+#[doc(hidden)]
+pub use crate::compat::node_config_schema::*;
 /// The kind of value that a flag takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeFlagKind {

@@ -19,6 +19,8 @@ use k3sup_rs_core::secret::Secret;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+#[doc(hidden)]
+pub use crate::compat::node_snapshots_bundle::*;
 use crate::node::wire::WireSecret;
 
 /// First bytes of a bundle's content.

@@ -24,6 +24,8 @@ use super::inspect::read_metadata;
 use super::read_recorded_metadata;
 use super::s3::{Bucket, S3Error};
 use super::take::SnapshotJob;
+#[doc(hidden)]
+pub use crate::compat::node_snapshots_manager::*;
 use crate::node::config::{S3Config, SnapshotConfig};
 use crate::node::identity::DataDir;
 use crate::node::records::unix_now;

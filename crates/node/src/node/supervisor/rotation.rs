@@ -18,6 +18,8 @@ use super::super::records::RecordError;
 use super::super::secrets;
 use super::super::wire::{WireAuthorities, WireSecret};
 use super::routes::SupervisorError;
+#[doc(hidden)]
+pub use crate::compat::node_supervisor_rotation::*;
 
 /// A request to rotate the token.
 #[derive(Clone, Debug, Serialize, Deserialize)]
