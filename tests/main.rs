@@ -13,6 +13,7 @@
 )]
 
 mod ansible;
+mod architecture;
 mod cli;
 mod cluster;
 mod etcd;
