@@ -31,7 +31,7 @@ mod site;
 #[path = "../../tests/support/mod.rs"]
 mod support;
 mod table;
-mod took;
+mod timing;
 
 use site::{Site, Tool};
 use table::Row;
@@ -44,7 +44,7 @@ fn main() {
         hosts.split(',').map(|word| word.parse().expect("hosts=1,5")).collect();
     let most = counts.iter().max().copied().unwrap_or(1);
     let site = Site::boot(u8::try_from(most).expect("at most 255 hosts"));
-    println!("{}\n", site.about());
+    println!("{}\n", site.tool_versions());
     for count in counts {
         table::head("Ansible");
         playbook(&site, count, rounds);
@@ -64,7 +64,7 @@ fn playbook(site: &Site, count: usize, rounds: usize) {
         let made = site.state(count);
         let theirs_quiet = site.play(Tool::Ansible, count, false);
         site.clean(count, true);
-        site.forget();
+        site.clear_cache();
         fresh.add(theirs, site.play(Tool::Ours, count, true));
         site.clean(count, true);
         first.add(theirs, site.play(Tool::Ours, count, true));

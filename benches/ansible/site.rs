@@ -7,7 +7,7 @@ use std::process::{Command, Output, Stdio};
 
 use crate::machines::{Login, Machine, Network, tree};
 use crate::support::{BINARY, shown};
-use crate::took::{Took, Watch};
+use crate::timing::{RunDuration, Stopwatch};
 
 /// The playbook with its templates and files.
 const PLAYBOOK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/ansible/web/notes.yml");
@@ -65,7 +65,7 @@ impl Site {
         let small = |path: &Path| path.with_file_name("k3sup-rs-executor");
         for (from, to) in [(small(Path::new(&from)), small(&binary)), (from.into(), binary.clone())]
         {
-            done("strip", Command::new("strip").arg(from).arg("-o").arg(to));
+            run_checked("strip", Command::new("strip").arg(from).arg("-o").arg(to));
         }
         let site = Self { machines, network, binary };
         site.prepare();
@@ -126,7 +126,7 @@ impl Site {
 
     /// Runs the playbook. Asserts that every host changed if `changes` is set, and that none did
     /// otherwise.
-    pub fn play(&self, tool: Tool, count: usize, changes: bool) -> Took {
+    pub fn play(&self, tool: Tool, count: usize, changes: bool) -> RunDuration {
         let inventory = self.inventory(count);
         let mut command = match tool {
             Tool::Ansible => self.command("ansible-playbook"),
@@ -136,17 +136,17 @@ impl Site {
             command.args(["play", "--yes", "--forks", "10"]);
         }
         command.arg("-i").arg(inventory).arg(PLAYBOOK);
-        let watch = Watch::start();
-        let output = done("the playbook", &mut command);
+        let watch = Stopwatch::start();
+        let output = run_checked("the playbook", &mut command);
         let took = watch.stop();
-        let said = String::from_utf8_lossy(&output.stdout);
-        let quiet = said.lines().filter(|line| line.contains("changed=0 ")).count();
+        let output_text = String::from_utf8_lossy(&output.stdout);
+        let quiet = output_text.lines().filter(|line| line.contains("changed=0 ")).count();
         assert_eq!(quiet, if changes { 0 } else { count }, "{tool:?}: {}", shown(&output));
         took
     }
 
     /// Uploads the large file and verifies its checksum.
-    pub fn push(&self, tool: Tool, count: usize) -> Took {
+    pub fn push(&self, tool: Tool, count: usize) -> RunDuration {
         let mut commands = Vec::new();
         if tool == Tool::Ours {
             let mut command = self.command(&self.binary);
@@ -163,7 +163,7 @@ impl Site {
                 commands.push(command);
             }
         }
-        let watch = Watch::start();
+        let watch = Stopwatch::start();
         let all: Vec<_> = commands
             .iter_mut()
             .map(|command| command.stdout(Stdio::null()).spawn().expect("a process"))
@@ -172,7 +172,7 @@ impl Site {
             assert!(process.wait().expect("a process").success(), "{tool:?} fails");
         }
         let took = watch.stop();
-        let here = done("cksum", Command::new("cksum").arg(self.path("big"))).stdout;
+        let here = run_checked("cksum", Command::new("cksum").arg(self.path("big"))).stdout;
         let sum = String::from_utf8_lossy(&here);
         let sum = sum.split(' ').next().expect("a sum");
         for machine in &self.machines[..count] {
@@ -201,7 +201,7 @@ impl Site {
     }
 
     /// Clears the control node's cache, so that the next run compresses the executor again.
-    pub fn forget(&self) {
+    pub fn clear_cache(&self) {
         // The cache does not exist before the first run.
         let _ = fs::remove_dir_all(self.network.home().join(".cache/k3sup-rs"));
     }
@@ -213,11 +213,11 @@ impl Site {
     }
 
     /// Returns the versions of the compared tools.
-    pub fn about(&self) -> String {
+    pub fn tool_versions(&self) -> String {
         let version = |program: &str, argument: &str| {
-            let output = done(program, self.command(program).arg(argument));
-            let said = [output.stdout, output.stderr].concat();
-            String::from_utf8_lossy(&said).lines().next().unwrap_or_default().to_owned()
+            let output = run_checked(program, self.command(program).arg(argument));
+            let output_text = [output.stdout, output.stderr].concat();
+            String::from_utf8_lossy(&output_text).lines().next().unwrap_or_default().to_owned()
         };
         let size = fs::metadata(&self.binary).expect("the binary").len() >> 20;
         format!(
@@ -237,7 +237,7 @@ fn known_host(machine: &Machine) -> String {
 
 /// Runs a program, asserts that it succeeds, and returns its output.
 #[track_caller]
-fn done(what: &str, command: &mut Command) -> Output {
+fn run_checked(what: &str, command: &mut Command) -> Output {
     let output = command.stdin(Stdio::null()).output();
     let output = output.unwrap_or_else(|error| panic!("{what}: {error}"));
     assert!(output.status.success(), "{what}: {}", shown(&output));

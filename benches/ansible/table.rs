@@ -1,13 +1,13 @@
 //! Result tables, with medians over the rounds.
 
-use crate::took::Took;
+use crate::timing::RunDuration;
 
 /// The measurements of one scenario over all rounds.
 pub(crate) struct Row {
     what: &'static str,
     hosts: usize,
-    theirs: Vec<Took>,
-    ours: Vec<Took>,
+    theirs: Vec<RunDuration>,
+    ours: Vec<RunDuration>,
 }
 
 impl Row {
@@ -16,14 +16,14 @@ impl Row {
     }
 
     /// Records one round.
-    pub(crate) fn add(&mut self, theirs: Took, ours: Took) {
+    pub(crate) fn add(&mut self, theirs: RunDuration, ours: RunDuration) {
         self.theirs.push(theirs);
         self.ours.push(ours);
     }
 
     /// Prints the row. Its ratio is the median of the per-round ratios.
     pub(crate) fn print(self) {
-        let wall = |took: &Took| took.wall.as_secs_f64();
+        let wall = |took: &RunDuration| took.wall.as_secs_f64();
         let ratios = self.theirs.iter().zip(&self.ours);
         let ratios = ratios.map(|(theirs, ours)| wall(theirs) / wall(ours));
         println!(
@@ -51,7 +51,7 @@ pub(crate) fn head(other: &str) {
     );
 }
 
-fn cpu(all: &[Took]) -> String {
+fn cpu(all: &[RunDuration]) -> String {
     let all: Option<Vec<f64>> = all.iter().map(|took| Some(took.cpu?.as_secs_f64())).collect();
     all.map_or_else(|| "-".to_owned(), |all| format!("{:.2}", median(all)))
 }

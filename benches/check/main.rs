@@ -57,7 +57,7 @@ fn member(mut command: Command) -> u64 {
 /// Returns the puts per second that the no-op server achieves.
 fn instant() -> u64 {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let service = pb::kv_server::KvServer::new(Instantly);
+    let service = pb::kv_server::KvServer::new(NoOpKv);
     let server = tonic::transport::Server::builder().tcp_nodelay(true).add_service(service);
     runtime.spawn(server.serve(ETCDCTL_DEFAULT.parse().expect("an address")));
     wait("the server to listen", || TcpStream::connect(ETCDCTL_DEFAULT).is_ok());
@@ -70,8 +70,8 @@ fn check_perf() -> u64 {
     let check = ["check", "perf", "--load=l"];
     let output = Command::new("etcdctl").env("ETCDCTL_API", "3").args(check).output();
     let output = output.expect("etcdctl is in PATH");
-    let said = String::from_utf8_lossy(&output.stdout);
-    let rate = said
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let rate = stdout
         .split("hroughput")
         .nth(1)
         .and_then(|rest| rest.split_whitespace().find_map(|word| word.parse().ok()));
@@ -79,7 +79,7 @@ fn check_perf() -> u64 {
 }
 
 /// A KV service that responds immediately and stores nothing.
-struct Instantly;
+struct NoOpKv;
 
 type Answer<T> = Result<Response<T>, Status>;
 
@@ -89,7 +89,7 @@ fn empty<T: Default>() -> Response<T> {
 }
 
 #[tonic::async_trait]
-impl pb::kv_server::Kv for Instantly {
+impl pb::kv_server::Kv for NoOpKv {
     async fn range(&self, _: Request<pb::RangeRequest>) -> Answer<pb::RangeResponse> {
         Ok(empty())
     }

@@ -28,18 +28,18 @@ use k3sup_rs::rpc::pb::etcdserverpb::{PutRequest, StatusRequest};
 use support::Lab;
 
 /// The time that the client waits for one server before it tries the next.
-pub(crate) const PATIENCE: Duration = Duration::from_millis(250);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The observation period before and after an operation.
-const AROUND: Duration = Duration::from_secs(3);
+const OBSERVATION_PERIOD: Duration = Duration::from_secs(3);
 
 /// A client that writes continuously, and moves to the next server on failure.
-struct Watcher {
+struct OutageProbe {
     stop: Arc<AtomicBool>,
     thread: std::thread::JoinHandle<Duration>,
 }
 
-impl Watcher {
+impl OutageProbe {
     fn start(endpoints: &[String], tls: &TlsFiles) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
@@ -57,7 +57,7 @@ impl Watcher {
                         ..PutRequest::default()
                     };
                     let mut kv = clients[at % clients.len()].kv.clone();
-                    match tokio::time::timeout(PATIENCE, kv.put(request)).await {
+                    match tokio::time::timeout(CALL_TIMEOUT, kv.put(request)).await {
                         Ok(Ok(_)) => {
                             longest = longest.max(last.map_or(Duration::ZERO, |at| at.elapsed()));
                             last = Some(Instant::now());
@@ -72,13 +72,13 @@ impl Watcher {
                 longest
             })
         });
-        std::thread::sleep(AROUND);
+        std::thread::sleep(OBSERVATION_PERIOD);
         Self { stop, thread }
     }
 
     /// Stops the client and returns the longest time without an acknowledged write.
     fn end(self) -> Duration {
-        std::thread::sleep(AROUND);
+        std::thread::sleep(OBSERVATION_PERIOD);
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().expect("the client ends")
     }
@@ -98,7 +98,7 @@ fn leader(cluster: &cluster::Cluster) -> usize {
             for (at, client) in clients(&cluster.endpoints, &cluster.tls).into_iter().enumerate() {
                 let mut maintenance = client.maintenance;
                 let asked = maintenance.status(StatusRequest {});
-                let Ok(Ok(answer)) = tokio::time::timeout(PATIENCE, asked).await else { continue };
+                let Ok(Ok(answer)) = tokio::time::timeout(CALL_TIMEOUT, asked).await else { continue };
                 let answer = answer.into_inner();
                 let own = answer.header.map(|header| header.member_id).unwrap_or_default();
                 if own == answer.leader && own != 0 {
@@ -113,7 +113,7 @@ fn leader(cluster: &cluster::Cluster) -> usize {
 
 fn leader_kill(mut cluster: cluster::Cluster) -> Duration {
     let at = leader(&cluster);
-    let watcher = Watcher::start(&cluster.endpoints, &cluster.tls);
+    let watcher = OutageProbe::start(&cluster.endpoints, &cluster.tls);
     cluster.kill(at);
     watcher.end()
 }
@@ -147,14 +147,14 @@ fn main() {
     let (tls, endpoints) = (lab.tls(), lab.endpoints(&[1, 2, 3]));
     let (mut restart, mut replace, mut joined) = (Vec::new(), Vec::new(), Vec::new());
     for round in 0..rounds {
-        let watcher = Watcher::start(&endpoints, &tls);
+        let watcher = OutageProbe::start(&endpoints, &tls);
         lab.ok(["restart", "-i", lab.inventory_path(), "--yes"]);
         restart.push(watcher.end());
         let node = format!("server{}", 1 + round % 3);
-        let watcher = Watcher::start(&endpoints, &tls);
-        let begun = Instant::now();
+        let watcher = OutageProbe::start(&endpoints, &tls);
+        let started_at = Instant::now();
         lab.ok(["replace", &node, "-i", lab.inventory_path(), "--yes"]);
-        joined.push(begun.elapsed());
+        joined.push(started_at.elapsed());
         replace.push(watcher.end());
     }
     print("rolling restart: outage", "ours", restart);

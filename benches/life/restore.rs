@@ -8,7 +8,7 @@ use k3sup_rs::rpc::pb::etcdserverpb::PutRequest;
 
 use super::support::Lab;
 use super::support::store::Store;
-use super::{PATIENCE, clients, cluster, print};
+use super::{CALL_TIMEOUT, clients, cluster, print};
 
 /// Keys in the snapshot, each with a value of [`VALUE_BYTES`].
 const KEYS: usize = 100_000;
@@ -35,11 +35,11 @@ fn ours() -> Duration {
     let (tls, endpoints) = (lab.tls(), lab.endpoints(&[1, 2, 3]));
     fill(&endpoints, &tls);
     lab.ok(["snapshot", "save", "-i", lab.inventory_path()]);
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let inventory = lab.inventory_path();
     lab.ok(["restore", "-i", inventory, "--snapshot", "latest", "--yes"]);
     written(&endpoints, &tls);
-    begun.elapsed()
+    started_at.elapsed()
 }
 
 /// Measures from stopping the first member until every member has all keys and a write succeeds.
@@ -50,10 +50,10 @@ fn etcd() -> Option<Duration> {
     let snapshot = cluster.dir().join("snapshot.db");
     let bytes = Store::with(&endpoints[..1], &tls).snapshot().expect("a snapshot");
     std::fs::write(&snapshot, bytes).expect("written");
-    let begun = Instant::now();
+    let started_at = Instant::now();
     cluster.restore_etcd(&snapshot);
     written(&endpoints, &tls);
-    Some(begun.elapsed())
+    Some(started_at.elapsed())
 }
 
 fn fill(endpoints: &[String], tls: &TlsFiles) {
@@ -71,7 +71,7 @@ fn fill(endpoints: &[String], tls: &TlsFiles) {
                     };
                     // A member that is still starting may not be ready.
                     while kv.put(request.clone()).await.is_err() {
-                        tokio::time::sleep(PATIENCE).await;
+                        tokio::time::sleep(CALL_TIMEOUT).await;
                     }
                 }
             }
@@ -96,7 +96,7 @@ fn written(endpoints: &[String], tls: &TlsFiles) {
             let request =
                 PutRequest { key: "after".into(), value: "x".into(), ..PutRequest::default() };
             let mut kv = client.kv.clone();
-            if matches!(tokio::time::timeout(PATIENCE, kv.put(request)).await, Ok(Ok(_))) {
+            if matches!(tokio::time::timeout(CALL_TIMEOUT, kv.put(request)).await, Ok(Ok(_))) {
                 return;
             }
         }

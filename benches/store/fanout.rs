@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use super::cluster::Cluster;
-use super::load::{Measured, connections};
+use super::load::{LoadResult, connections};
 
 /// The prefix that all watchers watch.
 pub(crate) const PREFIX: &str = "watched/";
@@ -19,7 +19,7 @@ pub(crate) const PREFIX: &str = "watched/";
 /// Puts keys for `span`, each after all `watchers` have received the previous one, and measures
 /// each event from the time its put was sent. The watchers of a connection share a stream, as in
 /// etcd's own client.
-pub(crate) async fn run(cluster: &Cluster, watchers: usize, span: Duration) -> Measured {
+pub(crate) async fn run(cluster: &Cluster, watchers: usize, span: Duration) -> LoadResult {
     let connections = connections(cluster, watchers).await;
     let (seen, mut heard) = mpsc::unbounded_channel();
     let mut tasks = tokio::task::JoinSet::new();
@@ -30,9 +30,9 @@ pub(crate) async fn run(cluster: &Cluster, watchers: usize, span: Duration) -> M
     }
     let mut writer = connections[0].clone();
     let mut latencies = Vec::new();
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut number = 0_u64;
-    while begun.elapsed() < span {
+    while started_at.elapsed() < span {
         number += 1;
         let key = format!("{PREFIX}{}", number % 100).into();
         let value = number.to_string().into();
@@ -45,14 +45,14 @@ pub(crate) async fn run(cluster: &Cluster, watchers: usize, span: Duration) -> M
             latencies.push(at.saturating_duration_since(sent));
         }
     }
-    Measured::of(latencies, begun.elapsed())
+    LoadResult::of(latencies, started_at.elapsed())
 }
 
 /// A response stream, and the sender that keeps its request side open.
-pub(crate) type Opened = (tonic::Streaming<WatchResponse>, mpsc::UnboundedSender<WatchRequest>);
+pub(crate) type OpenWatchStream = (tonic::Streaming<WatchResponse>, mpsc::UnboundedSender<WatchRequest>);
 
 /// Opens a stream with this many watchers.
-pub(crate) async fn open(mut connection: Client, watchers: usize) -> Opened {
+pub(crate) async fn open(mut connection: Client, watchers: usize) -> OpenWatchStream {
     let (ask, asked) = mpsc::unbounded_channel();
     let create = WatchCreateRequest {
         key: PREFIX.into(),
@@ -73,7 +73,7 @@ pub(crate) async fn open(mut connection: Client, watchers: usize) -> Opened {
     (answers, ask)
 }
 
-async fn listen(opened: Opened, seen: mpsc::UnboundedSender<(u64, Instant)>) {
+async fn listen(opened: OpenWatchStream, seen: mpsc::UnboundedSender<(u64, Instant)>) {
     let (mut answers, _open) = opened;
     while let Ok(Some(answer)) = answers.message().await {
         let at = Instant::now();

@@ -10,7 +10,7 @@ use k3sup_rs::rpc::pb::etcdserverpb::request_op::Request;
 use k3sup_rs::rpc::pb::etcdserverpb::{PutRequest, RequestOp, StatusRequest, TxnRequest};
 
 use super::cluster::Cluster;
-use super::work::{Asker, Work, put};
+use super::work::{LoadClient, Work, put};
 
 /// The number of puts per transaction when keys are preloaded. etcd allows up to 128.
 const FILL_PUTS: usize = 100;
@@ -19,7 +19,7 @@ const FILL_PUTS: usize = 100;
 const CONNECTIONS_MAX: usize = 32;
 
 /// The results of a run.
-pub(crate) struct Measured {
+pub(crate) struct LoadResult {
     pub(crate) count: usize,
     pub(crate) per_second: f64,
     pub(crate) p50: Duration,
@@ -35,9 +35,9 @@ pub(crate) struct Load {
 
 impl Load {
     /// Runs the workload with `clients` tasks for `span`.
-    pub(crate) async fn run(&self, cluster: &Cluster) -> Measured {
+    pub(crate) async fn run(&self, cluster: &Cluster) -> LoadResult {
         let connections = connections(cluster, self.clients).await;
-        let begin = |n| Asker::begin(self.work, n, connections[n % connections.len()].clone());
+        let begin = |n| LoadClient::begin(self.work, n, connections[n % connections.len()].clone());
         let askers = futures::future::join_all((0..self.clients).map(begin)).await;
         let started = Instant::now();
         let until = started + self.span;
@@ -47,11 +47,11 @@ impl Load {
         for task in tasks {
             latencies.extend(task.await.expect("a client ends"));
         }
-        Measured::of(latencies, started.elapsed())
+        LoadResult::of(latencies, started.elapsed())
     }
 }
 
-impl Measured {
+impl LoadResult {
     /// Summarizes the `latencies` that were observed within `elapsed`.
     pub(crate) fn of(mut latencies: Vec<Duration>, elapsed: Duration) -> Self {
         latencies.sort_unstable();
@@ -65,11 +65,11 @@ impl Measured {
     }
 }
 
-async fn client(mut asker: Asker, until: Instant) -> Vec<Duration> {
+async fn client(mut asker: LoadClient, until: Instant) -> Vec<Duration> {
     let mut latencies = Vec::new();
     while Instant::now() < until {
         let started = Instant::now();
-        asker.ask().await;
+        asker.send_request().await;
         latencies.push(started.elapsed());
     }
     latencies
@@ -83,9 +83,9 @@ pub(crate) async fn puts(cluster: &Cluster, clients: usize, puts: usize) {
         .map(|n| {
             let (connection, begun) = (connections[n % connections.len()].clone(), begun.clone());
             tokio::spawn(async move {
-                let mut asker = Asker::begin(Work::Put, n, connection).await;
+                let mut asker = LoadClient::begin(Work::Put, n, connection).await;
                 while begun.fetch_add(1, Ordering::Relaxed) < puts {
-                    asker.ask().await;
+                    asker.send_request().await;
                 }
             })
         })

@@ -33,7 +33,7 @@ mod work;
 use std::time::Duration;
 
 use cluster::Cluster;
-use load::{Load, Measured};
+use load::{Load, LoadResult};
 use table::Round;
 use work::{KEYS, Work};
 
@@ -176,7 +176,7 @@ async fn watches(options: &Options, members: usize) {
 async fn in_turn(
     rounds: usize,
     (ours, etcd): (&Cluster, Option<&Cluster>),
-    run: impl AsyncFn(&Cluster) -> Measured,
+    run: impl AsyncFn(&Cluster) -> LoadResult,
 ) -> (Vec<Round>, Vec<Round>) {
     let mut measured = (Vec::new(), Vec::new());
     for round in 0..rounds {
@@ -193,7 +193,7 @@ async fn in_turn(
 }
 
 /// Runs one round and records its CPU time and disk writes.
-async fn watched(cluster: &Cluster, run: &impl AsyncFn(&Cluster) -> Measured) -> Round {
+async fn watched(cluster: &Cluster, run: &impl AsyncFn(&Cluster) -> LoadResult) -> Round {
     let (cpu, written) = (cluster.cpu(), cluster.written());
     let measured = run(cluster).await;
     Round {

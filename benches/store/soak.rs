@@ -13,8 +13,8 @@ use k3sup_rs::rpc::pb::etcdserverpb::{
 
 use super::cluster::Cluster;
 use super::fanout;
-use super::load::{self, Measured, connections};
-use super::work::{Asker, KEYS, Work};
+use super::load::{self, LoadResult, connections};
+use super::work::{LoadClient, KEYS, Work};
 
 /// The number of clients.
 const CLIENTS: usize = 64;
@@ -34,7 +34,7 @@ const KEPT_REVISIONS: i64 = 10_000;
 const COMPACT_EVERY: Duration = Duration::from_secs(10);
 
 /// The interval between reports.
-const TOLD_EVERY: Duration = Duration::from_secs(60);
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Preloads the cluster, runs the workload for `span`, and prints a table.
 pub(crate) async fn run(cluster: &Cluster, span: Duration) {
@@ -56,17 +56,17 @@ pub(crate) async fn run(cluster: &Cluster, span: Duration) {
     }
     println!("| minute | requests/s | p50 ms | p99 ms | events/s | MiB resident | MiB of files |");
     println!("|-------:|-----------:|-------:|-------:|---------:|-------------:|-------------:|");
-    let begun = Instant::now();
-    while begun.elapsed() < span {
-        tokio::time::sleep(TOLD_EVERY).await;
-        let measured = Measured::of(std::mem::take(&mut *latencies.lock()), TOLD_EVERY);
+    let started_at = Instant::now();
+    while started_at.elapsed() < span {
+        tokio::time::sleep(REPORT_INTERVAL).await;
+        let measured = LoadResult::of(std::mem::take(&mut *latencies.lock()), REPORT_INTERVAL);
         println!(
             "| {:>6} | {:>10.0} | {:>6.2} | {:>6.2} | {:>8.0} | {:>12.0} | {:>12.0} |",
-            begun.elapsed().as_secs() / 60,
+            started_at.elapsed().as_secs() / 60,
             measured.per_second,
             measured.p50.as_secs_f64() * 1e3,
             measured.p99.as_secs_f64() * 1e3,
-            events.swap(0, Ordering::Relaxed) as f64 / TOLD_EVERY.as_secs_f64(),
+            events.swap(0, Ordering::Relaxed) as f64 / REPORT_INTERVAL.as_secs_f64(),
             cluster.rss_mib(),
             cluster.files_bytes() as f64 / f64::from(1 << 20),
         );
@@ -79,10 +79,10 @@ pub(crate) async fn run(cluster: &Cluster, span: Duration) {
 }
 
 async fn client(n: usize, connection: Client, latencies: Arc<parking_lot::Mutex<Vec<Duration>>>) {
-    let mut asker = Asker::begin(Work::Mixed, n, connection).await;
+    let mut asker = LoadClient::begin(Work::Mixed, n, connection).await;
     loop {
         let sent = Instant::now();
-        asker.ask().await;
+        asker.send_request().await;
         latencies.lock().push(sent.elapsed());
         tokio::time::sleep(PAUSE).await;
     }
@@ -114,7 +114,7 @@ async fn compactions(mut connection: Client) {
     }
 }
 
-async fn count(opened: fanout::Opened, events: Arc<AtomicU64>) {
+async fn count(opened: fanout::OpenWatchStream, events: Arc<AtomicU64>) {
     let (mut answers, _open) = opened;
     while let Some(answer) = answers.message().await.expect("the stream is open") {
         assert!(!answer.canceled, "a watcher is canceled: {}", answer.cancel_reason);

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::load::Measured;
+use super::load::LoadResult;
 
 /// The measurements of one round.
 pub(crate) struct Round {
-    pub(crate) measured: Measured,
+    pub(crate) measured: LoadResult,
     /// CPU time of all members together.
     pub(crate) cpu: Duration,
     /// Bytes that all members had written to the disk.

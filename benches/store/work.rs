@@ -85,23 +85,23 @@ pub(crate) fn put(number: usize) -> PutRequest {
 }
 
 /// A client and its state.
-pub(crate) struct Asker {
+pub(crate) struct LoadClient {
     work: Work,
     number: usize,
     connection: Client,
     /// The revision of the client's key.
     revision: i64,
     /// The client's lease and keep-alive stream.
-    lease: Option<Kept>,
+    lease: Option<LeaseRenewal>,
 }
 
-struct Kept {
+struct LeaseRenewal {
     id: i64,
     ask: mpsc::UnboundedSender<LeaseKeepAliveRequest>,
     answers: Streaming<LeaseKeepAliveResponse>,
 }
 
-impl Asker {
+impl LoadClient {
     /// Creates the client with this number, ready for its first request.
     pub(crate) async fn begin(work: Work, number: usize, connection: Client) -> Self {
         let mut asker = Self { work, number, connection, revision: 0, lease: None };
@@ -112,7 +112,7 @@ impl Asker {
     }
 
     /// Sends one request and waits for the response.
-    pub(crate) async fn ask(&mut self) {
+    pub(crate) async fn send_request(&mut self) {
         let drawn = rand::rng().random_range(0..KEYS);
         match self.work {
             Work::Get => self.get(drawn, false).await,
@@ -174,7 +174,7 @@ impl Asker {
         };
     }
 
-    async fn grant(&mut self) -> Kept {
+    async fn grant(&mut self) -> LeaseRenewal {
         let request = LeaseGrantRequest { ttl: LEASE_S, id: 0 };
         let granted = self.connection.lease.lease_grant(request).await.expect("a lease");
         let id = granted.into_inner().id;
@@ -187,7 +187,7 @@ impl Asker {
             let mut answers = answers.into_inner();
             // An etcd member that is lagging rejects the request and closes the stream.
             if answers.message().await.is_ok() {
-                return Kept { id, ask, answers };
+                return LeaseRenewal { id, ask, answers };
             }
         }
         panic!("no keep-alive is answered");
@@ -200,7 +200,7 @@ impl Asker {
     }
 }
 
-impl Kept {
+impl LeaseRenewal {
     async fn answered(&mut self) {
         let answer = self.answers.message().await.expect("an answer").expect("the stream is open");
         assert!(answer.ttl > 0, "the lease lives");

@@ -35,9 +35,9 @@ impl Series {
     /// Runs `up` once. Asserts that every host is in the recap, and that none changed if `quiet` is
     /// set.
     fn run(&mut self, lab: &Lab, quiet: bool) {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let output = lab.up(&["-v"]);
-        self.spans.push(begun.elapsed());
+        self.spans.push(started_at.elapsed());
         let mut hosts = 0;
         for line in output.lines() {
             let mut words = line.split_whitespace();

@@ -9,7 +9,7 @@ use std::process::Command;
 use crate::support::{BINARY, prerequisites};
 
 /// Names of cases that are known to fail, one per line. The list may only shrink.
-const KNOWN: &str = include_str!("../cases/known-failures.txt");
+const KNOWN_FAILURES: &str = include_str!("../cases/known-failures.txt");
 
 /// Returns `PATH` with ansible-core in front, whose libraries Python modules import.
 fn path() -> std::ffi::OsString {
@@ -21,33 +21,33 @@ fn path() -> std::ffi::OsString {
 }
 
 /// Runs `program` and asserts that it succeeds.
-fn must(program: &str, arguments: &[&str]) {
+fn run_checked(program: &str, arguments: &[&str]) {
     assert!(Command::new(program).args(arguments).status().unwrap().success(), "{program} fails");
 }
 
 #[test]
 #[ignore = "needs ansible-core: run `cargo xtask test`"]
-fn playbooks_and_inventories_come_to_the_same_as_with_ansible() {
+fn playbooks_and_inventories_match_ansible() {
     let cases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cases");
     let copy = tempfile::tempdir().unwrap();
     let all = copy.path().to_str().unwrap();
-    must("cp", &["-r", &format!("{}/.", cases.display()), all]);
+    run_checked("cp", &["-r", &format!("{}/.", cases.display()), all]);
     // Some cases depend on file modes, which in a checkout depend on the umask.
-    must("chmod", &["-R", "u=rwX,go=rX", all]);
+    run_checked("chmod", &["-R", "u=rwX,go=rX", all]);
     let script: PathBuf = copy.path().join("run");
     let output =
         Command::new(&script).env("PATH", path()).args(["--product", BINARY]).output().unwrap();
-    let told = String::from_utf8_lossy(&output.stdout);
+    let stdout = String::from_utf8_lossy(&output.stdout);
     let errors = String::from_utf8_lossy(&output.stderr);
-    let last = told.lines().last().unwrap_or_default();
-    assert!(last.contains(" passed, "), "the cases did not run\n{told}{errors}");
+    let last = stdout.lines().last().unwrap_or_default();
+    assert!(last.contains(" passed, "), "the cases did not run\n{stdout}{errors}");
     // The output has one `name: difference` line per failure, and a last line with the counts.
-    let failed: BTreeMap<&str, &str> = told
+    let failed: BTreeMap<&str, &str> = stdout
         .lines()
         .filter(|line| *line != last)
         .filter_map(|line| line.split_once(": "))
         .collect();
-    let known: Vec<&str> = KNOWN.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    let known: Vec<&str> = KNOWN_FAILURES.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let mut wrong: Vec<String> = known
         .iter()
         .filter(|name| !failed.contains_key(*name))

@@ -62,7 +62,7 @@ fn lab() -> Lab {
 }
 
 #[test]
-fn a_playbook_of_ones_own_changes_hosts_once() {
+fn a_custom_playbook_is_idempotent() {
     let lab = lab();
     let playbook = lab.dir.path().join("site.yml");
     let play = ["play", "-i", lab.inventory_path(), playbook.to_str().unwrap()];
@@ -93,7 +93,7 @@ fn a_playbook_of_ones_own_changes_hosts_once() {
 }
 
 #[test]
-fn a_playbook_that_is_not_there_is_named() {
+fn a_missing_playbook_is_reported_by_path() {
     let lab = lab();
     let output = lab.run(["play", "-i", lab.inventory_path(), "/nowhere/site.yml"]);
     assert_eq!(output.status.code(), Some(5), "{}", shown(&output));
@@ -117,13 +117,13 @@ fn hosts_outside_the_limit_are_in_hostvars() {
 "#;
     fs::write(lab.dir.path().join("hosts.ini"), hosts).unwrap();
     fs::write(lab.dir.path().join("play.yml"), play).unwrap();
-    let said = lab.ok(["play", "play.yml", "-i", "hosts.ini", "--limit", "here"]);
-    assert!(said.contains("db2:5432 db db1,db2,db3,here"), "{said}");
-    assert!(said.contains("then added False"), "{said}");
+    let printed = lab.ok(["play", "play.yml", "-i", "hosts.ini", "--limit", "here"]);
+    assert!(printed.contains("db2:5432 db db1,db2,db3,here"), "{printed}");
+    assert!(printed.contains("then added False"), "{printed}");
 }
 
 #[test]
-fn in_a_check_a_fact_is_as_unknown_as_the_result_that_it_is_made_of() {
+fn check_mode_treats_a_fact_from_an_unknown_result_as_unknown() {
     let lab = Lab::new(0, 0);
     let play = r#"
 - hosts: localhost
@@ -160,7 +160,7 @@ const IN_A_CONTAINER: &str = r#"
 "#;
 
 #[test]
-fn a_container_that_a_play_makes_gets_the_small_executor_until_it_needs_the_program() {
+fn a_new_container_gets_the_small_executor_until_it_needs_the_full_binary() {
     let lab = Lab::new(0, 0);
     let at = |name: &str| lab.dir.path().join(name);
     fs::write(at("hosts.ini"), "box ansible_connection=docker ansible_user=app\n").unwrap();

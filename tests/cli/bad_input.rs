@@ -8,9 +8,9 @@ use std::process::{Command, Output, Stdio};
 use crate::support::{BINARY, Lab, prerequisites, shown};
 
 /// A temporary working directory, which is also the home directory.
-struct Desk(tempfile::TempDir);
+struct TestHome(tempfile::TempDir);
 
-impl Desk {
+impl TestHome {
     fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
@@ -46,9 +46,9 @@ impl Desk {
         let before = listing(self.0.path());
         let output = self.run(args);
         assert_eq!(output.status.code(), Some(code), "{}", shown(&output));
-        let said = String::from_utf8_lossy(&output.stderr);
+        let printed = String::from_utf8_lossy(&output.stderr);
         for line in lines {
-            assert!(said.contains(line), "{line:?} is missing\n{}", shown(&output));
+            assert!(printed.contains(line), "{line:?} is missing\n{}", shown(&output));
         }
         assert_eq!(listing(self.0.path()), before, "{}", shown(&output));
     }
@@ -128,11 +128,11 @@ fn broken_inventories_are_refused_with_file_line_and_column() {
         ("\u{7f}ELF".to_owned(), "inv.yaml:1:1: "),
     ];
     for (text, line) in cases {
-        let desk = Desk::new();
-        desk.write("inv.yaml", &text);
-        desk.refuses(UP, 5, &[line]);
+        let test_home = TestHome::new();
+        test_home.write("inv.yaml", &text);
+        test_home.refuses(UP, 5, &[line]);
     }
-    Desk::new().refuses(
+    TestHome::new().refuses(
         UP,
         5,
         &["inv.yaml:1:1: cannot be read: No such file", "-i inventories/lab.yaml"],
@@ -140,20 +140,20 @@ fn broken_inventories_are_refused_with_file_line_and_column() {
 }
 
 #[test]
-fn all_that_is_wrong_with_an_inventory_is_said_at_once() {
-    let desk = Desk::new();
+fn all_inventory_errors_are_reported_at_once() {
+    let test_home = TestHome::new();
     let hosts = "        server1: {ansible_host: 127.78.90.11}\n        server1: {ansible_host: 127.78.90.12}\n        server[3:1]:\n";
-    desk.write("inv.yaml", &inventory(", distribution: k4s", &format!("{SERVERS}{hosts}")));
+    test_home.write("inv.yaml", &inventory(", distribution: k4s", &format!("{SERVERS}{hosts}")));
     let lines = ["2:52: unknown distribution", "7:9: duplicate key `server1`", "8:15: bad range"];
-    desk.refuses(UP, 5, &lines);
+    test_home.refuses(UP, 5, &lines);
 }
 
 #[test]
 fn broken_playbooks_are_refused_with_file_line_and_column_all_at_once() {
-    let desk = Desk::new();
+    let test_home = TestHome::new();
     let one = "        server1: {ansible_host: 127.78.90.11}\n";
-    desk.write("inv.yaml", &inventory("", &format!("{SERVERS}{one}")));
-    desk.write(
+    test_home.write("inv.yaml", &inventory("", &format!("{SERVERS}{one}")));
+    test_home.write(
         "pb/site.yml",
         "- name: a\n  hosts: servers\n  tsks: []\n  tasks:\n    - comand: ls\n    - file: {path: /x, mod: '1'}\n    \
          - debug:\n        msg: \"{{ 1 + }}\"\n    - debug: {msg: x}\n      when: a and\n    \
@@ -168,9 +168,9 @@ fn broken_playbooks_are_refused_with_file_line_and_column_all_at_once() {
         "site.yml:12:7: duplicate key `name`, first given on line 11",
     ];
     let args = [UP, &["--playbook-dir", "pb"]].concat();
-    desk.refuses(&args, 5, &lines);
+    test_home.refuses(&args, 5, &lines);
 
-    desk.write(
+    test_home.write(
         "pb/site.yml",
         "- name: a\n  hosts: nosuch\n  tasks:\n    - template: {src: no.j2, dest: /x}\n",
     );
@@ -178,8 +178,8 @@ fn broken_playbooks_are_refused_with_file_line_and_column_all_at_once() {
         "site.yml:2:10: no host or group matches `nosuch`",
         "site.yml:4:7: there is no templates/no.j2",
     ];
-    desk.refuses(&args, 5, &lines);
-    desk.refuses(
+    test_home.refuses(&args, 5, &lines);
+    test_home.refuses(
         &[UP, &["--limit", "nobody"]].concat(),
         5,
         &["--limit: no host or group matches `nobody`"],
@@ -188,19 +188,19 @@ fn broken_playbooks_are_refused_with_file_line_and_column_all_at_once() {
 
 #[test]
 fn a_nodes_broken_configuration_is_refused_by_name() {
-    let desk = Desk::new();
-    desk.write("c.yaml", "cluster-init: true\nnode-nam: x\nflannel-backend: none\n");
+    let test_home = TestHome::new();
+    test_home.write("c.yaml", "cluster-init: true\nnode-nam: x\nflannel-backend: none\n");
     let server = ["server", "--data-dir", "data", "--config", "c.yaml"];
     let lines = [
         "c.yaml:2:1: unknown key `node-nam` (did you mean `node-name`?)",
         "c.yaml:3:1: --flannel-backend is a K3s flag that this node does not have",
     ];
-    desk.refuses(&server, 5, &lines);
-    desk.write("c.yaml", "cluster-init: true\nhttps-listen-port: many\n");
-    desk.refuses(&server, 5, &["https-listen-port"]);
-    desk.write("c.yaml", "a: [\n");
-    desk.refuses(&server, 5, &["c.yaml:2:1: "]);
-    desk.refuses(
+    test_home.refuses(&server, 5, &lines);
+    test_home.write("c.yaml", "cluster-init: true\nhttps-listen-port: many\n");
+    test_home.refuses(&server, 5, &["https-listen-port"]);
+    test_home.write("c.yaml", "a: [\n");
+    test_home.refuses(&server, 5, &["c.yaml:2:1: "]);
+    test_home.refuses(
         &["server", "--data-dir", "data", "--config", "none.yaml"],
         5,
         &["none.yaml:1:1: cannot be read"],
@@ -208,15 +208,15 @@ fn a_nodes_broken_configuration_is_refused_by_name() {
 }
 
 #[test]
-fn a_host_where_nothing_answers_is_unreachable() {
-    let desk = Desk::new();
+fn an_unresponsive_host_is_unreachable() {
+    let test_home = TestHome::new();
     let text = "all:\n  vars: {cluster_name: x}\n  children:\n    servers:\n      hosts:\n        \
                 server1: {ansible_host: 127.78.90.31, ansible_port: 9}\n";
-    desk.write("inv.yaml", text);
-    let output = desk.run(UP);
+    test_home.write("inv.yaml", text);
+    let output = test_home.run(UP);
     assert_eq!(output.status.code(), Some(4), "{}", shown(&output));
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(said.contains("cannot connect to 127.78.90.31:9"), "{}", shown(&output));
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(printed.contains("cannot connect to 127.78.90.31:9"), "{}", shown(&output));
 
     // This listener accepts connections but never responds, like a firewall that drops packets.
     let silent = TcpListener::bind("127.78.90.32:0").unwrap();
@@ -225,14 +225,14 @@ fn a_host_where_nothing_answers_is_unreachable() {
         "all:\n  vars: {{cluster_name: x, ansible_ssh_timeout: 1}}\n  children:\n    servers:\n      hosts:\n        \
          server1: {{ansible_host: 127.78.90.32, ansible_port: {port}}}\n"
     );
-    desk.write("inv.yaml", &text);
-    let output = desk.run(UP);
+    test_home.write("inv.yaml", &text);
+    let output = test_home.run(UP);
     assert_eq!(output.status.code(), Some(4), "{}", shown(&output));
 }
 
 /// Asserts that none of `hosts` has any files of a node.
 #[track_caller]
-fn untouched(lab: &Lab, hosts: &[&str]) {
+fn assert_untouched(lab: &Lab, hosts: &[&str]) {
     for host in hosts {
         for path in ["etc/k3sup", "var/lib/k3sup", "usr/local/bin/k3sup-rs"] {
             assert!(!lab.host_dir(host).join(path).exists(), "{host}: {path}");
@@ -246,11 +246,11 @@ fn a_taken_port_is_named_before_any_host_is_changed() {
     let taken = TcpListener::bind((lab.server_address(2), 2380)).unwrap();
     let output = lab.run(["up", "-i", lab.inventory_path(), "--yes"]);
     assert_eq!(output.status.code(), Some(2), "{}", shown(&output));
-    let said = String::from_utf8_lossy(&output.stderr);
-    let who = format!("(pid {})", std::process::id());
-    let line = said.lines().find(|line| line.starts_with("error: server2: port 2380 is taken by "));
-    assert!(line.is_some_and(|line| line.ends_with(&who)), "{}", shown(&output));
-    untouched(&lab, &["server1", "server2", "server3", "agent1"]);
+    let printed = String::from_utf8_lossy(&output.stderr);
+    let holder = format!("(pid {})", std::process::id());
+    let line = printed.lines().find(|line| line.starts_with("error: server2: port 2380 is taken by "));
+    assert!(line.is_some_and(|line| line.ends_with(&holder)), "{}", shown(&output));
+    assert_untouched(&lab, &["server1", "server2", "server3", "agent1"]);
     drop(taken);
 }
 
@@ -284,11 +284,11 @@ fn a_full_and_a_read_only_disk_are_named_before_any_host_is_changed() {
     let _locked = Mount::over(&lab.host_dir("server3").join("etc/k3sup"), "size=8m,ro");
     let output = lab.run(["up", "-i", lab.inventory_path(), "--yes"]);
     assert_eq!(output.status.code(), Some(2), "{}", shown(&output));
-    let said = String::from_utf8_lossy(&output.stderr);
+    let printed = String::from_utf8_lossy(&output.stderr);
     let full = "var/lib/k3sup needs 128 MiB of space, 8 MiB are free";
-    assert!(said.contains("server1: ") && said.contains(full), "{}", shown(&output));
-    assert!(said.contains("is on a read-only file system"), "{}", shown(&output));
-    assert!(!said.contains("server2"), "{}", shown(&output));
-    untouched(&lab, &["server2"]);
+    assert!(printed.contains("server1: ") && printed.contains(full), "{}", shown(&output));
+    assert!(printed.contains("is on a read-only file system"), "{}", shown(&output));
+    assert!(!printed.contains("server2"), "{}", shown(&output));
+    assert_untouched(&lab, &["server2"]);
     assert!(!lab.host_dir("server1").join("etc/k3sup").exists());
 }

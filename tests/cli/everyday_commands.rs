@@ -10,15 +10,15 @@ use crate::support::{Lab, prerequisites, shown};
 
 #[test]
 #[ignore = "needs Chromium: run `cargo xtask test`"]
-fn what_people_type_every_day() {
+fn everyday_commands_work_on_a_running_cluster() {
     let lab = Lab::new(3, 1);
     lab.up(&[]);
     lab.wait_until_healthy(3, 4);
     runs_commands(&lab);
-    reads_inventories_that_are_no_files(&lab);
-    reboots_who_needs_it(&lab);
-    is_watched(&lab);
-    has_a_page(&lab);
+    reads_alternative_inventory_sources(&lab);
+    reboots_only_hosts_that_require_it(&lab);
+    watches_the_status(&lab);
+    renders_the_html_report(&lab);
 }
 
 fn runs_commands(lab: &Lab) {
@@ -39,12 +39,12 @@ fn runs_commands(lab: &Lab) {
     let answers: Json = serde_json::from_slice(&json.stdout).unwrap();
     assert_eq!(answers.as_array().unwrap().len(), 3, "{answers}");
     assert_eq!((&answers[0]["host"], &answers[0]["rc"]), (&"server1".into(), &0.into()));
-    let story = lab.ok(["runs", "ls", "--limit", "1"]);
-    assert!(story.contains(" exec "), "{story}");
+    let run_list = lab.ok(["runs", "ls", "--limit", "1"]);
+    assert!(run_list.contains(" exec "), "{run_list}");
 }
 
 /// Runs a command with `text` on its standard input.
-fn given(lab: &Lab, args: &[&str], text: &str) -> std::process::Output {
+fn run_with_stdin(lab: &Lab, args: &[&str], text: &str) -> std::process::Output {
     let mut command = lab.command(args);
     let command = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
@@ -52,9 +52,9 @@ fn given(lab: &Lab, args: &[&str], text: &str) -> std::process::Output {
     child.wait_with_output().unwrap()
 }
 
-fn reads_inventories_that_are_no_files(lab: &Lab) {
+fn reads_alternative_inventory_sources(lab: &Lab) {
     let file = std::fs::read_to_string(&lab.inventory).unwrap();
-    let nodes = given(lab, &["nodes", "-i", "-"], &file);
+    let nodes = run_with_stdin(lab, &["nodes", "-i", "-"], &file);
     assert_eq!(shown(&nodes).matches("control-plane").count(), 3, "{}", shown(&nodes));
 
     let servers: Vec<String> = (1..=3).map(|number| lab.server_address(number)).collect();
@@ -64,7 +64,7 @@ fn reads_inventories_that_are_no_files(lab: &Lab) {
         "cluster_name": output(lab.name.as_str().into()),
         "ansible_connection": output("lab".into()),
     });
-    let nodes = given(lab, &["nodes", "-i", "-"], &outputs.to_string());
+    let nodes = run_with_stdin(lab, &["nodes", "-i", "-"], &outputs.to_string());
     assert_eq!(shown(&nodes).matches("control-plane").count(), 3, "{}", shown(&nodes));
     let saved = lab.dir.path().join("outputs.json");
     std::fs::write(&saved, outputs.to_string()).unwrap();
@@ -91,7 +91,7 @@ fn reads_inventories_that_are_no_files(lab: &Lab) {
 }
 
 /// Checks `reboot`. A lab host shares this machine, so its node is restarted instead of rebooted.
-fn reboots_who_needs_it(lab: &Lab) {
+fn reboots_only_hosts_that_require_it(lab: &Lab) {
     let pid = |host: &str| {
         let file = lab.host_dir(host).join("run/k3sup.pid");
         std::fs::read_to_string(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()))
@@ -103,31 +103,31 @@ fn reboots_who_needs_it(lab: &Lab) {
     let check = lab.operate(&["reboot", "--check"]);
     assert_eq!(check.status.code(), Some(7), "{}", shown(&check));
     let before = [pid("server1"), pid("server2"), pid("server3")];
-    let said = lab.operate_ok(&["reboot"]);
-    assert_eq!(said.matches("changed=0").count(), 3, "{said}");
-    assert!(said.contains("  server2: "), "{said}");
+    let printed = lab.operate_ok(&["reboot"]);
+    assert_eq!(printed.matches("changed=0").count(), 3, "{printed}");
+    assert!(printed.contains("  server2: "), "{printed}");
     let after = [pid("server1"), pid("server2"), pid("server3")];
-    assert!(before[0] == after[0] && before[1] != after[1] && before[2] == after[2], "{said}");
+    assert!(before[0] == after[0] && before[1] != after[1] && before[2] == after[2], "{printed}");
     assert!(!need.exists());
     lab.wait_until_healthy(3, 4);
 }
 
-fn is_watched(lab: &Lab) {
+fn watches_the_status(lab: &Lab) {
     let mut command =
         lab.command(["status", "-i", lab.inventory_path(), "--watch=1", "-o", "json"]);
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let looks: Vec<Json> =
+    let samples: Vec<Json> =
         lines.take(2).map(|line| serde_json::from_str(&line.unwrap()).unwrap()).collect();
     child.kill().unwrap();
     child.wait().unwrap();
-    assert!(looks[1]["at_unix_s"].as_u64() > looks[0]["at_unix_s"].as_u64());
-    assert_eq!(looks[1]["cluster"]["members"].as_array().unwrap().len(), 3);
-    let loads = looks[1]["hosts"].as_array().unwrap();
+    assert!(samples[1]["at_unix_s"].as_u64() > samples[0]["at_unix_s"].as_u64());
+    assert_eq!(samples[1]["cluster"]["members"].as_array().unwrap().len(), 3);
+    let loads = samples[1]["hosts"].as_array().unwrap();
     assert!(loads.len() == 4 && loads.iter().all(|host| host["load_milli"].is_u64()), "{loads:?}");
 }
 
-fn has_a_page(lab: &Lab) {
+fn renders_the_html_report(lab: &Lab) {
     let page = lab.dir.path().join("page.html");
     lab.ok(["report", "-i", lab.inventory_path(), "-o", page.to_str().unwrap()]);
     let html = std::fs::read_to_string(&page).unwrap();

@@ -12,7 +12,7 @@ const SCRIPTS: [&str; 3] = ["vagrant/provision", "multipass/provision", "example
 
 /// Runs `k3sup-rs ARGUMENTS` with an empty home directory and returns its output.
 #[track_caller]
-fn ours(args: &[&str]) -> String {
+fn run_k3sup(args: &[&str]) -> String {
     let home = tempfile::tempdir().expect("temporary directory");
     let mut command = Command::new(BINARY);
     for name in ["HOME", "XDG_CONFIG_HOME", "XDG_STATE_HOME", "XDG_CACHE_HOME"] {
@@ -39,7 +39,7 @@ fn inventories_of_virtual_machines_lead_to_three_servers_behind_a_balancer() {
         ("inventories/vagrant.yaml", &[][..]),
         ("inventories/multipass.yaml", &["-e", addresses][..]),
     ] {
-        let run = |verb: &[&str]| ours(&[verb, &["-i", inventory], more].concat());
+        let run = |subcommand: &[&str]| run_k3sup(&[subcommand, &["-i", inventory], more].concat());
         let graph = run(&["inventory", "graph"]);
         for host in ["server1", "server2", "server3", "agent1", "lb1"] {
             assert!(graph.contains(host), "{inventory}: {graph}");
@@ -98,8 +98,8 @@ fn the_example_of_a_lab_in_ci_runs() {
         .output()
         .expect("the script runs");
     assert!(output.status.success(), "{}", shown(&output));
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(said.trim_end().ends_with("the cluster is whole again"), "{}", shown(&output));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(stdout.trim_end().ends_with("the cluster is whole again"), "{}", shown(&output));
 }
 
 #[test]

@@ -25,7 +25,7 @@ fn findings(lab: &Lab, verb: &str) -> (Vec<Json>, Option<i32>) {
 }
 
 /// Returns the findings of `check` on `host`. An empty name selects the cluster.
-fn of<'a>(findings: &'a [Json], check: &str, host: &str) -> Vec<&'a Json> {
+fn findings_for<'a>(findings: &'a [Json], check: &str, host: &str) -> Vec<&'a Json> {
     let here =
         |found: &&Json| found["check"] == check && found["host"].as_str().unwrap_or("") == host;
     findings.iter().filter(here).collect()
@@ -34,17 +34,17 @@ fn of<'a>(findings: &'a [Json], check: &str, host: &str) -> Vec<&'a Json> {
 /// Returns the warnings and bad findings, except those that describe the test machine rather than
 /// the cluster. The machine may be busy, have a slow or nearly full disk, or have stalled long
 /// enough to cause an election.
-fn wrong(findings: &[Json]) -> Vec<&Json> {
+fn cluster_problems(findings: &[Json]) -> Vec<&Json> {
     const MACHINE: [&str; 5] = ["fsync", "cpus", "memory", "disk", "rtt"];
     let counts = |found: &&Json| {
         (found["severity"] == "bad" || found["severity"] == "warning")
             && !MACHINE.iter().any(|check| found["check"] == *check)
-            && !tells_of_elections(found)
+            && !reports_elections(found)
     };
     findings.iter().filter(counts).collect()
 }
 
-fn tells_of_elections(found: &Json) -> bool {
+fn reports_elections(found: &Json) -> bool {
     found["check"] == "leader"
         && found["value"].as_str().is_some_and(|value| value.contains(" changes in "))
 }
@@ -52,7 +52,7 @@ fn tells_of_elections(found: &Json) -> bool {
 /// Returns the findings of `doctor`, and asserts that it exits with 1 exactly when a finding is
 /// bad. A warning is not a failure.
 #[track_caller]
-fn diagnosed(lab: &Lab) -> Vec<Json> {
+fn doctor_findings(lab: &Lab) -> Vec<Json> {
     let (found, code) = findings(lab, "doctor");
     let is_bad = found.iter().any(|found| found["severity"] == "bad");
     assert_eq!(code, Some(i32::from(is_bad)), "{found:#?}");
@@ -78,20 +78,20 @@ fn with_host_var(lab: &Lab, host: &str, var: &str) {
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
-fn fresh_hosts_are_found_fit_and_left_as_they_were() {
+fn fresh_hosts_pass_preflight_and_stay_unchanged() {
     let lab = Lab::new(3, 1);
     let (found, code) = findings(&lab, "preflight");
     assert_eq!(code, Some(0), "{found:#?}");
-    assert_eq!(wrong(&found), Vec::<&Json>::new());
+    assert_eq!(cluster_problems(&found), Vec::<&Json>::new());
     for host in ["server1", "server2", "server3", "agent1"] {
         // Each host has six connections to the servers.
-        assert_eq!(of(&found, "network", host)[0]["value"], "6/6", "{found:#?}");
-        assert_eq!(of(&found, "identity", host)[0]["value"], "unique");
+        assert_eq!(findings_for(&found, "network", host)[0]["value"], "6/6", "{found:#?}");
+        assert_eq!(findings_for(&found, "identity", host)[0]["value"], "unique");
     }
-    let speed = of(&found, "fsync", "server2");
+    let speed = findings_for(&found, "fsync", "server2");
     assert!(speed[0]["value"].as_str().unwrap().starts_with("p99 "), "{speed:?}");
-    assert!(of(&found, "fsync", "agent1").is_empty(), "an agent has no log");
-    assert_eq!(of(&found, "data", "server1")[0]["value"], "none");
+    assert!(findings_for(&found, "fsync", "agent1").is_empty(), "an agent has no log");
+    assert_eq!(findings_for(&found, "data", "server1")[0]["value"], "none");
     for part in ["var/lib", "etc/k3sup", "usr/local/bin/k3sup-rs"] {
         assert!(!lab.host_dir("server1").join(part).exists(), "{part} was created");
     }
@@ -120,16 +120,16 @@ fn fresh_hosts_are_found_fit_and_left_as_they_were() {
 }
 
 #[test]
-fn what_would_stop_a_cluster_is_named_with_its_exit_code() {
+fn blocking_problems_are_reported_with_their_exit_codes() {
     let lab = Lab::new(2, 0);
     let taken = TcpListener::bind((lab.server_address(2), 2380)).unwrap();
     let (found, code) = findings(&lab, "preflight");
     assert_eq!(code, Some(2), "{found:#?}");
-    let port = of(&found, "ports", "server2")[0]["message"].as_str().unwrap().to_owned();
+    let port = findings_for(&found, "ports", "server2")[0]["message"].as_str().unwrap().to_owned();
     assert!(port.starts_with("port 2380 is taken by "), "{port}");
-    assert_eq!(of(&found, "servers", "")[0]["value"], "even-servers");
+    assert_eq!(findings_for(&found, "servers", "")[0]["value"], "even-servers");
     // The process that holds the port accepts connections, so the port is reachable.
-    assert_eq!(of(&found, "network", "server1")[0]["value"], "3/3");
+    assert_eq!(findings_for(&found, "network", "server1")[0]["value"], "3/3");
     let text = run(&lab, "preflight", &["--force"]);
     assert_eq!(text.status.code(), Some(2), "a taken port cannot be forced: {}", shown(&text));
     drop(taken);
@@ -138,7 +138,7 @@ fn what_would_stop_a_cluster_is_named_with_its_exit_code() {
     with_host_var(&lab, "server1", "config: {etcd-arg: [heartbeat-interval=200]}");
     let (found, code) = findings(&lab, "preflight");
     assert_eq!(code, Some(5), "{found:#?}");
-    let settings = of(&found, "settings", "")[0]["message"].as_str().unwrap().to_owned();
+    let settings = findings_for(&found, "settings", "")[0]["message"].as_str().unwrap().to_owned();
     assert_eq!(
         settings,
         "`etcd-arg=heartbeat-interval` must be equal on all servers: 100 on server2; 200 on server1"
@@ -150,7 +150,7 @@ fn what_would_stop_a_cluster_is_named_with_its_exit_code() {
 }
 
 /// Replaces the server's certificate with one that expires in `days` days.
-fn let_certificate_end(lab: &Lab, host: &str, days: i64) {
+fn set_certificate_expiry(lab: &Lab, host: &str, days: i64) {
     let path = lab.host_dir(host).join("var/lib/k3sup/server/tls/etcd/server-client.crt");
     assert!(path.exists());
     write_certificate(&path, days);
@@ -170,36 +170,36 @@ fn write_certificate(path: &Path, days: i64) {
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
-fn a_doctor_finds_a_living_cluster_well_and_then_what_is_wrong_with_it() {
+fn doctor_passes_a_healthy_cluster_and_diagnoses_faults() {
     let lab = Lab::new(3, 1);
     with_servers_var(&lab, "config: {etcd-arg: [quota-backend-bytes=1048576]}");
     lab.up(&[]);
     let found = wait_for("a healthy cluster", || {
-        Some(diagnosed(&lab)).filter(|found| wrong(found).is_empty())
+        Some(doctor_findings(&lab)).filter(|found| cluster_problems(found).is_empty())
     });
-    assert_eq!(of(&found, "quorum", "")[0]["value"], "3/3");
+    assert_eq!(findings_for(&found, "quorum", "")[0]["value"], "3/3");
     for host in ["server1", "server2", "server3"] {
-        assert_eq!(of(&found, "members", host)[0]["value"], "healthy");
-        assert_eq!(of(&found, "certificates", host)[0]["severity"], "good");
-        let quota = of(&found, "quota", host)[0]["value"].as_str().unwrap().to_owned();
+        assert_eq!(findings_for(&found, "members", host)[0]["value"], "healthy");
+        assert_eq!(findings_for(&found, "certificates", host)[0]["severity"], "good");
+        let quota = findings_for(&found, "quota", host)[0]["value"].as_str().unwrap().to_owned();
         assert!(quota.ends_with("of 1 MiB"), "the counters are read: {quota}");
     }
-    assert_eq!(of(&found, "node", "agent1")[0]["value"], "ready");
-    assert!(of(&found, "leader", "").into_iter().any(tells_of_elections));
+    assert_eq!(findings_for(&found, "node", "agent1")[0]["value"], "ready");
+    assert!(findings_for(&found, "leader", "").into_iter().any(reports_elections));
 
-    let_certificate_end(&lab, "server2", 5);
+    set_certificate_expiry(&lab, "server2", 5);
     // A server that is unresponsive for a second briefly causes worse findings.
     let found = wait_for("nothing worse than warnings", || {
-        let found = diagnosed(&lab);
-        let only_warned = wrong(&found).iter().all(|found| found["severity"] == "warning");
+        let found = doctor_findings(&lab);
+        let only_warned = cluster_problems(&found).iter().all(|found| found["severity"] == "warning");
         only_warned.then_some(found)
     });
-    let message = of(&found, "certificates", "server2")[0]["message"].as_str().unwrap().to_owned();
+    let message = findings_for(&found, "certificates", "server2")[0]["message"].as_str().unwrap().to_owned();
     assert!(message.ends_with("etcd/server-client.crt expires in 5 days"), "{message}");
-    assert_eq!(of(&found, "certificates", "server2")[0]["severity"], "warning");
-    let_certificate_end(&lab, "server2", -3);
-    let found = diagnosed(&lab);
-    assert_eq!(of(&found, "certificates", "server2")[0]["severity"], "bad");
+    assert_eq!(findings_for(&found, "certificates", "server2")[0]["severity"], "warning");
+    set_certificate_expiry(&lab, "server2", -3);
+    let found = doctor_findings(&lab);
+    assert_eq!(findings_for(&found, "certificates", "server2")[0]["severity"], "bad");
 
     full_store(&lab);
     lost_servers(&lab);
@@ -215,7 +215,7 @@ fn full_store(lab: &Lab) {
     });
     let (found, code) = findings(lab, "doctor");
     assert_eq!(code, Some(1));
-    let alarms = of(&found, "alarms", "");
+    let alarms = findings_for(&found, "alarms", "");
     assert!(alarms[0]["value"].as_str().unwrap().starts_with("NOSPACE on member "), "{alarms:?}");
     assert!(alarms[0]["action"].as_str().unwrap().contains("k3sup-rs defrag"));
     assert!(!alarms[0]["why"].as_str().unwrap().is_empty());
@@ -226,20 +226,20 @@ fn lost_servers(lab: &Lab) {
     lab.lab("kill", "server3");
     let found = wait_for("the loss of a member to be seen", || {
         let (found, code) = findings(lab, "doctor");
-        let down = of(&found, "members", "server3").iter().any(|found| found["value"] == "down");
+        let down = findings_for(&found, "members", "server3").iter().any(|found| found["value"] == "down");
         (code == Some(1) && down).then_some(found)
     });
-    assert_eq!(of(&found, "reach", "server3")[0]["severity"], "bad");
-    let down = of(&found, "members", "server3")[0]["message"].as_str().unwrap().to_owned();
+    assert_eq!(findings_for(&found, "reach", "server3")[0]["severity"], "bad");
+    let down = findings_for(&found, "members", "server3")[0]["message"].as_str().unwrap().to_owned();
     assert!(
         down.contains("is down: its host cannot be reached: lab host server3 is down"),
         "{down}"
     );
-    assert_eq!(of(&found, "quorum", "")[0]["severity"], "warning");
+    assert_eq!(findings_for(&found, "quorum", "")[0]["severity"], "warning");
     lab.lab("kill", "server2");
     wait_for("the loss of the quorum to be seen", || {
         let (found, _) = findings(lab, "doctor");
-        let quorum = of(&found, "quorum", "");
+        let quorum = findings_for(&found, "quorum", "");
         quorum
             .iter()
             .any(|found| found["severity"] == "bad" && found["value"] == "1/3")

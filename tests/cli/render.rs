@@ -35,9 +35,9 @@ all:
 ";
 
 /// An inventory in a directory of its own.
-struct Place(tempfile::TempDir);
+struct RenderFixture(tempfile::TempDir);
 
-impl Place {
+impl RenderFixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("inventory.yaml"), INVENTORY).unwrap();
@@ -76,24 +76,24 @@ impl Place {
 }
 
 /// Runs the program that a rendered file is meant for.
-fn judge(program: &str, args: &[&str]) -> Output {
+fn run_validator(program: &str, args: &[&str]) -> Output {
     Command::new(prerequisites::program(program)).args(args).output().unwrap()
 }
 
 #[test]
 #[ignore = "needs root, HAProxy, nginx and keepalived: run `cargo xtask test`"]
-fn the_balancers_take_their_configurations() {
-    let place = Place::new();
-    let haproxy = place.file("haproxy.cfg", &["haproxy"], &[]);
-    let output = judge("haproxy", &["-c", "-f", haproxy.to_str().unwrap()]);
+fn load_balancers_accept_the_rendered_configurations() {
+    let fixture = RenderFixture::new();
+    let haproxy = fixture.file("haproxy.cfg", &["haproxy"], &[]);
+    let output = run_validator("haproxy", &["-c", "-f", haproxy.to_str().unwrap()]);
     assert!(output.status.success(), "{}", shown(&output));
     // Replace the paths that only root may open.
-    let own = place.path("own");
+    let own = fixture.path("own");
     let own = own.to_str().unwrap();
     let changes = [("/run/nginx.pid", own), ("/var/log/nginx/error.log", own)];
-    let nginx = place.file("nginx.conf", &["nginx"], &changes);
+    let nginx = fixture.file("nginx.conf", &["nginx"], &changes);
     prerequisites::file("/usr/lib/nginx/modules/ngx_stream_module.so");
-    let output = judge("nginx", &["-t", "-q", "-c", nginx.to_str().unwrap()]);
+    let output = run_validator("nginx", &["-t", "-q", "-c", nginx.to_str().unwrap()]);
     assert!(output.status.success(), "{}", shown(&output));
     // keepalived checks its configuration only for root.
     prerequisites::root();
@@ -105,40 +105,40 @@ fn the_balancers_take_their_configurations() {
         .expect("an Ethernet interface for keepalived");
     let interface = format!("loadbalancer_interface={interface}");
     let args = ["keepalived", "--host", "lb2", "--with-token", "-e", &interface];
-    let keepalived = place.file("keepalived.conf", &args, &[]);
-    let output = judge("keepalived", &["-t", "-f", keepalived.to_str().unwrap()]);
+    let keepalived = fixture.file("keepalived.conf", &args, &[]);
+    let output = run_validator("keepalived", &["-t", "-f", keepalived.to_str().unwrap()]);
     assert!(output.status.success(), "{}", shown(&output));
     // VRRP for IPv6 has no password, so none is written.
     let v6 = ["-e", "loadbalancer_vip=2001:db8::10/64", "-e", "node_ip=2001:db8::22"];
     let args = ["keepalived", "--host", "lb2", "-e", &interface];
-    let keepalived = place.file("keepalived6.conf", &[&args[..], &v6].concat(), &[]);
+    let keepalived = fixture.file("keepalived6.conf", &[&args[..], &v6].concat(), &[]);
     let text = std::fs::read_to_string(&keepalived).unwrap();
     assert!(text.contains("vrrp_version 3") && text.contains("2001:db8::10/64"), "{text}");
     assert!(!text.contains("auth_pass"), "{text}");
-    let output = judge("keepalived", &["-t", "-f", keepalived.to_str().unwrap()]);
+    let output = run_validator("keepalived", &["-t", "-f", keepalived.to_str().unwrap()]);
     assert!(output.status.success(), "{}", shown(&output));
 }
 
 #[test]
 #[ignore = "needs HAProxy: run `cargo xtask test`"]
 fn balancers_with_ipv6_listen_on_it() {
-    let place = Place::new();
+    let fixture = RenderFixture::new();
     let v6 = ["--host", "lb1", "-e", "node_ip=2001:db8::21"];
-    let haproxy = place.file("haproxy6.cfg", &[&["haproxy"][..], &v6].concat(), &[]);
+    let haproxy = fixture.file("haproxy6.cfg", &[&["haproxy"][..], &v6].concat(), &[]);
     let text = std::fs::read_to_string(&haproxy).unwrap();
     assert!(text.contains("bind :::6443 v4v6"), "{text}");
-    let output = judge("haproxy", &["-c", "-f", haproxy.to_str().unwrap()]);
+    let output = run_validator("haproxy", &["-c", "-f", haproxy.to_str().unwrap()]);
     assert!(output.status.success(), "{}", shown(&output));
-    let nginx = place.file("nginx6.conf", &[&["nginx"][..], &v6].concat(), &[]);
+    let nginx = fixture.file("nginx6.conf", &[&["nginx"][..], &v6].concat(), &[]);
     assert!(std::fs::read_to_string(&nginx).unwrap().contains("listen [::]:6443"));
 }
 
 #[test]
 fn an_agent_gets_no_settings_of_servers() {
-    let place = Place::new();
+    let fixture = RenderFixture::new();
     let config = "{config: {etcd-arg: [quota-backend-bytes=4294967296], node-label: [rack=a], tls-san+: [x]}}";
     let of = |host: &str| {
-        let file = place.file(host, &["config", "--host", host, "-e", config], &[]);
+        let file = fixture.file(host, &["config", "--host", host, "-e", config], &[]);
         std::fs::read_to_string(file).unwrap()
     };
     let (server, agent) = (of("server1"), of("agent1"));
@@ -149,11 +149,11 @@ fn an_agent_gets_no_settings_of_servers() {
 
 #[test]
 fn user_data_for_k3s_has_the_settings_of_its_role_and_the_inventorys_channel() {
-    let place = Place::new();
+    let fixture = RenderFixture::new();
     let vars = "{distribution: k3s, k3s_channel: v1.35, k3s_env: {HTTPS_PROXY: 'http://proxy:3128'}, \
                 config: {flannel-backend: none, tls-san: [x], node-label: [rack=a]}}";
     let of = |host: &str| {
-        let file = place.file(host, &["cloud-init", "--host", host, "-e", vars], &[]);
+        let file = fixture.file(host, &["cloud-init", "--host", host, "-e", vars], &[]);
         std::fs::read_to_string(file).unwrap()
     };
     let (server, agent) = (of("server2"), of("agent1"));
@@ -172,15 +172,15 @@ fn user_data_for_k3s_has_the_settings_of_its_role_and_the_inventorys_channel() {
 
 #[test]
 #[ignore = "needs systemd and cloud-init: run `cargo xtask test`"]
-fn systemd_and_cloud_init_take_what_is_for_them() {
-    let place = Place::new();
+fn systemd_and_cloud_init_accept_the_rendered_files() {
+    let fixture = RenderFixture::new();
     let binary = [("/usr/local/bin/k3sup-rs", support::BINARY)];
     for (name, host) in [("k3sup.service", "server1"), ("k3sup-agent.service", "agent1")] {
-        let unit = place.file(name, &["systemd", "--host", host], &binary);
-        let output = judge("systemd-analyze", &["verify", unit.to_str().unwrap()]);
+        let unit = fixture.file(name, &["systemd", "--host", host], &binary);
+        let output = run_validator("systemd-analyze", &["verify", unit.to_str().unwrap()]);
         assert!(output.status.success(), "{}", shown(&output));
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(!said.contains(name), "{said}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(!stderr.contains(name), "{stderr}");
     }
     let first = ["cloud-init", "--host", "server1", "--first"];
     for (name, args) in [
@@ -188,19 +188,19 @@ fn systemd_and_cloud_init_take_what_is_for_them() {
         ("server", &["cloud-init", "--host", "server2"]),
         ("k3s", &["cloud-init", "--host", "agent1", "--with-token", "-e", "distribution=k3s"]),
     ] {
-        let data = place.file(name, args, &[]);
-        let output = judge("cloud-init", &["schema", "-c", data.to_str().unwrap()]);
+        let data = fixture.file(name, args, &[]);
+        let output = run_validator("cloud-init", &["schema", "-c", data.to_str().unwrap()]);
         assert!(output.status.success(), "{name}: {}", shown(&output));
     }
 }
 
 #[test]
 fn a_token_is_printed_only_when_asked_for_and_never_without_a_warning() {
-    let place = Place::new();
+    let fixture = RenderFixture::new();
     let k3s = ["k3os", "--host", "server2"];
-    let plain = place.render(&k3s);
+    let plain = fixture.render(&k3s);
     assert!(!shown(&plain).contains("hunter22"), "{}", shown(&plain));
-    let open = place.render(&[k3s.as_slice(), &["--with-token"]].concat());
+    let open = fixture.render(&[k3s.as_slice(), &["--with-token"]].concat());
     assert!(
         String::from_utf8_lossy(&open.stdout).contains("token: \"hunter22"),
         "{}",
@@ -208,18 +208,18 @@ fn a_token_is_printed_only_when_asked_for_and_never_without_a_warning() {
     );
     assert!(String::from_utf8_lossy(&open.stderr).contains("warning: "), "{}", shown(&open));
     // A built-in node only joins a cluster that it can verify.
-    let bare = place.render(&["cloud-init", "--host", "server2", "--with-token"]);
+    let bare = fixture.render(&["cloud-init", "--host", "server2", "--with-token"]);
     assert_eq!(bare.status.code(), Some(5), "{}", shown(&bare));
     assert!(String::from_utf8_lossy(&bare.stderr).contains("token show"), "{}", shown(&bare));
 }
 
 #[test]
-fn who_is_meant_must_be_clear() {
-    let place = Place::new();
-    let two = place.render(&["keepalived"]);
+fn an_ambiguous_or_inapplicable_host_is_refused() {
+    let fixture = RenderFixture::new();
+    let two = fixture.render(&["keepalived"]);
     assert_eq!(two.status.code(), Some(5));
     assert!(String::from_utf8_lossy(&two.stderr).contains("--host: lb1, lb2"), "{}", shown(&two));
-    let other = place.render(&["haproxy", "--host", "server1"]);
+    let other = fixture.render(&["haproxy", "--host", "server1"]);
     assert_eq!(other.status.code(), Some(5));
     assert!(
         String::from_utf8_lossy(&other.stderr).contains("it applies to: lb1"),

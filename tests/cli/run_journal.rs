@@ -17,9 +17,9 @@ const SLOW: &str = "\
 ";
 
 /// A process that is killed on drop.
-struct Killed(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Killed {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         // The process may have exited already.
         let _ = self.0.kill();
@@ -32,16 +32,16 @@ fn runs(lab: &Lab) -> Vec<Json> {
 }
 
 #[test]
-fn the_second_operator_is_told_who_works_and_what_died_is_seen() {
+fn the_lock_holder_is_reported_and_a_killed_run_is_recorded() {
     let lab = Lab::new(1, 0);
     assert!(runs(&lab).is_empty());
     lab.up(&[]);
-    let made = runs(&lab);
-    assert_eq!(made.len(), 1, "{made:#?}");
-    assert_eq!((&made[0]["what"], &made[0]["outcome"]), (&"up".into(), &"ok".into()));
-    assert_eq!(made[0]["inventory"], lab.inventory_path());
-    assert_eq!(made[0]["cluster"], lab.name.as_str());
-    assert!(made[0]["by"].as_str().unwrap().contains(" pid "));
+    let recorded = runs(&lab);
+    assert_eq!(recorded.len(), 1, "{recorded:#?}");
+    assert_eq!((&recorded[0]["what"], &recorded[0]["outcome"]), (&"up".into(), &"ok".into()));
+    assert_eq!(recorded[0]["inventory"], lab.inventory_path());
+    assert_eq!(recorded[0]["cluster"], lab.name.as_str());
+    assert!(recorded[0]["by"].as_str().unwrap().contains(" pid "));
 
     let slow = lab.dir.path().join("slow.yml");
     std::fs::write(&slow, SLOW).unwrap();
@@ -51,7 +51,7 @@ fn the_second_operator_is_told_who_works_and_what_died_is_seen() {
         .spawn()
         .unwrap();
     let pid = first.id();
-    let mut first = Killed(first);
+    let mut first = KillOnDrop(first);
     let lock = lab.host_dir("server1").join("run/k3sup-rs/lock");
     wait_for("the first operator to take the lock", || lock.exists().then_some(()));
 
@@ -65,39 +65,39 @@ fn the_second_operator_is_told_who_works_and_what_died_is_seen() {
 
     let second = lab.run(["reset", "-i", lab.inventory_path(), "--yes"]);
     assert_eq!(second.status.code(), Some(8), "{}", shown(&second));
-    let told = String::from_utf8_lossy(&second.stderr).into_owned();
+    let stderr = String::from_utf8_lossy(&second.stderr).into_owned();
     for part in [&format!("pid {pid} for `play slow.yml` since 2"), "ago)", "--break-lock"] {
-        assert!(told.contains(part), "{part}: {told}");
+        assert!(stderr.contains(part), "{part}: {stderr}");
     }
-    let made = runs(&lab);
-    assert_eq!(made[0]["what"], "reset");
-    assert_eq!((&made[0]["outcome"], &made[0]["exit"]), (&"failed".into(), &8.into()));
-    assert!(made[0]["message"].as_str().unwrap().contains("is held by"), "{made:#?}");
+    let recorded = runs(&lab);
+    assert_eq!(recorded[0]["what"], "reset");
+    assert_eq!((&recorded[0]["outcome"], &recorded[0]["exit"]), (&"failed".into(), &8.into()));
+    assert!(recorded[0]["message"].as_str().unwrap().contains("is held by"), "{recorded:#?}");
     assert_eq!(
-        (&made[2]["what"], &made[2]["outcome"]),
+        (&recorded[2]["what"], &recorded[2]["outcome"]),
         (&"play slow.yml".into(), &"running".into())
     );
 
     first.0.kill().unwrap();
     first.0.wait().unwrap();
-    let made = runs(&lab);
-    assert_eq!(made[2]["outcome"], "died");
-    let id = made[2]["id"].as_str().unwrap();
-    let story = lab.ok(["runs", "show", id]);
+    let recorded = runs(&lab);
+    assert_eq!(recorded[2]["outcome"], "died");
+    let id = recorded[2]["id"].as_str().unwrap();
+    let details = lab.ok(["runs", "show", id]);
     for part in
         ["result     died", "TASK [Mark]", "changed: [server1]", "k3sup-rs play slow.yml -i"]
     {
-        assert!(story.contains(part), "{part}: {story}");
+        assert!(details.contains(part), "{part}: {details}");
     }
     // The lock belongs to a dead process, so the next run does not wait for it.
     lab.up(&[]);
     assert_eq!(runs(&lab)[0]["outcome"], "ok");
     let table = lab.ok(["runs", "ls", "--limit", "2"]);
     assert_eq!(table.lines().count(), 3, "{table}");
-    let story: Json =
+    let details: Json =
         serde_json::from_str(&lab.ok(["runs", "show", "last", "--output", "json"])).unwrap();
-    assert_eq!(story["what"], "up");
-    assert!(story["events"].as_array().unwrap().len() > 3);
+    assert_eq!(details["what"], "up");
+    assert!(details["events"].as_array().unwrap().len() > 3);
     let unknown = lab.run(["runs", "show", "nothing"]);
     assert_eq!(unknown.status.code(), Some(5), "{}", shown(&unknown));
 }

@@ -98,8 +98,8 @@ fn a_directory_of_a_newer_format_is_refused_by_name() {
     std::fs::write(&path, text.replacen('{', "{\"format\": 2,", 1)).unwrap();
     let output = command(&data).output().unwrap();
     assert!(!output.status.success());
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(said.contains("identity.json: has format 2, this version reads up to 1"), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(stderr.contains("identity.json: has format 2, this version reads up to 1"), "{stderr}");
 }
 
 /// Records the fixture. Run this only for a new format, under a new file name.

@@ -6,7 +6,7 @@ use crate::support::{Lab, shown};
 
 /// Starts a joining server, and asserts its exit code and error message.
 #[track_caller]
-fn refused(lab: &Lab, token: &str, more: &[&str], code: i32, says: &str) {
+fn refused(lab: &Lab, token: &str, more: &[&str], code: i32, expected: &str) {
     let dir = lab.dir.path().join("joiner");
     // Remove the leftovers of the previous attempt.
     let _ = fs::remove_dir_all(&dir);
@@ -26,7 +26,7 @@ fn refused(lab: &Lab, token: &str, more: &[&str], code: i32, says: &str) {
     args.extend(more);
     let output = lab.run(args);
     assert_eq!(output.status.code(), Some(code), "{}", shown(&output));
-    assert!(String::from_utf8_lossy(&output.stderr).contains(says), "{}", shown(&output));
+    assert!(String::from_utf8_lossy(&output.stderr).contains(expected), "{}", shown(&output));
     assert!(
         !data.join("server/db/etcd/identity.json").exists(),
         "the server must not become a member"

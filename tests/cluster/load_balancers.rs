@@ -10,7 +10,7 @@ use crate::support::store::Store;
 use crate::support::{Lab, prerequisites, shown, wait_for};
 
 /// Returns a lab with three servers and a load balancer.
-fn balanced(patient: bool) -> Lab {
+fn load_balanced_lab(patient: bool) -> Lab {
     prerequisites::file("/usr/sbin/haproxy");
     let lab = Lab::new(3, 0);
     let mut text = std::fs::read_to_string(&lab.inventory).unwrap();
@@ -42,8 +42,8 @@ fn healthy(lab: &Lab) -> usize {
 
 #[test]
 #[ignore = "needs HAProxy: run `cargo xtask test`"]
-fn requests_through_haproxy_go_on_while_each_server_in_turn_is_killed() {
-    let lab = balanced(false);
+fn requests_through_haproxy_survive_the_loss_of_each_server() {
+    let lab = load_balanced_lab(false);
     lab.up(&[]);
     let second = lab.up(&[]);
     assert_eq!(second.matches("changed=0").count(), 4, "{second}");
@@ -70,7 +70,7 @@ fn requests_through_haproxy_go_on_while_each_server_in_turn_is_killed() {
 #[test]
 #[ignore = "needs HAProxy: run `cargo xtask test`"]
 fn a_reload_keeps_connections_and_refuses_none() {
-    let lab = balanced(true);
+    let lab = load_balanced_lab(true);
     lab.up(&[]);
     let endpoint = format!("https://{}:2379", address(&lab));
     let tls = lab.tls();
@@ -107,8 +107,8 @@ fn a_reload_keeps_connections_and_refuses_none() {
             lab.run(["up", "-i", lab.inventory_path(), "--yes", "-e", "loadbalancer_drain=2h"]);
         stop.store(true, std::sync::atomic::Ordering::Relaxed);
         assert!(output.status.success(), "{}", shown(&output));
-        let told = String::from_utf8_lossy(&output.stdout);
-        assert!(told.contains("Reload HAProxy"), "{told}");
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert!(stdout.contains("Reload HAProxy"), "{stdout}");
         caller.join().unwrap()
     });
     assert!(refused.is_empty(), "{refused:?}");
@@ -124,15 +124,15 @@ fn a_reload_keeps_connections_and_refuses_none() {
 #[test]
 #[ignore = "needs HAProxy: run `cargo xtask test`"]
 fn a_configuration_that_haproxy_refuses_does_not_replace_the_running_one() {
-    let lab = balanced(true);
+    let lab = load_balanced_lab(true);
     lab.up(&[]);
     let config = lab.host_dir("lb1").join("etc/haproxy/haproxy.cfg");
     let before = std::fs::read_to_string(&config).unwrap();
     let output =
         lab.run(["up", "-i", lab.inventory_path(), "--yes", "-e", "loadbalancer_drain=nonsense"]);
     assert_eq!(output.status.code(), Some(2), "{}", shown(&output));
-    let said = shown(&output);
-    assert!(said.contains("haproxy -c -f") && said.contains("hard-stop-after"), "{said}");
+    let printed = shown(&output);
+    assert!(printed.contains("haproxy -c -f") && printed.contains("hard-stop-after"), "{printed}");
     assert_eq!(std::fs::read_to_string(&config).unwrap(), before);
     let store = Store::at(&lab, &[format!("https://{}:2379", address(&lab))]);
     wait_for("a put through the old configuration", || store.put("still", "here").ok());

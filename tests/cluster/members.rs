@@ -20,7 +20,7 @@ fn member_id(status: &Json, node: &str) -> String {
 }
 
 /// Removes the line of `host` from the inventory.
-fn without(lab: &Lab, host: &str) {
+fn remove_from_inventory(lab: &Lab, host: &str) {
     let text = std::fs::read_to_string(&lab.inventory).unwrap();
     let rest: Vec<&str> =
         text.lines().filter(|line| !line.contains(&format!(" {host}:"))).collect();
@@ -36,7 +36,7 @@ fn pid(lab: &Lab, host: &str, service: &str) -> String {
 
 /// Asserts that all acknowledged writes are present and that the servers form one cluster.
 #[track_caller]
-fn assert_good(lab: &Lab, writer: Writer, servers: &[usize]) {
+fn assert_no_writes_lost(lab: &Lab, writer: Writer, servers: &[usize]) {
     writer.wait_for_more(5);
     let written = writer.stop();
     assert_one_cluster(lab, servers);
@@ -91,22 +91,22 @@ fn a_restart_is_one_server_at_a_time_and_the_leader_last() {
         assert_ne!(pid(&lab, &format!("server{}", at + 1), "k3sup"), *old);
     }
     assert_ne!(pid(&lab, "agent1", "k3sup-agent"), agent_before);
-    assert_good(&lab, writer, &[1, 2, 3]);
+    assert_no_writes_lost(&lab, writer, &[1, 2, 3]);
     assert_up_changes_nothing(&lab, 5);
 }
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
-fn who_is_removed_is_gone_from_everywhere_and_the_last_server_stays() {
+fn remove_deletes_a_node_everywhere_and_refuses_the_last_server() {
     let lab = Lab::new(3, 2);
     lab.up(&[]);
     lab.wait_until_healthy(3, 5);
     let writer = Writer::start(&lab, &[1, 2], "during-remove");
-    let said = lab.operate_ok(&["remove", "agent2"]);
-    assert!(said.contains("inventory.yaml:") && said.contains("agent2: {ansible_host"), "{said}");
+    let printed = lab.operate_ok(&["remove", "agent2"]);
+    assert!(printed.contains("inventory.yaml:") && printed.contains("agent2: {ansible_host"), "{printed}");
     lab.wait_until_healthy(3, 4);
     assert!(!lab.host_dir("agent2").join("var/lib/k3sup").exists());
-    without(&lab, "agent2");
+    remove_from_inventory(&lab, "agent2");
 
     // Remove a dead server, whose host cannot be cleaned up.
     lab.lab("kill", "server3");
@@ -116,7 +116,7 @@ fn who_is_removed_is_gone_from_everywhere_and_the_last_server_stays() {
     let why = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(why.contains("1 of 2 voters are left and 2 are needed: server3 is down"), "{why}");
     lab.operate_ok(&["remove", "server3"]);
-    without(&lab, "server3");
+    remove_from_inventory(&lab, "server3");
     let status_after = lab.wait_until_healthy(2, 3);
     assert_eq!(status["cluster_id"], status_after["cluster_id"]);
     // The `server:` setting of the other servers points to a remaining server.
@@ -125,10 +125,10 @@ fn who_is_removed_is_gone_from_everywhere_and_the_last_server_stays() {
         let text = std::fs::read_to_string(file).unwrap();
         assert!(!text.contains(&lab.server_address(3)), "{text}");
     }
-    assert_good(&lab, writer, &[1, 2]);
+    assert_no_writes_lost(&lab, writer, &[1, 2]);
 
     lab.operate_ok(&["remove", "server2"]);
-    without(&lab, "server2");
+    remove_from_inventory(&lab, "server2");
     lab.wait_until_healthy(1, 2);
     let last = lab.operate(&["remove", "server1"]);
     assert_eq!(last.status.code(), Some(6), "{}", shown(&last));
@@ -164,8 +164,8 @@ fn a_server_is_replaced_by_itself_at_a_new_address_and_by_another() {
     let gone = lab.operate(&["replace", "server3"]);
     assert_eq!(gone.status.code(), Some(4), "{}", shown(&gone));
     let address = format!("{}.33", lab.net);
-    let said = lab.operate_ok(&["replace", "server3", "--with", &address]);
-    assert!(said.contains(&format!("server3 is now at {address}")), "{said}");
+    let printed = lab.operate_ok(&["replace", "server3", "--with", &address]);
+    assert!(printed.contains(&format!("server3 is now at {address}")), "{printed}");
     let fourth = lab.wait_until_healthy(3, 4);
     assert_ne!(member_id(&third, "server3"), member_id(&fourth, "server3"));
     let text = std::fs::read_to_string(&lab.inventory).unwrap();
@@ -185,14 +185,14 @@ fn a_server_is_replaced_by_itself_at_a_new_address_and_by_another() {
         &format!("        server4: {{ansible_host: {}.14}}\n        server3:", lab.net),
     );
     std::fs::write(&lab.inventory, &with_four).unwrap();
-    let said = lab.operate_ok(&["replace", "server3", "--with", "server4"]);
-    assert!(said.contains("server4 has replaced server3"), "{said}");
+    let printed = lab.operate_ok(&["replace", "server3", "--with", "server4"]);
+    assert!(printed.contains("server4 has replaced server3"), "{printed}");
     let fifth = lab.wait_until_healthy(3, 4);
     assert!(!member_id(&fifth, "server4").is_empty());
-    without(&lab, "server3");
+    remove_from_inventory(&lab, "server3");
     assert_up_changes_nothing(&lab, 4);
     assert_eq!(first["cluster_id"], fifth["cluster_id"]);
-    assert_good(&lab, writer, &[1, 2, 4]);
+    assert_no_writes_lost(&lab, writer, &[1, 2, 4]);
 
     // An agent can be replaced too.
     lab.operate_ok(&["replace", "agent1"]);
@@ -201,7 +201,7 @@ fn a_server_is_replaced_by_itself_at_a_new_address_and_by_another() {
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
-fn a_replacement_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
+fn a_replacement_killed_at_any_point_completes_on_rerun() {
     let mut random = Random::new();
     let lab = Lab::new(3, 0);
     lab.up(&[]);
@@ -230,7 +230,7 @@ fn a_replacement_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
         assert_eq!(status["cluster_id"], cluster, "{status:#}");
     }
     assert_up_changes_nothing(&lab, 3);
-    assert_good(&lab, writer, &[1, 2, 3]);
+    assert_no_writes_lost(&lab, writer, &[1, 2, 3]);
 }
 
 #[test]
@@ -251,10 +251,10 @@ fn a_single_server_becomes_the_first_of_three_with_its_data() {
         net = lab.net
     );
     std::fs::write(&lab.inventory, text + &more).unwrap();
-    let said = lab.up(&[]);
-    assert!(!said.contains("failed="), "{said}");
+    let printed = lab.up(&[]);
+    assert!(!printed.contains("failed="), "{printed}");
     let status = lab.wait_until_healthy(3, 3);
     assert_eq!(status["cluster_id"], cluster);
-    assert_good(&lab, writer, &[1, 2, 3]);
+    assert_no_writes_lost(&lab, writer, &[1, 2, 3]);
     assert_up_changes_nothing(&lab, 3);
 }

@@ -24,7 +24,7 @@ fn text(path: &Path) -> &str {
 }
 
 /// Asserts that no server is fenced, every server votes, and exactly `nodes` nodes are ready.
-fn whole(lab: &Lab, nodes: usize) {
+fn assert_healthy(lab: &Lab, nodes: usize) {
     for server in ["server1", "server2", "server3"] {
         let fence = lab.host_dir(server).join("var/lib/k3sup/server/fence.json");
         assert!(!fence.exists(), "{server} is fenced");
@@ -38,7 +38,7 @@ fn pairs(lab: &Lab) -> Pairs {
 }
 
 #[test]
-fn a_living_cluster_goes_to_a_snapshot_and_back_again() {
+fn a_running_cluster_is_restored_and_rolled_back() {
     let lab = Lab::new(3, 1);
     lab.up(&[]);
     let writer = Writer::start(&lab, &ALL, "w");
@@ -54,13 +54,13 @@ fn a_living_cluster_goes_to_a_snapshot_and_back_again() {
     damaged[middle] ^= 1;
     let bad = lab.dir.path().join("damaged");
     std::fs::write(&bad, &damaged).unwrap();
-    let said = lab.refused("restore", &["--snapshot", text(&bad)], 5);
-    assert!(said.contains("nothing was stopped"), "{said}");
+    let printed = lab.refused("restore", &["--snapshot", text(&bad)], 5);
+    assert!(printed.contains("nothing was stopped"), "{printed}");
     std::fs::write(&bad, &damaged[..middle]).unwrap();
     lab.refused("restore", &["--snapshot", text(&bad)], 5);
     lab.refused("restore", &["--snapshot", "no-such-snapshot"], 5);
-    let said = lab.refused("restore", &["--snapshot", text(&file), "-e", "token=another"], 5);
-    assert!(said.contains("the token is not the one"), "{said}");
+    let printed = lab.refused("restore", &["--snapshot", text(&file), "-e", "token=another"], 5);
+    assert!(printed.contains("the token is not the one"), "{printed}");
     lab.refused("restore", &["--snapshot", text(&file), "--leave-out", "server3"], 6);
     lab.refused("recover", &[], 6);
     lab.refused("restore", &["--rollback"], 5);
@@ -69,10 +69,10 @@ fn a_living_cluster_goes_to_a_snapshot_and_back_again() {
     writer.wait_for_more(10);
     assert_eq!(cluster_on_disk(&lab, "server1"), Some(before));
 
-    let said = lab.ok(lab.args("restore", &["--snapshot", text(&file)]));
-    eprintln!("{said}");
-    assert!(said.contains("3 of 3 members hold the same data: revision "), "{said}");
-    assert!(said.contains("a safety snapshot of the current state is on server"), "{said}");
+    let printed = lab.ok(lab.args("restore", &["--snapshot", text(&file)]));
+    eprintln!("{printed}");
+    assert!(printed.contains("3 of 3 members hold the same data: revision "), "{printed}");
+    assert!(printed.contains("a safety snapshot of the current state is on server"), "{printed}");
     let written = writer.stop();
     let after = assert_one_cluster(&lab, &ALL);
     assert_ne!(after, before);
@@ -82,13 +82,13 @@ fn a_living_cluster_goes_to_a_snapshot_and_back_again() {
         let found = restored.get(key);
         assert_eq!(found, Some(&(key.clone(), *made)), "in the snapshot and lost: {key}");
     }
-    whole(&lab, 4);
+    assert_healthy(&lab, 4);
     let again = lab.up(&[]);
     assert_eq!(again.matches("changed=0").count(), 4, "{again}");
 
     lab.ok(lab.args("restore", &["--rollback"]));
     assert_eq!(assert_one_cluster(&lab, &ALL), before);
-    whole(&lab, 4);
+    assert_healthy(&lab, 4);
     let back = pairs(&lab);
     let first_lost = written.acknowledged.iter().find(|(key, _)| !back.contains_key(*key));
     // Only writes to the rolled-back cluster are missing.
@@ -103,10 +103,10 @@ fn a_living_cluster_goes_to_a_snapshot_and_back_again() {
     // `latest` must not select the safety snapshot of the state that a restore replaced.
     lab.ok(["snapshot", "save", "-i", lab.inventory_path(), "--name", "mine"]);
     lab.ok(lab.args("restore", &["--snapshot", text(&file)]));
-    let said = lab.ok(lab.args("restore", &["--snapshot", "latest"]));
-    assert!(said.contains("snapshot mine-server"), "{said}");
+    let printed = lab.ok(lab.args("restore", &["--snapshot", "latest"]));
+    assert!(printed.contains("snapshot mine-server"), "{printed}");
     assert_one_cluster(&lab, &ALL);
-    whole(&lab, 3);
+    assert_healthy(&lab, 3);
     let runs = lab.ok(["runs", "ls", "--limit", "50"]);
     assert!(
         runs.contains("restore --rollback") && runs.contains("restore --snapshot latest"),
@@ -116,10 +116,10 @@ fn a_living_cluster_goes_to_a_snapshot_and_back_again() {
         serde_json::from_str(&lab.ok(["runs", "ls", "--output", "json"])).unwrap();
     let mut runs = runs.as_array().unwrap().iter();
     let run = runs.find(|run| run["what"] == "restore --snapshot latest").unwrap();
-    let story = lab.ok(["runs", "show", run["id"].as_str().unwrap()]);
+    let details = lab.ok(["runs", "show", run["id"].as_str().unwrap()]);
     for step in ["server1: stop the node", "compare the members' data", "remove stale node agent1"]
     {
-        assert!(story.contains(step), "{step}: {story}");
+        assert!(details.contains(step), "{step}: {details}");
     }
 }
 
@@ -164,12 +164,12 @@ fn one_server_becomes_three_and_a_lost_quorum_is_recovered() {
     let recovered = pairs(&lab);
     written.assert_all_in(&recovered);
     more.assert_all_in(&recovered);
-    whole(&lab, 3);
+    assert_healthy(&lab, 3);
 }
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
-fn killed_anywhere_and_run_again_it_ends_in_one_restored_cluster() {
+fn a_restore_killed_at_any_point_completes_on_rerun() {
     let mut random = Random::new();
     let lab = Lab::new(3, 1);
     lab.up(&[]);
@@ -204,7 +204,7 @@ fn killed_anywhere_and_run_again_it_ends_in_one_restored_cluster() {
 fn check_restored(lab: &Lab, written: &support::cluster::WriteLog, revision: i64) {
     assert_one_cluster(lab, &ALL);
     written.assert_state_of(revision, &pairs(lab));
-    whole(lab, 4);
+    assert_healthy(lab, 4);
 }
 
 fn is_fenced(lab: &Lab) -> bool {

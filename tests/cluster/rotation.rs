@@ -20,7 +20,7 @@ use crate::support::store::{MAX_TRANSIENT_ERRORS, Store, is_transient};
 use crate::support::{Lab, shown, wait_for};
 
 /// Background clients that send requests until they are stopped.
-struct Callers {
+struct BackgroundClients {
     stop: Arc<AtomicBool>,
     calls: Arc<AtomicUsize>,
     threads: Vec<JoinHandle<Vec<String>>>,
@@ -44,21 +44,21 @@ async fn put(client: &Client, key: &str) -> Result<(), String> {
     called.map(drop).map_err(|status| format!("{status:?}"))
 }
 
-impl Callers {
-    fn begin(lab: &Lab) -> Self {
+impl BackgroundClients {
+    fn start(lab: &Lab) -> Self {
         let dir = lab.dir.path().join("clients");
         std::fs::create_dir(&dir).unwrap();
         let bundle = dir.join("bundle");
-        let callers =
+        let clients =
             Self { stop: Arc::default(), calls: Arc::default(), threads: Vec::new(), bundle, dir };
-        callers.take_bundle(lab, "first");
+        clients.take_bundle(lab, "first");
         let endpoints = lab.endpoints(&[1, 2, 3]);
-        let threads = [false, true].map(|anew| {
-            let (stop, calls) = (Arc::clone(&callers.stop), Arc::clone(&callers.calls));
-            let (bundle, endpoints) = (callers.bundle.clone(), endpoints.clone());
-            std::thread::spawn(move || call(anew, &bundle, &endpoints, &stop, &calls))
+        let threads = [false, true].map(|reconnect| {
+            let (stop, calls) = (Arc::clone(&clients.stop), Arc::clone(&clients.calls));
+            let (bundle, endpoints) = (clients.bundle.clone(), endpoints.clone());
+            std::thread::spawn(move || call(reconnect, &bundle, &endpoints, &stop, &calls))
         });
-        Self { threads: threads.into(), ..callers }
+        Self { threads: threads.into(), ..clients }
     }
 
     /// Atomically switches the second client to the control node's current bundle.
@@ -74,14 +74,14 @@ impl Callers {
     }
 
     /// Waits until more requests have succeeded.
-    fn more(&self) {
+    fn wait_for_more(&self) {
         let before = self.calls.load(Ordering::Relaxed);
         wait_for("calls", || (self.calls.load(Ordering::Relaxed) > before + 20).then_some(()));
     }
 
     /// Stops the clients, and asserts that all failures were [transient](is_transient).
-    fn end(self) {
-        self.more();
+    fn finish(self) {
+        self.wait_for_more();
         self.stop.store(true, Ordering::Relaxed);
         let failed: Vec<Vec<String>> =
             self.threads.into_iter().map(|thread| thread.join().unwrap()).collect();
@@ -91,7 +91,7 @@ impl Callers {
 
 /// Sends requests until `stop` is set, and returns the errors.
 fn call(
-    anew: bool,
+    reconnect: bool,
     bundle: &Path,
     endpoints: &[String],
     stop: &AtomicBool,
@@ -103,11 +103,11 @@ fn call(
         let mut kept = None;
         let mut number = 0_usize;
         while !stop.load(Ordering::Relaxed) {
-            if anew || kept.is_none() {
+            if reconnect || kept.is_none() {
                 kept = Some(client(bundle, &[endpoints[number % endpoints.len()].clone()]));
             }
             let result = match kept.as_ref().unwrap() {
-                Ok(client) => put(client, &format!("call-{anew}-{number}")).await,
+                Ok(client) => put(client, &format!("call-{reconnect}-{number}")).await,
                 Err(error) => Err(error.clone()),
             };
             match result {
@@ -115,7 +115,7 @@ fn call(
                 Err(error) if is_transient(&error) && passing < MAX_TRANSIENT_ERRORS => {
                     passing += 1
                 }
-                Err(error) => failed.push(format!("call {number}, reconnect {anew}: {error}")),
+                Err(error) => failed.push(format!("call {number}, reconnect {reconnect}: {error}")),
             }
             number += 1;
         }
@@ -137,7 +137,7 @@ fn content(lab: &Lab, host: &str, file: &str) -> String {
 }
 
 /// Asserts that all members hold the same data.
-fn same_everywhere(lab: &Lab) {
+fn assert_members_agree(lab: &Lab) {
     let revision = wait_for("a revision", || Store::of(lab, &[1, 2, 3]).revision().ok());
     let hash = |number| wait_for("a hash", || Store::of(lab, &[number]).hash(revision).ok());
     let hashes: BTreeSet<u32> = (1..=3).map(hash).collect();
@@ -147,11 +147,11 @@ fn same_everywhere(lab: &Lab) {
 }
 
 /// Returns the HTTP status with which a server's supervisor responds to this cluster token.
-fn answer(lab: &Lab, server: usize, secret: &str) -> u16 {
-    ask(lab, server, &basic("server", &secret.into()), "GET", "/v1-k3sup/status", b"")
+fn token_status(lab: &Lab, server: usize, secret: &str) -> u16 {
+    request_status(lab, server, &basic("server", &secret.into()), "GET", "/v1-k3sup/status", b"")
 }
 
-fn ask(
+fn request_status(
     lab: &Lab,
     server: usize,
     authorization: &HeaderValue,
@@ -162,9 +162,9 @@ fn ask(
     let ca = std::fs::read_to_string(lab.bundle().join("ca.crt")).unwrap();
     let connector = Connector::tls(tls::client(&ca, None, &[]).unwrap(), Duration::from_secs(30));
     let authority = format!("{}:6443", lab.server_address(server));
-    let asked = connector.ask(&authority, method, path, Some(authorization), body);
+    let request = connector.ask(&authority, method, path, Some(authorization), body);
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(asked).unwrap().status
+    runtime.block_on(request).unwrap().status
 }
 
 fn token(lab: &Lab) -> Token {
@@ -176,7 +176,7 @@ fn token(lab: &Lab) -> Token {
 fn certificates_and_the_token_are_replaced_and_no_call_fails() {
     let lab = Lab::new(3, 1);
     lab.up(&[]);
-    let callers = Callers::begin(&lab);
+    let clients = BackgroundClients::start(&lab);
     let leaves = [
         ("server1", "server/tls/etcd/server-client.crt"),
         ("server2", "server/tls/etcd/peer-server-client.crt"),
@@ -195,8 +195,8 @@ fn certificates_and_the_token_are_replaced_and_no_call_fails() {
         assert_ne!(*old, content(&lab, host, file), "{host} {file}");
     }
     assert_eq!(ca, content(&lab, "server1", "server/tls/server-ca.crt"));
-    callers.take_bundle(&lab, "rotated");
-    callers.more();
+    clients.take_bundle(&lab, "rotated");
+    clients.wait_for_more();
 
     let first = token(&lab);
     let args = ["token", "rotate", "-i", lab.inventory_path(), "--yes"];
@@ -212,21 +212,21 @@ fn certificates_and_the_token_are_replaced_and_no_call_fails() {
             assert_eq!(up.status.code(), Some(6), "{}", shown(&up));
         }
     }
-    let told = lab.ok(args);
-    assert!(told.contains("Token rotated"), "{told}");
+    let printed = lab.ok(args);
+    assert!(printed.contains("Token rotated"), "{printed}");
     let second = token(&lab);
     assert_ne!(first.password.expose(), second.password.expose());
     assert_eq!(first.ca_hash, second.ca_hash);
-    assert!(!told.contains(second.password.expose()));
+    assert!(!printed.contains(second.password.expose()));
     for server in 1..=3 {
-        assert_eq!(answer(&lab, server, second.password.expose()), 200);
-        assert_eq!(answer(&lab, server, first.password.expose()), 401);
+        assert_eq!(token_status(&lab, server, second.password.expose()), 200);
+        assert_eq!(token_status(&lab, server, first.password.expose()), 401);
         let kept = content(&lab, &format!("server{server}"), "server/token");
         assert_eq!(kept.trim(), second.text().expose());
     }
     let kept = std::fs::read_to_string(lab.host_dir("agent1").join("etc/k3sup/token")).unwrap();
     assert_eq!(kept.trim(), second.text().expose());
-    callers.end();
+    clients.finish();
     // The agent was not restarted, but uses the new token when it has to register again.
     let forget = br#"{"name":"agent1"}"#;
     let own = basic("server", &second.password);
@@ -239,16 +239,16 @@ fn certificates_and_the_token_are_replaced_and_no_call_fails() {
     };
     let before = wait_for("the agent", created);
     std::thread::sleep(Duration::from_secs(1));
-    assert_eq!(ask(&lab, 1, &own, "POST", "/v1-k3sup/node-delete", forget), 200);
+    assert_eq!(request_status(&lab, 1, &own, "POST", "/v1-k3sup/node-delete", forget), 200);
     wait_for("the agent to be a new node", || created().filter(|now| *now > before));
     let again = lab.up(&[]);
     assert_eq!(again.matches("changed=0").count(), 4, "{again}");
-    same_everywhere(&lab);
+    assert_members_agree(&lab);
 }
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
-fn agents_have_a_token_of_their_own_and_another_one_ends_it() {
+fn a_new_agent_token_invalidates_the_old_one() {
     let lab = Lab::new(2, 1);
     lab.add_vars("    agent_token: only-for-agents\n");
     lab.up(&[]);
@@ -257,7 +257,7 @@ fn agents_have_a_token_of_their_own_and_another_one_ends_it() {
     // The agent token can join agents but cannot read anything.
     let answers = |secret: &str| {
         let own = basic("node", &secret.into());
-        [1, 2].map(|server| ask(&lab, server, &own, "GET", "/v1-k3sup/status", b""))
+        [1, 2].map(|server| request_status(&lab, server, &own, "GET", "/v1-k3sup/status", b""))
     };
     assert_eq!((answers("only-for-agents"), answers("another-for-agents")), ([403; 2], [401; 2]));
     lab.replace_in_inventory("only-for-agents", "another-for-agents");
@@ -265,31 +265,31 @@ fn agents_have_a_token_of_their_own_and_another_one_ends_it() {
     assert!(kept().trim().ends_with("::node:another-for-agents"), "{}", kept());
     assert_eq!((answers("only-for-agents"), answers("another-for-agents")), ([401; 2], [403; 2]));
     // The server token is unchanged.
-    assert_eq!(answer(&lab, 2, token(&lab).password.expose()), 200);
+    assert_eq!(token_status(&lab, 2, token(&lab).password.expose()), 200);
     let again = lab.up(&[]);
     assert_eq!(again.matches("changed=0").count(), 3, "{again}");
 }
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
-fn the_cas_are_replaced_while_clients_call_and_the_old_ones_end() {
+fn ca_rotation_keeps_clients_working_and_retires_the_old_cas() {
     let lab = Lab::new(3, 1);
     lab.up(&[]);
-    let callers = Callers::begin(&lab);
+    let clients = BackgroundClients::start(&lab);
     let inventory = lab.inventory_path();
     let old = token(&lab);
     let until = |stage: &str| {
         lab.ok(["certificate", "rotate-ca", "-i", inventory, "--yes", "--until", stage])
     };
     until("trust");
-    callers.take_bundle(&lab, "trusting");
-    callers.more();
+    clients.take_bundle(&lab, "trusting");
+    clients.wait_for_more();
     // A stage is idempotent.
     until("trust");
     assert_eq!(token(&lab), old, "the old CA still signs");
     until("sign");
-    callers.take_bundle(&lab, "signed");
-    callers.more();
+    clients.take_bundle(&lab, "signed");
+    clients.wait_for_more();
     let new = token(&lab);
     assert_ne!(new.ca_hash, old.ca_hash);
     assert_eq!(new.password.expose(), old.password.expose());
@@ -303,8 +303,8 @@ fn the_cas_are_replaced_while_clients_call_and_the_old_ones_end() {
     child.kill().unwrap();
     child.wait().unwrap();
     lab.ok(args);
-    callers.take_bundle(&lab, "dropped");
-    callers.end();
+    clients.take_bundle(&lab, "dropped");
+    clients.finish();
 
     let ca = std::fs::read_to_string(lab.bundle().join("ca.crt")).unwrap();
     assert_eq!(ca.matches("BEGIN CERTIFICATE").count(), 1);
@@ -337,7 +337,7 @@ fn the_cas_are_replaced_while_clients_call_and_the_old_ones_end() {
     lab.lab("kill", "server2");
     std::fs::remove_dir_all(lab.host_dir("server2")).unwrap();
     lab.up(&[]);
-    same_everywhere(&lab);
+    assert_members_agree(&lab);
     let again = lab.up(&[]);
     assert_eq!(again.matches("changed=0").count(), 4, "{again}");
 }

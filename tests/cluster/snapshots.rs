@@ -28,13 +28,13 @@ fn listed(lab: &Lab) -> Vec<Json> {
     list["snapshots"].as_array().unwrap().clone()
 }
 
-fn of<'a>(list: &'a [Json], place: &str) -> Vec<&'a Json> {
-    list.iter().filter(|found| found["where"] == place).collect()
+fn snapshots_at<'a>(list: &'a [Json], location: &str) -> Vec<&'a Json> {
+    list.iter().filter(|found| found["where"] == location).collect()
 }
 
 fn snapshot(lab: &Lab, args: &[&str]) -> std::process::Output {
-    let (verb, rest) = args.split_first().unwrap();
-    lab.run([&["snapshot", verb, "-i", lab.inventory_path()], rest].concat())
+    let (subcommand, rest) = args.split_first().unwrap();
+    lab.run([&["snapshot", subcommand, "-i", lab.inventory_path()], rest].concat())
 }
 
 #[track_caller]
@@ -57,7 +57,7 @@ fn damage(path: &Path) {
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
-fn they_are_taken_while_a_client_writes_and_are_seen_in_one_table() {
+fn snapshots_are_taken_under_writes_and_listed_in_one_table() {
     let lab = Lab::new(3, 0);
     lab.up(&[]);
     let writer = Writer::start(&lab, &[1, 2, 3], "w");
@@ -72,7 +72,7 @@ fn they_are_taken_while_a_client_writes_and_are_seen_in_one_table() {
     let list = listed(&lab);
     assert_eq!(list.len(), 3, "{list:#?}");
     for (number, found) in (1..=3).zip(["server1", "server2", "server3"]) {
-        let found = of(&list, found)[0];
+        let found = snapshots_at(&list, found)[0];
         assert!(name_of(found).starts_with(&format!("mine-server{number}-")));
         assert_eq!(found["cluster_id"], format!("{cluster:x}"));
         assert!(found["verified_unix_s"].as_u64().is_some() && found["problem"].is_null());
@@ -82,7 +82,7 @@ fn they_are_taken_while_a_client_writes_and_are_seen_in_one_table() {
     snapshot_ok(&lab, &["verify", "--all"]);
 
     // Verification reports the damaged file and no other.
-    let victim = name_of(of(&list, "server2")[0]);
+    let victim = name_of(snapshots_at(&list, "server2")[0]);
     damage(&snapshots_dir(&lab, "server2").join(&victim));
     let output = snapshot(&lab, &["verify", "--all"]);
     assert_eq!(output.status.code(), Some(1), "{}", shown(&output));
@@ -96,10 +96,10 @@ fn they_are_taken_while_a_client_writes_and_are_seen_in_one_table() {
     let check = snapshot(&lab, &["rm", &victim, "--check"]);
     assert_eq!(check.status.code(), Some(7), "{}", shown(&check));
     assert_eq!(snapshot(&lab, &["rm", &victim]).status.code(), Some(9));
-    let told = snapshot_ok(&lab, &["rm", &victim, "--yes", "--output", "json"]);
-    let told: Json = serde_json::from_str(&told).unwrap();
+    let removal = snapshot_ok(&lab, &["rm", &victim, "--yes", "--output", "json"]);
+    let removal: Json = serde_json::from_str(&removal).unwrap();
     assert_eq!(
-        (&told["removed"][0]["name"], &told["problems"]),
+        (&removal["removed"][0]["name"], &removal["problems"]),
         (&victim.into(), &Json::Array(vec![]))
     );
     assert_eq!(listed(&lab).len(), 2);
@@ -115,8 +115,8 @@ fn they_are_taken_while_a_client_writes_and_are_seen_in_one_table() {
         .collect();
     let done = ["snapshot rm", "snapshot fetch", "snapshot save", "up"];
     assert_eq!(runs, done.into_iter().zip(["ok", "failed", "ok", "ok"]).collect::<Vec<_>>());
-    let story = lab.ok(["runs", "show", "last"]);
-    assert!(story.contains("TASK [remove mine-server2-"), "{story}");
+    let details = lab.ok(["runs", "show", "last"]);
+    assert!(details.contains("TASK [remove mine-server2-"), "{details}");
 }
 
 #[test]
@@ -176,8 +176,8 @@ fn s3_holds_copies_and_its_failures_harm_nothing() {
         s3.bucket
     );
     lab.add_vars(&snapshot_vars);
-    let said = lab.up(&["--diff"]);
-    assert!(!said.contains("s3cr3tkey"), "{said}");
+    let printed = lab.up(&["--diff"]);
+    assert!(!printed.contains("s3cr3tkey"), "{printed}");
     let config = |server: &str| lab.host_dir(server).join("etc/k3sup");
     let first = std::fs::read_to_string(config("server1").join("config.yaml")).unwrap();
     let second = std::fs::read_to_string(config("server2").join("config.yaml")).unwrap();
@@ -187,8 +187,8 @@ fn s3_holds_copies_and_its_failures_harm_nothing() {
 
     snapshot_ok(&lab, &["save", "--all"]);
     let list = listed(&lab);
-    assert_eq!((of(&list, "s3").len(), list.len()), (2, 4), "{list:#?}");
-    assert!(of(&list, "s3").iter().all(|found| found["revision"].as_i64().unwrap() > 0));
+    assert_eq!((snapshots_at(&list, "s3").len(), list.len()), (2, 4), "{list:#?}");
+    assert!(snapshots_at(&list, "s3").iter().all(|found| found["revision"].as_i64().unwrap() > 0));
     snapshot_ok(&lab, &["verify", "--all"]);
 
     // Retention is per server: one server's newer snapshots do not evict another's.
@@ -198,24 +198,24 @@ fn s3_holds_copies_and_its_failures_harm_nothing() {
     snapshot_ok(&lab, &["save", "--on", "server2", "--name", "etcd-snapshot"]);
     snapshot_ok(&lab, &["prune", "--yes"]);
     let list = listed(&lab);
-    let scheduled = |place: &str, server: &str| {
+    let scheduled = |location: &str, server: &str| {
         let base = format!("etcd-snapshot-{server}-");
-        of(&list, place).iter().filter(|found| name_of(found).starts_with(&base)).count()
+        snapshots_at(&list, location).iter().filter(|found| name_of(found).starts_with(&base)).count()
     };
     assert_eq!((scheduled("s3", "server1"), scheduled("s3", "server2")), (2, 1), "{list:#?}");
     assert_eq!((scheduled("server1", "server1"), scheduled("server2", "server2")), (2, 1));
-    let left = of(&list, "s3").iter().map(|found| name_of(found)).next_back().unwrap();
+    let left = snapshots_at(&list, "s3").iter().map(|found| name_of(found)).next_back().unwrap();
     snapshot_ok(&lab, &["fetch", &left, "--from", "s3", "-o", "from-s3.snap", "--plain"]);
     // A restore downloads from S3: by URL, or by name if no server has the snapshot any more.
     let restore =
         |what: &str| lab.ok(["restore", "-i", lab.inventory_path(), "--yes", "--snapshot", what]);
-    let said = restore(&format!("s3://{}/lab/{left}", s3.bucket));
-    assert!(said.contains("2 of 2 members hold the same data"), "{said}");
+    let printed = restore(&format!("s3://{}/lab/{left}", s3.bucket));
+    assert!(printed.contains("2 of 2 members hold the same data"), "{printed}");
     for server in ["server1", "server2"] {
         std::fs::remove_dir_all(snapshots_dir(&lab, server)).unwrap();
     }
-    let said = restore("latest");
-    assert!(said.contains(&format!("snapshot {left}: ")), "{said}");
+    let printed = restore("latest");
+    assert!(printed.contains(&format!("snapshot {left}: ")), "{printed}");
     assert_one_cluster(&lab, &[1, 2]);
     assert!(s3.objects().iter().all(|key| key.starts_with("lab/")));
 
@@ -236,9 +236,9 @@ fn s3_holds_copies_and_its_failures_harm_nothing() {
     });
     // All diagnostic commands report the problem.
     let inventory = ["-i", lab.inventory_path()];
-    for verb in [&["status"][..], &["doctor"], &["up", "--check"]] {
-        let said = shown(&lab.run([verb, &inventory].concat()));
-        assert!(said.contains("its newest snapshot is on its own disk only"), "{verb:?}: {said}");
+    for subcommand in [&["status"][..], &["doctor"], &["up", "--check"]] {
+        let printed = shown(&lab.run([subcommand, &inventory].concat()));
+        assert!(printed.contains("its newest snapshot is on its own disk only"), "{subcommand:?}: {printed}");
     }
     assert!(counter(&lab, 1, "k3sup_snapshot_not_in_s3").is_some_and(|missing| missing > 0.5));
 }
@@ -281,8 +281,8 @@ fn a_schedule_fires_and_what_fails_is_seen_in_status_and_metrics() {
         counter(&lab, 1, "k3sup_snapshot_failures_total").filter(|failures| *failures > 0.0)
     });
     wait_for("the problem in the status", || standing()?["problem"].is_string().then_some(()));
-    let said = shown(&lab.run(["status", "-i", lab.inventory_path()]));
-    assert!(said.contains("server1: the last snapshot failed: "), "{said}");
+    let printed = shown(&lab.run(["status", "-i", lab.inventory_path()]));
+    assert!(printed.contains("server1: the last snapshot failed: "), "{printed}");
 }
 
 #[test]
@@ -369,7 +369,7 @@ fn snapshots_of_k3s_are_taken_by_k3s_and_shown_in_one_table() {
     assert_eq!(list.len(), 3, "{list:#?}");
     assert!(list.iter().all(|found| found["format"] == "etcd"));
     snapshot_ok(&lab, &["verify", "--all"]);
-    let victim = name_of(of(&list, "server2")[0]);
+    let victim = name_of(snapshots_at(&list, "server2")[0]);
     let path =
         lab.host_dir("server2").join("var/lib/rancher/k3s/server/db/snapshots").join(&victim);
     damage(&path);
@@ -396,7 +396,7 @@ fn snapshots_of_k3s_are_taken_by_k3s_and_shown_in_one_table() {
 }
 
 #[test]
-fn settings_that_cannot_be_meant_are_refused_with_their_line_and_without_secrets() {
+fn invalid_settings_are_refused_with_their_line_and_without_secrets() {
     let cases = [
         ("{schedule: 'often'}", "`often` is not a schedule"),
         ("{schedules: '0 3 * * *'}", "unknown field `schedules`"),
@@ -411,10 +411,10 @@ fn settings_that_cannot_be_meant_are_refused_with_their_line_and_without_secrets
         lab.add_vars(&format!("    snapshot: {text}\n"));
         for args in [["up", "--check"], ["snapshot", "ls"]] {
             let output = lab.run([&args[..], &["-i", lab.inventory_path()]].concat());
-            let said = shown(&output);
-            assert_eq!(output.status.code(), Some(5), "{text}: {said}");
-            assert!(said.contains(expected) && said.contains("inventory.yaml:"), "{text}: {said}");
-            assert!(!said.contains("hunter2"), "{text}: {said}");
+            let printed = shown(&output);
+            assert_eq!(output.status.code(), Some(5), "{text}: {printed}");
+            assert!(printed.contains(expected) && printed.contains("inventory.yaml:"), "{text}: {printed}");
+            assert!(!printed.contains("hunter2"), "{text}: {printed}");
         }
     }
 }

@@ -50,13 +50,13 @@ fn cut_after(address: &str, to: String, bytes: usize) -> String {
     std::thread::spawn(move || {
         for client in listener.incoming().flatten() {
             let (left, to) = (left.clone(), to.clone());
-            std::thread::spawn(move || carry(client, &to, &left));
+            std::thread::spawn(move || forward(client, &to, &left));
         }
     });
     endpoint
 }
 
-fn carry(mut client: TcpStream, to: &str, left: &AtomicUsize) {
+fn forward(mut client: TcpStream, to: &str, left: &AtomicUsize) {
     let Ok(mut server) = TcpStream::connect(to) else { return };
     let (mut back, mut answers) = (client.try_clone().unwrap(), server.try_clone().unwrap());
     std::thread::spawn(move || std::io::copy(&mut answers, &mut back));
@@ -106,7 +106,7 @@ async fn an_upload_that_is_cut_off_leaves_no_object_and_the_file_as_it_was() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs moto: run `cargo xtask test`"]
-async fn wrong_keys_are_said_to_be_wrong() {
+async fn wrong_keys_are_reported_as_denied() {
     let s3 = S3::start_rejecting_keys();
     let home = tempfile::tempdir().unwrap();
     let (path, view) = file(home.path(), 1000);
@@ -119,7 +119,7 @@ async fn wrong_keys_are_said_to_be_wrong() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_never_answers_is_given_up() {
+async fn an_unresponsive_server_times_out() {
     let listener = TcpListener::bind((subnet::address(), 0)).unwrap();
     let endpoint = listener.local_addr().unwrap().to_string();
     let home = tempfile::tempdir().unwrap();
@@ -131,7 +131,7 @@ async fn a_server_that_never_answers_is_given_up() {
 }
 
 /// Stores, lists, fetches and removes a snapshot of `bytes` bytes.
-async fn round(config: &S3Config, bytes: usize) {
+async fn round_trip(config: &S3Config, bytes: usize) {
     let home = tempfile::tempdir().unwrap();
     let (path, view) = file(home.path(), bytes);
     let bucket = Bucket::open(config).unwrap();
@@ -147,7 +147,7 @@ async fn round(config: &S3Config, bytes: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_service_takes_and_removes_snapshots_in_its_own_manner() {
+async fn upload_and_removal_work_with_each_providers_quirks() {
     let plain = Quirks::default();
     for (service, quirks) in [
         ("Amazon with Object Lock", Quirks { locked: true, ..plain }),
@@ -158,14 +158,14 @@ async fn every_service_takes_and_removes_snapshots_in_its_own_manner() {
         let running = MockS3::start(quirks);
         // Test both a single-request and a multipart upload.
         for bytes in [1000, 9 * 1024 * 1024] {
-            round(&config(&running.endpoint, Duration::from_secs(60)), bytes).await;
+            round_trip(&config(&running.endpoint, Duration::from_secs(60)), bytes).await;
         }
         assert_eq!((running.objects(), running.unfinished()), (Vec::new(), 0));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn parts_do_not_stay_when_the_time_is_over() {
+async fn a_timed_out_multipart_upload_is_aborted() {
     let stuck = MockS3::start(Quirks { stuck: true, ..Quirks::default() });
     let home = tempfile::tempdir().unwrap();
     let (path, view) = file(home.path(), 9 * 1024 * 1024);
@@ -176,24 +176,24 @@ async fn parts_do_not_stay_when_the_time_is_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_that_nobody_answers_is_sent_again() {
+async fn an_unanswered_request_is_retried() {
     let deaf = MockS3::start(Quirks { silent: 1, ..Quirks::default() });
-    round(&config(&deaf.endpoint, Duration::from_secs(8)), 1000).await;
+    round_trip(&config(&deaf.endpoint, Duration::from_secs(8)), 1000).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bucket_of_another_region_is_named_with_it() {
+async fn a_region_mismatch_reports_the_buckets_region() {
     let quirks = Quirks { region: Some("eu-central-1"), ..Quirks::default() };
     let far = MockS3::start(quirks);
     let bucket = Bucket::open(&config(&far.endpoint, Duration::from_secs(20))).unwrap();
     let error = bucket.list().await.unwrap_err().to_string();
-    let said = "the bucket is in the region eu-central-1, not in us-east-1 (etcd-s3-region)";
-    assert!(error.contains(said), "{error}");
+    let message = "the bucket is in the region eu-central-1, not in us-east-1 (etcd-s3-region)";
+    assert!(error.contains(message), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs MinIO: run `cargo xtask test`"]
-async fn a_minio_at_home_is_believed_by_its_own_certificate() {
+async fn a_self_hosted_minio_is_trusted_through_its_certificate() {
     let home = tempfile::tempdir().unwrap();
     let minio = Minio::start(home.path());
     let settings = S3Config {
@@ -204,7 +204,7 @@ async fn a_minio_at_home_is_believed_by_its_own_certificate() {
         ..config(&minio.endpoint, Duration::from_secs(60))
     };
     // The bucket has Object Lock: deleted objects are hidden, and retained for a day.
-    round(&settings, 9 * 1024 * 1024).await;
+    round_trip(&settings, 9 * 1024 * 1024).await;
     let stranger =
         S3Config { endpoint_ca: String::new(), timeout: Duration::from_secs(3), ..settings };
     let error = Bucket::open(&stranger).unwrap().list().await.unwrap_err();
@@ -223,9 +223,9 @@ fn the_proxy_of_the_environment_leads_to_s3() {
         command.env("http_proxy", proxy).output().unwrap()
     };
     let output = listed(&format!("http://{}", proxy.endpoint));
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!said.contains("S3 cannot"), "{said}");
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert!(!message.contains("S3 cannot"), "{message}");
     let output = listed(&format!("http://{}:1", subnet::address()));
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains("S3 cannot list"), "{said}");
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert!(message.contains("S3 cannot list"), "{message}");
 }

@@ -48,11 +48,11 @@ fn one_command_makes_a_cluster_and_a_second_one_changes_nothing() {
     assert_eq!(check.status.code(), Some(0), "{}", shown(&check));
     let third = lab.up(&[]);
     assert!(third.lines().count() <= 15 && third.contains("nothing to change"), "{third}");
-    drift_is_told_to_cron(&lab);
+    quiet_check_reports_only_drift(&lab);
 }
 
 /// `up --check --quiet` prints nothing until a host drifts from the desired state.
-fn drift_is_told_to_cron(lab: &Lab) {
+fn quiet_check_reports_only_drift(lab: &Lab) {
     let quiet = || lab.run(["up", "-i", lab.inventory_path(), "--check", "--quiet"]);
     let silent = quiet();
     assert_eq!(silent.status.code(), Some(0), "{}", shown(&silent));
@@ -79,7 +79,7 @@ fn a_check_touches_nothing() {
 }
 
 #[test]
-fn servers_that_listen_elsewhere_are_found_there() {
+fn servers_can_listen_on_a_custom_port() {
     let lab = Lab::new(1, 1);
     let text = std::fs::read_to_string(&lab.inventory).unwrap();
     let servers = "    servers:\n";

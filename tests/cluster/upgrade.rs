@@ -63,7 +63,7 @@ fn all_run(lab: &Lab, servers: usize, nodes: usize, version: &str) {
 }
 
 #[track_caller]
-fn assert_good(lab: &Lab, writer: Writer) {
+fn assert_no_writes_lost(lab: &Lab, writer: Writer) {
     writer.wait_for_more(5);
     let written = writer.stop();
     assert_one_cluster(lab, &[1, 2, 3]);
@@ -77,7 +77,7 @@ fn binary(lab: &Lab, host: &str, suffix: &str) -> PathBuf {
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
-fn versions_live_side_by_side_and_one_follows_the_other() {
+fn mixed_versions_serve_one_cluster_during_an_upgrade() {
     let lab = Lab::new(3, 1);
     lab.up(&[]);
     versions(&lab, 3, 4);
@@ -102,8 +102,8 @@ fn versions_live_side_by_side_and_one_follows_the_other() {
     assert!(restarted.status.success(), "{}", shown(&restarted));
     writer.wait_for_more(20);
 
-    let said = upgraded(&lab, &next, &[]);
-    assert!(said.contains("The nodes now run 0.2.0, but this program is 0.1.0"), "{said}");
+    let printed = upgraded(&lab, &next, &[]);
+    assert!(printed.contains("The nodes now run 0.2.0, but this program is 0.1.0"), "{printed}");
     all_run(&lab, 3, 4, "v0.2.0");
     for host in ["server1", "server2", "server3", "agent1"] {
         let previous = std::fs::read(binary(&lab, host, ".previous")).unwrap();
@@ -124,20 +124,20 @@ fn versions_live_side_by_side_and_one_follows_the_other() {
     assert!(why.contains("more than one minor ahead") && why.contains("0.3 first"), "{why}");
     let stranger = upgrade(&lab, Path::new("/bin/sh"), &[]);
     assert_eq!(stranger.status.code(), Some(5), "{}", shown(&stranger));
-    assert_good(&lab, writer);
+    assert_no_writes_lost(&lab, writer);
 }
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
-fn a_binary_that_does_not_come_up_is_taken_back() {
+fn a_binary_that_fails_to_start_is_rolled_back() {
     let lab = Lab::new(3, 0);
     lab.up(&[]);
     versions(&lab, 3, 3);
     let writer = Writer::start(&lab, &[1, 2, 3], "during-failure");
     let output = upgrade(&lab, &broken(&lab), &["-e", "upgrade_timeout=5"]);
     assert_eq!(output.status.code(), Some(2), "{}", shown(&output));
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(said.contains("did not start with the new binary"), "{said}");
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(printed.contains("did not start with the new binary"), "{printed}");
     all_run(&lab, 3, 3, "v0.1.0");
     let own = std::fs::read(BINARY).unwrap();
     for host in ["server1", "server2", "server3"] {
@@ -146,7 +146,7 @@ fn a_binary_that_does_not_come_up_is_taken_back() {
     }
     let up = lab.up(&[]);
     assert_eq!(up.matches("changed=0").count(), 3, "{up}");
-    assert_good(&lab, writer);
+    assert_no_writes_lost(&lab, writer);
 }
 
 #[test]
@@ -159,16 +159,16 @@ fn a_failed_copy_does_not_roll_back_to_the_binary_of_an_earlier_upgrade() {
     std::fs::write(binary(&lab, "server1", ".upgrading"), "").unwrap();
     let invalid = b"#!/bin/sh\n# k3sup-rs build 0.2.0;\nexit 1\n";
     let output = upgrade(&lab, &write(&lab.dir.path().join("invalid"), invalid), &[]);
-    let said = shown(&output);
-    assert_eq!(output.status.code(), Some(2), "{said}");
-    assert!(said.contains("the step \"Copy the given binary\" failed on server1"), "{said}");
-    assert!(!said.contains("Restart"), "{said}");
+    let printed = shown(&output);
+    assert_eq!(output.status.code(), Some(2), "{printed}");
+    assert!(printed.contains("the step \"Copy the given binary\" failed on server1"), "{printed}");
+    assert!(!printed.contains("Restart"), "{printed}");
     assert!(std::fs::read(binary(&lab, "server1", "")).unwrap() == std::fs::read(BINARY).unwrap());
 }
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
-fn an_upgrade_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
+fn an_upgrade_killed_at_any_point_completes_on_rerun() {
     let mut random = Random::new();
     let lab = Lab::new(3, 0);
     lab.up(&[]);
@@ -206,7 +206,7 @@ fn an_upgrade_killed_anywhere_and_run_again_ends_as_if_undisturbed() {
             assert!(!binary(&lab, host, ".upgrading").exists());
         }
     }
-    assert_good(&lab, writer);
+    assert_no_writes_lost(&lab, writer);
 }
 
 #[test]
@@ -232,5 +232,5 @@ fn manual_a_cluster_of_an_earlier_release_is_upgraded_under_load() {
     let written = writer.written();
     eprintln!("{} writes, {} failed", written.acknowledged.len(), written.errors.len());
     assert!(written.errors.is_empty(), "{:#?}", written.errors);
-    assert_good(&lab, writer);
+    assert_no_writes_lost(&lab, writer);
 }

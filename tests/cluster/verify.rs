@@ -13,7 +13,7 @@ use crate::support::{Lab, shown, wait_for};
 
 #[test]
 #[ignore = "slow: run `cargo xtask test`"]
-fn the_drill_measures_loses_nothing_and_puts_all_back() {
+fn the_drill_measures_outages_loses_nothing_and_restarts_services() {
     let lab = Lab::new(3, 0);
     lab.up(&[]);
     let args = ["verify", "-i", lab.inventory_path(), "--seconds", "1"];
@@ -21,28 +21,28 @@ fn the_drill_measures_loses_nothing_and_puts_all_back() {
     assert_eq!(check.status.code(), Some(7), "{}", shown(&check));
     // An unrelated election may have changed the leader in the meantime.
     let drill = || verdict(&lab.ok([&args[..], &["--output", "json"]].concat()));
-    let met_last = |told: &Json| told["failures"][5]["led"] == true;
-    let told = (0..3).map(|_| drill()).find(met_last).expect("the leader is tested last");
-    let rows = told["failures"].as_array().unwrap();
+    let met_last = |report: &Json| report["failures"][5]["led"] == true;
+    let report = (0..3).map(|_| drill()).find(met_last).expect("the leader is tested last");
+    let rows = report["failures"].as_array().unwrap();
     let kinds: Vec<&str> = rows.iter().map(|row| row["failure"].as_str().unwrap()).collect();
-    assert_eq!(kinds, ["stopped", "stopped", "stopped", "killed", "killed", "killed"], "{told:#}");
+    assert_eq!(kinds, ["stopped", "stopped", "stopped", "killed", "killed", "killed"], "{report:#}");
     assert!(
         rows.iter().all(|row| row["outage_ms"].is_u64() && row["back_ms"].is_u64()),
-        "{told:#}"
+        "{report:#}"
     );
-    assert!(rows.iter().all(|row| row["writes"].as_u64() > Some(0)), "{told:#}");
-    assert!(told["acknowledged"].as_u64() > Some(0));
-    assert_eq!(told["lost"], Json::Array(Vec::new()));
+    assert!(rows.iter().all(|row| row["writes"].as_u64() > Some(0)), "{report:#}");
+    assert!(report["acknowledged"].as_u64() > Some(0));
+    assert_eq!(report["lost"], Json::Array(Vec::new()));
     lab.wait_until_healthy(3, 3);
     let store = Store::of(&lab, &[1, 2, 3]);
     let (_, pairs) = wait_for("a read", || store.all().ok());
     assert!(!pairs.keys().any(|key| key.starts_with("k3sup-verify/")), "markers are left");
 
-    let told = verdict(&lab.ok([&args[..], &["--quorum-loss", "--output", "json"]].concat()));
-    let row = &told["failures"][0];
-    assert_eq!((&row["failure"], &row["during"]), (&"quorum-lost".into(), &0.into()), "{told:#}");
-    assert!(row["retried"].as_u64() > Some(0), "{told:#}");
-    assert_eq!(told["lost"], Json::Array(Vec::new()));
+    let report = verdict(&lab.ok([&args[..], &["--quorum-loss", "--output", "json"]].concat()));
+    let row = &report["failures"][0];
+    assert_eq!((&row["failure"], &row["during"]), (&"quorum-lost".into(), &0.into()), "{report:#}");
+    assert!(row["retried"].as_u64() > Some(0), "{report:#}");
+    assert_eq!(report["lost"], Json::Array(Vec::new()));
     lab.wait_until_healthy(3, 3);
     let text = lab.ok(["runs", "ls"]);
     assert!(text.contains("verify --quorum-loss") && text.contains("   verify   "), "{text}");
@@ -80,7 +80,7 @@ fn the_drill_measures_loses_nothing_and_puts_all_back() {
 }
 
 #[test]
-fn a_cluster_that_is_no_lab_is_not_drilled_without_asking() {
+fn a_drill_outside_a_lab_requires_confirmation() {
     let dir = tempfile::tempdir().unwrap();
     let inventory = dir.path().join("inventory.yaml");
     let ended = |vars: &str, more: &[&str]| {

@@ -29,9 +29,9 @@ fn clients(real: &Etcd, ours: &SingleMember) -> [Client; 2] {
     [real.client(), connect(std::slice::from_ref(&ours.url), None).unwrap()]
 }
 
-type Told = Result<(), (Code, String)>;
+type CallStatus = Result<(), (Code, String)>;
 
-fn told<T>(answer: Result<T, tonic::Status>) -> Told {
+fn call_status<T>(answer: Result<T, tonic::Status>) -> CallStatus {
     answer.map(drop).map_err(|status| (status.code(), status.message().to_owned()))
 }
 
@@ -58,7 +58,7 @@ fn nested(outer: usize, inner: usize) -> pb::TxnRequest {
 
 #[tokio::test]
 #[ignore = "needs etcd 3.5: run `cargo xtask test`"]
-async fn smaller_limits_refuse_in_etcds_words() {
+async fn smaller_limits_give_the_same_errors_as_etcd() {
     let flags = ["--max-txn-ops=3", "--max-request-bytes=4000"];
     let (real, ours) = pair(&flags);
     let large = Err((Code::InvalidArgument, "etcdserver: request is too large".to_owned()));
@@ -66,16 +66,16 @@ async fn smaller_limits_refuse_in_etcds_words() {
     let many = Err((Code::InvalidArgument, many));
     for client in clients(&real, &ours) {
         let mut kv = client.kv.clone();
-        assert_eq!(told(kv.put(put_of("a".into(), 3000)).await), Ok(()));
-        assert_eq!(told(kv.put(put_of("a".into(), 4000)).await), large);
-        assert_eq!(told(kv.txn(txn_of(3)).await), Ok(()));
-        assert_eq!(told(kv.txn(txn_of(4)).await), many);
-        assert_eq!(told(kv.txn(nested(2, 1)).await), Ok(()));
-        assert_eq!(told(kv.txn(nested(2, 2)).await), many);
+        assert_eq!(call_status(kv.put(put_of("a".into(), 3000)).await), Ok(()));
+        assert_eq!(call_status(kv.put(put_of("a".into(), 4000)).await), large);
+        assert_eq!(call_status(kv.txn(txn_of(3)).await), Ok(()));
+        assert_eq!(call_status(kv.txn(txn_of(4)).await), many);
+        assert_eq!(call_status(kv.txn(nested(2, 1)).await), Ok(()));
+        assert_eq!(call_status(kv.txn(nested(2, 2)).await), many);
         let mut compare = txn_of(1);
         let equal = pb::Compare { key: "a".into(), ..Default::default() };
         compare.compare = vec![equal; 4];
-        assert_eq!(told(kv.txn(compare).await), many);
+        assert_eq!(call_status(kv.txn(compare).await), many);
     }
 }
 
@@ -86,10 +86,10 @@ async fn larger_limits_let_more_through() {
     let (real, ours) = pair(&flags);
     for client in clients(&real, &ours) {
         let mut kv = client.kv.clone();
-        assert_eq!(told(kv.put(put_of("a".into(), 4_000_000)).await), Ok(()));
-        assert_eq!(told(kv.txn(txn_of(300)).await), Ok(()));
-        assert_eq!(told(kv.txn(txn_of(301)).await).unwrap_err().0, Code::InvalidArgument);
-        let large = told(kv.put(put_of("a".into(), 4_194_304)).await).unwrap_err();
+        assert_eq!(call_status(kv.put(put_of("a".into(), 4_000_000)).await), Ok(()));
+        assert_eq!(call_status(kv.txn(txn_of(300)).await), Ok(()));
+        assert_eq!(call_status(kv.txn(txn_of(301)).await).unwrap_err().0, Code::InvalidArgument);
+        let large = call_status(kv.put(put_of("a".into(), 4_194_304)).await).unwrap_err();
         assert_eq!(large.1, "etcdserver: request is too large");
     }
 }
@@ -130,14 +130,14 @@ fn a_silent_client_is_dropped_after_the_times_given() {
     let flags = ["--grpc-keepalive-interval=1s", "--grpc-keepalive-timeout=1s"];
     let (real, ours) = pair(&flags);
     for url in [&real.url, &ours.url] {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut stream = TcpStream::connect(url.strip_prefix("http://").unwrap()).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
         // Send the preface and an empty SETTINGS frame, then stay silent.
         stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
-        let mut said = Vec::new();
-        let ended = stream.read_to_end(&mut said);
-        let took = begun.elapsed();
+        let mut received = Vec::new();
+        let ended = stream.read_to_end(&mut received);
+        let took = started_at.elapsed();
         assert!(took > Duration::from_millis(1500), "{url}: {took:?} {ended:?}");
         let waits = |kind: ErrorKind| matches!(kind, ErrorKind::WouldBlock | ErrorKind::TimedOut);
         let is_open = ended.as_ref().is_err_and(|error| waits(error.kind()));
@@ -177,7 +177,7 @@ fn counted(url: &str, families: &[&str]) -> Vec<String> {
 
 #[tokio::test]
 #[ignore = "needs etcd 3.5: run `cargo xtask test`"]
-async fn what_was_done_is_counted_alike() {
+async fn metrics_match_etcd() {
     const FAMILIES: [&str; 12] = [
         "etcd_mvcc_put_total",
         "etcd_mvcc_delete_total",

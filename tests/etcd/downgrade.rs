@@ -12,7 +12,7 @@ use crate::support::member::SingleMember;
 use crate::support::three_members::ThreeMembers;
 
 /// The timeout error of etcd 3.5.
-const LATE: &str = "etcdserver: request timed out";
+const TIMED_OUT: &str = "etcdserver: request timed out";
 
 async fn ask(client: &Client, action: i32, version: &str) -> Result<String, (Code, String)> {
     let request = pb::DowngradeRequest { action, version: version.to_owned() };
@@ -27,13 +27,13 @@ async fn ask(client: &Client, action: i32, version: &str) -> Result<String, (Cod
     }
 }
 
-fn is_late(answer: &Result<String, (Code, String)>) -> bool {
-    answer.as_ref().is_err_and(|(_, text)| text == LATE)
+fn is_timeout(answer: &Result<String, (Code, String)>) -> bool {
+    answer.as_ref().is_err_and(|(_, text)| text == TIMED_OUT)
 }
 
 #[tokio::test]
 #[ignore = "needs etcd 3.5: run `cargo xtask test`"]
-async fn the_same_is_answered_and_refused() {
+async fn responses_and_errors_match_etcd() {
     let real = Etcd::start();
     let real = real_ready(real).await;
     // Raise our request timeout, so that only etcd can time out.
@@ -82,13 +82,13 @@ async fn the_same_is_answered_and_refused() {
         let own = own.map(|version| if version == "3.6.0" { "3.5.0".to_owned() } else { version });
         let mut etcds = ask(&real_client, action, version).await;
         for _ in 0..5 {
-            if action == i32::from(Validate) && is_late(&etcds) {
+            if action == i32::from(Validate) && is_timeout(&etcds) {
                 etcds = ask(&real_client, action, version).await;
             }
         }
         // etcd 3.5 records the change, but the request times out.
         let is_recorded = action != i32::from(Validate) && own.as_deref() == Ok("3.5.0");
-        if !(is_recorded && is_late(&etcds)) {
+        if !(is_recorded && is_timeout(&etcds)) {
             assert_eq!(own, etcds, "request {number}: {action} {version:?}");
         }
     }
@@ -112,7 +112,7 @@ async fn real_ready(real: Etcd) -> Etcd {
 }
 
 #[tokio::test]
-async fn all_members_know_of_it_also_after_they_were_killed() {
+async fn a_downgrade_reaches_all_members_and_survives_a_restart() {
     let trio = ThreeMembers::new();
     let all = [1, 2, 3];
     let mut members: Vec<_> = all.iter().map(|member| trio.start(*member, &all, &[])).collect();

@@ -135,7 +135,7 @@ fn invalid() -> (Code, String) {
 
 #[tokio::test]
 #[ignore = "needs etcd 3.5: run `cargo xtask test`"]
-async fn each_believes_the_tokens_of_the_other() {
+async fn each_accepts_the_tokens_of_the_other() {
     for (method, private, public) in [
         ("RS256", "rsa.key", Some("rsa.pub")),
         ("PS384", "rsa-other.key", None),
@@ -160,7 +160,7 @@ async fn each_believes_the_tokens_of_the_other() {
 
 #[tokio::test]
 #[ignore = "needs etcd 3.5: run `cargo xtask test`"]
-async fn both_refuse_the_same_tokens_in_the_same_words() {
+async fn both_reject_the_same_tokens_with_the_same_errors() {
     let given = flag("RS256", Some("rsa.key"), Some("rsa.pub"));
     let real = Side::real(&given).await;
     let ours = Side::ours(&given).await;
@@ -204,7 +204,7 @@ async fn both_refuse_the_same_tokens_in_the_same_words() {
 
 #[tokio::test]
 #[ignore = "needs etcd 3.5: run `cargo xtask test`"]
-async fn both_refuse_a_token_past_its_end() {
+async fn both_reject_an_expired_token() {
     let given = flag_for(SHORT, "RS256", Some("rsa.key"), Some("rsa.pub"));
     let real = Side::real(&given).await;
     let ours = Side::ours(&given).await;
@@ -237,7 +237,7 @@ async fn with_a_public_key_alone_tokens_are_checked_and_none_is_made() {
 
 #[test]
 #[ignore = "needs etcd 3.5: run `cargo xtask test`"]
-fn options_that_cannot_be_meant_are_refused_at_the_start() {
+fn invalid_options_are_rejected_at_startup() {
     let rsa = format!("pub-key={},priv-key={}", key("rsa.pub"), key("rsa.key"));
     let gone = format!("jwt,sign-method=RS256,priv-key={}", key("gone.key"));
     for (value, text) in [
@@ -253,8 +253,8 @@ fn options_that_cannot_be_meant_are_refused_at_the_start() {
         let directory = tempfile::tempdir().unwrap();
         let flag = format!("--auth-token={value}");
         let own = Member::start(support::BINARY.as_ref(), directory.path(), &["etcd", &flag], &[]);
-        let said = own.wait_for_exit();
-        assert!(said.contains(&format!("--auth-token: {text}")) || said.contains(text), "{said}");
+        let log = own.wait_for_exit();
+        assert!(log.contains(&format!("--auth-token: {text}")) || log.contains(text), "{log}");
         let url = format!("http://{}:0", subnet::address());
         let output = Command::new(etcd_program("etcd"))
             .args([&flag, "--listen-peer-urls", &url, "--listen-client-urls", &url])
@@ -265,7 +265,7 @@ fn options_that_cannot_be_meant_are_refused_at_the_start() {
             .output()
             .unwrap();
         assert!(!output.status.success());
-        let said = support::etcd::text(&output);
-        assert!(said.contains(text), "{value}: {said}");
+        let log = support::etcd::text(&output);
+        assert!(log.contains(text), "{value}: {log}");
     }
 }

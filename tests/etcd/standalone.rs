@@ -80,8 +80,8 @@ fn three_members_begin_survive_and_come_back() {
     // A member that lost its data must not bootstrap a second cluster.
     members[0].kill();
     std::fs::remove_dir_all(trio.directory.path().join("m1")).unwrap();
-    let said = trio.start(1, &all, &[]).wait_for_exit();
-    assert!(said.contains("has already been bootstrapped"), "{said}");
+    let response_text = trio.start(1, &all, &[]).wait_for_exit();
+    assert!(response_text.contains("has already been bootstrapped"), "{response_text}");
 
     // Replace the member as etcd's manual describes.
     let others = trio.store(&[2, 3]);
@@ -115,10 +115,10 @@ fn one_member_grows_and_one_that_is_removed_ends() {
         members.iter().find(|member| member.name == "m2").map(|member| member.id)
     });
     store.member_remove(id).unwrap();
-    let said = second.wait_for_exit();
-    assert!(said.contains("permanently removed from the cluster"), "{said}");
-    let said = trio.start(2, &[1, 2], &["--initial-cluster-state", "existing"]).wait_for_exit();
-    assert!(said.contains("permanently removed from the cluster"), "{said}");
+    let response_text = second.wait_for_exit();
+    assert!(response_text.contains("permanently removed from the cluster"), "{response_text}");
+    let response_text = trio.start(2, &[1, 2], &["--initial-cluster-state", "existing"]).wait_for_exit();
+    assert!(response_text.contains("permanently removed from the cluster"), "{response_text}");
     retry_transient("a write", || store.put("b", "2"));
 }
 
@@ -152,7 +152,7 @@ fn the_last_of_three_is_forced_to_be_alone() {
 }
 
 /// Sends an HTTP request, and returns the status and body.
-fn ask(url: &str, headers: &[&str], body: Option<&str>) -> (u16, String) {
+fn http_request(url: &str, headers: &[&str], body: Option<&str>) -> (u16, String) {
     let mut command = Command::new(prerequisites::program("curl"));
     command.args(["-sS", "-w", "\n%{http_code}", "--max-time", "120"]);
     for header in headers {
@@ -162,18 +162,18 @@ fn ask(url: &str, headers: &[&str], body: Option<&str>) -> (u16, String) {
         command.args(["-d", body]);
     }
     let output = command.arg(url).output().unwrap();
-    let said = String::from_utf8(output.stdout).unwrap();
-    let (said, status) = said.rsplit_once('\n').unwrap();
-    (status.parse().unwrap(), said.to_owned())
+    let response_text = String::from_utf8(output.stdout).unwrap();
+    let (response_text, status) = response_text.rsplit_once('\n').unwrap();
+    (status.parse().unwrap(), response_text.to_owned())
 }
 
 /// Returns a member's status, its ID and the leader's ID, which is 0 if there is no leader.
-fn standing(url: &str) -> (serde_json::Value, u64, u64) {
-    let (_, said) = ask(&format!("{url}/v3/maintenance/status"), &[], Some("{}"));
-    let said: serde_json::Value = serde_json::from_str(&said).unwrap_or_default();
+fn member_status(url: &str) -> (serde_json::Value, u64, u64) {
+    let (_, response_text) = http_request(&format!("{url}/v3/maintenance/status"), &[], Some("{}"));
+    let response_text: serde_json::Value = serde_json::from_str(&response_text).unwrap_or_default();
     let number = |value: &serde_json::Value| value.as_str().and_then(|text| text.parse().ok());
-    let (own, leader) = (number(&said["header"]["member_id"]), number(&said["leader"]));
-    (said, own.unwrap_or(0), leader.unwrap_or(0))
+    let (own, leader) = (number(&response_text["header"]["member_id"]), number(&response_text["leader"]));
+    (response_text, own.unwrap_or(0), leader.unwrap_or(0))
 }
 
 /// Returns the values of a metric family, without labels.
@@ -188,33 +188,33 @@ fn names_no_leader(trio: &ThreeMembers, member: usize) {
     let strict = "Grpc-Metadata-Hasleader: true";
     // An open watch ends, even if it started while there was a leader.
     let create = r#"{"create_request":{"key":"YQ=="}}"#;
-    let (_, ended) = ask(&format!("{url}/v3/watch"), &[strict], Some(create));
+    let (_, ended) = http_request(&format!("{url}/v3/watch"), &[strict], Some(create));
     assert!(ended.contains("etcdserver: no leader"), "{ended}");
-    let said = wait_for("a member that knows that there is no leader", || {
-        let (said, _, leader) = standing(&url);
-        (leader == 0 && said["header"].is_object()).then_some(said)
+    let response_text = wait_for("a member that knows that there is no leader", || {
+        let (response_text, _, leader) = member_status(&url);
+        (leader == 0 && response_text["header"].is_object()).then_some(response_text)
     });
-    assert_eq!(said["errors"], serde_json::json!(["etcdserver: no leader"]), "{said}");
-    let (status, health) = ask(&format!("{url}/health"), &[], None);
+    assert_eq!(response_text["errors"], serde_json::json!(["etcdserver: no leader"]), "{response_text}");
+    let (status, health) = http_request(&format!("{url}/health"), &[], None);
     assert_eq!(status, 503);
     assert!(health.contains(r#"{"health":"false","reason":"RAFT NO LEADER"}"#), "{health}");
-    let metrics = || ask(&format!("{url}/metrics"), &[], None).1;
-    let said = metrics();
+    let metrics = || http_request(&format!("{url}/metrics"), &[], None).1;
+    let response_text = metrics();
     for line in ["etcd_server_has_leader 0", "etcd_server_is_leader 0"] {
-        assert!(said.lines().any(|other| other == line), "{line}:\n{said}");
+        assert!(response_text.lines().any(|other| other == line), "{line}:\n{response_text}");
     }
     wait_for("the halves of etcd's alert etcdMembersDown", || {
-        let said = metrics();
-        let failures = numbers(&said, "etcd_network_peer_sent_failures_total");
+        let response_text = metrics();
+        let failures = numbers(&response_text, "etcd_network_peer_sent_failures_total");
         let failed = failures.len() == 2 && !failures.contains(&"0");
-        (failed && numbers(&said, "etcd_network_active_peers") == ["0", "0"]).then_some(())
+        (failed && numbers(&response_text, "etcd_network_active_peers") == ["0", "0"]).then_some(())
     });
     let range = r#"{"key":"YQ==","serializable":true}"#;
-    let (status, refused) = ask(&format!("{url}/v3/kv/range"), &[strict], Some(range));
+    let (status, refused) = http_request(&format!("{url}/v3/kv/range"), &[strict], Some(range));
     assert!(status == 503 && refused.contains("etcdserver: no leader"), "{status} {refused}");
-    let (status, served) = ask(&format!("{url}/v3/kv/range"), &[], Some(range));
+    let (status, served) = http_request(&format!("{url}/v3/kv/range"), &[], Some(range));
     assert!(status == 200 && served.contains("YmVmb3Jl"), "{status} {served}");
-    let renewal = ask(&format!("{url}/v3/lease/keepalive"), &[], Some(r#"{"ID":"1"}"#)).1;
+    let renewal = http_request(&format!("{url}/v3/lease/keepalive"), &[], Some(r#"{"ID":"1"}"#)).1;
     assert!(renewal.contains("etcdserver: no leader"), "{renewal}");
     let added = trio.store(&[member]).member_add(&trio.url(9, 2380)).unwrap_err();
     assert_eq!(added.message(), "etcdserver: unhealthy cluster");
@@ -231,10 +231,10 @@ fn without_a_quorum_nobody_is_named_as_leader() {
     each_has(&trio, &all, "a");
     let leader = || {
         wait_for("a leader that all name", || {
-            let said = all.map(|member| standing(&trio.url(member, 2379)));
-            let leader = said[0].2;
-            let agreed = leader != 0 && said.iter().all(|(_, _, named)| *named == leader);
-            all.into_iter().find(|member| agreed && said[member - 1].1 == leader)
+            let response_text = all.map(|member| member_status(&trio.url(member, 2379)));
+            let leader = response_text[0].2;
+            let agreed = leader != 0 && response_text.iter().all(|(_, _, named)| *named == leader);
+            all.into_iter().find(|member| agreed && response_text[member - 1].1 == leader)
         })
     };
     for survivor_leads in [false, true] {
@@ -251,10 +251,10 @@ fn without_a_quorum_nobody_is_named_as_leader() {
         for member in all {
             let url = trio.url(member, 2379);
             wait_for("a member that is well again", || {
-                let (_, health) = ask(&format!("{url}/health"), &[], None);
-                let (_, metrics) = ask(&format!("{url}/metrics"), &[], None);
+                let (_, health) = http_request(&format!("{url}/health"), &[], None);
+                let (_, metrics) = http_request(&format!("{url}/metrics"), &[], None);
                 let strict = ["Grpc-Metadata-Hasleader: true"];
-                let range = ask(&format!("{url}/v3/kv/range"), &strict, Some(r#"{"key":"YQ=="}"#));
+                let range = http_request(&format!("{url}/v3/kv/range"), &strict, Some(r#"{"key":"YQ=="}"#));
                 let connected = numbers(&metrics, "etcd_network_active_peers") == ["1", "1"];
                 let pings = numbers(&metrics, "etcd_network_peer_round_trip_time_seconds_count");
                 let well = health.contains(r#""health":"true""#)
@@ -270,7 +270,7 @@ fn without_a_quorum_nobody_is_named_as_leader() {
 
 #[test]
 #[ignore = "needs curl: run `cargo xtask test`"]
-fn a_binary_that_is_called_etcd_is_one() {
+fn a_binary_named_etcd_runs_a_member() {
     let directory = tempfile::tempdir().unwrap();
     let etcd = directory.path().join("etcd");
     std::os::unix::fs::symlink(BINARY, &etcd).unwrap();
@@ -408,7 +408,7 @@ fn certificates_are_made_when_there_are_none() {
 }
 
 #[test]
-fn what_is_wrong_is_said_before_anything_is_touched() {
+fn invalid_arguments_are_reported_before_any_change() {
     let directory = tempfile::tempdir().unwrap();
     let here = directory.path();
     let refused = |arguments: &[&str], wanted: &str| {

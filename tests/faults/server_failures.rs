@@ -71,7 +71,7 @@ fn timed_out<T: std::fmt::Debug>(call: impl Fn() -> Result<T, Status>) -> Status
 }
 
 /// Asserts that all servers hold the same data at the same revision.
-fn same_everywhere(lab: &Lab) {
+fn assert_same_data(lab: &Lab) {
     let revision = wait_for("a revision", || Store::of(lab, &[1, 2, 3]).revision().ok());
     let hash = |number| wait_for("a hash", || Store::of(lab, &[number]).hash(revision).ok());
     let hashes: Vec<u32> = (1..=3).map(hash).collect();
@@ -126,7 +126,7 @@ fn process(lab: &Lab, number: usize) -> rustix::process::Pid {
 }
 
 #[test]
-fn one_killed_server_is_not_missed() {
+fn the_cluster_survives_one_killed_server() {
     let lab = Lab::new(3, 2);
     lab.up(&[]);
     endpoints_answer(&lab);
@@ -148,7 +148,7 @@ fn one_killed_server_is_not_missed() {
         let back = Store::of(&lab, &[victim]);
         let value = wait_for("a read", || back.get("meanwhile", false).ok());
         assert_eq!(value.as_deref(), Some(round));
-        same_everywhere(&lab);
+        assert_same_data(&lab);
     }
 }
 
@@ -184,7 +184,7 @@ fn without_a_quorum_nothing_is_written_and_nothing_lost() {
         assert!(revision >= acknowledged);
         assert_eq!(pairs["kept"], (round.to_owned(), acknowledged));
         put(&all, "after", round);
-        same_everywhere(&lab);
+        assert_same_data(&lab);
     }
 }
 
@@ -215,7 +215,7 @@ fn a_server_that_lost_its_disk_comes_back_as_a_new_member() {
         }
         let (_, pairs) = wait_for("a read", || Store::of(&lab, &[victim]).all().ok());
         assert_eq!(pairs[&key], ("kept".to_owned(), revision));
-        same_everywhere(&lab);
+        assert_same_data(&lab);
     }
     let again = lab.up(&[]);
     assert_eq!(again.matches("changed=0").count(), 3, "{again}");
@@ -245,7 +245,7 @@ fn servers_that_are_all_down_are_started_together() {
         assert_eq!(members(&after), members(&before));
         let (_, pairs) = wait_for("a read", || store.all().ok());
         assert_eq!(pairs["kept"], (verb.to_owned(), revision));
-        same_everywhere(&lab);
+        assert_same_data(&lab);
     }
 }
 
@@ -281,5 +281,5 @@ fn a_frozen_leader_neither_loses_writes_nor_splits_the_cluster() {
         assert_eq!(pairs["late"], ("from the frozen one".to_owned(), made));
         assert!(made <= revision);
     }
-    same_everywhere(&lab);
+    assert_same_data(&lab);
 }

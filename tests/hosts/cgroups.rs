@@ -33,7 +33,7 @@ impl Group {
     }
 
     /// Returns the files to which a process writes its PID to join the cgroup.
-    pub fn doors(&self) -> impl Iterator<Item = PathBuf> {
+    pub fn procs_files(&self) -> impl Iterator<Item = PathBuf> {
         self.0.iter().map(|path| path.join("cgroup.procs"))
     }
 }

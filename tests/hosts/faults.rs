@@ -3,11 +3,11 @@
 
 use std::process::Output;
 
-use crate::fleet::{Fleet, Wanted};
+use crate::fleet::{Fleet, MachineSpec};
 use crate::machines::Login;
 use crate::support::{shown, wait_for};
 
-const HOSTS: [Wanted; 2] = [("server1", 11, Login::Root), ("agent1", 21, Login::Password)];
+const HOSTS: [MachineSpec; 2] = [("server1", 11, Login::Root), ("agent1", 21, Login::Password)];
 
 /// The directory for files uploaded to `agent1`.
 const CACHE: &str = "home/ops/.cache/k3sup-rs";
@@ -28,7 +28,7 @@ fn refused(output: &Output, code: i32, words: &[&str]) {
 
 #[test]
 #[ignore = "needs root and systemd-nspawn: run `cargo xtask test`"]
-fn what_goes_wrong_is_named_and_mended() {
+fn failures_are_reported_and_the_next_run_recovers() {
     let mut fleet = Fleet::boot(&HOSTS);
     fleet.groups.insert("servers", vec!["server1".to_owned()]);
     fleet.groups.insert("agents", vec!["agent1".to_owned()]);

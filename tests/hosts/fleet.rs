@@ -31,16 +31,16 @@ pub struct Fleet {
 }
 
 /// A machine's name, the last octet of its address, and its login mode.
-pub type Wanted = (&'static str, u8, Login);
+pub type MachineSpec = (&'static str, u8, Login);
 
 impl Fleet {
     /// Boots machines and waits until all are up.
-    pub fn boot(wanted: &[Wanted]) -> Self {
+    pub fn boot(wanted: &[MachineSpec]) -> Self {
         Self::boot_in(Network::new(tree()), wanted)
     }
 
     /// Boots machines in this network and waits until all are up.
-    pub fn boot_in(network: Network, wanted: &[Wanted]) -> Self {
+    pub fn boot_in(network: Network, wanted: &[MachineSpec]) -> Self {
         let mut machines = BTreeMap::new();
         for (name, last, login) in wanted {
             machines.insert((*name).to_owned(), network.boot(name, *last, *login));
@@ -61,12 +61,12 @@ impl Fleet {
 
     /// Raises HAProxy's health check timeout, so that it does not disconnect a healthy server on a
     /// stalled machine. A closed port is still detected as quickly.
-    pub fn be_patient(&mut self) {
+    pub fn raise_check_timeout(&mut self) {
         self.vars.insert("loadbalancers", "{loadbalancer_check_timeout: 9s}".to_owned());
     }
 
     /// Boots more machines and waits until they are up.
-    pub fn boot_more(&mut self, wanted: &[Wanted]) {
+    pub fn boot_more(&mut self, wanted: &[MachineSpec]) {
         for (name, last, login) in wanted {
             self.machines.insert((*name).to_owned(), self.network.boot(name, *last, *login));
         }
@@ -154,9 +154,9 @@ impl Fleet {
 
     /// Reboots a machine, either cleanly or by cutting its power.
     #[track_caller]
-    pub fn boot_again(&mut self, name: &str, orderly: bool) {
+    pub fn reboot(&mut self, name: &str, orderly: bool) {
         let machine = self.machines.get_mut(name).expect("a machine");
-        self.network.boot_again(machine, orderly);
+        self.network.reboot(machine, orderly);
     }
 
     /// Cuts a machine's power; it stays off.

@@ -11,19 +11,19 @@ use std::time::Duration;
 
 use k3sup_rs::node::snapshots::inspect::inspect;
 
-use crate::ends::{assert_agreed, assert_up_changes_nothing, in_a_thread, whole};
-use crate::fleet::{Fleet, Wanted};
+use crate::invariants::{assert_agreed, assert_up_changes_nothing, in_a_thread, wait_until_healthy};
+use crate::fleet::{Fleet, MachineSpec};
 use crate::machines::Login;
 use crate::support::cluster::{WriteLog, Writer};
 use crate::support::seed::Random;
 use crate::support::{build, leader, shown, wait_for};
 
-const HOSTS: [Wanted; 3] =
+const HOSTS: [MachineSpec; 3] =
     [("server1", 11, Login::Root), ("server2", 12, Login::Free), ("server3", 13, Login::Password)];
 
 const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
 
-const VERBS: [&str; 4] = ["upgrade", "replace", "restore", "recover"];
+const OPERATIONS: [&str; 4] = ["upgrade", "replace", "restore", "recover"];
 
 /// The default number of faults: one for each operation.
 const POINTS: usize = 4;
@@ -36,7 +36,7 @@ const RUNS: usize = 6;
 
 /// The fault that is injected into a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Blow {
+enum HostFault {
     /// The host loses power and then boots again.
     Power,
     /// The host is disconnected and then reconnected.
@@ -45,19 +45,19 @@ enum Blow {
 
 /// The operation to interrupt, and the time and kind of the fault.
 #[derive(Debug)]
-struct Point {
-    verb: &'static str,
+struct FaultPoint {
+    operation: &'static str,
     /// The number of completed steps to wait for in the output.
     steps: usize,
     /// An additional delay after those steps.
     pause: Duration,
-    blow: Blow,
+    fault: HostFault,
     victim: &'static str,
     /// The duration of the outage, unless the run ends earlier.
-    away: Duration,
+    outage: Duration,
 }
 
-struct Bench {
+struct InterruptionTest {
     fleet: Fleet,
     random: Random,
     /// Two builds of the same version, so that there is always another one to upgrade to.
@@ -70,7 +70,7 @@ struct Bench {
 
 #[test]
 #[ignore = "needs root and systemd-nspawn: run `cargo xtask test`"]
-fn disturbed_by_a_dead_host_or_link_and_run_again_verbs_end_well() {
+fn operations_complete_after_a_power_or_link_failure() {
     in_a_thread(|| {
         let mut fleet = Fleet::boot(&HOSTS);
         fleet.network.enter();
@@ -86,29 +86,29 @@ fn disturbed_by_a_dead_host_or_link_and_run_again_verbs_end_well() {
         let asked = std::env::var("K3SUP_TEST_DISTURBED").ok().and_then(|count| count.parse().ok());
         let points: usize = asked.unwrap_or(POINTS);
         let random = Random::new();
-        let mut bench = Bench { fleet, random, builds, round: 0, upgrades: 0, written: Vec::new() };
+        let mut bench = InterruptionTest { fleet, random, builds, round: 0, upgrades: 0, written: Vec::new() };
         for number in 0..points {
-            let point = bench.point(VERBS[number % VERBS.len()]);
+            let point = bench.point(OPERATIONS[number % OPERATIONS.len()]);
             eprintln!("{}/{points}: {point:?}", number + 1);
             bench.disturb(&point);
         }
     });
 }
 
-impl Bench {
-    fn point(&mut self, verb: &'static str) -> Point {
+impl InterruptionTest {
+    fn point(&mut self, operation: &'static str) -> FaultPoint {
         // The number of steps in an uninterrupted run.
-        let most = match verb {
+        let most = match operation {
             "upgrade" => 20,
             "replace" => 6,
             _ => 17,
         };
         let steps = usize::try_from(self.random.below(most)).unwrap();
-        let blow = if self.random.below(2) == 0 { Blow::Power } else { Blow::Link };
+        let blow = if self.random.below(2) == 0 { HostFault::Power } else { HostFault::Link };
         let victim = SERVERS[usize::try_from(self.random.below(3)).unwrap()];
         let pause = self.random.upto(Duration::from_secs(2));
         let away = self.random.upto(Duration::from_secs(12));
-        Point { verb, steps, pause, blow, victim, away }
+        FaultPoint { operation, steps, pause, fault: blow, victim, outage: away }
     }
 
     /// Starts a client that writes through all servers.
@@ -118,11 +118,11 @@ impl Bench {
         writer
     }
 
-    fn disturb(&mut self, point: &Point) {
+    fn disturb(&mut self, point: &FaultPoint) {
         self.round += 1;
         let before = assert_agreed(&self.fleet);
         let writer = self.writer(&format!("round{}", self.round));
-        let (args, snapshot) = self.prepare(point.verb);
+        let (args, snapshot) = self.prepare(point.operation);
         // A restore discards concurrent writes, so stop the client first.
         let writer = match snapshot {
             Some(_) => {
@@ -132,26 +132,26 @@ impl Bench {
             }
             None => Some(writer),
         };
-        let over = self.run_and_hit(&args, point);
+        let over = self.run_with_fault(&args, point);
         if !over {
-            self.run_until_it_is_over(&args, point.verb);
+            self.retry_until_success(&args, point.operation);
         }
         let after = assert_agreed(&self.fleet);
         assert_eq!(
             after != before,
-            matches!(point.verb, "restore" | "recover"),
+            matches!(point.operation, "restore" | "recover"),
             "only restore and recover change the cluster ID"
         );
         if let Some(writer) = writer {
             writer.wait_for_more(10);
             self.written.push(writer.stop());
         }
-        self.check(point.verb, snapshot);
+        self.check(point.operation, snapshot);
     }
 
     /// Prepares an operation. Returns its arguments and, for a restore, the snapshot's revision.
-    fn prepare(&mut self, verb: &str) -> (Vec<String>, Option<i64>) {
-        match verb {
+    fn prepare(&mut self, operation: &str) -> (Vec<String>, Option<i64>) {
+        match operation {
             "upgrade" => {
                 self.upgrades += 1;
                 let to = self.builds[self.upgrades % 2].to_str().unwrap().to_owned();
@@ -175,14 +175,14 @@ impl Bench {
     }
 
     /// Asserts that all writes survived and that the hosts are in the expected state.
-    fn check(&mut self, verb: &str, snapshot: Option<i64>) {
+    fn check(&mut self, operation: &str, snapshot: Option<i64>) {
         let store = self.fleet.store(&SERVERS);
         let (_, pairs) = wait_for("a read", || store.all().ok());
         if let (Some(revision), Some(last)) = (snapshot, self.written.pop()) {
             last.assert_state_of(revision, &pairs);
         }
         self.written.iter().for_each(|written| written.assert_all_in(&pairs));
-        if verb == "upgrade" {
+        if operation == "upgrade" {
             let to = std::fs::read(&self.builds[self.upgrades % 2]).unwrap();
             for server in SERVERS {
                 let binary = self.fleet.machine(server).root.join("usr/local/bin/k3sup-rs");
@@ -207,7 +207,7 @@ impl Bench {
 
     /// Deletes the data of all servers except the leader.
     fn lose_quorum(&mut self) {
-        let leads = leader(&whole(&self.fleet));
+        let leads = leader(&wait_until_healthy(&self.fleet));
         let others = SERVERS.iter().filter(|server| **server != leads);
         for server in others.clone() {
             self.fleet.switch_off(server);
@@ -218,7 +218,7 @@ impl Bench {
     }
 
     /// Runs the operation and injects the fault. Returns true if the operation still succeeded.
-    fn run_and_hit(&mut self, args: &[String], point: &Point) -> bool {
+    fn run_with_fault(&mut self, args: &[String], point: &FaultPoint) -> bool {
         let inventory = self.fleet.inventory();
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         let args = [&args[..], &["-i", &inventory, "--yes", "-v"]].concat();
@@ -227,10 +227,10 @@ impl Bench {
         command.stdout(Stdio::piped()).stderr(std::fs::File::create(&log).unwrap());
         let mut child = command.spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let (mut seen, mut said) = (0, Vec::new());
+        let (mut seen, mut output_text) = (0, Vec::new());
         for line in lines.by_ref().map_while(Result::ok) {
             seen += usize::from(line.starts_with("* ") || line.starts_with("changed"));
-            said.push(line);
+            output_text.push(line);
             if seen >= point.steps {
                 break;
             }
@@ -238,22 +238,22 @@ impl Bench {
         // Keep reading the output during the fault.
         let rest = std::thread::spawn(move || lines.map_while(Result::ok).collect::<Vec<_>>());
         std::thread::sleep(point.pause);
-        match point.blow {
-            Blow::Power => self.fleet.switch_off(point.victim),
-            Blow::Link => self.fleet.network.cable(self.fleet.machine(point.victim), false),
+        match point.fault {
+            HostFault::Power => self.fleet.switch_off(point.victim),
+            HostFault::Link => self.fleet.network.cable(self.fleet.machine(point.victim), false),
         }
         let started = std::time::Instant::now();
-        while started.elapsed() < point.away && child.try_wait().unwrap().is_none() {
+        while started.elapsed() < point.outage && child.try_wait().unwrap().is_none() {
             std::thread::sleep(Duration::from_millis(50));
         }
-        match point.blow {
-            Blow::Power => self.fleet.switch_on(point.victim),
-            Blow::Link => self.fleet.network.cable(self.fleet.machine(point.victim), true),
+        match point.fault {
+            HostFault::Power => self.fleet.switch_on(point.victim),
+            HostFault::Link => self.fleet.network.cable(self.fleet.machine(point.victim), true),
         }
         let status = child.wait().unwrap();
-        said.extend(rest.join().unwrap());
+        output_text.extend(rest.join().unwrap());
         let after =
-            said.iter().rev().find(|line| line.starts_with("TASK") || line.starts_with("* "));
+            output_text.iter().rev().find(|line| line.starts_with("TASK") || line.starts_with("* "));
         eprintln!("  hit after {seen} steps, ended with {:?} at {after:?}", status.code());
         if !status.success() {
             let errors = std::fs::read_to_string(log).unwrap();
@@ -262,7 +262,7 @@ impl Bench {
             assert_ne!(status.code(), Some(101), "it panicked");
         }
         let victim = self.fleet.machine(point.victim);
-        if point.verb == "recover" {
+        if point.operation == "recover" {
             self.fleet.network.wait_for_logins(victim);
         } else {
             self.fleet.network.wait(victim);
@@ -271,26 +271,26 @@ impl Bench {
     }
 
     /// Retries the command until it succeeds. A restore that has started is resumed.
-    fn run_until_it_is_over(&mut self, args: &[String], verb: &str) {
+    fn retry_until_success(&mut self, args: &[String], operation: &str) {
         for run in 1..=RUNS {
             let fenced = SERVERS
                 .iter()
                 .any(|server| self.fleet.data(server).join("server/fence.json").exists());
             let resume = ["restore".to_owned(), "--resume".to_owned()];
-            let args = if verb == "restore" && fenced { &resume[..] } else { args };
+            let args = if operation == "restore" && fenced { &resume[..] } else { args };
             let args: Vec<&str> = args.iter().map(String::as_str).collect();
             let inventory = self.fleet.inventory();
             let output = self.fleet.run(&[&args[..], &["-i", &inventory, "--yes"]].concat());
             if output.status.success() {
                 return;
             }
-            let said = shown(&output);
-            assert!(run < RUNS, "the operation still fails after all retries: {said}");
+            let output_text = shown(&output);
+            assert!(run < RUNS, "the operation still fails after all retries: {output_text}");
             // A cluster that has regained quorum needs no recovery.
-            if verb == "recover"
+            if operation == "recover"
                 && ["which is a quorum", "the cluster has quorum"]
                     .iter()
-                    .any(|words| said.contains(words))
+                    .any(|words| output_text.contains(words))
             {
                 return;
             }

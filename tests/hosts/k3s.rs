@@ -6,13 +6,13 @@
 
 use k3sup_rs::cluster::k3s::installed::of_arguments;
 
-use crate::fleet::{Fleet, Wanted};
+use crate::fleet::{Fleet, MachineSpec};
 use crate::machines::{Login, Network, tree};
 use crate::pods;
 use crate::support::drill::verdict;
 use crate::support::{prerequisites, shown, wait_for};
 
-const HOSTS: [Wanted; 5] = [
+const HOSTS: [MachineSpec; 5] = [
     ("server1", 11, Login::Root),
     ("server2", 12, Login::Free),
     ("server3", 13, Login::Password),
@@ -36,7 +36,7 @@ pub const SERVER_FLAGS: &str = "--disable=coredns --disable=traefik --disable=me
     --disable=local-storage --disable=servicelb --disable-network-policy";
 
 /// Boots machines that can run pods, with an inventory for the real K3s. Hosts get their group by their name.
-pub fn fleet(hosts: &[Wanted]) -> Fleet {
+pub fn fleet(hosts: &[MachineSpec]) -> Fleet {
     let binary = prerequisites::variable("K3SUP_TEST_K3S", "a K3s binary");
     let tree = tree();
     let mut network = Network::new(tree.clone());
@@ -75,7 +75,7 @@ fn manual_a_real_k3s_lives_on_real_hosts() {
     serves_while_each_server_is_stopped(&fleet);
     is_drilled(&fleet);
     goes_back_to_a_snapshot(&fleet);
-    a_server_built_anew_joins(&fleet);
+    a_reinstalled_server_joins(&fleet);
     leaves_nothing_running(&fleet);
 }
 
@@ -121,9 +121,9 @@ fn serves_while_each_server_is_stopped(fleet: &Fleet) {
 
 /// Checks that the failure drill loses no writes and leaves a healthy, consistent cluster.
 fn is_drilled(fleet: &Fleet) {
-    let told = verdict(&fleet.ok("verify", &["--yes", "--seconds", "2", "--output", "json"]));
-    assert_eq!(told["lost"], serde_json::json!([]), "{told:#}");
-    assert!(told["acknowledged"].as_u64() > Some(0) && told["uncompared"].is_null(), "{told:#}");
+    let report = verdict(&fleet.ok("verify", &["--yes", "--seconds", "2", "--output", "json"]));
+    assert_eq!(report["lost"], serde_json::json!([]), "{report:#}");
+    assert!(report["acknowledged"].as_u64() > Some(0) && report["uncompared"].is_null(), "{report:#}");
     fleet.wait_ready(4);
     all_vote(fleet);
 }
@@ -143,7 +143,7 @@ fn goes_back_to_a_snapshot(fleet: &Fleet) {
 }
 
 /// Checks that the first server rejoins the existing cluster after losing all its data.
-fn a_server_built_anew_joins(fleet: &Fleet) {
+fn a_reinstalled_server_joins(fleet: &Fleet) {
     let (_, before) = members(fleet).expect("members");
     fleet.on("server1", "k3s-killall.sh >/run/killed 2>&1; rm -rf /var/lib/rancher /etc/rancher");
     fleet.ok("up", &["--yes"]);

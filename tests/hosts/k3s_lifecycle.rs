@@ -4,21 +4,21 @@ use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use crate::fleet::{Fleet, Wanted};
+use crate::fleet::{Fleet, MachineSpec};
 use crate::k3s::{SERVER_FLAGS, fleet, node_flags};
 use crate::machines::{Login, NET};
 use crate::pods;
 use crate::support::k3s_lifecycle::{self, Hosts, SERVERS, edit, ok};
 use crate::support::{prerequisites, shown, wait_for};
 
-const HOSTS: [Wanted; 4] = [
+const HOSTS: [MachineSpec; 4] = [
     ("server1", 11, Login::Root),
     ("server2", 12, Login::Root),
     ("server3", 13, Login::Root),
     ("agent1", 21, Login::Root),
 ];
 
-const EMPTY_HOSTS: [Wanted; 3] =
+const EMPTY_HOSTS: [MachineSpec; 3] =
     [("empty1", 31, Login::Root), ("empty2", 32, Login::Root), ("empty3", 33, Login::Root)];
 
 struct RealCluster {
@@ -49,7 +49,7 @@ impl RealCluster {
     }
 
     /// Gives a machine a second address, 100 above its first, and returns it.
-    fn add_second_address(&self, (name, last, _): Wanted) -> String {
+    fn add_second_address(&self, (name, last, _): MachineSpec) -> String {
         let address = format!("{NET}.{}", last + 100);
         self.fleet.on(name, &format!("ip address add {address}/24 dev host0"));
         address
@@ -238,7 +238,7 @@ fn manual_real_k3s_made_by_k3s_ansible() {
         std::fs::copy(from, airgap.join(to)).expect("copied");
     }
     let host =
-        |(name, last, _): &Wanted| format!("        {name}: {{ansible_host: {NET}.{last}}}\n");
+        |(name, last, _): &MachineSpec| format!("        {name}: {{ansible_host: {NET}.{last}}}\n");
     let (servers, agent) = (HOSTS[..3].iter().map(host).collect::<String>(), host(&HOSTS[3]));
     let version = std::process::Command::new(&cluster.binaries.0)
         .arg("--version")

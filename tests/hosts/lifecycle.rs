@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::fleet::{Fleet, Wanted};
+use crate::fleet::{Fleet, MachineSpec};
 use crate::machines::Login;
 use crate::secrets::Canaries;
-use crate::serving::Serving;
+use crate::serving::AvailabilityProbe;
 use crate::support::{shown, wait_for};
 use crate::traffic::Traffic;
 use crate::trees::Tree;
 use crate::units::Unit;
 
-const HOSTS: [Wanted; 5] = [
+const HOSTS: [MachineSpec; 5] = [
     ("server1", 11, Login::Root),
     ("server2", 12, Login::Free),
     ("server3", 13, Login::Password),
@@ -19,7 +19,7 @@ const HOSTS: [Wanted; 5] = [
     ("lb1", 31, Login::Free),
 ];
 
-const MORE: [Wanted; 3] =
+const MORE: [MachineSpec; 3] =
     [("server4", 14, Login::Password), ("server5", 15, Login::Root), ("agent2", 22, Login::Free)];
 
 const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
@@ -41,7 +41,7 @@ fn a_cluster_lives_on_real_hosts() {
     fleet.groups.insert("servers", SERVERS.map(str::to_owned).to_vec());
     fleet.groups.insert("agents", vec!["agent1".to_owned()]);
     fleet.groups.insert("loadbalancers", vec!["lb1".to_owned()]);
-    fleet.be_patient();
+    fleet.raise_check_timeout();
     let canaries = Canaries::of(&mut fleet);
     let watch = canaries.watch();
     // An administrator may already run HAProxy; `reset` must restore that state.
@@ -59,8 +59,8 @@ fn a_cluster_lives_on_real_hosts() {
     keeps_secrets(&fleet, &canaries);
     leaves_no_trace(&fleet, &before);
     watch.end();
-    canaries.look_at("the output", &fleet.said.lock().unwrap());
-    canaries.look_over_control(&fleet.network.home());
+    canaries.assert_not_in("the output", &fleet.said.lock().unwrap());
+    canaries.scan_control_node(&fleet.network.home());
 }
 
 fn comes_up(fleet: &Fleet) {
@@ -84,10 +84,10 @@ fn comes_up(fleet: &Fleet) {
 /// retry must always be enough.
 fn serves_while_each_server_is_stopped(fleet: &Fleet) {
     let traffic = Traffic::start(fleet);
-    traffic.goes_on("while all is well");
+    traffic.wait_for_progress("while all is well");
     for server in SERVERS {
         fleet.on(server, "systemctl stop k3sup");
-        traffic.goes_on(&format!("while {server} is stopped"));
+        traffic.wait_for_progress(&format!("while {server} is stopped"));
         fleet.on(server, "systemctl start k3sup");
         wait_for(&format!("{server} to have caught up"), || {
             let status = fleet.run(&["status", "-i", &fleet.inventory(), "--output", "json"]);
@@ -96,7 +96,7 @@ fn serves_while_each_server_is_stopped(fleet: &Fleet) {
             let healthy = members.filter(|member| member["healthy"] == true).count();
             (healthy == SERVERS.len()).then_some(())
         });
-        traffic.goes_on(&format!("after {server} came back"));
+        traffic.wait_for_progress(&format!("after {server} came back"));
     }
     traffic.end(2 * SERVERS.len());
 }
@@ -111,7 +111,7 @@ fn changes_one_server_at_a_time(fleet: &mut Fleet) {
     };
     let (before, untouched) = (services(fleet), others(fleet));
     fleet.vars.insert("servers", "{config: {node-label: [tier=control]}}".to_owned());
-    let (traffic, serving) = (Traffic::start(fleet), Serving::start(fleet, &SERVERS));
+    let (traffic, serving) = (Traffic::start(fleet), AvailabilityProbe::start(fleet, &SERVERS));
     let said = fleet.ok("up", &["--yes", "--diff"]);
     let there = serving.end();
     traffic.end(2 * SERVERS.len());
@@ -136,8 +136,8 @@ fn changes_one_server_at_a_time(fleet: &mut Fleet) {
 fn survives_restarts(fleet: &mut Fleet) {
     fleet.on("server2", "systemctl restart k3sup");
     fleet.wait_ready(4);
-    fleet.boot_again("server3", true);
-    fleet.boot_again("agent1", false);
+    fleet.reboot("server3", true);
+    fleet.reboot("agent1", false);
     fleet.wait_ready(4);
     let after = fleet.ok("up", &["--yes"]);
     assert_eq!(unchanged(&after), 5, "{after}");
@@ -168,7 +168,7 @@ fn grows(fleet: &mut Fleet) {
     // The new servers keep the cluster available behind the same load balancer.
     for server in ["server1", "server2"] {
         fleet.on(server, "systemctl stop k3sup");
-        traffic.goes_on(&format!("without {server}"));
+        traffic.wait_for_progress(&format!("without {server}"));
     }
     for server in ["server1", "server2"] {
         fleet.on(server, "systemctl start k3sup");
@@ -185,7 +185,7 @@ fn keeps_secrets(fleet: &Fleet, canaries: &Canaries) {
     let nodes = fleet.machines().filter(|machine| machine.name != "lb1");
     nodes.for_each(|machine| canaries.add_keys_of(machine, &trees[&machine.name]));
     for machine in fleet.machines() {
-        canaries.look_over(fleet, machine, &trees[&machine.name]);
+        canaries.scan_host(fleet, machine, &trees[&machine.name]);
     }
 }
 

@@ -88,7 +88,7 @@ pub fn tree() -> PathBuf {
 
 /// Runs a program, asserts that it succeeds, and returns standard output.
 #[track_caller]
-fn must(program: &str, args: &[&str]) -> String {
+fn run_checked(program: &str, args: &[&str]) -> String {
     let output = Command::new(program).args(args).stdin(Stdio::null()).output();
     let output = output.unwrap_or_else(|error| panic!("{program}: {error}"));
     assert!(output.status.success(), "{program} {args:?}: {}", shown(&output));
@@ -114,24 +114,24 @@ impl Network {
         let dir = tempfile::tempdir().expect("temporary directory");
         let password = format!("become-{:016x}", rand::random::<u64>());
         let network = Self { dir, password, runs_pods: false, name, number, tree };
-        must("ip", &["netns", "add", &network.name]);
+        run_checked("ip", &["netns", "add", &network.name]);
         network.ip(&["link", "set", "lo", "up"]);
         network.ip(&["link", "add", "br0", "type", "bridge"]);
         network.ip(&["addr", "add", &format!("{NET}.1/24"), "dev", "br0"]);
         network.ip(&["link", "set", "br0", "up"]);
         fs::create_dir(network.layers()).expect("directory");
         let layers = network.layers();
-        must("mount", &["-t", "tmpfs", "-o", "mode=0755", "tmpfs", text(&layers)]);
+        run_checked("mount", &["-t", "tmpfs", "-o", "mode=0755", "tmpfs", text(&layers)]);
         fs::create_dir(network.home()).expect("directory");
         let key = network.key();
-        must("ssh-keygen", &["-q", "-t", "ed25519", "-N", "", "-C", "test", "-f", text(&key)]);
+        run_checked("ssh-keygen", &["-q", "-t", "ed25519", "-N", "", "-C", "test", "-f", text(&key)]);
         network
     }
 
     /// Runs `ip` in the namespace.
     #[track_caller]
     pub fn ip(&self, args: &[&str]) -> String {
-        must("ip", &[&["-n", &self.name], args].concat())
+        run_checked("ip", &[&["-n", &self.name], args].concat())
     }
 
     /// A command that runs in the namespace.
@@ -175,7 +175,7 @@ impl Network {
             upper.display(),
             work.display()
         );
-        must("mount", &["-t", "overlay", "-o", &layers, "overlay", text(&root)]);
+        run_checked("mount", &["-t", "overlay", "-o", &layers, "overlay", text(&root)]);
         let address = format!("{NET}.{last}");
         self.prepare(&root, name, &address, login);
         let group = Group::new(&self.machine_name(name));
@@ -188,7 +188,7 @@ impl Network {
     fn start(&self, name: &str, root: &Path, group: &Group) -> Child {
         let mut command = self.command("sh");
         let enter = "for door; do shift; [ \"$door\" = -- ] && break; echo $$ >\"$door\"; done; exec \"$@\"";
-        command.args(["-ec", enter, "sh"]).args(group.doors()).args(["--", "setpriv"]);
+        command.args(["-ec", enter, "sh"]).args(group.procs_files()).args(["--", "setpriv"]);
         command
             // An orderly end, should the test be killed.
             .args(["--pdeathsig", "TERM", "systemd-nspawn", "--register=no", "--keep-unit", "-q"])
@@ -209,7 +209,7 @@ impl Network {
     }
 
     /// Reboots a machine, either cleanly or by cutting its power.
-    pub fn boot_again(&self, machine: &mut Machine, orderly: bool) {
+    pub fn reboot(&self, machine: &mut Machine, orderly: bool) {
         if orderly {
             // Ignore the result: the reboot also stops the SSH server.
             self.on(machine, "systemctl reboot");
@@ -255,7 +255,7 @@ impl Network {
         std::os::unix::fs::symlink("../address.service", wants.join("address.service"))
             .expect("a link");
         let host_key = root.join("etc/ssh/ssh_host_ed25519_key");
-        must("ssh-keygen", &["-q", "-t", "ed25519", "-N", "", "-f", text(&host_key)]);
+        run_checked("ssh-keygen", &["-q", "-t", "ed25519", "-N", "", "-f", text(&host_key)]);
         write(
             &root.join("etc/ssh/sshd_config.d/test.conf"),
             "HostKey /etc/ssh/ssh_host_ed25519_key\nPasswordAuthentication no\n",
@@ -265,7 +265,7 @@ impl Network {
         for home in ["root", "home/ops"] {
             let ssh = root.join(home).join(".ssh");
             write(&ssh.join("authorized_keys"), &public, 0o600);
-            must(
+            run_checked(
                 "chroot",
                 &[
                     text(root),

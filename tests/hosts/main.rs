@@ -13,7 +13,7 @@
 )]
 
 mod cgroups;
-mod ends;
+mod invariants;
 mod faults;
 mod fleet;
 mod interrupted;

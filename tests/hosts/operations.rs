@@ -6,15 +6,15 @@ use k3sup_rs::node::http::{Connector, basic};
 use k3sup_rs::pki::{Token, tls};
 use serde_json::Value as Json;
 
-use crate::ends::{
-    assert_agreed, assert_good, assert_up_changes_nothing, in_a_thread, servers, whole, writer,
+use crate::invariants::{
+    assert_agreed, assert_good, assert_up_changes_nothing, in_a_thread, servers, wait_until_healthy, writer,
 };
-use crate::fleet::{Fleet, Wanted};
+use crate::fleet::{Fleet, MachineSpec};
 use crate::machines::Login;
 use crate::support::{build, leader, shown, wait_for};
 use crate::units::Unit;
 
-const HOSTS: [Wanted; 6] = [
+const HOSTS: [MachineSpec; 6] = [
     ("server1", 11, Login::Root),
     ("server2", 12, Login::Free),
     ("server3", 13, Login::Password),
@@ -48,22 +48,22 @@ fn lose_disk(fleet: &mut Fleet, name: &str) {
 
 #[test]
 #[ignore = "needs root and systemd-nspawn: run `cargo xtask test`"]
-fn every_verb_on_real_hosts() {
+fn every_operation_on_real_hosts() {
     in_a_thread(|| {
         let mut fleet = Fleet::boot(&HOSTS);
         fleet.network.enter();
         set_servers(&mut fleet, &SERVERS);
         fleet.groups.insert("agents", vec!["agent1".to_owned()]);
         fleet.groups.insert("loadbalancers", vec!["lb1".to_owned()]);
-        fleet.be_patient();
+        fleet.raise_check_timeout();
         fleet.ok("up", &["--yes"]);
-        whole(&fleet);
+        wait_until_healthy(&fleet);
         stage("snapshots", || takes_snapshots(&fleet));
         stage("restart", || restarts(&fleet));
         stage("upgrade", || upgrades(&mut fleet));
-        stage("replace, disk lost", || replaces_who_lost_its_disk(&mut fleet));
+        stage("replace, disk lost", || replaces_a_server_that_lost_its_disk(&mut fleet));
         stage("replace by another host", || replaces_by_another_host(&mut fleet));
-        stage("remove", || removes_and_takes_in_again(&mut fleet));
+        stage("remove", || removes_and_adds_a_server(&mut fleet));
         stage("rotate", || rotates(&fleet));
         stage("recover", || recovers(&mut fleet));
         stage("restore", || restores(&mut fleet));
@@ -135,7 +135,7 @@ fn upgrades(fleet: &mut Fleet) {
     ok(fleet, &["upgrade", "--yes", "--to", next.to_str().unwrap()]);
     one_after_another(&before, services(fleet));
     wait_for("all nodes to report the new version", || {
-        let status = whole(fleet);
+        let status = wait_until_healthy(fleet);
         let nodes = status["nodes"].as_array()?;
         nodes.iter().all(|node| node["version"] == format!("v{NEXT}")).then_some(())
     });
@@ -145,11 +145,11 @@ fn upgrades(fleet: &mut Fleet) {
     assert_good(fleet, writer);
 }
 
-fn replaces_who_lost_its_disk(fleet: &mut Fleet) {
+fn replaces_a_server_that_lost_its_disk(fleet: &mut Fleet) {
     let writer = writer(fleet, "replace");
     lose_disk(fleet, "server2");
     writer.wait_for_more(20);
-    fleet.boot_again("server2", false);
+    fleet.reboot("server2", false);
     wait_for("its unit to make the directory again", || {
         fleet.data("server2").exists().then_some(())
     });
@@ -166,7 +166,7 @@ fn replaces_by_another_host(fleet: &mut Fleet) {
     assert_good(fleet, writer);
 }
 
-fn removes_and_takes_in_again(fleet: &mut Fleet) {
+fn removes_and_adds_a_server(fleet: &mut Fleet) {
     let writer = writer(fleet, "remove");
     ok(fleet, &["remove", "server4", "--yes"]);
     set_servers(fleet, &["server1", "server2"]);
@@ -219,7 +219,7 @@ fn rotates(fleet: &Fleet) {
 fn recovers(fleet: &mut Fleet) {
     let before = assert_agreed(fleet);
     let writer = writer(fleet, "recover");
-    let leads = leader(&whole(fleet));
+    let leads = leader(&wait_until_healthy(fleet));
     for server in SERVERS.iter().filter(|server| **server != leads) {
         lose_disk(fleet, server);
     }
@@ -242,28 +242,28 @@ fn restores(fleet: &mut Fleet) {
     first.wait_for_more(20);
     let first = first.stop();
     let mut clusters = vec![assert_agreed(fleet)];
-    for (away, is_off) in [("server3", true), ("server2", false)] {
-        let through = writer(fleet, &format!("through-{away}"));
+    for (offline, is_off) in [("server3", true), ("server2", false)] {
+        let through = writer(fleet, &format!("through-{offline}"));
         if is_off {
-            fleet.switch_off(away);
+            fleet.switch_off(offline);
         } else {
-            fleet.network.cable(fleet.machine(away), false);
+            fleet.network.cable(fleet.machine(offline), false);
         }
         let refused =
             fleet.run(&["restore", "--yes", "--snapshot", &name, "-i", &fleet.inventory()]);
         assert_eq!(refused.status.code(), Some(4), "{}", shown(&refused));
         through.wait_for_more(20);
-        ok(fleet, &["restore", "--yes", "--snapshot", &name, "--leave-out", away]);
+        ok(fleet, &["restore", "--yes", "--snapshot", &name, "--leave-out", offline]);
         let until = through.written();
         through.wait_for_more(20);
         if is_off {
-            fleet.switch_on(away);
-            fleet.network.wait(fleet.machine(away));
+            fleet.switch_on(offline);
+            fleet.network.wait(fleet.machine(offline));
         } else {
-            fleet.network.cable(fleet.machine(away), true);
+            fleet.network.cable(fleet.machine(offline), true);
         }
-        let fence = fleet.data(away).join("server/fence.json");
-        wait_for(&format!("{away} to detect the restore and fence itself"), || {
+        let fence = fleet.data(offline).join("server/fence.json");
+        wait_for(&format!("{offline} to detect the restore and fence itself"), || {
             fence.exists().then_some(())
         });
         through.wait_for_more(20);

@@ -18,7 +18,7 @@ use crate::trees::Tree;
 pub struct Canaries(Arc<Mutex<Vec<(String, Regex)>>>);
 
 /// A background scan of all processes on this machine, including those of the test hosts.
-pub struct Watch {
+pub struct ProcessScan {
     over: Arc<AtomicBool>,
     thread: JoinHandle<Vec<String>>,
 }
@@ -68,7 +68,7 @@ impl Canaries {
 
     /// Asserts that `text` contains no secret.
     #[track_caller]
-    pub fn look_at(&self, place: &str, text: &[u8]) {
+    pub fn assert_not_in(&self, place: &str, text: &[u8]) {
         if let Some(what) = self.found(text) {
             panic!("{what} is in {place}:\n{}", String::from_utf8_lossy(text));
         }
@@ -76,7 +76,7 @@ impl Canaries {
 
     /// Asserts that a host's journal and world-readable files contain no secret.
     #[track_caller]
-    pub fn look_over(&self, fleet: &Fleet, machine: &Machine, tree: &Tree) {
+    pub fn scan_host(&self, fleet: &Fleet, machine: &Machine, tree: &Tree) {
         for path in tree.open_to_all() {
             let Ok(text) = fs::read(machine.root.join(path)) else { continue };
             let place = format!("{}:/{}", machine.name, path.display());
@@ -86,16 +86,16 @@ impl Canaries {
         }
         let journal = fleet.on(&machine.name, "journalctl -q --no-pager -o cat");
         assert!(!journal.is_empty());
-        self.look_at(&format!("{}'s journal", machine.name), journal.as_bytes());
+        self.assert_not_in(&format!("{}'s journal", machine.name), journal.as_bytes());
     }
 
     /// Asserts that no file on the control node that other users can read contains a secret.
     #[track_caller]
-    pub fn look_over_control(&self, directory: &Path) {
+    pub fn scan_control_node(&self, directory: &Path) {
         for entry in fs::read_dir(directory).unwrap().flatten() {
             let (path, meta) = (entry.path(), entry.metadata().unwrap());
             if meta.is_dir() {
-                self.look_over_control(&path);
+                self.scan_control_node(&path);
             } else if meta.is_file() && meta.mode() & 0o077 != 0 {
                 let what = self.found(&fs::read(&path).unwrap());
                 assert!(what.is_none(), "{what:?} is in {}", path.display());
@@ -104,19 +104,19 @@ impl Canaries {
     }
 
     /// Starts scanning the arguments and environments of all processes.
-    pub fn watch(&self) -> Watch {
+    pub fn watch(&self) -> ProcessScan {
         let over = Arc::new(AtomicBool::new(false));
         let (canaries, done) = (self.clone(), Arc::clone(&over));
         let thread = std::thread::spawn(move || {
             let mut seen = Vec::new();
             while !done.load(Ordering::Relaxed) {
-                let begun = std::time::Instant::now();
+                let started_at = std::time::Instant::now();
                 canaries.processes(&mut seen);
-                crate::support::rest(begun, 50);
+                crate::support::rest(started_at, 50);
             }
             seen
         });
-        Watch { over, thread }
+        ProcessScan { over, thread }
     }
 
     fn processes(&self, seen: &mut Vec<String>) {
@@ -133,7 +133,7 @@ impl Canaries {
     }
 }
 
-impl Watch {
+impl ProcessScan {
     /// Stops the scan and asserts that it found no secret.
     pub fn end(self) {
         self.over.store(true, Ordering::Relaxed);

@@ -9,20 +9,20 @@ use std::time::{Duration, Instant};
 use crate::fleet::Fleet;
 
 /// A background probe of the servers.
-pub struct Serving {
+pub struct AvailabilityProbe {
     over: Arc<AtomicBool>,
-    thread: JoinHandle<Vec<Look>>,
+    thread: JoinHandle<Vec<AvailabilitySample>>,
 }
 
 /// One probe of all hosts.
 #[derive(Debug)]
-pub struct Look {
+pub struct AvailabilitySample {
     /// The number of hosts that responded.
     pub count: usize,
     took: Duration,
 }
 
-impl Look {
+impl AvailabilitySample {
     /// Returns whether the probe was fast enough to represent one instant. A slow probe can span
     /// the end of one host's restart and the start of the next, which are further apart than this
     /// limit.
@@ -31,7 +31,7 @@ impl Look {
     }
 }
 
-impl Serving {
+impl AvailabilityProbe {
     /// Starts probing `hosts` in parallel.
     pub fn start(fleet: &Fleet, hosts: &[&str]) -> Self {
         let over = Arc::new(AtomicBool::new(false));
@@ -45,22 +45,22 @@ impl Serving {
             curl.arg(format!("https://{}:6443/ping", fleet.machine(host).address));
         }
         let thread = std::thread::spawn(move || {
-            let mut looks = Vec::new();
+            let mut samples = Vec::new();
             while !done.load(Ordering::Relaxed) {
-                let begun = Instant::now();
+                let started_at = Instant::now();
                 // curl fails if a server is stopped, so its exit status is ignored.
                 let output = curl.output().expect("curl runs");
-                let took = begun.elapsed();
+                let took = started_at.elapsed();
                 let count = String::from_utf8_lossy(&output.stdout).matches(" 200 ").count();
-                looks.push(Look { count, took });
+                samples.push(AvailabilitySample { count, took });
             }
-            looks
+            samples
         });
         Self { over, thread }
     }
 
     /// Stops probing and returns the samples.
-    pub fn end(self) -> Vec<Look> {
+    pub fn end(self) -> Vec<AvailabilitySample> {
         self.over.store(true, Ordering::Relaxed);
         self.thread.join().expect("the probe thread does not panic")
     }

@@ -12,12 +12,12 @@ use crate::support::{rest, shown};
 /// A client that repeats one request.
 struct Client {
     good: Arc<AtomicUsize>,
-    failed: Arc<Mutex<Vec<Failed>>>,
+    failed: Arc<Mutex<Vec<FailedRequest>>>,
     thread: JoinHandle<()>,
 }
 
 /// A request that failed.
-struct Failed {
+struct FailedRequest {
     /// The number of successful requests before this one.
     after: usize,
     said: String,
@@ -53,7 +53,7 @@ impl Traffic {
 
     /// Waits until each client has had several more successful requests.
     #[track_caller]
-    pub fn goes_on(&self, when: &str) {
+    pub fn wait_for_progress(&self, when: &str) {
         for (name, client) in &self.clients {
             let before = client.good.load(Ordering::Relaxed);
             let started = Instant::now();
@@ -89,14 +89,14 @@ impl Client {
         let (count, failures, over) = (Arc::clone(&good), Arc::clone(&failed), Arc::clone(over));
         let thread = std::thread::spawn(move || {
             while !over.load(Ordering::Relaxed) {
-                let begun = Instant::now();
+                let started_at = Instant::now();
                 let output = command.output().expect("a client runs");
                 if is_good(&output, expected) {
                     count.fetch_add(1, Ordering::Relaxed);
-                    rest(begun, 25);
+                    rest(started_at, 25);
                 } else {
                     let (after, said) = (count.load(Ordering::Relaxed), shown(&output));
-                    failures.lock().expect("no panic").push(Failed { after, said });
+                    failures.lock().expect("no panic").push(FailedRequest { after, said });
                 }
                 // Leave CPU time to the processes under test.
                 std::thread::sleep(Duration::from_millis(50));

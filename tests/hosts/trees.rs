@@ -13,7 +13,7 @@ use sha2::{Digest as _, Sha256};
 use crate::machines::Machine;
 
 /// The paths that a running host changes on its own, with the reason.
-const ITS_OWN: [(&str, &str); 4] = [
+const VOLATILE_PATHS: [(&str, &str); 4] = [
     ("var/log", "the journal and login records"),
     ("var/lib/systemd", "clock, random seed, when timers ran"),
     ("var/tmp", "services' private directories, which change with each boot"),
@@ -122,7 +122,7 @@ fn hash(path: &Path) -> Option<String> {
 fn walk(machine: &Machine, directory: &Path, entries: &mut BTreeMap<PathBuf, Entry>) {
     for found in fs::read_dir(machine.root.join(directory)).into_iter().flatten().flatten() {
         let path = directory.join(found.file_name());
-        if ITS_OWN.iter().any(|(own, _)| path == Path::new(own)) {
+        if VOLATILE_PATHS.iter().any(|(own, _)| path == Path::new(own)) {
             continue;
         }
         if let Some(entry) = Entry::of(machine, &path) {

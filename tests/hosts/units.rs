@@ -19,11 +19,11 @@ impl Unit {
     #[track_caller]
     pub fn of(fleet: &Fleet, host: &str, unit: &str) -> Self {
         let names = "MainPID,ActiveExitTimestampMonotonic,ActiveEnterTimestampMonotonic";
-        let said = fleet.on(host, &format!("systemctl show {unit} -p ActiveState,{names}"));
-        assert!(said.contains("ActiveState=active"), "{host}: {said}");
+        let properties = fleet.on(host, &format!("systemctl show {unit} -p ActiveState,{names}"));
+        assert!(properties.contains("ActiveState=active"), "{host}: {properties}");
         let value = |name: &str| {
-            let line = said.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
-            line.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("{name}: {said}"))
+            let line = properties.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+            line.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("{name}: {properties}"))
         };
         Self {
             pid: value("MainPID"),

@@ -9,7 +9,7 @@ use crate::support::k3s::{fake, state, wait_for_kubelets};
 use crate::support::{Lab, shown};
 
 /// A lab of running, empty hosts on which a test installs K3s as other tools would.
-pub(crate) struct Others {
+pub(crate) struct ThirdPartyCluster {
     pub(crate) lab: Lab,
     /// The path of the inventory that `adopt` generates.
     pub(crate) adopted: String,
@@ -18,7 +18,7 @@ pub(crate) struct Others {
 /// The startup settings of a node: the arguments in its unit, its environment file and its
 /// configuration file.
 #[derive(Default)]
-pub(crate) struct Node<'a> {
+pub(crate) struct NodeInstallation<'a> {
     pub(crate) service: &'a str,
     pub(crate) command: &'a str,
     pub(crate) flags: &'a [&'a str],
@@ -26,7 +26,7 @@ pub(crate) struct Node<'a> {
     pub(crate) config: &'a str,
 }
 
-impl Others {
+impl ThirdPartyCluster {
     pub(crate) fn new(servers: usize, agents: usize) -> Self {
         let lab = crate::support::k3s::lab(servers, agents, "");
         let ping = lab.dir.path().join("ping.yml");
@@ -38,7 +38,7 @@ impl Others {
     }
 
     /// Installs K3s on a host as K3s's own installer does, starts it, and waits until its node is `Ready`.
-    pub(crate) fn install(&self, host: &str, node: &Node<'_>) {
+    pub(crate) fn install(&self, host: &str, node: &NodeInstallation<'_>) {
         let root = self.lab.host_dir(host);
         let at = |path: &str| {
             let path = root.join(path);
@@ -152,8 +152,8 @@ impl Others {
         self.adopt_with_fake();
         let (before, files) = (self.processes(), self.files());
         for _ in 0..2 {
-            let said = self.up(&["--diff"]);
-            assert_eq!(said.matches("changed=0").count(), nodes, "{said}");
+            let output_text = self.up(&["--diff"]);
+            assert_eq!(output_text.matches("changed=0").count(), nodes, "{output_text}");
         }
         assert_eq!(self.processes(), before, "something was restarted");
         assert_eq!(self.files(), files, "a file was changed");
@@ -176,7 +176,7 @@ impl Others {
     }
 
     /// Replaces the server that created the cluster, then takes a snapshot and restores it.
-    fn is_mended(&self, nodes: usize) {
+    fn assert_replace_and_restore_work(&self, nodes: usize) {
         self.operate(&["replace", "server1"]);
         self.ok(&["snapshot", "save", "-i", &self.adopted]);
         self.operate(&["restore", "--snapshot", "latest"]);
@@ -185,15 +185,15 @@ impl Others {
         assert_eq!(state.get("removed_running"), None);
         let listed = self.ok(&["nodes", "-i", &self.adopted]);
         assert_eq!(listed.matches(" Ready ").count(), nodes, "{listed}");
-        let said = self.up(&[]);
-        assert_eq!(said.matches("changed=0").count(), nodes, "{said}");
+        let output_text = self.up(&[]);
+        assert_eq!(output_text.matches("changed=0").count(), nodes, "{output_text}");
     }
 }
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_cluster_of_k3s_own_installer() {
-    let others = Others::new(3, 2);
+    let others = ThirdPartyCluster::new(3, 2);
     let first = format!("https://{}:6443", others.lab.server_address(1));
     let environment = "K3S_TOKEN='s3cret'\n";
     let common = ["--tls-san", "api.example.com", "--disable", "traefik,servicelb"];
@@ -201,12 +201,12 @@ fn a_cluster_of_k3s_own_installer() {
         let flags = [flags, &common].concat();
         others.install(
             host,
-            &Node {
+            &NodeInstallation {
                 service: "k3s",
                 command: "server",
                 flags: &flags,
                 environment,
-                ..Node::default()
+                ..NodeInstallation::default()
             },
         );
     };
@@ -216,11 +216,11 @@ fn a_cluster_of_k3s_own_installer() {
     let environment = format!("{environment}K3S_URL='{first}'\n");
     others.install(
         "agent1",
-        &Node {
+        &NodeInstallation {
             service: "k3s-agent",
             command: "agent",
             environment: &environment,
-            ..Node::default()
+            ..NodeInstallation::default()
         },
     );
     others.is_adopted_and_grows(4);
@@ -229,22 +229,22 @@ fn a_cluster_of_k3s_own_installer() {
     let again = others.adopt(&others.lab.server_address(1), &[]);
     assert_eq!(again.status.code(), Some(6), "{}", shown(&again));
     others.edit("        - traefik,servicelb\n", "        - traefik\n");
-    let said = others.up(&[]);
+    let output_text = others.up(&[]);
     let unit = others.lab.host_dir("server2").join("etc/systemd/system/k3s.service");
     let unit = std::fs::read_to_string(unit).unwrap();
-    assert!(!unit.contains("--disable") && unit.contains("'api.example.com'"), "{unit}{said}");
+    assert!(!unit.contains("--disable") && unit.contains("'api.example.com'"), "{unit}{output_text}");
     let settings =
         others.lab.host_dir("server2").join("etc/rancher/k3s/config.yaml.d/zz-k3sup-rs.yaml");
     assert!(std::fs::read_to_string(settings).unwrap().contains("disable:\n- traefik\n"));
     let second = others.up(&[]);
     assert_eq!(second.matches("changed=0").count(), 5, "{second}");
-    others.is_mended(5);
+    others.assert_replace_and_restore_work(5);
 }
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_cluster_of_k3s_ansible() {
-    let others = Others::new(3, 2);
+    let others = ThirdPartyCluster::new(3, 2);
     crate::support::k3s::issue_certificates(&others.lab);
     std::fs::write(others.lab.host_dir("server3").join("fake-k3s-unlabelled"), "").unwrap();
     let address = others.lab.server_address(1);
@@ -257,42 +257,42 @@ fn a_cluster_of_k3s_ansible() {
     ] {
         others.install(
             host,
-            &Node { service: "k3s", command: "server", config: &config, ..Node::default() },
+            &NodeInstallation { service: "k3s", command: "server", config: &config, ..NodeInstallation::default() },
         );
     }
     let url = format!("https://{address}:6443");
     others.install(
         "agent1",
-        &Node {
+        &NodeInstallation {
             service: "k3s-agent",
             command: "agent",
             flags: &["--server", &url],
             environment: "K3S_TOKEN=s3cret!\n",
-            ..Node::default()
+            ..NodeInstallation::default()
         },
     );
     others.is_adopted_and_grows(4);
     // After these rotations, no node could start with the token in the installer's files.
     others.operate(&["token", "rotate"]);
     others.operate(&["certificate", "rotate-ca"]);
-    others.is_mended(5);
+    others.assert_replace_and_restore_work(5);
 }
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
-fn a_cluster_of_k3sup_with_services_of_ones_own_names() {
-    let others = Others::new(3, 2);
+fn a_cluster_of_k3sup_with_custom_service_names() {
+    let others = ThirdPartyCluster::new(3, 2);
     let url = format!("https://{}:6443", others.lab.server_address(1));
     let first = ["--cluster-init", "--tls-san", "10.0.0.1"];
     let environment = "K3S_TOKEN=s3cret\n";
     others.install(
         "server1",
-        &Node {
+        &NodeInstallation {
             service: "k3s-left",
             command: "server",
             flags: &first,
             environment,
-            ..Node::default()
+            ..NodeInstallation::default()
         },
     );
     let environment = format!("K3S_TOKEN=s3cret\nK3S_URL={url}\n");
@@ -300,26 +300,26 @@ fn a_cluster_of_k3sup_with_services_of_ones_own_names() {
     for host in ["server2", "server3"] {
         others.install(
             host,
-            &Node {
+            &NodeInstallation {
                 service: "k3s",
                 command: "server",
                 flags: &joins,
                 environment: &environment,
-                ..Node::default()
+                ..NodeInstallation::default()
             },
         );
     }
     others.install(
         "agent1",
-        &Node {
+        &NodeInstallation {
             service: "k3s-agent",
             command: "agent",
             environment: &environment,
-            ..Node::default()
+            ..NodeInstallation::default()
         },
     );
     others.is_adopted_and_grows(4);
-    others.is_mended(5);
+    others.assert_replace_and_restore_work(5);
 
     // Nodes are identified by their name in the cluster, even if the inventory name differs.
     others.edit("        agent1:\n", "        worker:\n");
@@ -331,7 +331,7 @@ fn a_cluster_of_k3sup_with_services_of_ones_own_names() {
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
-fn servers_that_were_installed_anew_start_with_the_data_that_is_there() {
+fn reinstalled_servers_start_with_their_existing_data() {
     let lab = crate::support::k3s::lab(3, 0, "");
     lab.up(&[]);
     for host in ["server1", "server2", "server3"] {
@@ -351,7 +351,7 @@ fn servers_that_were_installed_anew_start_with_the_data_that_is_there() {
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
 fn no_setting_is_dropped_silently_and_no_file_of_the_installation_is_removed() {
-    let others = Others::new(1, 0);
+    let others = ThirdPartyCluster::new(1, 0);
     let agent_token = others.lab.host_dir("server1").join("etc/rancher/k3s/agent-token");
     std::fs::create_dir_all(agent_token.parent().unwrap()).unwrap();
     std::fs::write(&agent_token, "of-agents\n").unwrap();
@@ -359,7 +359,7 @@ fn no_setting_is_dropped_silently_and_no_file_of_the_installation_is_removed() {
         "cluster-init: true\ntoken: s3cret\nflag-of-the-future: tuned\nagent-token-file: {}\n",
         agent_token.display()
     );
-    let node = Node { service: "k3s", command: "server", config: &config, ..Node::default() };
+    let node = NodeInstallation { service: "k3s", command: "server", config: &config, ..NodeInstallation::default() };
     others.install("server1", &node);
 
     let printed = others.adopt_with_fake();

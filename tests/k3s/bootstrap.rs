@@ -70,7 +70,7 @@ fn three_servers_and_an_agent_come_up_and_a_second_run_changes_nothing() {
         agent.contains("zone=a") && !agent.contains("flannel"),
         "an agent exits on a server setting: {agent}"
     );
-    private_and_complete(&lab);
+    assert_installed_files(&lab);
 
     let second = lab.up(&["-v"]);
     assert_eq!(second.matches("changed=0").count(), 4, "{second}");
@@ -79,7 +79,7 @@ fn three_servers_and_an_agent_come_up_and_a_second_run_changes_nothing() {
 }
 
 /// Asserts that the files of the K3s installer exist, and that secret files are private.
-fn private_and_complete(lab: &Lab) {
+fn assert_installed_files(lab: &Lab) {
     for (host, service) in [("server2", "k3s"), ("agent1", "k3s-agent")] {
         let dir = lab.host_dir(host);
         let mode = |path: &str| {
@@ -105,7 +105,7 @@ fn private_and_complete(lab: &Lab) {
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
-fn a_server_and_an_agent_that_were_installed_anew_come_back_as_themselves() {
+fn a_reinstalled_server_and_agent_rejoin_under_their_names() {
     let lab = lab(3, 1, "");
     lab.up(&[]);
     let before = members(&lab);
@@ -128,7 +128,7 @@ fn a_server_and_an_agent_that_were_installed_anew_come_back_as_themselves() {
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
-fn all_servers_that_are_down_with_data_start_together() {
+fn stopped_servers_with_data_start_in_parallel() {
     let lab = lab(3, 0, "");
     lab.up(&[]);
     for host in ["server1", "server2", "server3"] {
@@ -162,7 +162,7 @@ fn a_failed_join_is_diagnosed_from_the_log() {
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
-fn what_cannot_work_is_refused_before_a_host_is_touched() {
+fn invalid_setups_are_refused_before_any_host_is_changed() {
     let lab = lab(1, 0, "");
     for (line, code, expected) in [
         ("    config: {cluster-init: true}\n", 5, "no second cluster"),
@@ -254,12 +254,12 @@ fn a_single_server_on_sqlite_becomes_three_with_etcd() {
     let broken = lab.dir.path().join("broken/templates/k3s");
     std::fs::create_dir_all(&broken).unwrap();
     std::fs::write(broken.join("bootstrap.yaml.j2"), "{{ no_such_variable }}").unwrap();
-    let said = lab.refused("up", &["--playbook-dir", "broken"], 2);
+    let printed = lab.refused("up", &["--playbook-dir", "broken"], 2);
     assert!(
-        said.contains("the step \"Write the cluster-init configuration\" failed on server1"),
-        "{said}"
+        printed.contains("the step \"Write the cluster-init configuration\" failed on server1"),
+        "{printed}"
     );
-    assert!(lab.status().is_some() && !db.join("etcd").exists(), "{said}");
+    assert!(lab.status().is_some() && !db.join("etcd").exists(), "{printed}");
 
     lab.up(&[]);
     assert_eq!(members(&lab).len(), 3);
@@ -334,8 +334,8 @@ fn a_node_leaves_its_cluster_before_it_is_removed_and_reset_leaves_nothing() {
     assert_eq!(members(&lab).len(), 2);
     let nodes = lab.ok(["nodes", "-i", lab.inventory_path()]);
     assert!(!nodes.contains("server3") && !nodes.contains("agent1"), "{nodes}");
-    let said = lab.refused("reset", &["--limit", "servers"], 2);
-    assert!(said.contains("no server would be left"), "{said}");
+    let printed = lab.refused("reset", &["--limit", "servers"], 2);
+    assert!(printed.contains("no server would be left"), "{printed}");
     lab.ok(["reset", "-i", lab.inventory_path(), "--yes", "--limit", "servers:agents"]);
     for host in ["server1", "server2", "server3", "agent1"] {
         let dir = lab.host_dir(host);

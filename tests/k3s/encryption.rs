@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::k3s::adopt::{Node, Others};
+use crate::k3s::adopt::{NodeInstallation, ThirdPartyCluster};
 use crate::support::k3s::{self, beside, state};
 use crate::support::{Lab, shown};
 
@@ -55,13 +55,13 @@ fn server_starts(lab: &Lab) -> Vec<Value> {
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
 fn enable_keeps_the_configuration_of_an_adopted_cluster() {
-    let others = Others::new(3, 0);
+    let others = ThirdPartyCluster::new(3, 0);
     let joins = format!("server: https://{}:6443\n", others.lab.server_address(1));
     let configs = ["cluster-init: true\n", &joins, &joins]
         .map(|entry| format!("{entry}token: s3cret\ndisable: traefik\n"));
     for (host, config) in SERVERS.iter().zip(&configs) {
         others
-            .install(host, &Node { service: "k3s", command: "server", config, ..Node::default() });
+            .install(host, &NodeInstallation { service: "k3s", command: "server", config, ..NodeInstallation::default() });
     }
     others.adopt_with_fake();
     others.edit("        config:\n", "        config:\n          secrets-encryption: true\n");
@@ -79,7 +79,7 @@ fn enable_keeps_the_configuration_of_an_adopted_cluster() {
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
 fn commands_find_an_adopted_server_with_its_own_data_directory_port_and_bind_address() {
-    let others = Others::new(1, 0);
+    let others = ThirdPartyCluster::new(1, 0);
     k3s::issue_certificates(&others.lab);
     let data_dir = others.lab.host_dir("server1").join("srv/k3s");
     let flags = [
@@ -91,7 +91,7 @@ fn commands_find_an_adopted_server_with_its_own_data_directory_port_and_bind_add
     ];
     let environment = "K3S_TOKEN=s3cret\n";
     let node =
-        Node { service: "k3s", command: "server", flags: &flags, environment, ..Node::default() };
+        NodeInstallation { service: "k3s", command: "server", flags: &flags, environment, ..NodeInstallation::default() };
     others.install("server1", &node);
     others.adopt_with_fake();
 

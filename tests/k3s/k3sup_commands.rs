@@ -6,12 +6,12 @@ use crate::support::k3s::{self, state};
 use crate::support::{Lab, shown};
 
 /// A lab of running hosts, with the SSH flags that a user needs to reach them.
-struct Home {
+struct K3supFixture {
     lab: Lab,
     login: [String; 4],
 }
 
-impl Home {
+impl K3supFixture {
     fn new() -> Self {
         let lab = k3s::lab(2, 2, "");
         lab.ok(["exec", "-i", lab.inventory_path(), "--", "true"]);
@@ -43,11 +43,11 @@ impl Home {
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
 fn a_server_two_agents_and_one_more_server() {
-    let home = Home::new();
+    let home = K3supFixture::new();
     let (first, second) = (home.lab.server_address(1), home.lab.server_address(2));
     let agent = format!("{}.21", home.lab.net);
     let binary = format!("k3s_binary={}", k3s::fake());
-    let said = home.ok(&[
+    let printed = home.ok(&[
         "install",
         "--ip",
         &first,
@@ -59,7 +59,7 @@ fn a_server_two_agents_and_one_more_server() {
         "-e",
         &binary,
     ]);
-    assert!(said.contains("export KUBECONFIG="), "{said}");
+    assert!(printed.contains("export KUBECONFIG="), "{printed}");
     let config = home.read("kubeconfig");
     assert!(config.contains(&format!("server: https://{first}:6443")), "{config}");
     let settings =
@@ -107,10 +107,10 @@ fn a_plan_is_a_script_that_makes_the_cluster() {
     let path = format!("{}:/usr/bin:/bin", bin.display());
     let mut command = std::process::Command::new("sh");
     let ran = command.arg("make").current_dir(dir.path()).env("PATH", path).output().unwrap();
-    let said = String::from_utf8_lossy(&ran.stdout).into_owned();
+    let printed = String::from_utf8_lossy(&ran.stdout).into_owned();
     let expected =
         "up -i inventory.yaml\nkubeconfig -i inventory.yaml --file kubeconfig --context default\n";
-    assert_eq!(said, expected, "{}", shown(&ran));
+    assert_eq!(printed, expected, "{}", shown(&ran));
     let listed = ours(&["inventory", "list"]);
     let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
     assert!(listed.contains("ssh ubuntu@10.0.0.1") && listed.contains("agent"), "{listed}");

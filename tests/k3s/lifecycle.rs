@@ -4,12 +4,12 @@
 use std::path::PathBuf;
 use std::process::Output;
 
-use crate::k3s::adopt::{Node, Others};
+use crate::k3s::adopt::{NodeInstallation, ThirdPartyCluster};
 use crate::support::k3s::{Release, fake, kubectl};
 use crate::support::k3s_lifecycle::{self, Hosts, SERVERS, move_servers, ok};
 
 struct FakeCluster {
-    hosts: Others,
+    hosts: ThirdPartyCluster,
     inventory: PathBuf,
     /// The data directory, below a host's directory.
     data_dir: &'static str,
@@ -17,7 +17,7 @@ struct FakeCluster {
 
 impl FakeCluster {
     fn new() -> Self {
-        let hosts = Others::new(3, 1);
+        let hosts = ThirdPartyCluster::new(3, 1);
         Self { inventory: hosts.lab.inventory.clone(), hosts, data_dir: "var/lib/rancher/k3s" }
     }
 
@@ -98,7 +98,7 @@ fn a_cluster_with_its_data_directory_and_address_in_the_unit() {
             [entry, &["--data-dir", data_dir.to_str().unwrap(), "--node-ip", &address]].concat();
         let (service, command) =
             if host == "agent1" { ("k3s-agent", "agent") } else { ("k3s", "server") };
-        let node = Node {
+        let node = NodeInstallation {
             service,
             command,
             flags: &flags,
@@ -119,7 +119,7 @@ fn a_cluster_with_its_server_url_in_the_configuration_file() {
 }
 
 /// Installs three servers and an agent with the files that k3s-ansible writes.
-pub(crate) fn install_as_k3s_ansible(hosts: &Others) {
+pub(crate) fn install_as_k3s_ansible(hosts: &ThirdPartyCluster) {
     let url = format!("https://{}:6443", hosts.lab.server_address(1));
     for host in SERVERS {
         let entry = if host == "server1" {
@@ -130,12 +130,12 @@ pub(crate) fn install_as_k3s_ansible(hosts: &Others) {
         let config = format!("{entry}\ntoken: s3cret\n");
         hosts.install(
             host,
-            &Node { service: "k3s", command: "server", config: &config, ..Node::default() },
+            &NodeInstallation { service: "k3s", command: "server", config: &config, ..NodeInstallation::default() },
         );
     }
     let (flags, config) = (&["--server", &url], "token: s3cret\n");
     hosts.install(
         "agent1",
-        &Node { service: "k3s-agent", command: "agent", flags, config, ..Node::default() },
+        &NodeInstallation { service: "k3s-agent", command: "agent", flags, config, ..NodeInstallation::default() },
     );
 }

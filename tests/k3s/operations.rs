@@ -42,7 +42,7 @@ fn assert_up_changes_nothing(lab: &Lab, hosts: usize) {
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
-fn jobs_that_watch_the_snapshots_come_and_go_with_the_setting() {
+fn snapshot_monitor_jobs_follow_the_setting() {
     let setting = "    snapshot: {monitor: {image: registry.example.com/busybox}}\n";
     let lab = lab(2, 0, setting);
     let manifest = |server: &str| {
@@ -88,7 +88,7 @@ fn jobs_that_watch_the_snapshots_come_and_go_with_the_setting() {
 
 /// Checks that certificate rotation stops and restarts each node, and leaves a K3s without that
 /// command unchanged.
-fn certificates_are_made_anew(lab: &Lab) {
+fn check_certificate_rotation(lab: &Lab) {
     let started = |lab: &Lab| state(lab)["alive"].clone();
     let before = started(lab);
     let version = lab.host_dir("server3").join("fake-k3s-version");
@@ -127,7 +127,7 @@ fn a_cluster_is_restarted_upgraded_and_changes_its_members() {
     lab.operate_ok(&["restart"]);
     versions(&lab, 3, 4);
     assert_up_changes_nothing(&lab, 4);
-    certificates_are_made_anew(&lab);
+    check_certificate_rotation(&lab);
 
     let next = release(&lab, "v1.37.0+k3s1");
     let to = next.to_str().unwrap();
@@ -136,8 +136,8 @@ fn a_cluster_is_restarted_upgraded_and_changes_its_members() {
     assert_eq!(refused.status.code(), Some(6), "{}", shown(&refused));
     let unknown = lab.operate(&["upgrade", "--to", "newest"]);
     assert_eq!(unknown.status.code(), Some(5), "{}", shown(&unknown));
-    let said = lab.operate_ok(&["upgrade", "--to", to]);
-    assert!(said.contains("Update the inventory too"), "{said}");
+    let output_text = lab.operate_ok(&["upgrade", "--to", to]);
+    assert!(output_text.contains("Update the inventory too"), "{output_text}");
     assert_eq!(versions(&lab, 3, 4), vec!["v1.37.0+k3s1"; 4]);
     let state = cluster(&lab);
     assert_eq!(state["drained"], serde_json::json!(["agent1"]), "servers are not drained");
@@ -174,8 +174,8 @@ fn a_cluster_is_restarted_upgraded_and_changes_its_members() {
         format!("    agents:\n      hosts:\n        agent1: {{ansible_host: {}.21}}\n", lab.net);
     lab.replace_in_inventory(&agents, "");
     lab.lab("kill", "server3");
-    let said = lab.operate_ok(&["remove", "server3"]);
-    assert!(said.contains("server3: {ansible_host"), "{said}");
+    let output_text = lab.operate_ok(&["remove", "server3"]);
+    assert!(output_text.contains("server3: {ansible_host"), "{output_text}");
     versions(&lab, 2, 2);
     let state = cluster(&lab);
     assert!(state["nodes"]["server3"].is_null() && state["passwords"]["server3"].is_null());
@@ -194,12 +194,12 @@ fn replace_waits_for_a_server_that_is_restarting() {
     let log = lab.dir.path().join("replace.out");
     let file = std::fs::File::create(&log).unwrap();
     let mut replace = command.stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap();
-    let said = || std::fs::read_to_string(&log).unwrap();
+    let output_text = || std::fs::read_to_string(&log).unwrap();
     wait_for("replace to wait or to end", || {
-        (said().contains("may be restarting") || replace.try_wait().unwrap().is_some())
+        (output_text().contains("may be restarting") || replace.try_wait().unwrap().is_some())
             .then_some(())
     });
     lab.lab("start", "server1");
-    assert!(replace.wait().unwrap().success(), "{}", said());
-    assert!(!said().contains("recover"), "{}", said());
+    assert!(replace.wait().unwrap().success(), "{}", output_text());
+    assert!(!output_text().contains("recover"), "{}", output_text());
 }

@@ -18,8 +18,8 @@ use crate::support::{Lab, wait_for};
 
 const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
 
-fn kubectl(lab: &Lab, host: &str, words: &[&str]) -> String {
-    crate::support::k3s::kubectl(lab, host, words).unwrap()
+fn kubectl(lab: &Lab, host: &str, args: &[&str]) -> String {
+    crate::support::k3s::kubectl(lab, host, args).unwrap()
 }
 
 fn configmaps(lab: &Lab) -> String {
@@ -33,7 +33,7 @@ fn data(lab: &Lab, host: &str) -> PathBuf {
 /// Asserts that there are three members, all nodes are ready and no server is fenced, and that no
 /// server ever started with old data or ran during a reset.
 #[track_caller]
-fn whole(lab: &Lab, nodes: usize) {
+fn assert_healthy(lab: &Lab, nodes: usize) {
     wait_for("members and ready nodes", || {
         let status = lab.status()?;
         let ready = status["nodes"].as_array()?.iter().filter(|node| node["ready"] == true);
@@ -61,7 +61,7 @@ fn lose(lab: &Lab, host: &str) {
     std::fs::remove_dir_all(lab.host_dir(host)).unwrap();
 }
 
-fn take_aside(lab: &Lab, host: &str) -> usize {
+fn count_data_backups(lab: &Lab, host: &str) -> usize {
     let entries = std::fs::read_dir(data(lab, host).join("server/db")).unwrap().flatten();
     let names = entries.map(|entry| entry.file_name().into_string().unwrap());
     names.filter(|name| name.starts_with("etcd-old-") && !name.ends_with("-k3s")).count()
@@ -69,7 +69,7 @@ fn take_aside(lab: &Lab, host: &str) -> usize {
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
-fn a_lost_quorum_is_recovered_and_that_is_undone() {
+fn a_lost_quorum_is_recovered() {
     let lab = lab(3, 1, "");
     lab.up(&[]);
     kubectl(&lab, "server1", &["create", "configmap", "both"]);
@@ -79,22 +79,22 @@ fn a_lost_quorum_is_recovered_and_that_is_undone() {
     lose(&lab, "server1");
     kubectl(&lab, "server2", &["create", "configmap", "late"]);
     lose(&lab, "server3");
-    let said = lab.refused("recover", &["--check"], 7);
-    assert!(said.contains("server2: its log ends with entry 12 of term 2"), "{said}");
-    let said = lab.ok(lab.args("recover", &[]));
-    assert!(said.contains("with its own data"), "{said}");
-    whole(&lab, 4);
+    let printed = lab.refused("recover", &["--check"], 7);
+    assert!(printed.contains("server2: its log ends with entry 12 of term 2"), "{printed}");
+    let printed = lab.ok(lab.args("recover", &[]));
+    assert!(printed.contains("with its own data"), "{printed}");
+    assert_healthy(&lab, 4);
     assert_eq!(configmaps(&lab), "both\nlate");
     assert_eq!(state(&lab)["resets"], 1);
-    assert_eq!(take_aside(&lab, "server2"), 1, "the old data is kept");
+    assert_eq!(count_data_backups(&lab, "server2"), 1, "the old data is kept");
     let again = lab.up(&[]);
     assert_eq!(again.matches("changed=0").count(), 4, "{again}");
 }
 
 /// Takes a snapshot on a server and copies it to the test's directory.
 fn snapshot(lab: &Lab, name: &str) -> PathBuf {
-    let said = lab.ok(["snapshot", "save", "-i", lab.inventory_path(), "--name", name]);
-    let name = said.split_whitespace().find(|word| word.starts_with(name)).unwrap();
+    let printed = lab.ok(["snapshot", "save", "-i", lab.inventory_path(), "--name", name]);
+    let name = printed.split_whitespace().find(|word| word.starts_with(name)).unwrap();
     let file = lab.dir.path().join(name);
     let from = data(lab, "server1").join("server/db/snapshots").join(name);
     std::fs::copy(from, &file).unwrap();
@@ -117,7 +117,7 @@ fn zipped(file: &Path) -> PathBuf {
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
-fn a_living_cluster_goes_to_a_snapshot_and_back_again() {
+fn a_running_cluster_is_restored_and_rolled_back() {
     // S3 is configured in K3s's own settings, but the reset must not look for the file there.
     let s3 =
         "    config: {etcd-s3: true, etcd-s3-bucket: b, etcd-s3-endpoint: 'http://127.0.0.1:9/'}\n";
@@ -137,34 +137,34 @@ fn a_living_cluster_goes_to_a_snapshot_and_back_again() {
     damaged[9000] ^= 1;
     let bad = lab.dir.path().join("damaged-server1-1790000000");
     std::fs::write(&bad, &damaged).unwrap();
-    let said = lab.refused("restore", &["--snapshot", text(&bad)], 5);
-    assert!(said.contains("damaged") && said.contains("nothing was stopped"), "{said}");
+    let printed = lab.refused("restore", &["--snapshot", text(&bad)], 5);
+    assert!(printed.contains("damaged") && printed.contains("nothing was stopped"), "{printed}");
     std::fs::write(&bad, &damaged[..damaged.len() / 2]).unwrap();
     lab.refused("restore", &["--snapshot", text(&bad)], 5);
-    let said = lab.refused("restore", &["--snapshot", text(&file), "-e", "token=another"], 5);
-    assert!(said.contains("the token is not the one"), "{said}");
+    let printed = lab.refused("restore", &["--snapshot", text(&file), "-e", "token=another"], 5);
+    assert!(printed.contains("the token is not the one"), "{printed}");
     lab.refused("restore", &["--snapshot", "no-such-snapshot"], 5);
     lab.refused("restore", &["--snapshot", text(&file), "--leave-out", "server3"], 6);
     let endpoint = "datastore_endpoint=postgres://k3s@db.example.com:5432/k3s";
-    let said = lab.refused("restore", &["--snapshot", text(&file), "-e", endpoint], 6);
-    assert!(said.contains("external datastore"), "{said}");
+    let printed = lab.refused("restore", &["--snapshot", text(&file), "-e", endpoint], 6);
+    assert!(printed.contains("external datastore"), "{printed}");
     lab.refused("restore", &["--rollback"], 5);
     let plan = lab.refused("restore", &["--snapshot", "latest", "--check"], 7);
     assert!(plan.contains("server1: fence it") && plan.contains("revision 3, 2 keys"), "{plan}");
     assert_eq!(configmaps(&lab), "saved\nlater");
     assert!(state(&lab)["resets"].is_null());
 
-    let said = lab.ok(lab.args("restore", &["--snapshot", text(&file)]));
-    assert!(said.contains("a safety snapshot of the current state is on server"), "{said}");
-    whole(&lab, 4);
+    let printed = lab.ok(lab.args("restore", &["--snapshot", text(&file)]));
+    assert!(printed.contains("a safety snapshot of the current state is on server"), "{printed}");
+    assert_healthy(&lab, 4);
     assert_eq!(configmaps(&lab), "saved");
     let again = lab.up(&[]);
     assert_eq!(again.matches("changed=0").count(), 4, "{again}");
 
     lab.ok(lab.args("restore", &["--rollback"]));
-    whole(&lab, 4);
+    assert_healthy(&lab, 4);
     assert_eq!(configmaps(&lab), "saved\nlater");
-    assert_eq!(take_aside(&lab, "server1"), 0, "the old data was moved back");
+    assert_eq!(count_data_backups(&lab, "server1"), 0, "the old data was moved back");
 }
 
 /// Uploads a snapshot as K3s does: into its folder, under its name, with no other objects.
@@ -206,9 +206,9 @@ fn a_snapshot_in_s3_is_fetched_and_restored() {
         }
         kubectl(&lab, "server1", &["create", "configmap", "later"]);
         assert_eq!(configmaps(&lab), "saved\nlater");
-        let said = lab.ok(lab.args("restore", &["--snapshot", &url]));
-        assert!(!said.contains("hunter2"), "{said}");
-        whole(&lab, 3);
+        let printed = lab.ok(lab.args("restore", &["--snapshot", &url]));
+        assert!(!printed.contains("hunter2"), "{printed}");
+        assert_healthy(&lab, 3);
         assert_eq!(configmaps(&lab), "saved");
     }
     let missing = format!("s3://{}/k3s/no-such-snapshot", s3.bucket);
@@ -223,9 +223,9 @@ fn a_snapshot_of_one_server_becomes_three_on_fresh_hosts() {
     kubectl(&lab, "server1", &["create", "configmap", "one"]);
     let file = zipped(&snapshot(&lab, "single"));
     lose(&lab, "server1");
-    let said = lab.ok(lab.args("restore", &["--snapshot", text(&file)]));
-    assert!(said.ends_with("done\n"), "no host had old data: {said}");
-    whole(&lab, 3);
+    let printed = lab.ok(lab.args("restore", &["--snapshot", text(&file)]));
+    assert!(printed.ends_with("done\n"), "no host had old data: {printed}");
+    assert_healthy(&lab, 3);
     assert_eq!(configmaps(&lab), "one");
     let state = state(&lab);
     assert_eq!((&state["founded"], &state["resets"]), (&1.into(), &1.into()), "{state:#}");
@@ -233,7 +233,7 @@ fn a_snapshot_of_one_server_becomes_three_on_fresh_hosts() {
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
-fn killed_anywhere_and_run_again_it_ends_in_one_restored_cluster() {
+fn a_restore_killed_at_any_point_completes_on_rerun() {
     let mut random = Random::new();
     let lab = lab(3, 1, "");
     lab.up(&[]);
@@ -255,13 +255,13 @@ fn killed_anywhere_and_run_again_it_ends_in_one_restored_cluster() {
             continue;
         }
         ends += 1;
-        whole(&lab, 4);
+        assert_healthy(&lab, 4);
         assert_eq!(configmaps(&lab), "saved");
         kubectl(&lab, "server1", &["create", "configmap", "later"]);
     }
     let how: &[&str] = if is_fenced(&lab) { &["--resume"] } else { &how };
     lab.ok(lab.args("restore", how));
-    whole(&lab, 4);
+    assert_healthy(&lab, 4);
     assert_eq!(configmaps(&lab), "saved");
     eprintln!("{kills} kills, {} uninterrupted runs", ends + 1);
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use crate::k3s::adopt::Others;
+use crate::k3s::adopt::ThirdPartyCluster;
 use crate::k3s::lifecycle::install_as_k3s_ansible;
 use crate::support::k3s::{self, Release, kubectl, state};
 use crate::support::k3s_lifecycle::{SERVERS, edit};
@@ -51,8 +51,8 @@ fn files(lab: &Lab) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// Returns an adopted cluster with a snapshot, and an object that is newer than the snapshot.
-fn adopted_cluster() -> Others {
-    let others = Others::new(3, 1);
+fn adopted_cluster() -> ThirdPartyCluster {
+    let others = ThirdPartyCluster::new(3, 1);
     k3s::issue_certificates(&others.lab);
     install_as_k3s_ansible(&others);
     others.adopt_with_fake();
@@ -63,7 +63,7 @@ fn adopted_cluster() -> Others {
 }
 
 #[track_caller]
-fn fails(others: &Others, args: &[&str], code: i32) -> String {
+fn fails(others: &ThirdPartyCluster, args: &[&str], code: i32) -> String {
     let output = others.run(&[args, &["-i", &others.adopted, "--yes"]].concat());
     assert_eq!(output.status.code(), Some(code), "{}", shown(&output));
     shown(&output)

@@ -11,13 +11,13 @@ use crate::support::{Lab, shown};
 const SERVERS: [&str; 3] = ["server1", "server2", "server3"];
 
 fn encryption(lab: &Lab) -> Value {
-    let said =
+    let printed =
         lab.ok(["secrets-encrypt", "status", "-i", lab.inventory_path(), "--output", "json"]);
-    serde_json::from_str(&said).unwrap()
+    serde_json::from_str(&printed).unwrap()
 }
 
-fn encrypt<'a>(lab: &'a Lab, verb: &'a str) -> [&'a str; 5] {
-    ["secrets-encrypt", verb, "-i", lab.inventory_path(), "--yes"]
+fn encrypt<'a>(lab: &'a Lab, subcommand: &'a str) -> [&'a str; 5] {
+    ["secrets-encrypt", subcommand, "-i", lab.inventory_path(), "--yes"]
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn the_kubelet_gets_its_settings() {
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
-fn servers_keep_the_store_or_run_the_api() {
+fn etcd_and_control_plane_roles_can_be_split() {
     let lab = k3s::lab(3, 1, "");
     lab.replace_in_inventory("server1: {", "server1: {server_role: etcd, ");
     lab.replace_in_inventory("server2: {", "server2: {server_role: control-plane, ");
@@ -104,12 +104,12 @@ fn the_keys_of_s3_are_in_a_secret_of_the_cluster() {
     let vars = format!("    snapshot: {{s3: {{{s3}}}}}\n");
     let lab = k3s::lab(1, 0, &vars);
     lab.up(&[]);
-    let there = |lab: &Lab| {
+    let read_secret = |lab: &Lab| {
         let state = state(lab);
         let cluster = state["clusters"].as_object().unwrap().values().next().unwrap().clone();
         cluster["secrets"]["k3s-s3"].clone()
     };
-    let secret = there(&lab);
+    let secret = read_secret(&lab);
     assert_eq!(secret["type"], "etcd.k3s.cattle.io/s3-config-secret");
     let data = |name: &str| {
         let text = secret["data"][name].as_str().unwrap_or_default();
@@ -128,7 +128,7 @@ fn the_keys_of_s3_are_in_a_secret_of_the_cluster() {
 
     lab.replace_in_inventory("bucket: b", "bucket: other");
     lab.up(&[]);
-    assert_ne!(there(&lab)["data"]["etcd-s3-bucket"], secret["data"]["etcd-s3-bucket"]);
+    assert_ne!(read_secret(&lab)["data"]["etcd-s3-bucket"], secret["data"]["etcd-s3-bucket"]);
 }
 
 fn server_config(lab: &Lab) -> String {

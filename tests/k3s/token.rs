@@ -35,7 +35,7 @@ fn token(lab: &Lab) -> String {
 }
 
 /// Returns the HTTP status with which a server responds to a token.
-fn answer(lab: &Lab, server: usize, secret: &str) -> u16 {
+fn token_status(lab: &Lab, server: usize, secret: &str) -> u16 {
     let host = lab.host_dir(&format!("server{server}"));
     let ca = host.join("var/lib/rancher/k3s/server/tls/server-ca.crt");
     let tls = tls::client(&std::fs::read_to_string(ca).unwrap(), None, &[]).unwrap();
@@ -43,13 +43,13 @@ fn answer(lab: &Lab, server: usize, secret: &str) -> u16 {
     let authorization = basic("server", &secret.to_owned().into());
     let connector = Connector::tls(tls, Duration::from_secs(60));
     let path = "/v1-k3s/server-bootstrap";
-    let asked = connector.ask(&authority, "GET", path, Some(&authorization), b"");
-    tokio::runtime::Runtime::new().unwrap().block_on(asked).unwrap().status
+    let request = connector.ask(&authority, "GET", path, Some(&authorization), b"");
+    tokio::runtime::Runtime::new().unwrap().block_on(request).unwrap().status
 }
 
 /// Waits for three members and four ready nodes.
 #[track_caller]
-fn whole(lab: &Lab) {
+fn wait_until_healthy(lab: &Lab) {
     wait_for("members and ready nodes", || {
         let status = lab.status()?;
         let ready = status["nodes"].as_array()?.iter().filter(|node| node["ready"] == true);
@@ -60,11 +60,11 @@ fn whole(lab: &Lab) {
 /// Asserts that every server accepts `new` and rejects `old`, that the hosts' token files contain
 /// `new`, and that `up` changes nothing.
 #[track_caller]
-fn taken(lab: &Lab, new: &str, old: &str) {
-    whole(lab);
+fn assert_token_rotated(lab: &Lab, new: &str, old: &str) {
+    wait_until_healthy(lab);
     for server in 1..=3 {
-        assert_eq!(answer(lab, server, new), 200, "server{server}");
-        assert_eq!(answer(lab, server, old), 401, "server{server}");
+        assert_eq!(token_status(lab, server, new), 200, "server{server}");
+        assert_eq!(token_status(lab, server, old), 401, "server{server}");
     }
     for host in HOSTS {
         let file = lab.host_dir(host).join("etc/rancher/k3s/token");
@@ -88,10 +88,10 @@ fn killed_after(lab: &Lab, args: &[&str], steps: usize) {
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
-fn a_new_token_reaches_all_nodes_however_often_it_is_killed_and_the_old_one_ends() {
+fn token_rotation_survives_kills_and_invalidates_the_old_token() {
     let lab = lab("");
     lab.up(&[]);
-    whole(&lab);
+    wait_until_healthy(&lab);
     let old = token(&lab);
     let check = lab.run(rotate(&lab, &["--check"]));
     assert_eq!(check.status.code(), Some(7), "{}", shown(&check));
@@ -108,17 +108,17 @@ fn a_new_token_reaches_all_nodes_however_often_it_is_killed_and_the_old_one_ends
             lab.lab("start", "server2");
         }
     }
-    let told = lab.ok(rotate(&lab, &[]));
-    assert!(told.contains("Token rotated"), "{told}");
+    let printed = lab.ok(rotate(&lab, &[]));
+    assert!(printed.contains("Token rotated"), "{printed}");
     let new = token(&lab);
     assert_ne!(new, old);
-    assert!(!told.contains(&new) && !told.contains(&old), "{told}");
-    taken(&lab, &new, &old);
+    assert!(!printed.contains(&new) && !printed.contains(&old), "{printed}");
+    assert_token_rotated(&lab, &new, &old);
     let state = state(&lab);
     assert_eq!(state["founded"], 1);
-    let asked = state["rotations"].as_array().unwrap();
-    assert_eq!(asked.len(), 1, "the rotation is requested once: {asked:?}");
-    assert_eq!((asked[0]["token"].as_str(), asked[0]["wrong"].as_str()), (Some(&*new), Some("")));
+    let rotations = state["rotations"].as_array().unwrap();
+    assert_eq!(rotations.len(), 1, "the rotation is requested once: {rotations:?}");
+    assert_eq!((rotations[0]["token"].as_str(), rotations[0]["wrong"].as_str()), (Some(&*new), Some("")));
     let kept = std::fs::read_dir(lab.bundle()).unwrap().flatten().map(|entry| entry.path());
     let mut kept = kept.filter(|path| path.to_string_lossy().contains("token.old-"));
     assert_eq!(std::fs::read_to_string(kept.next().unwrap()).unwrap().trim(), old);
@@ -127,12 +127,12 @@ fn a_new_token_reaches_all_nodes_however_often_it_is_killed_and_the_old_one_ends
     lab.lab("kill", "server3");
     std::fs::remove_dir_all(lab.host_dir("server3")).unwrap();
     lab.up(&[]);
-    taken(&lab, &new, &old);
+    assert_token_rotated(&lab, &new, &old);
 }
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
-fn what_k3s_cannot_go_over_to_is_refused_before_anything_is_touched() {
+fn impossible_token_rotations_are_refused_before_any_change() {
     let lab = lab("    agent_token: agents-only-agents-only\n");
     lab.up(&[]);
     let old = token(&lab);
@@ -153,8 +153,8 @@ fn what_k3s_cannot_go_over_to_is_refused_before_anything_is_touched() {
     // One server is running but unreachable: it would restart with an obsolete token.
     let inventory = std::fs::read_to_string(&lab.inventory).unwrap();
     let address = format!("ansible_host: {}", lab.server_address(3));
-    let away = format!("{address}, ansible_connection: ssh, ansible_port: 1");
-    std::fs::write(&lab.inventory, inventory.replace(&address, &away)).unwrap();
+    let unreachable_host = format!("{address}, ansible_connection: ssh, ansible_port: 1");
+    std::fs::write(&lab.inventory, inventory.replace(&address, &unreachable_host)).unwrap();
     refused(&[], 4, "cannot reach server3: nothing was changed");
     std::fs::write(&lab.inventory, inventory).unwrap();
     assert!(state(&lab)["rotations"].is_null(), "no rotation was requested");
@@ -170,9 +170,9 @@ fn what_k3s_cannot_go_over_to_is_refused_before_anything_is_touched() {
     lab.ok(rotate(&lab, &["--new-token-file", file.to_str().unwrap()]));
     assert_eq!(token(&lab), "a-token-of-my-own");
     assert_eq!(std::fs::read_to_string(&agent).unwrap(), before);
-    whole(&lab);
+    wait_until_healthy(&lab);
     for server in 1..=3 {
-        assert_eq!(answer(&lab, server, &old), 401, "server{server}");
+        assert_eq!(token_status(&lab, server, &old), 401, "server{server}");
     }
     // `up` replaces the agent token, after which the old one can no longer join agents.
     let inventory = std::fs::read_to_string(&lab.inventory).unwrap();
@@ -184,7 +184,7 @@ fn what_k3s_cannot_go_over_to_is_refused_before_anything_is_touched() {
     lab.lab("kill", "agent1");
     std::fs::remove_dir_all(lab.host_dir("agent1")).unwrap();
     lab.up(&[]);
-    whole(&lab);
+    wait_until_healthy(&lab);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use crate::k3s::adopt::{Node, Others};
+use crate::k3s::adopt::{NodeInstallation, ThirdPartyCluster};
 use crate::support::namespace::Namespace;
 use crate::support::{Lab, k3s, shown};
 
@@ -72,10 +72,10 @@ fn reset_stops_at_mount_points() {
 #[ignore = "needs root and Python 3: run `cargo xtask test`"]
 fn reset_does_not_let_the_installers_script_empty_a_mount() {
     let namespace = Namespace::new("");
-    let others = Others::new(1, 0);
+    let others = ThirdPartyCluster::new(1, 0);
     let config = "cluster-init: true\ntoken: s3cret\n";
     others
-        .install("server1", &Node { service: "k3s", command: "server", config, ..Node::default() });
+        .install("server1", &NodeInstallation { service: "k3s", command: "server", config, ..NodeInstallation::default() });
     let root = others.lab.host_dir("server1");
     let script = root.join("usr/local/bin/k3s-uninstall.sh");
     write(&script, &format!("#!/bin/sh\nrm -rf '{}'\nexit 0\n", root.join(DATA_DIR).display()));
@@ -86,14 +86,14 @@ fn reset_does_not_let_the_installers_script_empty_a_mount() {
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
 fn reset_keeps_a_directory_that_the_configuration_file_shares() {
-    let others = Others::new(1, 0);
+    let others = ThirdPartyCluster::new(1, 0);
     let etc = others.lab.host_dir("server1").join("etc");
     write(&etc.join("k3s.conf.yaml"), "cluster-init: true\ntoken: s3cret\n");
     write(&etc.join("fstab"), "mine");
     let flags = [&*format!("--config={}", etc.join("k3s.conf.yaml").display())];
     others.install(
         "server1",
-        &Node { service: "k3s", command: "server", flags: &flags, ..Node::default() },
+        &NodeInstallation { service: "k3s", command: "server", flags: &flags, ..NodeInstallation::default() },
     );
     others.lab.operate_ok(&["reset"]);
     assert!(etc.join("fstab").exists());

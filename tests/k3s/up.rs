@@ -20,10 +20,10 @@ fn probed(lab: &Lab) -> Vec<String> {
 
 #[track_caller]
 fn assert_up_fails_on_agent(lab: &Lab) {
-    let said = lab.refused("up", &["-e", "pod_check_timeout=5"], 2);
-    assert!(said.contains("no pod can start on node agent1: FailedCreatePodSandBox"), "{said}");
-    assert!(said.contains("can't get final child's PID from pipe"), "{said}");
-    assert!(said.contains("failed on agent1\n") && !said.contains("The cluster is up"), "{said}");
+    let printed = lab.refused("up", &["-e", "pod_check_timeout=5"], 2);
+    assert!(printed.contains("no pod can start on node agent1: FailedCreatePodSandBox"), "{printed}");
+    assert!(printed.contains("can't get final child's PID from pipe"), "{printed}");
+    assert!(printed.contains("failed on agent1\n") && !printed.contains("The cluster is up"), "{printed}");
 }
 
 #[test]
@@ -65,9 +65,9 @@ fn a_stuck_pod_fails_up_only_if_the_node_is_at_fault() {
     assert_up_fails_on_agent(&lab);
 
     std::fs::write(beside(&lab, "fake-k3s-denies-pods"), "").unwrap();
-    let said = lab.up(&[]);
-    assert!(said.contains("agent1: could not check that pods start"), "{said}");
-    assert!(said.contains("admission webhook"), "{said}");
+    let printed = lab.up(&[]);
+    assert!(printed.contains("agent1: could not check that pods start"), "{printed}");
+    assert!(printed.contains("admission webhook"), "{printed}");
 }
 
 #[test]

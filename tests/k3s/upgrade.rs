@@ -54,10 +54,10 @@ fn a_refused_drain_leaves_the_agent_as_it_was() {
     Release::of("v1.36.1+k3s1").write(&binary(&lab, "agent1", ".previous"));
     let next = release(&lab, NEXT, false);
     let process = state(&lab)["alive"]["agent1"].clone();
-    let refused = |verb: &str, more: &[&str], reason: &str, cordoned: Json| {
-        let said = lab.refused(verb, more, 2);
-        assert!(said.contains("the step \"Drain the node\" failed on agent1"), "{said}");
-        assert!(said.contains(reason) && !said.contains("did not start"), "{said}");
+    let refused = |command: &str, more: &[&str], reason: &str, cordoned: Json| {
+        let printed = lab.refused(command, more, 2);
+        assert!(printed.contains("the step \"Drain the node\" failed on agent1"), "{printed}");
+        assert!(printed.contains(reason) && !printed.contains("did not start"), "{printed}");
         assert_runs(&lab, "agent1", fake(), VERSION);
         assert_eq!(state(&lab)["alive"]["agent1"], process, "the agent was restarted");
         assert_eq!(cluster(&lab)["cordoned"], cordoned);
@@ -90,8 +90,8 @@ fn a_rollback_goes_to_the_binary_that_ran_before_this_upgrade() {
     Release::of("v1.36.1+k3s1").write(&binary(&lab, "agent1", ".previous"));
     let invalid = lab.dir.path().join("invalid");
     std::fs::write(&invalid, format!("#!/bin/sh\n# {VERSION}\nexit 1\n")).unwrap();
-    let said = upgrade_agent(invalid.to_str().unwrap());
-    assert!(said.contains("the step \"Copy the new K3s\" failed on agent1"), "{said}");
+    let printed = upgrade_agent(invalid.to_str().unwrap());
+    assert!(printed.contains("the step \"Copy the new K3s\" failed on agent1"), "{printed}");
     assert_runs(&lab, "agent1", fake(), VERSION);
     assert_eq!(cluster(&lab)["cordoned"], json!([]));
 
@@ -101,10 +101,10 @@ fn a_rollback_goes_to_the_binary_that_ran_before_this_upgrade() {
     let record = lab.host_dir("agent1").join("var/lib/rancher/k3s/agent/k3sup-cordoned");
     std::fs::write(&record, "").unwrap();
     cordon(&lab, "agent1");
-    let said = upgrade_agent(&release(&lab, VERSION, true));
+    let printed = upgrade_agent(&release(&lab, VERSION, true));
     assert!(
-        said.contains("(the step \"Restart the service\" failed); it runs the previous one"),
-        "{said}"
+        printed.contains("(the step \"Restart the service\" failed); it runs the previous one"),
+        "{printed}"
     );
     assert_runs(&lab, "agent1", fake(), VERSION);
     assert_eq!(cluster(&lab)["cordoned"], json!([]));
@@ -137,8 +137,8 @@ fn air_gap_images_reach_all_nodes_before_the_first_restart() {
     std::fs::write(&archive, "new images").unwrap();
     // The run ends at the first server.
     let broken = release(&lab, NEXT, true);
-    let said = lab.refused("upgrade", &["--to", &broken, "-e", "k3s_start_timeout=3"], 2);
-    assert!(said.contains("-e k3s_airgap_images=FILE"), "{said}");
+    let printed = lab.refused("upgrade", &["--to", &broken, "-e", "k3s_start_timeout=3"], 2);
+    assert!(printed.contains("-e k3s_airgap_images=FILE"), "{printed}");
     for host in ["server1", "agent1"] {
         let copy = lab.host_dir(host).join("var/lib/rancher/k3s/agent/images/images.tar");
         assert_eq!(std::fs::read_to_string(copy).unwrap(), "new images", "{host}");
@@ -157,9 +157,9 @@ fn a_cgroup_v1_host_gets_1_35_only_if_its_kubelet_accepts_that() {
     std::fs::write(proc.join("cgroups"), "memory\t4\t95\t1\n").unwrap();
     let new = release(&lab, "v1.35.6+k3s1", false);
     let named = format!("k3s_binary={new}");
-    let refused = |verb: &str| {
-        let said = lab.refused(verb, &["-e", &named], 6);
-        assert!(said.contains("error: agent1: the kubelet of K3s 1.35"), "{said}");
+    let refused = |command: &str| {
+        let printed = lab.refused(command, &["-e", &named], 6);
+        assert!(printed.contains("error: agent1: the kubelet of K3s 1.35"), "{printed}");
         assert_runs(&lab, "server1", &old, "v1.34.9+k3s1");
     };
     refused("upgrade");

@@ -52,29 +52,29 @@ fn the_drill_writes_as_users_do_and_sees_a_lost_object() {
     let args = ["verify", "-i", lab.inventory_path(), "--seconds", "3"];
     let check = lab.run([&args[..], &["--check"]].concat());
     assert_eq!(check.status.code(), Some(7), "{}", shown(&check));
-    let told = verdict(&lab.ok([&args[..], &["--output", "json"]].concat()));
-    let rows = told["failures"].as_array().unwrap();
+    let report = verdict(&lab.ok([&args[..], &["--output", "json"]].concat()));
+    let rows = report["failures"].as_array().unwrap();
     let kinds: Vec<&str> = rows.iter().map(|row| row["failure"].as_str().unwrap()).collect();
-    assert_eq!(kinds, ["stopped", "stopped", "stopped", "killed", "killed", "killed"], "{told:#}");
+    assert_eq!(kinds, ["stopped", "stopped", "stopped", "killed", "killed", "killed"], "{report:#}");
     let measured = |row: &Json| row["outage_ms"].is_u64() && row["back_ms"].is_u64();
-    assert!(rows.iter().all(measured), "{told:#}");
-    assert!(rows.iter().all(|row| row["writes"].as_u64() > Some(0)), "{told:#}");
+    assert!(rows.iter().all(measured), "{report:#}");
+    assert!(rows.iter().all(|row| row["writes"].as_u64() > Some(0)), "{report:#}");
     // More than one page of objects. Every twentieth counts only because its retry found that it
     // already existed.
-    assert!(told["acknowledged"].as_u64() > Some(100), "{told:#}");
-    assert_eq!(told["lost"], Json::Array(Vec::new()));
+    assert!(report["acknowledged"].as_u64() > Some(100), "{report:#}");
+    assert_eq!(report["lost"], Json::Array(Vec::new()));
     // The fake has no etcd to query.
-    assert!(told["uncompared"].as_str().unwrap().starts_with("server1: "), "{told:#}");
+    assert!(report["uncompared"].as_str().unwrap().starts_with("server1: "), "{report:#}");
     assert_eq!(objects(&lab), None, "the drill's objects are left");
     whole(&lab);
 
     // Run again immediately, while the previous namespace is still terminating.
     let quorum = [&args[..], &["--quorum-loss"]].concat();
-    let told = verdict(&lab.ok([&quorum[..], &["--output", "json"]].concat()));
-    let row = &told["failures"][0];
-    assert_eq!((&row["failure"], &row["during"]), (&"quorum-lost".into(), &0.into()), "{told:#}");
-    assert!(row["retried"].as_u64() > Some(0), "{told:#}");
-    assert_eq!(told["lost"], Json::Array(Vec::new()));
+    let report = verdict(&lab.ok([&quorum[..], &["--output", "json"]].concat()));
+    let row = &report["failures"][0];
+    assert_eq!((&row["failure"], &row["during"]), (&"quorum-lost".into(), &0.into()), "{report:#}");
+    assert!(row["retried"].as_u64() > Some(0), "{report:#}");
+    assert_eq!(report["lost"], Json::Array(Vec::new()));
     whole(&lab);
 
     // One object in ten is acknowledged but not stored.
@@ -110,7 +110,7 @@ fn the_drill_writes_as_users_do_and_sees_a_lost_object() {
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
-fn a_server_whose_data_is_in_no_etcd_is_not_drilled() {
+fn the_drill_refuses_an_external_datastore() {
     let lab = lab(1, 0);
     lab.add_vars("    datastore_endpoint: postgres://k3s@db.example.com:5432/k3s\n");
     lab.up(&[]);

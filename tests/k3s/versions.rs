@@ -30,7 +30,7 @@ fn versions(lab: &Lab) -> Vec<String> {
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
-fn a_new_node_gets_the_version_that_the_others_have_and_nobody_moves() {
+fn a_new_node_gets_the_running_version_and_no_node_is_upgraded() {
     let lab = lab(1, 0, "");
     let running = release(&lab.dir.path().join("k3s-running"), "v1.33.5+k3s1", false);
     lab.replace_in_inventory(fake(), &running);
@@ -71,10 +71,10 @@ fn a_new_node_gets_the_version_that_the_others_have_and_nobody_moves() {
         for verb in verbs.iter().take(count) {
             let output = lab.operate(&[*verb, &file[..]].concat());
             assert_eq!(output.status.code(), Some(6), "{verb:?} {version}: {}", shown(&output));
-            let said = shown(&output);
-            assert!(said.contains("v1.33.5+k3s1") && said.contains(version), "{verb:?}: {said}");
+            let printed = shown(&output);
+            assert!(printed.contains("v1.33.5+k3s1") && printed.contains(version), "{verb:?}: {printed}");
             // `replace` upgrades no server, so it refuses an agent that would be newer than they are.
-            assert!(verb[0] == "replace" || said.contains(next), "{verb:?} {version}: {said}");
+            assert!(verb[0] == "replace" || printed.contains(next), "{verb:?} {version}: {printed}");
         }
     }
     assert_eq!(std::fs::read(program(&lab, "server1")).unwrap(), before);
@@ -110,7 +110,7 @@ fn net(lab: &Lab) -> String {
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
-fn a_k3s_that_does_not_come_up_is_taken_back_only_where_its_etcd_allows() {
+fn a_failed_upgrade_is_rolled_back_only_if_etcd_allows_it() {
     let lab = lab(1, 0, "");
     let path = |name: &str| lab.dir.path().join(name);
     let running = release(&path("running"), "v1.33.10+k3s1", false);
@@ -121,16 +121,16 @@ fn a_k3s_that_does_not_come_up_is_taken_back_only_where_its_etcd_allows() {
         assert_eq!(output.status.code(), Some(2), "{}", shown(&output));
         shown(&output)
     };
-    let said = upgrade(&release(&path("same-etcd"), "v1.33.10+k3s2", true));
-    assert!(said.contains("it runs the previous one again"), "{said}");
+    let printed = upgrade(&release(&path("same-etcd"), "v1.33.10+k3s2", true));
+    assert!(printed.contains("it runs the previous one again"), "{printed}");
     assert_eq!(std::fs::read(program(&lab, "server1")).unwrap(), std::fs::read(&running).unwrap());
     assert_eq!(lab.up(&[]).matches("changed=0").count(), 1);
 
     let newer = release(&path("newer-etcd"), "v1.33.11+k3s1", true);
-    let said = upgrade(&newer);
+    let printed = upgrade(&newer);
     assert!(
-        said.contains("cannot be rolled back") && said.contains("etcd 3.5 in v1.33.10+k3s1"),
-        "{said}"
+        printed.contains("cannot be rolled back") && printed.contains("etcd 3.5 in v1.33.10+k3s1"),
+        "{printed}"
     );
     assert_eq!(std::fs::read(program(&lab, "server1")).unwrap(), std::fs::read(&newer).unwrap());
 }
@@ -140,7 +140,7 @@ const CURL: &str = "#!/bin/sh\nexec cp \"${0%/*}/mirror/${4#https://mirror.inval
 
 #[test]
 #[ignore = "needs Python 3: run `cargo xtask test`"]
-fn hosts_download_releases_themselves_and_a_check_tells_of_the_restart() {
+fn hosts_download_releases_and_check_mode_reports_the_restart() {
     let vars = "    k3s_download: hosts\n    k3s_artifact_url: https://mirror.invalid\n";
     let lab = lab(1, 0, vars);
     lab.replace_in_inventory(
@@ -168,8 +168,8 @@ fn hosts_download_releases_themselves_and_a_check_tells_of_the_restart() {
     run("upgrade", &["--check"], 0);
     let named = format!("k3s_version={newer}");
     for verb in ["up", "upgrade"] {
-        let said = run(verb, &["--check", "-e", &named], 7);
-        assert!(said.contains("Download") && said.contains("Restart"), "{said}");
+        let printed = run(verb, &["--check", "-e", &named], 7);
+        assert!(printed.contains("Download") && printed.contains("Restart"), "{printed}");
     }
     assert_eq!(versions(&lab), [VERSION]);
     run("upgrade", &["--to", newer], 0);

@@ -106,10 +106,10 @@ impl Drop for Writer {
 impl WriteLog {
     /// Returns the failed writes. A few [transient](is_transient) errors are tolerated and left out.
     pub fn failed(&self) -> BTreeMap<&str, &str> {
-        let passing = self.errors.values().filter(|said| is_transient(said)).count();
-        let counts = |said: &str| passing > MAX_TRANSIENT_ERRORS || !is_transient(said);
-        let failed = self.errors.iter().filter(|(_, said)| counts(said));
-        failed.map(|(key, said)| (key.as_str(), said.as_str())).collect()
+        let passing = self.errors.values().filter(|message| is_transient(message)).count();
+        let counts = |message: &str| passing > MAX_TRANSIENT_ERRORS || !is_transient(message);
+        let failed = self.errors.iter().filter(|(_, message)| counts(message));
+        failed.map(|(key, message)| (key.as_str(), message.as_str())).collect()
     }
 
     /// Asserts that `pairs` has every acknowledged write, and no key that was never written.

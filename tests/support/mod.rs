@@ -75,8 +75,8 @@ impl Lab {
     /// Processes that it started on hosts keep running, as they would on real hosts.
     #[track_caller]
     pub fn killed_after(&self, args: &[&str], delay: Duration) -> bool {
-        let said = self.dir.path().join("killed.log");
-        let log = std::fs::File::create(&said).expect("a log");
+        let output_text = self.dir.path().join("killed.log");
+        let log = std::fs::File::create(&output_text).expect("a log");
         let args = [args, &["-i", self.inventory_path(), "--yes"]].concat();
         let mut command = self.command(args);
         let command = command.stdout(log.try_clone().expect("a log")).stderr(log);
@@ -84,8 +84,8 @@ impl Lab {
         let until = Instant::now() + delay;
         while Instant::now() < until {
             if let Some(status) = child.try_wait().expect("its state") {
-                let said = std::fs::read_to_string(&said).expect("the command's log");
-                assert!(status.success(), "{status} after an earlier kill: {said}");
+                let output_text = std::fs::read_to_string(&output_text).expect("the command's log");
+                assert!(status.success(), "{status} after an earlier kill: {output_text}");
                 return true;
             }
             std::thread::sleep(Duration::from_millis(5));
@@ -103,13 +103,13 @@ impl Lab {
         let command = command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("it starts");
         let out = BufReader::new(child.stdout.take().expect("its output"));
-        let (mut seen, mut said) = (0, String::new());
+        let (mut seen, mut output_text) = (0, String::new());
         for line in out.lines() {
             let line = line.expect("a line");
             // Count the command's own steps and the tasks of its playbooks.
             seen += usize::from(line.starts_with("* ") || line.contains("changed"));
-            said.push_str(&line);
-            said.push('\n');
+            output_text.push_str(&line);
+            output_text.push('\n');
             if seen >= steps {
                 child.kill().expect("it is killed");
                 child.wait().expect("it is gone");
@@ -117,7 +117,7 @@ impl Lab {
             }
         }
         let output = child.wait_with_output().expect("it ends");
-        assert!(output.status.success(), "after an earlier kill: {said}\n{}", shown(&output));
+        assert!(output.status.success(), "after an earlier kill: {output_text}\n{}", shown(&output));
         false
     }
 

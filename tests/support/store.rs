@@ -24,7 +24,7 @@ pub type Pairs = BTreeMap<String, (String, i64)>;
 pub const MAX_TRANSIENT_ERRORS: usize = 3;
 
 /// Returns whether an error message indicates only an election or an overloaded machine.
-pub fn is_transient(said: &str) -> bool {
+pub fn is_transient(message: &str) -> bool {
     // The last one is a TLS handshake that exceeded the client's timeout for one endpoint.
     const TRANSIENT: [&str; 4] = [
         "etcdserver: request timed out",
@@ -32,7 +32,7 @@ pub fn is_transient(said: &str) -> bool {
         "etcdserver: no leader",
         "deadline has elapsed",
     ];
-    TRANSIENT.iter().any(|words| said.contains(words))
+    TRANSIENT.iter().any(|words| message.contains(words))
 }
 
 /// Retries `call` until it succeeds. Panics on an error that is not [transient](is_transient).

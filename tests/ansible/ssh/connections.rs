@@ -15,7 +15,7 @@ use crate::support::sshd::{Sshd, key, options, public, reach, status};
 use crate::support::{prerequisites, sshd};
 
 /// Logs in to the host with a dummy executor. Returns the error if the login itself fails.
-async fn let_in(ssh: SshTarget, options: &ConnectOptions) -> Result<(), RemoteError> {
+async fn try_login(ssh: SshTarget, options: &ConnectOptions) -> Result<(), RemoteError> {
     match reach(ssh, None, options).await.err().unwrap() {
         RemoteError::Executor { .. } => Ok(()),
         other => Err(other),
@@ -34,12 +34,12 @@ async fn each_jump_host_is_checked_under_its_own_name() {
     let (outer, inner) = (Sshd::start(""), Sshd::start(""));
     let known = outer.path("known");
     let first = options(&known, HostKeyMode::AcceptNew, NO_EXECUTOR);
-    let_in(through(&outer, &inner), &first).await.unwrap();
+    try_login(through(&outer, &inner), &first).await.unwrap();
     let line = |sshd: &Sshd| format!("[127.0.0.1]:{} {}\n", sshd.port, sshd.host_key());
     let learned = std::fs::read_to_string(&known).unwrap();
     assert_eq!(learned, line(&outer) + &line(&inner));
     // Two more concurrent connections reuse the login to the jump host.
-    let again = || let_in(through(&outer, &inner), &first);
+    let again = || try_login(through(&outer, &inner), &first);
     let (one, two) = tokio::join!(again(), again());
     one.and(two).unwrap();
     assert_eq!(outer.log().matches("Accepted publickey").count(), 1, "{}", outer.log());
@@ -54,7 +54,7 @@ async fn each_jump_host_is_checked_under_its_own_name() {
             kept.chain([format!("{name}{other}").as_str()]).collect::<Vec<_>>().join("\n");
         std::fs::write(&known, text).unwrap();
         let strict = options(&known, HostKeyMode::Yes, NO_EXECUTOR);
-        let error = let_in(through(&outer, &inner), &strict).await.unwrap_err();
+        let error = try_login(through(&outer, &inner), &strict).await.unwrap_err();
         let RemoteError::HostKey { message, .. } = &error else { panic!("{error:?}") };
         assert!(message.starts_with(blamed) && message.contains("CHANGED"), "{message}");
     }
@@ -65,7 +65,7 @@ async fn each_jump_host_is_checked_under_its_own_name() {
 async fn a_jump_host_that_does_not_forward_is_named() {
     let (outer, inner) = (Sshd::start("AllowTcpForwarding no"), Sshd::start(""));
     let options = options(&outer.path("known"), HostKeyMode::AcceptNew, NO_EXECUTOR);
-    let error = let_in(through(&outer, &inner), &options).await.unwrap_err();
+    let error = try_login(through(&outer, &inner), &options).await.unwrap_err();
     assert!(matches!(error, RemoteError::Unreachable { .. }), "{error:?}");
     assert!(error.to_string().contains("through jump host 127.0.0.1"), "{error}");
 }
@@ -77,19 +77,19 @@ async fn a_host_has_an_ipv6_address() {
     let sshd = Sshd::with("", "::1", &client, |_| {});
     let options = options(&sshd.path("known"), HostKeyMode::AcceptNew, NO_EXECUTOR);
     let target = SshTarget { address: "::1".to_owned(), ..sshd.target() };
-    let_in(target, &options).await.unwrap();
+    try_login(target, &options).await.unwrap();
     let learned = std::fs::read_to_string(sshd.path("known")).unwrap();
     assert!(learned.starts_with(&format!("[::1]:{} ssh-ed25519 ", sshd.port)), "{learned}");
 }
 
 #[tokio::test]
 #[ignore = "needs OpenSSH: run `cargo xtask test`"]
-async fn names_are_written_hashed_where_that_is_wanted() {
+async fn host_names_are_hashed_when_configured() {
     let sshd = Sshd::start("");
     let mut options = options(&sshd.path("known"), HostKeyMode::AcceptNew, NO_EXECUTOR);
     options.host_keys.hashed = true;
     for _ in 0..2 {
-        let_in(sshd.target(), &options).await.unwrap();
+        try_login(sshd.target(), &options).await.unwrap();
     }
     let learned = std::fs::read_to_string(sshd.path("known")).unwrap();
     assert!(learned.starts_with("|1|") && learned.lines().count() == 1, "{learned}");
@@ -111,10 +111,10 @@ fn openssh_accepts(sshd: &Sshd, mode: &str) -> bool {
         .stdin(Stdio::null())
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
+    let printed = String::from_utf8_lossy(&output.stderr);
     let (accepted, refused) =
-        (said.contains("Permission denied"), said.contains("Host key verification failed"));
-    assert!(accepted != refused, "{said}");
+        (printed.contains("Permission denied"), printed.contains("Host key verification failed"));
+    assert!(accepted != refused, "{printed}");
     accepted
 }
 
@@ -139,7 +139,7 @@ const CERTIFICATES: &[(&str, &[&str], &str, bool)] = &[
 
 #[tokio::test]
 #[ignore = "needs OpenSSH: run `cargo xtask test`"]
-async fn host_certificates_are_judged_as_openssh_does() {
+async fn host_certificate_verification_matches_openssh() {
     let keygen = prerequisites::program("ssh-keygen");
     prerequisites::program("ssh");
     let (authority, client) = (key(Algorithm::Ed25519), key(Algorithm::Ed25519));
@@ -160,7 +160,7 @@ async fn host_certificates_are_judged_as_openssh_does() {
             .replace("<CA>", &public(&authority));
         std::fs::write(sshd.path("known"), known).unwrap();
         let options = options(&sshd.path("known"), HostKeyMode::Yes, NO_EXECUTOR);
-        let ours = match let_in(sshd.target(), &options).await {
+        let ours = match try_login(sshd.target(), &options).await {
             Ok(()) => true,
             Err(RemoteError::HostKey { .. }) => false,
             Err(other) => panic!("{row}: {other:?}"),
@@ -171,7 +171,7 @@ async fn host_certificates_are_judged_as_openssh_does() {
 
 /// Starts a TCP proxy to `port`. Returns the proxy's port and a sender that drops all open
 /// connections.
-async fn links(port: u16) -> (u16, tokio::sync::broadcast::Sender<()>) {
+async fn start_proxy(port: u16) -> (u16, tokio::sync::broadcast::Sender<()>) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let own = listener.local_addr().unwrap().port();
     let (cut, _) = tokio::sync::broadcast::channel(1);
@@ -193,24 +193,24 @@ async fn links(port: u16) -> (u16, tokio::sync::broadcast::Sender<()>) {
 
 #[tokio::test]
 #[ignore = "needs OpenSSH: run `cargo xtask test`"]
-async fn what_a_cut_link_leaves_under_way_is_waited_for() {
+async fn a_new_session_waits_for_the_command_of_a_dropped_connection() {
     let sshd = Sshd::start("");
     let executor = crate::support::BINARY;
     let options = options(&sshd.path("known"), HostKeyMode::AcceptNew, executor);
-    let (port, cut) = links(sshd.port).await;
+    let (port, cut) = start_proxy(sshd.port).await;
     let mut session = reach(SshTarget { port, ..sshd.target() }, None, &options).await.unwrap();
-    let (begun, go, ended) = (sshd.path("begun"), sshd.path("go"), sshd.path("ended"));
+    let (started, go, ended) = (sshd.path("begun"), sshd.path("go"), sshd.path("ended"));
     // The script also exits when the test's directory is removed.
     let script = format!(
         "touch {0}; while [ -e {0} ] && [ ! -e {1} ]; do sleep 0.1; done; touch {2}",
-        begun.display(),
+        started.display(),
         go.display(),
         ended.display()
     );
     let argv = ["sh", "-c", &script].map(str::to_owned).to_vec();
     let run = Change::Run(CommandSpec { argv, timeout_ms: 120_000, ..CommandSpec::default() });
     let change = tokio::spawn(async move { session.change(vec![run]).await });
-    while !begun.exists() {
+    while !started.exists() {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
     cut.send(()).unwrap();
@@ -242,29 +242,29 @@ fn the_command_line_follows_the_configuration() {
     );
     let line = |sshd: &Sshd| format!("[127.0.0.1]:{} {}\n", sshd.port, sshd.host_key());
     std::fs::write(home.path().join("known"), line(&gate)).unwrap();
-    let said = status(home.path(), &config, "", &[], "");
-    assert!(said.contains("is not known") && !said.contains("jump host"), "{said}");
+    let printed = status(home.path(), &config, "", &[], "");
+    assert!(printed.contains("is not known") && !printed.contains("jump host"), "{printed}");
     // The inventory takes precedence over the SSH configuration.
     let lax = "      ansible_host_key_checking: accept-new\n";
-    let said = status(home.path(), &config, lax, &[], "");
-    assert!(said.contains("one: no node answers"), "{said}");
+    let printed = status(home.path(), &config, lax, &[], "");
+    assert!(printed.contains("one: no node answers"), "{printed}");
     let known = std::fs::read_to_string(home.path().join("known")).unwrap();
     assert_eq!(known, line(&gate) + &line(&sshd));
-    let said = status(home.path(), &config, "      ansible_port: 1\n", &[], "");
-    assert!(said.contains("127.0.0.1:1"), "{said}");
+    let printed = status(home.path(), &config, "      ansible_port: 1\n", &[], "");
+    assert!(printed.contains("127.0.0.1:1"), "{printed}");
     let direct = "      ansible_ssh_common_args: -o ProxyJump=none\n";
     let before = gate.log().matches("Accepted").count();
-    let said = status(home.path(), &config, direct, &[], "");
-    assert!(said.contains("one: no node answers"), "{said}");
+    let printed = status(home.path(), &config, direct, &[], "");
+    assert!(printed.contains("one: no node answers"), "{printed}");
     assert_eq!(gate.log().matches("Accepted").count(), before);
 }
 
 #[tokio::test]
 #[ignore = "needs root and OpenSSH: run `cargo xtask test`"]
-async fn a_run_goes_on_after_its_link_was_cut() {
+async fn a_run_continues_after_a_dropped_connection() {
     let sshd = Sshd::start("");
     prerequisites::disposable_machine();
-    let (port, cut) = links(sshd.port).await;
+    let (port, cut) = start_proxy(sshd.port).await;
     let home = tempfile::tempdir().unwrap();
     let at = |name: &str| home.path().join(name);
     let inventory = format!(
@@ -296,7 +296,7 @@ async fn a_run_goes_on_after_its_link_was_cut() {
     cut.send(()).unwrap();
     std::fs::write(at("go"), "").unwrap();
     let output = run.await.unwrap().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && said.contains("connecting again"), "{said}");
+    let printed = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && printed.contains("connecting again"), "{printed}");
     assert_eq!(std::fs::read_to_string(at("last")).unwrap(), "y");
 }

@@ -15,7 +15,7 @@ use crate::support::prerequisites;
 use crate::support::sshd::{Sshd, key, options, reach, save, user};
 
 /// A setup of a user's keys and SSH configuration.
-struct Login {
+struct LoginCase {
     about: &'static str,
     /// The keys to generate, each as `NAME` or `NAME:TYPE`.
     keys: &'static [&'static str],
@@ -32,7 +32,7 @@ struct Login {
     gets_in: bool,
 }
 
-const NOTHING: Login = Login {
+const DEFAULT_LOGIN: LoginCase = LoginCase {
     about: "",
     keys: &["id"],
     signed: &[],
@@ -43,94 +43,94 @@ const NOTHING: Login = Login {
     gets_in: true,
 };
 
-const LOGINS: &[Login] = &[
-    Login { about: "an unauthorized key", gets_in: false, ..NOTHING },
-    Login { about: "a certificate beside the key", signed: &[("id", &[])], ..NOTHING },
-    Login {
+const LOGINS: &[LoginCase] = &[
+    LoginCase { about: "an unauthorized key", gets_in: false, ..DEFAULT_LOGIN },
+    LoginCase { about: "a certificate beside the key", signed: &[("id", &[])], ..DEFAULT_LOGIN },
+    LoginCase {
         about: "an RSA key's certificate beside it",
         keys: &["id:rsa"],
         signed: &[("id", &[])],
-        ..NOTHING
+        ..DEFAULT_LOGIN
     },
-    Login {
+    LoginCase {
         about: "an expired certificate",
         signed: &[("id", &["-V", "-2d:-1d"])],
         gets_in: false,
-        ..NOTHING
+        ..DEFAULT_LOGIN
     },
-    Login {
+    LoginCase {
         about: "CertificateFile",
         keys: &["id", "other"],
         signed: &[("id", &[])],
         config: "IdentityFile DIR/other\nIdentityFile DIR/id\nCertificateFile DIR/id-cert.pub",
-        ..NOTHING
+        ..DEFAULT_LOGIN
     },
-    Login {
+    LoginCase {
         about: "CertificateFile, with the private key in the agent",
         signed: &[("id", &[])],
         agent: &["id"],
         gone: &["id", "id.pub"],
         config: "CertificateFile DIR/id-cert.pub",
-        ..NOTHING
+        ..DEFAULT_LOGIN
     },
-    Login {
+    LoginCase {
         about: "a certificate in the agent only",
         signed: &[("id", &[])],
         agent: &["id"],
         gone: &["id", "id.pub", "id-cert.pub"],
         config: "",
-        ..NOTHING
+        ..DEFAULT_LOGIN
     },
-    Login {
+    LoginCase {
         about: "seven keys in the agent, the named one last",
         keys: &["id", "a", "b", "c", "d", "e", "f"],
         known: &["id"],
         agent: &["a", "b", "c", "d", "e", "f", "id"],
-        ..NOTHING
+        ..DEFAULT_LOGIN
     },
-    Login {
+    LoginCase {
         about: "six keys in the agent, none of them named, the right one last",
         keys: &["id", "a", "b", "c", "d", "e"],
         known: &["id"],
         agent: &["a", "b", "c", "d", "e", "id"],
         config: "",
-        ..NOTHING
+        ..DEFAULT_LOGIN
     },
-    Login {
+    LoginCase {
         about: "the public half is named, the agent has the other",
         keys: &["id", "a", "b", "c", "d", "e", "f"],
         known: &["id"],
         agent: &["a", "b", "c", "d", "e", "f", "id"],
         gone: &["id"],
         config: "IdentityFile DIR/id.pub\nIdentitiesOnly yes",
-        ..NOTHING
+        ..DEFAULT_LOGIN
     },
-    Login {
+    LoginCase {
         about: "an encrypted key without its public half beside it, open in the agent",
         keys: &["id:locked"],
         known: &["id"],
         agent: &["id"],
         gone: &["id.pub"],
         config: "IdentityFile DIR/id\nIdentitiesOnly yes",
-        ..NOTHING
+        ..DEFAULT_LOGIN
     },
-    Login {
+    LoginCase {
         about: "Match canonical in a last pass that another host's file asks for",
         known: &["id"],
         config: "Match canonical\n  User nobody-here\nMatch all\n  IdentityFile DIR/id",
         gets_in: false,
-        ..NOTHING
+        ..DEFAULT_LOGIN
     },
-    Login {
+    LoginCase {
         about: "Match canonical in the last pass",
         known: &["id"],
         config: "Match canonical\n  IdentityFile DIR/id\nMatch final\n  ConnectTimeout 60",
-        ..NOTHING
+        ..DEFAULT_LOGIN
     },
 ];
 
 /// Generates the key `spec` in `dir`. RSA keys are slow to generate.
-fn make(dir: &Path, spec: &str) {
+fn generate_key(dir: &Path, spec: &str) {
     let (name, kind) = spec.split_once(':').unwrap_or((spec, "ed25519"));
     let path = dir.join(name);
     if kind == "ed25519" {
@@ -178,11 +178,11 @@ impl Drop for Agent {
     }
 }
 
-impl Login {
+impl LoginCase {
     /// Creates the keys and the configuration of this setup in `dir`.
     fn prepare(&self, dir: &Path, sshd: &Sshd) -> Option<Agent> {
         std::fs::create_dir(dir).unwrap();
-        self.keys.iter().for_each(|spec| make(dir, spec));
+        self.keys.iter().for_each(|spec| generate_key(dir, spec));
         for (name, more) in self.signed {
             let mut sign = Command::new("ssh-keygen");
             sign.arg("-q").arg("-s").arg(sshd.path("authority")).args(["-I", "me", "-n"]);
@@ -215,7 +215,7 @@ impl Login {
 
 #[test]
 #[ignore = "needs OpenSSH: run `cargo xtask test`"]
-fn whoever_ssh_lets_in_gets_in() {
+fn logins_succeed_exactly_when_openssh_succeeds() {
     for program in ["ssh", "ssh-keygen", "ssh-agent", "ssh-add"] {
         prerequisites::program(program);
     }
@@ -250,14 +250,14 @@ fn whoever_ssh_lets_in_gets_in() {
         for name in ["XDG_CONFIG_HOME", "XDG_STATE_HOME", "XDG_CACHE_HOME", "SSH_AUTH_SOCK"] {
             status.env_remove(name);
         }
-        let said = status.env("NO_COLOR", "1").stdin(Stdio::null()).output().unwrap();
-        String::from_utf8_lossy(&said.stderr).into_owned()
+        let printed = status.env("NO_COLOR", "1").stdin(Stdio::null()).output().unwrap();
+        String::from_utf8_lossy(&printed.stderr).into_owned()
     };
     // The first login uploads the executor, and the others reuse it.
     status(&inventory[1]);
-    let said = status(&inventory.concat());
+    let printed = status(&inventory.concat());
     for (number, login) in LOGINS.iter().enumerate() {
-        let ours = said.contains(&format!("way{number}: no node answers"));
+        let ours = printed.contains(&format!("way{number}: no node answers"));
         let mut ssh = Command::new("ssh");
         ssh.arg("-F")
             .arg(at(".ssh/config"))
@@ -265,13 +265,13 @@ fn whoever_ssh_lets_in_gets_in() {
             .env_remove("SSH_AUTH_SOCK");
         ssh.arg(format!("way{number}")).arg("true").stdin(Stdio::null());
         let theirs = ssh.output().unwrap().status.success();
-        assert_eq!((ours, theirs), (login.gets_in, login.gets_in), "{}: {said}", login.about);
+        assert_eq!((ours, theirs), (login.gets_in, login.gets_in), "{}: {printed}", login.about);
     }
 }
 
 #[tokio::test]
 #[ignore = "needs OpenSSH: run `cargo xtask test`"]
-async fn a_server_under_fips_has_only_the_curves_of_nist() {
+async fn a_fips_server_with_only_nist_curves_is_supported() {
     for curve in ["ecdh-sha2-nistp256", "ecdh-sha2-nistp384", "ecdh-sha2-nistp521"] {
         let sshd = Sshd::start(&format!("KexAlgorithms {curve}"));
         let options = options(&sshd.path("known"), HostKeyMode::AcceptNew, "/bin/true");
@@ -281,15 +281,15 @@ async fn a_server_under_fips_has_only_the_curves_of_nist() {
 }
 
 #[tokio::test]
-async fn a_server_that_turns_an_address_away_is_heard() {
+async fn a_source_address_penalty_is_reported() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
         // OpenSSH sends this line while `PerSourcePenalties` apply.
         let (mut client, _) = listener.accept().await.unwrap();
-        let said =
+        let printed =
             tokio::io::AsyncWriteExt::write_all(&mut client, b"Not allowed at this time\r\n");
-        said.await.unwrap();
+        printed.await.unwrap();
     });
     let home = tempfile::tempdir().unwrap();
     let options = options(&home.path().join("known"), HostKeyMode::AcceptNew, "/bin/true");

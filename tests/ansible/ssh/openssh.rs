@@ -26,13 +26,13 @@ const ECDSA: Algorithm = Algorithm::Ecdsa { curve: EcdsaCurve::NistP256 };
 
 /// An SSH server handler that accepts only this password.
 #[derive(Clone)]
-struct Door {
+struct PasswordHandler {
     password: Option<&'static str>,
     /// Whether to request the password through keyboard-interactive authentication.
     asks: bool,
 }
 
-impl Handler for Door {
+impl Handler for PasswordHandler {
     type Error = russh::Error;
 
     async fn auth_password(&mut self, _: &str, password: &str) -> Result<Auth, Self::Error> {
@@ -60,7 +60,7 @@ impl Handler for Door {
     }
 }
 
-async fn server(keys: Vec<PrivateKey>, methods: &[russh::MethodKind], door: Door) -> u16 {
+async fn server(keys: Vec<PrivateKey>, methods: &[russh::MethodKind], handler: PasswordHandler) -> u16 {
     let config = Arc::new(Config {
         keys,
         methods: methods.into(),
@@ -71,7 +71,7 @@ async fn server(keys: Vec<PrivateKey>, methods: &[russh::MethodKind], door: Door
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let session = russh::server::run_stream(Arc::clone(&config), stream, door.clone());
+            let session = russh::server::run_stream(Arc::clone(&config), stream, handler.clone());
             tokio::spawn(async move {
                 if let Ok(session) = session.await {
                     let _ = session.await;
@@ -134,10 +134,10 @@ async fn openssh_accepts(dir: &Path, host: &str, port: u16, mode: &str) -> bool 
         .output()
         .await
         .unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     let (accepted, refused) =
-        (said.contains("Permission denied"), said.contains("Host key verification failed"));
-    assert!(accepted != refused, "{said}");
+        (stderr.contains("Permission denied"), stderr.contains("Host key verification failed"));
+    assert!(accepted != refused, "{stderr}");
     accepted
 }
 
@@ -171,12 +171,12 @@ const ROWS: &[(&str, &str)] = &[
 
 #[tokio::test]
 #[ignore = "needs OpenSSH: run `cargo xtask test`"]
-async fn host_keys_are_judged_as_openssh_does() {
+async fn host_key_verification_matches_openssh() {
     prerequisites::program("ssh");
     let (own, other, third, ecdsa) =
         (key(Algorithm::Ed25519), key(Algorithm::Ed25519), key(Algorithm::Ed25519), key(ECDSA));
-    let door = Door { password: None, asks: false };
-    let port = server(vec![own.clone()], &[russh::MethodKind::PublicKey], door).await;
+    let handler = PasswordHandler { password: None, asks: false };
+    let port = server(vec![own.clone()], &[russh::MethodKind::PublicKey], handler).await;
     let mut differences = Vec::new();
     for (row, text) in ROWS {
         let text = text
@@ -213,8 +213,8 @@ async fn a_name_in_capitals_and_a_hashed_name_are_the_same_host() {
     prerequisites::program("ssh-keygen");
     prerequisites::program("ssh");
     let (own, other) = (key(Algorithm::Ed25519), key(Algorithm::Ed25519));
-    let door = Door { password: None, asks: false };
-    let port = server(vec![own.clone()], &[russh::MethodKind::PublicKey], door).await;
+    let handler = PasswordHandler { password: None, asks: false };
+    let port = server(vec![own.clone()], &[russh::MethodKind::PublicKey], handler).await;
     for (known, right) in [(&own, true), (&other, false)] {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("known_hosts");
@@ -243,8 +243,8 @@ async fn a_name_in_capitals_and_a_hashed_name_are_the_same_host() {
 async fn a_server_with_several_keys_is_asked_for_the_known_one() {
     let (ed25519, ecdsa) = (key(Algorithm::Ed25519), key(ECDSA));
     let keys = vec![ed25519.clone(), ecdsa.clone()];
-    let door = Door { password: None, asks: false };
-    let port = server(keys, &[russh::MethodKind::PublicKey], door).await;
+    let handler = PasswordHandler { password: None, asks: false };
+    let port = server(keys, &[russh::MethodKind::PublicKey], handler).await;
     for known in [&ed25519, &ecdsa] {
         let dir = tempfile::tempdir().unwrap();
         let line = format!("[127.0.0.1]:{port} {}\n", public(known));
@@ -254,9 +254,9 @@ async fn a_server_with_several_keys_is_asked_for_the_known_one() {
 }
 
 #[tokio::test]
-async fn a_file_that_cannot_be_read_is_refused_where_ssh_goes_on() {
-    let door = Door { password: None, asks: false };
-    let port = server(vec![key(Algorithm::Ed25519)], &[russh::MethodKind::PublicKey], door).await;
+async fn an_unreadable_known_hosts_file_is_an_error_unlike_in_openssh() {
+    let handler = PasswordHandler { password: None, asks: false };
+    let port = server(vec![key(Algorithm::Ed25519)], &[russh::MethodKind::PublicKey], handler).await;
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("known_hosts")).unwrap();
     assert!(!we_accept(dir.path(), "127.0.0.1", port, HostKeyMode::AcceptNew).await);
@@ -266,8 +266,8 @@ async fn a_file_that_cannot_be_read_is_refused_where_ssh_goes_on() {
 async fn a_password_is_tried_by_either_method_and_once() {
     use russh::MethodKind::{KeyboardInteractive, Password};
     for (method, asks) in [(Password, false), (KeyboardInteractive, true)] {
-        let door = Door { password: Some("s3cret"), asks };
-        let port = server(vec![key(Algorithm::Ed25519)], &[method], door).await;
+        let handler = PasswordHandler { password: Some("s3cret"), asks };
+        let port = server(vec![key(Algorithm::Ed25519)], &[method], handler).await;
         let dir = tempfile::tempdir().unwrap();
         let options = options(dir.path(), HostKeyMode::AcceptNew);
         let target = |password: &str| SshTarget {
@@ -377,8 +377,8 @@ async fn a_server_with_weak_algorithms_only_is_refused() {
 async fn a_refusal_names_the_line_that_ssh_names() {
     prerequisites::program("ssh");
     let (own, other) = (key(Algorithm::Ed25519), key(Algorithm::Ed25519));
-    let door = Door { password: None, asks: false };
-    let port = server(vec![own], &[russh::MethodKind::PublicKey], door).await;
+    let handler = PasswordHandler { password: None, asks: false };
+    let port = server(vec![own], &[russh::MethodKind::PublicKey], handler).await;
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("known_hosts");
     let text = format!("# one\n\nother {0}\n\t[127.0.0.1]:{port} {0}\n", public(&other));
@@ -394,6 +394,6 @@ async fn a_refusal_names_the_line_that_ssh_names() {
         .output()
         .await
         .unwrap();
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(said.contains("Offending") && said.contains(&line), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(stderr.contains("Offending") && stderr.contains(&line), "{stderr}");
 }

@@ -16,29 +16,29 @@ use crate::support::prerequisites;
 use crate::support::sshd::{Sshd, options, reach, status};
 
 /// A counter that gives each test user a unique name.
-static PEOPLE: AtomicU32 = AtomicU32::new(0);
+static USER_COUNT: AtomicU32 = AtomicU32::new(0);
 
 /// A temporary local user with a password and sudo or doas rules, removed on drop.
-struct Person {
+struct TestUser {
     name: String,
 }
 
-impl Person {
+impl TestUser {
     const PASSWORD: &str = "cAnary-5417 pass'word";
 
     /// Adds a user to this machine.
     fn new() -> Self {
         prerequisites::disposable_machine();
-        let number = PEOPLE.fetch_add(1, Ordering::Relaxed);
+        let number = USER_COUNT.fetch_add(1, Ordering::Relaxed);
         let name = format!("k3sup-test-{}-{number}", std::process::id());
         let made = Command::new("useradd").args(["-m", "-s", "/bin/sh", &name]).status().unwrap();
         assert!(made.success());
-        let person = Self { name };
+        let test_user = Self { name };
         let mut chpasswd = Command::new("chpasswd").stdin(Stdio::piped()).spawn().unwrap();
-        let line = format!("{}:{}\n", person.name, Self::PASSWORD);
+        let line = format!("{}:{}\n", test_user.name, Self::PASSWORD);
         chpasswd.stdin.take().unwrap().write_all(line.as_bytes()).unwrap();
         assert!(chpasswd.wait().unwrap().success());
-        person
+        test_user
     }
 
     fn sudoers(&self) -> PathBuf {
@@ -46,7 +46,7 @@ impl Person {
     }
 
     /// Writes the user's sudoers rules. `WHO` is replaced with the user name.
-    fn may(&self, rules: &str) {
+    fn set_sudo_rules(&self, rules: &str) {
         let rules = rules.replace("WHO", &self.name) + "\n";
         std::fs::write(self.sudoers(), rules).unwrap();
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o440);
@@ -54,7 +54,7 @@ impl Person {
     }
 }
 
-impl Drop for Person {
+impl Drop for TestUser {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(self.sudoers());
         if let Ok(id) = Command::new("id").args(["-u", &self.name]).output() {
@@ -68,12 +68,12 @@ impl Drop for Person {
 
 /// A background thread that continuously searches all command lines and environments for the
 /// password.
-struct Watch {
+struct PasswordLeakScanner {
     stop: Arc<AtomicBool>,
     thread: Option<std::thread::JoinHandle<Vec<String>>>,
 }
 
-impl Watch {
+impl PasswordLeakScanner {
     fn start() -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
@@ -102,7 +102,7 @@ impl Watch {
 }
 
 /// Asserts that the executor runs as root and that binary data reaches it unchanged.
-async fn works(session: Result<Box<dyn Session>, RemoteError>, about: &str) {
+async fn assert_runs_as_root(session: Result<Box<dyn Session>, RemoteError>, about: &str) {
     let mut session = session.unwrap_or_else(|error| panic!("{about}: {error:?}"));
     let argv = ["id", "-u"].map(str::to_owned).to_vec();
     let spec = CommandSpec { argv, timeout_ms: 20_000, ..CommandSpec::default() };
@@ -141,43 +141,43 @@ fn root(method: Method, password: Option<&str>) -> Become {
 
 #[tokio::test]
 #[ignore = "needs root and OpenSSH: run `cargo xtask test`"]
-async fn sudo_is_asked_in_every_way_it_wants() {
+async fn sudo_works_with_all_tty_and_password_settings() {
     prerequisites::program("sudo");
-    let (sshd, person) = (Sshd::start(""), Person::new());
+    let (sshd, test_user) = (Sshd::start(""), TestUser::new());
     let executor = crate::support::BINARY;
     let options = options(&sshd.path("known"), HostKeyMode::AcceptNew, executor);
     let ask = async |password: Option<&str>| {
-        let target = SshTarget { user: person.name.clone(), ..sshd.target() };
+        let target = SshTarget { user: test_user.name.clone(), ..sshd.target() };
         reach(target, Some(root(Method::Sudo, password)), &options).await
     };
-    let watch = Watch::start();
-    let right = Some(Person::PASSWORD);
-    let mut said = Vec::new();
+    let watch = PasswordLeakScanner::start();
+    let right = Some(TestUser::PASSWORD);
+    let mut printed = Vec::new();
     let all = "WHO ALL=(ALL) ALL\nDefaults:WHO timestamp_timeout=0";
     for more in ["!requiretty", "requiretty", "use_pty", "requiretty, use_pty", "passwd_tries=1"] {
-        person.may(&format!("WHO ALL=(ALL) NOPASSWD: ALL\nDefaults:WHO {more}"));
-        works(ask(None).await, more).await;
-        works(ask(right).await, more).await;
-        person.may(&format!("{all}\nDefaults:WHO {more}"));
-        works(ask(right).await, more).await;
+        test_user.set_sudo_rules(&format!("WHO ALL=(ALL) NOPASSWD: ALL\nDefaults:WHO {more}"));
+        assert_runs_as_root(ask(None).await, more).await;
+        assert_runs_as_root(ask(right).await, more).await;
+        test_user.set_sudo_rules(&format!("{all}\nDefaults:WHO {more}"));
+        assert_runs_as_root(ask(right).await, more).await;
         let wrong = refused(ask(Some("guess")).await, more);
         assert!(wrong.contains("does not accept the password"), "{more}: {wrong}");
         let none = refused(ask(None).await, more);
         assert!(none.contains("-K"), "{more}: {none}");
-        said.extend([wrong, none]);
+        printed.extend([wrong, none]);
     }
-    person.may("");
+    test_user.set_sudo_rules("");
     let stranger = refused(ask(right).await, "not in sudoers");
     assert!(!stranger.contains("does not accept") && stranger.contains("sudo"), "{stranger}");
     assert_eq!(watch.found(), Vec::<String>::new());
-    let said = said.concat() + &stranger + &sshd.log();
-    assert!(!said.contains("cAnary-5417"), "{said}");
+    let printed = printed.concat() + &stranger + &sshd.log();
+    assert!(!printed.contains("cAnary-5417"), "{printed}");
 }
 
 #[tokio::test]
 #[ignore = "needs root and OpenSSH: run `cargo xtask test`"]
-async fn a_host_without_sudo_says_so() {
-    let person = Person::new();
+async fn missing_sudo_is_reported() {
+    let test_user = TestUser::new();
     let bin = tempfile::tempdir().unwrap();
     std::fs::set_permissions(bin.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))
         .unwrap();
@@ -191,16 +191,16 @@ async fn a_host_without_sudo_says_so() {
     let sshd = Sshd::start(&path);
     let executor = crate::support::BINARY;
     let options = options(&sshd.path("known"), HostKeyMode::AcceptNew, executor);
-    let target = SshTarget { user: person.name.clone(), ..sshd.target() };
+    let target = SshTarget { user: test_user.name.clone(), ..sshd.target() };
     let error = reach(target, Some(root(Method::Sudo, None)), &options).await;
-    let said = refused(error, "no sudo");
-    assert!(said.contains("not found") && said.contains("install sudo"), "{said}");
+    let printed = refused(error, "no sudo");
+    assert!(printed.contains("not found") && printed.contains("install sudo"), "{printed}");
 }
 
 /// A guard that removes `doas.conf` on drop.
-struct Rules<'a>(&'a Path);
+struct DoasConfigGuard<'a>(&'a Path);
 
-impl Drop for Rules<'_> {
+impl Drop for DoasConfigGuard<'_> {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(self.0);
     }
@@ -208,24 +208,24 @@ impl Drop for Rules<'_> {
 
 #[tokio::test]
 #[ignore = "needs root and OpenSSH: run `cargo xtask test`"]
-async fn doas_is_asked_with_and_without_a_password() {
+async fn doas_works_with_and_without_a_password() {
     let rules = Path::new("/etc/doas.conf");
     prerequisites::program("doas");
     assert!(!rules.exists(), "this test writes {}: move the existing one away", rules.display());
-    let (sshd, person) = (Sshd::start(""), Person::new());
-    let rules = Rules(rules);
+    let (sshd, test_user) = (Sshd::start(""), TestUser::new());
+    let rules = DoasConfigGuard(rules);
     let executor = crate::support::BINARY;
     let options = options(&sshd.path("known"), HostKeyMode::AcceptNew, executor);
     let ask = async |password: Option<&str>| {
-        let target = SshTarget { user: person.name.clone(), ..sshd.target() };
+        let target = SshTarget { user: test_user.name.clone(), ..sshd.target() };
         reach(target, Some(root(Method::Doas, password)), &options).await
     };
-    let watch = Watch::start();
-    std::fs::write(rules.0, format!("permit nopass {} as root\n", person.name)).unwrap();
-    works(ask(None).await, "nopass").await;
-    works(ask(Some(Person::PASSWORD)).await, "nopass with a password").await;
-    std::fs::write(rules.0, format!("permit {} as root\n", person.name)).unwrap();
-    works(ask(Some(Person::PASSWORD)).await, "password").await;
+    let watch = PasswordLeakScanner::start();
+    std::fs::write(rules.0, format!("permit nopass {} as root\n", test_user.name)).unwrap();
+    assert_runs_as_root(ask(None).await, "nopass").await;
+    assert_runs_as_root(ask(Some(TestUser::PASSWORD)).await, "nopass with a password").await;
+    std::fs::write(rules.0, format!("permit {} as root\n", test_user.name)).unwrap();
+    assert_runs_as_root(ask(Some(TestUser::PASSWORD)).await, "password").await;
     let wrong = refused(ask(Some("guess")).await, "wrong");
     assert!(wrong.contains("does not accept the password"), "{wrong}");
     let none = refused(ask(None).await, "none");
@@ -237,20 +237,20 @@ async fn doas_is_asked_with_and_without_a_password() {
 #[ignore = "needs root and OpenSSH: run `cargo xtask test`"]
 fn passwords_are_asked_for_on_the_command_line() {
     prerequisites::program("sudo");
-    let (sshd, person) = (Sshd::start(""), Person::new());
-    person.may("WHO ALL=(ALL) ALL\nDefaults:WHO timestamp_timeout=0");
+    let (sshd, test_user) = (Sshd::start(""), TestUser::new());
+    test_user.set_sudo_rules("WHO ALL=(ALL) ALL\nDefaults:WHO timestamp_timeout=0");
     let home = tempfile::tempdir().unwrap();
     let config = format!(
         "Host web\n  HostName 127.0.0.1\n  Port {}\n  IdentityFile {}\n  User {}\n  \
          UserKnownHostsFile ~/known\n",
         sshd.port,
         sshd.path("client_key").display(),
-        person.name
+        test_user.name
     );
     let become_ = "      ansible_become: true\n";
-    let watch = Watch::start();
+    let watch = PasswordLeakScanner::start();
     let ask = |input: &str| status(home.path(), &config, become_, &["-K"], input);
-    let right = ask(&format!("{}\n", Person::PASSWORD));
+    let right = ask(&format!("{}\n", TestUser::PASSWORD));
     assert!(right.contains("one: no node answers"), "{right}");
     let wrong = ask("guess\n");
     assert!(wrong.contains("does not accept the password to become root"), "{wrong}");
@@ -300,8 +300,8 @@ const NO_ROOT: &str = r#"
 #[ignore = "needs root and OpenSSH: run `cargo xtask test`"]
 fn plays_log_in_and_work_as_the_users_that_they_name() {
     prerequisites::program("sudo");
-    let (sshd, second, first) = (Sshd::start(""), Person::new(), Person::new());
-    first.may("WHO ALL=(ALL) NOPASSWD: ALL");
+    let (sshd, second, first) = (Sshd::start(""), TestUser::new(), TestUser::new());
+    first.set_sudo_rules("WHO ALL=(ALL) NOPASSWD: ALL");
     let lab = crate::support::Lab::new(0, 0);
     let inventory = format!(
         "web ansible_host=127.0.0.1 ansible_port={} ansible_private_key_file={} \
@@ -311,10 +311,10 @@ fn plays_log_in_and_work_as_the_users_that_they_name() {
         sshd.path("learned").display()
     );
     std::fs::write(lab.dir.path().join("hosts.ini"), inventory).unwrap();
-    for (playbook, person) in [(TWO_LOGINS, &first), (NO_ROOT, &second)] {
+    for (playbook, test_user) in [(TWO_LOGINS, &first), (NO_ROOT, &second)] {
         let playbook = playbook.replace("FIRST", &first.name).replace("SECOND", &second.name);
         std::fs::write(lab.dir.path().join("play.yml"), playbook).unwrap();
-        let said = lab.ok(["play", "play.yml", "-i", "hosts.ini"]);
-        assert!(said.contains(&format!("told {}", person.name)), "{said}");
+        let printed = lab.ok(["play", "play.yml", "-i", "hosts.ini"]);
+        assert!(printed.contains(&format!("told {}", test_user.name)), "{printed}");
     }
 }

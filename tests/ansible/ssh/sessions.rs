@@ -141,18 +141,18 @@ async fn reach(
     target: &SshTarget,
     options: &ConnectOptions,
 ) -> (Result<Box<dyn Session>, RemoteError>, Vec<Progress>) {
-    let told = Mutex::new(Vec::new());
+    let events = Mutex::new(Vec::new());
     let target = Target {
         name: "one".to_owned(),
         connection: Connection::Ssh(target.clone()),
         escalation: None,
     };
-    let session = connect(&target, options, &|progress| told.lock().unwrap().push(progress)).await;
-    (session, told.into_inner().unwrap())
+    let session = connect(&target, options, &|progress| events.lock().unwrap().push(progress)).await;
+    (session, events.into_inner().unwrap())
 }
 
-fn pushed(told: &[Progress]) -> bool {
-    told.iter().any(|progress| matches!(progress, Progress::Pushing { .. }))
+fn pushed(events: &[Progress]) -> bool {
+    events.iter().any(|progress| matches!(progress, Progress::Pushing { .. }))
 }
 
 fn command(argv: &[&str]) -> CommandSpec {
@@ -165,12 +165,12 @@ async fn the_executor_is_pushed_once_and_then_found() {
     let host = Host::start(1);
     let known = host.dir.path().join("known");
     let options = options(&known, HostKeyMode::AcceptNew);
-    let (session, told) = reach(&host.target(), &options).await;
+    let (session, events) = reach(&host.target(), &options).await;
     let mut session = session.unwrap();
-    assert!(matches!(told.first(), Some(Progress::Connecting)));
-    assert!(matches!(told.last(), Some(Progress::Ready)));
-    assert!(told.iter().any(|progress| matches!(progress, Progress::Learned { .. })));
-    assert!(pushed(&told));
+    assert!(matches!(events.first(), Some(Progress::Connecting)));
+    assert!(matches!(events.last(), Some(Progress::Ready)));
+    assert!(events.iter().any(|progress| matches!(progress, Progress::Learned { .. })));
+    assert!(pushed(&events));
     assert_eq!(session.round_trips(), 0);
 
     let answers = session.read(vec![Read::Facts, Read::Command(command(&["id"]))]).await.unwrap();
@@ -197,10 +197,10 @@ async fn the_executor_is_pushed_once_and_then_found() {
     assert_eq!(session.round_trips(), 2);
     drop(session);
 
-    let (session, told) = reach(&host.target(), &options).await;
+    let (session, events) = reach(&host.target(), &options).await;
     assert!(session.is_ok());
-    assert!(!pushed(&told));
-    assert!(!told.iter().any(|progress| matches!(progress, Progress::Learned { .. })));
+    assert!(!pushed(&events));
+    assert!(!events.iter().any(|progress| matches!(progress, Progress::Learned { .. })));
     host.has_one_executor();
     let mode = std::fs::metadata(&known).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
@@ -229,16 +229,16 @@ async fn a_changed_key_and_another_type_of_key_are_refused() {
 
 #[tokio::test]
 #[ignore = "slow: run `cargo xtask test`"]
-async fn modes_are_kept() {
+async fn host_key_modes_are_enforced() {
     let host = Host::start(3);
     let known = host.dir.path().join("known");
     let strict = options(&known, HostKeyMode::Yes);
     let error = reach(&host.target(), &strict).await.0.err().unwrap();
     assert!(matches!(error, RemoteError::HostKey { .. }), "{error:?}");
     assert!(!known.exists());
-    let (session, told) = reach(&host.target(), &options(&known, HostKeyMode::Off)).await;
+    let (session, events) = reach(&host.target(), &options(&known, HostKeyMode::Off)).await;
     assert!(session.is_ok() && !known.exists());
-    assert!(told.iter().any(|progress| matches!(progress, Progress::Warning(_))), "{told:?}");
+    assert!(events.iter().any(|progress| matches!(progress, Progress::Warning(_))), "{events:?}");
     let name = format!("[{}]:{SSH_PORT}", host.address);
     let line = format!("{name} {}\n", host.public_key().to_openssh().unwrap());
     std::fs::write(&known, &line).unwrap();
@@ -267,7 +267,7 @@ async fn a_key_that_is_not_accepted_is_named() {
 }
 
 #[tokio::test]
-async fn nobody_there_is_said_within_the_limit() {
+async fn an_unresponsive_host_is_reported_within_the_timeout() {
     let dir = tempfile::tempdir().unwrap();
     let mut options = options(&dir.path().join("known"), HostKeyMode::AcceptNew);
     options.connect_timeout = Duration::from_secs(3);
@@ -289,7 +289,7 @@ async fn nobody_there_is_said_within_the_limit() {
 
 /// Starts a proxy to `to` that drops a connection after forwarding `cut_after` bytes; 0 means
 /// never.
-async fn link(to: SocketAddr, cut_after: Arc<AtomicU64>) -> SocketAddr {
+async fn start_proxy(to: SocketAddr, cut_after: Arc<AtomicU64>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
@@ -326,11 +326,11 @@ async fn link(to: SocketAddr, cut_after: Arc<AtomicU64>) -> SocketAddr {
 
 #[tokio::test]
 #[ignore = "slow: run `cargo xtask test`"]
-async fn a_link_cut_while_pushing_leaves_nothing_behind() {
+async fn a_disconnect_during_the_executor_upload_leaves_no_files() {
     let host = Host::start(5);
     let size = std::fs::metadata(crate::support::BINARY).unwrap().len();
     let cut = Arc::new(AtomicU64::new(0));
-    let address = link(SocketAddr::new(host.address, SSH_PORT), Arc::clone(&cut)).await;
+    let address = start_proxy(SocketAddr::new(host.address, SSH_PORT), Arc::clone(&cut)).await;
     let options = options(&host.dir.path().join("known"), HostKeyMode::AcceptNew);
     let target =
         SshTarget { address: address.ip().to_string(), port: address.port(), ..host.target() };
@@ -357,10 +357,10 @@ async fn a_link_cut_while_pushing_leaves_nothing_behind() {
 
 #[tokio::test]
 #[ignore = "slow: run `cargo xtask test`"]
-async fn a_link_cut_under_a_big_change_is_noticed_and_leaves_the_old_file() {
+async fn a_disconnect_during_a_large_write_is_detected_and_keeps_the_old_file() {
     let host = Host::start(9);
     let cut = Arc::new(AtomicU64::new(0));
-    let address = link(SocketAddr::new(host.address, SSH_PORT), Arc::clone(&cut)).await;
+    let address = start_proxy(SocketAddr::new(host.address, SSH_PORT), Arc::clone(&cut)).await;
     let mut options = options(&host.dir.path().join("known"), HostKeyMode::AcceptNew);
     reach(&host.target(), &options).await.0.unwrap();
     let path = host.root().join("etc/file").to_str().unwrap().to_owned();
@@ -387,7 +387,7 @@ async fn a_link_cut_under_a_big_change_is_noticed_and_leaves_the_old_file() {
 }
 
 #[tokio::test]
-async fn a_lost_host_is_a_typed_loss_and_stays_lost() {
+async fn a_lost_host_stays_unreachable_for_the_session() {
     let mut host = Host::start(6);
     let options = options(&host.dir.path().join("known"), HostKeyMode::AcceptNew);
     let mut session = reach(&host.target(), &options).await.0.unwrap();
@@ -417,7 +417,7 @@ async fn twenty_first_contacts_at_once_write_twenty_lines() {
     let to = SocketAddr::new(host.address, SSH_PORT);
     let mut contacts = Vec::new();
     for _ in 0..20 {
-        let address = link(to, Arc::new(AtomicU64::new(0))).await;
+        let address = start_proxy(to, Arc::new(AtomicU64::new(0))).await;
         let target =
             SshTarget { address: address.ip().to_string(), port: address.port(), ..host.target() };
         let options = options.clone();
@@ -444,9 +444,9 @@ async fn a_binary_for_another_machine_is_refused_before_it_is_pushed() {
     std::fs::write(&other, bytes).unwrap();
     let mut options = options(&host.dir.path().join("known"), HostKeyMode::AcceptNew);
     options.executor = Executor::at(other);
-    let (session, told) = reach(&host.target(), &options).await;
+    let (session, events) = reach(&host.target(), &options).await;
     let error = session.err().unwrap();
     assert!(matches!(error, RemoteError::Executor { .. }), "{error:?}");
     assert!(error.to_string().contains("ppc64le"), "{error}");
-    assert!(!pushed(&told) && host.cache().is_empty());
+    assert!(!pushed(&events) && host.cache().is_empty());
 }

@@ -53,8 +53,8 @@ impl Cluster {
 
 /// Returns `Ok` if a program ran at least one test and passed, or else its output.
 fn verdict(output: &Output) -> Result<(), String> {
-    let said = String::from_utf8_lossy(&output.stdout);
-    let passed = output.status.success() && !said.contains(" 0 passed");
+    let output_text = String::from_utf8_lossy(&output.stdout);
+    let passed = output.status.success() && !output_text.contains(" 0 passed");
     if passed { Ok(()) } else { Err(shown(output)) }
 }
 
@@ -63,9 +63,9 @@ fn verdict(output: &Output) -> Result<(), String> {
 fn passes(members: &[usize], run: impl Fn(&Cluster) -> Result<(), String>) {
     for left in (0..3).rev() {
         let cluster = Cluster::begin(members);
-        let Err(said) = run(&cluster) else { return };
-        assert!(left > 0, "{said}");
-        eprintln!("FAILED, retrying: {said}");
+        let Err(output_text) = run(&cluster) else { return };
+        assert!(left > 0, "{output_text}");
+        eprintln!("FAILED, retrying: {output_text}");
     }
 }
 

@@ -34,7 +34,7 @@ fn client(lab: &Lab, program: &std::path::Path, servers: &[usize]) -> Etcdctl {
 
 #[test]
 #[ignore = "needs etcd 3.5: run `cargo xtask test`"]
-fn it_prints_what_it_prints_with_a_real_etcd() {
+fn etcdctl_output_matches_a_real_etcd() {
     let clients = clients();
     let etcd = Etcd::start();
     let lab = Lab::new(1, 0);
@@ -63,7 +63,7 @@ fn it_prints_what_it_prints_with_a_real_etcd() {
 
 #[test]
 #[ignore = "needs etcd 3.5: run `cargo xtask test`"]
-fn the_client_of_our_own_prints_what_etcds_prints() {
+fn built_in_client_output_matches_etcdctl() {
     let program = etcd_program("etcdctl");
     let etcds = SingleMember::start();
     let ours = SingleMember::start();
@@ -78,7 +78,7 @@ fn the_client_of_our_own_prints_what_etcds_prints() {
     assert!(wanted.len() > 50 && wanted.len() == got.len());
     let mut differences = 0;
     for ((line, wanted), (_, got)) in wanted.into_iter().zip(got) {
-        if essence(&wanted) != essence(&got) {
+        if comparable_output(&wanted) != comparable_output(&got) {
             differences += 1;
             eprintln!("$ {line}\n--- etcd's\n{wanted}\n--- ours\n{got}\n");
         }
@@ -89,7 +89,7 @@ fn the_client_of_our_own_prints_what_etcds_prints() {
 /// Both clients must print the same protobuf bytes for the same member.
 #[test]
 #[ignore = "needs etcd 3.5: run `cargo xtask test`"]
-fn the_client_of_our_own_prints_the_messages_of_the_api() {
+fn built_in_client_protobuf_output_matches_etcdctl() {
     let program = etcd_program("etcdctl");
     let alone = SingleMember::start();
     let directory = tempfile::tempdir().unwrap();
@@ -124,7 +124,7 @@ fn the_client_of_our_own_prints_the_messages_of_the_api() {
 /// Returns the comparable part of a command's output. For a failure this is only the store's error,
 /// because etcd's client varies its wording and exit codes. Notices about the next etcd release and
 /// logs of retried errors are dropped.
-fn essence(printed: &str) -> String {
+fn comparable_output(printed: &str) -> String {
     if printed.ends_with("\n-> Some(0)") || !printed.contains("\n-> ") {
         let is_aside = |line: &&str| {
             line.starts_with("In etcd v3.6, ") || line.starts_with("rpc error: code = ")
@@ -139,7 +139,7 @@ fn essence(printed: &str) -> String {
 
 #[test]
 #[ignore = "needs etcd 3.5: run `cargo xtask test`"]
-fn it_runs_the_cluster() {
+fn etcdctl_administers_the_cluster() {
     let clients = clients();
     let last = clients.last().unwrap();
     let lab = Lab::new(3, 0);
@@ -147,12 +147,12 @@ fn it_runs_the_cluster() {
     for program in &clients {
         let all = client(&lab, program, &[1, 2, 3]);
         members_are_listed(&lab, &all);
-        members_tell_how_they_stand(&all);
+        members_report_their_status(&all);
         members_come_and_go(&lab, &all);
         leadership_moves(&lab, &all);
         leases_end(&all);
         snapshots_are_saved(&lab, program);
-        space_is_given_back(&all);
+        members_are_defragmented(&all);
         locks_and_elections_are_held(&all);
         users_and_roles_come_and_go(&all);
     }
@@ -161,7 +161,7 @@ fn it_runs_the_cluster() {
 
 #[test]
 #[ignore = "needs etcd 3.5: run `cargo xtask test`"]
-fn it_mirrors_and_fills_a_member() {
+fn etcdctl_mirrors_and_fills_a_member() {
     let clients = clients();
     let (source, copy) = (SingleMember::start(), SingleMember::start());
     for program in clients {
@@ -201,8 +201,8 @@ fn a_prefix_is_mirrored(source: &Etcdctl, copy: &Etcdctl) {
 /// Runs `check datascale`, which writes 10,000 keys, reads their memory use from `/metrics`, and
 /// deletes them.
 fn many_keys_come_and_go(one: &Etcdctl) {
-    let told = one.ok(&["check", "datascale", "--load=s"]);
-    assert!(told.contains("PASS: Approximate system memory used"), "{told}");
+    let output_text = one.ok(&["check", "datascale", "--load=s"]);
+    assert!(output_text.contains("PASS: Approximate system memory used"), "{output_text}");
     assert_eq!(one.ok(&["get", "--prefix", "--keys-only", "/etcdctl-check-datascale/"]), "");
 }
 
@@ -250,7 +250,7 @@ fn leader(all: &Etcdctl) -> Option<(u64, u64)> {
     statuses(all)?.first().and_then(leader_of)
 }
 
-fn members_tell_how_they_stand(all: &Etcdctl) {
+fn members_report_their_status(all: &Etcdctl) {
     wait_for("all to be healthy", || {
         let health = all.try_ok(&["endpoint", "health", "--cluster"])?;
         let healthy = health.matches("is healthy: successfully committed proposal").count();
@@ -287,10 +287,10 @@ fn members_tell_how_they_stand(all: &Etcdctl) {
 
 /// Waits until `is_so` holds for every server's member list. etcdctl 3.4 gets the queried member's
 /// local list, which may lag.
-fn lists_become(lab: &Lab, all: &Etcdctl, what: &str, is_so: impl Fn(&str) -> bool) {
+fn lists_become(lab: &Lab, all: &Etcdctl, what: &str, predicate: impl Fn(&str) -> bool) {
     for number in 1..=3 {
         let one = client(lab, &all.program, &[number]);
-        wait_for(what, || one.try_ok(&["member", "list"]).filter(|list| is_so(list)));
+        wait_for(what, || one.try_ok(&["member", "list"]).filter(|list| predicate(list)));
     }
 }
 
@@ -312,8 +312,8 @@ fn members_come_and_go(lab: &Lab, all: &Etcdctl) {
         (["promote", &voter], "can only promote a learner member"),
         (["remove", "1"], "member not found"),
     ] {
-        let told = all.refused(&[&["member"], &command[..]].concat());
-        assert!(told.contains(&format!("Error: etcdserver: {words}\n")), "{command:?}: {told}");
+        let output_text = all.refused(&[&["member"], &command[..]].concat());
+        assert!(output_text.contains(&format!("Error: etcdserver: {words}\n")), "{command:?}: {output_text}");
     }
     let again = all.refused(&["member", "add", "again", "--learner", &url(99)]);
     assert!(again.contains("etcdserver: Peer URLs already exists"), "{again}");
@@ -379,7 +379,7 @@ fn snapshots_are_saved(lab: &Lab, program: &std::path::Path) {
     std::fs::remove_file(&path).unwrap();
 }
 
-fn space_is_given_back(all: &Etcdctl) {
+fn members_are_defragmented(all: &Etcdctl) {
     let defragmented = all.ok(&["defrag", "--cluster"]);
     assert_eq!(defragmented.matches("Finished defragmenting etcd member").count(), 3);
     all.ok(&["put", "after", "it"]);
@@ -403,13 +403,13 @@ fn locks_and_elections_are_held(all: &Etcdctl) {
 }
 
 fn users_and_roles_come_and_go(all: &Etcdctl) {
-    let told = all.refused(&["auth", "enable"]);
-    assert!(told.contains("etcdserver: root user does not exist"), "{told}");
+    let output_text = all.refused(&["auth", "enable"]);
+    assert!(output_text.contains("etcdserver: root user does not exist"), "{output_text}");
     assert_eq!(all.ok(&["user", "list"]), "");
     all.ok(&["role", "add", "reader"]);
     assert_eq!(all.ok(&["role", "list"]), "reader\n");
-    let told = all.refused(&["role", "add", "reader"]);
-    assert!(told.contains("etcdserver: role name already exists"), "{told}");
+    let output_text = all.refused(&["role", "add", "reader"]);
+    assert!(output_text.contains("etcdserver: role name already exists"), "{output_text}");
     all.ok(&["role", "delete", "reader"]);
     assert_eq!(all.ok(&["role", "list"]), "");
 }
@@ -417,11 +417,11 @@ fn users_and_roles_come_and_go(all: &Etcdctl) {
 /// Runs `check perf`, which writes up to 150 keys per second for a minute and deletes them. Its
 /// verdict is only printed, because it depends on the machine's load (see docs/benchmarks.md).
 fn performance_is_checked(all: &Etcdctl) {
-    let told = text(&all.run(&["check", "perf", "--load=s"]));
-    let verdicts = told.rsplit('%').next().unwrap_or_default();
+    let output_text = text(&all.run(&["check", "perf", "--load=s"]));
+    let verdicts = output_text.rsplit('%').next().unwrap_or_default();
     eprintln!("check perf: {verdicts}");
     let before = verdicts.split_once(" writes/s").expect("a verdict").0;
     let writes: u32 = before.rsplit(' ').next().unwrap().parse().unwrap();
-    assert!(writes > 0, "{told}");
+    assert!(writes > 0, "{output_text}");
     assert_eq!(all.ok(&["get", "--prefix", "--keys-only", "/etcdctl-check-perf/"]), "");
 }

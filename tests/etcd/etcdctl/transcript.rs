@@ -11,7 +11,7 @@ use regex::{Captures, Regex};
 use crate::support::etcd::{Etcdctl, text};
 
 /// The time to wait for a command's output.
-const PATIENCE: Duration = Duration::from_secs(60);
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `{rev}` and `{rev+N}` in a script.
 static REVISION: LazyLock<Regex> = LazyLock::new(|| pattern(r"\{rev(?:\+(\d+))?\}"));
@@ -151,7 +151,7 @@ fn run(ctl: &Etcdctl, words: &[&str], input: &str, until: Option<&str>) -> Strin
         if end.is_some() {
             break end;
         }
-        match receiver.recv_timeout(PATIENCE) {
+        match receiver.recv_timeout(OUTPUT_TIMEOUT) {
             Ok(more) => printed.extend(more),
             Err(_) => break None,
         }

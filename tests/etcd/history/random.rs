@@ -150,19 +150,19 @@ pub(crate) async fn ask(client: &Client, op: &Op) -> Answer {
 
 /// The result of a watch: a cancellation, or the events up to revision `end`.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Heard {
+pub(crate) struct WatchOutcome {
     created: bool,
     canceled: Option<(i64, String)>,
     events: Vec<mvccpb::Event>,
 }
 
 /// Watches until revision `end` or a cancellation, and returns the result.
-pub(crate) async fn events(client: &Client, request: pb::WatchCreateRequest, end: i64) -> Heard {
+pub(crate) async fn events(client: &Client, request: pb::WatchCreateRequest, end: i64) -> WatchOutcome {
     let create = pb::watch_request::RequestUnion::CreateRequest(request);
     let requests = stream::iter([pb::WatchRequest { request_union: Some(create) }]);
     let requests = requests.chain(stream::pending());
     let mut answers = client.watch.clone().watch(requests).await.expect("a watch").into_inner();
-    let mut heard = Heard::default();
+    let mut heard = WatchOutcome::default();
     while let Some(answer) = answers.next().await {
         let answer = answer.expect("an answer");
         heard.created |= answer.created;

@@ -69,7 +69,7 @@ fn filled(etcdctl: &Path, home: &Path) -> (String, super::Content, PathBuf, Path
 
 #[test]
 #[ignore = "needs etcd 3.5: run `cargo xtask test`"]
-fn members_begin_with_a_snapshot_of_etcds() {
+fn members_start_from_an_etcd_snapshot() {
     let (etcdctl, etcdutl) = tools();
     let home = tempfile::tempdir().unwrap();
     let (lease, before, saved, copied) = filled(&etcdctl, home.path());
@@ -113,7 +113,7 @@ fn members_begin_with_a_snapshot_of_etcds() {
 
 #[test]
 #[ignore = "needs etcd 3.5: run `cargo xtask test`"]
-fn revisions_go_on_further_as_in_etcd() {
+fn bump_revision_matches_etcd() {
     let (etcdctl, etcdutl) = tools();
     let trio = ThreeMembers::new();
     let home = tempfile::tempdir().unwrap();

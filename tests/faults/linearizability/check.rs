@@ -8,13 +8,13 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Instant;
 
-use super::clients::{Call, Event, Heard, Held};
+use super::clients::{Call, Event, CallOutcome, KeyValueAt};
 
 /// The values of one key by revision.
-type Story = BTreeMap<i64, Option<String>>;
+type KeyHistory = BTreeMap<i64, Option<String>>;
 
 /// Returns a key's value at a revision.
-fn at(story: Option<&Story>, revision: i64) -> Held {
+fn at(story: Option<&KeyHistory>, revision: i64) -> KeyValueAt {
     let (revision, value) = story?.range(..=revision).next_back()?;
     value.clone().map(|value| (value, *revision))
 }
@@ -22,7 +22,7 @@ fn at(story: Option<&Story>, revision: i64) -> Held {
 /// Panics at the first response that is not linearizable. `events` are the writes as a watcher
 /// received them.
 pub(super) fn check(calls: &[Call], events: &[Event]) {
-    let mut stories: HashMap<&str, Story> = HashMap::new();
+    let mut stories: HashMap<&str, KeyHistory> = HashMap::new();
     let mut written: HashMap<&str, i64> = HashMap::new();
     for (revision, key, value) in events {
         let story = stories.entry(key).or_default();
@@ -44,13 +44,13 @@ pub(super) fn check(calls: &[Call], events: &[Event]) {
 }
 
 /// Asserts that a response agrees with the revision order.
-fn answer(call: &Call, story: Option<&Story>, written: &HashMap<&str, i64>) {
+fn answer(call: &Call, story: Option<&KeyHistory>, written: &HashMap<&str, i64>) {
     match &call.heard {
-        Heard::Get { held, revision } => assert_eq!(*held, at(story, *revision), "{call:?}"),
-        Heard::Put { value, revision: Some(revision) } => {
+        CallOutcome::Get { held, revision } => assert_eq!(*held, at(story, *revision), "{call:?}"),
+        CallOutcome::Put { value, revision: Some(revision) } => {
             assert_eq!(written.get(value.as_str()), Some(revision), "{call:?}");
         }
-        Heard::Swap { before, value, outcome: Some((made, read, revision)) } => {
+        CallOutcome::Swap { before, value, outcome: Some((made, read, revision)) } => {
             let was = at(story, if *made { *revision - 1 } else { *revision });
             let is_same = was.as_ref().map_or(0, |(_, revision)| *revision) == *before;
             assert_eq!(*made, is_same, "{call:?}: it had {was:?}");
@@ -60,7 +60,7 @@ fn answer(call: &Call, story: Option<&Story>, written: &HashMap<&str, i64>) {
                 assert_eq!(*read, was, "{call:?}");
             }
         }
-        Heard::Delete { outcome: Some((made, revision)) } => {
+        CallOutcome::Delete { outcome: Some((made, revision)) } => {
             let was = at(story, if *made { *revision - 1 } else { *revision });
             assert_eq!(*made, was.is_some(), "{call:?}: it had {was:?}");
         }
@@ -72,12 +72,12 @@ fn answer(call: &Call, story: Option<&Story>, written: &HashMap<&str, i64>) {
 /// revision comes from the events.
 fn revision(call: &Call, written: &HashMap<&str, i64>) -> Option<(i64, bool)> {
     match &call.heard {
-        Heard::Get { revision, .. } => Some((*revision, false)),
-        Heard::Put { value, .. } | Heard::Swap { value, outcome: None, .. } => {
+        CallOutcome::Get { revision, .. } => Some((*revision, false)),
+        CallOutcome::Put { value, .. } | CallOutcome::Swap { value, outcome: None, .. } => {
             written.get(value.as_str()).map(|revision| (*revision, true))
         }
-        Heard::Swap { outcome: Some((made, _, revision)), .. } => Some((*revision, *made)),
-        Heard::Delete { outcome } => outcome.map(|(made, revision)| (revision, made)),
+        CallOutcome::Swap { outcome: Some((made, _, revision)), .. } => Some((*revision, *made)),
+        CallOutcome::Delete { outcome } => outcome.map(|(made, revision)| (revision, made)),
     }
 }
 
@@ -89,9 +89,9 @@ fn clock(calls: &[Call], written: &HashMap<&str, i64>) {
     let has_answer = |call: &Call| {
         !matches!(
             call.heard,
-            Heard::Put { revision: None, .. }
-                | Heard::Swap { outcome: None, .. }
-                | Heard::Delete { outcome: None }
+            CallOutcome::Put { revision: None, .. }
+                | CallOutcome::Swap { outcome: None, .. }
+                | CallOutcome::Delete { outcome: None }
         )
     };
     let mut ended: Vec<(Instant, i64, &Call)> = known
@@ -101,10 +101,10 @@ fn clock(calls: &[Call], written: &HashMap<&str, i64>) {
         .collect();
     ended.sort_by_key(|(ended, ..)| *ended);
     let mut begun = known;
-    begun.sort_by_key(|(call, _)| call.begun);
+    begun.sort_by_key(|(call, _)| call.started_at);
     let (mut ended, mut newest) = (ended.into_iter().peekable(), (0, None));
     for (call, (revision, is_write)) in begun {
-        while let Some((_, revision, before)) = ended.next_if(|(ended, ..)| *ended < call.begun) {
+        while let Some((_, revision, before)) = ended.next_if(|(ended, ..)| *ended < call.started_at) {
             if revision > newest.0 {
                 newest = (revision, Some(before));
             }
@@ -120,9 +120,9 @@ mod tests {
 
     use super::*;
 
-    fn call(start: Instant, (begun, ended): (u64, u64), heard: Heard) -> Call {
+    fn call(start: Instant, (begun, ended): (u64, u64), heard: CallOutcome) -> Call {
         let at = |ms| start + Duration::from_millis(ms);
-        Call { key: "k".to_owned(), begun: at(begun), ended: at(ended), heard }
+        Call { key: "k".to_owned(), started_at: at(begun), ended: at(ended), heard }
     }
 
     fn wrong(calls: &[Call], events: &[Event]) -> bool {
@@ -130,10 +130,10 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_have_been_is_found() {
+    fn detects_non_linearizable_histories() {
         let start = Instant::now();
-        let put = |value: &str, revision| Heard::Put { value: value.to_owned(), revision };
-        let get = |held: Option<(&str, i64)>, revision| Heard::Get {
+        let put = |value: &str, revision| CallOutcome::Put { value: value.to_owned(), revision };
+        let get = |held: Option<(&str, i64)>, revision| CallOutcome::Get {
             held: held.map(|(value, revision)| (value.to_owned(), revision)),
             revision,
         };

@@ -15,24 +15,24 @@ use tokio::time::timeout;
 use crate::support::seed::Random;
 
 /// The timeout of a call.
-const PATIENCE: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The number of keys that the clients share.
 const KEYS: u64 = 6;
 
 /// A key's value and modification revision, or `None` if the key does not exist.
-pub(super) type Held = Option<(String, i64)>;
+pub(super) type KeyValueAt = Option<(String, i64)>;
 
 /// A request and its response.
 #[derive(Clone, Debug)]
-pub(super) enum Heard {
+pub(super) enum CallOutcome {
     /// A put of a unique value. The revision is `None` if no response arrived.
     Put { value: String, revision: Option<i64> },
     /// A linearizable read.
-    Get { held: Held, revision: i64 },
+    Get { held: KeyValueAt, revision: i64 },
     /// A compare-and-swap that reads the key on failure. The outcome is `None` if no response
     /// arrived.
-    Swap { before: i64, value: String, outcome: Option<(bool, Held, i64)> },
+    Swap { before: i64, value: String, outcome: Option<(bool, KeyValueAt, i64)> },
     /// A deletion: whether there was a key, and the revision.
     Delete { outcome: Option<(bool, i64)> },
 }
@@ -41,9 +41,9 @@ pub(super) enum Heard {
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     pub key: String,
-    pub begun: Instant,
+    pub started_at: Instant,
     pub ended: Instant,
-    pub heard: Heard,
+    pub heard: CallOutcome,
 }
 
 pub(super) fn put(key: &str, value: &str) -> pb::PutRequest {
@@ -55,7 +55,7 @@ pub(super) fn get(key: &str) -> pb::RangeRequest {
     pb::RangeRequest { key: key.to_owned().into(), ..Default::default() }
 }
 
-fn held(range: &pb::RangeResponse) -> Held {
+fn held(range: &pb::RangeResponse) -> KeyValueAt {
     range.kvs.first().map(|kv| (String::from_utf8_lossy(&kv.value).into_owned(), kv.mod_revision))
 }
 
@@ -67,7 +67,7 @@ fn revision(header: Option<pb::ResponseHeader>) -> i64 {
 pub(super) async fn heard<T>(
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Option<T> {
-    timeout(PATIENCE, call).await.ok()?.ok().map(tonic::Response::into_inner)
+    timeout(CALL_TIMEOUT, call).await.ok()?.ok().map(tonic::Response::into_inner)
 }
 
 /// Makes random calls until `is_over` is set. Each call goes to a single member, which may be
@@ -104,36 +104,36 @@ pub(super) async fn client(
         // A read without a response carries no information.
         let Some(heard) = heard else { continue };
         let now = match &heard {
-            Heard::Put { revision, .. } => *revision,
-            Heard::Get { held, .. } => held.as_ref().map(|(_, revision)| *revision),
-            Heard::Swap { outcome, .. } => outcome.as_ref().map(|(made, held, revision)| {
+            CallOutcome::Put { revision, .. } => *revision,
+            CallOutcome::Get { held, .. } => held.as_ref().map(|(_, revision)| *revision),
+            CallOutcome::Swap { outcome, .. } => outcome.as_ref().map(|(made, held, revision)| {
                 if *made { *revision } else { held.as_ref().map_or(0, |(_, revision)| *revision) }
             }),
-            Heard::Delete { .. } => Some(0),
+            CallOutcome::Delete { .. } => Some(0),
         };
         known.insert(key.clone(), now.unwrap_or(before));
-        calls.push(Call { key, begun, ended, heard });
+        calls.push(Call { key, started_at: begun, ended, heard });
     }
     calls
 }
 
-async fn read(client: &Client, key: &str) -> Option<Heard> {
+async fn read(client: &Client, key: &str) -> Option<CallOutcome> {
     let answer = heard(client.kv.clone().range(get(key))).await?;
-    Some(Heard::Get { held: held(&answer), revision: revision(answer.header) })
+    Some(CallOutcome::Get { held: held(&answer), revision: revision(answer.header) })
 }
 
-async fn write(client: &Client, key: &str, value: String) -> Heard {
+async fn write(client: &Client, key: &str, value: String) -> CallOutcome {
     let answer = heard(client.kv.clone().put(put(key, &value))).await;
-    Heard::Put { value, revision: answer.map(|answer| revision(answer.header)) }
+    CallOutcome::Put { value, revision: answer.map(|answer| revision(answer.header)) }
 }
 
-async fn delete(client: &Client, key: &str) -> Heard {
+async fn delete(client: &Client, key: &str) -> CallOutcome {
     let request = pb::DeleteRangeRequest { key: key.to_owned().into(), ..Default::default() };
     let answer = heard(client.kv.clone().delete_range(request)).await;
-    Heard::Delete { outcome: answer.map(|answer| (answer.deleted > 0, revision(answer.header))) }
+    CallOutcome::Delete { outcome: answer.map(|answer| (answer.deleted > 0, revision(answer.header))) }
 }
 
-async fn swap(client: &Client, key: &str, before: i64, value: String) -> Heard {
+async fn swap(client: &Client, key: &str, before: i64, value: String) -> CallOutcome {
     let op = |wish| vec![pb::RequestOp { request: Some(wish) }];
     let request = pb::TxnRequest {
         compare: vec![pb::Compare {
@@ -154,7 +154,7 @@ async fn swap(client: &Client, key: &str, before: i64, value: String) -> Heard {
         };
         (answer.succeeded, read, revision(answer.header))
     });
-    Heard::Swap { before, value, outcome }
+    CallOutcome::Swap { before, value, outcome }
 }
 
 /// A watch event: the revision, the key, and the value unless the key was deleted.
@@ -191,7 +191,7 @@ pub(super) async fn watcher(
             if wanted > 0 && events.last().is_some_and(|(revision, ..)| *revision >= wanted) {
                 return events;
             }
-            let Ok(Ok(Some(answer))) = timeout(PATIENCE, answers.message()).await else { break };
+            let Ok(Ok(Some(answer))) = timeout(CALL_TIMEOUT, answers.message()).await else { break };
             for event in answer.events {
                 let kv = event.kv.unwrap();
                 let is_put = event.r#type == 0;

@@ -9,34 +9,34 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 
 /// The polling interval of a cut link.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A member's PID and partition state.
 #[derive(Default)]
-struct End {
+struct LinkEnd {
     process: AtomicU32,
     is_cut: AtomicBool,
 }
 
 /// The links between members 1 to 3.
 #[derive(Clone, Default)]
-pub(super) struct Ways(Arc<[End; 4]>);
+pub(super) struct PeerLinks(Arc<[LinkEnd; 4]>);
 
-impl Ways {
+impl PeerLinks {
     /// Starts forwarding `<net>.1<member>:2380` to `<net>.<member>:2380`.
     pub(super) fn open(net: &str) -> Self {
-        let ways = Self::default();
+        let links = Self::default();
         for member in 1..=3 {
             let listener = TcpListener::bind(format!("{net}.1{member}:2380")).unwrap();
-            let (ways, target) = (ways.clone(), format!("{net}.{member}:2380"));
+            let (links, target) = (links.clone(), format!("{net}.{member}:2380"));
             std::thread::spawn(move || {
                 for near in listener.incoming().flatten() {
-                    let (ways, target) = (ways.clone(), target.clone());
-                    std::thread::spawn(move || ways.carry(&near, member, &target));
+                    let (links, target) = (links.clone(), target.clone());
+                    std::thread::spawn(move || links.carry(&near, member, &target));
                 }
             });
         }
-        ways
+        links
     }
 
     /// Records a member's PID, which identifies its connections.
@@ -54,8 +54,8 @@ impl Ways {
         let from = (1..=3).find(|member| owns(self.0[*member].process.load(SeqCst), port));
         self.wait(from, to);
         let far = TcpStream::connect(target).ok()?;
-        let (ways, back) = (self.clone(), (far.try_clone().ok()?, near.try_clone().ok()?));
-        std::thread::spawn(move || ways.copy(&back.0, &back.1, from, to));
+        let (links, back) = (self.clone(), (far.try_clone().ok()?, near.try_clone().ok()?));
+        std::thread::spawn(move || links.copy(&back.0, &back.1, from, to));
         self.copy(near, &far, from, to);
         None
     }
@@ -75,7 +75,7 @@ impl Ways {
     fn wait(&self, from: Option<usize>, to: usize) {
         let is_cut = |member: usize| self.0[member].is_cut.load(SeqCst);
         while is_cut(to) || from.is_some_and(is_cut) {
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use disk::Disk;
 use k3sup_rs::rpc::client::connect;
 use k3sup_rs::rpc::pb::etcdserverpb as pb;
-use links::Ways;
+use links::PeerLinks;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::member::Member;
@@ -44,7 +44,7 @@ struct Lab {
     // The members must drop before their directory.
     members: [Option<Member>; 4],
     trio: ThreeMembers,
-    ways: Ways,
+    links: PeerLinks,
     /// The third member's disk.
     disk: Disk,
 }
@@ -56,8 +56,8 @@ impl Lab {
         std::fs::create_dir(&data).unwrap();
         prerequisites::file(faketime());
         let disk = Disk::new(&data);
-        let ways = Ways::open(&trio.net);
-        let mut lab = Self { trio, members: Default::default(), ways, disk };
+        let ways = PeerLinks::open(&trio.net);
+        let mut lab = Self { trio, members: Default::default(), links: ways, disk };
         (1..=3).for_each(|member| lab.start(member));
         lab
     }
@@ -88,7 +88,7 @@ impl Lab {
         let advertised = format!("--initial-advertise-peer-urls={}", peer(member));
         let more = [advertised.as_str(), &initial, "--snapshot-count=1000"];
         let started = self.trio.start_under(&prefix, member, &[1, 2, 3], &more);
-        self.ways.name(member, started.child.id());
+        self.links.name(member, started.child.id());
         self.members[member] = Some(started);
     }
 
@@ -102,7 +102,7 @@ impl Lab {
     }
 
     /// Injects a temporary fault into one member or all of them.
-    fn trouble(&mut self, random: &mut Random) {
+    fn inject_fault(&mut self, random: &mut Random) {
         let member = usize::try_from(random.below(3)).unwrap() + 1;
         let lasts = Duration::from_millis(100) + random.upto(Duration::from_millis(2400));
         match random.below(8) {
@@ -125,9 +125,9 @@ impl Lab {
             }
             4 | 5 => {
                 eprintln!("m{member} is cut off for {lasts:?}");
-                self.ways.cut(member, true);
+                self.links.cut(member, true);
                 std::thread::sleep(lasts);
-                self.ways.cut(member, false);
+                self.links.cut(member, false);
             }
             6 => {
                 let hours = i64::try_from(random.below(48)).unwrap() - 24;
@@ -162,7 +162,7 @@ fn disarm(urls: &[String]) -> Option<()> {
 
 #[test]
 #[ignore = "needs root and libfaketime: run `cargo xtask test`"]
-fn one_order_explains_all_that_clients_heard() {
+fn history_is_linearizable_under_faults() {
     let seconds =
         std::env::var("K3SUP_TEST_TROUBLE_SECONDS").ok().map(|text| text.parse().unwrap());
     let lasts = Duration::from_secs(seconds.unwrap_or(30));
@@ -184,7 +184,7 @@ fn one_order_explains_all_that_clients_heard() {
         .collect();
     let started = Instant::now();
     while started.elapsed() < lasts {
-        lab.trouble(&mut random);
+        lab.inject_fault(&mut random);
         std::thread::sleep(random.upto(Duration::from_millis(1500)));
     }
     is_over.store(true, SeqCst);

@@ -46,7 +46,7 @@ impl Durable {
         for event in events.iter().filter(|event| event.done <= cut) {
             if let Op::Sync(node) = event.op {
                 let begun = since.entry(node).or_insert(0);
-                *begun = event.begun.max(*begun);
+                *begun = event.started_at.max(*begun);
             }
         }
         Self(since)
@@ -60,7 +60,7 @@ impl Durable {
 /// Writes a possible image for a power cut at time `cut` to `into`.
 pub(super) fn write(events: &[Event], cut: u64, random: &mut Random, into: &Path) {
     let durable = Durable::at(cut, events);
-    let before: Vec<&Event> = events.iter().filter(|event| event.begun <= cut).collect();
+    let before: Vec<&Event> = events.iter().filter(|event| event.started_at <= cut).collect();
     let keep_percent = [0, 10, 50, 90, 100][usize::try_from(random.below(5)).unwrap()];
     let mut keeps = || random.below(100) < keep_percent;
     let mut files: HashMap<usize, Content> = HashMap::new();

@@ -29,10 +29,10 @@ const WRITES: usize = 700;
 const KEYS: usize = 7;
 
 /// A client's write. Times are nanoseconds since the Unix epoch.
-struct Written {
+struct TimedWrite {
     key: String,
     number: usize,
-    begun: u64,
+    started_at: u64,
     acknowledged: u64,
 }
 
@@ -60,7 +60,7 @@ fn arguments(address: &str, data: &Path) -> Vec<String> {
     ["etcd".to_owned()].into_iter().chain(flags).collect()
 }
 
-fn writer(url: &str, writer: usize, seed: u64) -> Vec<Written> {
+fn writer(url: &str, writer: usize, seed: u64) -> Vec<TimedWrite> {
     let store = Store::plain(&[url.to_owned()]);
     let mut random = Random::of(seed);
     let write = |number| {
@@ -69,15 +69,15 @@ fn writer(url: &str, writer: usize, seed: u64) -> Vec<Written> {
         let most = if random.below(10) == 0 { 200_000 } else { 3000 };
         let bytes = random.below(most);
         let filling = "x".repeat(usize::try_from(bytes).unwrap());
-        let begun = now();
+        let started_at = now();
         store.put(&key, &format!("{number} {filling}")).unwrap();
-        Written { key, number, begun, acknowledged: now() }
+        TimedWrite { key, number, started_at, acknowledged: now() }
     };
     (1..=WRITES).map(write).collect()
 }
 
 /// Traces a member under write load.
-fn record(home: &Path, random: &mut Random) -> (Vec<trace::Event>, Vec<Written>) {
+fn record(home: &Path, random: &mut Random) -> (Vec<trace::Event>, Vec<TimedWrite>) {
     let strace = prerequisites::program("strace");
     let (data, traces) = (home.join("data"), home.join("traces"));
     std::fs::create_dir(&traces).unwrap();
@@ -129,9 +129,9 @@ fn record(home: &Path, random: &mut Random) -> (Vec<trace::Event>, Vec<Written>)
 }
 
 /// Returns the lowest and highest value that each key may have after a cut.
-fn expected(written: &[Written], cut: u64) -> BTreeMap<&str, (usize, usize)> {
+fn expected(written: &[TimedWrite], cut: u64) -> BTreeMap<&str, (usize, usize)> {
     let mut expected: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
-    for write in written.iter().filter(|write| write.begun <= cut) {
+    for write in written.iter().filter(|write| write.started_at <= cut) {
         let (least, most) = expected.entry(&write.key).or_default();
         *most = write.number.max(*most);
         if write.acknowledged <= cut {
@@ -180,7 +180,7 @@ fn a_member_starts_after_any_power_cut_with_all_that_it_acknowledged() {
                     let at = usize::try_from(random.below(events.len() as u64)).unwrap();
                     // Cut during a call or just as it ends.
                     let event = &events[at];
-                    let cut = event.begun + random.below(event.done - event.begun + 1);
+                    let cut = event.started_at + random.below(event.done - event.started_at + 1);
                     let home =
                         tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
                     let data = home.path().join("data");

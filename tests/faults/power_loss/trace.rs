@@ -60,14 +60,14 @@ pub(super) enum Op {
 /// A timed operation. Times are nanoseconds since the Unix epoch.
 #[derive(Clone, Debug)]
 pub(super) struct Event {
-    pub begun: u64,
+    pub started_at: u64,
     pub done: u64,
     pub op: Op,
 }
 
 /// A parsed line of strace output.
 struct Call<'a> {
-    begun: u64,
+    started_at: u64,
     done: u64,
     name: &'a str,
     arguments: Vec<&'a str>,
@@ -80,10 +80,10 @@ impl<'a> Call<'a> {
         let (name, rest) = rest.split_once('(')?;
         let (arguments, rest) = rest.rsplit_once(") = ")?;
         let (result, took) = rest.rsplit_once(" <")?;
-        let begun = nanoseconds(time);
-        let done = begun + nanoseconds(took.trim_end_matches('>'));
+        let started_at = nanoseconds(time);
+        let done = started_at + nanoseconds(took.trim_end_matches('>'));
         (!result.starts_with('-')).then(|| Self {
-            begun,
+            started_at,
             done,
             name,
             arguments: split(arguments),
@@ -171,7 +171,7 @@ struct Recording {
 pub(super) fn read(traces: &[String], root: &Path) -> Vec<Event> {
     let mut calls: Vec<Call<'_>> =
         traces.iter().flat_map(|trace| trace.lines()).filter_map(Call::parse).collect();
-    calls.sort_by_key(|call| call.begun);
+    calls.sort_by_key(|call| call.started_at);
     let mut recording = Recording { directories: vec![HashMap::new()], ..Recording::default() };
     for call in &calls {
         recording.call(call, root);
@@ -235,7 +235,7 @@ impl Recording {
     }
 
     fn add(&mut self, call: &Call<'_>, op: Op) {
-        self.events.push(Event { begun: call.begun, done: call.done, op });
+        self.events.push(Event { started_at: call.started_at, done: call.done, op });
     }
 
     fn link(&mut self, call: &Call<'_>, directory: usize, name: String, node: Node) {

@@ -5,27 +5,27 @@ use std::time::{Duration, Instant};
 
 /// The duration of a run.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Took {
+pub(crate) struct RunDuration {
     pub(crate) wall: Duration,
     /// The CPU time of the tool, its children and the hosts, or `None` without CPU accounting.
     pub(crate) cpu: Option<Duration>,
 }
 
 /// A running measurement.
-pub(crate) struct Watch {
-    begun: Instant,
+pub(crate) struct Stopwatch {
+    started_at: Instant,
     cpu: Option<Duration>,
 }
 
-impl Watch {
+impl Stopwatch {
     pub(crate) fn start() -> Self {
-        Self { begun: Instant::now(), cpu: cpu() }
+        Self { started_at: Instant::now(), cpu: cpu() }
     }
 
-    pub(crate) fn stop(&self) -> Took {
-        let wall = self.begun.elapsed();
+    pub(crate) fn stop(&self) -> RunDuration {
+        let wall = self.started_at.elapsed();
         let cpu = cpu().zip(self.cpu).map(|(now, before)| now.saturating_sub(before));
-        Took { wall, cpu }
+        RunDuration { wall, cpu }
     }
 }
 

@@ -24,7 +24,7 @@ pub fn servers(fleet: &Fleet) -> Vec<&str> {
 /// Waits until the cluster [is healthy](is_healthy) with all nodes of the inventory, and returns
 /// the status.
 #[track_caller]
-pub fn whole(fleet: &Fleet) -> Json {
+pub fn wait_until_healthy(fleet: &Fleet) -> Json {
     let count = |group: &str| fleet.groups.get(group).map_or(0, Vec::len);
     let (servers, nodes) = (count("servers"), count("servers") + count("agents"));
     wait_for("healthy voters and ready nodes", || {
@@ -43,7 +43,7 @@ pub fn writer(fleet: &Fleet, prefix: &str) -> Writer {
 /// and that the load balancers use exactly these servers. Returns the cluster ID.
 #[track_caller]
 pub fn assert_agreed(fleet: &Fleet) -> u64 {
-    whole(fleet);
+    wait_until_healthy(fleet);
     let see = |name: &&str| MemberProbe {
         name: (*name).to_owned(),
         store: fleet.store(&[name]),
