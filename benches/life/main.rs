@@ -98,7 +98,9 @@ fn leader(cluster: &cluster::Cluster) -> usize {
             for (at, client) in clients(&cluster.endpoints, &cluster.tls).into_iter().enumerate() {
                 let mut maintenance = client.maintenance;
                 let asked = maintenance.status(StatusRequest {});
-                let Ok(Ok(answer)) = tokio::time::timeout(CALL_TIMEOUT, asked).await else { continue };
+                let Ok(Ok(answer)) = tokio::time::timeout(CALL_TIMEOUT, asked).await else {
+                    continue;
+                };
                 let answer = answer.into_inner();
                 let own = answer.header.map(|header| header.member_id).unwrap_or_default();
                 if own == answer.leader && own != 0 {

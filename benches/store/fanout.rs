@@ -49,7 +49,8 @@ pub(crate) async fn run(cluster: &Cluster, watchers: usize, span: Duration) -> L
 }
 
 /// A response stream, and the sender that keeps its request side open.
-pub(crate) type OpenWatchStream = (tonic::Streaming<WatchResponse>, mpsc::UnboundedSender<WatchRequest>);
+pub(crate) type OpenWatchStream =
+    (tonic::Streaming<WatchResponse>, mpsc::UnboundedSender<WatchRequest>);
 
 /// Opens a stream with this many watchers.
 pub(crate) async fn open(mut connection: Client, watchers: usize) -> OpenWatchStream {

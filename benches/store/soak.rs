@@ -14,7 +14,7 @@ use k3sup_rs::rpc::pb::etcdserverpb::{
 use super::cluster::Cluster;
 use super::fanout;
 use super::load::{self, LoadResult, connections};
-use super::work::{LoadClient, KEYS, Work};
+use super::work::{KEYS, LoadClient, Work};
 
 /// The number of clients.
 const CLIENTS: usize = 64;

@@ -47,7 +47,8 @@ fn playbooks_and_inventories_match_ansible() {
         .filter(|line| *line != last)
         .filter_map(|line| line.split_once(": "))
         .collect();
-    let known: Vec<&str> = KNOWN_FAILURES.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    let known: Vec<&str> =
+        KNOWN_FAILURES.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let mut wrong: Vec<String> = known
         .iter()
         .filter(|name| !failed.contains_key(*name))

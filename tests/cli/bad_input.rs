@@ -248,7 +248,8 @@ fn a_taken_port_is_named_before_any_host_is_changed() {
     assert_eq!(output.status.code(), Some(2), "{}", shown(&output));
     let printed = String::from_utf8_lossy(&output.stderr);
     let holder = format!("(pid {})", std::process::id());
-    let line = printed.lines().find(|line| line.starts_with("error: server2: port 2380 is taken by "));
+    let line =
+        printed.lines().find(|line| line.starts_with("error: server2: port 2380 is taken by "));
     assert!(line.is_some_and(|line| line.ends_with(&holder)), "{}", shown(&output));
     assert_untouched(&lab, &["server1", "server2", "server3", "agent1"]);
     drop(taken);

@@ -191,10 +191,12 @@ fn doctor_passes_a_healthy_cluster_and_diagnoses_faults() {
     // A server that is unresponsive for a second briefly causes worse findings.
     let found = wait_for("nothing worse than warnings", || {
         let found = doctor_findings(&lab);
-        let only_warned = cluster_problems(&found).iter().all(|found| found["severity"] == "warning");
+        let only_warned =
+            cluster_problems(&found).iter().all(|found| found["severity"] == "warning");
         only_warned.then_some(found)
     });
-    let message = findings_for(&found, "certificates", "server2")[0]["message"].as_str().unwrap().to_owned();
+    let message =
+        findings_for(&found, "certificates", "server2")[0]["message"].as_str().unwrap().to_owned();
     assert!(message.ends_with("etcd/server-client.crt expires in 5 days"), "{message}");
     assert_eq!(findings_for(&found, "certificates", "server2")[0]["severity"], "warning");
     set_certificate_expiry(&lab, "server2", -3);
@@ -226,11 +228,13 @@ fn lost_servers(lab: &Lab) {
     lab.lab("kill", "server3");
     let found = wait_for("the loss of a member to be seen", || {
         let (found, code) = findings(lab, "doctor");
-        let down = findings_for(&found, "members", "server3").iter().any(|found| found["value"] == "down");
+        let down =
+            findings_for(&found, "members", "server3").iter().any(|found| found["value"] == "down");
         (code == Some(1) && down).then_some(found)
     });
     assert_eq!(findings_for(&found, "reach", "server3")[0]["severity"], "bad");
-    let down = findings_for(&found, "members", "server3")[0]["message"].as_str().unwrap().to_owned();
+    let down =
+        findings_for(&found, "members", "server3")[0]["message"].as_str().unwrap().to_owned();
     assert!(
         down.contains("is down: its host cannot be reached: lab host server3 is down"),
         "{down}"

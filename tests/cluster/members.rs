@@ -103,7 +103,10 @@ fn remove_deletes_a_node_everywhere_and_refuses_the_last_server() {
     lab.wait_until_healthy(3, 5);
     let writer = Writer::start(&lab, &[1, 2], "during-remove");
     let printed = lab.operate_ok(&["remove", "agent2"]);
-    assert!(printed.contains("inventory.yaml:") && printed.contains("agent2: {ansible_host"), "{printed}");
+    assert!(
+        printed.contains("inventory.yaml:") && printed.contains("agent2: {ansible_host"),
+        "{printed}"
+    );
     lab.wait_until_healthy(3, 4);
     assert!(!lab.host_dir("agent2").join("var/lib/k3sup").exists());
     remove_from_inventory(&lab, "agent2");

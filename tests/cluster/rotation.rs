@@ -113,7 +113,7 @@ fn call(
             match result {
                 Ok(()) => drop(calls.fetch_add(1, Ordering::Relaxed)),
                 Err(error) if is_transient(&error) && passing < MAX_TRANSIENT_ERRORS => {
-                    passing += 1
+                    passing += 1;
                 }
                 Err(error) => failed.push(format!("call {number}, reconnect {reconnect}: {error}")),
             }

@@ -200,7 +200,10 @@ fn s3_holds_copies_and_its_failures_harm_nothing() {
     let list = listed(&lab);
     let scheduled = |location: &str, server: &str| {
         let base = format!("etcd-snapshot-{server}-");
-        snapshots_at(&list, location).iter().filter(|found| name_of(found).starts_with(&base)).count()
+        snapshots_at(&list, location)
+            .iter()
+            .filter(|found| name_of(found).starts_with(&base))
+            .count()
     };
     assert_eq!((scheduled("s3", "server1"), scheduled("s3", "server2")), (2, 1), "{list:#?}");
     assert_eq!((scheduled("server1", "server1"), scheduled("server2", "server2")), (2, 1));
@@ -238,7 +241,10 @@ fn s3_holds_copies_and_its_failures_harm_nothing() {
     let inventory = ["-i", lab.inventory_path()];
     for subcommand in [&["status"][..], &["doctor"], &["up", "--check"]] {
         let printed = shown(&lab.run([subcommand, &inventory].concat()));
-        assert!(printed.contains("its newest snapshot is on its own disk only"), "{subcommand:?}: {printed}");
+        assert!(
+            printed.contains("its newest snapshot is on its own disk only"),
+            "{subcommand:?}: {printed}"
+        );
     }
     assert!(counter(&lab, 1, "k3sup_snapshot_not_in_s3").is_some_and(|missing| missing > 0.5));
 }
@@ -413,7 +419,10 @@ fn invalid_settings_are_refused_with_their_line_and_without_secrets() {
             let output = lab.run([&args[..], &["-i", lab.inventory_path()]].concat());
             let printed = shown(&output);
             assert_eq!(output.status.code(), Some(5), "{text}: {printed}");
-            assert!(printed.contains(expected) && printed.contains("inventory.yaml:"), "{text}: {printed}");
+            assert!(
+                printed.contains(expected) && printed.contains("inventory.yaml:"),
+                "{text}: {printed}"
+            );
             assert!(!printed.contains("hunter2"), "{text}: {printed}");
         }
     }

@@ -25,7 +25,11 @@ fn the_drill_measures_outages_loses_nothing_and_restarts_services() {
     let report = (0..3).map(|_| drill()).find(met_last).expect("the leader is tested last");
     let rows = report["failures"].as_array().unwrap();
     let kinds: Vec<&str> = rows.iter().map(|row| row["failure"].as_str().unwrap()).collect();
-    assert_eq!(kinds, ["stopped", "stopped", "stopped", "killed", "killed", "killed"], "{report:#}");
+    assert_eq!(
+        kinds,
+        ["stopped", "stopped", "stopped", "killed", "killed", "killed"],
+        "{report:#}"
+    );
     assert!(
         rows.iter().all(|row| row["outage_ms"].is_u64() && row["back_ms"].is_u64()),
         "{report:#}"

@@ -117,7 +117,8 @@ fn one_member_grows_and_one_that_is_removed_ends() {
     store.member_remove(id).unwrap();
     let response_text = second.wait_for_exit();
     assert!(response_text.contains("permanently removed from the cluster"), "{response_text}");
-    let response_text = trio.start(2, &[1, 2], &["--initial-cluster-state", "existing"]).wait_for_exit();
+    let response_text =
+        trio.start(2, &[1, 2], &["--initial-cluster-state", "existing"]).wait_for_exit();
     assert!(response_text.contains("permanently removed from the cluster"), "{response_text}");
     retry_transient("a write", || store.put("b", "2"));
 }
@@ -172,7 +173,8 @@ fn member_status(url: &str) -> (serde_json::Value, u64, u64) {
     let (_, response_text) = http_request(&format!("{url}/v3/maintenance/status"), &[], Some("{}"));
     let response_text: serde_json::Value = serde_json::from_str(&response_text).unwrap_or_default();
     let number = |value: &serde_json::Value| value.as_str().and_then(|text| text.parse().ok());
-    let (own, leader) = (number(&response_text["header"]["member_id"]), number(&response_text["leader"]));
+    let (own, leader) =
+        (number(&response_text["header"]["member_id"]), number(&response_text["leader"]));
     (response_text, own.unwrap_or(0), leader.unwrap_or(0))
 }
 
@@ -194,7 +196,11 @@ fn names_no_leader(trio: &ThreeMembers, member: usize) {
         let (response_text, _, leader) = member_status(&url);
         (leader == 0 && response_text["header"].is_object()).then_some(response_text)
     });
-    assert_eq!(response_text["errors"], serde_json::json!(["etcdserver: no leader"]), "{response_text}");
+    assert_eq!(
+        response_text["errors"],
+        serde_json::json!(["etcdserver: no leader"]),
+        "{response_text}"
+    );
     let (status, health) = http_request(&format!("{url}/health"), &[], None);
     assert_eq!(status, 503);
     assert!(health.contains(r#"{"health":"false","reason":"RAFT NO LEADER"}"#), "{health}");
@@ -254,7 +260,8 @@ fn without_a_quorum_nobody_is_named_as_leader() {
                 let (_, health) = http_request(&format!("{url}/health"), &[], None);
                 let (_, metrics) = http_request(&format!("{url}/metrics"), &[], None);
                 let strict = ["Grpc-Metadata-Hasleader: true"];
-                let range = http_request(&format!("{url}/v3/kv/range"), &strict, Some(r#"{"key":"YQ=="}"#));
+                let range =
+                    http_request(&format!("{url}/v3/kv/range"), &strict, Some(r#"{"key":"YQ=="}"#));
                 let connected = numbers(&metrics, "etcd_network_active_peers") == ["1", "1"];
                 let pings = numbers(&metrics, "etcd_network_peer_round_trip_time_seconds_count");
                 let well = health.contains(r#""health":"true""#)

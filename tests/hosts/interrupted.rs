@@ -11,8 +11,10 @@ use std::time::Duration;
 
 use k3sup_rs::node::snapshots::inspect::inspect;
 
-use crate::invariants::{assert_agreed, assert_up_changes_nothing, in_a_thread, wait_until_healthy};
 use crate::fleet::{Fleet, MachineSpec};
+use crate::invariants::{
+    assert_agreed, assert_up_changes_nothing, in_a_thread, wait_until_healthy,
+};
 use crate::machines::Login;
 use crate::support::cluster::{WriteLog, Writer};
 use crate::support::seed::Random;
@@ -86,7 +88,8 @@ fn operations_complete_after_a_power_or_link_failure() {
         let asked = std::env::var("K3SUP_TEST_DISTURBED").ok().and_then(|count| count.parse().ok());
         let points: usize = asked.unwrap_or(POINTS);
         let random = Random::new();
-        let mut bench = InterruptionTest { fleet, random, builds, round: 0, upgrades: 0, written: Vec::new() };
+        let mut bench =
+            InterruptionTest { fleet, random, builds, round: 0, upgrades: 0, written: Vec::new() };
         for number in 0..points {
             let point = bench.point(OPERATIONS[number % OPERATIONS.len()]);
             eprintln!("{}/{points}: {point:?}", number + 1);
@@ -252,8 +255,10 @@ impl InterruptionTest {
         }
         let status = child.wait().unwrap();
         output_text.extend(rest.join().unwrap());
-        let after =
-            output_text.iter().rev().find(|line| line.starts_with("TASK") || line.starts_with("* "));
+        let after = output_text
+            .iter()
+            .rev()
+            .find(|line| line.starts_with("TASK") || line.starts_with("* "));
         eprintln!("  hit after {seen} steps, ended with {:?} at {after:?}", status.code());
         if !status.success() {
             let errors = std::fs::read_to_string(log).unwrap();

@@ -123,7 +123,10 @@ fn serves_while_each_server_is_stopped(fleet: &Fleet) {
 fn is_drilled(fleet: &Fleet) {
     let report = verdict(&fleet.ok("verify", &["--yes", "--seconds", "2", "--output", "json"]));
     assert_eq!(report["lost"], serde_json::json!([]), "{report:#}");
-    assert!(report["acknowledged"].as_u64() > Some(0) && report["uncompared"].is_null(), "{report:#}");
+    assert!(
+        report["acknowledged"].as_u64() > Some(0) && report["uncompared"].is_null(),
+        "{report:#}"
+    );
     fleet.wait_ready(4);
     all_vote(fleet);
 }

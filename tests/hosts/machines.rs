@@ -124,7 +124,10 @@ impl Network {
         run_checked("mount", &["-t", "tmpfs", "-o", "mode=0755", "tmpfs", text(&layers)]);
         fs::create_dir(network.home()).expect("directory");
         let key = network.key();
-        run_checked("ssh-keygen", &["-q", "-t", "ed25519", "-N", "", "-C", "test", "-f", text(&key)]);
+        run_checked(
+            "ssh-keygen",
+            &["-q", "-t", "ed25519", "-N", "", "-C", "test", "-f", text(&key)],
+        );
         network
     }
 

@@ -13,10 +13,10 @@
 )]
 
 mod cgroups;
-mod invariants;
 mod faults;
 mod fleet;
 mod interrupted;
+mod invariants;
 mod k3s;
 mod k3s_faults;
 mod k3s_lifecycle;

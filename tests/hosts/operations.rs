@@ -6,10 +6,11 @@ use k3sup_rs::node::http::{Connector, basic};
 use k3sup_rs::pki::{Token, tls};
 use serde_json::Value as Json;
 
-use crate::invariants::{
-    assert_agreed, assert_good, assert_up_changes_nothing, in_a_thread, servers, wait_until_healthy, writer,
-};
 use crate::fleet::{Fleet, MachineSpec};
+use crate::invariants::{
+    assert_agreed, assert_good, assert_up_changes_nothing, in_a_thread, servers,
+    wait_until_healthy, writer,
+};
 use crate::machines::Login;
 use crate::support::{build, leader, shown, wait_for};
 use crate::units::Unit;

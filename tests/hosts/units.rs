@@ -22,8 +22,10 @@ impl Unit {
         let properties = fleet.on(host, &format!("systemctl show {unit} -p ActiveState,{names}"));
         assert!(properties.contains("ActiveState=active"), "{host}: {properties}");
         let value = |name: &str| {
-            let line = properties.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
-            line.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("{name}: {properties}"))
+            let line =
+                properties.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+            line.and_then(|value| value.parse().ok())
+                .unwrap_or_else(|| panic!("{name}: {properties}"))
         };
         Self {
             pid: value("MainPID"),

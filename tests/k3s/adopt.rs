@@ -232,7 +232,10 @@ fn a_cluster_of_k3s_own_installer() {
     let output_text = others.up(&[]);
     let unit = others.lab.host_dir("server2").join("etc/systemd/system/k3s.service");
     let unit = std::fs::read_to_string(unit).unwrap();
-    assert!(!unit.contains("--disable") && unit.contains("'api.example.com'"), "{unit}{output_text}");
+    assert!(
+        !unit.contains("--disable") && unit.contains("'api.example.com'"),
+        "{unit}{output_text}"
+    );
     let settings =
         others.lab.host_dir("server2").join("etc/rancher/k3s/config.yaml.d/zz-k3sup-rs.yaml");
     assert!(std::fs::read_to_string(settings).unwrap().contains("disable:\n- traefik\n"));
@@ -257,7 +260,12 @@ fn a_cluster_of_k3s_ansible() {
     ] {
         others.install(
             host,
-            &NodeInstallation { service: "k3s", command: "server", config: &config, ..NodeInstallation::default() },
+            &NodeInstallation {
+                service: "k3s",
+                command: "server",
+                config: &config,
+                ..NodeInstallation::default()
+            },
         );
     }
     let url = format!("https://{address}:6443");
@@ -359,7 +367,12 @@ fn no_setting_is_dropped_silently_and_no_file_of_the_installation_is_removed() {
         "cluster-init: true\ntoken: s3cret\nflag-of-the-future: tuned\nagent-token-file: {}\n",
         agent_token.display()
     );
-    let node = NodeInstallation { service: "k3s", command: "server", config: &config, ..NodeInstallation::default() };
+    let node = NodeInstallation {
+        service: "k3s",
+        command: "server",
+        config: &config,
+        ..NodeInstallation::default()
+    };
     others.install("server1", &node);
 
     let printed = others.adopt_with_fake();

@@ -60,8 +60,15 @@ fn enable_keeps_the_configuration_of_an_adopted_cluster() {
     let configs = ["cluster-init: true\n", &joins, &joins]
         .map(|entry| format!("{entry}token: s3cret\ndisable: traefik\n"));
     for (host, config) in SERVERS.iter().zip(&configs) {
-        others
-            .install(host, &NodeInstallation { service: "k3s", command: "server", config, ..NodeInstallation::default() });
+        others.install(
+            host,
+            &NodeInstallation {
+                service: "k3s",
+                command: "server",
+                config,
+                ..NodeInstallation::default()
+            },
+        );
     }
     others.adopt_with_fake();
     others.edit("        config:\n", "        config:\n          secrets-encryption: true\n");
@@ -90,8 +97,13 @@ fn commands_find_an_adopted_server_with_its_own_data_directory_port_and_bind_add
         &format!("--bind-address={}.99", others.lab.net),
     ];
     let environment = "K3S_TOKEN=s3cret\n";
-    let node =
-        NodeInstallation { service: "k3s", command: "server", flags: &flags, environment, ..NodeInstallation::default() };
+    let node = NodeInstallation {
+        service: "k3s",
+        command: "server",
+        flags: &flags,
+        environment,
+        ..NodeInstallation::default()
+    };
     others.install("server1", &node);
     others.adopt_with_fake();
 

@@ -130,12 +130,23 @@ pub(crate) fn install_as_k3s_ansible(hosts: &ThirdPartyCluster) {
         let config = format!("{entry}\ntoken: s3cret\n");
         hosts.install(
             host,
-            &NodeInstallation { service: "k3s", command: "server", config: &config, ..NodeInstallation::default() },
+            &NodeInstallation {
+                service: "k3s",
+                command: "server",
+                config: &config,
+                ..NodeInstallation::default()
+            },
         );
     }
     let (flags, config) = (&["--server", &url], "token: s3cret\n");
     hosts.install(
         "agent1",
-        &NodeInstallation { service: "k3s-agent", command: "agent", flags, config, ..NodeInstallation::default() },
+        &NodeInstallation {
+            service: "k3s-agent",
+            command: "agent",
+            flags,
+            config,
+            ..NodeInstallation::default()
+        },
     );
 }

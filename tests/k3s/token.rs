@@ -118,7 +118,10 @@ fn token_rotation_survives_kills_and_invalidates_the_old_token() {
     assert_eq!(state["founded"], 1);
     let rotations = state["rotations"].as_array().unwrap();
     assert_eq!(rotations.len(), 1, "the rotation is requested once: {rotations:?}");
-    assert_eq!((rotations[0]["token"].as_str(), rotations[0]["wrong"].as_str()), (Some(&*new), Some("")));
+    assert_eq!(
+        (rotations[0]["token"].as_str(), rotations[0]["wrong"].as_str()),
+        (Some(&*new), Some(""))
+    );
     let kept = std::fs::read_dir(lab.bundle()).unwrap().flatten().map(|entry| entry.path());
     let mut kept = kept.filter(|path| path.to_string_lossy().contains("token.old-"));
     assert_eq!(std::fs::read_to_string(kept.next().unwrap()).unwrap().trim(), old);

@@ -74,8 +74,15 @@ fn reset_does_not_let_the_installers_script_empty_a_mount() {
     let namespace = Namespace::new("");
     let others = ThirdPartyCluster::new(1, 0);
     let config = "cluster-init: true\ntoken: s3cret\n";
-    others
-        .install("server1", &NodeInstallation { service: "k3s", command: "server", config, ..NodeInstallation::default() });
+    others.install(
+        "server1",
+        &NodeInstallation {
+            service: "k3s",
+            command: "server",
+            config,
+            ..NodeInstallation::default()
+        },
+    );
     let root = others.lab.host_dir("server1");
     let script = root.join("usr/local/bin/k3s-uninstall.sh");
     write(&script, &format!("#!/bin/sh\nrm -rf '{}'\nexit 0\n", root.join(DATA_DIR).display()));
@@ -93,7 +100,12 @@ fn reset_keeps_a_directory_that_the_configuration_file_shares() {
     let flags = [&*format!("--config={}", etc.join("k3s.conf.yaml").display())];
     others.install(
         "server1",
-        &NodeInstallation { service: "k3s", command: "server", flags: &flags, ..NodeInstallation::default() },
+        &NodeInstallation {
+            service: "k3s",
+            command: "server",
+            flags: &flags,
+            ..NodeInstallation::default()
+        },
     );
     others.lab.operate_ok(&["reset"]);
     assert!(etc.join("fstab").exists());

@@ -21,9 +21,15 @@ fn probed(lab: &Lab) -> Vec<String> {
 #[track_caller]
 fn assert_up_fails_on_agent(lab: &Lab) {
     let printed = lab.refused("up", &["-e", "pod_check_timeout=5"], 2);
-    assert!(printed.contains("no pod can start on node agent1: FailedCreatePodSandBox"), "{printed}");
+    assert!(
+        printed.contains("no pod can start on node agent1: FailedCreatePodSandBox"),
+        "{printed}"
+    );
     assert!(printed.contains("can't get final child's PID from pipe"), "{printed}");
-    assert!(printed.contains("failed on agent1\n") && !printed.contains("The cluster is up"), "{printed}");
+    assert!(
+        printed.contains("failed on agent1\n") && !printed.contains("The cluster is up"),
+        "{printed}"
+    );
 }
 
 #[test]

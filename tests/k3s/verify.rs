@@ -55,7 +55,11 @@ fn the_drill_writes_as_users_do_and_sees_a_lost_object() {
     let report = verdict(&lab.ok([&args[..], &["--output", "json"]].concat()));
     let rows = report["failures"].as_array().unwrap();
     let kinds: Vec<&str> = rows.iter().map(|row| row["failure"].as_str().unwrap()).collect();
-    assert_eq!(kinds, ["stopped", "stopped", "stopped", "killed", "killed", "killed"], "{report:#}");
+    assert_eq!(
+        kinds,
+        ["stopped", "stopped", "stopped", "killed", "killed", "killed"],
+        "{report:#}"
+    );
     let measured = |row: &Json| row["outage_ms"].is_u64() && row["back_ms"].is_u64();
     assert!(rows.iter().all(measured), "{report:#}");
     assert!(rows.iter().all(|row| row["writes"].as_u64() > Some(0)), "{report:#}");

@@ -72,9 +72,15 @@ fn a_new_node_gets_the_running_version_and_no_node_is_upgraded() {
             let output = lab.operate(&[*verb, &file[..]].concat());
             assert_eq!(output.status.code(), Some(6), "{verb:?} {version}: {}", shown(&output));
             let printed = shown(&output);
-            assert!(printed.contains("v1.33.5+k3s1") && printed.contains(version), "{verb:?}: {printed}");
+            assert!(
+                printed.contains("v1.33.5+k3s1") && printed.contains(version),
+                "{verb:?}: {printed}"
+            );
             // `replace` upgrades no server, so it refuses an agent that would be newer than they are.
-            assert!(verb[0] == "replace" || printed.contains(next), "{verb:?} {version}: {printed}");
+            assert!(
+                verb[0] == "replace" || printed.contains(next),
+                "{verb:?} {version}: {printed}"
+            );
         }
     }
     assert_eq!(std::fs::read(program(&lab, "server1")).unwrap(), before);

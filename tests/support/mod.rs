@@ -117,7 +117,11 @@ impl Lab {
             }
         }
         let output = child.wait_with_output().expect("it ends");
-        assert!(output.status.success(), "after an earlier kill: {output_text}\n{}", shown(&output));
+        assert!(
+            output.status.success(),
+            "after an earlier kill: {output_text}\n{}",
+            shown(&output)
+        );
         false
     }
 

@@ -182,7 +182,7 @@ impl ServerContext {
     #[doc(hidden)]
     #[deprecated(note = "renamed to `record_heartbeat`")]
     pub fn heard_of(&self, name: &str) {
-        self.record_heartbeat(name)
+        self.record_heartbeat(name);
     }
 
     #[doc(hidden)]
@@ -194,7 +194,7 @@ impl ServerContext {
     #[doc(hidden)]
     #[deprecated(note = "renamed to `load_heartbeats`")]
     pub fn remember(&self) {
-        self.load_heartbeats()
+        self.load_heartbeats();
     }
 }
 

@@ -65,7 +65,7 @@ pub async fn list_on(
     for (name, result) in join_all(reads).await {
         match result {
             Ok(views) => {
-                listing.certificates.extend(views.into_iter().map(|view| (name.clone(), view)))
+                listing.certificates.extend(views.into_iter().map(|view| (name.clone(), view)));
             }
             Err(reason) => listing.unreachable.push((name.clone(), reason)),
         }

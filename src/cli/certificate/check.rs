@@ -61,7 +61,7 @@ pub(super) async fn run(args: Check) -> Result<(), Failure> {
         certificates.into_iter().map(|(host, view)| row(&host, view, now)).collect();
     match args.output {
         CertificateFormat::Json | CertificateFormat::Yaml => {
-            output::json(&json!({ "Certificates": rows }))?
+            output::json(&json!({ "Certificates": rows }))?;
         }
         CertificateFormat::Text | CertificateFormat::Table => output::line(&text(&rows))?,
     }

@@ -60,7 +60,11 @@ impl Handler for PasswordHandler {
     }
 }
 
-async fn server(keys: Vec<PrivateKey>, methods: &[russh::MethodKind], handler: PasswordHandler) -> u16 {
+async fn server(
+    keys: Vec<PrivateKey>,
+    methods: &[russh::MethodKind],
+    handler: PasswordHandler,
+) -> u16 {
     let config = Arc::new(Config {
         keys,
         methods: methods.into(),
@@ -256,7 +260,8 @@ async fn a_server_with_several_keys_is_asked_for_the_known_one() {
 #[tokio::test]
 async fn an_unreadable_known_hosts_file_is_an_error_unlike_in_openssh() {
     let handler = PasswordHandler { password: None, asks: false };
-    let port = server(vec![key(Algorithm::Ed25519)], &[russh::MethodKind::PublicKey], handler).await;
+    let port =
+        server(vec![key(Algorithm::Ed25519)], &[russh::MethodKind::PublicKey], handler).await;
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("known_hosts")).unwrap();
     assert!(!we_accept(dir.path(), "127.0.0.1", port, HostKeyMode::AcceptNew).await);

@@ -147,7 +147,8 @@ async fn reach(
         connection: Connection::Ssh(target.clone()),
         escalation: None,
     };
-    let session = connect(&target, options, &|progress| events.lock().unwrap().push(progress)).await;
+    let session =
+        connect(&target, options, &|progress| events.lock().unwrap().push(progress)).await;
     (session, events.into_inner().unwrap())
 }
 

@@ -313,7 +313,10 @@ fn members_come_and_go(lab: &Lab, all: &Etcdctl) {
         (["remove", "1"], "member not found"),
     ] {
         let output_text = all.refused(&[&["member"], &command[..]].concat());
-        assert!(output_text.contains(&format!("Error: etcdserver: {words}\n")), "{command:?}: {output_text}");
+        assert!(
+            output_text.contains(&format!("Error: etcdserver: {words}\n")),
+            "{command:?}: {output_text}"
+        );
     }
     let again = all.refused(&["member", "add", "again", "--learner", &url(99)]);
     assert!(again.contains("etcdserver: Peer URLs already exists"), "{again}");

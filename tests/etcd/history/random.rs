@@ -157,7 +157,11 @@ pub(crate) struct WatchOutcome {
 }
 
 /// Watches until revision `end` or a cancellation, and returns the result.
-pub(crate) async fn events(client: &Client, request: pb::WatchCreateRequest, end: i64) -> WatchOutcome {
+pub(crate) async fn events(
+    client: &Client,
+    request: pb::WatchCreateRequest,
+    end: i64,
+) -> WatchOutcome {
     let create = pb::watch_request::RequestUnion::CreateRequest(request);
     let requests = stream::iter([pb::WatchRequest { request_union: Some(create) }]);
     let requests = requests.chain(stream::pending());

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Instant;
 
-use super::clients::{Call, Event, CallOutcome, KeyValueAt};
+use super::clients::{Call, CallOutcome, Event, KeyValueAt};
 
 /// The values of one key by revision.
 type KeyHistory = BTreeMap<i64, Option<String>>;
@@ -104,7 +104,9 @@ fn clock(calls: &[Call], written: &HashMap<&str, i64>) {
     begun.sort_by_key(|(call, _)| call.started_at);
     let (mut ended, mut newest) = (ended.into_iter().peekable(), (0, None));
     for (call, (revision, is_write)) in begun {
-        while let Some((_, revision, before)) = ended.next_if(|(ended, ..)| *ended < call.started_at) {
+        while let Some((_, revision, before)) =
+            ended.next_if(|(ended, ..)| *ended < call.started_at)
+        {
             if revision > newest.0 {
                 newest = (revision, Some(before));
             }

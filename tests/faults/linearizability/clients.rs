@@ -130,7 +130,9 @@ async fn write(client: &Client, key: &str, value: String) -> CallOutcome {
 async fn delete(client: &Client, key: &str) -> CallOutcome {
     let request = pb::DeleteRangeRequest { key: key.to_owned().into(), ..Default::default() };
     let answer = heard(client.kv.clone().delete_range(request)).await;
-    CallOutcome::Delete { outcome: answer.map(|answer| (answer.deleted > 0, revision(answer.header))) }
+    CallOutcome::Delete {
+        outcome: answer.map(|answer| (answer.deleted > 0, revision(answer.header))),
+    }
 }
 
 async fn swap(client: &Client, key: &str, before: i64, value: String) -> CallOutcome {
@@ -191,7 +193,9 @@ pub(super) async fn watcher(
             if wanted > 0 && events.last().is_some_and(|(revision, ..)| *revision >= wanted) {
                 return events;
             }
-            let Ok(Ok(Some(answer))) = timeout(CALL_TIMEOUT, answers.message()).await else { break };
+            let Ok(Ok(Some(answer))) = timeout(CALL_TIMEOUT, answers.message()).await else {
+                break;
+            };
             for event in answer.events {
                 let kv = event.kv.unwrap();
                 let is_put = event.r#type == 0;

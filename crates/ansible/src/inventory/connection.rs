@@ -278,7 +278,7 @@ impl ConnectionVarsReader<'_> {
         match address.as_deref().map(str::parse::<std::net::IpAddr>) {
             Some(Ok(address)) if address.is_loopback() => return Connection::Lab { address },
             Some(_) => {
-                self.refuse("ansible_host", "a lab host must have an address in 127.0.0.0/8")
+                self.refuse("ansible_host", "a lab host must have an address in 127.0.0.0/8");
             }
             None => self.refuse(
                 "ansible_connection",

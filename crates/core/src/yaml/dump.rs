@@ -121,7 +121,7 @@ fn text(emitter: &mut Emitter<'_>, text: &str) -> libyaml_safer::Result<()> {
 /// Returns whether YAML 1.1 would read the unquoted text as a non-string, such as `no`, `12:30` or
 /// `2024-01-01`.
 fn needs_quotes(text: &str) -> bool {
-    /// PyYAML's patterns, in its order: booleans, null, floats, integers, timestamps and special
+    /// `PyYAML`'s patterns, in its order: booleans, null, floats, integers, timestamps and special
     /// keys.
     static PATTERN: LazyLock<Option<Regex>> = LazyLock::new(|| {
         let parts = [

@@ -141,7 +141,7 @@ impl ServiceTask {
         while self.wanted.wait_for(|wanted| *wanted).await.is_ok() {
             match self.run_once().await {
                 RunOutcome::Stopped => {
-                    self.update_state(|state| state.phase = ServicePhase::Inactive)
+                    self.update_state(|state| state.phase = ServicePhase::Inactive);
                 }
                 RunOutcome::Exited { reason, again: Some(delay) } => {
                     self.record_failure(ServicePhase::Waiting, reason);

@@ -303,8 +303,8 @@ async fn run_item(
                 let message = format!("waited for {}: {why}", wait.what);
                 outcome.status = Status::Failed;
                 outcome.message = Some(wait.message.clone().unwrap_or(message.clone()));
-                let result_part = wait.message.clone().unwrap_or(message);
-                outcome.result.insert("msg".to_owned(), result_part.into());
+                let message = wait.message.clone().unwrap_or(message);
+                outcome.result.insert("msg".to_owned(), message.into());
                 if wait.until == WaitCondition::Ready {
                     let name = node_service(host);
                     outcome.hint = service_log(context, host, user, &name).await;
@@ -314,19 +314,8 @@ async fn run_item(
         }
         for file in &planned.plan.fetched {
             let root = planned.plan.mirror_root.as_deref();
-            match fetch(context, host, user, file, root, &step.task.place).await? {
-                Ok(result_part) => {
-                    if result_part.get("changed") == Some(&Json::Bool(true)) {
-                        outcome.status = Status::Changed;
-                    }
-                    outcome.result.extend(result_part);
-                }
-                Err(why) => {
-                    outcome.status = Status::Failed;
-                    outcome.result.insert("msg".to_owned(), why.as_str().into());
-                    outcome.message = Some(why);
-                }
-            }
+            let fetched = fetch(context, host, user, file, root, &step.task.place).await?;
+            record_fetch(&mut outcome, fetched);
             outcome = apply_result_conditions(context, step, &item.vars, outcome);
         }
         if item.task_keywords.retries > 0 {
@@ -354,6 +343,23 @@ async fn run_item(
         host.forget_reads(&(step.task.module.observe)(&input.args));
         host.forget_files();
         item.stage = ItemStage::Ready(input);
+    }
+}
+
+/// Adds the result of fetching one file to `outcome`.
+fn record_fetch(outcome: &mut ItemOutcome, fetched: Result<serde_json::Map<String, Json>, String>) {
+    match fetched {
+        Ok(fields) => {
+            if fields.get("changed") == Some(&Json::Bool(true)) {
+                outcome.status = Status::Changed;
+            }
+            outcome.result.extend(fields);
+        }
+        Err(reason) => {
+            outcome.status = Status::Failed;
+            outcome.result.insert("msg".to_owned(), reason.as_str().into());
+            outcome.message = Some(reason);
+        }
     }
 }
 

@@ -212,7 +212,7 @@ impl Run<'_> {
                 keywords::eval_keyword(&context.engine, ignores, false, &vars).unwrap_or(false);
             match observed {
                 Err(error) if gathers && !ignores => {
-                    mark_host_lost(context, host, "Gathering facts", &error)
+                    mark_host_lost(context, host, "Gathering facts", &error);
                 }
                 observed => host.connect_error = observed.err(),
             }

@@ -92,7 +92,7 @@ impl Options {
             "hostkeyalias" => set_if_unset(&mut self.host_key_alias, one()?.to_owned()),
             "userknownhostsfile" => set_if_unset(&mut self.user_known_hosts, arguments.to_vec()),
             "globalknownhostsfile" => {
-                set_if_unset(&mut self.global_known_hosts, arguments.to_vec())
+                set_if_unset(&mut self.global_known_hosts, arguments.to_vec());
             }
             "hashknownhosts" => set_if_unset(&mut self.hash_known_hosts, flag(keyword, one()?)?),
             "stricthostkeychecking" => set_if_unset(&mut self.strict, mode(one()?)?),

@@ -58,7 +58,9 @@ impl Hops {
         let name = format!("jump host {}", hop.address);
         let forward_progress = |event: Progress| match event {
             Progress::Learned { fingerprint } => {
-                progress(Progress::Warning(format!("{name}: recorded its host key: {fingerprint}")))
+                progress(Progress::Warning(format!(
+                    "{name}: recorded its host key: {fingerprint}"
+                )));
             }
             Progress::Warning(event) => progress(Progress::Warning(format!("{name}: {event}"))),
             _ => {}

@@ -88,7 +88,7 @@ impl RaftShared {
             match result.unwrap_or(Err(ConsensusError::Timeout)) {
                 Ok(()) => notify_waiters(&mut batch, &Ok(())),
                 Err(ConsensusError::Stopped) => {
-                    notify_waiters(&mut batch, &Err(ConsensusError::Stopped))
+                    notify_waiters(&mut batch, &Err(ConsensusError::Stopped));
                 }
                 // The round had no effect, so its waiters share the next round with newer calls.
                 Err(_) => sleep(RETRY_PAUSE).await,

@@ -131,7 +131,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
             return Err(PlanError::failed(format!("{path} already exists and is a directory")));
         }
         (State::Link, _) => {
-            set_link_attributes(world, &mut plan, &args, &attributes, &path, existing)?
+            set_link_attributes(world, &mut plan, &args, &attributes, &path, existing)?;
         }
         (_, Some(existing)) => attributes.plan_correction(&mut plan, &path, existing),
         _ => {}

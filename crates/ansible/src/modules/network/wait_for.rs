@@ -111,7 +111,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     // Do not poll if the condition already holds.
     match world.peek(&wait.read).filter(|_| wait.delay_ms == 0) {
         Some(seen) if wait.until.check(seen).is_ok() => {
-            plan.result.extend(wait.until.result_fields(seen))
+            plan.result.extend(wait.until.result_fields(seen));
         }
         _ => plan.wait = Some(wait),
     }

@@ -29,7 +29,7 @@ echo "none of apt, rpm, pacman and apk is on the host" >&2
 exit 1
 "#;
 
-/// A script that lists services with systemd, OpenRC or SysV init. Each line starts with a word
+/// A script that lists services with systemd, OpenRC or `SysV` init. Each line starts with a word
 /// that identifies its source.
 const SERVICES: &str = r"
 if [ -d /run/systemd/system ]; then

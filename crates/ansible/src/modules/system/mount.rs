@@ -129,7 +129,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     let mounted_reason = format!("{mount_point} is mounted");
     match args.state {
         State::Unmounted if is_mounted => {
-            plan.change(run(&["umount", mount_point]), mounted_reason)
+            plan.change(run(&["umount", mount_point]), mounted_reason);
         }
         State::Present | State::AbsentFromFstab | State::Unmounted => {}
         State::Mounted | State::Ephemeral if is_mounted => {

@@ -184,7 +184,7 @@ pub(super) fn with(
                 match evaluate_json(scope, item) {
                     Ok(item) => kept.push(item),
                     Err(error) if error.kind == ErrorKind::Undefined => {
-                        scope.run.clear_undefined_causes()
+                        scope.run.clear_undefined_causes();
                     }
                     Err(error) => return Err(error),
                 }

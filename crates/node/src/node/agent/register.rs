@@ -134,7 +134,7 @@ async fn register_at_any(
             Ok(registration) => return Ok(registration),
             Err(RegisterAttemptError::Final(failure)) => return Err(failure),
             Err(RegisterAttemptError::Again(message)) => {
-                last = Failure::new(ExitCode::Error, message)
+                last = Failure::new(ExitCode::Error, message);
             }
         }
     }

@@ -166,7 +166,7 @@ impl Model {
         for op in ops {
             match op {
                 ResolvedTxnOp::Plain(TxnOp::Range(query)) => {
-                    _ = self.range(query, self.revision)?
+                    _ = self.range(query, self.revision)?;
                 }
                 ResolvedTxnOp::Plain(_) => {}
                 ResolvedTxnOp::Nested(_, ops) => self.check_ranges(ops)?,
