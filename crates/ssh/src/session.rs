@@ -23,8 +23,8 @@ use super::{RemoteError, Session};
 /// and disk I/O.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The timeout for reading a snapshot of any size.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(1800);
+/// The timeout for work on a whole store of any size: snapshots, compaction and defragmentation.
+const STORE_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// The timeout for commands that do not specify one.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
@@ -373,7 +373,7 @@ fn read_time(read: &Read) -> Duration {
         | Read::Ready { timeout_ms, .. }
         | Read::K3sReady { timeout_ms, .. }
         | Read::Idle { timeout_ms } => Duration::from_millis(*timeout_ms),
-        Read::Snapshot { .. } => SNAPSHOT_TIMEOUT,
+        Read::Snapshot { .. } => STORE_TIMEOUT,
         _ => Duration::ZERO,
     }
 }
@@ -382,7 +382,11 @@ fn change_time(change: &Change) -> Duration {
     match change {
         Change::Run(spec) => command_time(spec),
         Change::Service { timeout_ms, .. } => Duration::from_millis(*timeout_ms),
-        Change::UnpackSnapshot { .. } | Change::BumpSnapshot { .. } => SNAPSHOT_TIMEOUT,
+        Change::UnpackSnapshot { .. }
+        | Change::BumpSnapshot { .. }
+        | Change::SaveK3sSnapshot { .. }
+        | Change::DeleteK3sSnapshot { .. }
+        | Change::MaintainStore { .. } => STORE_TIMEOUT,
         Change::ProbeK3sPods { targets, timeout_ms, .. } => {
             let rounds = targets.len().div_ceil(k3sup_rs_cluster::protocol::POD_PROBES_AT_ONCE);
             Duration::from_millis(timeout_ms.saturating_mul(rounds as u64))
@@ -396,9 +400,17 @@ fn change_time(change: &Change) -> Duration {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use k3sup_rs_cluster::layout::{Distribution, Layout, Role};
     use k3sup_rs_cluster::protocol::FileContent;
 
     use super::*;
+
+    #[test]
+    fn slow_store_work_is_not_taken_for_a_lost_connection() {
+        let node = Layout::new(Distribution::K3s, Role::Server, None).k3s_node(Role::Server, "s1");
+        let save = Change::SaveK3sSnapshot { node, base: "daily".to_owned() };
+        assert_eq!(change_time(&save), STORE_TIMEOUT);
+    }
 
     fn put(length: usize) -> Change {
         Change::PutFile {
