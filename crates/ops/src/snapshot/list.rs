@@ -136,6 +136,9 @@ async fn verify_from_s3(
 ) -> Result<Option<k3sup_rs_cluster::snapshots::SnapshotView>, String> {
     let bucket = stores.bucket.as_ref().ok_or("S3 is not configured")?;
     let scratch = tempfile::tempdir().map_err(|error| error.to_string())?;
+    // The name comes from the bucket, so make sure that it is not a path.
+    k3sup_rs_cluster::snapshots::check_file_name(&found.view.name)
+        .map_err(|why| format!("its name {why}"))?;
     let local_path = scratch.path().join(&found.view.name);
     bucket.download(&found.view.name, &local_path).await.map_err(|error| chain(&error))?;
     let path = local_path.clone();
