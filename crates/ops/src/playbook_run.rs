@@ -244,6 +244,10 @@ impl EventSink for SharedSink {
     fn aborted(&mut self) {
         self.sink.lock().aborted();
     }
+
+    fn ask(&mut self, question: &str, echo: bool) -> Option<String> {
+        self.sink.lock().ask(question, echo)
+    }
 }
 
 /// Returns a callback that turns the progress of connections into events.
@@ -282,4 +286,26 @@ pub fn ensure_success(summary: &RunSummary, check: bool) -> Result<(), Failure> 
         return Err(Failure::new(ExitCode::WouldChange, "a run would change something"));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Answering;
+
+    impl EventSink for Answering {
+        fn event(&mut self, _: &Event) {}
+
+        fn ask(&mut self, question: &str, _: bool) -> Option<String> {
+            Some(format!("answer to {question}"))
+        }
+    }
+
+    #[test]
+    fn a_playbooks_prompt_reaches_the_observers_sink() {
+        let mut sink =
+            SharedSink { sink: Arc::new(Mutex::new(Box::new(Answering))), listener: None };
+        assert_eq!(sink.ask("name?", true).as_deref(), Some("answer to name?"));
+    }
 }
