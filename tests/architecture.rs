@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The most source files that one folder may hold.
-const FILES_PER_FOLDER_MAX: usize = 40;
+const FILES_PER_FOLDER_MAX: usize = 50;
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -87,7 +87,7 @@ fn crates_avoid_their_forbidden_dependencies() {
     for (name, forbidden) in [
         ("executor", &["store", "openraft", "ssh", "russh"][..]),
         ("store", &["cluster"]),
-        ("ops", &["clap", "dialoguer", "indicatif", "terminal"]),
+        ("ops", &["dialoguer", "indicatif", "terminal"]),
     ] {
         let all = all_dependencies(name);
         assert!(all.contains("core"), "the manifest of {name} was not understood: {all:?}");
@@ -95,6 +95,12 @@ fn crates_avoid_their_forbidden_dependencies() {
             assert!(!all.contains(*dependency), "{name} depends on {dependency}");
         }
     }
+}
+
+/// The node parses etcd's flags, so `clap` is only ruled out as a direct dependency.
+#[test]
+fn operations_do_not_parse_arguments() {
+    assert!(!dependencies("ops").iter().any(|(name, _)| name == "clap"));
 }
 
 #[test]

@@ -321,7 +321,7 @@ fn interruption_reports_the_remaining_steps() {
     else {
         panic!("no event lists the remaining steps")
     };
-    assert!(steps.iter().any(|step| step == "play Agents"), "{steps:?}");
+    assert!(steps.iter().any(|step| step == "play Set up the agents"), "{steps:?}");
 }
 
 #[test]

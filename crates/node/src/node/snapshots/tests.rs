@@ -116,12 +116,12 @@ fn non_snapshots_are_refused_with_the_reason() {
     let mut etcd = vec![0; 8192];
     etcd[16..20].copy_from_slice(&0xED0C_DAED_u32.to_le_bytes());
     std::fs::write(&path, &etcd).unwrap();
-    assert!(problem(&path).contains("neither meta page is right"));
+    assert!(problem(&path).contains("neither meta page is valid"));
     etcd.extend_from_slice(&Sha256::digest(&etcd));
     std::fs::write(&path, &etcd).unwrap();
     // A correct hash does not make the file a valid database.
     assert_eq!(inspect(&path).unwrap().format, SnapshotFormat::Etcd);
-    assert!(problem(&path).contains("neither meta page is right"));
+    assert!(problem(&path).contains("neither meta page is valid"));
     etcd[5000] = 1;
     std::fs::write(&path, &etcd).unwrap();
     assert!(problem(&path).contains("it is damaged"));
