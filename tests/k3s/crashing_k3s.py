@@ -2,7 +2,7 @@
 """A stand-in for K3s 1.21 around a real etcd: it crashes a few seconds after each start while the store is full.
 
 That is what K3s 1.21.3 was seen to do: it neither defragments nor clears alarms (pkg/etcd/etcd.go, `Test`), and its
-first write panics. tests/suites/defrag.rs installs this file as `k3s`, with its settings in `etcd.json`.
+first write panics. tests/cluster/defrag.rs installs this file as `k3s`, with its settings in `etcd.json`.
 """
 
 import http.client

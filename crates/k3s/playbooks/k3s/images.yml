@@ -1,4 +1,6 @@
 # Image archives for hosts without a registry. K3s imports them when it starts.
+#
+# `k3s_kept` is true for an adopted node: one that another tool installed, and whose files are preserved.
 
 - name: Create the image directory
   file:

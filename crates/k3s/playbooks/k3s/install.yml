@@ -1,5 +1,7 @@
 # Installs the files that a node needs before it starts, in the same layout as the K3s installer. On a host that the K3s
 # installer has set up, only the changes that the inventory asks for are made.
+#
+# `k3s_kept` is true for an adopted node: one that another tool installed, and whose files are preserved.
 
 - name: Create the directories
   file:

@@ -1,6 +1,8 @@
 # Restarts an agent after a restore, a recovery or a rollback: its kubelet and kube-proxy have cached objects that the
 # cluster no longer has, and its certificates may be from another CA. Its pods keep running. `k3s_after_restore` is
 # `new-token` if the token or the CA has changed.
+#
+# `k3s_kept` is true for an adopted node: one that another tool installed, and whose files are preserved.
 
 # An agent that k3sup-rs installed already has the current token and server URL.
 - name: Update an adopted agent

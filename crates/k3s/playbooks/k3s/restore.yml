@@ -1,6 +1,8 @@
 # The part of `k3sup-rs restore` for `distribution: k3s` that prepares the server to be reset while it is fenced and
 # stopped. It installs what K3s's cluster-reset needs, even if the host has never been a server. The command performs
 # the other steps itself (docs/operations/restore.md), and `site.yml` brings up the remaining nodes.
+#
+# `k3s_kept` is true for an adopted node: one that another tool installed, and whose files are preserved.
 
 - name: Prepare the first server for the restore
   hosts: servers

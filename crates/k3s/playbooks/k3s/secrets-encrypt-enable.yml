@@ -1,6 +1,8 @@
 # `k3sup-rs secrets-encrypt enable` on a running cluster: one server stores an encryption configuration without a key,
 # all servers are restarted with the setting, and a key rotation then encrypts every Secret. If it is interrupted, run
 # it again.
+#
+# `k3s_kept` is true for an adopted node: one that another tool installed, and whose files are preserved.
 
 # `order: rolling` also checks, before anything changes, that the servers can be restarted one at a time.
 - name: Check the cluster
@@ -18,7 +20,7 @@
       import_tasks: k3s/secrets-encrypt-status.yml
       vars:
         encryption_may_be_pending: true
-    # The configuration that is written below names the agents' token only if the inventory has it.
+    # The configuration is rewritten below, which would drop a separate agent token that the inventory lacks.
     - name: Check the agents' token
       import_tasks: k3s/token-of-agents.yml
       when: not k3s_kept and not encryption.enable | default(false)
@@ -50,17 +52,17 @@
           command:
             argv: ["{{ layout.binary }}", secrets-encrypt, enable, "--data-dir={{ layout.data_dir }}", "--server=https://{{ node.supervisor }}"]
             timeout: 120
-          register: made
+          register: enable_result
           failed_when: false
         - name: Report that K3s refused
           fail:
             msg: >-
-              K3s refused to enable encryption: {{ made.stderr }}. Enabling it on a running cluster requires 1.33.10,
+              K3s refused to enable encryption: {{ enable_result.stderr }}. Enabling it on a running cluster requires 1.33.10,
               1.34.6, 1.35.3 or later. No server was restarted. If this K3s is older, upgrade first: k3sup-rs upgrade
-          when: made.rc | default(0) != 0
+          when: enable_result.rc | default(0) != 0
 
 # A server without etcd compares `secrets-encryption` with an etcd server at every start (k3s pkg/cluster/bootstrap.go,
-# `compareConfig`), so those get the setting first.
+# `compareConfig`), so the etcd servers get the setting first.
 - name: Apply the setting on etcd servers, one at a time
   hosts: servers
   order: rolling
@@ -94,8 +96,10 @@
   hosts: servers
   any_errors_fatal: true
   tasks:
-    - name: Inspect the encryption with the setting
+    - name: Read the encryption status after the restarts
       import_tasks: k3s/secrets-encrypt-status.yml
+    # `encryption` is K3s's own status, and its `hashmatch` says that all servers report the same configuration.
+    # `encryption_in_sync` is our additional check, from k3s/secrets-encrypt-status.yml.
     - name: Require the same configuration everywhere
       fail:
         msg: >-

@@ -1,4 +1,6 @@
 # Writes a server's K3s settings. The files of an adopted server are left as they are (kept.yml).
+#
+# `k3s_kept` is true for an adopted node: one that another tool installed, and whose files are preserved.
 
 - name: Check the new settings
   import_tasks: k3s/check-settings.yml

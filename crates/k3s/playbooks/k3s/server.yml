@@ -1,4 +1,6 @@
 # Writes all of a server's configuration except the join configuration.
+#
+# `k3s_kept` is true for an adopted node: one that another tool installed, and whose files are preserved.
 
 - name: Write the configuration
   import_tasks: k3s/server-config.yml

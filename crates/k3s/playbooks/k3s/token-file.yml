@@ -1,5 +1,8 @@
-# Makes the node use `node_token` from its next start, even if it is adopted: K3s prefers a token file to any other
-# source of the token.
+# Makes the node use `node_token` from its next start, even if it is adopted: K3s prefers `token-file` to
+# `token`, wherever that is set.
+#
+# `k3s_kept` is true for an adopted node: one that another tool installed, and whose files are preserved.
+
 - name: Create the drop-in directory
   file:
     path: "{{ layout.config_file }}.d"
@@ -16,6 +19,7 @@
     dest: "{{ layout.config_file }}.d/zz-k3sup-rs-token.yaml"
     mode: "0600"
   when: k3s_kept
+# The command line takes precedence over the configuration, so its flags would override the drop-in.
 - name: Remove token flags from the command line
   copy:
     content: "{{ k3s_command.text | without_flags(['token', 'token-file']) }}"

@@ -189,7 +189,7 @@ impl Config {
 
     fn check(&self, values: &FlagValues) -> Result<(), Failure> {
         if self.listen_clients.is_empty() || self.listen_peers.is_empty() {
-            return Err(Failure::new(ExitCode::BadInput, "there is nothing to listen on"));
+            return Err(Failure::new(ExitCode::BadInput, "--listen-client-urls and --listen-peer-urls must each name at least one URL"));
         }
         let schemes = [
             ("listen-client-urls", &self.listen_clients, &self.client_security),

@@ -1,4 +1,4 @@
-//! Snapshot tests of the rendered templates. `tests/suites/render.rs` validates the output with the
+//! Snapshot tests of the rendered templates. `tests/cli/render.rs` validates the output with the
 //! programs that read it.
 
 use k3sup_rs_ansible::inventory::{ExtraVars, Inventory};

@@ -53,7 +53,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     plan.set_result("inconclusive", Map::new());
     if !targets.is_empty() {
         let timeout_ms = timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT).saturating_mul(1000);
-        let reason = format!("no pod is known to start on {}", targets.join(", "));
+        let reason = format!("checking whether pods can start on {}", targets.join(", "));
         plan.change(Change::ProbeK3sPods { node, targets, timeout_ms }, reason);
     }
     Ok(plan)

@@ -107,7 +107,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         }
         plan.change(
             Change::Run(with_file(input, module)),
-            "the module's changes are not known in advance",
+            "running a Python module, whose changes cannot be predicted",
         );
         return Ok(plan);
     }
@@ -164,7 +164,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         });
     }
     let run = process(input, module, &archive_paths, &[]);
-    plan.change(Change::Run(run), "the module's changes are not known in advance");
+    plan.change(Change::Run(run), "running a Python module, whose changes cannot be predicted");
     Ok(plan)
 }
 
