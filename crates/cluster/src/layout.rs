@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::k3s::installed::K3sInstallation;
+use crate::profile::Profile;
 use crate::protocol::Facts;
 
 /// The distribution to provision.
@@ -57,15 +58,8 @@ impl Layout {
     /// Returns the paths for `distribution` and `role`. For a lab host, `lab_root` is the directory
     /// under which the same tree is created.
     pub fn new(distribution: Distribution, role: Role, lab_root: Option<&str>) -> Self {
-        let name = match distribution {
-            Distribution::Embedded => "k3sup",
-            Distribution::K3s => "k3s",
-        };
+        let &Profile { service: name, binary, config_dir, data_dir, .. } = distribution.profile();
         let root = lab_root.unwrap_or_default().trim_end_matches('/');
-        let (binary, config_dir, data_dir) = match distribution {
-            Distribution::Embedded => ("k3sup-rs", "/etc/k3sup", "/var/lib/k3sup"),
-            Distribution::K3s => ("k3s", "/etc/rancher/k3s", "/var/lib/rancher/k3s"),
-        };
         let bin_dir = format!("{root}/usr/local/bin");
         let service = match role {
             Role::Agent => format!("{name}-agent"),
@@ -152,8 +146,8 @@ pub fn external_installation(
     role: Role,
     facts: &Facts,
 ) -> Option<&K3sInstallation> {
-    let mut of_role = facts.k3s.iter().filter(|installed| installed.role() == role);
-    of_role.next().filter(|first| distribution == Distribution::K3s && !first.is_own)
+    let installations = (distribution.profile().installations)(facts);
+    installations.iter().find(|installed| installed.role() == role).filter(|first| !first.is_own)
 }
 
 /// The parameters for querying a K3s node about itself and its cluster, using `k3s kubectl` on its

@@ -11,6 +11,7 @@ pub mod fence;
 pub mod k3s;
 pub mod layout;
 pub mod members;
+mod profile;
 pub mod protocol;
 pub mod restore;
 pub mod rolling;

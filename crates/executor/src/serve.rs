@@ -32,6 +32,11 @@ pub struct Host {
 }
 
 impl Host {
+    /// Returns the last `lines` lines of the log of the service `name`.
+    pub async fn service_log(&self, name: &str, lines: u32) -> HostResult<String> {
+        self.manager.log(name, lines).await
+    }
+
     /// Detects the local machine, or the lab host that [`crate::lab::ROOT_VARIABLE`] names.
     /// `sha256` is the hex-encoded hash of the executor's binary, if the caller has just verified
     /// it. Otherwise the hash is computed on demand.

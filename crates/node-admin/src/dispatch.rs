@@ -3,6 +3,7 @@
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use k3sup_rs_builtin::host as builtin;
+use k3sup_rs_cluster::k3s::log::relevant_lines;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{
     Change, ChangeResult, HostError, MeasureRequest, MeasureResult, Read, ReadResult, ServiceAction,
@@ -11,6 +12,7 @@ use k3sup_rs_executor::{Host, NodeAdmin, blocking};
 use k3sup_rs_k3s::host as k3s;
 
 use crate::measure::{certificates, metrics};
+use crate::profile;
 use crate::{maintenance, snapshots};
 
 /// Handles the instructions of both distributions.
@@ -98,8 +100,12 @@ async fn measure(host: &Host, what: MeasureRequest) -> HostResult<MeasureResult>
             MeasureResult::Store(maintenance::status(&endpoint).await?)
         }
         MeasureRequest::K3sSnapshots(node) => {
-            let standing = k3s::snapshots::snapshot_status(host.lab_root(), &node).await?;
-            MeasureResult::Snapshots(standing.map(Box::new))
+            let status = k3s::snapshots::snapshot_status(host.lab_root(), &node).await?;
+            MeasureResult::Snapshots(status.map(Box::new))
+        }
+        MeasureRequest::NodeLog { service, is_k3s } => {
+            let text = host.service_log(&service, profile::select(is_k3s).log_lines).await?;
+            MeasureResult::Log(relevant_lines(&text).join("\n"))
         }
         _ => return Err(misrouted()),
     })

@@ -6,6 +6,7 @@
 mod dispatch;
 mod maintenance;
 mod measure;
+mod profile;
 mod snapshots;
 
 use k3sup_rs_executor::Host;

@@ -8,7 +8,7 @@ use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{
     HostError, MetricsSource, StoreEndpoint, StoreMaintenance, StoreStatus,
 };
-use k3sup_rs_core::limits::{CLIENT_PORT, K3S_METRICS_PORT};
+use k3sup_rs_core::limits::CLIENT_PORT;
 use k3sup_rs_store::rpc::client::{Client, connect};
 use k3sup_rs_store::rpc::errors::ApiError;
 use k3sup_rs_store::rpc::pb::etcdserverpb as pb;
@@ -16,6 +16,7 @@ use pb::alarm_request::AlarmAction;
 use tonic::{Code, Status};
 
 use crate::measure::metrics;
+use crate::profile;
 
 /// The delay between attempts. It is short so that a brief period in which etcd is up is not
 /// missed.
@@ -66,8 +67,9 @@ pub(crate) async fn status(endpoint: &StoreEndpoint) -> HostResult<StoreStatus> 
 
 /// Returns the quota of an etcd before 3.6, whose status lacks it.
 async fn quota_from_metrics(endpoint: &StoreEndpoint) -> Option<u64> {
-    for address in endpoint.addresses.iter().filter(|_| endpoint.is_k3s) {
-        let source = MetricsSource::Plain { authority: format!("{address}:{K3S_METRICS_PORT}") };
+    let port = profile::select(endpoint.is_k3s).store_metrics_port?;
+    for address in &endpoint.addresses {
+        let source = MetricsSource::Plain { authority: format!("{address}:{port}") };
         if let Ok(Some(text)) = metrics(&source).await {
             return Some(counters::parse(&text).quota_bytes).filter(|quota| *quota > 0);
         }
@@ -145,11 +147,7 @@ where
     F: Future<Output = Result<T, Status>>,
 {
     let failed = |why: &str| HostError::other(format!("cannot {what}: {why}"));
-    let files = if endpoint.is_k3s {
-        k3sup_rs_k3s::host::store_tls_files(&endpoint.data_dir)
-    } else {
-        k3sup_rs_builtin::host::tls_files(&endpoint.data_dir)
-    };
+    let files = (profile::select(endpoint.is_k3s).store_tls_files)(&endpoint.data_dir);
     let url = |address: &String| format!("https://{address}:{CLIENT_PORT}");
     let urls: Vec<String> = endpoint.addresses.iter().map(url).collect();
     let started_at = Instant::now();

@@ -3,7 +3,6 @@
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
 use super::limits::{CA_DAYS, LEAF_DAYS};
-use crate::layout::Distribution;
 use crate::view::CertificateView;
 
 const DAY_S: u64 = 86_400;
@@ -43,7 +42,11 @@ fn check_expiry(
 ) -> Option<Finding> {
     let is_ca = one.subject == one.issuer || one.file.ends_with("-ca.crt");
     let left_s = one.not_after_unix_s.checked_sub(scene.now_unix_s);
-    let action = if is_ca { renew_ca(scene) } else { renew(scene, host) };
+    let action = if is_ca {
+        scene.distribution.profile().renew_ca_hint.to_owned()
+    } else {
+        renew(scene, host)
+    };
     let file = format!("{}/{}", host.data_dir, one.file);
     let Some(days) = left_s.map(|left| left / DAY_S) else {
         let days_expired = (scene.now_unix_s - one.not_after_unix_s) / DAY_S;
@@ -75,24 +78,12 @@ fn renew(scene: &ClusterFacts, host: &HostObservation) -> String {
     }
 }
 
-fn renew_ca(scene: &ClusterFacts) -> String {
-    match scene.distribution {
-        Distribution::K3s => {
-            "`k3s certificate rotate-ca` on a server; see K3s's documentation".to_owned()
-        }
-        Distribution::Embedded => {
-            "a CA cannot be renewed in place: save a snapshot and recreate the cluster \
-                 before it expires"
-                .to_owned()
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::checks::Severity;
     use crate::checks::Severity::{Bad, Good, Warning};
+    use crate::layout::Distribution;
     use crate::view::ClusterView;
 
     const NOW: u64 = 1_800_000_000;

@@ -7,7 +7,7 @@ use super::limits::{
     AGENT_MEMORY_BYTES, LOAD_PER_CPU_MILLI, MEMORY_LEFT_BYTES, SERVER_CPUS, SERVER_MEMORY_BYTES,
 };
 use super::text::size;
-use crate::layout::{Distribution, Role};
+use crate::layout::Role;
 use crate::protocol::Facts;
 use crate::rolling::skew::Version;
 
@@ -93,7 +93,7 @@ fn memory(host: &HostObservation, facts: &Facts) -> Finding {
 
 /// Checks the cgroups. Only real K3s runs kubelets, so the built-in node and lab hosts are skipped.
 fn control_groups(scene: &ClusterFacts, host: &HostObservation, facts: &Facts) -> Option<Finding> {
-    let found = facts.cgroups.filter(|_| scene.distribution == Distribution::K3s)?;
+    let found = facts.cgroups.filter(|_| scene.distribution.profile().needs_cgroups)?;
     if host.is_lab() {
         return None;
     }
@@ -133,11 +133,11 @@ fn route(scene: &ClusterFacts, facts: &Facts) -> Finding {
     let message = "there is no default route";
     let action = "add one, even a dummy: `ip link add dummy0 type dummy && ip link set dummy0 up && ip \
          route add default dev dummy0 metric 1000`";
-    match scene.distribution {
-        Distribution::K3s => Finding::bad(Check::Route, "none", message).forceable().action(action),
-        Distribution::Embedded => Finding::warning(Check::Route, "none", message)
-            .action("set `node_ip` for this host if its address is not the right one"),
+    if scene.distribution.profile().needs_default_route {
+        return Finding::bad(Check::Route, "none", message).forceable().action(action);
     }
+    Finding::warning(Check::Route, "none", message)
+        .action("set `node_ip` for this host if its address is not the right one")
 }
 
 fn ports(host: &HostObservation) -> Vec<Finding> {
@@ -168,6 +168,7 @@ mod tests {
     use crate::checks::Severity;
     use crate::checks::cluster_facts::PortObservation;
     use crate::checks::limits::MIB;
+    use crate::layout::Distribution;
     use crate::protocol::{Cgroups, Vitals};
 
     fn host() -> HostObservation {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use k3sup_rs_core::limits::{CLIENT_PORT, KUBELET_PORT, PEER_PORT, VXLAN_PORT};
+use k3sup_rs_core::limits::{CLIENT_PORT, PEER_PORT};
 
 use super::cluster_facts::{HostObservation, ProbeObservation};
 use super::finding::{Check, Finding};
@@ -33,10 +33,11 @@ impl NetworkTopology {
     /// Returns the ports that a host with role `from` must reach on a host with role `to`, whose
     /// supervisor port is `supervisor`. See "Networking" in the K3s requirements.
     pub fn needs(self, from: Role, to: Role, supervisor: u16) -> Vec<RequiredPort> {
+        let profile = self.distribution.profile();
         let mut ports = Vec::new();
         if to == Role::Server {
             ports.push((supervisor, false));
-            let clients = self.distribution == Distribution::Embedded || from == Role::Server;
+            let clients = profile.all_hosts_need_client_port || from == Role::Server;
             if clients && !self.external {
                 ports.push((CLIENT_PORT, false));
             }
@@ -44,11 +45,10 @@ impl NetworkTopology {
                 ports.push((PEER_PORT, false));
             }
         }
-        let nodes = from != Role::LoadBalancer && to != Role::LoadBalancer;
-        if self.distribution == Distribution::K3s && nodes {
-            ports.push((VXLAN_PORT, true));
+        if from != Role::LoadBalancer && to != Role::LoadBalancer {
+            ports.extend(profile.overlay_port.map(|port| (port, true)));
             if from == Role::Server {
-                ports.push((KUBELET_PORT, false));
+                ports.extend(profile.kubelet_port.map(|port| (port, false)));
             }
         }
         ports.into_iter().map(|(port, udp)| RequiredPort { port, udp }).collect()

@@ -3,9 +3,8 @@
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
 use super::symptoms::{OUTAGE_CAUSES, Symptoms, because};
-use crate::k3s::diagnose::diagnose;
 use crate::k3s::log::failure_message;
-use crate::layout::{Distribution, Role};
+use crate::layout::Role;
 
 /// Returns one finding for each reachable host that should run a node.
 pub(super) fn check(scene: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Finding> {
@@ -70,8 +69,8 @@ pub(super) fn troubleshooting_action(scene: &ClusterFacts, host: &HostObservatio
     if host.logs_full_store() {
         return super::store::defrag_action(scene);
     }
-    let is_k3s_down = scene.distribution == Distribution::K3s && host.view.is_none();
-    if let Some(known) = last_failure(host).filter(|_| is_k3s_down).and_then(diagnose) {
+    let failure = last_failure(host).filter(|_| host.view.is_none());
+    if let Some(known) = failure.and_then(scene.distribution.profile().diagnose) {
         return format!("{}: {}", known.cause, known.remedy);
     }
     let up = scene.command("up");

@@ -6,17 +6,12 @@ mod listeners;
 mod probe;
 mod vitals;
 
-use k3sup_rs_cluster::k3s::log;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{MeasureRequest, MeasureResult};
 pub(crate) use listeners::ProbeListeners;
 
 use crate::serve::blocking;
 use crate::{Host, NodeAdmin};
-
-/// The number of log lines to read for the built-in node, which logs little and ends with the cause
-/// of a failure.
-const BUILT_IN_LOG_LINES: u32 = 20;
 
 /// Performs one measurement on `host`.
 pub(crate) async fn measure(
@@ -44,11 +39,7 @@ pub(crate) async fn measure(
         MeasureRequest::Certificates { .. }
         | MeasureRequest::Metrics(_)
         | MeasureRequest::Store(_)
+        | MeasureRequest::NodeLog { .. }
         | MeasureRequest::K3sSnapshots(_) => node.measure(host, what).await?,
-        MeasureRequest::NodeLog { service, is_k3s } => {
-            let lines = if is_k3s { log::SEARCHED_LINES } else { BUILT_IN_LOG_LINES };
-            let text = host.manager.log(&service, lines).await?;
-            MeasureResult::Log(log::relevant_lines(&text).join("\n"))
-        }
     })
 }

@@ -115,6 +115,10 @@ pub(crate) trait RestoreSteps {
         has_snapshot: bool,
     ) -> Result<(), Failure>;
 
+    /// Returns the advice for clients whose caches outlive the rollback of a reset. The old data
+    /// returns with its old revision, which is below what clients of the restored cluster have seen.
+    fn stale_caches_notice(&self) -> Option<&'static str>;
+
     /// Keeps the node on `server` from starting.
     async fn close_fence(&self, server: &mut RestoreServer, fence: &Fence) -> Result<(), Failure>;
 

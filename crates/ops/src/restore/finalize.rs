@@ -30,10 +30,6 @@ const COMPARISON_INTERVAL: Duration = Duration::from_secs(3);
 /// The interval for polling the nodes.
 const NODES_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The old data returns with its old revision, which is below what clients of the restored cluster have seen.
-const STALE_CACHES: &str = "pods that watch the API, such as CoreDNS, ingress controllers and operators, may still \
-    have the restored cluster's objects in their caches: restart them with `kubectl rollout restart`";
-
 /// Verifies and cleans up the cluster after the last step of `intent`.
 pub(super) async fn run(
     job: &RestoreJob<'_>,
@@ -42,8 +38,11 @@ pub(super) async fn run(
     work: &mut ActiveOperation,
 ) -> Result<(), Failure> {
     let undid_reset = intent.operation == FenceOperation::Rollback && intent.cluster.is_some();
-    if job.distribution.descriptor().has_kubernetes && undid_reset && servers.serving().is_some() {
-        job.notice("caches", STALE_CACHES)?;
+    if undid_reset
+        && servers.serving().is_some()
+        && let Some(notice) = job.distribution.stale_caches_notice()
+    {
+        job.notice("caches", notice)?;
     }
     if let Some(agreed) = verify_members(job, servers).await? {
         work.record_step("all", "compare the members' data", Ok(Some(agreed.clone())));

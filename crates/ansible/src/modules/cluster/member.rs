@@ -56,17 +56,64 @@ enum State {
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
     match (text(args, &["data_dir"]), text(args, &["supervisor"])) {
         (Some(data_dir), Some(supervisor)) => {
-            vec![cluster_read(data_dir, supervisor, k3s_node(args).as_ref())]
+            vec![member_api(data_dir, supervisor, k3s_node(args)).read_cluster()]
         }
         _ => Vec::new(),
     }
 }
 
-fn cluster_read(data_dir: &str, supervisor: &str, k3s: Option<&K3sNode>) -> Read {
-    if let Some(node) = k3s {
-        return Read::K3sCluster { node: node.clone() };
+/// Builds the instructions with which a node reads and changes its cluster's members.
+trait MemberApi {
+    fn read_cluster(&self) -> Read;
+    fn transfer_leadership(&self) -> Change;
+    fn remove_member(&self, id: String) -> Change;
+}
+
+impl MemberApi for K3sNode {
+    fn read_cluster(&self) -> Read {
+        Read::K3sCluster { node: self.clone() }
     }
-    Read::Cluster { data_dir: data_dir.to_owned(), supervisor: supervisor.to_owned() }
+
+    fn transfer_leadership(&self) -> Change {
+        Change::HandOverK3s { node: self.clone() }
+    }
+
+    fn remove_member(&self, id: String) -> Change {
+        Change::RemoveK3sMember { node: self.clone(), member: id }
+    }
+}
+
+#[derive(Clone)]
+struct BuiltInNode {
+    data_dir: String,
+    supervisor: String,
+}
+
+impl MemberApi for BuiltInNode {
+    fn read_cluster(&self) -> Read {
+        let Self { data_dir, supervisor } = self.clone();
+        Read::Cluster { data_dir, supervisor }
+    }
+
+    fn transfer_leadership(&self) -> Change {
+        let Self { data_dir, supervisor } = self.clone();
+        Change::HandOver { data_dir, supervisor }
+    }
+
+    fn remove_member(&self, id: String) -> Change {
+        let Self { data_dir, supervisor } = self.clone();
+        Change::RemoveMember { data_dir, supervisor, member_id: id }
+    }
+}
+
+fn member_api(data_dir: &str, supervisor: &str, k3s: Option<K3sNode>) -> Box<dyn MemberApi> {
+    match k3s {
+        Some(node) => Box::new(node),
+        None => Box::new(BuiltInNode {
+            data_dir: data_dir.to_owned(),
+            supervisor: supervisor.to_owned(),
+        }),
+    }
 }
 
 /// Returns whether `member` belongs to `node`. A member's name is the node name plus eight hex
@@ -87,19 +134,10 @@ pub(crate) fn is_voter(view: Option<&ClusterView>, node: &str) -> Result<(), Str
     }
 }
 
-fn transfer_leadership(args: &Args) -> Change {
-    match &args.k3s {
-        Some(node) => Change::HandOverK3s { node: node.clone() },
-        None => Change::HandOver {
-            data_dir: args.data_dir.clone(),
-            supervisor: args.supervisor.clone(),
-        },
-    }
-}
-
 fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let read = cluster_read(&args.data_dir, &args.supervisor, args.k3s.as_ref());
+    let api = member_api(&args.data_dir, &args.supervisor, args.k3s);
+    let read = api.read_cluster();
     let seen = world.get(&read)?;
     let ReadResult::Cluster(view) = seen else { return Err(unexpected_response(seen)) };
     let mut plan = ModulePlan::default();
@@ -139,7 +177,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         State::Follower => {
             let node = node()?;
             if rolling::should_transfer_leadership(view.as_deref(), &node) {
-                plan.change(transfer_leadership(&args), format!("{node} is the leader"));
+                plan.change(api.transfer_leadership(), format!("{node} is the leader"));
             }
         }
         State::Absent => {
@@ -151,15 +189,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
             for id in args.ids.iter().cloned().chain(named) {
                 let Some(member) = members.iter().find(|member| member.id == id) else { continue };
                 let reason = format!("the member {} ({id}) is permanently lost", member.name);
-                let change = match &args.k3s {
-                    Some(node) => Change::RemoveK3sMember { node: node.clone(), member: id },
-                    None => Change::RemoveMember {
-                        data_dir: args.data_dir.clone(),
-                        supervisor: args.supervisor.clone(),
-                        member_id: id,
-                    },
-                };
-                plan.change(change, reason);
+                plan.change(api.remove_member(id), reason);
             }
         }
     }

@@ -138,6 +138,10 @@ impl RestoreSteps for Builtin {
         Ok(())
     }
 
+    fn stale_caches_notice(&self) -> Option<&'static str> {
+        None
+    }
+
     async fn close_fence(&self, server: &mut RestoreServer, fence: &Fence) -> Result<(), Failure> {
         server.fence(fence, FENCE).await
     }

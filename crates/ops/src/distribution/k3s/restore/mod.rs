@@ -185,6 +185,14 @@ impl RestoreSteps for K3s {
         Ok(())
     }
 
+    fn stale_caches_notice(&self) -> Option<&'static str> {
+        Some(
+            "pods that watch the API, such as CoreDNS, ingress controllers and operators, may still \
+             have the restored cluster's objects in their caches: restart them with \
+             `kubectl rollout restart`",
+        )
+    }
+
     async fn close_fence(&self, server: &mut RestoreServer, fence: &Fence) -> Result<(), Failure> {
         server.close(fence).await
     }
