@@ -23,7 +23,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     tonic_prost_build::configure()
         .bytes(".")
-        .codec_path("crate::rpc::codec::Lean")
+        .codec_path("crate::rpc::codec::SmallBufferCodec")
         .include_file("pb.rs")
         .compile_fds(descriptors)?;
     json.build(&JSON.map(|package| format!(".{package}")))?;

@@ -122,25 +122,25 @@ pub async fn run(args: &RunArgs, playbook: &str, purpose: Purpose) -> Result<Fin
     PlaybookRun::new(playbook, purpose).run(&args.context()).await
 }
 
-/// Runs `playbook` on `inventory`. `asked` caches the login between runs.
+/// Runs `playbook` on `inventory`. `cached_login` caches the login between runs.
 #[doc(hidden)]
 pub async fn run_on(
     args: &RunArgs,
     inventory: Inventory,
-    asked: &mut Option<LoginOptions>,
+    cached_login: &mut Option<LoginOptions>,
     playbook: &str,
     purpose: Purpose,
 ) -> Result<Finished, Failure> {
-    let context = match asked.take() {
+    let context = match cached_login.take() {
         Some(login) => args.context().with_login(login),
         None => args.context(),
     };
     let outcome = PlaybookRun::new(playbook, purpose).on(inventory).run(&context).await;
-    *asked = context.cached_login();
+    *cached_login = context.cached_login();
     outcome
 }
 
-/// Prints the closing message `now` and suggests `verb` as the next command.
+/// Prints the closing `message` and suggests `command` as the next step.
 pub(super) fn print_next_step(run: &RunArgs, message: &str, command: &str) -> Result<(), Failure> {
     if run.check || run.output != Format::Text {
         return Ok(());

@@ -37,7 +37,7 @@ pub struct ExecHostResult {
     pub unreachable: bool,
     /// The module's full result.
     #[serde(flatten)]
-    said: Map<String, Json>,
+    result: Map<String, Json>,
 }
 
 impl ExecHostResult {
@@ -50,18 +50,18 @@ impl ExecHostResult {
             }
             other => Map::from_iter([("msg".to_owned(), other)]),
         };
-        Self { host: host.to_owned(), unreachable: false, said: fields }
+        Self { host: host.to_owned(), unreachable: false, result: fields }
     }
 
     /// Creates a result for an unreachable host.
     pub fn unreachable(host: &str, why: &str) -> Self {
         let fields = Map::from_iter([("msg".to_owned(), why.into())]);
-        Self { host: host.to_owned(), unreachable: true, said: fields }
+        Self { host: host.to_owned(), unreachable: true, result: fields }
     }
 
     /// Returns the exit code for this result alone.
     pub fn code(&self) -> ExitCode {
-        match self.said.get("failed") {
+        match self.result.get("failed") {
             _ if self.unreachable => ExitCode::Unreachable,
             Some(Json::Bool(true)) => ExitCode::HostFailed,
             _ => ExitCode::Ok,
@@ -69,13 +69,13 @@ impl ExecHostResult {
     }
 
     fn text(&self, key: &str) -> &str {
-        self.said.get(key).and_then(Json::as_str).unwrap_or_default().trim_end()
+        self.result.get(key).and_then(Json::as_str).unwrap_or_default().trim_end()
     }
 
     /// Returns a short status, which is empty for a successful command.
     fn state(&self) -> String {
-        let is = |key: &str| self.said.get(key) == Some(&Json::Bool(true));
-        match self.said.get("rc").and_then(Json::as_i64) {
+        let is = |key: &str| self.result.get(key) == Some(&Json::Bool(true));
+        match self.result.get("rc").and_then(Json::as_i64) {
             _ if self.unreachable => "UNREACHABLE".to_owned(),
             Some(0) => String::new(),
             Some(code) => format!("exit code {code}"),
@@ -90,13 +90,13 @@ impl ExecHostResult {
     fn body(&self) -> String {
         let mut parts = vec![self.text("stdout").to_owned(), self.text("stderr").to_owned()];
         // For a failed command, `msg` only repeats the exit code.
-        if !self.said.contains_key("rc") || parts.concat().is_empty() {
+        if !self.result.contains_key("rc") || parts.concat().is_empty() {
             parts.push(self.text("msg").to_owned());
         }
-        let rest = self.said.iter().filter(|(key, _)| !HANDLED_FIELDS.contains(&key.as_str()));
+        let rest = self.result.iter().filter(|(key, _)| !HANDLED_FIELDS.contains(&key.as_str()));
         let rest: Map<String, Json> =
             rest.map(|(key, value)| (key.clone(), value.clone())).collect();
-        if !rest.is_empty() && !self.said.contains_key("stdout") {
+        if !rest.is_empty() && !self.result.contains_key("stdout") {
             parts.push(k3sup_rs_core::yaml::to_text(&Json::Object(rest)).unwrap_or_default());
         }
         parts.retain(|part| !part.trim().is_empty());

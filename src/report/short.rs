@@ -291,15 +291,17 @@ pub(super) fn host_list(hosts: &[String]) -> String {
 /// Wraps `text` to `width` columns, with every line starting at column `indent`.
 fn wrapped(text: &str, indent: usize, width: Option<usize>) -> String {
     // If there is too little room, leave the wrapping to the terminal.
-    let room = width.and_then(|width| width.checked_sub(indent)).filter(|room| *room >= ROOM_MIN);
-    let room = room.unwrap_or(usize::MAX);
+    let available_width = width
+        .and_then(|width| width.checked_sub(indent))
+        .filter(|available_width| *available_width >= ROOM_MIN);
+    let available_width = available_width.unwrap_or(usize::MAX);
     let mut lines = Vec::new();
     for paragraph in text.lines() {
         let mut line = String::new();
         let mut columns = 0;
         for word in paragraph.split(' ') {
             let more = word.chars().count() + 1;
-            if columns > 0 && columns + more > room {
+            if columns > 0 && columns + more > available_width {
                 lines.push(std::mem::take(&mut line));
                 columns = 0;
             }

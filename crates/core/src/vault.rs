@@ -182,7 +182,7 @@ impl DerivedKeys {
         };
         let mac = keys.mac.iter_mut().take(32);
         let places = keys.cipher.iter_mut().chain(mac).chain(&mut keys.counter);
-        places.zip(bytes.iter()).for_each(|(place, byte)| *place = *byte);
+        places.zip(bytes.iter()).for_each(|(slot, byte)| *slot = *byte);
         keys
     }
 

@@ -44,8 +44,8 @@ pub(super) async fn run(
         Command::Status => {
             let answer = connection.request(client.auth.auth_status(AuthStatusRequest {})).await?;
             let (enabled, revision) = (answer.enabled, answer.auth_revision);
-            let words = format!("Authentication Status: {enabled}\nAuthRevision: {revision}");
-            show.print_or_message(&answer, &words)
+            let text = format!("Authentication Status: {enabled}\nAuthRevision: {revision}");
+            show.print_or_message(&answer, &text)
         }
     }
 }

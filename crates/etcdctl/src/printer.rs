@@ -87,13 +87,13 @@ impl ResponsePrinter {
         rows.iter().try_for_each(|row| output::line(&row.join(", ")))
     }
 
-    /// Prints `answer`, or `words` in the simple format.
+    /// Prints `answer`, or `text` in the simple format.
     pub(super) fn print_or_message(
         self,
         answer: &impl PrintableResponse,
-        words: &str,
+        text: &str,
     ) -> Result<(), Failure> {
-        if self.print_structured(answer)? { Ok(()) } else { output::line(words) }
+        if self.print_structured(answer)? { Ok(()) } else { output::line(text) }
     }
 
     /// Prints `answer`, or one line per name in the simple format.

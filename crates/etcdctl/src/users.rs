@@ -38,7 +38,7 @@ pub(super) enum Command {
         /// User name
         name: String,
         #[command(flatten)]
-        asked: NewPasswordArgs,
+        password_args: NewPasswordArgs,
     },
     /// Grant a role to a user
     GrantRole {
@@ -87,7 +87,7 @@ pub(super) struct Add {
     name: Secret,
 
     #[command(flatten)]
-    asked: NewPasswordArgs,
+    password_args: NewPasswordArgs,
 
     /// Password of the new user; visible to other users of this host
     #[arg(long, value_name = "PASSWORD")]
@@ -114,7 +114,7 @@ impl Add {
             }
             (name.to_owned(), password.into())
         } else {
-            with_name(self.asked.password(given)?)
+            with_name(self.password_args.password(given)?)
         };
         Ok(AuthUserAddRequest {
             name,
@@ -148,8 +148,8 @@ pub(super) async fn run(
             let answer = connection.request(auth.user_list(AuthUserListRequest {})).await?;
             show.names(&answer, &answer.users)
         }
-        Command::Passwd { name, asked } => {
-            let password = asked.password(&name)?.expose().to_owned();
+        Command::Passwd { name, password_args } => {
+            let password = password_args.password(&name)?.expose().to_owned();
             let hashed_password = String::new();
             let request = AuthUserChangePasswordRequest { name, password, hashed_password };
             let answer = connection.request(auth.user_change_password(request)).await?;

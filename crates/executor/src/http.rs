@@ -413,7 +413,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("tool");
         let sha1 = "f572d396fae9206628714fb2ce00f72e94f2258f";
-        for (hash, kept) in [("00", false), (sha1, true)] {
+        for (hash, is_saved) in [("00", false), (sha1, true)] {
             let (address, serving) = server(&[HELLO]).await;
             let mut request = get(address);
             let digest = Some(("sha1".to_owned(), hash.to_owned()));
@@ -425,7 +425,7 @@ mod tests {
                 ..DownloadTarget::default()
             });
             let answer = send(&request).await;
-            assert_eq!(answer.is_ok(), kept, "{answer:?}");
+            assert_eq!(answer.is_ok(), is_saved, "{answer:?}");
             serving.await.unwrap();
         }
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "hello\n");

@@ -109,8 +109,9 @@ impl ClusterState {
         for host in hosts {
             if let (Some(role), Some(facts)) = (host.fleet.role, host.facts()) {
                 let (name, vars) = (host.name(), &host.fleet.vars);
-                let place = NodeLocation::of(engine, name, role, vars, facts, fleet.distribution);
-                self.locations.insert(name.to_owned(), place);
+                let location =
+                    NodeLocation::of(engine, name, role, vars, facts, fleet.distribution);
+                self.locations.insert(name.to_owned(), location);
             }
         }
     }
@@ -130,7 +131,7 @@ impl ClusterState {
     /// Returns the node name of `host`. For a K3s node installed by another tool, it may differ
     /// from the inventory name.
     pub(super) fn node_name<'a>(&'a self, host: &'a str) -> &'a str {
-        let node = self.locations.get(host).and_then(|place| place.k3s.as_ref());
+        let node = self.locations.get(host).and_then(|location| location.k3s.as_ref());
         node.map_or(host, |node| node.name.as_str())
     }
 
@@ -167,15 +168,15 @@ impl ClusterState {
     }
 
     fn observe(&self, host: &HostRun) -> Option<Observation> {
-        let place = self.locations.get(host.name())?;
+        let location = self.locations.get(host.name())?;
         if host.is_out {
             return None;
         }
         Some(Observation {
             name: host.name().to_owned(),
-            node: place.k3s.as_ref().map(|node| node.name.clone()),
+            node: location.k3s.as_ref().map(|node| node.name.clone()),
             reachable: true,
-            disk: match host.world.peek(&place.disk_read()) {
+            disk: match host.host_state.peek(&location.disk_read()) {
                 Some(ReadResult::Disk(disk)) => disk.clone(),
                 _ => None::<DiskView>,
             },
@@ -191,7 +192,7 @@ impl ClusterState {
 
     /// Returns the most recently observed cluster view of the node on `host`.
     pub(super) fn view<'a>(&self, host: &'a HostRun) -> Option<&'a ClusterView> {
-        match host.world.peek(&self.locations.get(host.name())?.cluster_read()) {
+        match host.host_state.peek(&self.locations.get(host.name())?.cluster_read()) {
             Some(ReadResult::Cluster(view)) => view.as_deref(),
             _ => None,
         }
@@ -202,10 +203,10 @@ impl ClusterState {
     pub(super) fn vars(&self, host: &str, servers: &[String]) -> BTreeMap<String, Var> {
         let mut vars = BTreeMap::new();
         let mut set = |name: &str, value: Json| vars.insert(name.to_owned(), Var::Plain(value));
-        let place = self.locations.get(host);
-        if let Some(place) = place {
-            set("layout", serde_json::to_value(&place.layout).unwrap_or_default());
-            set("node_ip", place.node_ip.as_str().into());
+        let location = self.locations.get(host);
+        if let Some(location) = location {
+            set("layout", serde_json::to_value(&location.layout).unwrap_or_default());
+            set("node_ip", location.node_ip.as_str().into());
             set("node_name", self.node_name(host).into());
         }
         let more = self.more_vars.get(host);
@@ -233,8 +234,8 @@ impl ClusterState {
         vars.extend(more.into_iter().flatten().map(|(name, var)| (name.clone(), var.clone())));
         let mut set = |name: &str, value: Json| vars.insert(name.to_owned(), Var::Plain(value));
         if let Some(ready) = self.ready.get(host) {
-            let supervisor = place.map(|place| place.supervisor.as_str());
-            let k3s = place.and_then(|place| place.k3s.as_ref());
+            let supervisor = location.map(|location| location.supervisor.as_str());
+            let k3s = location.and_then(|location| location.k3s.as_ref());
             let has_kubelet = k3s.is_some_and(|node| node.has_kubelet);
             let node =
                 json!({ "ready": ready, "supervisor": supervisor, "has_kubelet": has_kubelet });
@@ -272,8 +273,9 @@ impl ClusterState {
 
     /// Returns a server's address and supervisor port, from its facts or else the inventory.
     fn address(&self, server: &str) -> Option<(&str, u16)> {
-        let place = self.locations.get(server).map(|place| (place.node_ip.as_str(), place.port));
-        place.or_else(|| {
+        let location =
+            self.locations.get(server).map(|location| (location.node_ip.as_str(), location.port));
+        location.or_else(|| {
             self.inventory_addresses.get(server).map(|(address, port)| (address.as_str(), *port))
         })
     }

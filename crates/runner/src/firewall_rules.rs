@@ -58,7 +58,7 @@ impl Run<'_> {
         let engine = &self.context.engine;
         let places = &self.cluster.locations;
         let neighbour = |host: &crate::hosts::fleet::FleetHost| {
-            let address = places.get(&host.name).map(|place| place.node_ip.clone());
+            let address = places.get(&host.name).map(|location| location.node_ip.clone());
             let address =
                 address.unwrap_or_else(|| configured_address(engine, &host.name, &host.vars));
             // Firewall rules need IP addresses. A host that has only a name here is admitted once
@@ -75,7 +75,7 @@ impl Run<'_> {
         let scope = self.scope(&no_play);
         let mut found = BTreeMap::new();
         for host in &self.hosts {
-            let (Some(role @ (Role::Server | Role::Agent)), Some(place)) =
+            let (Some(role @ (Role::Server | Role::Agent)), Some(location)) =
                 (host.fleet.role, places.get(host.name()))
             else {
                 continue;
@@ -89,7 +89,7 @@ impl Run<'_> {
                 &vars,
                 host.name(),
                 role,
-                place.port,
+                location.port,
                 wiring.distribution,
             )
             .map_err(|why| Failure::new(ExitCode::BadInput, format!("{}: {why}", host.name())))?;

@@ -70,7 +70,7 @@ enum BoundaryEntry<'a> {
 struct JournalLine<T: Serialize> {
     at_unix_ms: u64,
     #[serde(flatten)]
-    said: T,
+    entry: T,
 }
 
 /// An append-only file, `<directory>/<run>.jsonl`, mode 0600.
@@ -123,10 +123,10 @@ impl Journal {
         }
     }
 
-    fn append(&mut self, said: &impl Serialize) -> io::Result<()> {
+    fn append(&mut self, entry: &impl Serialize) -> io::Result<()> {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let at_unix_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
-        let mut line = serde_json::to_vec(&JournalLine { at_unix_ms, said })?;
+        let mut line = serde_json::to_vec(&JournalLine { at_unix_ms, entry })?;
         line.push(b'\n');
         self.file.write_all(&line)?;
         self.file.sync_data()

@@ -58,16 +58,16 @@ pub async fn examine(
         }
     };
     let depths: Vec<SurveyDepth> = run.hosts.iter().map(depth).collect();
-    let mut scene = run.survey(&depths).await;
-    scene.safety = safety;
-    inventory.clone_into(&mut scene.inventory);
+    let mut cluster_facts = run.survey(&depths).await;
+    cluster_facts.safety = safety;
+    inventory.clone_into(&mut cluster_facts.inventory);
     let mut findings = match purpose {
-        SurveyPurpose::Preflight => checks::preflight(&scene),
-        SurveyPurpose::Doctor => checks::doctor(&scene),
+        SurveyPurpose::Preflight => checks::preflight(&cluster_facts),
+        SurveyPurpose::Doctor => checks::doctor(&cluster_facts),
     };
     let inside = |name: &String| run.limit.contains(name);
     findings.retain(|finding| finding.host.as_ref().is_none_or(inside));
-    Ok((scene, findings))
+    Ok((cluster_facts, findings))
 }
 
 impl Run<'_> {
@@ -81,7 +81,7 @@ impl Run<'_> {
         if depths.iter().all(|depth| !depth.basics) && differences.is_empty() {
             return Ok(());
         }
-        let scene = self.survey(&depths).await;
+        let cluster_facts = self.survey(&depths).await;
         let surveyed: Vec<&str> = self
             .hosts
             .iter()
@@ -91,7 +91,7 @@ impl Run<'_> {
             .collect();
         // All lab hosts share one machine. Its capacity is reported by `preflight`, not by every
         // run.
-        let is_lab = scene.hosts.iter().any(checks::HostObservation::is_lab);
+        let is_lab = cluster_facts.hosts.iter().any(checks::HostObservation::is_lab);
         let of_machine = [Check::Processors, Check::Memory, Check::Disk];
         let counts = |finding: &Finding| match &finding.host {
             _ if is_lab
@@ -104,7 +104,8 @@ impl Run<'_> {
             Some(host) => surveyed.contains(&host.as_str()) && finding.check != Check::Reach,
             None => finding.check == Check::Settings,
         };
-        let findings: Vec<Finding> = checks::preflight(&scene).into_iter().filter(counts).collect();
+        let findings: Vec<Finding> =
+            checks::preflight(&cluster_facts).into_iter().filter(counts).collect();
         self.enforce_findings(&findings)
     }
 
@@ -133,9 +134,9 @@ impl Run<'_> {
         if !self.starts(host) {
             return SurveyDepth::default();
         }
-        let place = self.cluster.locations.get(host.name());
-        let is_fresh =
-            place.is_some_and(|place| !has_data(place, host)) && !self.context.options.check;
+        let location = self.cluster.locations.get(host.name());
+        let is_fresh = location.is_some_and(|location| !has_data(location, host))
+            && !self.context.options.check;
         let is_lab = host.facts().is_some_and(|facts| facts.lab_root.is_some());
         let has_store = host.fleet.role == Some(Role::Server) && !self.cluster.external;
         // The firewall is opened just before the node starts, so the network cannot be tested yet.
@@ -157,7 +158,7 @@ impl Run<'_> {
     }
 }
 
-/// Returns whether `host` has node data at `place`.
-fn has_data(place: &NodeLocation, host: &HostRun) -> bool {
-    matches!(host.world.peek(&place.disk_read()), Some(ReadResult::Disk(Some(_))))
+/// Returns whether `host` has node data at `location`.
+fn has_data(location: &NodeLocation, host: &HostRun) -> bool {
+    matches!(host.host_state.peek(&location.disk_read()), Some(ReadResult::Disk(Some(_))))
 }

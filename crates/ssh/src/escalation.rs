@@ -20,12 +20,12 @@ pub(super) enum LaunchMode {
     /// Run as the login user.
     Direct,
     /// Run as another user.
-    BecomeUser(Other),
+    BecomeUser(TargetUser),
 }
 
 /// The user to become and the method to use.
 #[derive(Clone, Debug)]
-pub(super) struct Other {
+pub(super) struct TargetUser {
     pub(super) user: String,
     method: Method,
     /// The password. Without one, the program must not prompt.
@@ -74,7 +74,7 @@ impl LaunchMode {
                 hint: Some("see become_user / ansible_become_user".to_owned()),
             });
         }
-        Ok(Self::BecomeUser(Other {
+        Ok(Self::BecomeUser(TargetUser {
             user: user.clone(),
             method: *method,
             password: password.clone(),
@@ -109,16 +109,16 @@ impl LaunchMode {
         self.other().is_some_and(|other| other.password.is_some())
     }
 
-    /// Returns the same escalation with a terminal, if `said` shows an unmet demand for one
+    /// Returns the same escalation with a terminal, if `output` shows an unmet demand for one
     /// (`requiretty` in sudoers(5)). The word "tty" appears in every translation of sudo's message.
     pub(super) fn with_terminal(&self, output: &str) -> Option<Self> {
         let other = self.other()?;
         let demanded = output.contains("tty") && output.contains(other.program());
-        let other = Other { terminal: true, ..other.clone() };
+        let other = TargetUser { terminal: true, ..other.clone() };
         (demanded && !self.on_terminal()).then_some(Self::BecomeUser(other))
     }
 
-    fn other(&self) -> Option<&Other> {
+    fn other(&self) -> Option<&TargetUser> {
         match self {
             Self::Direct => None,
             Self::BecomeUser(other) => Some(other),
@@ -137,7 +137,7 @@ impl LaunchMode {
     }
 }
 
-impl Other {
+impl TargetUser {
     fn program(&self) -> &'static str {
         match self.method {
             Method::Sudo => "sudo",
@@ -212,7 +212,7 @@ pub(super) async fn first_line(
         message: format!("lost the connection: {error}"),
         hint: None,
     };
-    let Some(Other { password: Some(password), .. }) = mode.other() else {
+    let Some(TargetUser { password: Some(password), .. }) = mode.other() else {
         return read_marker_line(pipe, &start.nonce, None)
             .await
             .map_err(lost)
@@ -284,7 +284,7 @@ pub(super) async fn launch_error(
     if let Some(other) = mode.other().filter(|other| text.contains(other.program())) {
         // If only one attempt is allowed, there is no second prompt.
         let wrong = ["incorrect password", "Authentication failed", "Authorization failed"];
-        if other.password.is_some() && wrong.iter().any(|words| text.contains(words)) {
+        if other.password.is_some() && wrong.iter().any(|phrase| text.contains(phrase)) {
             return other.wrong_password();
         }
         return other.refusal(&text);

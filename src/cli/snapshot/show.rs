@@ -84,10 +84,10 @@ pub(super) fn fetched(
     fetched: &StoredSnapshot,
     format: Format,
 ) -> Result<(), Failure> {
-    let StoredSnapshot { place, view } = fetched;
+    let StoredSnapshot { place: location, view } = fetched;
     let is_bundle = request.key.is_some();
     let text = format!(
-        "{} from {place}: verified, revision {}, {}\n{} {}",
+        "{} from {location}: verified, revision {}, {}\n{} {}",
         view.name,
         view.revision,
         bytes(view.bytes),
@@ -95,7 +95,7 @@ pub(super) fn fetched(
         request.file.display()
     );
     let value =
-        json!({ "where": place, "file": request.file, "bundle": is_bundle, "snapshot": view });
+        json!({ "where": location, "file": request.file, "bundle": is_bundle, "snapshot": view });
     print(format, &text, &value)
 }
 
@@ -116,7 +116,7 @@ fn print(format: Format, text: &str, value: &Json) -> Result<(), Failure> {
 /// Renders the snapshot table.
 fn text(found: &[StoredSnapshot], now_unix_s: u64) -> String {
     let mut rows = table(["NAME", "WHERE", "SIZE", "AGE", "REVISION", "CLUSTER", "VERIFIED"]);
-    for StoredSnapshot { place, view } in found {
+    for StoredSnapshot { place: location, view } in found {
         let known = |known: bool, text: String| if known { text } else { "-".to_owned() };
         let verified = match (&view.problem, view.verified_unix_s) {
             (Some(problem), _) => format!("WRONG: {problem}"),
@@ -125,7 +125,7 @@ fn text(found: &[StoredSnapshot], now_unix_s: u64) -> String {
         };
         rows.add_row([
             view.name.clone(),
-            place.clone(),
+            location.clone(),
             bytes(view.bytes),
             age(now_unix_s.saturating_sub(view.created_unix_s)),
             known(view.revision > 0, view.revision.to_string()),
@@ -142,14 +142,14 @@ mod tests {
 
     use super::*;
 
-    fn found(place: &str, name: &str, created_unix_s: u64) -> StoredSnapshot {
+    fn found(location: &str, name: &str, created_unix_s: u64) -> StoredSnapshot {
         let view = SnapshotView {
             name: name.to_owned(),
             created_unix_s,
             bytes: 2048,
             ..SnapshotView::default()
         };
-        StoredSnapshot { place: place.to_owned(), view }
+        StoredSnapshot { place: location.to_owned(), view }
     }
 
     #[test]

@@ -20,20 +20,20 @@ pub(super) fn plan_with(
     answer: impl Fn(&Read) -> ReadResult,
 ) -> Result<ModulePlan, String> {
     let spec = find(name).unwrap();
-    let mut world = HostState::default();
+    let mut host_state = HostState::default();
     for read in (spec.observe)(&input.args) {
         let observed = answer(&read);
-        world.insert(read, Ok(observed));
+        host_state.insert(read, Ok(observed));
     }
     loop {
-        match (spec.plan)(input, &world) {
+        match (spec.plan)(input, &host_state) {
             Ok(plan) => return Ok(plan),
             Err(PlanError::Failed(why)) => return Err(why),
             Err(PlanError::Missing(reads)) => {
                 for read in reads {
-                    assert!(!world.has(&read), "asked again for {read:?}");
+                    assert!(!host_state.has(&read), "asked again for {read:?}");
                     let observed = answer(&read);
-                    world.insert(read, Ok(observed));
+                    host_state.insert(read, Ok(observed));
                 }
             }
         }

@@ -59,7 +59,7 @@ impl TaskParser<'_> {
     fn tasks_file(
         &mut self,
         path: &str,
-        verb: &str,
+        keyword: &str,
         mark: &SourcePosition,
     ) -> Option<Vec<TaskItem>> {
         if self.within.len() >= DEPTH_MAX {
@@ -70,7 +70,7 @@ impl TaskParser<'_> {
         match find(self.source, &self.place.searched_for_tasks(), path) {
             Ok(file) => Some(self.items_of(&file)),
             Err(why) => {
-                self.notes.add(mark.finding(format!("cannot {verb} `{path}`: {why}")));
+                self.notes.add(mark.finding(format!("cannot {keyword} `{path}`: {why}")));
                 None
             }
         }

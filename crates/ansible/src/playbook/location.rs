@@ -37,13 +37,13 @@ pub struct PlaybookRole {
 impl TaskLocation {
     /// Iterates over this location and those that reference it, nearest first.
     pub fn chain(&self) -> impl Iterator<Item = &Self> {
-        std::iter::successors(Some(self), |place| place.from.as_deref())
+        std::iter::successors(Some(self), |location| location.from.as_deref())
     }
 
     /// Returns the enclosing roles, innermost first.
     pub fn roles(&self) -> Vec<&Arc<PlaybookRole>> {
         let mut roles: Vec<&Arc<PlaybookRole>> = Vec::new();
-        for role in self.chain().filter_map(|place| place.role.as_ref()) {
+        for role in self.chain().filter_map(|location| location.role.as_ref()) {
             if !roles.iter().any(|known| known.path == role.path) {
                 roles.push(role);
             }
@@ -64,7 +64,7 @@ impl TaskLocation {
     pub fn searched_for_tasks(&self) -> Vec<String> {
         let kinds = |role: &PlaybookRole| [format!("{}/tasks", role.path), role.path.clone()];
         let roles: Vec<String> = self.roles().into_iter().flat_map(|role| kinds(role)).collect();
-        unique(self.chain().map(|place| place.directory.clone()).chain(roles))
+        unique(self.chain().map(|location| location.directory.clone()).chain(roles))
     }
 }
 

@@ -45,11 +45,11 @@ impl PlaybookParser<'_> {
         let root = document.root();
         match &root.value {
             Value::Seq(items) => {
-                let place = Arc::new(TaskLocation {
+                let location = Arc::new(TaskLocation {
                     directory: file.directory.clone(),
                     ..TaskLocation::default()
                 });
-                items.iter().flat_map(|item| self.entry(item, &place)).collect()
+                items.iter().flat_map(|item| self.entry(item, &location)).collect()
             }
             Value::Null => {
                 let mark = SourcePosition::new(file.name.as_str(), 1, 1);
@@ -66,15 +66,15 @@ impl PlaybookParser<'_> {
         }
     }
 
-    fn entry(&mut self, node: &Node, place: &Arc<TaskLocation>) -> Vec<Play> {
+    fn entry(&mut self, node: &Node, location: &Arc<TaskLocation>) -> Vec<Play> {
         let entries = node.as_map().unwrap_or_default();
         let import = entries
             .iter()
             .find(|entry| entry.key.trim_start_matches("ansible.builtin.") == "import_playbook");
         if let Some(import) = import {
-            return self.import(import, entries, place);
+            return self.import(import, entries, location);
         }
-        let mut reader = TaskParser::new(self.source, Arc::clone(place));
+        let mut reader = TaskParser::new(self.source, Arc::clone(location));
         let play = play(&mut reader, node);
         self.findings.extend(reader.notes.findings);
         vec![play]
@@ -85,9 +85,9 @@ impl PlaybookParser<'_> {
         &mut self,
         import: &Entry,
         entries: &[Entry],
-        place: &Arc<TaskLocation>,
+        location: &Arc<TaskLocation>,
     ) -> Vec<Play> {
-        let mut reader = TaskParser::new(self.source, Arc::clone(place));
+        let mut reader = TaskParser::new(self.source, Arc::clone(location));
         let mut keywords = Inherited::default();
         for entry in entries.iter().filter(|entry| entry.key != import.key) {
             match &*entry.key {
@@ -107,7 +107,7 @@ impl PlaybookParser<'_> {
         } else if self.depth >= IMPORT_DEPTH_MAX {
             Err(format!("playbooks import each other more than {IMPORT_DEPTH_MAX} deep"))
         } else {
-            self.find(&name, place).map_err(|why| format!("cannot import `{name}`: {why}"))
+            self.find(&name, location).map_err(|why| format!("cannot import `{name}`: {why}"))
         };
         let file = match file {
             Ok(file) => file,
@@ -128,13 +128,13 @@ impl PlaybookParser<'_> {
     }
 
     /// Finds a playbook next to the current one or in a collection.
-    fn find(&self, name: &str, place: &TaskLocation) -> Result<SourceFile, String> {
-        let mut candidates = vec![join(&place.directory, name)];
+    fn find(&self, name: &str, location: &TaskLocation) -> Result<SourceFile, String> {
+        let mut candidates = vec![join(&location.directory, name)];
         if let [space, collection, book] = name.splitn(3, '.').collect::<Vec<_>>().as_slice() {
             let inside = format!("ansible_collections/{space}/{collection}/playbooks/{book}");
-            for place in self.source.collections() {
+            for location in self.source.collections() {
                 candidates.extend(
-                    ["", ".yml", ".yaml"].map(|end| join(&place, &format!("{inside}{end}"))),
+                    ["", ".yml", ".yaml"].map(|end| join(&location, &format!("{inside}{end}"))),
                 );
             }
         }

@@ -233,8 +233,8 @@ impl TaskParser<'_> {
         name: Option<&str>,
         mark: &SourcePosition,
     ) -> Vec<TaskItem> {
-        let place = join(path, kind);
-        if let Some(file) = self.role_file(&place, name.unwrap_or("main")) {
+        let location = join(path, kind);
+        if let Some(file) = self.role_file(&location, name.unwrap_or("main")) {
             return self.items_of(&file);
         }
         if let Some(name) = name {
@@ -273,14 +273,14 @@ impl TaskParser<'_> {
         ]);
         let tags = vec!["always".to_owned()];
         let inherited = Inherited { tags, ..Inherited::default() };
-        let place = Arc::clone(&self.place);
+        let location = Arc::clone(&self.place);
         Some(TaskItem::Task(Box::new(Task::plain(
             mark.clone(),
             name,
             module,
             args,
             inherited,
-            place,
+            location,
         ))))
     }
 }

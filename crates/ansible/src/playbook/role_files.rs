@@ -25,14 +25,14 @@ pub(super) struct RoleMeta {
 impl TaskParser<'_> {
     /// Finds the directory of the role `name`.
     pub(super) fn role_path(&self, name: &str) -> Option<String> {
-        let playbook = self.place.chain().last().map(|place| place.directory.clone());
+        let playbook = self.place.chain().last().map(|location| location.directory.clone());
         let playbook = playbook.unwrap_or_default();
         let mut candidates = Vec::new();
         let collections = self.source.collections();
         let of_collection = |collection: &str, role: &str| -> Vec<String> {
             let inside =
                 format!("ansible_collections/{}/roles/{role}", collection.replace('.', "/"));
-            collections.iter().map(|place| join(place, &inside)).collect()
+            collections.iter().map(|location| join(location, &inside)).collect()
         };
         let parts: Vec<&str> = name.splitn(3, '.').collect();
         if let [space, collection, role] = parts.as_slice()
@@ -45,11 +45,11 @@ impl TaskParser<'_> {
             candidates.extend(of_collection(collection, name));
         }
         candidates.push(join(&join(&playbook, "roles"), name));
-        candidates.extend(self.source.roles().iter().map(|place| join(place, name)));
+        candidates.extend(self.source.roles().iter().map(|location| join(location, name)));
         let outer = self.place.roles();
         candidates.extend(outer.iter().map(|role| join(&directory(&role.path), name)));
         candidates.push(join(&playbook, name));
-        candidates.into_iter().find(|place| self.source.list(place).is_some())
+        candidates.into_iter().find(|location| self.source.list(location).is_some())
     }
 
     /// Reads the file `name` in `directory`, trying each extension.
@@ -72,14 +72,14 @@ impl TaskParser<'_> {
         name: &str,
         mark: &SourcePosition,
     ) -> VarLayer {
-        let place = join(path, kind);
-        let below = join(&place, name);
+        let location = join(path, kind);
+        let below = join(&location, name);
         let mut files: Vec<SourceFile> = Vec::new();
         for each in self.source.list(&below).unwrap_or_default() {
             files.extend(self.source.read(&join(&below, &each)).ok().flatten());
         }
         if files.is_empty() {
-            files.extend(self.role_file(&place, name));
+            files.extend(self.role_file(&location, name));
         }
         if files.is_empty() && name != "main" {
             self.notes.add(mark.finding(format!("the role has no file `{kind}/{name}`")));
@@ -97,8 +97,8 @@ impl TaskParser<'_> {
     /// Reads the metadata of the role at `path`.
     pub(super) fn meta(&mut self, path: &str) -> RoleMeta {
         let mut meta = RoleMeta::default();
-        let place = join(path, "meta");
-        if let Some(file) = self.role_file(&place, "main") {
+        let location = join(path, "meta");
+        if let Some(file) = self.role_file(&location, "main") {
             let (document, findings) = k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);
             self.notes.findings.extend(findings);
             let root = document.as_ref().map(k3sup_rs_core::yaml::Document::root);
@@ -110,7 +110,7 @@ impl TaskParser<'_> {
                 get("allow_duplicates").is_some_and(|node| node.to_json() == json!(true));
             meta.specs = get("argument_specs").cloned();
         }
-        if let Some(file) = self.role_file(&place, "argument_specs") {
+        if let Some(file) = self.role_file(&location, "argument_specs") {
             let (document, findings) = k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);
             self.notes.findings.extend(findings);
             let document = document.as_ref();

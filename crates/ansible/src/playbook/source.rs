@@ -41,10 +41,10 @@ pub trait PlaybookSource {
         Vec::new()
     }
 
-    /// Returns the source code of the external module `name` for tasks at `place`. The error
+    /// Returns the source code of the external module `name` for tasks at `location`. The error
     /// explains why it was not found and what to install.
-    fn module(&self, name: &str, place: &TaskLocation) -> Result<String, String> {
-        let _ = place;
+    fn module(&self, name: &str, location: &TaskLocation) -> Result<String, String> {
+        let _ = location;
         Err(format!("`{name}` is not built in"))
     }
 }

@@ -42,11 +42,11 @@ pub(super) struct TaskParser<'a> {
 }
 
 impl<'a> TaskParser<'a> {
-    pub(super) fn new(source: &'a dyn PlaybookSource, place: Arc<TaskLocation>) -> Self {
+    pub(super) fn new(source: &'a dyn PlaybookSource, location: Arc<TaskLocation>) -> Self {
         Self {
             notes: FindingCollector::default(),
             source,
-            place,
+            place: location,
             within: Vec::new(),
             module_defaults: Vec::new(),
             collections: Vec::new(),

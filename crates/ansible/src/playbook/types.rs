@@ -237,7 +237,7 @@ impl Task {
         module: &'static ModuleSpec,
         args: Map<String, Json>,
         inherited: Inherited,
-        place: Arc<TaskLocation>,
+        location: Arc<TaskLocation>,
     ) -> Self {
         Self {
             mark,
@@ -256,7 +256,7 @@ impl Task {
             changed_when: None,
             failed_when: None,
             background: None,
-            place,
+            place: location,
             later: None,
         }
     }

@@ -282,8 +282,8 @@ fn has_template(text: &str) -> bool {
 pub(super) fn evaluate_json(scope: &TemplateScope, json: &Json) -> Result<Value, TemplateError> {
     match json {
         Json::String(text) if has_template(text) => {
-            let kept = double_backslashes(text, scope.env.syntax());
-            let text = kept.as_deref().unwrap_or(text);
+            let escaped = double_backslashes(text, scope.env.syntax());
+            let text = escaped.as_deref().unwrap_or(text);
             match single_expression(text) {
                 Some(inner) if scope.env.compile_expression(inner).is_ok() => {
                     let value = evaluate_expression(scope, inner)?;
@@ -300,14 +300,14 @@ pub(super) fn evaluate_json(scope: &TemplateScope, json: &Json) -> Result<Value,
             }
         }
         Json::Array(items) => {
-            let mut kept = Vec::with_capacity(items.len());
+            let mut escaped = Vec::with_capacity(items.len());
             for item in items {
                 let item = evaluate_json(scope, item)?;
                 if item.as_str() != Some(OMIT) {
-                    kept.push(item);
+                    escaped.push(item);
                 }
             }
-            Ok(Value::from(kept))
+            Ok(Value::from(escaped))
         }
         Json::Object(map) => {
             match tagged(map) {
@@ -399,7 +399,7 @@ fn retry_with_rewrites<T>(
             scope.to_mut().env = Arc::new(env);
             continue;
         }
-        let mentions = |words: &str| error.message.contains(words);
+        let mentions = |phrase: &str| error.message.contains(phrase);
         let before = rewritten.map(|(wanted, _)| wanted);
         let mut wanted = before.unwrap_or_default();
         wanted.times |= mentions("- operator");

@@ -63,7 +63,7 @@ fn set_search_loader(env: &mut Environment<'static>, scope: TemplateScope, direc
         }
         let places = search_path(&scope).into_iter().chain([directory.clone()]);
         let found = places
-            .flat_map(|place| [format!("{place}/templates/{name}"), format!("{place}/{name}")])
+            .flat_map(|dir| [format!("{dir}/templates/{name}"), format!("{dir}/{name}")])
             .find(|path| outside.look(Path::new(path)).is_some_and(|entry| entry.is_file));
         let Some(path) = found else {
             return Ok(scope.env.get_template(name).ok().map(|other| other.source().to_owned()));

@@ -17,19 +17,19 @@ fn format_plan(plan: &BootstrapPlan) -> String {
     plan.steps.iter().map(step).collect::<Vec<_>>().join("; ")
 }
 
-fn run(world: &mut SimulatedCluster) -> BootstrapPlan {
-    let plan = decide(&world.observe(), false).unwrap();
+fn run(simulation: &mut SimulatedCluster) -> BootstrapPlan {
+    let plan = decide(&simulation.observe(), false).unwrap();
     for step in &plan.steps {
-        assert!(world.execute(step), "{step:?} in {world:?}");
+        assert!(simulation.execute(step), "{step:?} in {simulation:?}");
     }
     plan
 }
 
 /// Returns a cluster of three running servers.
 fn cluster() -> SimulatedCluster {
-    let mut world = SimulatedCluster::new(3);
-    run(&mut world);
-    world
+    let mut simulation = SimulatedCluster::new(3);
+    run(&mut simulation);
+    simulation
 }
 
 #[test]
@@ -50,68 +50,68 @@ fn running_cluster_needs_no_steps() {
 
 #[test]
 fn the_first_server_without_its_disk_joins_the_others() {
-    let mut world = cluster();
-    *world.server("server1") =
+    let mut simulation = cluster();
+    *simulation.server("server1") =
         super::simulation::SimulatedServer { reachable: true, ..Default::default() };
     assert_eq!(
-        format_plan(&run(&mut world)),
+        format_plan(&run(&mut simulation)),
         "server2: None; server3: None; server1: Join via server2 (replaces a member)"
     );
-    assert_eq!((world.founded, world.members.len()), (1, 1));
-    assert_eq!(world.members.values().next().unwrap().len(), 3);
+    assert_eq!((simulation.founded, simulation.members.len()), (1, 1));
+    assert_eq!(simulation.members.values().next().unwrap().len(), 3);
 }
 
 #[test]
 fn stopped_servers_with_data_start_first() {
-    let mut world = cluster();
+    let mut simulation = cluster();
     for name in ["server1", "server2", "server3"] {
-        world.server(name).running = false;
+        simulation.server(name).running = false;
     }
-    world.server("server2").disk = None;
+    simulation.server("server2").disk = None;
     assert_eq!(
-        format_plan(&run(&mut world)),
+        format_plan(&run(&mut simulation)),
         "server1: Start; server3: Start; server2: Join via server1"
     );
 }
 
 #[test]
 fn interrupted_run_resumes() {
-    let mut world = SimulatedCluster::new(3);
-    let plan = decide(&world.observe(), false).unwrap();
-    assert!(world.execute(&plan.steps[0]));
+    let mut simulation = SimulatedCluster::new(3);
+    let plan = decide(&simulation.observe(), false).unwrap();
+    assert!(simulation.execute(&plan.steps[0]));
     assert_eq!(
-        format_plan(&decide(&world.observe(), false).unwrap()),
+        format_plan(&decide(&simulation.observe(), false).unwrap()),
         "server1: None; server2: Join via server1; server3: Join via server1"
     );
 }
 
 #[test]
 fn an_unreachable_server_may_hold_the_cluster() {
-    let mut world = SimulatedCluster::new(3);
-    world.server("server2").reachable = false;
-    let findings = decide(&world.observe(), false).unwrap_err();
+    let mut simulation = SimulatedCluster::new(3);
+    simulation.server("server2").reachable = false;
+    let findings = decide(&simulation.observe(), false).unwrap_err();
     assert_eq!(findings[0].rule, SafetyRule::MayHaveData);
     assert!(findings[0].message.contains("server2"));
-    let plan = decide(&world.observe(), true).unwrap();
+    let plan = decide(&simulation.observe(), true).unwrap();
     assert_eq!(format_plan(&plan), "server1: Init; server2: Absent; server3: Join via server1");
 }
 
 #[test]
 fn an_unreachable_member_is_left_as_it_is() {
-    let mut world = cluster();
-    world.server("server3").reachable = false;
-    world.server("server3").running = false;
-    let plan = decide(&world.observe(), false).unwrap();
+    let mut simulation = cluster();
+    simulation.server("server3").reachable = false;
+    simulation.server("server3").running = false;
+    let plan = decide(&simulation.observe(), false).unwrap();
     assert_eq!(format_plan(&plan), "server1: None; server2: None; server3: Absent");
     assert_eq!(plan.warnings[0].rule, SafetyRule::LeftOut);
 }
 
 #[test]
 fn two_clusters_are_never_merged() {
-    let mut world = cluster();
-    world.server("server3").disk = Some(("ff".into(), "fe".into()));
-    world.server("server3").running = false;
-    let findings = decide(&world.observe(), false).unwrap_err();
+    let mut simulation = cluster();
+    simulation.server("server3").disk = Some(("ff".into(), "fe".into()));
+    simulation.server("server3").running = false;
+    let findings = decide(&simulation.observe(), false).unwrap_err();
     assert_eq!(findings[0].rule, SafetyRule::TwoClusters);
     assert_eq!(
         findings[0].message,
@@ -121,12 +121,12 @@ fn two_clusters_are_never_merged() {
 
 #[test]
 fn a_removed_member_sets_its_data_aside() {
-    let mut world = cluster();
-    let member = world.server("server3").disk.clone().unwrap().1;
-    world.server("server3").running = false;
-    world.members.values_mut().for_each(|members| members.retain(|id, _| *id != member));
+    let mut simulation = cluster();
+    let member = simulation.server("server3").disk.clone().unwrap().1;
+    simulation.server("server3").running = false;
+    simulation.members.values_mut().for_each(|members| members.retain(|id, _| *id != member));
     assert_eq!(
-        format_plan(&decide(&world.observe(), false).unwrap()),
+        format_plan(&decide(&simulation.observe(), false).unwrap()),
         "server1: None; server2: None; server3: Rejoin via server1"
     );
 }
@@ -151,12 +151,12 @@ fn member_removed_from_an_unknown_cluster_is_refused() {
 
 #[test]
 fn unrecoverable_quorum_is_refused_with_voter_counts() {
-    let mut world = cluster();
+    let mut simulation = cluster();
     for name in ["server2", "server3"] {
-        *world.server(name) =
+        *simulation.server(name) =
             super::simulation::SimulatedServer { reachable: true, ..Default::default() };
     }
-    let findings = decide(&world.observe(), false).unwrap_err();
+    let findings = decide(&simulation.observe(), false).unwrap_err();
     assert_eq!(findings[0].rule, SafetyRule::QuorumLost);
     assert!(findings[0].message.contains("3 voters and needs 2 of them; only 1"));
 }
@@ -173,11 +173,14 @@ fn different_cas_are_refused() {
 fn an_even_number_of_servers_and_unknown_members_are_warned_about() {
     let plan = decide(&SimulatedCluster::new(2).observe(), false).unwrap();
     assert_eq!(plan.warnings[0].rule, SafetyRule::EvenServers);
-    let mut world = cluster();
-    world.servers.remove("server3");
-    world.servers.remove("server2");
-    let rules: Vec<SafetyRule> =
-        decide(&world.observe(), false).unwrap_err().iter().map(|finding| finding.rule).collect();
+    let mut simulation = cluster();
+    simulation.servers.remove("server3");
+    simulation.servers.remove("server2");
+    let rules: Vec<SafetyRule> = decide(&simulation.observe(), false)
+        .unwrap_err()
+        .iter()
+        .map(|finding| finding.rule)
+        .collect();
     assert_eq!(rules, [SafetyRule::QuorumLost]);
 }
 
@@ -192,34 +195,34 @@ proptest! {
         wiped in proptest::collection::vec(any::<bool>(), 5),
         cuts in proptest::collection::vec((0_usize..6, any::<bool>()), 0..4),
     ) {
-        let mut world = SimulatedCluster::new(count);
+        let mut simulation = SimulatedCluster::new(count);
         if founded {
-            run(&mut world);
+            run(&mut simulation);
             // Lose at most as many disks as the cluster tolerates.
             let mut may_lose = (count - 1) / 2;
             for (n, name) in (1..=count).map(|n| format!("server{n}")).enumerate() {
-                world.server(&name).running &= !stopped[n];
+                simulation.server(&name).running &= !stopped[n];
                 if wiped[n] && may_lose > 0 {
                     may_lose -= 1;
-                    world.server(&name).disk = None;
-                    world.server(&name).running = false;
+                    simulation.server(&name).disk = None;
+                    simulation.server(&name).running = false;
                 }
             }
         }
         for (cut, in_the_middle) in cuts {
-            let plan = decide(&world.observe(), false).unwrap();
+            let plan = decide(&simulation.observe(), false).unwrap();
             for step in plan.steps.iter().take(cut) {
-                prop_assert!(world.execute(step));
+                prop_assert!(simulation.execute(step));
             }
             if let Some(step) = plan.steps.get(cut).filter(|_| in_the_middle) {
-                world.start_and_interrupt(step);
+                simulation.start_and_interrupt(step);
             }
         }
-        run(&mut world);
-        prop_assert!(decide(&world.observe(), false).unwrap().is_settled());
-        prop_assert_eq!(world.founded, 1);
-        prop_assert_eq!(world.members.len(), 1);
-        prop_assert_eq!(world.members.values().next().unwrap().len(), count);
+        run(&mut simulation);
+        prop_assert!(decide(&simulation.observe(), false).unwrap().is_settled());
+        prop_assert_eq!(simulation.founded, 1);
+        prop_assert_eq!(simulation.members.len(), 1);
+        prop_assert_eq!(simulation.members.values().next().unwrap().len(), count);
     }
 }
 

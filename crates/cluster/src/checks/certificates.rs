@@ -9,15 +9,15 @@ const DAY_S: u64 = 86_400;
 
 /// Returns, for each host, one finding per certificate that expires soon, or else one with the
 /// shortest remaining validity.
-pub(super) fn check(scene: &ClusterFacts) -> Vec<Finding> {
+pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     let of = |host: &HostObservation| -> Vec<Finding> {
-        let found = host_certificates(scene, host).into_iter();
+        let found = host_certificates(cluster, host).into_iter();
         found.map(|found| found.on(&host.name)).collect()
     };
-    scene.hosts.iter().flat_map(of).collect()
+    cluster.hosts.iter().flat_map(of).collect()
 }
 
-fn host_certificates(scene: &ClusterFacts, host: &HostObservation) -> Vec<Finding> {
+fn host_certificates(cluster: &ClusterFacts, host: &HostObservation) -> Vec<Finding> {
     let own = &host.certificates;
     let certificates = match (&host.view, own.is_empty()) {
         (Some(view), true) => &view.certificates,
@@ -27,29 +27,29 @@ fn host_certificates(scene: &ClusterFacts, host: &HostObservation) -> Vec<Findin
         return Vec::new();
     };
     let findings: Vec<Finding> =
-        certificates.iter().filter_map(|one| check_expiry(scene, host, one)).collect();
+        certificates.iter().filter_map(|one| check_expiry(cluster, host, one)).collect();
     if findings.is_empty() {
-        let days = first.saturating_sub(scene.now_unix_s) / DAY_S;
+        let days = first.saturating_sub(cluster.now_unix_s) / DAY_S;
         return vec![Finding::good(Check::Certificates, format!("{days} days"))];
     }
     findings
 }
 
 fn check_expiry(
-    scene: &ClusterFacts,
+    cluster: &ClusterFacts,
     host: &HostObservation,
     one: &CertificateView,
 ) -> Option<Finding> {
     let is_ca = one.subject == one.issuer || one.file.ends_with("-ca.crt");
-    let left_s = one.not_after_unix_s.checked_sub(scene.now_unix_s);
+    let left_s = one.not_after_unix_s.checked_sub(cluster.now_unix_s);
     let action = if is_ca {
-        scene.distribution.profile().renew_ca_hint.to_owned()
+        cluster.distribution.profile().renew_ca_hint.to_owned()
     } else {
-        renew(scene, host)
+        renew(cluster, host)
     };
     let file = format!("{}/{}", host.data_dir, one.file);
     let Some(days) = left_s.map(|left| left / DAY_S) else {
-        let days_expired = (scene.now_unix_s - one.not_after_unix_s) / DAY_S;
+        let days_expired = (cluster.now_unix_s - one.not_after_unix_s) / DAY_S;
         let message = format!("the certificate {file} expired {days_expired} days ago");
         return Some(Finding::bad(Check::Certificates, "over", message).action(action));
     };
@@ -62,7 +62,7 @@ fn check_expiry(
 
 /// Returns the advice for renewing a leaf certificate. Leaves are reissued at startup when fewer
 /// than 120 days remain.
-fn renew(scene: &ClusterFacts, host: &HostObservation) -> String {
+fn renew(cluster: &ClusterFacts, host: &HostObservation) -> String {
     match (host.is_lab(), host.service_name.as_str()) {
         (false, service) if !service.is_empty() => {
             format!(
@@ -73,7 +73,7 @@ fn renew(scene: &ClusterFacts, host: &HostObservation) -> String {
         _ => format!(
             "k3sup-rs lab stop {0} && k3sup-rs lab start {0}; then {1}",
             host.name,
-            scene.command("up")
+            cluster.command("up")
         ),
     }
 }
@@ -108,7 +108,7 @@ mod tests {
             certificates,
             ..HostObservation::default()
         };
-        let scene = ClusterFacts {
+        let cluster = ClusterFacts {
             distribution,
             hosts: vec![host],
             now_unix_s: NOW,
@@ -117,7 +117,7 @@ mod tests {
         let summarize = |found: Finding| {
             (found.severity, format!("{} {}", found.value, found.action.unwrap_or_default()))
         };
-        check(&scene).into_iter().map(summarize).collect()
+        check(&cluster).into_iter().map(summarize).collect()
     }
 
     #[test]
@@ -162,7 +162,8 @@ mod tests {
         let view =
             ClusterView { certificates: vec![certificate("a.crt", 200)], ..ClusterView::default() };
         let host = HostObservation { view: Some(view), ..HostObservation::default() };
-        let scene = ClusterFacts { hosts: vec![host], now_unix_s: NOW, ..ClusterFacts::default() };
-        assert_eq!(check(&scene)[0].value, "200 days");
+        let cluster =
+            ClusterFacts { hosts: vec![host], now_unix_s: NOW, ..ClusterFacts::default() };
+        assert_eq!(check(&cluster)[0].value, "200 days");
     }
 }

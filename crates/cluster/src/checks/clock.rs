@@ -6,8 +6,8 @@ use super::limits::{SKEW_REFUSED_MS, SKEW_WARNED_MS};
 
 /// Returns one finding for each host whose clock was read. The reference is the median, not the
 /// control node's clock, so one wrong clock does not make all others look wrong.
-pub(super) fn check(scene: &ClusterFacts) -> Vec<Finding> {
-    let clocks = scene.hosts.iter().filter_map(|host| Some((host, host.clock?)));
+pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
+    let clocks = cluster.hosts.iter().filter_map(|host| Some((host, host.clock?)));
     let mut sorted: Vec<i64> = clocks.clone().map(|(_, clock)| clock.ahead_ms).collect();
     sorted.sort_unstable();
     // With an even count, use the earlier middle value: there is no way to tell which of two clocks

@@ -6,32 +6,32 @@ use crate::safety::{SafetyFinding, SafetyRule};
 use crate::view::{Datastore, DiskView};
 
 /// Runs all checks of this module.
-pub(super) fn check(scene: &ClusterFacts) -> Vec<Finding> {
-    let inspected = scene.servers().filter(|host| host.lost.is_none());
+pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
+    let inspected = cluster.servers().filter(|host| host.lost.is_none());
     let mut findings: Vec<Finding> =
-        inspected.map(|host| check_existing_data(scene, host)).collect();
-    findings.extend(scene.safety.iter().filter_map(safety));
+        inspected.map(|host| check_existing_data(cluster, host)).collect();
+    findings.extend(cluster.safety.iter().filter_map(safety));
     let has = |check: Check| findings.iter().any(|found| found.check == check);
     if !has(Check::Servers) {
-        let count = scene.servers().count();
+        let count = cluster.servers().count();
         findings.push(Finding::good(Check::Servers, count.to_string()));
     }
-    findings.extend(scene.differences.iter().map(|difference| {
+    findings.extend(cluster.differences.iter().map(|difference| {
         Finding::bad(Check::Settings, "different", difference.clone())
             .action("set it once for the group `servers` in the inventory, not on individual hosts")
     }));
-    if scene.differences.is_empty() {
+    if cluster.differences.is_empty() {
         findings.push(Finding::good(Check::Settings, "equal"));
     }
     findings
 }
 
-fn check_existing_data(scene: &ClusterFacts, host: &HostObservation) -> Finding {
+fn check_existing_data(cluster: &ClusterFacts, host: &HostObservation) -> Finding {
     let Some(disk) = &host.disk else {
         return Finding::good(Check::Data, "none").on(&host.name);
     };
     let value = describe_data(disk);
-    let foreign = scene.ca_hash.as_ref().zip(disk.ca_hash.as_ref());
+    let foreign = cluster.ca_hash.as_ref().zip(disk.ca_hash.as_ref());
     let foreign = foreign.is_some_and(|(known, own)| known != own) && !disk.removed;
     if foreign {
         let message = format!(
@@ -40,7 +40,7 @@ fn check_existing_data(scene: &ClusterFacts, host: &HostObservation) -> Finding 
         );
         let action = format!(
             "use the inventory and token of that cluster, or discard the data: {} --limit {}",
-            scene.command("reset"),
+            cluster.command("reset"),
             host.name
         );
         return Finding::bad(Check::Data, value, message).action(action).on(&host.name);
@@ -105,8 +105,8 @@ mod tests {
         }
     }
 
-    fn one(scene: &ClusterFacts, check: Check) -> Finding {
-        super::check(scene).into_iter().find(|found| found.check == check).unwrap()
+    fn one(cluster: &ClusterFacts, check: Check) -> Finding {
+        super::check(cluster).into_iter().find(|found| found.check == check).unwrap()
     }
 
     #[test]
@@ -120,25 +120,26 @@ mod tests {
             (Some(removed), "removed member"),
             (Some(dqlite), "Dqlite"),
         ] {
-            let scene = ClusterFacts { hosts: vec![server("s1", disk)], ..ClusterFacts::default() };
-            assert_eq!(one(&scene, Check::Data).value, expected);
+            let cluster =
+                ClusterFacts { hosts: vec![server("s1", disk)], ..ClusterFacts::default() };
+            assert_eq!(one(&cluster, Check::Data).value, expected);
         }
     }
 
     #[test]
     fn another_clusters_data_is_refused_and_cannot_be_forced() {
         let hosts = vec![server("s1", Some(disk("c1", "aa")))];
-        let mut scene =
+        let mut cluster =
             ClusterFacts { hosts, ca_hash: Some("aa".to_owned()), ..ClusterFacts::default() };
-        assert_eq!(one(&scene, Check::Data).severity, Severity::Good);
-        scene.ca_hash = Some("bb".to_owned());
-        let found = one(&scene, Check::Data);
+        assert_eq!(one(&cluster, Check::Data).severity, Severity::Good);
+        cluster.ca_hash = Some("bb".to_owned());
+        let found = one(&cluster, Check::Data);
         assert!(found.stops(true));
         assert_eq!(found.exit_code(), ExitCode::Refused);
         assert!(found.message.contains("another cluster (c1)"), "{}", found.message);
-        scene.hosts[0].disk.as_mut().unwrap().removed = true;
+        cluster.hosts[0].disk.as_mut().unwrap().removed = true;
         assert_eq!(
-            one(&scene, Check::Data).severity,
+            one(&cluster, Check::Data).severity,
             Severity::Good,
             "a removed member belongs to no cluster"
         );
@@ -166,10 +167,11 @@ mod tests {
     #[test]
     fn different_settings_are_wrong_input() {
         let hosts = vec![server("s1", None)];
-        let mut scene = ClusterFacts { hosts, ..ClusterFacts::default() };
-        assert_eq!(one(&scene, Check::Settings).value, "equal");
-        scene.differences = vec!["`service-cidr` must be equal on all servers: a on s1".to_owned()];
-        let found = one(&scene, Check::Settings);
+        let mut cluster = ClusterFacts { hosts, ..ClusterFacts::default() };
+        assert_eq!(one(&cluster, Check::Settings).value, "equal");
+        cluster.differences =
+            vec!["`service-cidr` must be equal on all servers: a on s1".to_owned()];
+        let found = one(&cluster, Check::Settings);
         assert!(found.stops(true));
         assert_eq!(found.exit_code(), ExitCode::BadInput);
     }

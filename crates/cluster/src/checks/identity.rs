@@ -6,31 +6,31 @@ use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
 
 /// Returns one finding for each value that a host shares, or a passing finding if it shares none.
-pub(super) fn check(scene: &ClusterFacts) -> Vec<Finding> {
+pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     let address = |host: &HostObservation| host.node_ip.clone();
     let machine =
         |host: &HostObservation| host.facts.as_ref().map(|facts| facts.machine_id.clone());
     let hostname = |host: &HostObservation| host.facts.as_ref().map(|facts| facts.hostname.clone());
-    let mut findings = shared(scene, &address, |value, others| {
+    let mut findings = shared(cluster, &address, |value, others| {
         let message = format!("its address {value} is also used by {others}");
         Finding::bad(Check::Identity, value, message).forceable().action(
             "set `node_ip` to each host's own address, or remove one host from the inventory",
         )
     });
-    findings.extend(shared(scene, &machine, |value, others| {
+    findings.extend(shared(cluster, &machine, |value, others| {
         let short = value.get(..8).unwrap_or(value);
         let message = format!("its machine id {short}… is also used by {others}: they are clones");
         let action = "`rm /etc/machine-id && systemd-machine-id-setup`, then reboot";
         Finding::bad(Check::Identity, format!("id {short}"), message).forceable().action(action)
     }));
-    findings.extend(shared(scene, &hostname, |value, others| {
+    findings.extend(shared(cluster, &hostname, |value, others| {
         let message = format!("its host name {value} is also used by {others}");
         Finding::warning(Check::Identity, value, message).action(
             "give each host a unique name with `hostnamectl set-hostname`; nodes are \
                  named as in the inventory",
         )
     }));
-    for host in scene.hosts.iter().filter(|host| host.facts.is_some()) {
+    for host in cluster.hosts.iter().filter(|host| host.facts.is_some()) {
         let is_fine = !findings.iter().any(|found| found.host.as_ref() == Some(&host.name));
         if is_fine {
             findings.push(Finding::good(Check::Identity, "unique").on(&host.name));
@@ -41,12 +41,12 @@ pub(super) fn check(scene: &ClusterFacts) -> Vec<Finding> {
 
 /// Returns a finding for each host that shares a value with another host. Empty values are ignored.
 fn shared(
-    scene: &ClusterFacts,
+    cluster: &ClusterFacts,
     value_of: &dyn Fn(&HostObservation) -> Option<String>,
     make_finding: impl Fn(&str, &str) -> Finding,
 ) -> Vec<Finding> {
     let mut owners: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for host in &scene.hosts {
+    for host in &cluster.hosts {
         if let Some(value) = value_of(host).filter(|value| !value.is_empty()) {
             owners.entry(value).or_default().push(&host.name);
         }

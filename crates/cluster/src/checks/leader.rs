@@ -14,12 +14,12 @@ use super::symptoms::{SLOWDOWN_CAUSES, Symptoms};
 use super::text::{ms, time};
 
 /// Checks the disk latency of running members, using their own metrics.
-pub(super) fn disks(scene: &ClusterFacts) -> Vec<Finding> {
+pub(super) fn disks(cluster: &ClusterFacts) -> Vec<Finding> {
     let of = |host: &HostObservation| {
         let counters = host.counters.as_ref()?;
         check_write_latency(host, counters).map(|found| found.on(&host.name))
     };
-    scene.servers().filter_map(of).collect()
+    cluster.servers().filter_map(of).collect()
 }
 
 fn check_write_latency(host: &HostObservation, counters: &Counters) -> Option<Finding> {
@@ -45,44 +45,47 @@ fn check_write_latency(host: &HostObservation, counters: &Counters) -> Option<Fi
 }
 
 /// Checks that there is a leader and that it is stable.
-pub(super) fn check(scene: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Finding> {
+pub(super) fn check(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
-    findings.extend(missing(scene, symptoms));
-    findings.extend(changes(scene, symptoms));
+    findings.extend(missing(cluster, symptoms));
+    findings.extend(changes(cluster, symptoms));
     findings
 }
 
 /// Detects a healthy majority that has no leader.
-fn missing(scene: &ClusterFacts, symptoms: &Symptoms<'_>) -> Option<Finding> {
-    let view = best_view(scene).filter(|view| view.leader_id.is_none())?;
+fn missing(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Option<Finding> {
+    let view = best_view(cluster).filter(|view| view.leader_id.is_none())?;
     let voters = view.members.iter().filter(|member| member.voter);
     let healthy = voters.clone().filter(|member| member.healthy).count();
     if view.members.is_empty() || healthy < quorum(voters.count()) {
         return None;
     }
     let message =
-        format!("there is no leader although a majority responds; {}", causes(scene, symptoms));
-    Some(Finding::bad(Check::Leader, "none", message).action(logs(scene)))
+        format!("there is no leader although a majority responds; {}", causes(cluster, symptoms));
+    Some(Finding::bad(Check::Leader, "none", message).action(logs(cluster)))
 }
 
-fn changes(scene: &ClusterFacts, symptoms: &Symptoms<'_>) -> Option<Finding> {
+fn changes(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Option<Finding> {
     // The first leader that a member sees does not count as a change.
     let seen = |host: &HostObservation| {
         let counters = host.counters.as_ref().filter(|counters| counters.started_unix_s > 0)?;
-        let up_s = scene.now_unix_s.saturating_sub(counters.started_unix_s).max(1);
+        let up_s = cluster.now_unix_s.saturating_sub(counters.started_unix_s).max(1);
         Some((counters.leader_changes.saturating_sub(1), up_s))
     };
     // Pick the member with the worst severity; break ties by the number of changes.
-    let seen = scene.servers().filter_map(seen);
+    let seen = cluster.servers().filter_map(seen);
     let judged = seen.map(|(count, up_s)| (rate(count, up_s), count, up_s));
     let (severity, count, up_s) = judged.max_by_key(|(severity, count, _)| (*severity, *count))?;
     let value = format!("{count} changes in {}", time(up_s));
     if severity == Severity::Good {
         return Some(Finding::good(Check::Leader, value));
     }
-    let message =
-        format!("the leader changed {count} times in {}; {}", time(up_s), causes(scene, symptoms));
-    let found = Finding::warning(Check::Leader, value, message).action(logs(scene));
+    let message = format!(
+        "the leader changed {count} times in {}; {}",
+        time(up_s),
+        causes(cluster, symptoms)
+    );
+    let found = Finding::warning(Check::Leader, value, message).action(logs(cluster));
     Some(Finding { severity, ..found })
 }
 
@@ -99,28 +102,28 @@ fn rate(count: u64, up_s: u64) -> Severity {
 }
 
 /// Describes the observable reasons for servers to miss heartbeats.
-fn causes(scene: &ClusterFacts, symptoms: &Symptoms<'_>) -> String {
+fn causes(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> String {
     let of = |host: &HostObservation| {
         let cause = symptoms.causes_on(&host.name, SLOWDOWN_CAUSES);
         cause.map(|cause| format!("{}: {cause}", host.name))
     };
-    let mut causes: Vec<String> = scene.servers().filter_map(of).collect();
+    let mut causes: Vec<String> = cluster.servers().filter_map(of).collect();
     let restarted = |host: &HostObservation| {
         let counters = host.counters.as_ref().filter(|counters| counters.started_unix_s > 0)?;
-        let up_s = scene.now_unix_s.saturating_sub(counters.started_unix_s);
+        let up_s = cluster.now_unix_s.saturating_sub(counters.started_unix_s);
         (up_s < LEADER_WINDOW_S)
             .then(|| format!("{}: its node was started {} ago", host.name, time(up_s)))
     };
-    causes.extend(scene.servers().filter_map(restarted));
+    causes.extend(cluster.servers().filter_map(restarted));
     if causes.is_empty() {
         return "no cause is evident now: disks, network, load and restarts are fine".to_owned();
     }
     format!("likely because of {}", causes.join("; "))
 }
 
-fn logs(scene: &ClusterFacts) -> String {
+fn logs(cluster: &ClusterFacts) -> String {
     let service =
-        scene.servers().map(|host| host.service_name.as_str()).find(|name| !name.is_empty());
+        cluster.servers().map(|host| host.service_name.as_str()).find(|name| !name.is_empty());
     format!(
         "fix the cause; the servers' logs record each change: `journalctl -u {}`",
         service.unwrap_or("k3sup")
@@ -150,7 +153,7 @@ mod tests {
         }
     }
 
-    fn scene(hosts: Vec<HostObservation>) -> ClusterFacts {
+    fn cluster(hosts: Vec<HostObservation>) -> ClusterFacts {
         ClusterFacts { hosts, now_unix_s: NOW, ..ClusterFacts::default() }
     }
 
@@ -166,11 +169,11 @@ mod tests {
             (6, 5 * 3600, Severity::Warning),
             (100, 100 * 86_400, Severity::Good),
         ] {
-            let found = check(&scene(vec![server("s1", changes, up_s)]), &Symptoms(&[]));
+            let found = check(&cluster(vec![server("s1", changes, up_s)]), &Symptoms(&[]));
             assert_eq!(found.len(), 1);
             assert_eq!(found[0].severity, expected, "{changes} in {up_s}");
         }
-        assert!(check(&scene(Vec::new()), &Symptoms(&[])).is_empty());
+        assert!(check(&cluster(Vec::new()), &Symptoms(&[])).is_empty());
     }
 
     #[test]
@@ -179,13 +182,13 @@ mod tests {
         let slow = Finding::warning(Check::DiskSpeed, "", "its disk is slow").on("s3");
         let fine = Finding::good(Check::Network, "").on("s1");
         let elsewhere = Finding::bad(Check::Ports, "", "a port is taken").on("s1");
-        let found = check(&scene(hosts), &Symptoms(&[slow, fine, elsewhere])).remove(0);
+        let found = check(&cluster(hosts), &Symptoms(&[slow, fine, elsewhere])).remove(0);
         assert_eq!(
             found.message,
             "the leader changed 8 times in 60 min; likely because of s3: its disk is slow; s2: its node \
              was started 5 min ago"
         );
-        let found = check(&scene(vec![server("s1", 8, 3600)]), &Symptoms(&[])).remove(0);
+        let found = check(&cluster(vec![server("s1", 8, 3600)]), &Symptoms(&[])).remove(0);
         assert!(found.message.contains("no cause is evident now"), "{}", found.message);
     }
 
@@ -200,7 +203,7 @@ mod tests {
                 view: Some(view),
                 ..HostObservation::default()
             };
-            check(&scene(vec![host]), &Symptoms(&[]))
+            check(&cluster(vec![host]), &Symptoms(&[]))
         };
         assert_eq!(of([true, true, false])[0].value, "none");
         assert!(of([true, false, false]).is_empty());
@@ -212,7 +215,7 @@ mod tests {
             let text =
                 format!("{family}_bucket{{le=\"{under}\"}} {count}\n{family}_count {count}\n");
             let host = HostObservation { counters: Some(parse(&text)), ..server("s1", 0, 60) };
-            disks(&scene(vec![host])).first().map(|found| found.severity)
+            disks(&cluster(vec![host])).first().map(|found| found.severity)
         };
         let (fsync, commit) =
             ("etcd_disk_wal_fsync_duration_seconds", "etcd_disk_backend_commit_duration_seconds");

@@ -15,16 +15,16 @@ use crate::rolling::skew::Version;
 const ARCHITECTURES: [&str; 2] = ["x86_64", "aarch64"];
 
 /// Runs all checks of this module.
-pub(super) fn check(scene: &ClusterFacts, host: &HostObservation) -> Vec<Finding> {
+pub(super) fn check(cluster: &ClusterFacts, host: &HostObservation) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(facts) = &host.facts {
         findings.push(system(facts));
         if host.role != Some(Role::LoadBalancer) {
             findings.push(processors(host, facts));
             findings.push(memory(host, facts));
-            findings.extend(control_groups(scene, host, facts));
+            findings.extend(control_groups(cluster, host, facts));
         }
-        findings.push(route(scene, facts));
+        findings.push(route(cluster, facts));
     }
     findings.extend(ports(host));
     findings
@@ -92,8 +92,12 @@ fn memory(host: &HostObservation, facts: &Facts) -> Finding {
 }
 
 /// Checks the cgroups. Only real K3s runs kubelets, so the built-in node and lab hosts are skipped.
-fn control_groups(scene: &ClusterFacts, host: &HostObservation, facts: &Facts) -> Option<Finding> {
-    let found = facts.cgroups.filter(|_| scene.distribution.profile().needs_cgroups)?;
+fn control_groups(
+    cluster: &ClusterFacts,
+    host: &HostObservation,
+    facts: &Facts,
+) -> Option<Finding> {
+    let found = facts.cgroups.filter(|_| cluster.distribution.profile().needs_cgroups)?;
     if host.is_lab() {
         return None;
     }
@@ -102,7 +106,7 @@ fn control_groups(scene: &ClusterFacts, host: &HostObservation, facts: &Facts) -
         let message = "the memory cgroup is disabled in the kernel, so K3s will not start";
         let found = Finding::bad(Check::ControlGroups, "no memory", message);
         return Some(if is_raspberry_pi(facts) {
-            let fix = scene.command("preflight --fix");
+            let fix = cluster.command("preflight --fix");
             found.action(format!("{fix} enables it and reboots the machine")).fixable()
         } else {
             found.action(format!(
@@ -112,7 +116,7 @@ fn control_groups(scene: &ClusterFacts, host: &HostObservation, facts: &Facts) -
         });
     }
     // A new host gets the cluster's version. The warning comes one minor version before it matters.
-    let newest = || scene.hosts.iter().filter_map(|host| host.k3s_version).max();
+    let newest = || cluster.hosts.iter().filter_map(|host| host.k3s_version).max();
     let version = host.k3s_version.or_else(newest);
     let is_old_version = version.is_some() && version < Version::parse("1.34.0");
     if found.version == 1 && !is_old_version {
@@ -125,7 +129,7 @@ fn control_groups(scene: &ClusterFacts, host: &HostObservation, facts: &Facts) -
     Some(Finding::good(Check::ControlGroups, value))
 }
 
-fn route(scene: &ClusterFacts, facts: &Facts) -> Finding {
+fn route(cluster: &ClusterFacts, facts: &Facts) -> Finding {
     if facts.default_address.is_some() {
         let interface = facts.default_interface.as_deref().unwrap_or("yes");
         return Finding::good(Check::Route, interface);
@@ -133,7 +137,7 @@ fn route(scene: &ClusterFacts, facts: &Facts) -> Finding {
     let message = "there is no default route";
     let action = "add one, even a dummy: `ip link add dummy0 type dummy && ip link set dummy0 up && ip \
          route add default dev dummy0 metric 1000`";
-    if scene.distribution.profile().needs_default_route {
+    if cluster.distribution.profile().needs_default_route {
         return Finding::bad(Check::Route, "none", message).forceable().action(action);
     }
     Finding::warning(Check::Route, "none", message)
@@ -198,11 +202,12 @@ mod tests {
 
     /// Returns the severity, value and message of the finding for one check.
     fn finding_for(
-        scene: &ClusterFacts,
+        cluster: &ClusterFacts,
         host: &HostObservation,
         wanted: Check,
     ) -> (Severity, String, String) {
-        let found = check(scene, host).into_iter().find(|finding| finding.check == wanted).unwrap();
+        let found =
+            check(cluster, host).into_iter().find(|finding| finding.check == wanted).unwrap();
         (found.severity, found.value, found.message)
     }
 
@@ -216,8 +221,8 @@ mod tests {
 
     #[test]
     fn requirements_depend_on_the_role() {
-        let scene = ClusterFacts::default();
-        let severity = |host: &HostObservation, check| finding_for(&scene, host, check).0;
+        let cluster = ClusterFacts::default();
+        let severity = |host: &HostObservation, check| finding_for(&cluster, host, check).0;
         for (host, check, expected) in [
             (with(|facts| facts.cpus = 1), Check::Processors, Severity::Warning),
             (with(|facts| facts.memory_bytes = 1799 * MIB), Check::Memory, Severity::Warning),
@@ -319,8 +324,9 @@ mod tests {
             let v1 = Some(Cgroups { version: 1, memory: true });
             let k3s_version = Version::parse(version);
             let host = HostObservation { k3s_version, ..with(|facts| facts.cgroups = v1) };
-            let scene = ClusterFacts { distribution: Distribution::K3s, ..ClusterFacts::default() };
-            control_groups(&scene, &host, host.facts.as_ref().unwrap()).unwrap().severity
+            let cluster =
+                ClusterFacts { distribution: Distribution::K3s, ..ClusterFacts::default() };
+            control_groups(&cluster, &host, host.facts.as_ref().unwrap()).unwrap().severity
         };
         assert_eq!(severity("v1.21.3+k3s1"), Severity::Good);
         assert_eq!(["v1.34.1+k3s1", "unknown"].map(severity), [Severity::Warning; 2]);

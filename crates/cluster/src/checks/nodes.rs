@@ -7,15 +7,15 @@ use crate::k3s::log::failure_message;
 use crate::layout::Role;
 
 /// Returns one finding for each reachable host that should run a node.
-pub(super) fn check(scene: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Finding> {
+pub(super) fn check(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Finding> {
     let has_node = |host: &&HostObservation| {
         matches!(host.role, Some(Role::Server | Role::Agent)) && host.lost.is_none()
     };
-    let hosts = scene.hosts.iter().filter(has_node);
-    hosts.map(|host| node(scene, host, symptoms).on(&host.name)).collect()
+    let hosts = cluster.hosts.iter().filter(has_node);
+    hosts.map(|host| node(cluster, host, symptoms).on(&host.name)).collect()
 }
 
-fn node(scene: &ClusterFacts, host: &HostObservation, symptoms: &Symptoms<'_>) -> Finding {
+fn node(cluster: &ClusterFacts, host: &HostObservation, symptoms: &Symptoms<'_>) -> Finding {
     match &host.view {
         Some(view) if view.ready => Finding::good(Check::Node, "ready"),
         Some(view) => {
@@ -23,11 +23,11 @@ fn node(scene: &ClusterFacts, host: &HostObservation, symptoms: &Symptoms<'_>) -
             let cause = symptoms.causes_on(&host.name, OUTAGE_CAUSES);
             let message = format!("its node is not ready: {reason}{}", because(cause.as_deref()));
             Finding::bad(Check::Node, "not ready", message)
-                .action(troubleshooting_action(scene, host))
+                .action(troubleshooting_action(cluster, host))
         }
         None => {
             let (value, message) = describe_unresponsive(host, symptoms);
-            Finding::bad(Check::Node, value, message).action(troubleshooting_action(scene, host))
+            Finding::bad(Check::Node, value, message).action(troubleshooting_action(cluster, host))
         }
     }
 }
@@ -65,15 +65,15 @@ fn last_failure(host: &HostObservation) -> Option<&str> {
 
 /// Returns the commands that show the node's log and start the node, or the remedy if the log names
 /// a known cause.
-pub(super) fn troubleshooting_action(scene: &ClusterFacts, host: &HostObservation) -> String {
+pub(super) fn troubleshooting_action(cluster: &ClusterFacts, host: &HostObservation) -> String {
     if host.logs_full_store() {
-        return super::store::defrag_action(scene);
+        return super::store::defrag_action(cluster);
     }
     let failure = last_failure(host).filter(|_| host.view.is_none());
-    if let Some(known) = failure.and_then(scene.distribution.profile().diagnose) {
+    if let Some(known) = failure.and_then(cluster.distribution.profile().diagnose) {
         return format!("{}: {}", known.cause, known.remedy);
     }
-    let up = scene.command("up");
+    let up = cluster.command("up");
     if host.is_lab() || host.service_name.is_empty() {
         return format!("to fix: {up}");
     }
@@ -100,12 +100,12 @@ mod tests {
     }
 
     fn found(host: HostObservation, symptoms: &[Finding]) -> Vec<Finding> {
-        let scene = ClusterFacts {
+        let cluster = ClusterFacts {
             hosts: vec![host],
             inventory: "inv.yaml".to_owned(),
             ..ClusterFacts::default()
         };
-        check(&scene, &Symptoms(symptoms))
+        check(&cluster, &Symptoms(symptoms))
     }
 
     #[test]

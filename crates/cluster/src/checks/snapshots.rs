@@ -7,14 +7,14 @@ use super::text::time;
 use crate::snapshots::ServerSnapshotStatus;
 
 /// Evaluates built-in servers by their own reports, and K3s servers by the snapshots found on them.
-pub(super) fn check(scene: &ClusterFacts) -> Vec<Finding> {
-    let reported = best_view(scene).into_iter().flat_map(|view| &view.snapshots);
-    let found = scene.servers().filter_map(|host| host.snapshots.as_ref());
-    reported.chain(found).flat_map(|status| check_server(scene, status)).collect()
+pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
+    let reported = best_view(cluster).into_iter().flat_map(|view| &view.snapshots);
+    let found = cluster.servers().filter_map(|host| host.snapshots.as_ref());
+    reported.chain(found).flat_map(|status| check_server(cluster, status)).collect()
 }
 
-fn check_server(scene: &ClusterFacts, status: &ServerSnapshotStatus) -> Vec<Finding> {
-    let age = |taken: u64| time(scene.now_unix_s.saturating_sub(taken));
+fn check_server(cluster: &ClusterFacts, status: &ServerSnapshotStatus) -> Vec<Finding> {
+    let age = |taken: u64| time(cluster.now_unix_s.saturating_sub(taken));
     let local = status.last_unix_s.map_or_else(|| "none".to_owned(), age);
     let value = match status.uploaded_unix_s {
         Some(uploaded) => format!("{local}, in S3 {}", age(uploaded)),
@@ -23,7 +23,7 @@ fn check_server(scene: &ClusterFacts, status: &ServerSnapshotStatus) -> Vec<Find
     let bad = |warning: String| {
         let message = warning.trim_start_matches(&format!("{}: ", status.node)).to_owned();
         Finding::bad(Check::Snapshots, value.clone(), message)
-            .action(scene.command("snapshot save --all"))
+            .action(cluster.command("snapshot save --all"))
     };
     // A failure to list S3 does not prove that a snapshot is missing there.
     let certain = ServerSnapshotStatus { s3_error: None, ..status.clone() };
@@ -63,9 +63,9 @@ mod tests {
             view: Some(view),
             ..HostObservation::default()
         };
-        let scene =
+        let cluster =
             ClusterFacts { hosts: vec![server], now_unix_s: 1000, ..ClusterFacts::default() };
-        let found = check(&scene);
+        let found = check(&cluster);
         assert_eq!(found[0], Finding::good(Check::Snapshots, time(60)).on("s1"));
         assert_eq!((found[1].severity, found[1].host.as_deref()), (Severity::Bad, Some("s2")));
         assert!(found[1].message.starts_with("its newest snapshot is on its own disk only"));

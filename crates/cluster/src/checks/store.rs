@@ -12,54 +12,56 @@ use crate::safety::node_of;
 use crate::view::{ClusterView, MemberView};
 
 /// Runs all checks of this module.
-pub(super) fn check(scene: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Finding> {
+pub(super) fn check(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
-    match best_view(scene) {
-        None => findings.push(no_response_finding(scene)),
+    match best_view(cluster) {
+        None => findings.push(no_response_finding(cluster)),
         // With an external datastore there are no members.
         Some(view) if view.members.is_empty() => {}
         Some(view) => {
-            findings.push(voters(scene, view));
+            findings.push(voters(cluster, view));
             let members = view.members.iter();
-            findings.extend(members.flat_map(|member| check_member(scene, view, member, symptoms)));
+            findings
+                .extend(members.flat_map(|member| check_member(cluster, view, member, symptoms)));
         }
     }
-    findings.extend(alarms(scene));
-    findings.extend(scene.servers().filter_map(|host| quota(scene, host)));
+    findings.extend(alarms(cluster));
+    findings.extend(cluster.servers().filter_map(|host| quota(cluster, host)));
     findings
 }
 
 /// Returns the view of a responding server, preferring one that sees a leader.
-pub(super) fn best_view(scene: &ClusterFacts) -> Option<&ClusterView> {
-    crate::split_brain::best_view(scene.servers().filter_map(|host| host.view.as_ref()))
+pub(super) fn best_view(cluster: &ClusterFacts) -> Option<&ClusterView> {
+    crate::split_brain::best_view(cluster.servers().filter_map(|host| host.view.as_ref()))
 }
 
 /// Returns the finding for a cluster in which no server responds.
-fn no_response_finding(scene: &ClusterFacts) -> Finding {
-    if scene.servers().all(|host| host.disk.is_none() && host.lost.is_none()) {
+fn no_response_finding(cluster: &ClusterFacts) -> Finding {
+    if cluster.servers().all(|host| host.disk.is_none() && host.lost.is_none()) {
         let why = "no server has data: there is no cluster yet";
-        return Finding::unknown(Check::Quorum, why).action(scene.command("up"));
+        return Finding::unknown(Check::Quorum, why).action(cluster.command("up"));
     }
     let message = "no server responds: nothing can be read or written";
-    let action = if scene.servers().any(HostObservation::logs_full_store) {
-        defrag_action(scene)
-    } else if scene.servers().filter(|host| host.is_running()).count() * 2 > scene.servers().count()
+    let action = if cluster.servers().any(HostObservation::logs_full_store) {
+        defrag_action(cluster)
+    } else if cluster.servers().filter(|host| host.is_running()).count() * 2
+        > cluster.servers().count()
     {
         "most servers are running or restarting: check again in a minute, and see each \
              server's finding"
             .to_owned()
     } else {
-        scene.command("up")
+        cluster.command("up")
     };
     Finding::bad(Check::Quorum, "none", message).action(action)
 }
 
 /// Returns the recommended action for a full store.
-pub(super) fn defrag_action(scene: &ClusterFacts) -> String {
-    format!("compact, defragment and clear the alarm: {}", scene.command("defrag"))
+pub(super) fn defrag_action(cluster: &ClusterFacts) -> String {
+    format!("compact, defragment and clear the alarm: {}", cluster.command("defrag"))
 }
 
-fn voters(scene: &ClusterFacts, view: &ClusterView) -> Finding {
+fn voters(cluster: &ClusterFacts, view: &ClusterView) -> Finding {
     let voters = view.members.iter().filter(|member| member.voter);
     let healthy = voters.clone().filter(|member| member.healthy).count();
     let voters = voters.count();
@@ -71,33 +73,33 @@ fn voters(scene: &ClusterFacts, view: &ClusterView) -> Finding {
             .action(format!(
                 "start the servers that still have their data: {}; if their disks are \
                      lost, restore a snapshot",
-                scene.command("up")
+                cluster.command("up")
             )),
         Some(0) if voters > 1 => {
             let message = format!("the cluster cannot survive another failure: {arithmetic}");
-            Finding::warning(Check::Quorum, value, message).action(scene.command("up"))
+            Finding::warning(Check::Quorum, value, message).action(cluster.command("up"))
         }
         Some(_) => Finding::good(Check::Quorum, value),
     }
 }
 
 fn check_member(
-    scene: &ClusterFacts,
+    cluster: &ClusterFacts,
     view: &ClusterView,
     member: &MemberView,
     symptoms: &Symptoms<'_>,
 ) -> Vec<Finding> {
     let node = node_of(&member.name);
-    let host = scene.hosts.iter().find(|host| host.name == node);
+    let host = cluster.hosts.iter().find(|host| host.name == node);
     let mut findings = Vec::new();
     if member.voter {
         findings.push(if member.healthy {
             Finding::good(Check::Members, "healthy")
         } else {
-            member_down_finding(scene, member, host, symptoms)
+            member_down_finding(cluster, member, host, symptoms)
         });
     } else {
-        findings.push(learner(scene, view, member, symptoms));
+        findings.push(learner(cluster, view, member, symptoms));
     }
     findings
         .extend(member.lag.filter(|_| member.healthy).map(|lag| check_lag(node, lag, symptoms)));
@@ -110,7 +112,7 @@ fn name_of(member: &MemberView) -> &str {
 }
 
 fn member_down_finding(
-    scene: &ClusterFacts,
+    cluster: &ClusterFacts,
     member: &MemberView,
     host: Option<&HostObservation>,
     symptoms: &Symptoms<'_>,
@@ -126,18 +128,18 @@ fn member_down_finding(
         ),
         Some(host @ HostObservation { lost: Some(why), .. }) => (
             format!("its host cannot be reached: {why}"),
-            super::unreachable_host_action(scene, host),
+            super::unreachable_host_action(cluster, host),
         ),
         Some(host) if host.view.is_none() => (
             describe_unresponsive(host, symptoms).1,
-            super::nodes::troubleshooting_action(scene, host),
+            super::nodes::troubleshooting_action(cluster, host),
         ),
         Some(host) => {
             let cause = symptoms.causes_on(&host.name, SLOWDOWN_CAUSES);
             let cause = cause.unwrap_or_else(|| {
                 "its node responds locally, but the other members cannot reach it".to_owned()
             });
-            (cause, super::nodes::troubleshooting_action(scene, host))
+            (cause, super::nodes::troubleshooting_action(cluster, host))
         }
     };
     let message = format!("its member {name} is down: {cause}");
@@ -145,7 +147,7 @@ fn member_down_finding(
 }
 
 fn learner(
-    scene: &ClusterFacts,
+    cluster: &ClusterFacts,
     view: &ClusterView,
     member: &MemberView,
     symptoms: &Symptoms<'_>,
@@ -153,11 +155,11 @@ fn learner(
     let name = name_of(member);
     let node = node_of(&member.name);
     let age_s = view.nodes.iter().find(|seen| seen.name == node);
-    let age_s = age_s.map(|seen| scene.now_unix_s.saturating_sub(seen.created_unix_s));
+    let age_s = age_s.map(|seen| cluster.now_unix_s.saturating_sub(seen.created_unix_s));
     let action = format!(
         "start its server: {}; or remove the member so that others can join: `etcdctl \
              member remove {}`",
-        scene.command("up"),
+        cluster.command("up"),
         member.hex_id().unwrap_or("ID")
     );
     if !member.healthy {
@@ -194,8 +196,8 @@ fn check_lag(node: &str, lag: u64, symptoms: &Symptoms<'_>) -> Finding {
 }
 
 /// Reports each alarm once, however many servers report it.
-fn alarms(scene: &ClusterFacts) -> Vec<Finding> {
-    let mut alarms: Vec<&str> = scene
+fn alarms(cluster: &ClusterFacts) -> Vec<Finding> {
+    let mut alarms: Vec<&str> = cluster
         .servers()
         .filter_map(|host| host.view.as_ref())
         .flat_map(|view| view.alarms.iter().map(String::as_str))
@@ -206,7 +208,7 @@ fn alarms(scene: &ClusterFacts) -> Vec<Finding> {
         let message = format!("the alarm {alarm} is active");
         let found = Finding::bad(Check::Alarms, *alarm, message);
         if alarm.starts_with("NOSPACE") {
-            let sizes = scene.servers().filter_map(|host| host.counters.as_ref());
+            let sizes = cluster.servers().filter_map(|host| host.counters.as_ref());
             let largest = sizes.max_by_key(|counters| counters.store_bytes);
             let evidence = largest.filter(|counters| counters.quota_bytes > 0).map(|counters| {
                 let (used, quota) = (counters.store_bytes, counters.quota_bytes);
@@ -214,24 +216,24 @@ fn alarms(scene: &ClusterFacts) -> Vec<Finding> {
             });
             let message = format!("{}{}", found.message, evidence.unwrap_or_default());
             let found = Finding { message, ..found };
-            return found.action(defrag_action(scene));
+            return found.action(defrag_action(cluster));
         }
         found.action("replace the named member: its data differs from that of the others")
     };
     let mut found: Vec<Finding> = alarms.iter().map(finding).collect();
     // A K3s that keeps crashing reports no alarms, but its log has the error.
-    if best_view(scene).is_none() && scene.servers().any(HostObservation::logs_full_store) {
+    if best_view(cluster).is_none() && cluster.servers().any(HostObservation::logs_full_store) {
         let message = "the store has reached its quota and refuses all writes (`database space \
                        exceeded` in the servers' logs)";
-        found.push(Finding::bad(Check::Alarms, "NOSPACE", message).action(defrag_action(scene)));
+        found.push(Finding::bad(Check::Alarms, "NOSPACE", message).action(defrag_action(cluster)));
     }
-    if found.is_empty() && best_view(scene).is_some() {
+    if found.is_empty() && best_view(cluster).is_some() {
         return vec![Finding::good(Check::Alarms, "none")];
     }
     found
 }
 
-fn quota(scene: &ClusterFacts, host: &HostObservation) -> Option<Finding> {
+fn quota(cluster: &ClusterFacts, host: &HostObservation) -> Option<Finding> {
     let counters = host.counters.as_ref().filter(|counters| counters.quota_bytes > 0)?;
     let share = percent(counters.store_bytes, counters.quota_bytes);
     let value = format!("{share}% of {}", size(counters.quota_bytes));
@@ -248,7 +250,7 @@ fn quota(scene: &ClusterFacts, host: &HostObservation) -> Option<Finding> {
     let found = Finding { severity, ..Finding::warning(Check::Quota, value, message) };
     let action = format!(
         "{}; or raise `etcd-arg: [quota-backend-bytes=…]` on all servers",
-        scene.command("defrag")
+        cluster.command("defrag")
     );
     Some(found.action(action).on(&host.name))
 }

@@ -175,10 +175,10 @@ impl InterruptedRun {
     }
 
     /// Executes the steps, calling `after` after each one.
-    fn run(&self, world: &mut RestoreModel, intent: &RestoreIntent, after: impl Fn(&RestoreModel)) {
+    fn run(&self, model: &mut RestoreModel, intent: &RestoreIntent, after: impl Fn(&RestoreModel)) {
         let mut left = self.steps;
         while left > 0 {
-            let steps = next(intent, &world.observe()).unwrap();
+            let steps = next(intent, &model.observe()).unwrap();
             if steps.is_empty() {
                 return;
             }
@@ -187,8 +187,8 @@ impl InterruptedRun {
             now.truncate(left);
             left -= now.len();
             for (_, step) in now {
-                world.execute(intent, step);
-                after(world);
+                model.execute(intent, step);
+                after(model);
             }
         }
     }
@@ -196,23 +196,23 @@ impl InterruptedRun {
 
 /// Runs the operation to completion, with these interruptions.
 fn drive(
-    world: &mut RestoreModel,
+    model: &mut RestoreModel,
     before: &RestoreModel,
     first: &RestoreIntent,
     cuts: &[InterruptedRun],
 ) {
     for cut in cuts.iter().chain([&InterruptedRun::none()]) {
         // A run after a crash resumes from the hosts' state, or else repeats the request.
-        let mut intent = unfinished(&world.observe(), "9").unwrap_or_else(|| first.clone());
+        let mut intent = unfinished(&model.observe(), "9").unwrap_or_else(|| first.clone());
         if first.operation == FenceOperation::Rollback {
-            intent = undo(intent, &world.observe());
+            intent = undo(intent, &model.observe());
         }
-        cut.run(world, &intent, |world| world.check(before));
-        let names: Vec<String> = world.servers.keys().cloned().collect();
+        cut.run(model, &intent, |model| model.check(before));
+        let names: Vec<String> = model.servers.keys().cloned().collect();
         for (name, reboot) in names.iter().zip(&cut.reboots) {
             if *reboot {
-                world.reboot(name);
-                world.check(before);
+                model.reboot(name);
+                model.check(before);
             }
         }
     }
@@ -249,15 +249,15 @@ proptest! {
         cuts in cuts(),
     ) {
         let before = RestoreModel::new(&data, &running);
-        let mut world = before.clone();
+        let mut model = before.clone();
         let intent = intent(FenceOperation::Restore, data.len(), first % data.len());
-        drive(&mut world, &before, &intent, &cuts);
+        drive(&mut model, &before, &intent, &cuts);
         // Repeating a completed operation under the same ID does nothing.
-        prop_assert_eq!(next(&intent, &world.observe()), Ok(Vec::new()));
-        prop_assert!(world.servers.values().all(|server| server.running && server.fence.is_none()));
-        let ids: Vec<_> = world.servers.values().filter_map(|s| s.data.clone()).map(|d| d.cluster_id).collect();
+        prop_assert_eq!(next(&intent, &model.observe()), Ok(Vec::new()));
+        prop_assert!(model.servers.values().all(|server| server.running && server.fence.is_none()));
+        let ids: Vec<_> = model.servers.values().filter_map(|s| s.data.clone()).map(|d| d.cluster_id).collect();
         prop_assert!(ids.iter().all(|id| id == "new1"), "{ids:?}");
-        prop_assert!(!world.servers.values().any(|server| server.initializes_cluster), "{world:?}");
+        prop_assert!(!model.servers.values().any(|server| server.initializes_cluster), "{model:?}");
     }
 
     #[test]
@@ -268,16 +268,16 @@ proptest! {
         cuts in cuts(),
     ) {
         let before = RestoreModel::new(&data, &running);
-        let mut world = before.clone();
+        let mut model = before.clone();
         let restore = intent(FenceOperation::Restore, data.len(), 0);
-        done.run(&mut world, &restore, |_| {});
-        let back = undo(restore, &world.observe());
+        done.run(&mut model, &restore, |_| {});
+        let back = undo(restore, &model.observe());
         // The rollback marker must be on the hosts before anything is undone.
-        drive(&mut world, &before, &back, &cuts);
-        prop_assert_eq!(next(&back, &world.observe()), Ok(Vec::new()));
+        drive(&mut model, &before, &back, &cuts);
+        prop_assert_eq!(next(&back, &model.observe()), Ok(Vec::new()));
         let empty = !before.servers.values().any(|server| server.data.is_some());
-        for (name, server) in &world.servers {
-            prop_assert!(empty || !server.initializes_cluster, "{world:?}");
+        for (name, server) in &model.servers {
+            prop_assert!(empty || !server.initializes_cluster, "{model:?}");
             let was = before.servers[name].data.is_some();
             prop_assert!(server.fence.is_none());
             if was {
@@ -289,8 +289,8 @@ proptest! {
 
 #[test]
 fn nothing_changes_before_all_are_fenced_and_stopped() {
-    let world = RestoreModel::new(&[true, true, true], &[true, true, false]);
-    let steps = next(&intent(FenceOperation::Restore, 3, 1), &world.observe()).unwrap();
+    let model = RestoreModel::new(&[true, true, true], &[true, true, false]);
+    let steps = next(&intent(FenceOperation::Restore, 3, 1), &model.observe()).unwrap();
     let reset = steps.iter().position(|step| matches!(step, RestoreStep::Reset(_))).unwrap();
     let (before, after) = steps.split_at(reset);
     let fences = before.iter().filter(|step| matches!(step, RestoreStep::Fence(_))).count();
@@ -302,13 +302,13 @@ fn nothing_changes_before_all_are_fenced_and_stopped() {
 
 #[test]
 fn steps_of_one_kind_are_done_together() {
-    let mut world = RestoreModel::new(&[true; 3], &[true; 3]);
+    let mut model = RestoreModel::new(&[true; 3], &[true; 3]);
     let intent = intent(FenceOperation::Restore, 3, 0);
     let mut sizes = Vec::new();
-    while let now @ [_, ..] = next_batch(&next(&intent, &world.observe()).unwrap()) {
+    while let now @ [_, ..] = next_batch(&next(&intent, &model.observe()).unwrap()) {
         sizes.push(now.len());
         for step in now {
-            world.execute(&intent, step);
+            model.execute(&intent, step);
         }
     }
     // Fence, stop, reset, set aside, open, start, open, join, finish.

@@ -33,8 +33,8 @@ pub(crate) async fn measure(
             listeners.close().await;
             MeasureResult::Stopped
         }
-        MeasureRequest::Probe { door, greeting, timeout_ms } => {
-            MeasureResult::Probe(probe::probe(&door, greeting.as_deref(), timeout_ms).await)
+        MeasureRequest::Probe { door: endpoint, greeting, timeout_ms } => {
+            MeasureResult::Probe(probe::probe(&endpoint, greeting.as_deref(), timeout_ms).await)
         }
         MeasureRequest::Certificates { .. }
         | MeasureRequest::Metrics(_)

@@ -19,7 +19,7 @@ const TRIES: usize = 3;
 /// The time to wait for a reply before resending a datagram, which may have been lost.
 const DATAGRAM_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Probes `door`. If `greeting` is given, the listener must respond with it.
+/// Probes `endpoint`. If `greeting` is given, the listener must respond with it.
 pub(super) async fn probe(
     endpoint: &ProbeEndpoint,
     greeting: Option<&str>,
@@ -119,10 +119,10 @@ mod tests {
     async fn a_listener_is_reached_and_known_by_its_greeting_until_it_stops() {
         for udp in [false, true] {
             let listeners = ProbeListeners::default();
-            let door = endpoint(free_port(udp), udp);
-            let wanted = std::slice::from_ref(&door);
+            let target = endpoint(free_port(udp), udp);
+            let wanted = std::slice::from_ref(&target);
             assert_eq!(listeners.open(wanted, "hello s1", 60_000).await, [ListenOutcome::Open]);
-            let reached = probe(&door, Some("hello s1"), LIMIT_MS).await;
+            let reached = probe(&target, Some("hello s1"), LIMIT_MS).await;
             assert!(matches!(reached, ProbeOutcome::Yes { .. }), "{reached:?}");
             // Another session finds the port in use.
             assert_eq!(
@@ -130,7 +130,7 @@ mod tests {
                 [ListenOutcome::Taken]
             );
             listeners.close().await;
-            assert_eq!(probe(&door, Some("hello s1"), LIMIT_MS).await, ProbeOutcome::Refused);
+            assert_eq!(probe(&target, Some("hello s1"), LIMIT_MS).await, ProbeOutcome::Refused);
             // The port can be reused immediately.
             assert_eq!(listeners.open(wanted, "again", 60_000).await, [ListenOutcome::Open]);
         }
@@ -139,20 +139,20 @@ mod tests {
     #[tokio::test]
     async fn wrong_greeting_is_detected() {
         let listeners = ProbeListeners::default();
-        let door = endpoint(free_port(false), false);
-        listeners.open(std::slice::from_ref(&door), "hello s1", 60_000).await;
-        assert_eq!(probe(&door, Some("hello s2"), LIMIT_MS).await, ProbeOutcome::Stranger);
+        let target = endpoint(free_port(false), false);
+        listeners.open(std::slice::from_ref(&target), "hello s1", 60_000).await;
+        assert_eq!(probe(&target, Some("hello s2"), LIMIT_MS).await, ProbeOutcome::Stranger);
         // Without an expected greeting, any listener counts as reached.
-        let reached = probe(&door, None, LIMIT_MS).await;
+        let reached = probe(&target, None, LIMIT_MS).await;
         assert!(matches!(reached, ProbeOutcome::Yes { .. }), "{reached:?}");
     }
 
     #[tokio::test]
     async fn listeners_expire() {
         let listeners = ProbeListeners::default();
-        let door = endpoint(free_port(false), false);
-        listeners.open(std::slice::from_ref(&door), "hello", 1).await;
-        while probe(&door, None, LIMIT_MS).await != ProbeOutcome::Refused {
+        let target = endpoint(free_port(false), false);
+        listeners.open(std::slice::from_ref(&target), "hello", 1).await;
+        while probe(&target, None, LIMIT_MS).await != ProbeOutcome::Refused {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }

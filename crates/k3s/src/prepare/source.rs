@@ -123,7 +123,7 @@ impl K3sSourceResolver {
         Self { downloads: None, check, channels: BTreeMap::new(), files: BTreeMap::new() }
     }
 
-    /// Returns the K3s that `said` pins for a host of `architecture`.
+    /// Returns the K3s that `settings` pins for a host of `architecture`.
     pub(super) fn pinned(
         &mut self,
         settings: &SourceSettings,
@@ -198,7 +198,7 @@ impl K3sSourceResolver {
         Ok(source)
     }
 
-    /// Returns the version that the channel in `said` currently resolves to.
+    /// Returns the version that the channel in `settings` currently resolves to.
     pub(super) async fn version_of(
         &mut self,
         settings: &SourceSettings,
@@ -360,15 +360,16 @@ mod tests {
     }
 
     async fn resolved(vars: &Json, architecture: &str) -> Result<Json, String> {
-        let said = settings(vars)?;
+        let source_settings = settings(vars)?;
         let mut sources = K3sSourceResolver::new(false);
-        let named = sources.pinned(&said, architecture).map_err(|failure| failure.message)?;
+        let named =
+            sources.pinned(&source_settings, architecture).map_err(|failure| failure.message)?;
         let choice = match named {
             PinnedK3s::File(version) => VersionChoice::File(version),
             PinnedK3s::Release(version) => VersionChoice::Release(version),
             PinnedK3s::Nothing => VersionChoice::Keep(None),
         };
-        let found = sources.resolve(&said, architecture, &choice).await;
+        let found = sources.resolve(&source_settings, architecture, &choice).await;
         found.map_err(|failure| failure.message)
     }
 

@@ -156,17 +156,17 @@ async fn agent_token_changed_at_restart_applies_to_the_cluster() {
         let hash = settings.agent_secret.unwrap_or(settings.server_secret);
         secrets::matches(&hash, &Secret::new(secret))
     };
-    let kept = || std::fs::read_to_string(cluster.data(1).agent_token()).unwrap();
+    let saved_token = || std::fs::read_to_string(cluster.data(1).agent_token()).unwrap();
     for (own, old) in [("first", "second"), ("second", "first")] {
         let more = [("token", "s3cret-of-the-cluster"), ("agent-token", own)];
         let server = cluster.start(1, &more).await.unwrap();
         assert!(admitted(&server, own) && !admitted(&server, old));
-        assert!(kept().trim().ends_with(&format!("::node:{own}")), "{}", kept());
+        assert!(saved_token().trim().ends_with(&format!("::node:{own}")), "{}", saved_token());
         server.stop().await;
     }
     let server = cluster.start(1, &[("token", "s3cret-of-the-cluster")]).await.unwrap();
     assert!(admitted(&server, "s3cret-of-the-cluster") && !admitted(&server, "second"));
-    assert!(kept().trim().ends_with("::server:s3cret-of-the-cluster"), "{}", kept());
+    assert!(saved_token().trim().ends_with("::server:s3cret-of-the-cluster"), "{}", saved_token());
     server.stop().await;
 }
 

@@ -101,7 +101,7 @@ async fn open(
     host: &Host,
 ) -> Result<Option<ServerSession>, String> {
     let mut server = ServerSession::open(inventory, reach, host).await?;
-    let disk = server.read(server.place.disk_read()).await?;
+    let disk = server.read(server.location.disk_read()).await?;
     if !matches!(disk, ReadResult::Disk(Some(disk)) if disk.datastore == Datastore::Etcd) {
         return Ok(None);
     }

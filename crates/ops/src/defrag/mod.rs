@@ -187,7 +187,7 @@ impl<'a> Defrag<'a> {
         // A K3s that was crash-looping needs one more restart, which its service manager performs.
         let (context, timeout_ms) = (self.context, self.timeout_ms);
         let waits = self.members.iter_mut().map(|Member { server, .. }| async move {
-            let ready = server.read(server.place.ready_read(timeout_ms)).await;
+            let ready = server.read(server.location.ready_read(timeout_ms)).await;
             if let Ok(ReadResult::Ready(Err(why))) = ready {
                 context.warning(&format!("warning: {} is not ready yet: {why}", server.name));
             }

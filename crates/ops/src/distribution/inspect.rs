@@ -28,6 +28,6 @@ pub(crate) trait Inspect {
 
 /// Returns the address that the node on `server` listens on, without a port.
 pub(super) fn node_address(server: &ServerSession) -> Vec<String> {
-    let address = server.place.supervisor.rsplit_once(':');
+    let address = server.location.supervisor.rsplit_once(':');
     address.map(|(address, _)| address.to_owned()).into_iter().collect()
 }

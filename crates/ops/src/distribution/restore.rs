@@ -57,8 +57,8 @@ pub(crate) trait RestoreChecks {
 /// Interprets the state of servers and snapshots during a restore.
 #[async_trait(?Send)]
 pub(crate) trait RestoreState {
-    /// Completes `place` from the host's variables, because the node may not be installed yet.
-    fn apply_inventory(&self, place: &mut NodeLocation, vars: &Vars);
+    /// Completes `location` from the host's variables, because the node may not be installed yet.
+    fn apply_inventory(&self, location: &mut NodeLocation, vars: &Vars);
 
     /// Returns whether `server` runs a member of the store.
     fn runs_store(&self, server: &RestoreServer) -> bool;

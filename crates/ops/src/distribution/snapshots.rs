@@ -13,12 +13,12 @@ pub(crate) trait Snapshots {
 
     /// Returns the directory with the metadata of verified snapshots. `root` is the directory that
     /// acts as `/` on a lab host.
-    fn snapshot_metadata_dir(&self, place: &NodeLocation, root: &str) -> String;
+    fn snapshot_metadata_dir(&self, location: &NodeLocation, root: &str) -> String;
 
     /// Returns the changes that save a snapshot whose name starts with `base`. They delete no other
     /// snapshot, and save locally even if S3 is unreachable.
-    fn save_snapshot_request(&self, place: &NodeLocation, base: &str) -> Vec<Change>;
+    fn save_snapshot_request(&self, location: &NodeLocation, base: &str) -> Vec<Change>;
 
     /// Returns the change that removes the snapshot `name` from the node's own records, if it has any.
-    fn forget_snapshot_request(&self, place: &NodeLocation, name: &str) -> Option<Change>;
+    fn forget_snapshot_request(&self, location: &NodeLocation, name: &str) -> Option<Change>;
 }

@@ -24,7 +24,7 @@ pub(crate) fn refused(message: String) -> Failure {
 }
 
 /// Checks that `free` bytes are enough to restore a snapshot of `snapshot_bytes`.
-fn room(free: u64, snapshot_bytes: u64) -> Result<(), String> {
+fn check_free_space(free: u64, snapshot_bytes: u64) -> Result<(), String> {
     let needed = snapshot_bytes.saturating_mul(SNAPSHOT_GROWTH_FACTOR).saturating_add(SPARE_BYTES);
     if free >= needed {
         return Ok(());
@@ -82,8 +82,8 @@ pub(super) async fn run_checks(
         if let Some(ReadResult::Space { free_bytes, writable, .. }) =
             server.read(vec![read]).await?.pop()
         {
-            let room = writable.and_then(|()| room(free_bytes, bytes));
-            room.map_err(|why| refused(format!("{}: {why}", server.name)))?;
+            let checked = writable.and_then(|()| check_free_space(free_bytes, bytes));
+            checked.map_err(|why| refused(format!("{}: {why}", server.name)))?;
         }
     }
     let serving = servers.reached.iter().find_map(|server| {
@@ -123,7 +123,7 @@ pub(super) async fn select_recovery_source(
         if job.is_left_out(&server.name) {
             continue;
         }
-        let read = server.place.log_end_read();
+        let read = server.location.log_end_read();
         if let Some(ReadResult::LogEnd(Some(end))) = server.read(vec![read]).await?.pop() {
             ends.push((end, server.name.clone()));
         }
@@ -164,8 +164,8 @@ mod tests {
 
     #[test]
     fn insufficient_disk_space_is_refused() {
-        assert_eq!(room(1 << 40, 1 << 30), Ok(()));
-        let refused = room(1 << 28, 1 << 30).unwrap_err();
+        assert_eq!(check_free_space(1 << 40, 1 << 30), Ok(()));
+        let refused = check_free_space(1 << 28, 1 << 30).unwrap_err();
         assert!(refused.starts_with("not enough disk space: "), "{refused}");
     }
 }

@@ -227,7 +227,7 @@ impl Execution<'_> {
             }
             RestoreStep::Open(_) => {
                 let first = servers.reached.iter().find(|server| server.name == self.intent.first);
-                let url = first.map(|first| format!("https://{}", first.place.supervisor));
+                let url = first.map(|first| format!("https://{}", first.location.supervisor));
                 servers
                     .each(&names, async |one| {
                         distribution.open_fence(self, one, url.as_deref()).await

@@ -112,14 +112,14 @@ async fn compare(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
 ) -> Result<Option<StoreComparison>, Failure> {
-    let asked =
+    let queried =
         |server: &&mut RestoreServer| !job.is_left_out(&server.name) && server.view.is_some();
-    let mut asked = servers.reached.iter_mut().filter(asked);
-    let Some(server) = asked.next() else { return Ok(None) };
+    let mut queried = servers.reached.iter_mut().filter(queried);
+    let Some(server) = queried.next() else { return Ok(None) };
     // The first member determines the revision to compare.
     let (revision, first) = hash_of(server, 0).await?;
     let mut hashes = vec![(server.name.clone(), first)];
-    let others = asked.map(|server| async move {
+    let others = queried.map(|server| async move {
         let (_, hash) = hash_of(server, revision).await?;
         Ok::<_, Failure>((server.name.clone(), hash))
     });

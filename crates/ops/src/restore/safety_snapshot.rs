@@ -48,7 +48,7 @@ async fn save(
     let server = servers.serving()?;
     let name = server.name.clone();
     let answers =
-        server.change(job.distribution.save_snapshot_request(&server.place, SAFETY_BASE)).await;
+        server.change(job.distribution.save_snapshot_request(&server.location, SAFETY_BASE)).await;
     Some(answers.and_then(|mut answers| {
         let saved = NewSnapshot::from_answer(answers.pop())
             .map_err(|why| Failure::new(ExitCode::HostFailed, format!("{name}: {why}")))?;

@@ -27,7 +27,7 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// A reachable server.
 pub(crate) struct RestoreServer {
     pub(crate) name: String,
-    pub(crate) place: NodeLocation,
+    pub(crate) location: NodeLocation,
     pub(crate) facts: Facts,
     pub(crate) view: Option<ClusterView>,
     pub(super) distribution: &'static dyn Distribution,
@@ -61,10 +61,10 @@ impl RestoreServer {
         let facts =
             facts.map_err(|why| Failure::new(ExitCode::Unreachable, format!("{name}: {why}")))?;
         let (kind, distribution) = (job.inventory.distribution, job.distribution);
-        let mut place =
+        let mut location =
             NodeLocation::of(&Engine::new(), &name, Role::Server, &host.vars, &facts, kind);
-        distribution.apply_inventory(&mut place, &host.vars);
-        Ok(Self { name, place, facts, view: None, distribution, session, restored: None })
+        distribution.apply_inventory(&mut location, &host.vars);
+        Ok(Self { name, location, facts, view: None, distribution, session, restored: None })
     }
 
     /// Returns the directory that acts as `/` on a lab host, and an empty path on any other.
@@ -74,11 +74,11 @@ impl RestoreServer {
 
     /// Returns the directory of the snapshot metadata.
     pub(crate) fn snapshot_metadata_dir(&self) -> String {
-        self.distribution.snapshot_metadata_dir(&self.place, &self.root())
+        self.distribution.snapshot_metadata_dir(&self.location, &self.root())
     }
 
     pub(crate) fn data(&self, relative_path: &str) -> String {
-        format!("{}/{relative_path}", self.place.layout.data_dir)
+        format!("{}/{relative_path}", self.location.layout.data_dir)
     }
 
     /// Returns the K3s server on the host, regardless of how it was installed.
@@ -131,9 +131,9 @@ impl RestoreServer {
         let mut reads = vec![
             file(self.data(FENCE)),
             file(self.data(RESTORED)),
-            self.place.disk_read(),
-            self.place.cluster_read(),
-            Read::Service { name: self.place.layout.service.clone() },
+            self.location.disk_read(),
+            self.location.cluster_read(),
+            Read::Service { name: self.location.layout.service.clone() },
             Read::Directory { path: self.data("server/db") },
         ];
         if let Some(backup) = stamp.and_then(|stamp| self.distribution.credentials_backup(stamp)) {
@@ -145,8 +145,8 @@ impl RestoreServer {
             reachable: true,
             ..RestoreServerState::default()
         };
-        for (place, observed) in self.read(reads).await?.into_iter().enumerate() {
-            match (place, observed) {
+        for (location, observed) in self.read(reads).await?.into_iter().enumerate() {
+            match (location, observed) {
                 // A fence file that cannot be parsed still counts as a fence.
                 (0, ReadResult::File(Some(text))) => {
                     seen.fence = Some(serde_json::from_slice(&text).unwrap_or_default());
@@ -209,7 +209,7 @@ impl RestoreServer {
         let make = |path, mode| Change::MakeDirectory { path, mode, owner: None, group: None };
         let data = self.distribution.descriptor().data_dir_mode;
         vec![
-            make(self.place.layout.data_dir.clone(), data),
+            make(self.location.layout.data_dir.clone(), data),
             make(self.data("server"), 0o700),
             make(self.data("server/db"), 0o700),
         ]
@@ -225,7 +225,7 @@ impl RestoreServer {
     }
 
     async fn service(&mut self, action: ServiceAction) -> Result<(), Failure> {
-        let name = self.place.layout.service.clone();
+        let name = self.location.layout.service.clone();
         let change = Change::Service { name, action, timeout_ms: self.service_timeout_ms() };
         self.change(vec![change]).await.map(drop)
     }
@@ -242,7 +242,7 @@ impl RestoreServer {
     /// Starts the node's service and waits until the node is ready.
     pub(super) async fn start(&mut self) -> Result<(), Failure> {
         self.service(ServiceAction::Start).await?;
-        let read = self.place.ready_read(self.service_timeout_ms());
+        let read = self.location.ready_read(self.service_timeout_ms());
         match self.read(vec![read]).await?.pop() {
             Some(k3sup_rs_cluster::protocol::ReadResult::Ready(Err(why))) => {
                 Err(Failure::new(ExitCode::HostFailed, format!("{}: {why}", self.name)))

@@ -47,7 +47,7 @@ impl<'a> RestoreServers<'a> {
         });
         let reached: Vec<RestoreServer> = join_all(tried).await.into_iter().flatten().collect();
         if let Some(server) = reached.iter().find(|server| !server.data("").starts_with('/')) {
-            let (name, path) = (&server.name, &server.place.layout.data_dir);
+            let (name, path) = (&server.name, &server.location.layout.data_dir);
             return Err(refused(format!(
                 "{name}: `data-dir` is the relative path {path}; make it absolute"
             )));

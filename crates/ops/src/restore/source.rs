@@ -248,8 +248,9 @@ async fn find(
         let answer = server.read(vec![Read::Snapshots { dir: dir.clone(), metadata }]).await?.pop();
         let Some(ReadResult::Snapshots(views)) = answer else { continue };
         for view in views.iter().filter(|view| is_match(view)) {
-            let place = SnapshotLocation::On(server.name.clone(), format!("{dir}/{}", view.name));
-            found.push(((view.created_unix_s, true), place));
+            let location =
+                SnapshotLocation::On(server.name.clone(), format!("{dir}/{}", view.name));
+            found.push(((view.created_unix_s, true), location));
         }
     }
     let mut unknown = String::new();

@@ -83,7 +83,7 @@ async fn view_of<'a>(
     let mut session = session(reach, host).await.map_err(|failure| failure.message)?;
     let facts = facts(session.as_mut()).await?;
     let engine = Engine::new();
-    let place = NodeLocation::of(
+    let location = NodeLocation::of(
         &engine,
         &host.name,
         Role::Server,
@@ -91,10 +91,10 @@ async fn view_of<'a>(
         &facts,
         inventory.distribution,
     );
-    let responses = session.read(vec![place.cluster_read()]).await;
+    let responses = session.read(vec![location.cluster_read()]).await;
     match responses.map_err(|error| error.to_string())?.pop() {
         Some(Ok(ReadResult::Cluster(view))) => {
-            let NodeLocation { layout, supervisor, .. } = place;
+            let NodeLocation { layout, supervisor, .. } = location;
             Ok(view.map(|view| ActiveServer { host, view: *view, layout, supervisor, session }))
         }
         Some(Err(error)) => Err(error.to_string()),

@@ -13,7 +13,7 @@ pub(crate) struct ServerSession {
     /// The name in the inventory.
     pub(crate) name: String,
     /// The paths and addresses of its node.
-    pub(crate) place: NodeLocation,
+    pub(crate) location: NodeLocation,
     /// The directory that acts as `/` on a lab host.
     pub(crate) lab_root: Option<String>,
     /// The open session.
@@ -31,9 +31,9 @@ impl ServerSession {
         let mut session = super::session(reach, host).await.map_err(|failure| failure.message)?;
         let facts = super::facts(session.as_mut()).await.map_err(|why| format!("{name}: {why}"))?;
         let distribution = inventory.distribution;
-        let place =
+        let location =
             NodeLocation::of(&Engine::new(), &name, Role::Server, &host.vars, &facts, distribution);
-        Ok(Self { name, place, lab_root: facts.lab_root, session })
+        Ok(Self { name, location, lab_root: facts.lab_root, session })
     }
 
     /// Performs one read.
@@ -58,7 +58,7 @@ impl ServerSession {
 
     /// Returns whether the node's service runs, or is being started or restarted.
     pub(crate) async fn is_running(&mut self) -> Result<bool, String> {
-        match self.read(Read::Service { name: self.place.layout.service.clone() }).await? {
+        match self.read(Read::Service { name: self.location.layout.service.clone() }).await? {
             ReadResult::Service(service) => Ok(service.active || service.starting),
             _ => Err(self.unexpected()),
         }

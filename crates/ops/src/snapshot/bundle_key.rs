@@ -44,9 +44,9 @@ impl KeySource {
         }
         let key = self.read(context, false)?;
         // The name in the manifest is not trusted to be a file name.
-        let place = scratch.join("snapshot");
-        let manifest = bundle::open(file, &key, |_| place.clone());
-        manifest.map(|manifest| (place, Some(manifest))).map_err(|error| failed(error.to_string()))
+        let path = scratch.join("snapshot");
+        let manifest = bundle::open(file, &key, |_| path.clone());
+        manifest.map(|manifest| (path, Some(manifest))).map_err(|error| failed(error.to_string()))
     }
 
     /// Returns the key for an existing bundle or, if `is_new`, for one that is about to be created.

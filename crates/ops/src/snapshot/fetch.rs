@@ -110,7 +110,8 @@ fn select_snapshot(
     from: Option<&str>,
     problems: &[String],
 ) -> Result<StoredSnapshot, Failure> {
-    let in_location = found.iter().filter(|found| from.is_none_or(|place| found.place == place));
+    let in_location =
+        found.iter().filter(|found| from.is_none_or(|location| found.place == location));
     let usable = in_location.filter(|found| match name {
         "latest" => found.view.problem.is_none() && !is_safety(&found.view.name),
         name => found.view.name == name,
@@ -121,7 +122,7 @@ fn select_snapshot(
     });
     chosen.cloned().ok_or_else(|| {
         let mut message = match from {
-            Some(place) => format!("{place} has no snapshot {name}"),
+            Some(location) => format!("{location} has no snapshot {name}"),
             None => format!("there is no snapshot {name}"),
         };
         for problem in problems {
@@ -215,7 +216,7 @@ async fn manifest(
         manifest.servers.insert(host.name.clone(), address);
     }
     for server in &mut stores.servers {
-        let read = server.place.cluster_read();
+        let read = server.location.cluster_read();
         if let Ok(ReadResult::Cluster(Some(view))) = server.read(read).await {
             manifest.ca_hash = Some(view.ca_hash).filter(|hash| !hash.is_empty());
             let nodes = view.nodes.into_iter();

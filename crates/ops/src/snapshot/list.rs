@@ -152,14 +152,14 @@ mod tests {
 
     use super::*;
 
-    fn found(place: &str, name: &str, created_unix_s: u64) -> StoredSnapshot {
+    fn found(location: &str, name: &str, created_unix_s: u64) -> StoredSnapshot {
         let view = SnapshotView {
             name: name.to_owned(),
             created_unix_s,
             bytes: 2048,
             ..SnapshotView::default()
         };
-        StoredSnapshot { place: place.to_owned(), view }
+        StoredSnapshot { place: location.to_owned(), view }
     }
 
     #[test]

@@ -45,7 +45,8 @@ pub async fn remove(
     let (reach, settings) = (context.connector(&inventory)?, settings(&inventory)?);
     let mut stores = SnapshotStores::open(&inventory, &reach, &settings).await?;
     let listed = stores.list().await;
-    let is_in_location = |found: &&StoredSnapshot| from.is_none_or(|place| place == found.place);
+    let is_in_location =
+        |found: &&StoredSnapshot| from.is_none_or(|location| location == found.place);
     let mut chosen = Vec::new();
     for name in names {
         let named = listed.iter().filter(|found| found.view.name == *name).filter(is_in_location);
@@ -71,12 +72,12 @@ pub async fn prune(context: &Context, request: &PruneRequest) -> Result<RemoveOu
     let mut chosen = Vec::new();
     let servers: Vec<&str> = inventory.servers().map(|host| host.name.as_str()).collect();
     let everywhere = servers.iter().copied().chain([S3]);
-    for place in
-        everywhere.filter(|place| request.from.as_deref().is_none_or(|from| from == *place))
+    for location in
+        everywhere.filter(|location| request.from.as_deref().is_none_or(|from| from == *location))
     {
-        let keep = if place == S3 { s3_retention } else { retention };
+        let keep = if location == S3 { s3_retention } else { retention };
         let in_location: Vec<&StoredSnapshot> =
-            listed.iter().filter(|found| found.place == place).collect();
+            listed.iter().filter(|found| found.place == location).collect();
         for node in &servers {
             let names = in_location.iter().map(|found| found.view.name.as_str());
             let gone = expired(names, base, node, keep);
@@ -162,7 +163,7 @@ async fn remove_one(stores: &mut SnapshotStores, found: &StoredSnapshot) -> Resu
     }
     let server = stores.server(&found.place).ok_or("the server is not connected")?;
     let name = &found.view.name;
-    if let Some(delete) = server.distribution.forget_snapshot_request(&server.place, name) {
+    if let Some(delete) = server.distribution.forget_snapshot_request(&server.location, name) {
         // The file is removed below in any case: the node may be down, and K3s
         // 1.21 looks only in the default directory.
         let answers =

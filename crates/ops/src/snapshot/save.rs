@@ -117,8 +117,10 @@ async fn save_and_verify(
     server: &mut SnapshotServer,
     base: &str,
 ) -> Result<(SnapshotView, Option<String>), String> {
-    let answers =
-        server.session.change(server.distribution.save_snapshot_request(&server.place, base)).await;
+    let answers = server
+        .session
+        .change(server.distribution.save_snapshot_request(&server.location, base))
+        .await;
     let answer = answers.map_err(|error| error.to_string())?.pop();
     let answer = answer.transpose().map_err(|error| error.to_string())?;
     let NewSnapshot { name, path, warning } = NewSnapshot::from_answer(answer)?;

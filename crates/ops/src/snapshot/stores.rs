@@ -27,7 +27,7 @@ pub const S3: &str = "s3";
 pub(super) struct SnapshotServer {
     pub(super) name: String,
     pub(super) session: Box<dyn Session>,
-    pub(super) place: NodeLocation,
+    pub(super) location: NodeLocation,
     pub(super) distribution: &'static dyn Distribution,
     /// The directory that acts as `/`; empty outside a lab.
     root: String,
@@ -94,14 +94,16 @@ impl SnapshotStores {
         let mut found = Vec::new();
         let listed = join_all(self.servers.iter_mut().map(SnapshotServer::list)).await;
         for (server, listed) in self.servers.iter().zip(listed) {
-            let place = server.name.clone();
+            let location = server.name.clone();
             match listed {
                 Ok(views) => {
                     found.extend(
-                        views.into_iter().map(|view| StoredSnapshot { place: place.clone(), view }),
+                        views
+                            .into_iter()
+                            .map(|view| StoredSnapshot { place: location.clone(), view }),
                     );
                 }
-                Err(problem) => self.problems.push(format!("{place}: {problem}")),
+                Err(problem) => self.problems.push(format!("{location}: {problem}")),
             }
         }
         if let Some(bucket) = &self.bucket {
@@ -166,7 +168,7 @@ async fn server(
         crate::server::session(reach, host).await.map_err(|failure| failure.message)?;
     let facts = crate::server::facts(session.as_mut()).await;
     let facts = facts.map_err(|why| format!("{}: {why}", host.name))?;
-    let place = NodeLocation::of(
+    let location = NodeLocation::of(
         &Engine::new(),
         &host.name,
         Role::Server,
@@ -174,7 +176,7 @@ async fn server(
         &facts,
         inventory.distribution,
     );
-    let data = &place.layout.data_dir;
+    let data = &location.layout.data_dir;
     let adopted = external_installation(inventory.distribution, Role::Server, &facts);
     let default_dir = adopted.and_then(|installed| installed.setting("etcd-snapshot-dir"));
     let default_dir =
@@ -185,9 +187,9 @@ async fn server(
         distribution,
         name: host.name.clone(),
         dir: settings.dir.clone().unwrap_or(default_dir),
-        metadata: distribution.snapshot_metadata_dir(&place, &root),
+        metadata: distribution.snapshot_metadata_dir(&location, &root),
         root,
-        place,
+        location,
         session,
     })
 }

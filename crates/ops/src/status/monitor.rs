@@ -92,9 +92,9 @@ impl MonitoredHost<'_> {
         let facts = server::facts(session.as_mut()).await?;
         let role = self.host.role().unwrap_or(Role::Agent);
         let (name, vars) = (&self.host.name, &self.host.vars);
-        let place =
+        let location =
             NodeLocation::of(&Engine::new(), name, role, vars, &facts, inventory.distribution);
-        Ok((session, place))
+        Ok((session, location))
     }
 
     async fn read(&mut self, read: Read) -> Result<ReadResult, String> {

@@ -53,7 +53,7 @@ async fn state_of(
     if !server.is_running().await? {
         return Ok(ServerState::Stopped);
     }
-    let service = server.place.layout.service.clone();
+    let service = server.location.layout.service.clone();
     let request = distribution::select(inventory.distribution).log_request(service);
     // The log only refines the answer, so a failure to read it is not reported.
     let Ok(MeasureResult::Log(log)) = server.measure(request).await else {

@@ -54,7 +54,7 @@ impl Plugins {
         let folder = format!("{}_plugins", kind_name(kind));
         let is_near = [self.directory.as_path(), Path::new(".")]
             .iter()
-            .any(|place| place.join(&folder).is_dir());
+            .any(|directory| directory.join(&folder).is_dir());
         if !is_near && name.matches('.').count() < 2 {
             return false;
         }

@@ -97,7 +97,7 @@ impl RunState for Run<'_> {
     }
 
     fn observed(&self, name: &str, read: &Read) -> Option<&ReadResult> {
-        self.hosts.iter().find(|host| host.name() == name)?.world.peek(read)
+        self.hosts.iter().find(|host| host.name() == name)?.host_state.peek(read)
     }
 
     fn cluster_view(&self) -> Option<&ClusterView> {

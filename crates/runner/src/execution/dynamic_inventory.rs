@@ -101,7 +101,7 @@ impl Run<'_> {
         }
         let scope = self.scope(vars);
         let mut names = BTreeSet::new();
-        for host in host_indices.iter().filter_map(|place| self.hosts.get(*place)) {
+        for host in host_indices.iter().filter_map(|index| self.hosts.get(*index)) {
             let known = scope.step(host, step, &VarLayer::new(), VarLayer::new());
             for turn in loop_iterations(&self.context, step, &known).unwrap_or_default() {
                 let vars = scope.step(host, step, &VarLayer::new(), turn.vars);

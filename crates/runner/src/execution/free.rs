@@ -60,8 +60,8 @@ impl Run<'_> {
     ) -> Result<(), Failure> {
         let context = Rc::clone(&self.context);
         self.lock.take(&context, &mut self.hosts).await?;
-        let walk = |&place: &usize| HostProgress {
-            host_index: place,
+        let walk = |&index: &usize| HostProgress {
+            host_index: index,
             program: program.clone(),
             next: 0,
             done: Vec::new(),

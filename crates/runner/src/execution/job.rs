@@ -306,12 +306,14 @@ impl TaskContext<'_, '_> {
     fn find(&self, name: &str) -> Result<usize, String> {
         let at = |name: &str| self.hosts.iter().position(|host| host.name() == name);
         let local = matches!(name, "127.0.0.1" | "::1").then_some(crate::LOCALHOST);
-        let place = at(name).or_else(|| local.and_then(at));
-        match place {
-            Some(place) if self.hosts.get(place).is_some_and(|host| host.lost_reason.is_some()) => {
+        let location = at(name).or_else(|| local.and_then(at));
+        match location {
+            Some(location)
+                if self.hosts.get(location).is_some_and(|host| host.lost_reason.is_some()) =>
+            {
                 Err(format!("{name} was lost earlier in the run"))
             }
-            Some(place) => Ok(place),
+            Some(location) => Ok(location),
             None => Err(format!("{name} is not part of the run")),
         }
     }
@@ -352,18 +354,18 @@ pub(crate) fn fill_node(
     step: &TaskStep,
     input: &mut ModuleInput,
 ) {
-    let Some(place) = cluster.locations.get(host.name()) else { return };
+    let Some(location) = cluster.locations.get(host.name()) else { return };
     if matches!(step.task.module.name, "ready" | "member" | "token" | "pod_probe") {
         let mut default = |key: &str, value: &str| {
             input.args.entry(key).or_insert_with(|| value.into());
         };
-        default("data_dir", &place.layout.data_dir);
-        default("supervisor", &place.supervisor);
+        default("data_dir", &location.layout.data_dir);
+        default("supervisor", &location.supervisor);
         if let Some(named) = input.args.get("node").and_then(Json::as_str) {
             let name = cluster.node_name(named).to_owned();
             input.args.insert("node".to_owned(), name.into());
         }
-        if let Some(node) = &place.k3s {
+        if let Some(node) = &location.k3s {
             let node = serde_json::to_value(node).unwrap_or_default();
             input.args.insert("k3s".to_owned(), node);
         }

@@ -57,11 +57,11 @@ fn include_vars(
     args: &Map<String, Json>,
 ) -> Result<ItemOutcome, String> {
     let text = |key: &str| args.get(key).and_then(Json::as_str);
-    let place = &step.task.place;
+    let location = &step.task.place;
     let mut vars = Map::new();
     let mut names = Vec::new();
     let mut take = |name: &str| -> Result<(), String> {
-        let found = context.library.vars_at(name, place)?;
+        let found = context.library.vars_at(name, location)?;
         let more =
             read_vars(&found.file).map_err(|findings| k3sup_rs_core::yaml::report(&findings))?;
         let path = std::path::absolute(&found.origin).unwrap_or_else(|_| (&found.origin).into());
@@ -72,7 +72,8 @@ fn include_vars(
     match (text("file"), text("dir")) {
         (Some(file), _) => take(file)?,
         (None, Some(name)) => {
-            let found = context.library.path_at("vars", name, place).filter(|path| path.is_dir());
+            let found =
+                context.library.path_at("vars", name, location).filter(|path| path.is_dir());
             let root = found.ok_or_else(|| format!("there is no directory `{name}`"))?;
             for path in VarsFileFilter::from_args(args)?.files(&root) {
                 let path = std::path::absolute(&path).unwrap_or(path);

@@ -76,7 +76,7 @@ async fn plan_item(
         host.read(context, user, Vec::new()).await?;
     }
     for _ in 0..OBSERVATION_ROUNDS_MAX {
-        let mut plan = match modules::plan(spec, &input, &host.world) {
+        let mut plan = match modules::plan(spec, &input, &host.host_state) {
             Ok(plan) => plan,
             Err(PlanError::Missing(reads)) => {
                 host.read(context, user, reads).await?;

@@ -26,14 +26,14 @@ impl Run<'_> {
         }
         let node =
             |host: &crate::hosts::host::HostRun| self.cluster.node_name(host.name()).to_owned();
-        let name = |place: &usize| self.hosts.get(*place).map(node);
+        let name = |index: &usize| self.hosts.get(*index).map(node);
         let mut names: Vec<String> = host_indices.iter().filter_map(name).collect();
         if first && let Err(finding) = rolling::feasible(self.best_view(), &names) {
             return self.refuse(&[finding]);
         }
         rolling::order(self.best_view(), &mut names);
-        host_indices.sort_by_cached_key(|place| {
-            let host = self.hosts.get(*place);
+        host_indices.sort_by_cached_key(|index| {
+            let host = self.hosts.get(*index);
             host.and_then(|host| names.iter().position(|name| *name == node(host)))
         });
         Ok(())
@@ -42,10 +42,10 @@ impl Run<'_> {
     /// Rereads the servers' disk and node state.
     pub(crate) async fn reobserve_cluster(&mut self) {
         for host in &mut self.hosts {
-            if let Some(place) = self.cluster.locations.get(host.name())
+            if let Some(index) = self.cluster.locations.get(host.name())
                 && host.fleet.role == Some(Role::Server)
             {
-                host.forget_reads(&place.reads());
+                host.forget_reads(&index.reads());
             }
         }
         self.refresh_cluster().await;

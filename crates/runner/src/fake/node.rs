@@ -46,8 +46,8 @@ pub(super) fn measured(what: &MeasureRequest) -> MeasureResult {
         MeasureRequest::DiskSpeed { writes_max, .. } => {
             MeasureResult::DiskSpeed(DiskSpeed { writes: *writes_max, ..DiskSpeed::default() })
         }
-        MeasureRequest::Listen { doors, .. } => {
-            MeasureResult::Listening(vec![ListenOutcome::Open; doors.len()])
+        MeasureRequest::Listen { doors: endpoints, .. } => {
+            MeasureResult::Listening(vec![ListenOutcome::Open; endpoints.len()])
         }
         MeasureRequest::StopListening => MeasureResult::Stopped,
         MeasureRequest::Probe { .. } => MeasureResult::Probe(ProbeOutcome::Yes { rtt_us: 100 }),

@@ -28,11 +28,11 @@ pub(crate) async fn fetch(
     user: Option<&str>,
     file: &FetchItem,
     mirror_root: Option<&str>,
-    place: &TaskLocation,
+    location: &TaskLocation,
 ) -> Result<Result<Map<String, Json>, String>, RemoteError> {
-    let to = local_destination(&file.to, place);
+    let to = local_destination(&file.to, location);
     let failed = |error: std::io::Error| format!("cannot write {}: {error}", to.display());
-    let root = mirror_root.map(|root| local_destination(root, place));
+    let root = mirror_root.map(|root| local_destination(root, location));
     let is_link = matches!(file.what, FetchItemKind::Link(_));
     let clear = || root.as_ref().map_or(Ok(()), |root| clear_links(root, &to, is_link));
     if let Err(error) = clear() {

@@ -166,28 +166,28 @@ impl Library {
         self.find("templates", name)
     }
 
-    /// Returns the template `name` for a task defined at `place`.
-    pub fn template_at(&self, name: &str, place: &TaskLocation) -> Result<LibraryFile, String> {
-        self.found_at("templates", name, place).unwrap_or_else(|| self.template(name))
+    /// Returns the template `name` for a task defined at `location`.
+    pub fn template_at(&self, name: &str, location: &TaskLocation) -> Result<LibraryFile, String> {
+        self.found_at("templates", name, location).unwrap_or_else(|| self.template(name))
     }
 
-    /// Returns the variables file `name` for a play or task defined at `place`.
-    pub fn vars_at(&self, name: &str, place: &TaskLocation) -> Result<LibraryFile, String> {
-        self.found_at("vars", name, place).unwrap_or_else(|| self.playbook(name))
+    /// Returns the variables file `name` for a play or task defined at `location`.
+    pub fn vars_at(&self, name: &str, location: &TaskLocation) -> Result<LibraryFile, String> {
+        self.found_at("vars", name, location).unwrap_or_else(|| self.playbook(name))
     }
 
-    /// Returns the file `name` for a `copy` task defined at `place`.
-    pub fn file_at(&self, name: &str, place: &TaskLocation) -> Result<LocalContent, String> {
-        let Some(path) = self.path_at("files", name, place).filter(|path| path.is_file()) else {
+    /// Returns the file `name` for a `copy` task defined at `location`.
+    pub fn file_at(&self, name: &str, location: &TaskLocation) -> Result<LocalContent, String> {
+        let Some(path) = self.path_at("files", name, location).filter(|path| path.is_file()) else {
             return self.file(name);
         };
         let show = |error| format!("cannot read {}: {error}", path.display());
         self.files.read(&path).map_err(show)
     }
 
-    /// Returns the path of `name` for a task defined at `place`, searching the `kind`
+    /// Returns the path of `name` for a task defined at `location`, searching the `kind`
     /// subdirectories and their parents.
-    pub fn path_at(&self, kind: &str, name: &str, place: &TaskLocation) -> Option<PathBuf> {
+    pub fn path_at(&self, kind: &str, name: &str, location: &TaskLocation) -> Option<PathBuf> {
         if !self.is_user_defined {
             return None;
         }
@@ -196,7 +196,7 @@ impl Library {
             let directory = Path::new(directory);
             [directory.join(kind).join(&name), directory.join(&name)]
         };
-        place.searched().iter().flat_map(below).find(|path| path.exists())
+        location.searched().iter().flat_map(below).find(|path| path.exists())
     }
 
     /// Returns the variables of a group that a playbook created, from `group_vars` next to the
@@ -206,12 +206,12 @@ impl Library {
         let mut places = vec![PathBuf::from(inventory)];
         places.extend(own);
         let mut vars = VarLayer::new();
-        for place in places {
-            let place = place.join("group_vars");
-            let ending = |ending: &str| place.join(format!("{group}{ending}"));
+        for location in places {
+            let location = location.join("group_vars");
+            let ending = |ending: &str| location.join(format!("{group}{ending}"));
             let mut files: Vec<PathBuf> = ["", ".yml", ".yaml", ".json"].map(ending).to_vec();
-            let below = self.list(&place.join(group).to_string_lossy()).unwrap_or_default();
-            files.extend(below.iter().map(|name| place.join(group).join(name)));
+            let below = self.list(&location.join(group).to_string_lossy()).unwrap_or_default();
+            files.extend(below.iter().map(|name| location.join(group).join(name)));
             let files = files.iter().filter(|path| self.is_user_defined && path.is_file());
             for file in files.filter_map(|path| source_file(path).ok()) {
                 vars.extend(read_vars(&file).map(|map| layer(&map)).unwrap_or_default());
@@ -225,11 +225,14 @@ impl Library {
         &self.python
     }
 
-    /// Returns the directories around `place` that may have modules in `library`, and the
+    /// Returns the directories around `location` that may have modules in `library`, and the
     /// directories that contain collections.
-    pub(crate) fn module_search_paths(&self, place: &TaskLocation) -> (Vec<String>, Vec<String>) {
-        let places = place.searched();
-        let beside = places.iter().map(|place| format!("{place}/collections"));
+    pub(crate) fn module_search_paths(
+        &self,
+        location: &TaskLocation,
+    ) -> (Vec<String>, Vec<String>) {
+        let places = location.searched();
+        let beside = places.iter().map(|location| format!("{location}/collections"));
         let collections = beside.chain(self.shared.collections.iter().cloned()).collect();
         (places, collections)
     }
@@ -238,9 +241,9 @@ impl Library {
         &self,
         kind: &str,
         name: &str,
-        place: &TaskLocation,
+        location: &TaskLocation,
     ) -> Option<Result<LibraryFile, String>> {
-        let path = self.path_at(kind, name, place).filter(|path| path.is_file())?;
+        let path = self.path_at(kind, name, location).filter(|path| path.is_file())?;
         let found =
             |file: SourceFile| LibraryFile { origin: file.name.clone(), file, replaces: false };
         Some(source_file(&path).map(found))
@@ -271,8 +274,8 @@ impl Library {
         let library = self.clone();
         // Errors are reported when a task requests the file.
         std::thread::spawn(move || {
-            for (name, place) in &files {
-                drop(library.file_at(name, place));
+            for (name, location) in &files {
+                drop(library.file_at(name, location));
             }
         });
     }

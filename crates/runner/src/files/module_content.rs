@@ -30,7 +30,7 @@ const SYNTAX: [&str; 9] = [
     "comment_end_string",
 ];
 
-type Supplied = Result<(), Box<ItemOutcome>>;
+type ContentResult = Result<(), Box<ItemOutcome>>;
 
 fn failed(why: String) -> Box<ItemOutcome> {
     Box::new(ItemOutcome::failed(why))
@@ -43,7 +43,7 @@ pub(crate) fn content(
     step: &TaskStep,
     vars: &Vars,
     input: &mut ModuleInput,
-) -> Supplied {
+) -> ContentResult {
     host.name().clone_into(&mut input.host);
     input.ones_own = context.library.is_user_playbook();
     input.is_here = is_local_host(&host.fleet.connection_vars());
@@ -95,9 +95,9 @@ fn template(
     vars: &Vars,
     input: &mut ModuleInput,
     src: &str,
-) -> Supplied {
-    let place = &step.task.place;
-    let found = context.library.template_at(src, place).map_err(failed)?;
+) -> ContentResult {
+    let location = &step.task.place;
+    let found = context.library.template_at(src, location).map_err(failed)?;
     let syntax = syntax(input)
         .map_err(|error| Box::new(ItemOutcome::from_template_error(&error, &step.task.mark)))?;
     // Built-in templates are written for their exact output and need no Ansible-specific handling.
@@ -150,16 +150,16 @@ fn file_or_tree(
     input: &mut ModuleInput,
     src: &str,
     follow: bool,
-) -> Supplied {
-    let place = &step.task.place;
-    let path = context.library.path_at("files", src.trim_end_matches('/'), place);
+) -> ContentResult {
+    let location = &step.task.place;
+    let path = context.library.path_at("files", src.trim_end_matches('/'), location);
     if let Some(path) = path.as_ref().filter(|path| path.is_dir()) {
         let found = tree::read(&context.library, path, follow).map_err(failed)?;
         input.tree = Some(found);
         return Ok(());
     }
     input.local_mode = path.as_deref().and_then(tree::mode_of);
-    match context.library.file_at(src, place).map_err(failed)? {
+    match context.library.file_at(src, location).map_err(failed)? {
         LocalContent::Short(bytes) => input.content = Some(Bytes::from(bytes)),
         LocalContent::Long(file) => input.local = Some(file),
     }
@@ -167,7 +167,11 @@ fn file_or_tree(
 }
 
 /// Supplies the files that the fields of a form refer to.
-fn files_of_form(context: &RunContext<'_>, step: &TaskStep, input: &mut ModuleInput) -> Supplied {
+fn files_of_form(
+    context: &RunContext<'_>,
+    step: &TaskStep,
+    input: &mut ModuleInput,
+) -> ContentResult {
     let mut tree = LocalTree::default();
     let fields = input.args.get("body").and_then(Json::as_object);
     for field in fields.into_iter().flat_map(serde_json::Map::values) {
@@ -192,7 +196,7 @@ fn python(
     step: &TaskStep,
     vars: &Vars,
     input: &mut ModuleInput,
-) -> Supplied {
+) -> ContentResult {
     let (places, collections) = context.library.module_search_paths(&step.task.place);
     let python = context.library.python();
     let module = python.module(step.task.module.name, &places, &collections);

@@ -109,7 +109,7 @@ impl Python {
     ) -> Result<ModuleLocation, String> {
         let short = name.strip_prefix("ansible.legacy.").unwrap_or(name);
         if !short.contains('.') {
-            let own = places.iter().map(|place| Path::new(place).join("library"));
+            let own = places.iter().map(|dir| Path::new(dir).join("library"));
             let named = std::env::var_os("ANSIBLE_LIBRARY").unwrap_or_default();
             let home = std::env::var_os("HOME").unwrap_or_default();
             let shared = SHARED.iter().map(|path| Path::new(&home).join(path));
@@ -253,7 +253,7 @@ impl AnsibleCore {
         ];
         let packaged = self.path.parent().map(Path::to_owned);
         let below = format!("ansible_collections/{}", name.replace('.', "/"));
-        let mut candidates = own.chain(shared).chain(packaged).map(|place| place.join(&below));
+        let mut candidates = own.chain(shared).chain(packaged).map(|dir| dir.join(&below));
         candidates.find(|path| path.join("plugins").is_dir())
     }
 }
@@ -389,8 +389,8 @@ mod tests {
         fs::create_dir(directory.path().join("library")).unwrap();
         fs::write(directory.path().join("library/greet.sh"), "").unwrap();
         fs::write(directory.path().join("library/greet"), "#!/bin/sh\n").unwrap();
-        let place = [directory.path().to_str().unwrap().to_owned()];
-        let module = Python::default().module("greet", &place, &[]).unwrap();
+        let dir = [directory.path().to_str().unwrap().to_owned()];
+        let module = Python::default().module("greet", &dir, &[]).unwrap();
         assert_eq!((module.name.as_str(), &module.source[..]), ("greet", &b"#!/bin/sh\n"[..]));
     }
 

@@ -41,20 +41,20 @@ impl PlaybookSource for Library {
         self.shared.collections.clone()
     }
 
-    fn module(&self, name: &str, place: &TaskLocation) -> Result<String, String> {
+    fn module(&self, name: &str, location: &TaskLocation) -> Result<String, String> {
         if !self.is_user_playbook() {
             return Err(format!("`{name}` is not built in"));
         }
-        let (places, collections) = self.module_search_paths(place);
+        let (places, collections) = self.module_search_paths(location);
         self.python().source(name, &places, &collections)
     }
 }
 
-/// Returns the local destination of a file that a task at `place` fetches. A relative path is
+/// Returns the local destination of a file that a task at `location` fetches. A relative path is
 /// resolved against the playbook's directory.
-pub(crate) fn local_destination(name: &str, place: &TaskLocation) -> PathBuf {
+pub(crate) fn local_destination(name: &str, location: &TaskLocation) -> PathBuf {
     let path = expand_home(name);
-    let last = place.chain().last().map_or("", |place| place.directory.as_str());
+    let last = location.chain().last().map_or("", |location| location.directory.as_str());
     if path.is_absolute() { path } else { Path::new(last).join(path) }
 }
 

@@ -36,7 +36,7 @@ pub(crate) struct HostRun {
     /// The number of times that a connection was lost.
     disconnects: u32,
     /// The observed state of the host.
-    pub(crate) world: HostState,
+    pub(crate) host_state: HostState,
     /// The reads whose results are stale. The next request repeats them.
     stale: BTreeSet<StaleRead>,
     /// The variables from `register` and `set_fact`.
@@ -67,7 +67,7 @@ pub(crate) struct HostRun {
     /// The error from trying to reach the host at the start of the run. It is reported once a task
     /// needs the host.
     pub(crate) connect_error: Option<RemoteError>,
-    /// The user as whom `world` was read. Another user may see different things.
+    /// The user as whom `host_state` was read. Another user may see different things.
     seen_by: Option<String>,
     /// The login and user of the session that holds the run's lock and markers, once tasks use a
     /// different login.
@@ -124,7 +124,7 @@ impl HostRun {
             sessions: BTreeMap::new(),
             locks: BTreeMap::new(),
             disconnects: 0,
-            world: HostState::default(),
+            host_state: HostState::default(),
             stale: BTreeSet::new(),
             registered_vars: Arc::default(),
             flow: HostFlow::default(),
@@ -175,7 +175,7 @@ impl HostRun {
 
     /// Returns the host's facts, if they have been read.
     pub(crate) fn facts(&self) -> Option<&Facts> {
-        match self.world.peek(&Read::Facts) {
+        match self.host_state.peek(&Read::Facts) {
             Some(ReadResult::Facts(facts)) => Some(facts),
             _ => None,
         }
@@ -275,7 +275,7 @@ impl HostRun {
         let mut wanted: Vec<Read> = Vec::new();
         let stale = std::mem::take(&mut self.stale).into_iter().map(|stale| stale.1);
         for read in reads.into_iter().chain(stale) {
-            if !self.world.has(&read) && !wanted.contains(&read) {
+            if !self.host_state.has(&read) && !wanted.contains(&read) {
                 wanted.push(read);
             }
         }
@@ -441,7 +441,7 @@ impl HostRun {
 
     fn forget_where(&mut self, is_stale: impl Fn(&Read) -> bool) {
         let stale = &mut self.stale;
-        self.world.forget(|read| {
+        self.host_state.forget(|read| {
             let is_stale = is_stale(read);
             if is_stale && is_cheap(read) {
                 stale.insert(StaleRead(format!("{read:?}"), read.clone()));
@@ -452,7 +452,7 @@ impl HostRun {
 
     /// Invalidates `reads` so that they are repeated.
     pub(crate) fn forget_reads(&mut self, reads: &[Read]) {
-        self.world.forget(|read| reads.contains(read));
+        self.host_state.forget(|read| reads.contains(read));
     }
 
     /// Marks the host as lost.

@@ -47,9 +47,9 @@ impl Run<'_> {
         let mut wanted: Vec<Vec<Read>> = self.hosts.iter().map(|_| Vec::new()).collect();
         for (host_indices, program, vars) in &programs {
             let scope = self.scope(vars);
-            for &place in host_indices {
-                let host = self.hosts.get(place).filter(|host| host.connect_error.is_none());
-                let Some((host, wanted)) = host.zip(wanted.get_mut(place)) else { continue };
+            for &location in host_indices {
+                let host = self.hosts.get(location).filter(|host| host.connect_error.is_none());
+                let Some((host, wanted)) = host.zip(wanted.get_mut(location)) else { continue };
                 for step in program.tasks().filter(|step| self.is_tagged(step)) {
                     wanted.extend(self.reads_of(&scope, host, step));
                 }
@@ -62,10 +62,10 @@ impl Run<'_> {
             .zip(&participates)
             .filter(|(_, participates)| **participates)
         {
-            if let Some(place) = self.cluster.locations.get(host.name()) {
-                wanted.extend(place.reads());
+            if let Some(location) = self.cluster.locations.get(host.name()) {
+                wanted.extend(location.reads());
                 if host.fleet.role == Some(Role::Server) {
-                    wanted.push(fence_read(&place.layout.data_dir));
+                    wanted.push(fence_read(&location.layout.data_dir));
                 }
             }
             if host.notes.has_paths() {
@@ -149,7 +149,9 @@ impl Run<'_> {
             .hosts
             .iter()
             .map(|host| match self.cluster.locations.get(host.name()) {
-                Some(place) if host.fleet.role == Some(Role::Server) => place.reads().to_vec(),
+                Some(location) if host.fleet.role == Some(Role::Server) => {
+                    location.reads().to_vec()
+                }
                 _ => Vec::new(),
             })
             .collect();
@@ -169,8 +171,8 @@ fn fence_read(data_dir: &str) -> Read {
 /// command that set it knows what remains to be done.
 pub(crate) fn check_fences(run: &Run<'_>) -> Result<(), Failure> {
     let fence = |host: &HostRun| {
-        let place = run.cluster.locations.get(host.name())?;
-        match host.world.peek(&fence_read(&place.layout.data_dir)) {
+        let location = run.cluster.locations.get(host.name())?;
+        match host.host_state.peek(&fence_read(&location.layout.data_dir)) {
             Some(ReadResult::File(Some(text))) => {
                 // An unparsable fence file still counts as a fence.
                 let fence: Fence = serde_json::from_slice(text).unwrap_or_default();

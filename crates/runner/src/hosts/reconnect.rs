@@ -58,7 +58,7 @@ impl HostRun {
         user: Option<&str>,
     ) -> Result<(), RemoteError> {
         let lock = self.lock_of(user);
-        let seen = self.world.reads();
+        let seen = self.host_state.reads();
         let session = self.session(context, user).await?;
         match session.read(vec![Read::Idle { timeout_ms: SETTLE_MS }]).await?.pop() {
             Some(Ok(ReadResult::Idle(true))) => {}
@@ -148,8 +148,8 @@ pub(crate) fn remaining_plan(before: &PlannedTask, mut now: Box<PlannedTask>) ->
     let is_left = |change: &Change| {
         acted(change, ServiceAction::Restart).is_none_or(|name| !started.contains(&name))
     };
-    let kept: Vec<bool> = now.plan.changes.iter().map(is_left).collect();
-    let mut keep = kept.iter();
+    let is_pending: Vec<bool> = now.plan.changes.iter().map(is_left).collect();
+    let mut keep = is_pending.iter();
     now.actions.retain(|_| keep.next().copied().unwrap_or(true));
     now.plan.changes.retain(is_left);
     now

@@ -66,7 +66,7 @@ impl HostRun {
         }
         let reads = self.notes.reads();
         let mut seen: Vec<ReadResult> =
-            reads.iter().filter_map(|read| self.world.peek(read).cloned()).collect();
+            reads.iter().filter_map(|read| self.host_state.peek(read).cloned()).collect();
         self.forget_reads(&reads);
         if seen.len() < reads.len() {
             // A read error is reported later, when the lock is acquired.

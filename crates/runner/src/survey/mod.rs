@@ -36,7 +36,7 @@ pub(super) struct SurveyDepth {
 /// One host's results, and the time span in which they were read.
 #[derive(Debug, Default)]
 pub(super) struct SurveyResults {
-    pub(super) world: HostState,
+    pub(super) host_state: HostState,
     before_ms: u64,
     after_ms: u64,
 }
@@ -44,7 +44,7 @@ pub(super) struct SurveyResults {
 impl SurveyResults {
     /// Returns the result of a measurement.
     fn measured(&self, what: &MeasureRequest) -> Option<&MeasureResult> {
-        match self.world.peek(&Read::Measure(what.clone())) {
+        match self.host_state.peek(&Read::Measure(what.clone())) {
             Some(ReadResult::Measured(measured)) => Some(measured),
             _ => None,
         }
@@ -73,7 +73,7 @@ impl Run<'_> {
                     Ok(answers) => {
                         results.after_ms = now_ms();
                         for (read, answer) in reads.into_iter().zip(answers) {
-                            results.world.insert(read, answer);
+                            results.host_state.insert(read, answer);
                         }
                     }
                     Err(error) => mark_host_lost(context, host, "Looking", &error),
@@ -153,22 +153,22 @@ impl Run<'_> {
             seen.clock =
                 Some(ClockOffset::new(vitals.clock_unix_ms, clock.before_ms, clock.after_ms));
         }
-        let Some(place) = self.location_of(host) else { return seen };
-        seen.node_ip = Some(place.node_ip.clone());
-        seen.service_name.clone_from(&place.layout.service);
-        seen.data_dir.clone_from(&place.layout.data_dir);
-        seen.disk = match host.world.peek(&place.disk_read()) {
+        let Some(location) = self.location_of(host) else { return seen };
+        seen.node_ip = Some(location.node_ip.clone());
+        seen.service_name.clone_from(&location.layout.service);
+        seen.data_dir.clone_from(&location.layout.data_dir);
+        seen.disk = match host.host_state.peek(&location.disk_read()) {
             Some(ReadResult::Disk(disk)) => disk.clone(),
             _ => None,
         };
-        reads::fill(&mut seen, place, host, &results.world);
+        reads::fill(&mut seen, location, host, &results.host_state);
         if let Some(MeasureResult::Certificates(found)) =
-            results.measured(&reads::certificates(place))
+            results.measured(&reads::certificates(location))
         {
             seen.certificates.clone_from(found);
         }
         if let Some(MeasureResult::Metrics(Some(text))) =
-            results.measured(&reads::metrics(place, host))
+            results.measured(&reads::metrics(location, host))
         {
             seen.counters = Some(counters::parse(text));
         }

@@ -86,12 +86,14 @@ impl Run<'_> {
                 let (Some(source_role), Some(role)) = (source.fleet.role, target.fleet.role) else {
                     continue;
                 };
-                let Some(place) = self.location_of(target).filter(|_| from != to) else { continue };
+                let Some(location) = self.location_of(target).filter(|_| from != to) else {
+                    continue;
+                };
                 if !is_selected(from) && !is_selected(to) {
                     continue;
                 }
-                for RequiredPort { port, udp } in wiring.needs(source_role, role, place.port) {
-                    let endpoint = ProbeEndpoint { address: place.node_ip.clone(), port, udp };
+                for RequiredPort { port, udp } in wiring.needs(source_role, role, location.port) {
+                    let endpoint = ProbeEndpoint { address: location.node_ip.clone(), port, udp };
                     connections.push(RequiredConnection { from, to, endpoint });
                 }
             }
@@ -178,10 +180,10 @@ impl Run<'_> {
 
     fn disk_read(&self, number: usize, depths: &[SurveyDepth]) -> Option<Read> {
         let host = self.hosts.get(number).filter(|host| host.fleet.role == Some(Role::Server))?;
-        let place = self.location_of(host)?;
+        let location = self.location_of(host)?;
         depths.get(number).filter(|depth| depth.disk)?;
         Some(Read::Measure(MeasureRequest::DiskSpeed {
-            directory: place.layout.data_dir.clone(),
+            directory: location.layout.data_dir.clone(),
             writes_max: DISK_WRITES,
             timeout_ms: DISK_TIMEOUT_MS,
         }))
@@ -196,14 +198,14 @@ fn listener(endpoint: ProbeEndpoint) -> Read {
     Read::Listener { address: endpoint.address, port: endpoint.port }
 }
 
-/// Returns the state of each of `doors`: the result of opening it, or that it is in use. Endpoints
+/// Returns the state of each of `endpoints`: the result of opening it, or that it is in use. Endpoints
 /// without a listener are omitted.
 fn answers(
     results: &SurveyResults,
     reads: &[Read],
     endpoints: &[ProbeEndpoint],
 ) -> BTreeMap<String, ListenOutcome> {
-    let answer = |read| match results.world.peek(read) {
+    let answer = |read| match results.host_state.peek(read) {
         Some(ReadResult::Measured(MeasureResult::Listening(opened))) => opened.clone(),
         Some(ReadResult::Listener(Some(_))) => vec![ListenOutcome::Taken],
         _ => Vec::new(),
@@ -255,7 +257,7 @@ impl PlannedProbe {
     fn seen(self, results: &SurveyResults) -> Option<ProbeObservation> {
         let reached = match &self.read {
             None => ProbeOutcome::Failed(self.why_not),
-            Some(read) => match results.world.peek(read)? {
+            Some(read) => match results.host_state.peek(read)? {
                 ReadResult::Measured(MeasureResult::Probe(reached)) => reached.clone(),
                 _ => return None,
             },
@@ -266,7 +268,7 @@ impl PlannedProbe {
 }
 
 fn disk_speed(results: &SurveyResults, read: &Read) -> Option<Result<DiskSpeed, String>> {
-    match results.world.answer(read)? {
+    match results.host_state.answer(read)? {
         Ok(ReadResult::Measured(MeasureResult::DiskSpeed(speed))) => Some(Ok(*speed)),
         Ok(_) => None,
         Err(error) => Some(Err(error.message.clone())),

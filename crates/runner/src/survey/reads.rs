@@ -27,18 +27,18 @@ pub(super) fn vitals() -> Read {
     Read::Measure(MeasureRequest::Vitals)
 }
 
-pub(super) fn certificates(place: &NodeLocation) -> MeasureRequest {
-    MeasureRequest::Certificates { data_dir: place.layout.data_dir.clone() }
+pub(super) fn certificates(location: &NodeLocation) -> MeasureRequest {
+    MeasureRequest::Certificates { data_dir: location.layout.data_dir.clone() }
 }
 
-pub(super) fn metrics(place: &NodeLocation, host: &HostRun) -> MeasureRequest {
+pub(super) fn metrics(location: &NodeLocation, host: &HostRun) -> MeasureRequest {
     let is_lab = host.facts().is_some_and(|facts| facts.lab_root.is_some());
-    MeasureRequest::Metrics(node_reads(place).metrics(&place.node_ip, is_lab))
+    MeasureRequest::Metrics(node_reads(location).metrics(&location.node_ip, is_lab))
 }
 
 /// Returns all reads for `host`, to be sent in one request.
 pub(super) fn survey_reads(
-    place: Option<&NodeLocation>,
+    location: Option<&NodeLocation>,
     host: &HostRun,
     depth: SurveyDepth,
 ) -> Vec<Read> {
@@ -47,30 +47,30 @@ pub(super) fn survey_reads(
     }
     let mut reads = vec![vitals()];
     let has_node = matches!(host.fleet.role, Some(Role::Server | Role::Agent));
-    let Some(place) = place.filter(|_| has_node) else { return reads };
-    let layout = &place.layout;
+    let Some(location) = location.filter(|_| has_node) else { return reads };
+    let layout = &location.layout;
     let path = |path: &str| Read::Path {
         path: path.to_owned(),
         follow: false,
         hash: path == layout.binary,
     };
-    reads.extend(place.listens.iter().map(listener));
-    reads.push(service(place));
-    reads.extend(targets(place).map(|path| Read::Space { path }));
+    reads.extend(location.listens.iter().map(listener));
+    reads.push(service(location));
+    reads.extend(targets(location).map(|path| Read::Space { path }));
     reads.extend([path(&layout.binary), path(&layout.unit_file)]);
     // Only the check of cgroup v1 depends on the version.
     let cgroups = host.facts().and_then(|facts| facts.cgroups);
-    if node_reads(place).includes_kubernetes()
+    if node_reads(location).includes_kubernetes()
         && cgroups.is_some_and(|cgroups| cgroups.version == 1)
     {
-        reads.push(version(place));
+        reads.push(version(location));
     }
     if depth.node {
-        reads.extend(snapshots(place));
-        reads.push(log(place));
-        reads.push(Read::Measure(certificates(place)));
+        reads.extend(snapshots(location));
+        reads.push(log(location));
+        reads.push(Read::Measure(certificates(location)));
         if host.fleet.role == Some(Role::Server) {
-            reads.push(Read::Measure(metrics(place, host)));
+            reads.push(Read::Measure(metrics(location, host)));
         }
     }
     reads
@@ -80,26 +80,26 @@ fn listener((address, port): &(String, u16)) -> Read {
     Read::Listener { address: address.clone(), port: *port }
 }
 
-fn service(place: &NodeLocation) -> Read {
-    Read::Service { name: place.layout.service.clone() }
+fn service(location: &NodeLocation) -> Read {
+    Read::Service { name: location.layout.service.clone() }
 }
 
-fn log(place: &NodeLocation) -> Read {
-    Read::Measure(node_reads(place).service_log())
+fn log(location: &NodeLocation) -> Read {
+    Read::Measure(node_reads(location).service_log())
 }
 
-fn snapshots(place: &NodeLocation) -> Option<Read> {
-    node_reads(place).snapshots().map(Read::Measure)
+fn snapshots(location: &NodeLocation) -> Option<Read> {
+    node_reads(location).snapshots().map(Read::Measure)
 }
 
-fn version(place: &NodeLocation) -> Read {
-    let argv = vec![place.layout.binary.clone(), "--version".to_owned()];
+fn version(location: &NodeLocation) -> Read {
+    let argv = vec![location.layout.binary.clone(), "--version".to_owned()];
     Read::Command(CommandSpec { argv, timeout_ms: VERSION_TIMEOUT_MS, ..CommandSpec::default() })
 }
 
 /// Returns the paths that will be written: data, configuration, binary and unit.
-fn targets(place: &NodeLocation) -> impl Iterator<Item = String> {
-    let layout = &place.layout;
+fn targets(location: &NodeLocation) -> impl Iterator<Item = String> {
+    let layout = &location.layout;
     [&layout.data_dir, &layout.config_dir, &layout.binary, &layout.unit_file]
         .map(Clone::clone)
         .into_iter()
@@ -108,23 +108,23 @@ fn targets(place: &NodeLocation) -> impl Iterator<Item = String> {
 /// Fills `seen` with the results of the reads.
 pub(super) fn fill(
     seen: &mut HostObservation,
-    place: &NodeLocation,
+    location: &NodeLocation,
     host: &HostRun,
-    world: &HostState,
+    host_state: &HostState,
 ) {
-    let Some(ReadResult::Service(service)) = world.peek(&service(place)) else { return };
-    seen.ports = Some(ports(place, service, world));
+    let Some(ReadResult::Service(service)) = host_state.peek(&service(location)) else { return };
+    seen.ports = Some(ports(location, service, host_state));
     seen.service = Some(service.clone());
-    if let Some(ReadResult::Measured(MeasureResult::Log(text))) = world.peek(&log(place)) {
+    if let Some(ReadResult::Measured(MeasureResult::Log(text))) = host_state.peek(&log(location)) {
         seen.last_words = Some(text.clone());
     }
     if let Some(ReadResult::Measured(MeasureResult::Snapshots(Some(standing)))) =
-        snapshots(place).and_then(|read| world.peek(&read))
+        snapshots(location).and_then(|read| host_state.peek(&read))
     {
         seen.snapshots =
             Some(ServerSnapshotStatus { node: seen.name.clone(), ..*standing.clone() });
     }
-    if let Some(ReadResult::Output(output)) = world.peek(&version(place)) {
+    if let Some(ReadResult::Output(output)) = host_state.peek(&version(location)) {
         let text = String::from_utf8_lossy(&output.stdout);
         seen.k3s_version = text.split_whitespace().find_map(Version::parse);
     }
@@ -138,23 +138,27 @@ pub(super) fn fill(
         Some(Role::Server) => 0,
         _ => AGENT_BYTES_MIN,
     };
-    seen.spaces =
-        spaces(place, world, executor, if is_new { (data_bytes, binary_bytes) } else { (0, 0) });
+    seen.spaces = spaces(
+        location,
+        host_state,
+        executor,
+        if is_new { (data_bytes, binary_bytes) } else { (0, 0) },
+    );
 }
 
 /// Returns the free space at each path that will be written. `bytes` is the space needed for data
 /// and for the binary.
 fn spaces(
-    place: &NodeLocation,
-    world: &HostState,
+    location: &NodeLocation,
+    host_state: &HostState,
     executor: Option<&str>,
     bytes: (u64, u64),
 ) -> Vec<SpaceObservation> {
-    let layout = &place.layout;
+    let layout = &location.layout;
     let existing = |path: &str| {
         let hash = path == layout.binary;
         let read = Read::Path { path: path.to_owned(), follow: false, hash };
-        match world.peek(&read) {
+        match host_state.peek(&read) {
             Some(ReadResult::Path(Some(facts))) => Some(facts),
             _ => None,
         }
@@ -170,7 +174,7 @@ fn spaces(
     ];
     let space = |(path, needed_bytes, _): (&String, u64, bool)| {
         let read = Read::Space { path: path.clone() };
-        let Some(ReadResult::Space { free_bytes, total_bytes, writable }) = world.peek(&read)
+        let Some(ReadResult::Space { free_bytes, total_bytes, writable }) = host_state.peek(&read)
         else {
             return None;
         };
@@ -187,7 +191,11 @@ fn spaces(
 }
 
 /// Returns the ports that the node needs, and any other process that is using them.
-fn ports(place: &NodeLocation, service: &ServiceFacts, world: &HostState) -> Vec<PortObservation> {
+fn ports(
+    location: &NodeLocation,
+    service: &ServiceFacts,
+    host_state: &HostState,
+) -> Vec<PortObservation> {
     let own = |found: &PortListener| match (found.pid, service.pid) {
         (Some(pid), Some(own)) => pid == own,
         // If the listener cannot be identified, assume that it is the node, provided that it is
@@ -195,13 +203,13 @@ fn ports(place: &NodeLocation, service: &ServiceFacts, world: &HostState) -> Vec
         _ => service.active || service.starting,
     };
     let port = |at: &(String, u16)| {
-        let taken_by = match world.peek(&listener(at)) {
+        let taken_by = match host_state.peek(&listener(at)) {
             Some(ReadResult::Listener(Some(found))) if !own(found) => Some(holder(found)),
             _ => None,
         };
         PortObservation { port: at.1, taken_by }
     };
-    place.listens.iter().map(port).collect()
+    location.listens.iter().map(port).collect()
 }
 
 /// Describes the process that holds a port, as far as it could be identified.
@@ -220,7 +228,7 @@ mod tests {
 
     use super::*;
 
-    fn place() -> NodeLocation {
+    fn location() -> NodeLocation {
         NodeLocation {
             layout: Layout::new(Distribution::Embedded, Role::Server, None),
             node_ip: "10.0.0.1".to_owned(),
@@ -231,12 +239,12 @@ mod tests {
         }
     }
 
-    fn world(answers: Vec<(Read, ReadResult)>) -> HostState {
-        let mut world = HostState::default();
+    fn host_state(answers: Vec<(Read, ReadResult)>) -> HostState {
+        let mut host_state = HostState::default();
         for (read, answer) in answers {
-            world.insert(read, Ok(answer));
+            host_state.insert(read, Ok(answer));
         }
-        world
+        host_state
     }
 
     #[test]
@@ -245,7 +253,11 @@ mod tests {
             let found = PortListener { pid: Some(by), process: Some("nginx".to_owned()) };
             let read = listener(&("10.0.0.1".to_owned(), 2380));
             let service = ServiceFacts { active: true, pid: Some(7), ..ServiceFacts::default() };
-            ports(&place(), &service, &world(vec![(read, ReadResult::Listener(Some(found)))]))
+            ports(
+                &location(),
+                &service,
+                &host_state(vec![(read, ReadResult::Listener(Some(found)))]),
+            )
         };
         let seen = |taken_by: Option<&str>| PortObservation {
             port: 2380,
@@ -257,8 +269,8 @@ mod tests {
 
     #[test]
     fn space_is_required_only_where_files_are_written() {
-        let place = place();
-        let layout = &place.layout;
+        let location = location();
+        let layout = &location.layout;
         let space = |path: &str| {
             let free = ReadResult::Space { free_bytes: 7, total_bytes: 9, writable: Ok(()) };
             (Read::Space { path: path.to_owned() }, free)
@@ -277,9 +289,9 @@ mod tests {
             (read, ReadResult::Path(Some(facts)))
         };
         let mut answers: Vec<(Read, ReadResult)> =
-            targets(&place).map(|path| space(&path)).collect();
+            targets(&location).map(|path| space(&path)).collect();
         let paths = |answers: &[(Read, ReadResult)], executor| -> Vec<(String, u64)> {
-            let seen = spaces(&place, &world(answers.to_vec()), Some(executor), (20, 10));
+            let seen = spaces(&location, &host_state(answers.to_vec()), Some(executor), (20, 10));
             seen.into_iter().map(|space| (space.path, space.needed_bytes)).collect()
         };
         let (data, config) = ((layout.data_dir.clone(), 20), (layout.config_dir.clone(), 0));

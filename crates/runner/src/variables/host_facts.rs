@@ -28,7 +28,7 @@ impl HostRun {
     /// until they are gathered again.
     pub(crate) fn record_observation(&mut self, read: Read, answer: Result<ReadResult, HostError>) {
         let is_wanted = read == Read::Facts && (self.play.is_none() || self.fact_vars.is_none());
-        self.world.insert(read, answer);
+        self.host_state.insert(read, answer);
         if is_wanted {
             let user = self.observing_user();
             let is_fresh = self.was_seen_by(user.as_deref());

@@ -148,15 +148,15 @@ impl VarScope<'_> {
 
 /// Returns the variables that describe where a task is defined.
 fn names_of(step: &TaskStep) -> VarLayer {
-    let place = &step.task.place;
+    let location = &step.task.place;
     let mut names = VarLayer::new();
     let mut set = |name: &str, value: Json| names.insert(name.to_owned(), Var::Plain(value));
-    let search = place.searched();
+    let search = location.searched();
     if !search.is_empty() {
         let absolute = |path: &String| std::path::absolute(path).unwrap_or_else(|_| path.into());
         set("ansible_search_path", search.iter().map(absolute).map(|path| json!(path)).collect());
     }
-    let roles = place.roles();
+    let roles = location.roles();
     if let Some((role, outer)) = roles.split_first() {
         set("role_name", role.name.as_str().into());
         set("ansible_role_name", role.full_name.as_str().into());

@@ -63,11 +63,13 @@ fn missing_executor_is_requested_received_and_started() {
     for shell in shells() {
         let home = tempfile::tempdir().unwrap();
         let start = LaunchToken::new(Some(sha256()));
-        let asked = stdout(&run(shell, &probe(&LaunchMode::Direct, &start), home.path(), b""));
-        let answer = asked.trim().strip_prefix(&format!("k3sup-rs {} ", start.nonce)).unwrap();
-        let asked = PushRequest::parse(answer).unwrap();
-        assert_eq!(asked.machine, std::env::consts::ARCH);
-        assert!(asked.is_local());
+        let probe_output =
+            stdout(&run(shell, &probe(&LaunchMode::Direct, &start), home.path(), b""));
+        let answer =
+            probe_output.trim().strip_prefix(&format!("k3sup-rs {} ", start.nonce)).unwrap();
+        let probe_output = PushRequest::parse(answer).unwrap();
+        assert_eq!(probe_output.machine, std::env::consts::ARCH);
+        assert!(probe_output.is_local());
 
         let line = receive_command(&sha256(), "n0nce", "raw");
         assert_eq!(
@@ -144,7 +146,7 @@ fn a_damaged_executor_is_not_started() {
 fn programs(names: &[&str]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     for name in names {
-        let found = ["/usr/bin", "/bin"].map(|place| Path::new(place).join(name));
+        let found = ["/usr/bin", "/bin"].map(|directory| Path::new(directory).join(name));
         let found = found.iter().find(|path| path.exists()).unwrap();
         std::os::unix::fs::symlink(found, dir.path().join(name)).unwrap();
     }
@@ -232,9 +234,9 @@ fn symlinked_cache_directory_is_skipped() {
 
 #[test]
 fn answers_are_understood_or_refused() {
-    let asked = PushRequest::parse("push x86_64 gzip musl b00t").unwrap();
+    let probe_output = PushRequest::parse("push x86_64 gzip musl b00t").unwrap();
     let (machine, boot) = ("x86_64".to_owned(), "b00t".to_owned());
-    assert_eq!(asked, PushRequest { machine, library: HostLibc::Musl, gzip: true, boot });
+    assert_eq!(probe_output, PushRequest { machine, library: HostLibc::Musl, gzip: true, boot });
     assert!(!PushRequest::parse("push aarch64 raw - -").unwrap().gzip);
     for answer in
         ["", "push", "push a b", "push a b c d e", "push \x1b[2J gzip - -", "take x86_64 gzip - -"]

@@ -157,8 +157,8 @@ mod tests {
         write(&path, &locked, 0o600);
         let without = KeyRing::new(dir.path().to_owned());
         assert!(without.load(&path).await.unwrap_err().contains("encrypted"));
-        let asked = Arc::new(AtomicUsize::new(0));
-        let count = Arc::clone(&asked);
+        let prompt_count = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&prompt_count);
         let ring = KeyRing::new(dir.path().to_owned()).with_passphrases(Arc::new(move |_| {
             count.fetch_add(1, Ordering::SeqCst);
             Some("open sesame".into())
@@ -167,7 +167,7 @@ mod tests {
             let opened = ring.load(&path).await.unwrap();
             assert_eq!(opened.public_key().key_data(), plain.public_key().key_data());
         }
-        assert_eq!(asked.load(Ordering::SeqCst), 1);
+        assert_eq!(prompt_count.load(Ordering::SeqCst), 1);
         let wrong = KeyRing::new(dir.path().to_owned())
             .with_passphrases(Arc::new(|_| Some("guess".into())));
         assert!(wrong.load(&path).await.unwrap_err().contains("wrong"));

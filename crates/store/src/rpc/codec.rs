@@ -19,15 +19,15 @@ fn buffers() -> BufferSettings {
 }
 
 /// A prost codec with small buffers.
-pub(crate) struct Lean<T, U>(PhantomData<(T, U)>);
+pub(crate) struct SmallBufferCodec<T, U>(PhantomData<(T, U)>);
 
-impl<T, U> Default for Lean<T, U> {
+impl<T, U> Default for SmallBufferCodec<T, U> {
     fn default() -> Self {
         Self(PhantomData)
     }
 }
 
-impl<T, U> Codec for Lean<T, U>
+impl<T, U> Codec for SmallBufferCodec<T, U>
 where
     T: Message + 'static,
     U: Message + Default + 'static,
@@ -79,7 +79,7 @@ mod tests {
     where
         T: Message + Default + Clone + 'static,
     {
-        let mut codec = Lean::<T, T>::default();
+        let mut codec = SmallBufferCodec::<T, T>::default();
         let source = tokio_stream::iter(messages.into_iter().map(Ok));
         let sent = tonic::codec::EncodeBody::new_client(codec.encoder(), source, None, None);
         let bytes = sent.collect().await.unwrap().to_bytes();

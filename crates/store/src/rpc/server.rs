@@ -377,9 +377,9 @@ impl hyper::service::Service<Request<Incoming>> for Api {
         }
         let version = request.headers().get("client-api-version");
         let version = version.and_then(|version| version.to_str().ok());
-        let begun = self.metrics.call_started(request.uri().path(), version);
+        let started_call = self.metrics.call_started(request.uri().path(), version);
         let answer = self.serve_with_deadline(request);
-        match begun {
+        match started_call {
             None => answer,
             Some(timer) => Box::pin(async move {
                 let answer = answer.await;

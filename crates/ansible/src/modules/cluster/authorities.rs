@@ -18,10 +18,10 @@ struct Args {
     data_dir: String,
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let Args { path, data_dir } = input.decode()?;
     let mut plan = ModulePlan::default();
-    if world.path(&path, false)?.is_none() {
+    if host_state.path(&path, false)?.is_none() {
         plan.change(Change::MakeK3sAuthorities { data_dir, path }, "the new CAs do not exist yet");
     }
     Ok(plan)

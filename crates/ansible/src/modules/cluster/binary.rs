@@ -35,10 +35,10 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     std::iter::once(Read::Facts).chain(path).collect()
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let facts = world.facts()?;
-    if let Some(newer) = newer(world, &args.path, &facts.executor_sha256)? {
+    let facts = host_state.facts()?;
+    if let Some(newer) = newer(host_state, &args.path, &facts.executor_sha256)? {
         let reason = format!(
             "{} is version {newer}, newer than this program ({}), and is kept",
             args.path,
@@ -60,13 +60,17 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         force: true,
         validate: Vec::new(),
     };
-    content::plan(input, world, wanted)
+    content::plan(input, host_state, wanted)
 }
 
 /// Returns the version of the binary at `path` if it is a different, newer build. An older control
 /// node must not undo an upgrade.
-fn newer(world: &HostState, path: &str, own_sha256: &str) -> Result<Option<String>, PlanError> {
-    let existing = world.path(path, true)?;
+fn newer(
+    host_state: &HostState,
+    path: &str,
+    own_sha256: &str,
+) -> Result<Option<String>, PlanError> {
+    let existing = host_state.path(path, true)?;
     let other =
         existing.and_then(|facts| facts.sha256.as_deref()).is_some_and(|hash| hash != own_sha256);
     if !other {
@@ -77,11 +81,11 @@ fn newer(world: &HostState, path: &str, own_sha256: &str) -> Result<Option<Strin
         timeout_ms: VERSION_TIMEOUT_MS,
         ..CommandSpec::default()
     });
-    if !world.has(&read) {
+    if !host_state.has(&read) {
         return Err(PlanError::Missing(vec![read]));
     }
     // A binary that does not run is not worth keeping.
-    let Some(ReadResult::Output(output)) = world.peek(&read) else { return Ok(None) };
+    let Some(ReadResult::Output(output)) = host_state.peek(&read) else { return Ok(None) };
     let version_info: Option<Json> = serde_json::from_slice(&output.stdout).ok();
     let version = version_info
         .as_ref()

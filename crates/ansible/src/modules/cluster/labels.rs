@@ -15,9 +15,9 @@ const PARTS: [(&str, &str); 4] =
 pub fn plan(
     spec: &ModuleSpec,
     input: &ModuleInput,
-    world: &HostState,
+    host_state: &HostState,
 ) -> Result<ModulePlan, PlanError> {
-    let mut plan = (spec.plan)(input, world)?;
+    let mut plan = (spec.plan)(input, host_state)?;
     let attributes = text(&input.args, &["attributes", "attr"]);
     let parts = PARTS.map(|(key, option)| Some((option, text(&input.args, &[key])?)));
     let is_requested = attributes.is_some() || parts.iter().any(Option::is_some);
@@ -26,14 +26,14 @@ pub fn plan(
     }
     let path = text(&plan.result, &["dest", "path"]);
     let Some(path) = path.or(text(&input.args, &["path", "dest", "name"])) else { return Ok(plan) };
-    let path = world.expand_path(input, path)?;
+    let path = host_state.expand_path(input, path)?;
     // A file that is created or replaced must be labelled again.
     let is_new = plan.changes.iter().any(|change| !matches!(change, Change::SetAttributes { .. }));
-    if !matches!(world.facts()?.selinux.as_str(), "" | "disabled") {
+    if !matches!(host_state.facts()?.selinux.as_str(), "" | "disabled") {
         let current = if is_new {
             None
         } else {
-            world.command_stdout(&["stat", "--format=%C", "--", &path])?
+            host_state.command_stdout(&["stat", "--format=%C", "--", &path])?
         };
         let current: Vec<&str> = current.as_deref().unwrap_or_default().splitn(4, ':').collect();
         let differs = |(at, part): (usize, &Option<(&'static str, &str)>)| {
@@ -50,8 +50,11 @@ pub fn plan(
         }
     }
     if let Some(wanted) = attributes {
-        let current =
-            if is_new { None } else { world.command_stdout(&["lsattr", "-d", "--", &path])? };
+        let current = if is_new {
+            None
+        } else {
+            host_state.command_stdout(&["lsattr", "-d", "--", &path])?
+        };
         let current = current.unwrap_or_default();
         let current = current.split_whitespace().next().unwrap_or_default();
         if !attributes_match(current, wanted) {
@@ -99,9 +102,9 @@ mod tests {
     use crate::modules::tests::{file_facts, input};
 
     fn planned(args: serde_json::Value) -> Vec<String> {
-        let (input, mut world) = (input(args), HostState::default());
+        let (input, mut host_state) = (input(args), HostState::default());
         loop {
-            let reads = match plan(crate::modules::find("file").unwrap(), &input, &world) {
+            let reads = match plan(crate::modules::find("file").unwrap(), &input, &host_state) {
                 Ok(plan) => {
                     let line = |change: &Change| match change {
                         Change::Run(spec) => spec.argv.join(" "),
@@ -127,7 +130,7 @@ mod tests {
                     Read::Command(_) => output(b"----i---------e------- /etc/x\n"),
                     _ => ReadResult::Path(Some(file_facts("aa", 0o644))),
                 };
-                world.insert(read, Ok(seen));
+                host_state.insert(read, Ok(seen));
             }
         }
     }

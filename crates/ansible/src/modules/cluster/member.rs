@@ -134,11 +134,11 @@ pub(crate) fn is_voter(view: Option<&ClusterView>, node: &str) -> Result<(), Str
     }
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let api = member_api(&args.data_dir, &args.supervisor, args.k3s);
     let read = api.read_cluster();
-    let seen = world.get(&read)?;
+    let seen = host_state.get(&read)?;
     let ReadResult::Cluster(view) = seen else { return Err(unexpected_response(seen)) };
     let mut plan = ModulePlan::default();
     let node = || args.node.clone().ok_or_else(|| PlanError::failed("`node` is missing"));

@@ -33,14 +33,14 @@ struct Args {
     k3s: Option<K3sNode>,
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let Args { nodes: mut targets, if_stuck, timeout, k3s } = input.decode()?;
     let Some(node) = k3s.filter(|node| node.is_server) else {
         return Err(PlanError::failed("`pod_probe` must run on a K3s server"));
     };
     let others: Vec<String> = if_stuck.into_iter().filter(|it| !targets.contains(it)).collect();
     if !others.is_empty() {
-        match world.get(&Read::K3sSandboxFailures { node: node.clone() })? {
+        match host_state.get(&Read::K3sSandboxFailures { node: node.clone() })? {
             ReadResult::Names(stuck) => {
                 targets.extend(stuck.iter().flatten().filter(|it| others.contains(it)).cloned());
             }

@@ -43,13 +43,13 @@ fn ready_read(data_dir: &str, supervisor: &str, k3s: Option<&K3sNode>, timeout_m
     Read::Ready { data_dir: data_dir.to_owned(), supervisor: supervisor.to_owned(), timeout_ms }
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let mut plan = ModulePlan::default();
     let look =
         |timeout_ms| ready_read(&args.data_dir, &args.supervisor, args.k3s.as_ref(), timeout_ms);
     let now = look(0);
-    if WaitCondition::Ready.check(world.get(&now)?).is_err() {
+    if WaitCondition::Ready.check(host_state.get(&now)?).is_err() {
         let timeout_ms = args.timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT) * 1000;
         let what = format!("the node at {} to be ready", args.supervisor);
         plan.wait = Some(Wait::new(what, look(timeout_ms), WaitCondition::Ready, timeout_ms, 0));

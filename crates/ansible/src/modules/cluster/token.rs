@@ -36,7 +36,7 @@ fn token_hash_read(data_dir: &str) -> Read {
     Read::K3sTokenHash { data_dir: data_dir.to_owned() }
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     if !args.k3s.is_some_and(|node| node.is_server) {
         return Err(PlanError::failed("`token` must run on a K3s server"));
@@ -45,7 +45,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     let token = Token::parse(args.value.expose()).map_err(|error| wrong(&error.to_string()))?;
     check_new(&token).map_err(wrong)?;
     let mut plan = ModulePlan::default();
-    match world.get(&token_hash_read(&args.data_dir))? {
+    match host_state.get(&token_hash_read(&args.data_dir))? {
         ReadResult::Text(hash) if *hash == short_hash(&token.password) => {}
         ReadResult::Text(_) => plan.change(
             Change::RotateK3sToken {

@@ -58,7 +58,7 @@ struct Args {
     mode: Option<String>,
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let mut plan = ModulePlan::default();
     plan.set_result("ansible_job_id", args.jid.as_str());
@@ -69,7 +69,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         );
         return Ok(plan);
     }
-    let output = match world.get(&Read::Command(script(STATUS_SCRIPT, &args.jid)))? {
+    let output = match host_state.get(&Read::Command(script(STATUS_SCRIPT, &args.jid)))? {
         ReadResult::Output(output) => &output.stdout,
         other => return Err(unexpected_response(other)),
     };

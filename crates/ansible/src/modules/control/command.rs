@@ -116,7 +116,7 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     full.map(|pattern| Read::Glob { pattern: pattern.to_owned() }).collect()
 }
 
-fn command(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn command(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let argv = match (&args.cmd, &args.argv) {
         (Some(cmd), None) => shell_words::split(cmd)
@@ -131,13 +131,13 @@ fn command(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanErr
     let expand = args.expand_argument_vars.unwrap_or(true);
     plan(
         input,
-        world,
+        host_state,
         args,
         CommandInvocation { cmd, spec: CommandSpec { argv, expand, ..CommandSpec::default() } },
     )
 }
 
-fn shell(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn shell(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let line = args.cmd.clone().unwrap_or_default();
     if line.trim().is_empty() {
@@ -148,13 +148,13 @@ fn shell(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError
     let argv = vec![program, "-c".to_owned(), line];
     plan(
         input,
-        world,
+        host_state,
         args,
         CommandInvocation { cmd, spec: CommandSpec { argv, ..CommandSpec::default() } },
     )
 }
 
-fn script(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn script(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let line = args.cmd.clone().unwrap_or_default();
     let Some(content) = &input.content else {
@@ -168,7 +168,7 @@ fn script(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanErro
     };
     let argv = ["/bin/sh", "-c", &line, "%s"].map(str::to_owned).to_vec();
     let spec = CommandSpec { argv, script: Some(content.clone()), ..CommandSpec::default() };
-    plan(input, world, args, CommandInvocation { cmd: Json::Null, spec })
+    plan(input, host_state, args, CommandInvocation { cmd: Json::Null, spec })
 }
 
 /// Splits the free-form line of `script` into the script path and its arguments.
@@ -193,7 +193,7 @@ pub fn script_of(line: &str) -> (String, &str) {
 
 fn plan(
     input: &ModuleInput,
-    world: &HostState,
+    host_state: &HostState,
     args: Args,
     run: CommandInvocation,
 ) -> Result<ModulePlan, PlanError> {
@@ -207,10 +207,10 @@ fn plan(
         ));
     }
     plan.set_result("cmd", run.cmd);
-    let cwd = args.chdir.as_deref().map(|path| world.expand_path(input, path)).transpose()?;
+    let cwd = args.chdir.as_deref().map(|path| host_state.expand_path(input, path)).transpose()?;
     for (pattern, wanted) in [(&args.creates, false), (&args.removes, true)] {
         let Some(pattern) = pattern else { continue };
-        if glob_matches(input, world, pattern, cwd.as_deref())? != wanted {
+        if glob_matches(input, host_state, pattern, cwd.as_deref())? != wanted {
             let what = if wanted { "does not exist" } else { "exists" };
             let skipped = format!("skipped, since {pattern} {what}");
             plan.set_result("stdout_lines", vec![skipped.as_str()]);
@@ -238,15 +238,15 @@ fn plan(
 /// directory.
 fn glob_matches(
     input: &ModuleInput,
-    world: &HostState,
+    host_state: &HostState,
     pattern: &str,
     cwd: Option<&str>,
 ) -> Result<bool, PlanError> {
-    let mut pattern = world.expand_path(input, pattern)?;
+    let mut pattern = host_state.expand_path(input, pattern)?;
     if let (false, Some(cwd)) = (pattern.starts_with('/'), cwd) {
         pattern = format!("{}/{pattern}", cwd.trim_end_matches('/'));
     }
-    match world.get(&Read::Glob { pattern })? {
+    match host_state.get(&Read::Glob { pattern })? {
         ReadResult::Names(names) => Ok(names.as_ref().is_some_and(|names| !names.is_empty())),
         other => Err(unexpected_response(other)),
     }

@@ -93,7 +93,7 @@ pub fn external_module(name: &str) -> &'static ModuleSpec {
     spec
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let Some(module) = &input.python else {
         return Err(PlanError::failed(
             "the module is not built in, and no Python module of that name was found",
@@ -117,7 +117,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         let archives: Vec<String> =
             module.archives.iter().map(|archive| STANDARD.encode(&archive.bytes)).collect();
         let read = Read::Command(process(input, module, &[], &archives));
-        let output = world.output(&read)?;
+        let output = host_state.output(&read)?;
         let mut result = Map::new();
         parse_result(&mut result, output);
         plan.changed = result.get("changed").and_then(Json::as_bool);
@@ -132,15 +132,15 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         plan.result = result;
         return Ok(plan);
     }
-    let directory = world.expand_path(input, "~/.cache/k3sup-rs/python")?;
+    let directory = host_state.expand_path(input, "~/.cache/k3sup-rs/python")?;
     let archive_paths: Vec<String> = module
         .archives
         .iter()
         .map(|archive| format!("{directory}/{}.zip", archive.sha256))
         .collect();
-    world.need(archive_paths.iter().map(|path| path_read(path, true)))?;
+    host_state.need(archive_paths.iter().map(|path| path_read(path, true)))?;
     for (archive, path) in module.archives.iter().zip(&archive_paths) {
-        let existing_hash = world.path(path, true)?.and_then(|facts| facts.sha256.as_ref());
+        let existing_hash = host_state.path(path, true)?.and_then(|facts| facts.sha256.as_ref());
         if existing_hash == Some(&archive.sha256) {
             continue;
         }

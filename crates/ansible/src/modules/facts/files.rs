@@ -36,13 +36,13 @@ pub(super) fn facts(facts: &Facts) -> Map<String, Json> {
     let mut all = Map::new();
     let mut set = |name: &str, value: Json| all.insert(format!("ansible_{name}"), value);
     for name in FIRMWARE {
-        let said = text(files, &format!("/sys/class/dmi/id/{}", name.replace("system", "sys")));
-        set(name, if said.is_empty() { "NA".into() } else { plain_text(said).into() });
+        let content = text(files, &format!("/sys/class/dmi/id/{}", name.replace("system", "sys")));
+        set(name, if content.is_empty() { "NA".into() } else { plain_text(content).into() });
     }
     for kind in ["dsa", "rsa", "ecdsa", "ed25519"] {
         let words = text(files, &format!("/etc/ssh/ssh_host_{kind}_key.pub")).split_whitespace();
-        for (part, said) in ["public_keytype", "public"].into_iter().zip(words) {
-            set(&format!("ssh_host_key_{kind}_{part}"), line(said).into());
+        for (part, content) in ["public_keytype", "public"].into_iter().zip(words) {
+            set(&format!("ssh_host_key_{kind}_{part}"), line(content).into());
         }
     }
     let load = text(files, "/proc/loadavg").split(' ').filter_map(|load| load.parse::<f64>().ok());

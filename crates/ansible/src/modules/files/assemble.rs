@@ -45,7 +45,7 @@ struct Args {
     validate: Option<String>,
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let regexp = args.regexp.as_ref().map(|text| Pattern::new(text, RegexFlags::default()));
     let regexp = regexp.transpose().map_err(PlanError::Failed)?;
@@ -68,8 +68,8 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
             }
         }
     } else {
-        let src = world.expand_path(input, &args.src)?;
-        let names = match world.get(&Read::Directory { path: src.clone() })? {
+        let src = host_state.expand_path(input, &args.src)?;
+        let names = match host_state.get(&Read::Directory { path: src.clone() })? {
             ReadResult::Names(Some(names)) => names,
             ReadResult::Names(None) => {
                 return Err(PlanError::failed(format!("the directory {src} does not exist")));
@@ -82,16 +82,16 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
                 files.push(format!("{}/{name}", src.trim_end_matches('/')));
             }
         }
-        world.need(files.iter().map(|path| file_read(path)))?;
+        host_state.need(files.iter().map(|path| file_read(path)))?;
         for path in &files {
             // Subdirectories are skipped.
-            if let Some(ReadResult::File(Some(bytes))) = world.peek(&file_read(path)) {
+            if let Some(ReadResult::File(Some(bytes))) = host_state.peek(&file_read(path)) {
                 parts.push(bytes.clone());
             }
         }
     }
     let delimiter = args.delimiter.as_ref().map(|text| text.replace("\\n", "\n"));
-    let dest = world.expand_path(input, &args.dest)?;
+    let dest = host_state.expand_path(input, &args.dest)?;
     let wanted = DesiredFile {
         path: dest.clone(),
         content: DesiredContent::Bytes(joined(&parts, delimiter.as_deref())),
@@ -101,7 +101,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         force: true,
         validate: validator(args.validate.as_deref())?,
     };
-    let mut plan = content::plan(input, world, wanted)?;
+    let mut plan = content::plan(input, host_state, wanted)?;
     plan.set_result("src", file_name(&args.src));
     Ok(plan)
 }

@@ -54,13 +54,14 @@ struct Args {
     prepend_newline: bool,
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let file: EditArgs = input.decode()?;
     if args.insertafter.is_some() && args.insertbefore.is_some() {
         return Err(PlanError::failed("`insertafter` and `insertbefore` are mutually exclusive"));
     }
-    let Some(text) = EditableFile::open_for_edit(input, world, &file, args.state, args.create)?
+    let Some(text) =
+        EditableFile::open_for_edit(input, host_state, &file, args.state, args.create)?
     else {
         let mut plan = ModulePlan::default();
         plan.set_result("msg", format!("File {} not present", file.path));
@@ -70,9 +71,9 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     let after = with_block(&before, &args).map_err(PlanError::Failed)?;
     let is_new = text.content.is_none();
     let mut plan = if after == before && !is_new {
-        text.plan_unchanged(input, world)?
+        text.plan_unchanged(input, host_state)?
     } else {
-        text.plan_write(input, world, &file, after.clone())?
+        text.plan_write(input, host_state, &file, after.clone())?
     };
     let message = match () {
         () if is_new => "File created",

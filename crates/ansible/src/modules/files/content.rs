@@ -81,12 +81,12 @@ impl DesiredContent {
 /// Plans the changes that bring the file to the `wanted` state.
 pub(crate) fn plan(
     input: &ModuleInput,
-    world: &HostState,
+    host_state: &HostState,
     wanted: DesiredFile,
 ) -> Result<ModulePlan, PlanError> {
     let mut plan = ModulePlan::default();
     let sha256 = wanted.content.sha256();
-    let existing = world.path(&wanted.path, true)?;
+    let existing = host_state.path(&wanted.path, true)?;
     if existing.is_some_and(|facts| facts.kind == PathKind::Directory) {
         return Err(PlanError::failed(format!(
             "{} is a directory, but a file is expected",
@@ -108,7 +108,7 @@ pub(crate) fn plan(
         return Ok(plan);
     }
     if input.diff {
-        let before = before(world, &wanted, mode, existing)?;
+        let before = before(host_state, &wanted, mode, existing)?;
         plan.diffs.push(Diff { path: wanted.path.clone(), before, after: wanted.content.side() });
     }
     let reason = match existing {
@@ -154,7 +154,7 @@ fn set_file_result(
 }
 
 fn before(
-    world: &HostState,
+    host_state: &HostState,
     wanted: &DesiredFile,
     mode: u32,
     existing: Option<&PathFacts>,
@@ -176,7 +176,7 @@ fn before(
     if facts.mode & 0o044 == 0 && mode & 0o044 != 0 {
         return Ok(DiffSide::Secret);
     }
-    match world.get(&Read::File { path: wanted.path.clone(), bytes_max: DIFF_BYTES_MAX })? {
+    match host_state.get(&Read::File { path: wanted.path.clone(), bytes_max: DIFF_BYTES_MAX })? {
         ReadResult::File(Some(bytes)) => Ok(DiffSide::from_bytes(bytes)),
         ReadResult::File(None) => Ok(DiffSide::Absent),
         other => Err(unexpected_response(other)),

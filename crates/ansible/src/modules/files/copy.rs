@@ -95,14 +95,14 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     reads
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     if args.content.is_some() && args.src.is_some() {
         return Err(PlanError::failed("`content` and `src` are mutually exclusive"));
     }
-    let dest = world.expand_login_path(input, &args.dest)?;
+    let dest = host_state.expand_login_path(input, &args.dest)?;
     if args.remote_src {
-        return plan_remote_copy(input, world, args, &dest);
+        return plan_remote_copy(input, host_state, args, &dest);
     }
     if let Some(tree) = &input.tree {
         // A trailing slash selects the directory's contents instead of the directory itself.
@@ -113,7 +113,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         let options = TreeCopyOptions { directory_mode: args.directory_mode, delete: false };
         return tree::plan(
             input,
-            world,
+            host_state,
             &options,
             &TreeSource::from_local(tree, false),
             dest,
@@ -132,13 +132,13 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         }
     };
     let mode_new = if secret && !input.ones_own { 0o600 } else { 0o644 };
-    plan_file(input, world, args, &dest, name, content, mode_new)
+    plan_file(input, host_state, args, &dest, name, content, mode_new)
 }
 
 /// Plans a single file at `dest`, or inside `dest` if that is a directory.
 fn plan_file(
     input: &ModuleInput,
-    world: &HostState,
+    host_state: &HostState,
     args: Args,
     dest: &str,
     name: Option<&str>,
@@ -150,7 +150,7 @@ fn plan_file(
         attributes.mode = Some(Mode::Bits(input.local_mode.unwrap_or(mode_new)));
     }
     let trimmed = dest.trim_end_matches('/');
-    let (resolved, found) = world.resolve_links(trimmed, true)?;
+    let (resolved, found) = host_state.resolve_links(trimmed, true)?;
     let is_directory = found.is_some_and(|found| found.kind == PathKind::Directory);
     let path = match name {
         Some(name) if is_directory || dest.ends_with('/') => format!("{trimmed}/{name}"),
@@ -178,7 +178,7 @@ fn plan_file(
             wanted.path
         )));
     }
-    let mut plan = content::plan(input, world, wanted)?;
+    let mut plan = content::plan(input, host_state, wanted)?;
     if let (Some(wanted), Some(found)) = (&args.checksum, plan.result.get("checksum"))
         && found.as_str() != Some(wanted)
     {
@@ -202,26 +202,33 @@ fn plan_file(
 /// Plans a copy whose source is already on the host (`remote_src`).
 fn plan_remote_copy(
     input: &ModuleInput,
-    world: &HostState,
+    host_state: &HostState,
     args: Args,
     dest: &str,
 ) -> Result<ModulePlan, PlanError> {
     let Some(src) = &args.src else {
         return Err(PlanError::failed("`remote_src` needs `src`"));
     };
-    let src = world.expand_login_path(input, src)?;
-    let (real, found) = world.resolve_links(src.trim_end_matches('/'), true)?;
+    let src = host_state.expand_login_path(input, src)?;
+    let (real, found) = host_state.resolve_links(src.trim_end_matches('/'), true)?;
     let Some(found) = found else {
         return Err(PlanError::failed(format!("{src} does not exist on the host")));
     };
     if found.kind == PathKind::Directory {
-        let dest_exists = world.path(dest.trim_end_matches('/'), true)?.is_some();
+        let dest_exists = host_state.path(dest.trim_end_matches('/'), true)?.is_some();
         let below = !src.ends_with('/') && (dest_exists || dest.ends_with('/'));
         let name = if below { file_name(&src) } else { "" };
         let dest = format!("{}/{name}", dest.trim_end_matches('/'));
-        let source = TreeSource::on_host(world, &real)?;
+        let source = TreeSource::on_host(host_state, &real)?;
         let options = TreeCopyOptions { directory_mode: args.directory_mode, delete: false };
-        return tree::plan(input, world, &options, &source, dest.trim_end_matches('/'), &|_| false);
+        return tree::plan(
+            input,
+            host_state,
+            &options,
+            &source,
+            dest.trim_end_matches('/'),
+            &|_| false,
+        );
     }
     let Some(sha256) = found.sha256.clone() else {
         return Err(PlanError::failed(format!("{src} is not a file")));
@@ -229,7 +236,7 @@ fn plan_remote_copy(
     let mode = found.mode;
     let input = ModuleInput { local_mode: Some(mode), ..input.clone() };
     let content = DesiredContent::CopyOf { path: real, sha256 };
-    plan_file(&input, world, args, dest, Some(file_name(&src)), content, mode)
+    plan_file(&input, host_state, args, dest, Some(file_name(&src)), content, mode)
 }
 
 fn local(bytes: Bytes, secret: bool) -> DesiredContent {

@@ -57,12 +57,12 @@ impl EditableFile {
     /// With `create`, a missing file is treated as empty.
     pub(crate) fn open_for_edit(
         input: &ModuleInput,
-        world: &HostState,
+        host_state: &HostState,
         file: &EditArgs,
         state: State,
         create: bool,
     ) -> Result<Option<Self>, PlanError> {
-        let text = Self::open(world, &world.expand_path(input, &file.path)?)?;
+        let text = Self::open(host_state, &host_state.expand_path(input, &file.path)?)?;
         match (&text.content, state) {
             (None, State::Absent) => Ok(None),
             (None, State::Present) if !create => {
@@ -74,12 +74,12 @@ impl EditableFile {
     }
 
     /// Reads the text file at `path`.
-    pub(crate) fn open(world: &HostState, path: &str) -> Result<Self, PlanError> {
-        let (path, found) = world.resolve_links(path, true)?;
+    pub(crate) fn open(host_state: &HostState, path: &str) -> Result<Self, PlanError> {
+        let (path, found) = host_state.resolve_links(path, true)?;
         if found.is_some_and(|facts| facts.kind == PathKind::Directory) {
             return Err(PlanError::failed(format!("{path} is a directory")));
         }
-        let bytes = match world.get(&file_read(&path))? {
+        let bytes = match host_state.get(&file_read(&path))? {
             ReadResult::File(bytes) => bytes,
             other => return Err(unexpected_response(other)),
         };
@@ -98,7 +98,7 @@ impl EditableFile {
     pub(crate) fn plan_write(
         self,
         input: &ModuleInput,
-        world: &HostState,
+        host_state: &HostState,
         args: &EditArgs,
         after: String,
     ) -> Result<ModulePlan, PlanError> {
@@ -127,9 +127,9 @@ impl EditableFile {
             force: true,
             validate: validator(args.validate.as_deref())?,
         };
-        let mut plan = content::plan(input, world, wanted)?;
+        let mut plan = content::plan(input, host_state, wanted)?;
         plan.result.clear();
-        if is_new && world.path(parent(&path), false)?.is_none() {
+        if is_new && host_state.path(parent(&path), false)?.is_none() {
             let path = parent(&path).to_owned();
             let make = Change::MakeDirectory { path, mode: 0o755, owner: None, group: None };
             plan.changes.insert(0, make);
@@ -141,10 +141,10 @@ impl EditableFile {
     pub(crate) fn plan_unchanged(
         self,
         input: &ModuleInput,
-        world: &HostState,
+        host_state: &HostState,
     ) -> Result<ModulePlan, PlanError> {
         let mut plan = ModulePlan::default();
-        if let Some(facts) = world.path(&self.path, true)? {
+        if let Some(facts) = host_state.path(&self.path, true)? {
             Attributes::from_input(input)?.plan_correction(&mut plan, &self.path, facts);
         }
         Ok(plan)

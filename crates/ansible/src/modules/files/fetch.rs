@@ -33,10 +33,10 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     src.map(|path| path_read(path, true)).into_iter().collect()
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let src = world.expand_login_path(input, &args.src)?;
-    let (from, found) = world.resolve_links(&src, true)?;
+    let src = host_state.expand_login_path(input, &args.src)?;
+    let (from, found) = host_state.resolve_links(&src, true)?;
     let mut plan = ModulePlan::default();
     plan.set_result("file", src.as_str());
     let why = match found {

@@ -74,7 +74,7 @@ fn trim_trailing_slashes(path: &str) -> &str {
     }
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let attributes = Attributes::from_input(input)?;
     // An empty variable must not resolve to the root directory.
@@ -83,8 +83,8 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         (true, _) => return Err(PlanError::failed("`path` is empty")),
         (false, _) => {}
     }
-    let mut path = trim_trailing_slashes(&world.expand_path(input, &args.path)?).to_owned();
-    let mut existing = world.path(&path, false)?;
+    let mut path = trim_trailing_slashes(&host_state.expand_path(input, &args.path)?).to_owned();
+    let mut existing = host_state.path(&path, false)?;
     let state = args.state.unwrap_or(match existing {
         _ if args.recurse => State::Directory,
         Some(existing) if existing.kind == PathKind::Directory => State::Directory,
@@ -107,13 +107,13 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
             plan.set_result("state", "absent");
             return Ok(plan);
         }
-        State::Link => link(world, &mut plan, &args, &path, existing)?,
-        State::Hard => plan_hard_link(world, input, &mut plan, &args, &path, existing)?,
+        State::Link => link(host_state, &mut plan, &args, &path, existing)?,
+        State::Hard => plan_hard_link(host_state, input, &mut plan, &args, &path, existing)?,
         State::File | State::Directory | State::Touch => {}
     }
     // Mode and owner apply to the link target, unless `follow` is false.
     if args.follow.unwrap_or(true) && !matches!(state, State::Link | State::Hard) {
-        (path, existing) = world.resolve_links(&path, false)?;
+        (path, existing) = host_state.resolve_links(&path, false)?;
     }
     match (state, existing) {
         (State::Directory, None) => make_directory(&mut plan, &attributes, &path),
@@ -131,13 +131,15 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
             return Err(PlanError::failed(format!("{path} already exists and is a directory")));
         }
         (State::Link, _) => {
-            set_link_attributes(world, &mut plan, &args, &attributes, &path, existing)?;
+            set_link_attributes(host_state, &mut plan, &args, &attributes, &path, existing)?;
         }
         (_, Some(existing)) => attributes.plan_correction(&mut plan, &path, existing),
         _ => {}
     }
     if args.recurse && existing.is_some() {
-        for (below, facts) in world.tree(&path, false)?.iter().filter(|(below, _)| *below != path) {
+        for (below, facts) in
+            host_state.tree(&path, false)?.iter().filter(|(below, _)| *below != path)
+        {
             attributes.plan_correction(&mut plan, below, facts);
         }
     }
@@ -219,7 +221,7 @@ fn touch(plan: &mut ModulePlan, attributes: &Attributes, path: &str) {
 }
 
 fn link(
-    world: &HostState,
+    host_state: &HostState,
     plan: &mut ModulePlan,
     args: &Args,
     path: &str,
@@ -241,7 +243,7 @@ fn link(
                     format!("{path} exists and is not a link; set `force: true` to replace it");
                 return Err(PlanError::failed(why));
             }
-            if existing.kind == PathKind::Directory && world.tree(path, false)?.len() > 1 {
+            if existing.kind == PathKind::Directory && host_state.tree(path, false)?.len() > 1 {
                 return Err(PlanError::failed(format!("{path} is a non-empty directory")));
             }
             plan.changes.push(Change::Remove { path: path.to_owned() });
@@ -254,7 +256,7 @@ fn link(
     };
     if !args.force {
         let end = resolve_link_target(path, target);
-        if !target.contains("..") && world.path(&end, false)?.is_none() {
+        if !target.contains("..") && host_state.path(&end, false)?.is_none() {
             let why = format!("{end} does not exist; set `force: true` to create the link anyway");
             return Err(PlanError::failed(why));
         }
@@ -266,7 +268,7 @@ fn link(
 /// Sets the mode and owner of the future target of the link at `path`, or of the link itself if
 /// `follow` is false.
 fn set_link_attributes(
-    world: &HostState,
+    host_state: &HostState,
     plan: &mut ModulePlan,
     args: &Args,
     attributes: &Attributes,
@@ -282,7 +284,7 @@ fn set_link_attributes(
             .src
             .as_ref()
             .map_or_else(|| path.to_owned(), |target| resolve_link_target(path, target));
-        if let (end, Some(facts)) = world.resolve_links(&normalize_path(end), false)? {
+        if let (end, Some(facts)) = host_state.resolve_links(&normalize_path(end), false)? {
             attributes.plan_correction(plan, &end, facts);
         }
     } else if let Some(existing) = existing.filter(|_| plan.changes.is_empty()) {
@@ -308,7 +310,7 @@ fn resolve_link_target(path: &str, target: &str) -> String {
 }
 
 fn plan_hard_link(
-    world: &HostState,
+    host_state: &HostState,
     input: &ModuleInput,
     plan: &mut ModulePlan,
     args: &Args,
@@ -318,8 +320,8 @@ fn plan_hard_link(
     let Some(target) = &args.src else {
         return Err(PlanError::failed("a hard link requires `src`, the file to link to"));
     };
-    let target = world.expand_path(input, target)?;
-    let Some(file) = world.path(&target, false)? else {
+    let target = host_state.expand_path(input, target)?;
+    let Some(file) = host_state.path(&target, false)? else {
         return Err(PlanError::failed(format!("{target} does not exist")));
     };
     plan.set_result("src", target.as_str());

@@ -125,7 +125,7 @@ struct FindCriteria {
     now_ns: i64,
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let names = |texts: &[String]| -> Result<Vec<Pattern>, PlanError> {
         let read = |text: &String| {
@@ -134,7 +134,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         };
         texts.iter().map(read).collect::<Result<_, _>>().map_err(PlanError::Failed)
     };
-    let now_ms = if args.age.is_some() { world.facts()?.clock_unix_ms } else { 0 };
+    let now_ms = if args.age.is_some() { host_state.facts()?.clock_unix_ms } else { 0 };
     let contains = args.contains.as_ref().map(|text| {
         let text = if args.read_whole_file { text.clone() } else { format!("(?m)^(?:{text})") };
         Pattern::new(&text, RegexFlags::default())
@@ -159,9 +159,9 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     let mut examined = 0_usize;
     let mut skipped = Map::new();
     for path in &args.paths {
-        let root = world.expand_path(input, path)?;
+        let root = host_state.expand_path(input, path)?;
         let root = root.trim_end_matches('/');
-        let tree = match world.get(&args.read(if root.is_empty() { "/" } else { root }))? {
+        let tree = match host_state.get(&args.read(if root.is_empty() { "/" } else { root }))? {
             ReadResult::Tree(tree) => tree.as_deref().unwrap_or_default(),
             other => return Err(unexpected_response(other)),
         };
@@ -178,11 +178,11 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         }
     }
     if let Some(pattern) = &wanted.contains {
-        found = containing(world, &found, pattern)?;
+        found = containing(host_state, &found, pattern)?;
     }
     found.truncate(args.limit.unwrap_or(usize::MAX));
     if args.get_checksum {
-        world.need(found.iter().map(|(path, _)| args.digest(path)))?;
+        host_state.need(found.iter().map(|(path, _)| args.digest(path)))?;
     }
     let mut files = Vec::new();
     for (path, facts) in found {
@@ -190,7 +190,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         entry.remove("exists");
         if args.get_checksum
             && facts.kind == PathKind::File
-            && let ReadResult::Text(sum) = world.get(&args.digest(path))?
+            && let ReadResult::Text(sum) = host_state.get(&args.digest(path))?
         {
             entry.insert("checksum".to_owned(), sum.as_str().into());
         }
@@ -209,16 +209,16 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
 
 /// Returns the files in `found` whose content matches `pattern`.
 fn containing<'a>(
-    world: &HostState,
+    host_state: &HostState,
     found: &[(&'a str, &'a PathFacts)],
     pattern: &Pattern,
 ) -> Result<Vec<(&'a str, &'a PathFacts)>, PlanError> {
     let files = || found.iter().filter(|(_, facts)| facts.kind == PathKind::File);
-    world.need(files().map(|(path, _)| file_read(path)))?;
+    host_state.need(files().map(|(path, _)| file_read(path)))?;
     let mut matching = Vec::new();
     for (path, facts) in files() {
         // Unreadable files do not match.
-        if let Some(ReadResult::File(Some(bytes))) = world.peek(&file_read(path))
+        if let Some(ReadResult::File(Some(bytes))) = host_state.peek(&file_read(path))
             && pattern.matches(&String::from_utf8_lossy(bytes)).map_err(PlanError::Failed)?
         {
             matching.push((*path, *facts));

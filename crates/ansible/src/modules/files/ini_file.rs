@@ -70,7 +70,7 @@ fn yes() -> bool {
     true
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let file: EditArgs = input.decode()?;
     let mut values = args.values.clone().unwrap_or_default();
@@ -85,7 +85,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     if args.state == State::Present && !args.allow_no_value && values.is_empty() {
         return Err(PlanError::failed("`value` is required unless `allow_no_value: true` is set"));
     }
-    let text = EditableFile::open(world, &world.expand_path(input, &file.path)?)?;
+    let text = EditableFile::open(host_state, &host_state.expand_path(input, &file.path)?)?;
     if text.content.is_none() && !args.create {
         return Err(PlanError::failed(format!("{} does not exist", text.path)));
     }
@@ -93,9 +93,9 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     let (after, message) = edited(&before, &args, values);
     let path = text.path.clone();
     let mut plan = if after == before {
-        text.plan_unchanged(input, world)?
+        text.plan_unchanged(input, host_state)?
     } else {
-        text.plan_write(input, world, &file, after)?
+        text.plan_write(input, host_state, &file, after)?
     };
     plan.set_result("msg", message);
     plan.set_result("path", path);

@@ -54,11 +54,12 @@ struct Args {
     firstmatch: bool,
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let file: EditArgs = input.decode()?;
     check(&args)?;
-    let Some(text) = EditableFile::open_for_edit(input, world, &file, args.state, args.create)?
+    let Some(text) =
+        EditableFile::open_for_edit(input, host_state, &file, args.state, args.create)?
     else {
         let mut plan = ModulePlan::default();
         plan.set_result("msg", "file not present");
@@ -73,8 +74,8 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     };
     let message = message.map_err(PlanError::Failed)?;
     let mut plan = match &message {
-        Some(_) => text.plan_write(input, world, &file, lines.concat())?,
-        None => text.plan_unchanged(input, world)?,
+        Some(_) => text.plan_write(input, host_state, &file, lines.concat())?,
+        None => text.plan_unchanged(input, host_state)?,
     };
     plan.set_result("msg", message.unwrap_or_default());
     plan.set_result("backup", "");

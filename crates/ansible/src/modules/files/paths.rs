@@ -117,14 +117,14 @@ mod tests {
 
     #[test]
     fn tilde_expands_to_the_task_users_home() {
-        let mut world = HostState::default();
+        let mut host_state = HostState::default();
         let mut facts = Facts::default();
         facts.machine.env = vec![("HOME".into(), "/tmp/h".into()), ("APP".into(), "web".into())];
         facts.machine.home = "/home/ada".into();
-        world.insert(Read::Facts, Ok(ReadResult::Facts(Box::new(facts))));
+        host_state.insert(Read::Facts, Ok(ReadResult::Facts(Box::new(facts))));
         let bob = UserFacts { home: "/srv/bob".into(), ..UserFacts::default() };
-        world.insert(Read::User { name: "bob".into() }, Ok(ReadResult::User(Some(bob))));
-        world.insert(Read::User { name: "eve".into() }, Ok(ReadResult::User(None)));
+        host_state.insert(Read::User { name: "bob".into() }, Ok(ReadResult::User(Some(bob))));
+        host_state.insert(Read::User { name: "eve".into() }, Ok(ReadResult::User(None)));
         let login = ModuleInput::default();
         let bob = ModuleInput { user: Some("bob".into()), ..ModuleInput::default() };
         for (input, path, full) in [
@@ -134,10 +134,10 @@ mod tests {
             (&login, "/opt/$APP/../${APP}-2", "/opt/web-2"),
             (&login, "/a//b", "/a//b"),
         ] {
-            assert_eq!(world.expand_path(input, path).unwrap(), full, "{path}");
+            assert_eq!(host_state.expand_path(input, path).unwrap(), full, "{path}");
         }
-        assert_eq!(world.expand_login_path(&login, "~/a").unwrap(), "/home/ada/a");
-        assert!(matches!(world.expand_path(&login, "~eve/x"), Err(PlanError::Failed(_))));
+        assert_eq!(host_state.expand_login_path(&login, "~/a").unwrap(), "/home/ada/a");
+        assert!(matches!(host_state.expand_path(&login, "~eve/x"), Err(PlanError::Failed(_))));
         assert_eq!((parent("/a/b/"), parent("/a"), file_name("/a/b/")), ("/a", "/", "b"));
     }
 }

@@ -30,7 +30,7 @@ struct Args {
     encoding: Option<String>,
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let file: EditArgs = input.decode()?;
     let encoding = args.encoding.as_deref().unwrap_or("utf-8").to_lowercase();
@@ -38,7 +38,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         let why = format!("the encoding {encoding} is not supported; use utf-8 or latin-1");
         return Err(PlanError::failed(why));
     }
-    let text = EditableFile::open(world, &world.expand_path(input, &file.path)?)?;
+    let text = EditableFile::open(host_state, &host_state.expand_path(input, &file.path)?)?;
     let Some(before) = text.content.clone() else {
         return Err(PlanError::failed(format!("{} does not exist", text.path)));
     };
@@ -54,11 +54,11 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         Pattern::new(&args.regexp, flags).and_then(|all| all.replace_all(middle, &args.replace));
     let (new, count) = replaced.map_err(PlanError::Failed)?;
     if new == middle {
-        let mut plan = text.plan_unchanged(input, world)?;
+        let mut plan = text.plan_unchanged(input, host_state)?;
         plan.set_result("msg", "");
         return Ok(plan);
     }
-    let mut plan = text.plan_write(input, world, &file, format!("{head}{new}{tail}"))?;
+    let mut plan = text.plan_write(input, host_state, &file, format!("{head}{new}{tail}"))?;
     plan.set_result("msg", format!("{count} replacements made"));
     plan.set_result("rc", 0);
     Ok(plan)

@@ -71,10 +71,10 @@ fn observe_stat(args: &Map<String, Json>) -> Vec<Read> {
     }
 }
 
-fn stat(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn stat(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: StatArgs = input.decode()?;
-    let path = world.expand_path(input, &args.path)?;
-    let seen = world.get(&path_read(&path, args.follow))?;
+    let path = host_state.expand_path(input, &args.path)?;
+    let seen = host_state.get(&path_read(&path, args.follow))?;
     let ReadResult::Path(facts) = seen else { return Err(unexpected_response(seen)) };
     let mut plan = ModulePlan::default();
     let Some(facts) = facts else {
@@ -85,7 +85,7 @@ fn stat(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     let readable = facts.inode.allowed & 4 != 0;
     if facts.kind == PathKind::File && readable && args.get_checksum.unwrap_or(true) {
         let algorithm = args.checksum_algorithm.as_deref().unwrap_or("sha1");
-        match world.get(&digest(&path, algorithm))? {
+        match host_state.get(&digest(&path, algorithm))? {
             ReadResult::Text(sum) => fields.insert("checksum".to_owned(), sum.as_str().into()),
             other => return Err(unexpected_response(other)),
         };
@@ -162,10 +162,10 @@ fn observe_slurp(args: &Map<String, Json>) -> Vec<Read> {
     path.map(file_read).into_iter().collect()
 }
 
-fn slurp(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn slurp(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: SlurpArgs = input.decode()?;
-    let path = world.expand_path(input, &args.src)?;
-    match world.get(&file_read(&path))? {
+    let path = host_state.expand_path(input, &args.src)?;
+    match host_state.get(&file_read(&path))? {
         ReadResult::File(Some(bytes)) => {
             let mut plan = ModulePlan::default();
             plan.set_result("content", STANDARD.encode(bytes));

@@ -66,16 +66,16 @@ enum SyncDirection {
     Pull,
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let excluded = excluded(&args.rsync_opts)?;
     let is_excluded = |path: &str| excluded.iter().any(|each| each.matches(path));
     // A trailing slash selects the directory's contents instead of the directory itself.
     let name = if args.src.ends_with('/') { "" } else { file_name(&args.src) };
     if args.mode == Some(SyncDirection::Pull) {
-        return pull(input, world, &args, name, &is_excluded);
+        return pull(input, host_state, &args, name, &is_excluded);
     }
-    let dest = world.expand_path(input, &args.dest)?;
+    let dest = host_state.expand_path(input, &args.dest)?;
     let Some(local) = &input.tree else {
         return Err(PlanError::failed(format!(
             "{} is not a directory on the control node",
@@ -91,13 +91,13 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     for key in ["mode", "owner", "group"] {
         tree_input.args.remove(key);
     }
-    tree::plan(&tree_input, world, &wanted, &source, dest.trim_end_matches('/'), &is_excluded)
+    tree::plan(&tree_input, host_state, &wanted, &source, dest.trim_end_matches('/'), &is_excluded)
 }
 
 /// Plans the copy of a file or directory from the host to the control node.
 fn pull(
     input: &ModuleInput,
-    world: &HostState,
+    host_state: &HostState,
     args: &Args,
     name: &str,
     is_excluded: &dyn Fn(&str) -> bool,
@@ -105,8 +105,8 @@ fn pull(
     if args.delete {
         return Err(PlanError::failed("`delete` is not supported with `mode: pull`"));
     }
-    let src = world.expand_path(input, args.src.trim_end_matches('/'))?;
-    let (root, found) = world.resolve_links(&src, false)?;
+    let src = host_state.expand_path(input, args.src.trim_end_matches('/'))?;
+    let (root, found) = host_state.resolve_links(&src, false)?;
     let Some(found) = found else {
         return Err(PlanError::failed(format!("{src} does not exist on the host")));
     };
@@ -120,7 +120,7 @@ fn pull(
     let mirror_root = args.dest.trim_end_matches('/');
     let mut plan =
         ModulePlan { mirror_root: Some(mirror_root.to_owned()), ..ModulePlan::default() };
-    for (path, facts) in world.tree(&root, true)? {
+    for (path, facts) in host_state.tree(&root, true)? {
         let outside =
             || PlanError::failed(format!("cannot pull {path}: it would lead out of {}", args.dest));
         let below = path

@@ -29,9 +29,9 @@ enum State {
     Directory,
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let path = args.path.map(|path| world.expand_path(input, &path)).transpose()?;
+    let path = args.path.map(|path| host_state.expand_path(input, &path)).transpose()?;
     let prefix = args.prefix.as_deref().unwrap_or("ansible.");
     let template = format!("{prefix}XXXXXXXX{}", args.suffix.as_deref().unwrap_or_default());
     let is_directory = args.state == Some(State::Directory);

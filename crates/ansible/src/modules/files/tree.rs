@@ -73,9 +73,9 @@ impl TreeSource {
     }
 
     /// Creates a source from the tree at `root` on the host.
-    pub(crate) fn on_host(world: &HostState, root: &str) -> Result<Self, PlanError> {
+    pub(crate) fn on_host(host_state: &HostState, root: &str) -> Result<Self, PlanError> {
         let mut source = Self { directories: Vec::new(), files: Vec::new(), links: Vec::new() };
-        for (path, facts) in world.tree(root, true)? {
+        for (path, facts) in host_state.tree(root, true)? {
             let Some(name) = path.strip_prefix(root).map(|name| name.trim_start_matches('/'))
             else {
                 continue;
@@ -113,7 +113,7 @@ impl HostState {
 /// removed.
 pub(crate) fn plan(
     input: &ModuleInput,
-    world: &HostState,
+    host_state: &HostState,
     args: &TreeCopyOptions,
     source: &TreeSource,
     dest: &str,
@@ -121,7 +121,7 @@ pub(crate) fn plan(
 ) -> Result<ModulePlan, PlanError> {
     let attributes = Attributes::from_input(input)?;
     let found: BTreeMap<&str, &PathFacts> =
-        world.tree(dest, true)?.iter().map(|(path, facts)| (path.as_str(), facts)).collect();
+        host_state.tree(dest, true)?.iter().map(|(path, facts)| (path.as_str(), facts)).collect();
     let at = |name: &str| match name {
         "" => dest.to_owned(),
         name => format!("{}/{name}", dest.trim_end_matches('/')),

@@ -118,21 +118,21 @@ struct StagedArchive {
     transfer: Option<Change>,
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let attributes = Attributes::from_input(input)?;
-    let dest = world.expand_login_path(input, &args.dest)?;
+    let dest = host_state.expand_login_path(input, &args.dest)?;
     let mut plan = ModulePlan::default();
     plan.set_result("dest", dest.as_str());
     plan.set_result("src", args.src.as_str());
     if let Some(path) = &args.creates {
-        let path = world.expand_login_path(input, path)?;
-        if world.path(&path, false)?.is_some() {
+        let path = host_state.expand_login_path(input, path)?;
+        if host_state.path(&path, false)?.is_some() {
             plan.skipped = Some(format!("skipped, since {path} exists"));
             return Ok(plan);
         }
     }
-    let archive = archive(input, world, &args, &dest)?;
+    let archive = archive(input, host_state, &args, &dest)?;
     let remove_archive = if archive.transfer.is_some() { "1" } else { "0" };
     let list = if args.list_files { "1" } else { "0" };
     let group = attributes.group().map(|group| format!(":{group}")).unwrap_or_default();
@@ -180,7 +180,7 @@ fn environment(input: &ModuleInput) -> Vec<(String, String)> {
 
 fn archive(
     input: &ModuleInput,
-    world: &HostState,
+    host_state: &HostState,
     args: &Args,
     dest: &str,
 ) -> Result<StagedArchive, PlanError> {
@@ -206,7 +206,7 @@ fn archive(
         return Ok(StagedArchive { path, transfer: Some(Change::Http(Box::new(request))) });
     }
     if remote {
-        let path = world.expand_path(input, &args.src)?;
+        let path = host_state.expand_path(input, &args.src)?;
         return Ok(StagedArchive { path, transfer: None });
     }
     let content = match (&input.content, &input.local) {

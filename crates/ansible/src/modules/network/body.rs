@@ -36,12 +36,12 @@ pub(crate) struct UriRequestBody {
 /// Encodes `body` in `format`.
 pub(crate) fn body(
     input: &ModuleInput,
-    world: &HostState,
+    host_state: &HostState,
     body: &Json,
     format: BodyFormat,
 ) -> Result<UriRequestBody, PlanError> {
     let (text, kind) = match (body, format) {
-        (_, BodyFormat::FormMultipart) => return multipart(input, world, body),
+        (_, BodyFormat::FormMultipart) => return multipart(input, host_state, body),
         (_, BodyFormat::Raw) => (plain_text(body), None),
         (Json::String(text), BodyFormat::Json) => (text.clone(), Some("application/json")),
         (body, BodyFormat::Json) => (json_text(body), Some("application/json")),
@@ -101,7 +101,7 @@ struct MultipartField {
 /// Encodes a multipart form, with its fields sorted by name (RFC 7578).
 fn multipart(
     input: &ModuleInput,
-    world: &HostState,
+    host_state: &HostState,
     body: &Json,
 ) -> Result<UriRequestBody, PlanError> {
     let Json::Object(fields) = body else {
@@ -111,7 +111,7 @@ fn multipart(
     let mut sorted: Vec<(&String, &Json)> = fields.iter().collect();
     sorted.sort_by_key(|(name, _)| *name);
     for (name, value) in sorted {
-        parts.push(part(input, world, name, value)?);
+        parts.push(part(input, host_state, name, value)?);
     }
     // The boundary must not occur in any part.
     let boundary = parts.iter().fold(Sha256::new(), Sha256::chain_update);
@@ -130,7 +130,7 @@ fn multipart(
 /// Encodes one field with its headers.
 fn part(
     input: &ModuleInput,
-    world: &HostState,
+    host_state: &HostState,
     name: &str,
     value: &Json,
 ) -> Result<Bytes, PlanError> {
@@ -157,7 +157,7 @@ fn part(
         (Some(text), _) => Bytes::from(text),
         (None, None) => return Err(failed("needs `filename` or `content`".to_owned())),
         (None, Some(file)) => {
-            let bytes = read_file_content(input, world, file)?;
+            let bytes = read_file_content(input, host_state, file)?;
             match field.multipart_encoding.as_deref().unwrap_or("base64") {
                 "base64" => {
                     headers.push_str("Content-Transfer-Encoding: base64\r\n");
@@ -188,14 +188,14 @@ fn part(
 /// Returns the content of `file`, from the control node or the host.
 fn read_file_content(
     input: &ModuleInput,
-    world: &HostState,
+    host_state: &HostState,
     file: &str,
 ) -> Result<Bytes, PlanError> {
     let sent = input.tree.iter().flat_map(|tree| &tree.files).find(|sent| sent.path == file);
     if let Some(LocalContent::Short(bytes)) = sent.map(|sent| &sent.content) {
         return Ok(bytes.clone());
     }
-    match world.get(&file_read(&world.expand_path(input, file)?))? {
+    match host_state.get(&file_read(&host_state.expand_path(input, file)?))? {
         ReadResult::File(Some(bytes)) => Ok(bytes.clone()),
         ReadResult::File(None) => Err(PlanError::failed(format!("{file} does not exist"))),
         other => Err(unexpected_response(other)),

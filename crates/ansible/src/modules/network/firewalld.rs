@@ -61,7 +61,7 @@ enum State {
     Absent,
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let wanted = matches!(args.state, State::Enabled | State::Present);
     let rules = [
@@ -93,7 +93,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     // A rule that is not permanent takes effect immediately.
     let scopes = [(args.permanent, "--permanent"), (args.immediate || !args.permanent, "")];
     if rules.is_empty() {
-        return zones(world, plan, &args);
+        return zones(host_state, plan, &args);
     }
     for (_, scope) in scopes.iter().filter(|(applies, _)| *applies) {
         let program =
@@ -106,7 +106,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
                 None => format!("--{action}-{name}"),
             };
             let output =
-                world.output(&query_command(&[&head[..], &[&option("query")]].concat()))?;
+                host_state.output(&query_command(&[&head[..], &[&option("query")]].concat()))?;
             // Exit status 1 means "no". A higher status is an error.
             if output.status > 1 {
                 return Err(PlanError::Failed(text(&output.stderr)));
@@ -129,12 +129,17 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
 }
 
 /// Creates or deletes a zone.
-fn zones(world: &HostState, mut plan: ModulePlan, args: &Args) -> Result<ModulePlan, PlanError> {
+fn zones(
+    host_state: &HostState,
+    mut plan: ModulePlan,
+    args: &Args,
+) -> Result<ModulePlan, PlanError> {
     let (Some(zone), State::Present | State::Absent) = (&args.zone, args.state) else {
         return Err(PlanError::failed("no service, port or other firewall rule is specified"));
     };
-    let zones =
-        world.command_stdout(&["firewall-cmd", "--permanent", "--get-zones"])?.unwrap_or_default();
+    let zones = host_state
+        .command_stdout(&["firewall-cmd", "--permanent", "--get-zones"])?
+        .unwrap_or_default();
     let is = zones.split_whitespace().any(|known| known == zone);
     let wanted = args.state == State::Present;
     if is != wanted {

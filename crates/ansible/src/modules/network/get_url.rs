@@ -43,24 +43,24 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     dest.map(|dest| path_read(dest.trim_end_matches('/'), true)).into_iter().collect()
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let connection: HttpArgs = input.decode()?;
     let attributes = Attributes::from_input(input)?;
-    let dest = world.expand_path(input, &args.dest)?;
-    let (path, found) = world.resolve_links(dest.trim_end_matches('/'), true)?;
+    let dest = host_state.expand_path(input, &args.dest)?;
+    let (path, found) = host_state.resolve_links(dest.trim_end_matches('/'), true)?;
     let is_directory = found.is_some_and(|found| found.kind == PathKind::Directory);
     let found = found.filter(|_| !is_directory);
-    let mut request = connection.get(input, world, &connection.url)?;
+    let mut request = connection.get(input, host_state, &connection.url)?;
     request.timeout_ms = connection.timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT) * 1000;
     let mut plan = ModulePlan::default();
     plan.set_result("dest", dest.as_str());
     plan.set_result("url", request.url.as_str());
-    let digest = digest(input, world, &connection, &args.checksum)?;
+    let digest = digest(input, host_state, &connection, &args.checksum)?;
     if let (Some(found), false) = (found, connection.force) {
         let same = if let Some((algorithm, wanted)) = &digest {
             let read = Read::Digest { path: path.clone(), algorithm: algorithm.clone() };
-            match world.get(&read)? {
+            match host_state.get(&read)? {
                 ReadResult::Text(is) => is == wanted,
                 other => return Err(unexpected_response(other)),
             }
@@ -102,7 +102,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
 /// hash or the URL of a checksum file.
 fn digest(
     input: &ModuleInput,
-    world: &HostState,
+    host_state: &HostState,
     connection: &HttpArgs,
     checksum: &str,
 ) -> Result<Option<(String, String)>, PlanError> {
@@ -114,9 +114,9 @@ fn digest(
         return Err(PlanError::failed(why));
     };
     let hash = if ["http://", "https://"].iter().any(|scheme| hash.starts_with(scheme)) {
-        let mut request = connection.get(input, world, hash)?;
+        let mut request = connection.get(input, host_state, hash)?;
         request.timeout_ms = connection.timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT) * 1000;
-        let response = match world.get(&Read::Http(Box::new(request)))? {
+        let response = match host_state.get(&Read::Http(Box::new(request)))? {
             ReadResult::Http(response) => response,
             other => return Err(unexpected_response(other)),
         };

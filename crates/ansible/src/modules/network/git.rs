@@ -124,11 +124,11 @@ struct Args {
     single_branch: bool,
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let clone = args.clone.unwrap_or(true);
     let dest = match &args.dest {
-        Some(dest) => world.expand_path(input, dest)?,
+        Some(dest) => host_state.expand_path(input, dest)?,
         None if clone => return Err(PlanError::failed("`dest` is missing")),
         None => "/nonexistent".to_owned(),
     };
@@ -153,7 +153,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     ];
     let mut ssh = "ssh -o BatchMode=yes".to_owned();
     if let Some(key) = &args.key_file {
-        let key = world.expand_path(input, key)?;
+        let key = host_state.expand_path(input, key)?;
         ssh = format!("{ssh} -o IdentitiesOnly=yes -i {}", shell_words::quote(&key));
     }
     if args.accept_newhostkey {

@@ -50,12 +50,12 @@ impl HttpArgs {
     pub(crate) fn get(
         &self,
         input: &ModuleInput,
-        world: &HostState,
+        host_state: &HostState,
         url: &str,
     ) -> Result<HttpRequest, PlanError> {
         let (url, login) = split_credentials(url);
         let expand = |path: &Option<String>| match path {
-            Some(path) => world.expand_path(input, path).map(Some),
+            Some(path) => host_state.expand_path(input, path).map(Some),
             None => Ok(None),
         };
         let text = |value: &Json| match value {

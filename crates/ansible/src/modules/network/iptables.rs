@@ -226,7 +226,7 @@ impl Args {
     }
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let present = args.state != Some(State::Absent);
     let table = args.table.as_deref().unwrap_or("filter");
@@ -253,7 +253,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         };
         let query = |command: &str, rest: &[&str]| -> Result<Option<String>, PlanError> {
             let build_argv = build_argv(command, rest);
-            let output = world.output(&query_command(
+            let output = host_state.output(&query_command(
                 &build_argv.iter().map(String::as_str).collect::<Vec<_>>(),
             ))?;
             Ok((output.status == 0).then(|| text(&output.stdout)))

@@ -64,18 +64,19 @@ fn hashed_name(salt: &[u8], host: &str) -> String {
     STANDARD.encode(mac.finalize().into_bytes())
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let present = args.state != Some(State::Absent);
     let host = args.name.to_lowercase();
-    let path = world.expand_path(input, args.path.as_deref().unwrap_or("~/.ssh/known_hosts"))?;
-    let text = EditableFile::open(world, &path)?;
+    let path =
+        host_state.expand_path(input, args.path.as_deref().unwrap_or("~/.ssh/known_hosts"))?;
+    let text = EditableFile::open(host_state, &path)?;
     let before = text.content.clone().unwrap_or_default();
     let after = edited(&before, &host, &args, present).map_err(PlanError::Failed)?;
     let mut plan = if after == before {
         ModulePlan::default()
     } else {
-        text.plan_write(input, world, &EditArgs::at(&path), after)?
+        text.plan_write(input, host_state, &EditArgs::at(&path), after)?
     };
     plan.set_result("name", args.name);
     plan.set_result("path", path);

@@ -76,19 +76,19 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     full.map(|path| path_read(path, false)).collect()
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let connection: HttpArgs = input.decode()?;
     let mut plan = ModulePlan { changed: Some(false), ..ModulePlan::default() };
     for (path, wanted) in [(&args.creates, false), (&args.removes, true)] {
         let Some(path) = path else { continue };
-        if world.path(&world.expand_path(input, path)?, false)?.is_some() != wanted {
+        if host_state.path(&host_state.expand_path(input, path)?, false)?.is_some() != wanted {
             let what = if wanted { "does not exist" } else { "exists" };
             plan.set_result("stdout", format!("skipped, since '{path}' {what}"));
             return Ok(plan);
         }
     }
-    let mut request = connection.get(input, world, &connection.url)?;
+    let mut request = connection.get(input, host_state, &connection.url)?;
     request.method = args.method.as_deref().unwrap_or("GET").to_uppercase();
     request.timeout_ms = connection.timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT) * 1000;
     let follow = match args.follow_redirects.as_deref().unwrap_or("safe") {
@@ -102,7 +102,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     };
     follow.clone_into(&mut request.follow);
     request.unix_socket.clone_from(&args.unix_socket);
-    if let Some(body) = request_body(input, world, &args)? {
+    if let Some(body) = request_body(input, host_state, &args)? {
         request.body = Some(body.bytes);
         let is_kind = |(name, _): &(String, String)| name.eq_ignore_ascii_case("content-type");
         // Only the generated content type has the correct multipart boundary.
@@ -114,7 +114,8 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     }
     if let Some(dest) = &args.dest {
         let attributes = Attributes::from_input(input)?;
-        let (path, found) = world.resolve_links(&world.expand_path(input, dest)?, false)?;
+        let (path, found) =
+            host_state.resolve_links(&host_state.expand_path(input, dest)?, false)?;
         let is_directory = found.is_some_and(|found| found.kind == PathKind::Directory);
         if let Some(found) = found.filter(|_| !is_directory && !connection.force) {
             let since = http_date(found.inode.modified_ns);
@@ -138,18 +139,18 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
 /// Returns the request body: the `src` file, or `body` in its format.
 fn request_body(
     input: &ModuleInput,
-    world: &HostState,
+    host_state: &HostState,
     args: &Args,
 ) -> Result<Option<UriRequestBody>, PlanError> {
     let raw_body = |bytes: Option<Bytes>| bytes.map(|bytes| UriRequestBody { bytes, kind: None });
     match (&args.src, &args.body) {
         (Some(_), _) if !args.remote_src => Ok(raw_body(input.content.clone())),
-        (Some(src), _) => match world.get(&file_read(&world.expand_path(input, src)?))? {
+        (Some(src), _) => match host_state.get(&file_read(&host_state.expand_path(input, src)?))? {
             ReadResult::File(Some(bytes)) => Ok(raw_body(Some(bytes.clone()))),
             ReadResult::File(None) => Err(PlanError::failed(format!("{src} does not exist"))),
             other => Err(unexpected_response(other)),
         },
-        (None, Some(value)) => body(input, world, value, args.body_format).map(Some),
+        (None, Some(value)) => body(input, host_state, value, args.body_format).map(Some),
         (None, None) => Ok(None),
     }
 }

@@ -96,10 +96,10 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
         .collect()
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let mut plan = ModulePlan::default();
-    let path = args.path.as_deref().map(|path| world.expand_path(input, path)).transpose()?;
+    let path = args.path.as_deref().map(|path| host_state.expand_path(input, path)).transpose()?;
     plan.set_result("state", args.state.unwrap_or(State::Started).word());
     plan.set_result("port", args.port);
     plan.set_result("path", path.clone());
@@ -109,7 +109,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     plan.set_result("elapsed", 0);
     let wait = wait(args, path)?;
     // Do not poll if the condition already holds.
-    match world.peek(&wait.read).filter(|_| wait.delay_ms == 0) {
+    match host_state.peek(&wait.read).filter(|_| wait.delay_ms == 0) {
         Some(seen) if wait.until.check(seen).is_ok() => {
             plan.result.extend(wait.until.result_fields(seen));
         }

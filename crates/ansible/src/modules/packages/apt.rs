@@ -146,11 +146,11 @@ impl Args {
     }
 }
 
-pub(crate) fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+pub(crate) fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let request: PackageArgs<State> = input.decode()?;
     let state = request.state.unwrap_or(State::Present);
-    let update = request.update_cache && !is_fresh(world, args.cache_valid_time)?;
+    let update = request.update_cache && !is_fresh(host_state, args.cache_valid_time)?;
     let mut plan = ModulePlan::default();
     let mut fetched = false;
     let mut act = |plan: &mut ModulePlan, subcommand: &[&str], names: &[String], reason: String| {
@@ -173,14 +173,14 @@ pub(crate) fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan,
     }
     if let Some(deb) = &args.deb {
         let names = [deb.clone()];
-        if !is_deb_installed(world, deb)? {
+        if !is_deb_installed(host_state, deb)? {
             act(&mut plan, &["install"], &names, format!("{deb} is not installed"));
         }
     }
     let names: Vec<String> = request.names().into_iter().map(str::to_owned).collect();
     let has_no_names = names.is_empty();
     if !has_no_names {
-        let installed = installed(world, &names)?;
+        let installed = installed(host_state, &names)?;
         let is_installed =
             |name: &String| installed.iter().any(|each| each.fits(name, "installed"));
         match state {
@@ -250,15 +250,15 @@ fn run(input: &ModuleInput, update: &str, words: &[String]) -> Change {
 }
 
 /// Returns whether the package lists were updated less than `seconds` ago.
-fn is_fresh(world: &HostState, seconds: u64) -> Result<bool, PlanError> {
+fn is_fresh(host_state: &HostState, seconds: u64) -> Result<bool, PlanError> {
     if seconds == 0 {
         return Ok(false);
     }
-    let now = world.facts()?.clock_unix_ms / 1000;
+    let now = host_state.facts()?.clock_unix_ms / 1000;
     let paths = ["/var/lib/apt/periodic/update-success-stamp", "/var/lib/apt/lists"];
-    world.need(paths.iter().map(|path| path_read(path, false)))?;
+    host_state.need(paths.iter().map(|path| path_read(path, false)))?;
     for path in paths {
-        if let Some(facts) = world.path(path, false)? {
+        if let Some(facts) = host_state.path(path, false)? {
             let when = u64::try_from(facts.inode.modified_ns / 1_000_000_000).unwrap_or_default();
             return Ok(when + seconds > now);
         }
@@ -298,12 +298,12 @@ fn wildcard_matches(pattern: &str, text: &str) -> bool {
         .any(|(at, _)| rest.get(at..).is_some_and(|rest| wildcard_matches(tail, rest)))
 }
 
-fn installed(world: &HostState, names: &[String]) -> Result<Vec<DpkgPackage>, PlanError> {
+fn installed(host_state: &HostState, names: &[String]) -> Result<Vec<DpkgPackage>, PlanError> {
     let format = "--showformat=${db:Status-Status}\\t${Package}\\t${Architecture}\\t${Version}\\n";
     let plain = names.iter().map(|name| name.split('=').next().unwrap_or_default());
     let argv: Vec<&str> = ["dpkg-query", "--show", format, "--"].into_iter().chain(plain).collect();
     // A non-zero exit status only means that a package is unknown.
-    let output = text(&world.output(&query_command(&argv))?.stdout);
+    let output = text(&host_state.output(&query_command(&argv))?.stdout);
     let packages = output.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split('\t').collect();
         let [status, name, architecture, version] = fields.as_slice() else { return None };
@@ -315,12 +315,12 @@ fn installed(world: &HostState, names: &[String]) -> Result<Vec<DpkgPackage>, Pl
 }
 
 /// Returns whether the package file at `path` is installed in the same version.
-fn is_deb_installed(world: &HostState, path: &str) -> Result<bool, PlanError> {
+fn is_deb_installed(host_state: &HostState, path: &str) -> Result<bool, PlanError> {
     let format = "--showformat=${Package}=${Version}";
-    let Some(name) = world.command_stdout(&["dpkg-deb", "--show", format, path])? else {
+    let Some(name) = host_state.command_stdout(&["dpkg-deb", "--show", format, path])? else {
         return Ok(false);
     };
-    Ok(installed(world, std::slice::from_ref(&name))?
+    Ok(installed(host_state, std::slice::from_ref(&name))?
         .iter()
         .any(|each| each.fits(&name, "installed")))
 }

@@ -73,13 +73,13 @@ fn list_name(source: &str) -> String {
     words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("_")
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let present = args.state == State::Present;
     let mut plan = ModulePlan::default();
     plan.set_result("repo", args.repo.as_str());
     plan.set_result("state", if present { "present" } else { "absent" });
-    let lists = lists(world)?;
+    let lists = lists(host_state)?;
     if args.repo.starts_with("ppa:") {
         let name = args.repo.trim_start_matches("ppa:");
         let exists = lists.iter().any(|(_, text)| {
@@ -124,9 +124,9 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
                 continue;
             }
             let after: Vec<String> = lines.iter().map(|line| format!("{line}\n")).collect();
-            let edited = EditableFile::open(world, path)?.plan_write(
+            let edited = EditableFile::open(host_state, path)?.plan_write(
                 input,
-                world,
+                host_state,
                 &EditArgs::at(path),
                 after.concat(),
             )?;
@@ -137,9 +137,9 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         let name = args.filename.unwrap_or_else(|| list_name(&wanted));
         let path = if name.starts_with('/') { name } else { format!("{SOURCES}.d/{name}") };
         let path = format!("{}.list", path.trim_end_matches(".list"));
-        let file = EditableFile::open(world, &path)?;
+        let file = EditableFile::open(host_state, &path)?;
         let after = format!("{}{wanted}\n", file.content.clone().unwrap_or_default());
-        let edited = file.plan_write(input, world, &EditArgs::at(&path), after)?;
+        let edited = file.plan_write(input, host_state, &EditArgs::at(&path), after)?;
         plan.merge(edited);
     }
     if !plan.changes.is_empty() && args.update_cache.unwrap_or(true) {
@@ -149,15 +149,15 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
 }
 
 /// Returns the path and content of every sources list.
-fn lists(world: &HostState) -> Result<Vec<(String, String)>, PlanError> {
+fn lists(host_state: &HostState) -> Result<Vec<(String, String)>, PlanError> {
     let pattern = format!("{SOURCES}.d/*.list");
-    let names = match world.get(&Read::Glob { pattern })? {
+    let names = match host_state.get(&Read::Glob { pattern })? {
         ReadResult::Names(names) => names.clone().unwrap_or_default(),
         other => return Err(unexpected_response(other)),
     };
     let paths: Vec<String> = std::iter::once(SOURCES.to_owned()).chain(names).collect();
-    world.need(paths.iter().map(|path| file_read(path)))?;
-    let text = |path: String| match world.peek(&file_read(&path)) {
+    host_state.need(paths.iter().map(|path| file_read(path)))?;
+    let text = |path: String| match host_state.peek(&file_read(&path)) {
         Some(ReadResult::File(Some(bytes))) => {
             Some((path, String::from_utf8_lossy(bytes).into_owned()))
         }

@@ -129,7 +129,7 @@ impl Args {
     }
 }
 
-pub(crate) fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+pub(crate) fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let request: PackageArgs = input.decode()?;
     let mut plan = ModulePlan::default();
@@ -148,7 +148,7 @@ pub(crate) fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan,
     let is_plain =
         |name: &&str| !name.starts_with('@') && !name.contains(['/', '*', '?', '>', '<', '=']);
     let known: Vec<&str> = names.iter().copied().filter(is_plain).collect();
-    let installed = installed(world, &known)?;
+    let installed = installed(host_state, &known)?;
     let is_installed = |name: &&str| is_plain(name) && installed.iter().any(|known| known == name);
     let state =
         request.state.unwrap_or(if args.autoremove { State::Absent } else { State::Present });
@@ -219,12 +219,12 @@ pub(crate) fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan,
 }
 
 /// Returns those of `names` that are installed or provided by an installed package.
-fn installed(world: &HostState, names: &[&str]) -> Result<Vec<String>, PlanError> {
+fn installed(host_state: &HostState, names: &[&str]) -> Result<Vec<String>, PlanError> {
     if names.is_empty() {
         return Ok(Vec::new());
     }
     let argv = [&["rpm", "--query", "--whatprovides", "--"], names].concat();
-    let output = text(&world.output(&query_command(&argv))?.stdout);
+    let output = text(&host_state.output(&query_command(&argv))?.stdout);
     // rpm prints one line per name, in order: the providing package, or that there is none.
     let missing = |name: &&&str| {
         output.lines().any(|line| {

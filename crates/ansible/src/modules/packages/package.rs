@@ -52,14 +52,14 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     request.into_iter().map(|request| Read::Packages { names: request.name }).collect()
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let request: PackageArgs = input.decode()?;
     let names = request.name;
-    let facts = world.packages(&names)?;
+    let facts = host_state.packages(&names)?;
     if input.ones_own {
         match facts.manager.as_deref() {
-            Some("apt") => return apt::plan(input, world),
-            Some("dnf") => return dnf::plan(input, world),
+            Some("apt") => return apt::plan(input, host_state),
+            Some("dnf") => return dnf::plan(input, host_state),
             _ => {}
         }
     }

@@ -27,7 +27,7 @@ struct Args {
     more: String,
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let request: PackageArgs = input.decode()?;
     let names = request.names();
@@ -56,7 +56,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         return Ok(plan);
     }
     let installed = text(
-        &world
+        &host_state
             .output(&query_command(&[&["pacman", "--query", "--quiet"], &names[..]].concat()))?
             .stdout,
     );

@@ -103,7 +103,7 @@ impl Args {
 /// Downloads the content at `url`.
 fn download(
     input: &ModuleInput,
-    world: &HostState,
+    host_state: &HostState,
     args: &Args,
     url: &str,
 ) -> Result<Bytes, PlanError> {
@@ -117,7 +117,7 @@ fn download(
         timeout_ms: 30_000,
         ..HttpRequest::default()
     };
-    match world.get(&Read::Http(Box::new(request)))? {
+    match host_state.get(&Read::Http(Box::new(request)))? {
         ReadResult::Http(response) if response.status == 200 => Ok(response.body.clone()),
         ReadResult::Http(response) => {
             let why = format!("cannot read {url}: {} {}", response.status, response.reason);
@@ -127,23 +127,23 @@ fn download(
     }
 }
 
-fn file(input: &ModuleInput, world: &HostState, path: &str) -> Result<Bytes, PlanError> {
-    let path = world.expand_path(input, path)?;
-    match world.get(&file_read(&path))? {
+fn file(input: &ModuleInput, host_state: &HostState, path: &str) -> Result<Bytes, PlanError> {
+    let path = host_state.expand_path(input, path)?;
+    match host_state.get(&file_read(&path))? {
         ReadResult::File(Some(bytes)) => Ok(bytes.clone()),
         ReadResult::File(None) => Err(PlanError::failed(format!("{path} does not exist"))),
         other => Err(unexpected_response(other)),
     }
 }
 
-fn apt(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn apt(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let state = args.state()?;
     let key = match (&args.data, &args.url, &args.file) {
         _ if state == "absent" => None,
         (Some(data), ..) => Some(Bytes::from(data.clone())),
-        (None, Some(url), _) => Some(download(input, world, &args, url)?),
-        (None, None, Some(path)) => Some(file(input, world, path)?),
+        (None, Some(url), _) => Some(download(input, host_state, &args, url)?),
+        (None, None, Some(path)) => Some(file(input, host_state, path)?),
         (None, None, None) => None,
     };
     let id = args.id.as_deref().unwrap_or_default();
@@ -156,7 +156,7 @@ fn apt(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> 
     Ok(plan)
 }
 
-fn rpm(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn rpm(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let state = args.state()?;
     let key = args.key.as_deref().unwrap_or_default();
@@ -167,8 +167,10 @@ fn rpm(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> 
             return Err(PlanError::failed("`key` must be a file or a URL for state: present"));
         }
         _ if is_id => (None, hex.replace(' ', "")),
-        key if key.contains("://") => (Some(download(input, world, &args, key)?), String::new()),
-        key => (Some(file(input, world, key)?), String::new()),
+        key if key.contains("://") => {
+            (Some(download(input, host_state, &args, key)?), String::new())
+        }
+        key => (Some(file(input, host_state, key)?), String::new()),
     };
     let spec = change_command(&["/bin/sh", "-c", RPM, "rpm_key", state, &id]);
     let mut plan = ModulePlan::default();

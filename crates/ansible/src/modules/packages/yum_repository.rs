@@ -111,7 +111,7 @@ struct Args {
     state: State,
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let present = args.state == State::Present;
     if present && args.description.is_none() {
@@ -120,12 +120,12 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     let directory = args.reposdir.as_deref().unwrap_or("/etc/yum.repos.d");
     let file = args.file.as_deref().unwrap_or(&args.name);
     let path = format!("{}/{file}.repo", directory.trim_end_matches('/'));
-    let text = EditableFile::open(world, &path)?;
+    let text = EditableFile::open(host_state, &path)?;
     let before = text.content.clone().unwrap_or_default();
     let section = present.then(|| section(&args, &input.args));
     let after = with_section(&before, &args.name, section.as_deref());
     let mut plan = if after == before {
-        text.plan_unchanged(input, world)?
+        text.plan_unchanged(input, host_state)?
     } else if after.trim().is_empty() {
         let mut plan = ModulePlan::default();
         plan.change(
@@ -134,7 +134,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         );
         plan
     } else {
-        text.plan_write(input, world, &EditArgs::at(&path), after)?
+        text.plan_write(input, host_state, &EditArgs::at(&path), after)?
     };
     plan.set_result("repo", args.name);
     plan.set_result("state", if present { "present" } else { "absent" });

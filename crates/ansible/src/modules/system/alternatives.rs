@@ -76,11 +76,11 @@ impl AlternativesStatus {
     }
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let name = args.name.as_str();
     let state = args.state.unwrap_or(State::Selected);
-    let output = world.command_stdout(&["update-alternatives", "--display", name])?;
+    let output = host_state.command_stdout(&["update-alternatives", "--display", name])?;
     let current = AlternativesStatus::parse(&output.unwrap_or_default());
     let mut plan = ModulePlan::default();
     let Some(path) = args.path.as_deref() else {
@@ -107,7 +107,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     }
     let priority = args.priority.or(choice.map(|(_, priority)| *priority)).unwrap_or(50);
     if choice.is_none_or(|(_, current)| *current != priority) {
-        if world.path(path, false)?.is_none() {
+        if host_state.path(path, false)?.is_none() {
             return Err(PlanError::failed(format!("{path} does not exist")));
         }
         let Some(link) = args.link.as_ref().or(current.link.as_ref()) else {

@@ -101,17 +101,17 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     user.map(|name| Read::User { name: name.to_owned() }).into_iter().collect()
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let Some(user) = world.user(&args.user)? else {
+    let Some(user) = host_state.user(&args.user)? else {
         return Err(PlanError::failed(format!("user {} does not exist", args.user)));
     };
     let path = match &args.path {
-        Some(path) => world.expand_path(input, path)?,
+        Some(path) => host_state.expand_path(input, path)?,
         None => format!("{}/.ssh/authorized_keys", user.home.trim_end_matches('/')),
     };
-    let wanted = keys(input, world, &args)?;
-    let text = EditableFile::open(world, &path)?;
+    let wanted = keys(input, host_state, &args)?;
+    let text = EditableFile::open(host_state, &path)?;
     let before = text.content.clone().unwrap_or_default();
     let present = args.state != Some(State::Absent);
     let after = edited(&before, &wanted, &args, present);
@@ -119,7 +119,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     if after != before {
         let is_new = text.content.is_none();
         let real = text.path.clone();
-        plan = text.plan_write(input, world, &EditArgs::at(&path), after)?;
+        plan = text.plan_write(input, host_state, &EditArgs::at(&path), after)?;
         let owner = Some(args.user.clone());
         let group = Some(user.group.clone()).filter(|group| !group.is_empty());
         for change in &mut plan.changes {
@@ -150,7 +150,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
 /// Parses the keys in the `key` argument, downloading them first if it is a URL.
 fn keys(
     input: &ModuleInput,
-    world: &HostState,
+    host_state: &HostState,
     args: &Args,
 ) -> Result<Vec<AuthorizedKey>, PlanError> {
     let text = if ["http://", "https://"].iter().any(|scheme| args.key.starts_with(scheme)) {
@@ -164,7 +164,7 @@ fn keys(
             timeout_ms: 10_000,
             ..HttpRequest::default()
         };
-        match world.get(&Read::Http(Box::new(request)))? {
+        match host_state.get(&Read::Http(Box::new(request)))? {
             ReadResult::Http(response) if response.status == 200 => {
                 String::from_utf8_lossy(&response.body).into_owned()
             }

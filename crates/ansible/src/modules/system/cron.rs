@@ -93,7 +93,7 @@ impl Args {
     }
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let present = args.state != Some(State::Absent);
     if present && args.job.is_none() {
@@ -111,7 +111,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     }
     let mut plan = if let Some(file) = &args.cron_file {
         let path = if file.starts_with('/') { file.clone() } else { format!("/etc/cron.d/{file}") };
-        let table = EditableFile::open(world, &path)?;
+        let table = EditableFile::open(host_state, &path)?;
         let before = table.content.clone().unwrap_or_default();
         let after = edited(&before, &args, present).map_err(PlanError::Failed)?;
         if after == before {
@@ -122,13 +122,13 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
             plan
         } else {
             let file = EditArgs { backup: args.backup, ..EditArgs::at(&path) };
-            table.plan_write(input, world, &file, after)?
+            table.plan_write(input, host_state, &file, after)?
         }
     } else {
         let user = args.user.as_deref();
         let user_args: Vec<&str> = user.iter().flat_map(|user| ["-u", user]).collect();
         let argv: Vec<&str> = ["crontab"].into_iter().chain(user_args.iter().copied()).collect();
-        let output = world.output(&query_command(&[&argv[..], &["-l"]].concat()))?;
+        let output = host_state.output(&query_command(&[&argv[..], &["-l"]].concat()))?;
         // Exit status 1 means that the user has no crontab yet.
         if output.status > 1 {
             return Err(PlanError::failed(format!(

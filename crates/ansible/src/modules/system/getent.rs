@@ -39,9 +39,9 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     args.iter().map(getent_read).collect()
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let output = world.output(&getent_read(&args))?;
+    let output = host_state.output(&getent_read(&args))?;
     let mut entries = Map::new();
     let key = args.key.as_deref().unwrap_or_default();
     match output.status {

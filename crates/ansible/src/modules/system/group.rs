@@ -38,9 +38,9 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
         .collect()
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let found = world.getent_entry("group", &args.name)?;
+    let found = host_state.getent_entry("group", &args.name)?;
     let name = args.name.as_str();
     let mut plan = ModulePlan::default();
     plan.set_result("name", name);

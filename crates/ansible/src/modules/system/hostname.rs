@@ -38,8 +38,8 @@ fn observe_name(_: &Map<String, Json>) -> Vec<Read> {
     vec![file_read(STATIC_HOSTNAME_PATH), file_read(CURRENT_HOSTNAME_PATH), Read::Facts]
 }
 
-fn line(world: &HostState, path: &str) -> Result<String, PlanError> {
-    match world.get(&file_read(path))? {
+fn line(host_state: &HostState, path: &str) -> Result<String, PlanError> {
+    match host_state.get(&file_read(path))? {
         ReadResult::File(bytes) => Ok(text(bytes.as_deref().unwrap_or_default())),
         other => Err(unexpected_response(other)),
     }
@@ -57,15 +57,15 @@ fn put(path: &str, text: String) -> Change {
     }
 }
 
-fn hostname(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn hostname(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let name = input.decode::<HostnameArgs>()?.name;
     let (static_name, now) =
-        (line(world, STATIC_HOSTNAME_PATH)?, line(world, CURRENT_HOSTNAME_PATH)?);
+        (line(host_state, STATIC_HOSTNAME_PATH)?, line(host_state, CURRENT_HOSTNAME_PATH)?);
     let mut plan = ModulePlan::default();
     plan.set_result("name", name.as_str());
     if static_name != name || now != name {
         let reason = format!("the host name is {now}, and the static host name is {static_name}");
-        if world.facts()?.service_manager == "systemd" {
+        if host_state.facts()?.service_manager == "systemd" {
             plan.change(run(&["hostnamectl", "set-hostname", &name]), reason);
         } else {
             plan.change(put(STATIC_HOSTNAME_PATH, format!("{name}\n")), reason.clone());
@@ -107,30 +107,31 @@ fn observe_zone(_: &Map<String, Json>) -> Vec<Read> {
     vec![path_read("/etc/localtime", false), file_read("/etc/timezone")]
 }
 
-fn timezone(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn timezone(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: TimezoneArgs = input.decode()?;
     let mut plan = ModulePlan::default();
     if let Some(name) = &args.name {
         let zone = format!("/usr/share/zoneinfo/{name}");
-        if world.path(&zone, false)?.is_none() {
+        if host_state.path(&zone, false)?.is_none() {
             return Err(PlanError::failed(format!(
                 "the time zone {name} does not exist on the host"
             )));
         }
-        let link = world.path("/etc/localtime", false)?.and_then(|facts| facts.target.as_deref());
+        let link =
+            host_state.path("/etc/localtime", false)?.and_then(|facts| facts.target.as_deref());
         let now = link.and_then(|link| link.split_once("zoneinfo/")).map_or("", |(_, now)| now);
         if now != name {
             // Create the link as timedatectl(1) does. A regular file at that path is a copy of a
             // zone.
             let target = format!("../usr/share/zoneinfo/{name}");
             let path = "/etc/localtime".to_owned();
-            if link.is_none() && world.path(&path, false)?.is_some() {
+            if link.is_none() && host_state.path(&path, false)?.is_some() {
                 plan.changes.push(Change::Remove { path: path.clone() });
             }
             let reason = format!("the time zone is {now}, should be {name}");
             plan.change(Change::Link { path, target }, reason);
         }
-        let written = line(world, "/etc/timezone")?;
+        let written = line(host_state, "/etc/timezone")?;
         if !written.is_empty() && written != *name {
             plan.change(
                 put("/etc/timezone", format!("{name}\n")),
@@ -139,7 +140,7 @@ fn timezone(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanEr
         }
     }
     if let Some(clock) = args.hwclock {
-        let now = line(world, "/etc/adjtime")?.lines().nth(2) == Some("LOCAL");
+        let now = line(host_state, "/etc/adjtime")?.lines().nth(2) == Some("LOCAL");
         if now != (clock == HardwareClock::Local) {
             let local = if clock == HardwareClock::Local { "1" } else { "0" };
             plan.change(

@@ -64,8 +64,8 @@ struct PackageFactsArgs {
     manager: Vec<String>,
 }
 
-fn script_output(world: &HostState, script: &str) -> Result<String, PlanError> {
-    let output = world.output(&query_command(&["/bin/sh", "-c", script]))?;
+fn script_output(host_state: &HostState, script: &str) -> Result<String, PlanError> {
+    let output = host_state.output(&query_command(&["/bin/sh", "-c", script]))?;
     if output.status == 0 {
         return Ok(text(&output.stdout));
     }
@@ -80,9 +80,9 @@ fn facts(name: &str, value: Map<String, Json>) -> ModulePlan {
     plan
 }
 
-fn packages(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn packages(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: PackageFactsArgs = input.decode()?;
-    let output = script_output(world, PACKAGES)?;
+    let output = script_output(host_state, PACKAGES)?;
     let (manager, list) = output.split_once('\n').unwrap_or((&output, ""));
     let wanted = args.manager.iter().any(|name| name == "auto" || name == manager);
     if !args.manager.is_empty() && !wanted {
@@ -137,8 +137,8 @@ fn parse_packages(manager: &str, list: &str) -> Map<String, Json> {
     packages
 }
 
-fn services(_: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
-    Ok(facts("services", parse_services(&script_output(world, SERVICES)?)))
+fn services(_: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
+    Ok(facts("services", parse_services(&script_output(host_state, SERVICES)?)))
 }
 
 /// Unit states that the unit file's status does not override.

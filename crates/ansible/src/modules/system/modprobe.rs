@@ -43,7 +43,7 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     name.map(|_| file_read("/proc/modules")).into_iter().chain([Read::Facts]).collect()
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let name = args.name.as_str();
     let absent = args.state == Some(State::Absent);
@@ -51,7 +51,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     plan.set_result("name", name);
     plan.set_result("params", args.params.as_str());
     plan.set_result("state", if absent { "absent" } else { "present" });
-    let is_loaded = is_loaded(world, name)?;
+    let is_loaded = is_loaded(host_state, name)?;
     if absent && is_loaded {
         plan.change(run(&["modprobe", "-r", name]), format!("the module {name} is loaded"));
     } else if !absent && !is_loaded {
@@ -62,16 +62,16 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         plan.change(run(&argv), format!("the module {name} is not loaded"));
     }
     match args.persistent {
-        Some(Persistent::Present) => plan_persistence(world, &mut plan, &args, true)?,
-        Some(Persistent::Absent) => plan_persistence(world, &mut plan, &args, false)?,
+        Some(Persistent::Present) => plan_persistence(host_state, &mut plan, &args, true)?,
+        Some(Persistent::Absent) => plan_persistence(host_state, &mut plan, &args, false)?,
         Some(Persistent::Disabled) | None => {}
     }
     Ok(plan)
 }
 
 /// Returns whether the module is loaded or built into the kernel.
-fn is_loaded(world: &HostState, name: &str) -> Result<bool, PlanError> {
-    let read = |path: &str| match world.get(&file_read(path))? {
+fn is_loaded(host_state: &HostState, name: &str) -> Result<bool, PlanError> {
+    let read = |path: &str| match host_state.get(&file_read(path))? {
         ReadResult::File(bytes) => Ok(text(bytes.as_deref().unwrap_or_default())),
         other => Err(unexpected_response(other)),
     };
@@ -79,7 +79,7 @@ fn is_loaded(world: &HostState, name: &str) -> Result<bool, PlanError> {
     if read("/proc/modules")?.lines().any(|line| line.starts_with(&loaded)) {
         return Ok(true);
     }
-    let kernel = &world.facts()?.kernel;
+    let kernel = &host_state.facts()?.kernel;
     let file = format!("/{name}.ko");
     let built_in = read(&format!("/lib/modules/{kernel}/modules.builtin"))?;
     Ok(built_in.lines().any(|line| line.trim_end().ends_with(&file)))
@@ -87,16 +87,16 @@ fn is_loaded(world: &HostState, name: &str) -> Result<bool, PlanError> {
 
 /// Returns the path and content of each file in a directory.
 fn read_directory_files(
-    world: &HostState,
+    host_state: &HostState,
     directory: &str,
 ) -> Result<Vec<(String, String)>, PlanError> {
-    let names = match world.get(&Read::Directory { path: directory.to_owned() })? {
+    let names = match host_state.get(&Read::Directory { path: directory.to_owned() })? {
         ReadResult::Names(names) => names.clone().unwrap_or_default(),
         other => return Err(unexpected_response(other)),
     };
     let paths: Vec<String> = names.iter().map(|name| format!("{directory}/{name}")).collect();
-    world.need(paths.iter().map(|path| file_read(path)))?;
-    let read = |path: String| match world.peek(&file_read(&path)) {
+    host_state.need(paths.iter().map(|path| file_read(path)))?;
+    let read = |path: String| match host_state.peek(&file_read(&path)) {
         Some(ReadResult::File(Some(bytes))) => {
             Some((path, String::from_utf8_lossy(bytes).into_owned()))
         }
@@ -108,7 +108,7 @@ fn read_directory_files(
 /// Enables or disables loading the module at boot with its parameters. Conflicting lines in
 /// existing files are commented out.
 fn plan_persistence(
-    world: &HostState,
+    host_state: &HostState,
     plan: &mut ModulePlan,
     args: &Args,
     wanted: bool,
@@ -120,8 +120,8 @@ fn plan_persistence(
         let is_own = words.next() == Some("options") && words.next() == Some(name);
         is_own.then(|| words.next().unwrap_or_default().to_owned())
     };
-    let loads = read_directory_files(world, MODULES_LOAD_DIR)?;
-    let options = read_directory_files(world, MODPROBE_DIR)?;
+    let loads = read_directory_files(host_state, MODULES_LOAD_DIR)?;
+    let options = read_directory_files(host_state, MODPROBE_DIR)?;
     let is_loaded = loads.iter().any(|(_, text)| text.lines().any(|line| bare(line) == name));
     let mut set: Vec<String> =
         options.iter().flat_map(|(_, text)| text.lines()).filter_map(option).collect();

@@ -85,16 +85,16 @@ fn escaped(text: &str) -> String {
     text.replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011")
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let path = world.expand_path(input, &args.path)?;
+    let path = host_state.expand_path(input, &args.path)?;
     let mount_point = if path.len() > 1 { path.trim_end_matches('/') } else { &path };
     let kind = args.fstype.clone().unwrap_or_default();
     let in_fstab = matches!(args.state, State::Present | State::Mounted);
     if (in_fstab || args.state == State::Ephemeral) && (args.src.is_none() || kind.is_empty()) {
         return Err(PlanError::failed("this state requires `src` and `fstype`"));
     }
-    let table = match world.get(&file_read("/proc/mounts"))? {
+    let table = match host_state.get(&file_read("/proc/mounts"))? {
         ReadResult::File(bytes) => text(bytes.as_deref().unwrap_or_default()),
         other => return Err(unexpected_response(other)),
     };
@@ -109,7 +109,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     let fstab = args.fstab.as_deref().unwrap_or("/etc/fstab");
     let mut rewritten = false;
     if in_fstab || matches!(args.state, State::Absent | State::AbsentFromFstab) {
-        let file = EditableFile::open(world, fstab)?;
+        let file = EditableFile::open(host_state, fstab)?;
         let before = file.content.clone().unwrap_or_default();
         let dump = args.dump.as_deref().unwrap_or("0");
         let passno = args.passno.as_deref().unwrap_or("0");
@@ -118,7 +118,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         rewritten = after != before;
         if rewritten {
             let edited = EditArgs { backup: args.backup, ..EditArgs::at(fstab) };
-            plan = file.plan_write(input, world, &edited, after)?;
+            plan = file.plan_write(input, host_state, &edited, after)?;
         }
     }
     plan.set_result("name", mount_point);
@@ -139,7 +139,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
             }
         }
         State::Mounted | State::Ephemeral => {
-            if world.path(mount_point, false)?.is_none() {
+            if host_state.path(mount_point, false)?.is_none() {
                 let path = mount_point.to_owned();
                 plan.changes.push(Change::MakeDirectory {
                     path,
@@ -165,7 +165,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
             if is_mounted {
                 plan.change(run(&["umount", mount_point]), mounted_reason);
             }
-            if world.path(mount_point, false)?.is_some() {
+            if host_state.path(mount_point, false)?.is_some() {
                 // Remove the directory only if it is empty.
                 plan.change(run(&["rmdir", "--", mount_point]), format!("{mount_point} exists"));
             }

@@ -55,12 +55,12 @@ fn observe(_: &Map<String, Json>) -> Vec<Read> {
     vec![file_read(BOOT_ID_PATH)]
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     if input.is_here {
         return Err(PlanError::failed("refusing to reboot the control node"));
     }
-    let boot = match world.get(&file_read(BOOT_ID_PATH))? {
+    let boot = match host_state.get(&file_read(BOOT_ID_PATH))? {
         ReadResult::File(Some(boot)) => text(boot),
         ReadResult::File(None) => {
             return Err(PlanError::failed(format!("{BOOT_ID_PATH} does not exist")));

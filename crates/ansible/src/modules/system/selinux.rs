@@ -60,10 +60,10 @@ fn observe(_: &Map<String, Json>) -> Vec<Read> {
     vec![file_read(ENFORCE_PATH)]
 }
 
-fn selinux(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn selinux(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: SelinuxArgs = input.decode()?;
     let path = args.configfile.as_deref().unwrap_or("/etc/selinux/config");
-    let file = EditableFile::open(world, path)?;
+    let file = EditableFile::open(host_state, path)?;
     let Some(before) = file.content.clone() else {
         return Err(PlanError::failed(format!(
             "{path} does not exist: SELinux is not installed on the host"
@@ -73,14 +73,14 @@ fn selinux(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanErr
     if let Some(policy) = &args.policy {
         after = with_setting(&after, "SELINUXTYPE", policy);
     }
-    let now = match world.get(&file_read(ENFORCE_PATH))? {
+    let now = match host_state.get(&file_read(ENFORCE_PATH))? {
         ReadResult::File(now) => now.as_ref().map(|now| text(now) == "1"),
         other => return Err(unexpected_response(other)),
     };
     let mut plan = if after == before {
         ModulePlan::default()
     } else {
-        file.plan_write(input, world, &EditArgs::at(path), after)?
+        file.plan_write(input, host_state, &EditArgs::at(path), after)?
     };
     // Enabling or disabling SELinux requires a reboot.
     let mut reboot = now.is_some() == (args.state == State::Disabled);
@@ -124,13 +124,13 @@ struct SebooleanArgs {
     ignore_selinux_state: bool,
 }
 
-fn seboolean(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn seboolean(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: SebooleanArgs = input.decode()?;
     let mut plan = ModulePlan::default();
     plan.set_result("name", args.name.as_str());
     plan.set_result("state", args.state);
     plan.set_result("persistent", args.persistent);
-    let Some(output) = world.command_stdout(&["getsebool", &args.name])? else {
+    let Some(output) = host_state.command_stdout(&["getsebool", &args.name])? else {
         if args.ignore_selinux_state {
             return Ok(plan);
         }
@@ -141,7 +141,8 @@ fn seboolean(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanE
     let mut is = now == args.state;
     if args.persistent && is {
         // `name (on , off) …` shows the current and the persistent value.
-        let listed = world.command_stdout(&["semanage", "boolean", "--list", "--noheading"])?;
+        let listed =
+            host_state.command_stdout(&["semanage", "boolean", "--list", "--noheading"])?;
         let line = listed
             .as_deref()
             .unwrap_or_default()

@@ -78,11 +78,11 @@ fn unit(name: &str) -> String {
     name.strip_suffix(".service").unwrap_or(name).to_owned()
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let mut plan = ModulePlan::default();
     if args.scope.as_deref().is_some_and(|scope| scope != "system") {
-        return plan_user_service(world, &args);
+        return plan_user_service(host_state, &args);
     }
     if args.daemon_reload {
         plan.change(Change::ReloadUnits, "a daemon reload was requested");
@@ -92,14 +92,14 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
         plan.change(run(&["systemctl", "daemon-reexec"]), reason);
     }
     let Some(name) = args.name.as_deref().map(unit) else { return Ok(plan) };
-    let facts = world.service(&name)?;
+    let facts = host_state.service(&name)?;
     plan.set_result("name", name.as_str());
     plan.set_result("status", status(facts));
     plan.set_result("enabled", args.enabled);
     let needs_service = args.state.is_some() || args.enabled.is_some();
     if let Some(masked) = args.masked {
         let state = ["systemctl", "is-enabled", &name];
-        let output = text_of(&world.output(&query_command(&state))?.stdout);
+        let output = text_of(&host_state.output(&query_command(&state))?.stdout);
         if output.starts_with("masked") != masked {
             let subcommand = if masked { "mask" } else { "unmask" };
             let reason = format!("{name} is {}masked", if masked { "not " } else { "" });
@@ -169,7 +169,7 @@ fn status(facts: &ServiceFacts) -> Json {
 }
 
 /// Plans a user service, for one user or all users: `systemctl --user` and `--global`.
-fn plan_user_service(world: &HostState, args: &Args) -> Result<ModulePlan, PlanError> {
+fn plan_user_service(host_state: &HostState, args: &Args) -> Result<ModulePlan, PlanError> {
     let scope = format!("--{}", args.scope.as_deref().unwrap_or("user"));
     let mut plan = ModulePlan::default();
     if args.daemon_reload {
@@ -179,7 +179,7 @@ fn plan_user_service(world: &HostState, args: &Args) -> Result<ModulePlan, PlanE
     let Some(name) = args.name.as_deref() else { return Ok(plan) };
     let reports = |subcommand: &str, word: &str| -> Result<bool, PlanError> {
         let output =
-            world.output(&query_command(&["systemctl", &scope, subcommand, "--", name]))?;
+            host_state.output(&query_command(&["systemctl", &scope, subcommand, "--", name]))?;
         Ok(text_of(&output.stdout) == word)
     };
     if let Some(enabled) = args.enabled

@@ -27,9 +27,9 @@ fn observe(_: &Map<String, Json>) -> Vec<Read> {
     vec![Read::Facts]
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let mut facts = facts(world.facts()?);
+    let mut facts = facts(host_state.facts()?);
     let mut patterns = Vec::new();
     for filter in args.filter.iter().filter(|filter| !filter.is_empty()) {
         let pattern = Pattern::new(&shell_pattern(filter), RegexFlags::default());
@@ -51,9 +51,9 @@ struct PingArgs {
     data: Option<String>,
 }
 
-fn ping(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn ping(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: PingArgs = input.decode()?;
-    world.facts()?;
+    host_state.facts()?;
     let mut plan = ModulePlan::default();
     plan.set_result("ping", args.data.as_deref().unwrap_or("pong"));
     Ok(plan)

@@ -66,7 +66,7 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     reads
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let name = args.name.trim();
     let absent = args.state == Some(State::Absent);
@@ -81,12 +81,12 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     if !absent && value.is_empty() {
         return Err(PlanError::failed("`value` is missing"));
     }
-    let file = world.expand_path(input, args.sysctl_file.as_deref().unwrap_or(FILE))?;
-    let text = EditableFile::open(world, &file)?;
+    let file = host_state.expand_path(input, args.sysctl_file.as_deref().unwrap_or(FILE))?;
+    let text = EditableFile::open(host_state, &file)?;
     let before = text.content.clone().unwrap_or_default();
     let after = with_parameter(&before, name, (!absent).then_some(&*value));
     // The kernel has the actual value. The file holds only the value for the next boot.
-    let now = match world.get(&file_read(&proc_path(name)))? {
+    let now = match host_state.get(&file_read(&proc_path(name)))? {
         ReadResult::File(now) => now.as_ref().map(|now| plain_text(now)),
         other => return Err(unexpected_response(other)),
     };
@@ -95,7 +95,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     let reload = args.reload.unwrap_or(true);
     let mut plan = ModulePlan::default();
     if configured_value(&before, name) != (!absent).then_some(value.clone()) {
-        plan = text.plan_write(input, world, &EditArgs::at(&file), after)?;
+        plan = text.plan_write(input, host_state, &EditArgs::at(&file), after)?;
     }
     let ignore = args.ignoreerrors.then_some("-e");
     if args.sysctl_set && !absent && !is_set {

@@ -121,9 +121,9 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     name.into_iter().chain(shadow.then(|| file_read(SHADOW))).collect()
 }
 
-fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let existing = world.user(&args.name)?;
+    let existing = host_state.user(&args.name)?;
     let mut plan = ModulePlan::default();
     plan.set_result("name", args.name.as_str());
     let present = args.state == State::Present;
@@ -140,20 +140,23 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
             plan.set_result("force", args.force);
         }
         Some(existing) => {
-            modify(world, &mut plan, &args, existing)?;
+            modify(host_state, &mut plan, &args, existing)?;
             set_user_fields(&mut plan.result, existing);
         }
         None => {
             let home = args.create_home.unwrap_or(true);
-            plan.change(create(world, &args, home)?, format!("user {} does not exist", args.name));
+            plan.change(
+                create(host_state, &args, home)?,
+                format!("user {} does not exist", args.name),
+            );
             plan.set_result("create_home", home);
             plan.set_result("system", args.system);
         }
     }
     if present {
-        passwords(world, &mut plan, &args, existing.is_some())?;
+        passwords(host_state, &mut plan, &args, existing.is_some())?;
         if args.generate_ssh_key {
-            key(world, &mut plan, &args, existing)?;
+            key(host_state, &mut plan, &args, existing)?;
         }
         if !plan.changes.is_empty() {
             // Read the resulting account back from the host.
@@ -164,7 +167,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     Ok(plan)
 }
 
-fn create(world: &HostState, args: &Args, home: bool) -> Result<Change, PlanError> {
+fn create(host_state: &HostState, args: &Args, home: bool) -> Result<Change, PlanError> {
     let uid = args.uid.map(|uid| uid.to_string());
     let groups = args.groups.as_ref().map(|groups| groups.join(","));
     let umask = args.umask.as_ref().map(|umask| format!("UMASK={umask}"));
@@ -172,7 +175,7 @@ fn create(world: &HostState, args: &Args, home: bool) -> Result<Change, PlanErro
     argv.extend(args.non_unique.then_some("--non-unique"));
     argv.extend(args.system.then_some("--system"));
     // `useradd` cannot create the user's group if a group of that name already exists.
-    if args.group.is_none() && world.getent_entry("group", &args.name)?.is_some() {
+    if args.group.is_none() && host_state.getent_entry("group", &args.name)?.is_some() {
         argv.push("--no-user-group");
     }
     argv.push(if home { "--create-home" } else { "--no-create-home" });
@@ -194,7 +197,7 @@ fn create(world: &HostState, args: &Args, home: bool) -> Result<Change, PlanErro
 }
 
 fn modify(
-    world: &HostState,
+    host_state: &HostState,
     plan: &mut ModulePlan,
     args: &Args,
     existing: &UserFacts,
@@ -231,7 +234,7 @@ fn modify(
         for name in &mut wanted {
             // A group may also be given by its GID.
             if name.parse::<u32>().is_ok() {
-                let entry = world.getent_entry("group", name)?;
+                let entry = host_state.getent_entry("group", name)?;
                 *name = entry.and_then(|entry| entry.into_iter().next()).unwrap_or_default();
             }
         }
@@ -264,14 +267,14 @@ fn modify(
 
 /// Plans the password, its lock, and the expiry of the password and the account.
 fn passwords(
-    world: &HostState,
+    host_state: &HostState,
     plan: &mut ModulePlan,
     args: &Args,
     exists: bool,
 ) -> Result<(), PlanError> {
     let needs_shadow =
         args.password.is_some() || args.password_lock.is_some() || args.expires.is_some();
-    let line = if needs_shadow && exists { shadow(world, &args.name)? } else { Vec::new() };
+    let line = if needs_shadow && exists { shadow(host_state, &args.name)? } else { Vec::new() };
     let field = |at: usize| line.get(at).map_or("", String::as_str);
     let name = args.name.as_str();
     let always = args.update_password.as_deref() != Some("on_create") || !exists;
@@ -314,7 +317,7 @@ fn passwords(
         ("--warndays", args.password_expire_warn, 5),
     ] {
         let Some(wanted) = wanted.map(|days| days.to_string()) else { continue };
-        let line = if exists { shadow(world, name)? } else { Vec::new() };
+        let line = if exists { shadow(host_state, name)? } else { Vec::new() };
         if line.get(at) != Some(&wanted) {
             let set = run(&["chage", option, &wanted, "--", name]);
             plan.change(set, format!("the password of {name} has different aging limits"));
@@ -324,8 +327,8 @@ fn passwords(
 }
 
 /// Returns the fields of the user's line in [`SHADOW`].
-fn shadow(world: &HostState, name: &str) -> Result<Vec<String>, PlanError> {
-    match world.get(&file_read(SHADOW))? {
+fn shadow(host_state: &HostState, name: &str) -> Result<Vec<String>, PlanError> {
+    match host_state.get(&file_read(SHADOW))? {
         ReadResult::File(bytes) => {
             let all = text(bytes.as_deref().unwrap_or_default());
             let line = all.lines().find(|line| line.split(':').next() == Some(name));
@@ -337,7 +340,7 @@ fn shadow(world: &HostState, name: &str) -> Result<Vec<String>, PlanError> {
 
 /// Plans the generation of the user's SSH key.
 fn key(
-    world: &HostState,
+    host_state: &HostState,
     plan: &mut ModulePlan,
     args: &Args,
     existing: Option<&UserFacts>,
@@ -353,15 +356,15 @@ fn key(
     let path = if file.starts_with('/') { file } else { format!("{home}/{file}") };
     let public = format!("{path}.pub");
     plan.set_result("ssh_key_file", path.as_str());
-    if world.path(&path, false)?.is_some() {
-        if let ReadResult::File(Some(key)) = world.get(&file_read(&public))? {
+    if host_state.path(&path, false)?.is_some() {
+        if let ReadResult::File(Some(key)) = host_state.get(&file_read(&public))? {
             plan.set_result("ssh_public_key", text(key));
         }
         return Ok(());
     }
     let owner = Some(args.name.clone());
     let directory = crate::modules::files::paths::parent(&path).to_owned();
-    if world.path(&directory, false)?.is_none() {
+    if host_state.path(&directory, false)?.is_none() {
         let (path, owner) = (directory, owner.clone());
         plan.changes.push(Change::MakeDirectory { path, mode: 0o700, owner, group: None });
     }
@@ -403,8 +406,8 @@ fn set_user_fields(result: &mut Map<String, Json>, user: &UserFacts) {
 
 fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
     let printed: Vec<String> = outputs(done).map(|output| text(&output.stdout)).collect();
-    for said in &printed {
-        let fields: Vec<&str> = said.split(':').collect();
+    for output_line in &printed {
+        let fields: Vec<&str> = output_line.split(':').collect();
         if let [_, _, uid, gid, comment, home, shell] = fields.as_slice() {
             let user = UserFacts {
                 uid: uid.parse().unwrap_or_default(),
@@ -415,8 +418,8 @@ fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResul
                 ..UserFacts::default()
             };
             set_user_fields(result, &user);
-        } else if said.starts_with("ssh-") || said.starts_with("ecdsa-") {
-            result.insert("ssh_public_key".to_owned(), said.as_str().into());
+        } else if output_line.starts_with("ssh-") || output_line.starts_with("ecdsa-") {
+            result.insert("ssh_public_key".to_owned(), output_line.as_str().into());
         }
     }
 }

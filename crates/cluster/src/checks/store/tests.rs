@@ -31,7 +31,7 @@ fn server(name: &str) -> HostObservation {
 }
 
 /// Returns servers s1, s2 and s3, of which the first reports `view`.
-fn scene(view: Option<ClusterView>) -> ClusterFacts {
+fn cluster_facts(view: Option<ClusterView>) -> ClusterFacts {
     let mut hosts = ["s1", "s2", "s3"].map(server).to_vec();
     hosts[0].view = view;
     ClusterFacts {
@@ -42,8 +42,8 @@ fn scene(view: Option<ClusterView>) -> ClusterFacts {
     }
 }
 
-fn found(scene: &ClusterFacts, check: Check) -> Vec<Finding> {
-    let all = super::check(scene, &Symptoms(&[])).into_iter();
+fn found(cluster_facts: &ClusterFacts, check: Check) -> Vec<Finding> {
+    let all = super::check(cluster_facts, &Symptoms(&[])).into_iter();
     all.filter(|found| found.check == check).collect()
 }
 
@@ -58,7 +58,7 @@ fn quorum_is_counted_in_healthy_voters() {
         (vec![true, true, true, false, false], Severity::Warning, "3 of 5"),
     ] {
         let members = healthy.iter().enumerate().map(|(n, up)| member(&format!("s{}", n + 1), *up));
-        let found = found(&scene(Some(view(members.collect()))), Check::Quorum).remove(0);
+        let found = found(&cluster_facts(Some(view(members.collect()))), Check::Quorum).remove(0);
         assert_eq!(found.severity, expected, "{healthy:?}");
         assert!(found.message.contains(expected_text), "{}", found.message);
     }
@@ -66,57 +66,57 @@ fn quorum_is_counted_in_healthy_voters() {
 
 #[test]
 fn no_response_means_a_lost_or_missing_cluster() {
-    let mut scene = scene(None);
-    assert_eq!(found(&scene, Check::Quorum)[0].severity, Severity::Bad);
-    scene.hosts.iter_mut().for_each(|host| host.disk = None);
-    assert_eq!(found(&scene, Check::Quorum)[0].severity, Severity::Unknown);
-    scene.hosts[1].lost = Some("down".to_owned());
-    assert_eq!(found(&scene, Check::Quorum)[0].severity, Severity::Bad);
+    let mut cluster_facts = cluster_facts(None);
+    assert_eq!(found(&cluster_facts, Check::Quorum)[0].severity, Severity::Bad);
+    cluster_facts.hosts.iter_mut().for_each(|host| host.disk = None);
+    assert_eq!(found(&cluster_facts, Check::Quorum)[0].severity, Severity::Unknown);
+    cluster_facts.hosts[1].lost = Some("down".to_owned());
+    assert_eq!(found(&cluster_facts, Check::Quorum)[0].severity, Severity::Bad);
     // An external datastore has no members to count.
-    scene.hosts[0].view = Some(view(Vec::new()));
-    assert!(found(&scene, Check::Quorum).is_empty());
+    cluster_facts.hosts[0].view = Some(view(Vec::new()));
+    assert!(found(&cluster_facts, Check::Quorum).is_empty());
 }
 
 #[test]
 fn down_member_is_reported_with_its_cause() {
     let members = vec![member("s1", true), member("s2", false), member("gone", true)];
-    let mut scene = scene(Some(view(members.clone())));
-    let message = |scene: &ClusterFacts| {
-        let found = found(scene, Check::Members).into_iter();
+    let mut cluster_facts = cluster_facts(Some(view(members.clone())));
+    let message = |cluster_facts: &ClusterFacts| {
+        let found = found(cluster_facts, Check::Members).into_iter();
         let down: Vec<Finding> = found.filter(|found| found.value == "down").collect();
         assert_eq!(down.len(), 1);
         (down[0].host.clone(), down[0].message.clone())
     };
-    scene.hosts[1].lost = Some("no route to host".to_owned());
+    cluster_facts.hosts[1].lost = Some("no route to host".to_owned());
     assert_eq!(
-        message(&scene),
+        message(&cluster_facts),
         (
             Some("s2".to_owned()),
             "its member s2-01234567 is down: its host cannot be reached: no route to host"
                 .to_owned()
         )
     );
-    scene.hosts[1].lost_hint = Some("give a password".to_owned());
+    cluster_facts.hosts[1].lost_hint = Some("give a password".to_owned());
     assert!(
-        found(&scene, Check::Members)
+        found(&cluster_facts, Check::Members)
             .iter()
             .any(|found| found.action.as_deref() == Some("give a password"))
     );
-    scene.hosts[1].lost = None;
-    scene.hosts[1].service =
+    cluster_facts.hosts[1].lost = None;
+    cluster_facts.hosts[1].service =
         Some(ServiceFacts { exists: true, failed: true, ..ServiceFacts::default() });
-    scene.hosts[1].last_words = Some("error: no space left on device".to_owned());
-    let (_, text) = message(&scene);
+    cluster_facts.hosts[1].last_words = Some("error: no space left on device".to_owned());
+    let (_, text) = message(&cluster_facts);
     assert!(
         text.ends_with("its service failed; it last failed with: error: no space left on device"),
         "{text}"
     );
-    scene.hosts[1].view = Some(view(members));
-    assert!(message(&scene).1.ends_with("the other members cannot reach it"));
+    cluster_facts.hosts[1].view = Some(view(members));
+    assert!(message(&cluster_facts).1.ends_with("the other members cannot reach it"));
     let mut unknown_member = member("gone", false);
     unknown_member.id = "abc".to_owned();
-    scene.hosts[0].view = Some(view(vec![member("s1", true), unknown_member]));
-    let (host, text) = message(&scene);
+    cluster_facts.hosts[0].view = Some(view(vec![member("s1", true), unknown_member]));
+    let (host, text) = message(&cluster_facts);
     assert_eq!(host, None);
     assert!(text.ends_with("its host is not in the inventory"), "{text}");
 }
@@ -129,7 +129,7 @@ fn learners_are_stuck_when_they_are_silent_or_old() {
         let created_unix_s = NOW - age_s;
         view.nodes =
             vec![NodeView { name: "s2".to_owned(), created_unix_s, ..NodeView::default() }];
-        found(&scene(Some(view)), Check::Learners).remove(0)
+        found(&cluster_facts(Some(view)), Check::Learners).remove(0)
     };
     assert_eq!(of(true, 10).severity, Severity::Good);
     let old = of(true, 600);
@@ -151,7 +151,7 @@ fn lag_is_judged_by_etcds_limits_with_its_cause() {
         (5_000, Severity::Bad),
     ] {
         let behind = MemberView { lag: Some(lag), ..member("s2", true) };
-        let found = found(&scene(Some(view(vec![behind]))), Check::Lag).remove(0);
+        let found = found(&cluster_facts(Some(view(vec![behind]))), Check::Lag).remove(0);
         assert_eq!(found.severity, expected, "{lag}");
     }
     let slow = Finding::warning(Check::DiskSpeed, "", "its disk is slow").on("s2");
@@ -163,11 +163,11 @@ fn lag_is_judged_by_etcds_limits_with_its_cause() {
 fn alarms_are_reported_once_with_an_action() {
     let mut seen = view(vec![member("s1", true)]);
     seen.alarms = vec!["NOSPACE on member 1f".to_owned()];
-    let mut scene = scene(Some(seen.clone()));
-    scene.hosts[1].view = Some(seen);
-    scene.hosts[1].counters =
+    let mut cluster_facts = cluster_facts(Some(seen.clone()));
+    cluster_facts.hosts[1].view = Some(seen);
+    cluster_facts.hosts[1].counters =
         Some(Counters { store_bytes: 1 << 20, quota_bytes: 1 << 20, ..Counters::default() });
-    let alarms = found(&scene, Check::Alarms);
+    let alarms = found(&cluster_facts, Check::Alarms);
     assert_eq!(alarms.len(), 1);
     assert_eq!(
         alarms[0].message,
@@ -176,7 +176,7 @@ fn alarms_are_reported_once_with_an_action() {
     assert!(alarms[0].action.as_ref().unwrap().contains("k3sup-rs defrag"));
     let quiet = ClusterFacts {
         hosts: vec![HostObservation { view: Some(view(vec![])), ..server("s1") }],
-        ..scene
+        ..cluster_facts
     };
     assert_eq!(found(&quiet, Check::Alarms)[0].severity, Severity::Good);
 }

@@ -69,9 +69,9 @@ pub(super) async fn register(
     loop {
         // Read the token on every attempt, because it may be rotated in the meantime.
         let token = token(config)?;
-        let kept = saved_credentials(files, token.as_ref())?;
+        let saved = saved_credentials(files, token.as_ref())?;
         for authority in &candidates {
-            match try_one(config, files, authority, token.as_ref(), kept.as_ref()).await {
+            match try_one(config, files, authority, token.as_ref(), saved.as_ref()).await {
                 Ok(registration) => return Ok(registration),
                 Err(RegisterAttemptError::Final(failure)) => return Err(failure),
                 Err(RegisterAttemptError::Again(message)) => {

@@ -166,12 +166,12 @@ fn unpack(file: &File, path: &Path) -> Result<File, String> {
         return Err(format!("the zip archive holds {} files instead of one", archive.len()));
     }
     let mut entry = archive.by_index(0).map_err(|error| damaged(&error))?;
-    let (directory, room) = unpack_dir(path);
+    let (directory, free_bytes) = unpack_dir(path);
     let size = entry.size();
-    if size > room {
+    if size > free_bytes {
         return Err(format!(
             "the content of the zip archive declares {size} bytes, but {} has room for \
-                 only {room}",
+                 only {free_bytes}",
             directory.display()
         ));
     }

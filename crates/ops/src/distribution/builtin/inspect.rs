@@ -13,7 +13,7 @@ use crate::server::ServerSession;
 #[async_trait(?Send)]
 impl Inspect for Builtin {
     fn store_endpoint(&self, server: &ServerSession, retry_ms: u64) -> StoreEndpoint {
-        let data_dir = server.place.layout.data_dir.clone();
+        let data_dir = server.location.layout.data_dir.clone();
         StoreEndpoint { data_dir, is_k3s: false, addresses: node_address(server), retry_ms }
     }
 

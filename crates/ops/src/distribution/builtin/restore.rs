@@ -100,7 +100,11 @@ impl RestoreState for Builtin {
             let message = format!("{}: its store member reports no client URL", server.name);
             Failure::new(ExitCode::HostFailed, message)
         })?;
-        Ok(Read::StoreHash { data_dir: server.place.layout.data_dir.clone(), endpoint, revision })
+        Ok(Read::StoreHash {
+            data_dir: server.location.layout.data_dir.clone(),
+            endpoint,
+            revision,
+        })
     }
 
     fn credentials_backup(&self, _stamp: &str) -> Option<String> {
@@ -212,8 +216,8 @@ impl RestoreSteps for Builtin {
         name: &str,
     ) -> Result<(), Failure> {
         let forget = Change::ForgetNode {
-            data_dir: server.place.layout.data_dir.clone(),
-            supervisor: server.place.supervisor.clone(),
+            data_dir: server.location.layout.data_dir.clone(),
+            supervisor: server.location.supervisor.clone(),
             name: name.to_owned(),
         };
         server.change(vec![forget]).await.map(drop)
@@ -222,7 +226,7 @@ impl RestoreSteps for Builtin {
 
 /// Returns the command that makes `server` the only member of a new cluster.
 fn reset_command(execution: &Execution<'_>, server: &RestoreServer) -> CommandSpec {
-    let layout = &server.place.layout;
+    let layout = &server.location.layout;
     let mut argv = vec![layout.binary.clone(), "server".to_owned()];
     let mut add = |flag: &str, value: &str| argv.extend([flag.to_owned(), value.to_owned()]);
     add("--config", &layout.config_file);

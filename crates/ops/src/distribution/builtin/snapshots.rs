@@ -19,12 +19,12 @@ impl Snapshots for Builtin {
         Ok(())
     }
 
-    fn snapshot_metadata_dir(&self, place: &NodeLocation, _root: &str) -> String {
-        format!("{}/server/db/.metadata", place.layout.data_dir)
+    fn snapshot_metadata_dir(&self, location: &NodeLocation, _root: &str) -> String {
+        format!("{}/server/db/.metadata", location.layout.data_dir)
     }
 
-    fn save_snapshot_request(&self, place: &NodeLocation, base: &str) -> Vec<Change> {
-        let (layout, server) = (&place.layout, format!("https://{}", place.supervisor));
+    fn save_snapshot_request(&self, location: &NodeLocation, base: &str) -> Vec<Change> {
+        let (layout, server) = (&location.layout, format!("https://{}", location.supervisor));
         let command = [&layout.binary, "etcd-snapshot", "save", "--name", base];
         let target = ["--data-dir", &layout.data_dir, "--etcd-server", &server];
         let argv = command.into_iter().chain(target).map(str::to_owned).collect();

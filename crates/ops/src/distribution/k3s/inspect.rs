@@ -25,7 +25,7 @@ impl Inspect for K3s {
             None => vec!["127.0.0.1".to_owned(), "[::1]".to_owned()],
             Some(_) => node_address(server),
         };
-        let data_dir = server.place.layout.data_dir.clone();
+        let data_dir = server.location.layout.data_dir.clone();
         StoreEndpoint { data_dir, is_k3s: true, addresses, retry_ms }
     }
 
@@ -55,7 +55,7 @@ async fn newest_snapshots(
 ) -> Option<ServerSnapshotStatus> {
     let ask = async {
         let mut server = ServerSession::open(inventory, reach, host).await.ok()?;
-        let node = server.place.k3s.clone()?;
+        let node = server.location.k3s.clone()?;
         server.measure(MeasureRequest::K3sSnapshots(node)).await.ok()
     };
     let MeasureResult::Snapshots(standing) =

@@ -22,12 +22,12 @@ impl Snapshots for K3s {
         format!("{root}/var/lib/k3sup-rs/snapshots")
     }
 
-    fn save_snapshot_request(&self, place: &NodeLocation, base: &str) -> Vec<Change> {
+    fn save_snapshot_request(&self, location: &NodeLocation, base: &str) -> Vec<Change> {
         let save = |node| Change::SaveK3sSnapshot { node, base: base.to_owned() };
-        place.k3s.clone().map(save).into_iter().collect()
+        location.k3s.clone().map(save).into_iter().collect()
     }
 
-    fn forget_snapshot_request(&self, place: &NodeLocation, name: &str) -> Option<Change> {
-        place.k3s.clone().map(|node| Change::DeleteK3sSnapshot { node, name: name.to_owned() })
+    fn forget_snapshot_request(&self, location: &NodeLocation, name: &str) -> Option<Change> {
+        location.k3s.clone().map(|node| Change::DeleteK3sSnapshot { node, name: name.to_owned() })
     }
 }

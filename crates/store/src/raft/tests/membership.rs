@@ -82,12 +82,12 @@ async fn a_removed_member_learns_it_and_does_not_disturb() {
 async fn a_leader_can_remove_itself() {
     let cluster = Cluster::with_voters(3).await;
     let old = cluster.leader().await;
-    let asked = (1..=3).find(|id| *id != old).unwrap();
-    cluster.change(asked, move |node| async move { node.member_remove(old).await }).await;
+    let contacted = (1..=3).find(|id| *id != old).unwrap();
+    cluster.change(contacted, move |node| async move { node.member_remove(old).await }).await;
     let rest: Vec<u64> = (1..=3).filter(|id| *id != old).collect();
-    cluster.until(asked, |status| status.voters == rest).await;
+    cluster.until(contacted, |status| status.voters == rest).await;
     cluster.until(old, |status| status.removed).await;
-    cluster.put(asked, "k", "1").await.unwrap();
+    cluster.put(contacted, "k", "1").await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -140,8 +140,8 @@ async fn wrong_cluster_and_wrong_certificate_are_rejected() {
         cluster.start_with(id, options).await;
         let node = cluster.node(id);
         // The member and the leader cannot reach each other.
-        let asked = cluster.on(id, async move { node.read_barrier().await }).await;
-        assert!(asked.is_err());
+        let contacted = cluster.on(id, async move { node.read_barrier().await }).await;
+        assert!(contacted.is_err());
         assert_eq!(cluster.peek(id, "k"), None);
         assert_eq!(cluster.status(id).last_log_index, 0);
         let node = cluster.node(1);

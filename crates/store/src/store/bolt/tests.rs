@@ -158,8 +158,8 @@ proptest! {
         let mut bytes = content(&write(&[("key", numbered(1500, 100))]));
         for (page, word, to) in changes {
             let at = page * PAGE_BYTES + word * 4;
-            if let Some(place) = bytes.get_mut(at..at + 4) {
-                place.copy_from_slice(&to.to_le_bytes());
+            if let Some(slot) = bytes.get_mut(at..at + 4) {
+                slot.copy_from_slice(&to.to_le_bytes());
             }
         }
         drop(read(&file_of(&bytes)));

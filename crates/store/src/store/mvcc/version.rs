@@ -193,10 +193,10 @@ mod tests {
     fn pairs_share_memory_and_outlive_the_version() {
         let numbers = VersionMeta { modified: 7, sub: 1, created: 5, number: 2, lease: 3 };
         let version = Version::new(Key::new(b"key"), numbers, b"value");
-        let place = (version.key().as_ptr(), version.value().as_ptr());
+        let addresses = (version.key().as_ptr(), version.value().as_ptr());
         let pair = version.to_pair();
         drop(version);
-        assert_eq!((pair.key.as_ptr(), pair.value.as_ptr()), place);
+        assert_eq!((pair.key.as_ptr(), pair.value.as_ptr()), addresses);
         assert_eq!((&*pair.key, &*pair.value), (&b"key"[..], &b"value"[..]));
         assert_eq!(
             (pair.mod_revision, pair.create_revision, pair.version, pair.lease),

@@ -154,10 +154,10 @@ impl SegmentWriter {
 
     fn push(&mut self, kind: WalRecordKind, index: u64, payload: &Bytes) -> usize {
         let offset = self.end;
-        let place = RecordLocation { log_id: self.log_id, segment: self.current.number, offset };
+        let location = RecordLocation { log_id: self.log_id, segment: self.current.number, offset };
         let header = RecordHeader::new(kind, index, payload, offset, self.durable);
         let from = self.scratch.len();
-        header.encode(place, &mut self.scratch);
+        header.encode(location, &mut self.scratch);
         if payload.len() <= COPY_BYTES_MAX {
             self.scratch.extend_from_slice(payload);
             self.scratch.extend_from_slice(padding(payload.len()));

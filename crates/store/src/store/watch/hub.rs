@@ -72,7 +72,7 @@ impl HubState {
         self.fanout.insert(&watcher.request.range, slot);
         let is_behind = watcher.is_behind;
         match self.watchers.get_mut(slot) {
-            Some(place) => *place = Some(watcher),
+            Some(entry) => *entry = Some(watcher),
             None => self.watchers.push(Some(watcher)),
         }
         if is_behind {

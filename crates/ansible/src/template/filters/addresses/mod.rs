@@ -20,7 +20,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add(env, "ipwrap", |value, args| {
         args.text("query")?;
         let wrapped = |value: &Value| match AddressInNetwork::parse(value, None) {
-            Some(place) => place.query("wrap", value),
+            Some(parsed) => parsed.query("wrap", value),
             None => Ok(value.clone()),
         };
         match value.kind() {
@@ -31,8 +31,8 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add(env, "ipmath", |value, args| {
         let amount =
             i128::from(args.integer("amount")?.ok_or_else(|| invalid("`amount` is missing"))?);
-        let place = require_address(value)?;
-        offset_address(place.net.addr(), amount)
+        let parsed = require_address(value)?;
+        offset_address(parsed.net.addr(), amount)
             .map(address_value)
             .ok_or_else(|| invalid("the result is not a valid address"))
     });
@@ -40,7 +40,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add(env, "nthhost", |value, args| {
         let Some(nth) = args.integer("query")? else { return Ok(Value::from(false)) };
         Ok(AddressInNetwork::parse(value, None)
-            .and_then(|place| place.nth(nth.into()))
+            .and_then(|parsed| parsed.nth(nth.into()))
             .map_or_else(false_value, address_value))
     });
     add(env, "next_nth_usable", |value, args| neighbour(value, args, 1));
@@ -67,7 +67,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
         let places: Vec<AddressInNetwork> =
             items_of(value)?.iter().map(require_address).collect::<Result<_, _>>()?;
         if !span {
-            let nets: Vec<IpNet> = places.iter().map(|place| place.net.trunc()).collect();
+            let nets: Vec<IpNet> = places.iter().map(|parsed| parsed.net.trunc()).collect();
             return Ok(IpNet::aggregate(&nets)
                 .iter()
                 .map(|net| Value::from(net.to_string()))
@@ -75,7 +75,9 @@ pub(super) fn register(env: &mut Environment<'static>) {
         }
         let Some(first) = places.first() else { return Ok(Value::from(())) };
         let mut net = first.net.trunc();
-        while !places.iter().all(|place| (AddressInNetwork { net, has_prefix: true }).covers(place))
+        while !places
+            .iter()
+            .all(|parsed| (AddressInNetwork { net, has_prefix: true }).covers(parsed))
         {
             net = net.supernet().ok_or_else(|| invalid("the networks have no common supernet"))?;
         }
@@ -91,13 +93,13 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add(env, "macaddr", hardware);
     add(env, "slaac", |value, args| {
         let mac = args.text("query")?.and_then(|mac| mac_of(&mac));
-        let place = AddressInNetwork::parse(value, None).filter(|place| place.version() == 6);
-        let (Some(mac), Some(place)) = (mac, place) else { return Ok(false_value()) };
+        let parsed = AddressInNetwork::parse(value, None).filter(|parsed| parsed.version() == 6);
+        let (Some(mac), Some(parsed)) = (mac, parsed) else { return Ok(false_value()) };
         let mac = mac.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
         // Insert `ff:fe` in the middle and flip the universal/local bit.
         let host = (mac & !0xff_ffff) << 16 | 0xff_fe00_0000 | (mac & 0xff_ffff);
         let host = host ^ (2 << 56);
-        Ok(Value::from(Ipv6Addr::from(number(place.net.network()) | u128::from(host)).to_string()))
+        Ok(Value::from(Ipv6Addr::from(number(parsed.net.network()) | u128::from(host)).to_string()))
     });
     tests(env);
 }
@@ -124,15 +126,15 @@ fn tests(env: &mut Environment<'static>) {
     const TESTS: [(&str, Test); 15] = [
         ("ip", |value, _| Ok(AddressInNetwork::parse(value, None).is_some())),
         ("ip_address", |value, _| {
-            Ok(AddressInNetwork::parse(value, None).is_some_and(|place| !place.has_prefix))
+            Ok(AddressInNetwork::parse(value, None).is_some_and(|parsed| !parsed.has_prefix))
         }),
         ("ipv4", |value, _| Ok(AddressInNetwork::parse(value, Some(4)).is_some())),
         ("ipv4_address", |value, _| {
-            Ok(AddressInNetwork::parse(value, Some(4)).is_some_and(|place| !place.has_prefix))
+            Ok(AddressInNetwork::parse(value, Some(4)).is_some_and(|parsed| !parsed.has_prefix))
         }),
         ("ipv6", |value, _| Ok(AddressInNetwork::parse(value, Some(6)).is_some())),
         ("ipv6_address", |value, _| {
-            Ok(AddressInNetwork::parse(value, Some(6)).is_some_and(|place| !place.has_prefix))
+            Ok(AddressInNetwork::parse(value, Some(6)).is_some_and(|parsed| !parsed.has_prefix))
         }),
         ("in_network", inside),
         ("subnet_of", inside),
@@ -187,7 +189,7 @@ fn run_query(value: &Value, args: &mut FilterArgs, version: Option<u8>) -> Resul
     };
     args.text("alias")?;
     let query_one = |value: &Value| match AddressInNetwork::parse(value, version) {
-        Some(place) => place.query(&query, value),
+        Some(parsed) => parsed.query(&query, value),
         None => Ok(false_value()),
     };
     match value.kind() {
@@ -202,10 +204,10 @@ fn run_query(value: &Value, args: &mut FilterArgs, version: Option<u8>) -> Resul
 
 fn neighbour(value: &Value, args: &mut FilterArgs, direction: i128) -> Result<Value, Error> {
     let offset = args.integer("offset")?.ok_or_else(|| invalid("`offset` is missing"))?;
-    let Some(place) = AddressInNetwork::parse(value, None) else { return Ok(false_value()) };
-    let (first, last) = place.usable();
-    let found = offset_address(place.net.addr(), i128::from(offset) * direction);
-    let found = found.filter(|ip| place.host_bits() > 0 && (first..=last).contains(&number(*ip)));
+    let Some(parsed) = AddressInNetwork::parse(value, None) else { return Ok(false_value()) };
+    let (first, last) = parsed.usable();
+    let found = offset_address(parsed.net.addr(), i128::from(offset) * direction);
+    let found = found.filter(|ip| parsed.host_bits() > 0 && (first..=last).contains(&number(*ip)));
     Ok(found.map_or_else(|| Value::from(()), address_value))
 }
 
@@ -214,9 +216,9 @@ fn neighbour(value: &Value, args: &mut FilterArgs, direction: i128) -> Result<Va
 fn ipsubnet(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let query = args.text("query")?.unwrap_or_default();
     let index = args.integer("index")?;
-    let Some(place) = AddressInNetwork::parse(value, None) else { return Ok(false_value()) };
-    let net = place.net;
-    let is_address = place.host_bits() == 0 || net.addr() != net.network();
+    let Some(parsed) = AddressInNetwork::parse(value, None) else { return Ok(false_value()) };
+    let net = parsed.net;
+    let is_address = parsed.host_bits() == 0 || net.addr() != net.network();
     let net = if is_address { IpNet::from(net.addr()) } else { net };
     if query.is_empty() {
         return Ok(Value::from(net.to_string()));
@@ -228,8 +230,8 @@ fn ipsubnet(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
             return Err(invalid(format!("{net} is not in the subnet {}", outer.net.trunc())));
         }
         let before = number(net.network()) - outer.ends().0;
-        let place = before.checked_shr(bits - u32::from(net.prefix_len())).unwrap_or(0);
-        return Ok(Value::from((place + 1).to_string()));
+        let parsed = before.checked_shr(bits - u32::from(net.prefix_len())).unwrap_or(0);
+        return Ok(Value::from((parsed + 1).to_string()));
     };
     if u32::from(prefix) > bits {
         return Ok(false_value());
@@ -238,12 +240,12 @@ fn ipsubnet(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
         let nth = index.unwrap_or(0);
         // The networks that contain the address, largest first.
         let sizes: Vec<u8> = (prefix..net.prefix_len()).collect();
-        let place = if nth < 0 {
+        let parsed = if nth < 0 {
             sizes.len().checked_sub(nth.unsigned_abs().try_into().unwrap_or(usize::MAX))
         } else {
             usize::try_from(nth).ok()
         };
-        let size = place.and_then(|place| sizes.get(place));
+        let size = parsed.and_then(|parsed| sizes.get(parsed));
         let around = size.and_then(|size| IpNet::new(net.addr(), *size).ok());
         return Ok(
             around.map_or_else(false_value, |around| Value::from(around.trunc().to_string()))

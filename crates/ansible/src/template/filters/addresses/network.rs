@@ -84,7 +84,7 @@ impl AddressInNetwork {
             _ => return None,
         };
         let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-        let place = if is_number {
+        let position = if is_number {
             let number = text.parse::<u128>().ok()?;
             let small = u32::try_from(number).ok().filter(|_| version != Some(6));
             let address =
@@ -100,7 +100,7 @@ impl AddressInNetwork {
         } else {
             Self { net: IpNet::from(text.parse::<IpAddr>().ok()?), has_prefix: false }
         };
-        (version.is_none_or(|version| place.version() == version)).then_some(place)
+        (version.is_none_or(|version| position.version() == version)).then_some(position)
     }
 
     pub(super) fn version(&self) -> u8 {

@@ -19,7 +19,7 @@ impl RestoreServer {
     /// Returns whether the server runs an etcd member.
     pub(super) fn runs_etcd(&self) -> bool {
         let is_disabled = self.installed().is_some_and(|installed| installed.is_on("disable-etcd"));
-        !is_disabled && self.place.k3s.as_ref().is_none_or(|node| node.duties.store)
+        !is_disabled && self.location.k3s.as_ref().is_none_or(|node| node.duties.store)
     }
 }
 
@@ -117,7 +117,7 @@ fn check_supported(
 fn settings_problems(server: &RestoreServer, inventory_address: Option<&str>) -> Vec<String> {
     let mut problems = Vec::new();
     let installed = server.installed();
-    let data_dir = &server.place.layout.data_dir;
+    let data_dir = &server.location.layout.data_dir;
     if let Some(set) = installed.and_then(K3sInstallation::data_dir)
         && set.trim_end_matches('/') != data_dir.trim_end_matches('/')
     {
@@ -187,7 +187,7 @@ async fn file_problems(server: &mut RestoreServer) -> Result<Vec<String>, Failur
 /// Returns the directories that the restore could not write to or rename.
 async fn directory_problems(server: &mut RestoreServer) -> Result<Vec<String>, Failure> {
     let mut problems = Vec::new();
-    let layout = server.place.layout.clone();
+    let layout = server.location.layout.clone();
     for path in [layout.config_dir, layout.unit_dir] {
         if let Some(ReadResult::Space { writable: Err(why), .. }) =
             server.read(vec![Read::Space { path: path.clone() }]).await?.pop()

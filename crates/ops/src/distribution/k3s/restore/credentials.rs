@@ -45,7 +45,7 @@ impl RestoreServer {
 
     /// Returns the path of the hard link that preserves the binary until the restore `stamp` ends.
     pub(super) fn binary_backup(&self, stamp: &str) -> String {
-        format!("{}.old-{stamp}", self.place.layout.binary)
+        format!("{}.old-{stamp}", self.location.layout.binary)
     }
 
     /// Saves the credentials and the binary for a rollback, unless that was done already. An empty host gets an
@@ -54,7 +54,7 @@ impl RestoreServer {
         if self.has_backup(stamp).await? {
             return Ok(());
         }
-        let target = self.place.layout.binary.clone();
+        let target = self.location.layout.binary.clone();
         // This fails only where there is no binary, or where a restore cannot replace it either.
         let _ =
             self.change(vec![Change::HardLink { path: self.binary_backup(stamp), target }]).await;
@@ -68,7 +68,7 @@ impl RestoreServer {
         if !self.has_backup(stamp).await? {
             return Ok(false);
         }
-        let (path, target) = (self.place.layout.binary.clone(), self.binary_backup(stamp));
+        let (path, target) = (self.location.layout.binary.clone(), self.binary_backup(stamp));
         if self.exists(target.clone()).await? {
             self.change(vec![Change::HardLink { path, target }]).await?;
         }
@@ -139,7 +139,7 @@ impl RestoreServer {
         if joins.is_none() && self.has_token(&installed, password).await? {
             return Ok(());
         }
-        let token_file = self.place.layout.token_file.clone();
+        let token_file = self.location.layout.token_file.clone();
         let drop_ins = format!("{}.d", installed.config_file);
         let text = |path: String, text: String| put(path, FileContent::Bytes(text.into()));
         let mut changes = Vec::new();
@@ -194,7 +194,7 @@ impl RestoreServer {
         installed: &K3sInstallation,
         password: &Secret,
     ) -> Result<bool, Failure> {
-        let own_file = self.token_in(self.place.layout.token_file.clone()).await?;
+        let own_file = self.token_in(self.location.layout.token_file.clone()).await?;
         if installed.is_own && own_file.is_none() {
             return Ok(false);
         }
@@ -207,7 +207,7 @@ impl RestoreServer {
             // Without a configured token, K3s reads the one that it wrote (`pkg/util/token.go`).
             tokens.extend(self.token_in(self.data("server/token")).await?);
         }
-        let disk = Read::K3sDisk { data_dir: self.place.layout.data_dir.clone() };
+        let disk = Read::K3sDisk { data_dir: self.location.layout.data_dir.clone() };
         let ca_hash = match self.read(vec![disk]).await?.pop() {
             Some(ReadResult::Disk(Some(disk))) => disk.ca_hash,
             _ => None,

@@ -12,7 +12,7 @@ use crate::restore::server::RestoreServer;
 impl RestoreServer {
     /// Returns the path of the drop-in that prevents K3s from starting.
     fn drop_in(&self) -> String {
-        format!("{}.d/k3sup-fence.conf", self.place.layout.unit_file)
+        format!("{}.d/k3sup-fence.conf", self.location.layout.unit_file)
     }
 
     /// Closes the fence. The fence file is marked as closed only in the last step.

@@ -49,11 +49,12 @@ impl Execution<'_> {
 
     /// Deletes the node passwords that the snapshot has for the hosts of the inventory.
     async fn forget_node_passwords(&self, servers: &mut RestoreServers<'_>) -> Result<(), Failure> {
-        let nodes = servers.reached.iter().filter_map(|server| server.place.k3s.as_ref());
+        let nodes = servers.reached.iter().filter_map(|server| server.location.k3s.as_ref());
         let mut names: Vec<String> = nodes.map(|node| node.name.clone()).collect();
         names.extend(self.job.inventory.agents().map(|host| host.name.clone()));
-        let has_api =
-            |server: &RestoreServer| server.place.k3s.as_ref().is_some_and(|node| node.duties.api);
+        let has_api = |server: &RestoreServer| {
+            server.location.k3s.as_ref().is_some_and(|node| node.duties.api)
+        };
         let first = servers.get(&self.intent.first)?;
         if has_api(first) {
             return first.forget_passwords(&names).await;

@@ -87,8 +87,8 @@ impl RestoreChecks for K3s {
 
 #[async_trait(?Send)]
 impl RestoreState for K3s {
-    fn apply_inventory(&self, place: &mut NodeLocation, vars: &Vars) {
-        if let Some(node) = &mut place.k3s {
+    fn apply_inventory(&self, location: &mut NodeLocation, vars: &Vars) {
+        if let Some(node) = &mut location.k3s {
             node.has_kubelet = has_kubelet(vars);
         }
     }
@@ -98,7 +98,7 @@ impl RestoreState for K3s {
     }
 
     fn adopted_node_name(&self, server: &RestoreServer) -> Option<String> {
-        server.place.k3s.as_ref().map(|node| node.name.clone())
+        server.location.k3s.as_ref().map(|node| node.name.clone())
     }
 
     fn identify_cluster(&self, server: &RestoreServer, seen: &mut RestoreServerState) {
@@ -127,7 +127,7 @@ impl RestoreState for K3s {
     }
 
     fn store_hash_read(&self, server: &RestoreServer, revision: i64) -> Result<Read, Failure> {
-        Ok(Read::K3sStoreHash { data_dir: server.place.layout.data_dir.clone(), revision })
+        Ok(Read::K3sStoreHash { data_dir: server.location.layout.data_dir.clone(), revision })
     }
 
     fn credentials_backup(&self, stamp: &str) -> Option<String> {

@@ -9,7 +9,7 @@ use crate::restore::server::RestoreServer;
 impl RestoreServer {
     /// Runs `kubectl` against this host's API server as K3s's administrator.
     async fn kubectl(&mut self, arguments: &[&str]) -> Result<(), Failure> {
-        let Some(node) = &self.place.k3s else { return Ok(()) };
+        let Some(node) = &self.location.k3s else { return Ok(()) };
         let first =
             [&node.binary, "kubectl", "--cache-dir=/dev/null", "--kubeconfig", &node.kubeconfig];
         let argv = first.iter().chain(arguments).map(|word| (*word).to_owned()).collect();

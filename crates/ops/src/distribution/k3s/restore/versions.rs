@@ -119,7 +119,7 @@ impl RestoreServers<'_> {
 impl RestoreServer {
     /// Returns the installed K3s version.
     pub(super) async fn k3s_version(&mut self) -> Option<String> {
-        let argv = vec![self.place.layout.binary.clone(), "--version".to_owned()];
+        let argv = vec![self.location.layout.binary.clone(), "--version".to_owned()];
         let spec = CommandSpec { argv, timeout_ms: COMMAND_MS, ..CommandSpec::default() };
         match self.read(vec![Read::Command(spec)]).await.ok()?.pop()? {
             ReadResult::Output(output) => k3sup_rs_core::version::of_k3s(&output.stdout),

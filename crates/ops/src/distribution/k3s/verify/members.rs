@@ -29,7 +29,7 @@ const COMPARISON_PAUSE: Duration = Duration::from_secs(2);
 /// A server with a session.
 pub(super) struct DrillServer {
     name: String,
-    place: NodeLocation,
+    location: NodeLocation,
     session: Box<dyn Session>,
 }
 
@@ -46,8 +46,9 @@ pub(super) async fn connect(
         let mut session = session.map_err(|failure: Failure| failure.message)?;
         let facts = server::facts(session.as_mut()).await.map_err(failed)?;
         let (engine, kind) = (Engine::new(), inventory.distribution);
-        let place = NodeLocation::of(&engine, &host.name, Role::Server, &host.vars, &facts, kind);
-        servers.push(DrillServer { name: host.name.clone(), place, session });
+        let location =
+            NodeLocation::of(&engine, &host.name, Role::Server, &host.vars, &facts, kind);
+        servers.push(DrillServer { name: host.name.clone(), location, session });
     }
     Ok(servers)
 }
@@ -60,7 +61,7 @@ impl DrillServer {
 
     /// Returns this server's view of the cluster, if its node responds.
     async fn view(&mut self) -> Option<Box<ClusterView>> {
-        match self.read(self.place.cluster_read()).await {
+        match self.read(self.location.cluster_read()).await {
             Ok(Some(ReadResult::Cluster(view))) => view,
             _ => None,
         }
@@ -68,7 +69,7 @@ impl DrillServer {
 
     /// Returns the hash of the member's data at `revision`; 0 is the latest revision.
     async fn hash(&mut self, revision: i64) -> Result<(i64, u32), String> {
-        let data_dir = self.place.layout.data_dir.clone();
+        let data_dir = self.location.layout.data_dir.clone();
         match self.read(Read::K3sStoreHash { data_dir, revision }).await {
             Ok(Some(ReadResult::StoreHash(revision, hash))) => Ok((revision, hash)),
             Ok(_) => Err(format!("{}: unexpected reply to the store hash request", self.name)),

@@ -48,10 +48,10 @@ fn assert_received(watched: &TestWatcher, model: &Model) {
         .filter(|event| contains(&watched.range, &event.kv.key))
         .collect();
     let mut received = watched.received.iter().peekable();
-    for (place, expected_now) in expected.iter().enumerate() {
+    for (index, expected_now) in expected.iter().enumerate() {
         let (kind, kv) = (expected_now.kind, &expected_now.kv);
         let Some(event) = received.next_if(|event| (event.kind, &event.kv) == (kind, kv)) else {
-            let is_followed = expected[place + 1..]
+            let is_followed = expected[index + 1..]
                 .iter()
                 .any(|later| (&later.kv.key, later.kv.mod_revision) == (&kv.key, kv.mod_revision));
             let is_compacted = kv.mod_revision <= model.compact_revision;
