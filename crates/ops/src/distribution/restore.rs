@@ -57,8 +57,8 @@ pub(crate) trait RestoreChecks {
 /// Interprets the state of servers and snapshots during a restore.
 #[async_trait(?Send)]
 pub(crate) trait RestoreState {
-    /// Completes `place` from the host's variables, because the node may not be installed yet.
-    fn apply_inventory(&self, place: &mut NodeLocation, vars: &Vars);
+    /// Completes `location` from the host's variables, because the node may not be installed yet.
+    fn apply_inventory(&self, location: &mut NodeLocation, vars: &Vars);
 
     /// Returns whether `server` runs a member of the store.
     fn runs_store(&self, server: &RestoreServer) -> bool;
@@ -114,6 +114,10 @@ pub(crate) trait RestoreSteps {
         seen: &[RestoreServerState],
         has_snapshot: bool,
     ) -> Result<(), Failure>;
+
+    /// Returns the advice for clients whose caches outlive the rollback of a reset. The old data
+    /// returns with its old revision, which is below what clients of the restored cluster have seen.
+    fn stale_caches_notice(&self) -> Option<&'static str>;
 
     /// Keeps the node on `server` from starting.
     async fn close_fence(&self, server: &mut RestoreServer, fence: &Fence) -> Result<(), Failure>;

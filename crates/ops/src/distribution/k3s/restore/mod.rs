@@ -87,8 +87,8 @@ impl RestoreChecks for K3s {
 
 #[async_trait(?Send)]
 impl RestoreState for K3s {
-    fn apply_inventory(&self, place: &mut NodeLocation, vars: &Vars) {
-        if let Some(node) = &mut place.k3s {
+    fn apply_inventory(&self, location: &mut NodeLocation, vars: &Vars) {
+        if let Some(node) = &mut location.k3s {
             node.has_kubelet = has_kubelet(vars);
         }
     }
@@ -98,7 +98,7 @@ impl RestoreState for K3s {
     }
 
     fn adopted_node_name(&self, server: &RestoreServer) -> Option<String> {
-        server.place.k3s.as_ref().map(|node| node.name.clone())
+        server.location.k3s.as_ref().map(|node| node.name.clone())
     }
 
     fn identify_cluster(&self, server: &RestoreServer, seen: &mut RestoreServerState) {
@@ -127,7 +127,7 @@ impl RestoreState for K3s {
     }
 
     fn store_hash_read(&self, server: &RestoreServer, revision: i64) -> Result<Read, Failure> {
-        Ok(Read::K3sStoreHash { data_dir: server.place.layout.data_dir.clone(), revision })
+        Ok(Read::K3sStoreHash { data_dir: server.location.layout.data_dir.clone(), revision })
     }
 
     fn credentials_backup(&self, stamp: &str) -> Option<String> {
@@ -183,6 +183,14 @@ impl RestoreSteps for K3s {
             execution.stage_snapshot(servers.get(first)?).await?;
         }
         Ok(())
+    }
+
+    fn stale_caches_notice(&self) -> Option<&'static str> {
+        Some(
+            "pods that watch the API, such as CoreDNS, ingress controllers and operators, may still \
+             have the restored cluster's objects in their caches: restart them with \
+             `kubectl rollout restart`",
+        )
     }
 
     async fn close_fence(&self, server: &mut RestoreServer, fence: &Fence) -> Result<(), Failure> {
