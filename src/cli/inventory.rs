@@ -35,8 +35,7 @@ impl InventoryArgs {
         self.read(ValidationLevel::Cluster)
     }
 
-    /// Reads the inventory to the extent that `need` requires and prints its warnings to standard
-    /// error.
+    /// Reads the inventory, validates it to `level` and prints its warnings to standard error.
     pub fn read(&self, need: ValidationLevel) -> Result<Inventory, Failure> {
         let inventory = read(&self.inventory, &self.extra_vars, &self.vault, None, need)?;
         if inventory.built_in {

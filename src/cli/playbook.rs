@@ -122,7 +122,7 @@ pub async fn run(args: &RunArgs, playbook: &str, purpose: Purpose) -> Result<Fin
     PlaybookRun::new(playbook, purpose).run(&args.context()).await
 }
 
-/// Runs `playbook` on `inventory`. `asked` caches the login between runs.
+/// Runs `playbook` on `inventory`. `cached_login` holds the login options between runs.
 #[doc(hidden)]
 pub async fn run_on(
     args: &RunArgs,
@@ -140,7 +140,7 @@ pub async fn run_on(
     outcome
 }
 
-/// Prints the closing message `now` and suggests `verb` as the next command.
+/// Prints the closing `message` and suggests `command` as the next command.
 pub(super) fn print_next_step(run: &RunArgs, message: &str, command: &str) -> Result<(), Failure> {
     if run.check || run.output != Format::Text {
         return Ok(());

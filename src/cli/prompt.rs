@@ -76,8 +76,8 @@ fn secret(what: &str) -> Result<Secret, Failure> {
     })
 }
 
-/// Prompts for a non-empty secret, with confirmation if `twice` is set. Without a terminal, reads a
-/// line of standard input.
+/// Prompts for a non-empty secret, with confirmation if `confirm_entry` is set. Without a terminal,
+/// reads a line of standard input.
 pub fn new_secret(what: &str, twice: bool) -> Result<Secret, Failure> {
     let given = if twice && std::io::stdin().is_terminal() {
         let again = format!("{what}, again");

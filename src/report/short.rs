@@ -71,8 +71,8 @@ impl CompactOutput {
         }
     }
 
-    /// Processes an event that occurred `at` after the start, and returns the lines that are ready
-    /// to print.
+    /// Processes an event that occurred `elapsed` after the start, and returns the lines that are
+    /// ready to print.
     pub fn event(&mut self, event: &Event, at: Duration) -> Vec<String> {
         let style = self.detail.style;
         match event {

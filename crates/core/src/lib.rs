@@ -1,11 +1,11 @@
-//! Types and logic shared by all parts of k3sup-rs. Performs no I/O, except for the key files that
-//! [`pki`] reads and writes.
+//! Types and logic shared by all parts of k3sup-rs. The only I/O is in [`fs`] and in the key files
+//! that [`pki`] reads and writes.
 //!
 //! - [`limits`], [`secret`], [`error`]: constants, secrets and exit codes.
 //! - [`yaml`]: YAML parsing with source positions.
 //! - [`pki`]: certificates and tokens.
-//! - [`cluster`]: high-availability logic.
-//! - [`protocol`]: the messages between the control node and a host.
+//! - [`member`], [`quorum`]: Raft member IDs and quorum arithmetic.
+//! - [`fs`]: durable private files.
 //! - [`vault`]: `ansible-vault` encryption.
 //! - [`digest`]: SHA-256 for bulk data.
 

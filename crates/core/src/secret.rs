@@ -11,7 +11,7 @@ pub const MASK: &str = "********";
 
 /// Text that must never reach argv, the environment, a log, a plan or a diff.
 ///
-/// `DebugArgs`, `Display` and `Serialize` output [`MASK`]. The text is accessible only through
+/// `Debug`, `Display` and `Serialize` output [`MASK`]. The text is accessible only through
 /// [`Secret::expose`], which makes each use easy to find.
 #[derive(Clone, Default)]
 pub struct Secret(Zeroizing<String>);

@@ -25,7 +25,7 @@ pub struct FirewallNeeds {
 /// The result of validating a cluster's settings.
 #[derive(Default)]
 pub struct Preparation {
-    /// Settings that differ between servers although they must not. They refuse the run.
+    /// Settings that differ between servers although they must match. Any entry aborts the run.
     pub differences: Vec<String>,
     /// The cluster's data is in an external datastore.
     pub has_external_datastore: bool,
@@ -53,7 +53,7 @@ pub trait Provisioner: Sync {
     /// Returns the folder below `playbooks/` that holds its playbooks, unless that is the top one.
     fn playbook_folder(&self) -> Option<&'static str>;
 
-    /// Returns the variable by whose use a playbook shows that it installs a release.
+    /// Returns the name of the release variable. A playbook that uses it installs a release.
     fn release_variable(&self) -> Option<&'static str>;
 
     /// Returns the addresses and ports on which a node listens.
@@ -76,7 +76,7 @@ pub trait Provisioner: Sync {
 
     /// Validates the settings of all reachable hosts before anything is changed.
     ///
-    /// If the playbook `installs` a release, this also chooses it and fetches it.
+    /// If `installs` is set, the playbook installs a release, which this also selects and fetches.
     fn prepare<'a>(
         &self,
         run: &'a mut dyn RunState,

@@ -11,7 +11,7 @@ use k3sup_rs_cluster::protocol::{MachineFacts, Mount, Nic, NicAddress};
 
 use crate::{commands, users};
 
-/// Gathers all [`MachineFacts`] facts. `release` holds the assignments in `/etc/os-release`.
+/// Gathers all [`MachineFacts`]. `release` holds the assignments in `/etc/os-release`.
 pub(super) fn machine(release: &HashMap<String, String>) -> MachineFacts {
     let uid = rustix::process::geteuid().as_raw();
     let account = account(uid);

@@ -184,8 +184,8 @@ pub(crate) async fn change(
     run_when_unlocked(&change, &what, lock_timeout).await
 }
 
-/// Runs `spec`, retrying for up to `patience` while another package manager process holds a lock.
-/// apt waits for the dpkg lock by itself, but not for the locks on its lists and cache.
+/// Runs `spec`, retrying for up to `lock_timeout` while another package manager process holds a
+/// lock. apt waits for the dpkg lock by itself, but not for the locks on its lists and cache.
 async fn run_when_unlocked(
     spec: &CommandSpec,
     what: &str,

@@ -1,7 +1,7 @@
 //! Parses the subset of systemd unit files (systemd.service(5)) that a lab host supports.
 //!
 //! The supported keys are `Type` (simple, exec, notify), `ExecStart`, `ExecReload` (with
-//! `$MAINPID`), `Environment`, `EnvironmentFile`, `WorkingDirectory`, `RestartPolicy`, `RestartSec` and
+//! `$MAINPID`), `Environment`, `EnvironmentFile`, `WorkingDirectory`, `Restart`, `RestartSec` and
 //! `TimeoutStopSec`, plus `AssertPathExists` in `[Unit]`, which is also read from drop-ins.
 //! Everything else, such as hardening and ordering, has no effect in a lab.
 

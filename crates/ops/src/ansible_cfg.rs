@@ -127,7 +127,7 @@ impl AnsibleConfig {
         SharedSearchPaths { roles: self.roles.clone(), collections: self.collections.clone() }
     }
 
-    /// Returns `asked` with the configured login settings applied.
+    /// Returns `options` with the configured login settings applied.
     pub fn login(&self, options: LoginOptions) -> LoginOptions {
         LoginOptions {
             user: self.remote_user.clone(),

@@ -27,8 +27,8 @@ fn next_token_file(name: &str) -> Result<PathBuf, Failure> {
     Ok(directory(name)?.join("token.next"))
 }
 
-/// Returns the token of an unfinished rotation, else `given`, else a generated one. The token is
-/// stored before any host is changed, so that it survives an interrupted run.
+/// Returns the token of an unfinished rotation, else the requested one, else a generated one. The
+/// token is stored before any host is changed, so that it survives an interrupted run.
 pub(crate) fn next_token(name: &str, given: Option<Secret>) -> Result<Secret, Failure> {
     let path = next_token_file(name)?;
     let stored = files::read_private(&path).map_err(|error| io_failure(&path, &error))?;

@@ -178,7 +178,7 @@ impl Context {
         self.read_inventory(ValidationLevel::Cluster)
     }
 
-    /// Reads the inventory and validates as much of it as `need` requires.
+    /// Reads the inventory and validates it to the given level.
     pub fn read_inventory(&self, need: ValidationLevel) -> Result<Inventory, Failure> {
         self.read_sources(&[self.options.inventory.display().to_string()], need)
     }

@@ -50,7 +50,7 @@ pub fn read(
     Inventory::read(request).map_err(|all| failure(&all))
 }
 
-/// Combines all findings into one failure, with one line for each.
+/// Combines all diagnostics into one failure, with one line for each.
 pub fn failure(findings: &[SourceDiagnostic]) -> Failure {
     let text = report(findings);
     let message = match findings {

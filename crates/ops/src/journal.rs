@@ -30,7 +30,7 @@ pub(crate) fn new_run_id() -> (String, String) {
     (id, stamp)
 }
 
-/// Creates the journal of the run `id` of the command `what`.
+/// Creates the journal of the run `id` of the given command.
 pub(crate) fn start(
     id: &str,
     what: String,

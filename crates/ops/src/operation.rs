@@ -19,7 +19,7 @@ pub(crate) struct ActiveOperation {
 }
 
 impl ActiveOperation {
-    /// Starts the journal of the command `what`, such as `snapshot save`.
+    /// Starts the journal of a command, such as `snapshot save`.
     pub(crate) fn start(
         context: &Context,
         what: &str,
@@ -32,7 +32,7 @@ impl ActiveOperation {
         Ok(Self { id, purpose: what.to_owned(), break_lock: context.options.break_lock, journal })
     }
 
-    /// Records the result of the step `what` on `host` in the journal.
+    /// Records the result of a step on `host` in the journal.
     pub(crate) fn record_step(
         &mut self,
         host: &str,

@@ -256,8 +256,8 @@ impl ClusterState {
         vars
     }
 
-    /// Returns the servers that were ready at the start of the run. Those that run an API server
-    /// come first, because `kubectl` uses them.
+    /// Returns the servers that were ready at the start of the run, which playbooks see as `doors`.
+    /// Those that run an API server come first, because `kubectl` uses them.
     fn ready_servers(&self, servers: &[String]) -> Vec<String> {
         let ready = servers.iter().filter(|name| self.is_ready(name));
         let (api, others): (Vec<_>, Vec<_>) = ready.partition(|name| self.duties(name).api);

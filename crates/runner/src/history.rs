@@ -118,7 +118,7 @@ fn name_of(path: &Path) -> Option<&str> {
     path.file_name()?.to_str()?.strip_suffix(SUFFIX)
 }
 
-/// Reads a journal line by line, passing each event to `tell`.
+/// Reads a journal line by line, passing each event to `on_event`.
 fn read(path: &Path, mut on_event: impl FnMut(u64, Event)) -> io::Result<RunRecord> {
     let file = File::open(path)?;
     // Check the lock before reading, so that a run that ends in between has already written its

@@ -58,8 +58,8 @@ pub(super) fn read(
     Ok((found, playbook))
 }
 
-/// Returns the hosts that `--limit` selects, which must be at least one. A user-defined playbook
-/// (`ones_own`) may target only the control node.
+/// Returns the hosts that `--limit` selects, which must be at least one. With `is_user_defined`,
+/// the inventory may be empty, because the playbook may target only the control node.
 pub(super) fn limited_hosts(
     fleet: &Fleet,
     limit: Option<&str>,
@@ -114,8 +114,8 @@ fn may_create_local_files(step: &TaskStep) -> bool {
         || step.inherited.connection.as_ref().is_some_and(|text| text.text.contains("local"))
 }
 
-/// Checks that the files that a play names exist and that its templates are valid. If `works_here`
-/// is set, missing files may still be created by tasks.
+/// Checks that the files that a play names exist and that its templates are valid. If
+/// `writes_locally` is set, missing files may still be created by tasks.
 fn files(
     library: &Library,
     play: &Play,

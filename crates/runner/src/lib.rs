@@ -396,7 +396,7 @@ impl<'a> Run<'a> {
         self.uses_variable(playbook, "bootstrap")
     }
 
-    /// Returns whether any task mentions the variable `word`.
+    /// Returns whether any task mentions `variable`.
     fn uses_variable(&self, playbook: &Playbook, variable: &str) -> bool {
         playbook.plays.iter().any(|play| {
             serde_json::Value::Object(play.vars.clone()).to_string().contains(variable)

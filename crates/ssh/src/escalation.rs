@@ -109,7 +109,7 @@ impl LaunchMode {
         self.other().is_some_and(|other| other.password.is_some())
     }
 
-    /// Returns the same escalation with a terminal, if `said` shows an unmet demand for one
+    /// Returns the same escalation with a terminal, if `output` shows an unmet demand for one
     /// (`requiretty` in sudoers(5)). The word "tty" appears in every translation of sudo's message.
     pub(super) fn with_terminal(&self, output: &str) -> Option<Self> {
         let other = self.other()?;

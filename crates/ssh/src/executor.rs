@@ -79,7 +79,7 @@ impl Executor {
         Self::with_cache(path, None)
     }
 
-    /// Returns the binary at `path`, whose compressed form is cached across runs in `kept`.
+    /// Returns the binary at `path`, whose compressed form is cached across runs in `cache_dir`.
     pub(super) fn with_cache(path: impl Into<PathBuf>, cache_dir: Option<PathBuf>) -> Arc<Self> {
         let (sha256, loaded, compressed) = Default::default();
         Arc::new(Self { path: path.into(), sha256, loaded, compressed, cache_dir })
@@ -105,7 +105,7 @@ impl Executor {
         self.loaded.get_or_try_init(|| self.with_file(read)).await
     }
 
-    /// Runs the blocking function `work` on the binary's file.
+    /// Runs a blocking function on the binary's file.
     async fn with_file<T: Send + 'static>(
         &self,
         work: fn(&Path, &HashCache) -> io::Result<T>,

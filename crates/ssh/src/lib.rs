@@ -86,7 +86,7 @@ pub enum RemoteError {
 }
 
 impl RemoteError {
-    /// Prefixes the message with `who`, the source of the error.
+    /// Prefixes the message with the source of the error.
     fn with_prefix(mut self, who: &str) -> Self {
         let (Self::Unreachable { message, .. }
         | Self::HostKey { message, .. }

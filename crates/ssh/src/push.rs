@@ -271,8 +271,8 @@ pub(super) async fn push(
     })
 }
 
-/// Waits until the script is ready to read, leaving any other output in `said`. Sending earlier is
-/// slow, because OpenSSH copies its whole buffer for each packet that it has to queue.
+/// Waits until the script is ready to read, leaving any other output in `received`. Sending earlier
+/// is slow, because OpenSSH copies its whole buffer for each packet that it has to queue.
 async fn until_ready(
     output: &mut (impl tokio::io::AsyncRead + Unpin),
     mark: &str,

@@ -90,7 +90,7 @@ pub(super) async fn start_executor(
 }
 
 /// Starts the executor. If a terminal turns out to be required, retries on one and records that in
-/// `way`.
+/// `mode`.
 async fn start(
     name: &str,
     shell: &Shell,

@@ -45,7 +45,7 @@ pub fn progress_display() -> &'static MultiProgress {
     &MOVING
 }
 
-/// Runs the prompt `ask` with the progress display hidden.
+/// Runs `prompt` with the progress display hidden.
 pub fn with_progress_hidden<T>(ask: impl FnOnce() -> T) -> T {
     // If this fails, there is nothing on the terminal to clear.
     let _ = progress_display().clear();

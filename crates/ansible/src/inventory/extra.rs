@@ -13,7 +13,7 @@ use crate::template::Var;
 /// Variables that take precedence over all others.
 pub type ExtraVars = BTreeMap<String, Json>;
 
-/// The file name shown in findings about the command line.
+/// The file name shown in diagnostics about the command line.
 const COMMAND_LINE: &str = "--extra-vars";
 
 /// Parses an `-e` argument other than `@file`: either `key=value key2='v w'`, whose values are

@@ -30,8 +30,8 @@ struct IniInventoryParser {
     pending: Vec<PendingChildGroup>,
 }
 
-/// Parses `text`, the content of `file_name`. Values are Python literals. `known` lists the groups
-/// from earlier files.
+/// Parses `text`, the content of `file_name`. Values are Python literals. `known_groups` lists the
+/// groups from earlier files.
 pub(super) fn parse(
     file_name: &str,
     text: &str,
@@ -120,7 +120,7 @@ impl IniInventoryParser {
         self.put(parent, "children", entry(child, Value::Null, mark), mark);
     }
 
-    /// Adds `item` to a part of a group.
+    /// Adds `item` to the `hosts`, `vars` or `children` mapping (`part`) of a group.
     fn put(&mut self, group: &str, part: &str, item: Entry, mark: &SourcePosition) {
         let part = entry(part, Value::Map(vec![item]), mark);
         self.groups.push(entry(group, Value::Map(vec![part]), mark));

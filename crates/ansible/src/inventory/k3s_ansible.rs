@@ -41,7 +41,7 @@ pub(super) fn is_k3s_ansible_inventory(tree: &GroupTree, vars: &BTreeMap<String,
     tree.groups.contains_key(GROUP) || MARKER_VARIABLES.iter().any(|name| vars.contains_key(*name))
 }
 
-/// Translates a host's k3s-ansible variables, `theirs`, to native variables.
+/// Translates a host's k3s-ansible variables, `source_vars`, to native variables.
 pub(super) fn translate_vars(
     source_vars: &BTreeMap<String, Var>,
     is_server: bool,

@@ -66,7 +66,7 @@ impl Inventory {
     /// them). If `inventories/lab.yaml` does not exist, the built-in inventory of that name is
     /// used.
     ///
-    /// On failure, returns all findings in file order.
+    /// On failure, returns all diagnostics in file order.
     pub fn read(request: InventoryRequest) -> Result<Self, Vec<SourceDiagnostic>> {
         let InventoryRequest { sources: names, texts, extra, playbook_dir, need, outside } =
             request;
@@ -216,7 +216,7 @@ impl InventoryNames {
     }
 }
 
-/// Reads files and collects findings.
+/// Reads files and collects diagnostics.
 #[derive(Default)]
 struct InventoryLoader {
     findings: Vec<SourceDiagnostic>,

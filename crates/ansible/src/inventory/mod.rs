@@ -3,8 +3,8 @@
 //! [`load`](Inventory::load) reads files (`source`) and runs inventory programs (`program`), `tree`
 //! builds groups and hosts from them, `resolve` merges the variables and parses those that this
 //! program uses, and `check` rejects invalid settings. Everything is pure except `load`, `program`
-//! and `change`, which searches the files for a name. All findings are reported together, each with
-//! file, line and column.
+//! and `edit`, which searches the files for a name. All diagnostics are reported together, each
+//! with a "mark": its file, line and column.
 //!
 //! Does not depend on playbooks or transports.
 

@@ -29,7 +29,7 @@ pub(super) const ROLE_GROUPS: [(Role, [&str; 3]); 3] = [
     (Role::LoadBalancer, ["loadbalancers", "loadbalancer", "lb"]),
 ];
 
-/// The file name shown in findings about command-line variables.
+/// The file name shown in diagnostics about command-line variables.
 pub(super) const COMMAND_LINE: &str = "--extra-vars";
 
 /// The intended use of the hosts. Each later variant requires stricter validation.

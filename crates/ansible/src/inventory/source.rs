@@ -11,7 +11,7 @@ use crate::template::LookupContext;
 /// A parsed file.
 #[derive(Clone, Debug)]
 pub struct InventoryDocument {
-    /// The file name shown in findings.
+    /// The file name shown in diagnostics.
     pub name: String,
     /// The parsed content.
     pub document: Document,
@@ -54,6 +54,6 @@ pub struct InventorySources {
     pub built_in: bool,
     /// Access to the control node for templates.
     pub outside: Option<Arc<dyn LookupContext>>,
-    /// Non-fatal findings from reading the files.
+    /// Non-fatal diagnostics from reading the files.
     pub warnings: Vec<SourceDiagnostic>,
 }

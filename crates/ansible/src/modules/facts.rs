@@ -417,8 +417,8 @@ fn plain_text(text: &str) -> String {
     text.chars().filter(|each| !each.is_control() && !"{}%".contains(*each)).take(256).collect()
 }
 
-/// Removes control characters. Data from a host is never rendered as a template, whatever it
-/// contains.
+/// Removes control characters and truncates to 16,384 characters. Data from a host is never
+/// rendered as a template, whatever it contains.
 fn line(text: &str) -> String {
     text.chars().filter(|each| !each.is_control()).take(16 * 1024).collect()
 }

@@ -60,7 +60,7 @@ pub(super) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).trim_end().to_owned()
 }
 
-/// Returns the command outputs in `done`.
+/// Returns the command outputs in `change_results`.
 pub(super) fn outputs(done: &[ChangeResult]) -> impl DoubleEndedIterator<Item = &Output> {
     done.iter().filter_map(|done| match done {
         ChangeResult::Output(output) => Some(output),

@@ -92,8 +92,9 @@ pub struct ModuleInput {
     pub is_here: bool,
     /// The user that the task becomes, or `None` for the login user.
     pub user: Option<String>,
-    /// Whether the playbook is user-supplied. Such a playbook may put a secret where others can
-    /// read it.
+    /// Whether the playbook is user-supplied instead of built in. Such a playbook gets Ansible's
+    /// behaviour: it may put a secret where others can read it, `package` uses the full `apt` and
+    /// `dnf` modules, and stopping a missing service fails.
     pub ones_own: bool,
     /// Whether this is check mode, which reports changes without making them.
     pub check: bool,

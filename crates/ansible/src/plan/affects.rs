@@ -103,7 +103,7 @@ pub fn is_cheap(read: &Read) -> bool {
     )
 }
 
-/// Returns whether `read` observes `path`, one of its ancestors or, with `below`, one of its
+/// Returns whether `read` observes `path`, one of its ancestors or, with `recursive`, one of its
 /// descendants.
 fn touches(path: &str, read: &Read, below: bool) -> bool {
     match read {

@@ -43,7 +43,7 @@ impl QuorumHazard {
     }
 }
 
-/// Checks whether all `dangers`, each paired with a server name, may happen at once. `view` is the
+/// Checks whether all `hazards`, each paired with a server name, may happen at once. `view` is the
 /// cluster as a live member sees it, or `None` if no member responds, in which case there is no
 /// quorum to lose.
 pub fn check(dangers: &[(&str, QuorumHazard)], view: Option<&ClusterView>) -> Vec<SafetyFinding> {

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value as Json};
 
-/// Returns a message for each way in which `given` violates the options in `spec`.
+/// Returns a message for each way in which `provided` violates the options in `spec`.
 pub fn check_arguments(spec: &Json, given: &Json) -> Vec<String> {
     let mut errors = Vec::new();
     if let (Json::Object(options), Json::Object(given)) = (spec, given) {

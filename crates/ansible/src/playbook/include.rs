@@ -117,8 +117,9 @@ impl TaskParser<'_> {
         task.later = Some(self.dynamic_include_with(IncludeSource::Role, preloaded, apply));
     }
 
-    /// Parses an included file in advance if its name is `known`. Its errors fail the whole
-    /// playbook only if every host reaches the include.
+    /// Parses an included file in advance if its name has no template and does not recurse
+    /// (`is_resolvable`). Its errors fail the whole playbook only if every host reaches the
+    /// include.
     fn parse_ahead(
         &mut self,
         task: &Task,
@@ -195,7 +196,7 @@ impl TaskParser<'_> {
     }
 }
 
-/// Expands the include `task` with its rendered `args`. Roles in `done` are not run again as
+/// Expands the include `task` with its rendered `args`. Roles in `roles_run` are not run again as
 /// dependencies.
 ///
 /// # Errors

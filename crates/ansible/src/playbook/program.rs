@@ -172,8 +172,8 @@ impl PlayProgram {
         })
     }
 
-    /// Inserts the tasks that `step` includes at index `at`, with `params`. Returns the number of
-    /// the new block, which hosts must enter.
+    /// Inserts the tasks that `step` includes at `index`, with `params`. Returns the number of the
+    /// new block, which hosts must enter.
     pub fn include(
         &mut self,
         at: usize,

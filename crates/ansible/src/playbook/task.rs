@@ -19,7 +19,7 @@ const RETRIES_DEFAULT: u32 = 3;
 /// The polling interval for a background task, in seconds (Ansible's default).
 const POLL_SECONDS_DEFAULT: u32 = 15;
 
-/// Parses tasks, collecting findings and tracking the files being read.
+/// Parses tasks, collecting diagnostics and tracking the files being read.
 pub(super) struct TaskParser<'a> {
     pub(super) notes: FindingCollector,
     pub(super) source: &'a dyn PlaybookSource,

@@ -1,4 +1,4 @@
-//! Parses keyword values, reporting invalid ones as findings.
+//! Parses keyword values, reporting invalid ones as diagnostics.
 
 use k3sup_rs_core::yaml::{Entry, Node, SourceDiagnostic, SourcePosition, Value, did_you_mean};
 use serde_json::{Map, Value as Json};
@@ -6,7 +6,7 @@ use serde_json::{Map, Value as Json};
 use super::types::{Setting, SpannedText};
 use crate::template::{Engine, TemplateError};
 
-/// Collects findings. After an error, parsing continues with a harmless value, so that the user
+/// Collects diagnostics. After an error, parsing continues with a harmless value, so that the user
 /// sees all errors at once.
 #[derive(Default)]
 pub(super) struct FindingCollector {
@@ -241,8 +241,8 @@ impl FindingCollector {
     }
 }
 
-/// Builds the finding for a malformed template or condition, with the line number if the text has
-/// several lines.
+/// Builds the diagnostic for a malformed template or condition, with the line number if the text
+/// has several lines.
 fn malformed(
     what: &str,
     text: &str,

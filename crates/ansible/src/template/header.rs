@@ -58,7 +58,7 @@ impl Syntax {
         *self == Self::default()
     }
 
-    /// Builds the engine's syntax configuration on top of `usual`.
+    /// Builds the engine's syntax configuration on top of `defaults`.
     pub(super) fn config(&self, defaults: &SyntaxConfig) -> Result<SyntaxConfig, TemplateError> {
         type Pair = (Option<String>, Option<String>);
         let pair = |overrides: &Pair, defaults: (&str, &str)| {

@@ -1,5 +1,5 @@
 //! The interface through which templates access the control node. This module only defines it; the
-//! runner attaches an [`LookupContext`] to the variables ([`super::Vars::with_outside`]).
+//! runner attaches a [`LookupContext`] to the variables ([`super::Vars::with_outside`]).
 
 use std::fmt;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
 //! Finds the lists and mappings that a template mutates and converts them to the types of
-//! [`super::growing`].
+//! [`super::mutable`].
 
 use std::collections::BTreeSet;
 

@@ -140,7 +140,7 @@ impl SpannedToken<'_> {
         TextEdit { start: self.start, end: self.end, text }
     }
 
-    /// Returns an edit that surrounds this token with `before` and `behind`.
+    /// Returns an edit that surrounds this token with `before` and `after`.
     pub(super) fn surround(&self, text: &str, before: &str, after: &str) -> TextEdit {
         self.replace_with(
             [before, text.get(self.start..self.end).unwrap_or_default(), after].concat(),

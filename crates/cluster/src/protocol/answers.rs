@@ -35,7 +35,7 @@ pub enum ReadResult {
     Reachable(bool),
     /// The result of [`Read::Idle`]: whether the host became idle in time.
     Idle(bool),
-    /// The result of [`Read::PortListener`]; `None` if the port is free.
+    /// The result of [`Read::Listener`]; `None` if the port is free.
     Listener(Option<PortListener>),
     /// The result of [`Read::Space`].
     Space {

@@ -26,7 +26,7 @@ pub enum MeasureRequest {
     /// Listen on ports briefly, so that probes from other hosts get a response. Returns
     /// [`MeasureResult::Listening`] immediately. Listeners from an earlier such request are closed.
     Listen {
-        /// The endpoints to listen on.
+        /// The endpoints to listen on, one for each port that other hosts will probe.
         doors: Vec<ProbeEndpoint>,
         /// The text sent to each client that connects.
         greeting: String,

@@ -98,8 +98,8 @@ pub fn server_with_roots(
     server_with_versions(rustls::DEFAULT_VERSIONS, certificate, Some((roots, auth)), alpn)
 }
 
-/// Like [`server_with_roots`], restricted to these TLS versions. If `believed` is `None`, no client
-/// certificate is requested.
+/// Like [`server_with_roots`], restricted to these TLS versions. If `client_trust` is `None`, no
+/// client certificate is requested.
 pub fn server_with_versions(
     versions: &[&'static SupportedProtocolVersion],
     certificate: Arc<ReloadableCert>,

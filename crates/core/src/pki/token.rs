@@ -53,7 +53,7 @@ pub enum TokenError {
     Random,
 }
 
-/// A parsed token. `DebugArgs` does not reveal the secret.
+/// A parsed token. Its `Debug` output does not reveal the secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
     /// SHA-256 of the cluster CA's PEM in lower-case hex; `None` in a short token.

@@ -66,7 +66,7 @@ impl HashCache {
         Ok(sha256)
     }
 
-    /// Caches the hash of the file at `path`, whose metadata is `found`.
+    /// Caches the hash of the file at `path`, which has the given `metadata`.
     pub(super) fn remember(&self, path: &Path, metadata: &Metadata, sha256: &str) {
         let Some((directory, (note, stamp))) =
             self.directory.as_ref().zip(self.entry_for(path, metadata))
@@ -80,7 +80,7 @@ impl HashCache {
         }
     }
 
-    /// Returns the cached hash of `path`, if the entry still matches the metadata `found`.
+    /// Returns the cached hash of `path`, if the entry still matches `metadata`.
     pub fn cached(&self, path: &Path, metadata: &Metadata) -> Option<String> {
         let is_same = |own: Metadata| (own.dev(), own.ino()) == (metadata.dev(), metadata.ino());
         if self.executor_sha256.is_some() && fs::metadata("/proc/self/exe").is_ok_and(is_same) {

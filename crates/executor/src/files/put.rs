@@ -26,8 +26,7 @@ const SELINUX: &str = "/sys/fs/selinux/enforce";
 /// The timeout for a `validate` command, in milliseconds.
 const VALIDATE_TIMEOUT_MS: u64 = 60_000;
 
-/// Applies [`Change::PutFile`]. Uses the partial file `grown` if it was uploaded for this
-/// destination.
+/// Applies [`Change::PutFile`]. Uses the file in `partial` if it was uploaded for this destination.
 pub(crate) async fn put(
     change: Change,
     partial: &mut Option<PartialFile>,

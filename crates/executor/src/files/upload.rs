@@ -60,7 +60,7 @@ impl PartialFile {
         Ok(Self { path, file, length: 0, hasher: Sha256::default(), syncing: None })
     }
 
-    /// Returns whether `place` is the destination of this file.
+    /// Returns whether `destination` is the path that this file is being uploaded for.
     pub(super) fn is_for(&self, destination: &str) -> bool {
         self.path.to_str().and_then(|path| path.strip_suffix(PART_SUFFIX)) == Some(destination)
     }
@@ -82,8 +82,8 @@ impl PartialFile {
         self.syncing = Some(tokio::task::spawn_blocking(move || drop(file.sync_data())));
     }
 
-    /// Returns the hash of the written data and the open file, provided that `found` describes this
-    /// same file and it has no other hard link.
+    /// Returns the hash of the written data and the open file, provided that `metadata` describes
+    /// this same file and it has no other hard link.
     pub(super) fn finish(self, metadata: &Metadata) -> Option<(Sha256, File)> {
         let own = self.file.metadata().ok()?;
         let same = own.dev() == metadata.dev() && own.ino() == metadata.ino() && own.nlink() == 1;

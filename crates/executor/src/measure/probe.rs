@@ -19,7 +19,7 @@ const TRIES: usize = 3;
 /// The time to wait for a reply before resending a datagram, which may have been lost.
 const DATAGRAM_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Probes `door`. If `greeting` is given, the listener must respond with it.
+/// Probes `endpoint`. If `greeting` is given, the listener must respond with it.
 pub(super) async fn probe(
     endpoint: &ProbeEndpoint,
     greeting: Option<&str>,

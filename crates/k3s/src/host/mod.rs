@@ -253,7 +253,7 @@ async fn remove_from_store(node: &K3sNode, member: &str) -> Result<(), String> {
     store::remove(&node.data_dir, number).await.map_err(|why| format!("{why}; {by_hand}"))
 }
 
-/// Polls `is_so` until it returns `true` or `time` elapses, and returns the last result. Errors
+/// Polls `condition` until it returns `true` or `time` elapses, and returns the last result. Errors
 /// count as `false`, except on the last attempt.
 async fn poll_until<F>(time: Duration, condition: impl Fn() -> F) -> Result<bool, String>
 where

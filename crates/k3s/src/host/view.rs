@@ -212,7 +212,7 @@ pub(super) fn view(node: &K3sNode, seen: &K3sResponses) -> ClusterView {
     }
 }
 
-/// Returns why the member `own` of an etcd-only server is not serving, or `None` if it is.
+/// Returns why the local member of an etcd-only server is not serving, or `None` if it is.
 fn etcd_only_not_ready(seen: &K3sResponses, own: Option<&str>) -> Option<String> {
     let health = own.and_then(|own| seen.health.get(own));
     match health {

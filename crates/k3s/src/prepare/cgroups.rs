@@ -65,7 +65,7 @@ impl ReleasePlanner<'_> {
             ))
     }
 
-    /// Returns the node of `host` if it has a kubelet on cgroup v1 that crosses 1.35 in this run.
+    /// Returns the layout of `host` if it has a kubelet on cgroup v1 that crosses 1.35 in this run.
     fn cgroup_v1_upgrade<'h>(&self, host: RunHost<'h>) -> Option<&'h Layout> {
         host.facts?.cgroups.filter(|cgroups| cgroups.version == 1)?;
         host.k3s.filter(|node| node.has_kubelet)?;

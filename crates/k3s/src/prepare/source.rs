@@ -38,7 +38,7 @@ pub(super) struct SourceSettings {
 }
 
 impl SourceSettings {
-    /// Reads the settings using `look`, which returns a variable's value, or null if it is unset.
+    /// Reads the settings using `lookup`, which returns a variable's value, or null if it is unset.
     pub(super) fn from_vars(lookup: impl Fn(&str) -> Result<Json, String>) -> Result<Self, String> {
         let text = |name: &str| match lookup(name)? {
             Json::Null => Ok(None),
@@ -123,7 +123,7 @@ impl K3sSourceResolver {
         Self { downloads: None, check, channels: BTreeMap::new(), files: BTreeMap::new() }
     }
 
-    /// Returns the K3s that `said` pins for a host of `architecture`.
+    /// Returns the K3s that `settings` pins for a host of `architecture`.
     pub(super) fn pinned(
         &mut self,
         settings: &SourceSettings,
@@ -198,7 +198,7 @@ impl K3sSourceResolver {
         Ok(source)
     }
 
-    /// Returns the version that the channel in `said` currently resolves to.
+    /// Returns the version that the channel in `settings` currently resolves to.
     pub(super) async fn version_of(
         &mut self,
         settings: &SourceSettings,
@@ -223,7 +223,7 @@ impl K3sSourceResolver {
 }
 
 /// Returns the K3s that an inventory pins for hosts of `architecture`, reading variables through
-/// `look`.
+/// `lookup`.
 ///
 /// # Errors
 /// Returns an error if the variables are invalid or a file does not exist.

@@ -76,7 +76,7 @@ impl ObservedVersions {
     }
 }
 
-/// Returns the read that queries the version of the binary at `place`.
+/// Returns the read that queries the version of the binary that `layout` names.
 fn version_read(layout: &Layout) -> Read {
     let argv = vec![layout.binary.clone(), "--version".to_owned()];
     Read::Command(CommandSpec { argv, timeout_ms: VERSION_MS, ..CommandSpec::default() })

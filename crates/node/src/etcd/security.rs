@@ -58,7 +58,7 @@ impl CertificateFiles {
 
 impl LoadedTls {
     /// Reads the files. With auto TLS, generates a certificate for the hosts of `urls` in the
-    /// directory `made`. Returns `None` if there is no certificate.
+    /// directory `generated`. Returns `None` if there is no certificate.
     pub(crate) fn open(
         security: &EtcdTlsSettings,
         urls: &[MemberUrl],

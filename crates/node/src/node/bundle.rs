@@ -39,7 +39,7 @@ pub fn forget_agent_token(data: &DataDir) -> io::Result<()> {
 }
 
 /// Writes the remaining user-facing files, at each start and whenever certificates are replaced.
-/// `believed` is the bundle of trusted server CAs.
+/// `ca_bundle` holds the trusted server CAs.
 pub fn write(
     config: &ServerConfig,
     data: &DataDir,

@@ -1,5 +1,6 @@
-//! This host's fence file. It is read at startup, and written when the node learns that its cluster
-//! has been superseded.
+//! This host's fence file, which marks a server during a restore or after its cluster was replaced.
+//! While the fence is closed, the server refuses to start. The file is read at startup, and written
+//! when the node learns that its cluster has been superseded.
 
 use std::io;
 

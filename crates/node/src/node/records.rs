@@ -143,7 +143,7 @@ impl SystemRecords {
         }
     }
 
-    /// Replaces the settings if they still equal `seen`.
+    /// Replaces the settings if they still equal `expected`.
     pub async fn replace_settings(
         &self,
         settings: &ClusterSettingsRecord,
@@ -167,7 +167,7 @@ impl SystemRecords {
         found.into_iter().filter_map(named).collect()
     }
 
-    /// Writes a node if its record still equals `seen`.
+    /// Writes a node if its record still equals `expected`.
     pub async fn put_node(
         &self,
         name: &str,

@@ -46,7 +46,7 @@ pub async fn run_background_tasks(
     }
 }
 
-/// Retries `work` until it succeeds, logging only every twentieth failure.
+/// Retries a write until it succeeds, logging only every twentieth failure.
 async fn until_done<F>(what: &str, mut work: impl FnMut() -> F)
 where
     F: Future<Output = Result<(), String>>,

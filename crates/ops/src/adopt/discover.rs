@@ -107,7 +107,7 @@ fn first_line(failure: &Failure) -> String {
     failure.message.lines().next().unwrap_or_default().to_owned()
 }
 
-/// Returns the connection settings `usual` with the host replaced by `address`.
+/// Returns `base_connection` with the host replaced by `address`.
 fn with_address(base_connection: &ConnectionVars, address: &str) -> ConnectionVars {
     let mut connection = base_connection.clone();
     connection.insert("ansible_host".to_owned(), address.into());

@@ -123,7 +123,7 @@ pub struct DiscoveredCluster {
     pub token: Secret,
 }
 
-/// Discovers the cluster of the host with the connection settings `way`.
+/// Discovers the cluster of the host with the settings in `connection`.
 pub async fn find_cluster(
     connection: Map<String, Json>,
     login: &LoginOptions,

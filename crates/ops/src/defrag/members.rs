@@ -128,7 +128,8 @@ fn host_failed(message: String) -> Failure {
 }
 
 impl Member {
-    /// Carries out one step, records it in the journal as `what`, and reads the new state.
+    /// Carries out one step, records it in the journal under the given name, and reads the new
+    /// state.
     pub(super) async fn apply(
         &mut self,
         work: &mut ActiveOperation,

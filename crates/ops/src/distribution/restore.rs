@@ -57,7 +57,8 @@ pub(crate) trait RestoreChecks {
 /// Interprets the state of servers and snapshots during a restore.
 #[async_trait(?Send)]
 pub(crate) trait RestoreState {
-    /// Completes `place` from the host's variables, because the node may not be installed yet.
+    /// Completes the node's location from the host's variables, because the node may not be
+    /// installed yet.
     fn apply_inventory(&self, place: &mut NodeLocation, vars: &Vars);
 
     /// Returns whether `server` runs a member of the store.
@@ -90,8 +91,8 @@ pub(crate) trait RestoreState {
     /// Returns the short hashes of the tokens that decrypt the bootstrap data in `snapshot`.
     fn bootstrap_keys<'a>(&self, snapshot: &'a SnapshotView) -> &'a [String];
 
-    /// Chooses the cluster's current token from the one in the servers' files and the one that is
-    /// `known` on the control node, which is the inventory's if `is_in_inventory`.
+    /// Chooses the cluster's current token from the one in the servers' files and the one on the
+    /// control node, which is the inventory's if `is_in_inventory`.
     fn current_token(
         &self,
         on_servers: Option<Token>,

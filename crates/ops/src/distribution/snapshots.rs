@@ -12,7 +12,7 @@ pub(crate) trait Snapshots {
     fn check_s3_endpoint(&self, endpoint: &str) -> Result<(), String>;
 
     /// Returns the directory with the metadata of verified snapshots. `root` is the directory that
-    /// acts as `/` on a lab host.
+    /// acts as `/` on a lab host (a host simulated on the control node).
     fn snapshot_metadata_dir(&self, place: &NodeLocation, root: &str) -> String;
 
     /// Returns the changes that save a snapshot whose name starts with `base`. They delete no other

@@ -1,8 +1,9 @@
 //! Restores a whole cluster from a snapshot, or recovers it after it has lost its quorum.
 //!
 //! Everything that can be checked is checked while the cluster still runs. Then every server is
-//! fenced and stopped, one is reset, and the others join it. The state of a restore is stored on the
-//! servers, so an interrupted one can be [resumed](resume) or [rolled back](rollback).
+//! fenced and stopped, one is reset, and the others join it. A fence is a marker file on the server
+//! that, while closed, keeps its node from starting with old data. The state of a restore is stored
+//! on the servers, so an interrupted one can be [resumed](resume) or [rolled back](rollback).
 
 pub(crate) mod check;
 pub(crate) mod execution;

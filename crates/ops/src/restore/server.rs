@@ -215,7 +215,7 @@ impl RestoreServer {
         ]
     }
 
-    /// Writes the fence.
+    /// Writes `fence` as JSON to the given path below the data directory.
     pub(crate) async fn fence(&mut self, fence: &Fence, at: &str) -> Result<(), Failure> {
         let text = serde_json::to_vec_pretty(fence)
             .map_err(|error| Failure::new(ExitCode::Error, error.to_string()))?;

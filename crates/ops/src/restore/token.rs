@@ -37,7 +37,8 @@ fn read(path: &Path) -> Option<Token> {
     Token::parse(&files::read_private(path).ok()??).ok()
 }
 
-/// Returns the known token, all tokens on the control node, and those on the servers.
+/// Returns the configured or stored token, all other tokens on the control node, and those on the
+/// servers.
 async fn candidates(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
@@ -103,7 +104,7 @@ pub(super) async fn for_snapshot(
         .hint("nothing was stopped or changed"))
 }
 
-/// Returns the token that the servers have now, or else the known one.
+/// Returns the token that the servers have now, or else the configured or stored one.
 pub(super) async fn current(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,

@@ -133,7 +133,7 @@ fn select_snapshot(
     })
 }
 
-/// Downloads the chosen snapshot to the new file `here`.
+/// Downloads `chosen` to the new file `local_path`.
 async fn download(
     stores: &mut SnapshotStores,
     chosen: &StoredSnapshot,

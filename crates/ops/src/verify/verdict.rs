@@ -1,4 +1,4 @@
-//! Judges a drill: whether writes were lost, and whether the members hold the same data.
+//! Evaluates a drill: whether writes were lost, and whether the members hold the same data.
 
 use k3sup_rs_cluster::drill;
 use k3sup_rs_cluster::drill::{DrillFailureKind, DrillRow};

@@ -87,8 +87,8 @@ impl Run<'_> {
         }
     }
 
-    /// Ensures that the run includes every host to which `step` is delegated from the hosts at the
-    /// indices `places`. A playbook may delegate to any host.
+    /// Ensures that the run includes every host to which `step` is delegated from the hosts at
+    /// `host_indices`. A playbook may delegate to any host.
     pub(crate) fn add_delegate_hosts(
         &mut self,
         step: &TaskStep,

@@ -51,7 +51,8 @@ impl RunningTask {
 }
 
 impl Run<'_> {
-    /// Runs `program` independently on each host of `wave`.
+    /// Runs `program` independently on each host of `wave`, the indices of the hosts in the current
+    /// `serial` batch.
     pub(crate) async fn run_free_strategy(
         &mut self,
         playing: &mut PlayState<'_>,

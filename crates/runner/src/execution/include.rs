@@ -76,8 +76,8 @@ impl Run<'_> {
         }
     }
 
-    /// Returns the includes of the host at index `place` with their loop variables, and the
-    /// outcomes of the remaining items.
+    /// Returns the includes of the host at `host_index` with their loop variables, and the outcomes
+    /// of the remaining items.
     #[expect(clippy::type_complexity, reason = "the two lists have a single caller")]
     fn requested_includes(
         &self,

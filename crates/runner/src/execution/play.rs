@@ -1,4 +1,5 @@
-//! Executes a play: waves of hosts, tasks in lockstep, and handlers at the end.
+//! Executes a play: waves of hosts, tasks in lockstep, and handlers at the end. A wave is one
+//! `serial` batch, passed around as host indices.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

@@ -72,7 +72,7 @@ impl Run<'_> {
         Ok(names.into_iter().filter(inside).map(str::to_owned).collect())
     }
 
-    /// Builds a play's variables for the hosts at the indices `places`.
+    /// Builds a play's variables for the hosts at `host_indices`.
     pub(crate) fn play_vars(
         &self,
         play: &Play,

@@ -8,7 +8,7 @@ use super::play::PlayState;
 use crate::{Options, Run};
 
 impl Run<'_> {
-    /// Returns whether `step` or its template mentions the variable `word`.
+    /// Returns whether `step` or its template mentions `variable`.
     pub(crate) fn mentions(&self, step: &TaskStep, variable: &str) -> bool {
         let is_mentioned_in = |text: &str| text.contains(variable);
         let task = &step.task;

@@ -120,7 +120,7 @@ impl Run<'_> {
         });
     }
 
-    /// Stores a task's facts on the host at index `place`, or on the hosts to which the task was
+    /// Stores a task's facts on the host at `host_index`, or on the hosts to which the task was
     /// delegated.
     fn store_facts(&mut self, step: &TaskStep, host_index: usize, finished: &[FinishedItem]) {
         let delegates = step.inherited.delegate_facts.as_ref();
@@ -156,7 +156,7 @@ impl Run<'_> {
         }
     }
 
-    /// Records that the hosts at the indices `places` failed at `step`.
+    /// Records that the hosts at `host_indices` failed at `step`.
     pub(crate) fn fail(
         &mut self,
         program: &PlayProgram,

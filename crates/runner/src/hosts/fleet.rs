@@ -79,7 +79,7 @@ impl Fleet {
         Ok(self.select_among(pattern, false)?.into_iter().map(str::to_owned).collect())
     }
 
-    /// Like `select`, but borrows the names. If `all_may_miss` is set, any unknown name matches no
+    /// Like `select`, but borrows the names. If `allow_unknown` is set, any unknown name matches no
     /// hosts instead of being an error.
     pub(crate) fn select_among(
         &self,

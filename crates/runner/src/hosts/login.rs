@@ -13,7 +13,7 @@ use crate::Run;
 use crate::variables::vars::PlayVars;
 
 impl Run<'_> {
-    /// Switches the hosts at the indices `places` to the connection settings of `play`.
+    /// Switches the hosts at `host_indices` to the connection settings of `play`.
     pub(crate) fn log_in_for_play(&mut self, play: &Play, vars: &PlayVars, host_indices: &[usize]) {
         let scope = self.scope(vars);
         for &host_index in host_indices {
@@ -23,8 +23,8 @@ impl Run<'_> {
         }
     }
 
-    /// Switches the hosts at the indices `places` to the connection settings of `step`, unless it
-    /// runs elsewhere.
+    /// Switches the hosts at `host_indices` to the connection settings of `step`, unless it runs
+    /// elsewhere.
     pub(crate) fn log_in_for_task(
         &mut self,
         step: &TaskStep,

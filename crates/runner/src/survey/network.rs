@@ -196,8 +196,8 @@ fn listener(endpoint: ProbeEndpoint) -> Read {
     Read::Listener { address: endpoint.address, port: endpoint.port }
 }
 
-/// Returns the state of each of `doors`: the result of opening it, or that it is in use. Endpoints
-/// without a listener are omitted.
+/// Returns the state of each of `endpoints`: the result of opening it, or that it is in use.
+/// Endpoints without a listener are omitted.
 fn answers(
     results: &SurveyResults,
     reads: &[Read],

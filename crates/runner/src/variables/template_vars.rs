@@ -29,8 +29,8 @@ pub(crate) fn template(path: &Path, dest: Option<&Json>, managed: Option<&str>) 
     about.into_iter().chain(managed.map(|var| ("ansible_managed".to_owned(), var))).collect()
 }
 
-/// Expands the `strftime` codes in `words` with the file's date, and replaces `{file}`, `{host}`
-/// and `{uid}` with template variables.
+/// Expands the `strftime` codes in `format_string` with the file's date, and replaces `{file}`,
+/// `{host}` and `{uid}` with template variables.
 fn expand_managed(format_string: &str, changed: SystemTime) -> String {
     let mut text = String::new();
     if DateTime::<Local>::from(changed).format(format_string).write_to(&mut text).is_err() {

@@ -101,8 +101,8 @@ impl VarScope<'_> {
             .with(Arc::clone(&self.run))
     }
 
-    /// Returns the variables of `step` on `host`. `made` holds the facts that earlier loop items
-    /// set, and `item` the current item's variables.
+    /// Returns the variables of `step` on `host`. `item_facts` holds the facts that earlier loop
+    /// items set, and `item` the current item's variables.
     pub(crate) fn step(
         &self,
         host: &HostRun,

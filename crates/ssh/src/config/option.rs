@@ -61,8 +61,8 @@ pub enum Proxy {
 }
 
 impl Options {
-    /// Sets the option `keyword` (in lower case) unless it is already set. `place` is its location,
-    /// for error messages.
+    /// Sets the option `keyword` (in lower case) unless it is already set. `location` is its file
+    /// and line, for error messages.
     pub fn set(
         &mut self,
         location: &str,

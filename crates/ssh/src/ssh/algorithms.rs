@@ -43,7 +43,7 @@ pub(super) const KEY_EXCHANGES: [kex::Name; 14] = [
     kex::EXTENSION_OPENSSH_STRICT_KEX_AS_CLIENT,
 ];
 
-/// Orders the host key algorithms with the `known` types first, so that a server with several keys
+/// Orders the host key algorithms with the recorded types first, so that a server with several keys
 /// presents one that can be verified.
 pub(super) fn order(known: &[Algorithm]) -> Vec<Algorithm> {
     let is_known = |algorithm: &Algorithm| {

@@ -68,7 +68,7 @@ impl HostKeyIdentity {
         }
     }
 
-    /// Runs `question` on a thread that may block on file I/O.
+    /// Runs `operation` on a thread that may block on file I/O.
     async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> Result<T, RemoteError> + Send + 'static,

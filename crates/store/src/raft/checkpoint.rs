@@ -131,7 +131,7 @@ impl OpenedCheckpoint {
     }
 }
 
-/// Returns the output of `work`, or `None` if `progress` does not change for `stall`.
+/// Returns the output of `future`, or `None` if `progress` does not change for `stall`.
 async fn unless_stalled<W: Future>(
     work: W,
     stall: Duration,
@@ -322,7 +322,8 @@ fn fill(state: &State, mark: &CheckpointMark, cluster: ClusterId, import: Import
     true
 }
 
-/// Splits records into transactions of bounded size. The last transaction carries the mark.
+/// Splits records into transactions of bounded size. The last transaction carries the mark (the
+/// applied index, its term and the cluster ID), which makes the checkpoint complete.
 struct BatchSplitter<R> {
     records: R,
     /// Whether the first transaction clears the checkpoint.

@@ -97,7 +97,7 @@ pub struct Observers {
     pub traffic: Option<Arc<dyn Traffic>>,
 }
 
-/// Runs `work` and reports its duration to the observer, if any.
+/// Runs `operation` and reports its duration to the observer, if any.
 pub(crate) fn observed<T>(observer: Option<&Observer>, work: impl FnOnce() -> T) -> T {
     let started = Instant::now();
     let result = work();

@@ -24,7 +24,7 @@ pub(crate) struct LeaderContact {
 }
 
 impl LeaderContact {
-    /// Creates a tracker that considers a leader lost after `patience` without contact.
+    /// Creates a tracker that considers a leader lost after `timeout` without contact.
     pub(crate) fn new(timeout: Duration) -> Self {
         Self { last: Mutex::new(None), timeout, resumed: Notify::new() }
     }

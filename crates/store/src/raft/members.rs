@@ -294,8 +294,8 @@ impl RaftShared {
         Err(ConsensusError::Timeout)
     }
 
-    /// Chooses the transfer target for attempt `turn`. Reachable voters are tried in order of log
-    /// progress, with slow responders last.
+    /// Chooses the transfer target for attempt `attempt`. Reachable voters are tried in order of
+    /// log progress, with slow responders last.
     async fn transfer_target(
         &self,
         status: &RaftStatus,

@@ -80,7 +80,7 @@ impl RaftNode {
             observer: options.observers.wal_sync.clone(),
             ..WalOptions::default()
         };
-        // The claim on the log also covers the checkpoint. Read both in parallel, so that sled does
+        // The lock on the log also covers the checkpoint. Read both in parallel, so that sled does
         // not reuse the memory from reading the log, which it would have to fill with 20 MiB of
         // zeros.
         let claimed = Wal::claim(&options.dir.join("wal"))?;

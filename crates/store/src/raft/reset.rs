@@ -157,9 +157,10 @@ fn replay(state: &State, index: u64, bytes: bytes::Bytes) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes the data of member `own` of a new cluster into `dir`, which must be empty or missing. The
-/// data is `loaded` with its members replaced by `members` and with `changes` applied; apart from
-/// the vote, it is identical for all members. Returns the revision once the data is durable.
+/// Writes the data of member `local_id` of a new cluster into `dir`, which must be empty or
+/// missing. The data is `loaded` with its members replaced by `members` and with `changes` applied;
+/// apart from the vote, it is identical for all members. Returns the revision once the data is
+/// durable.
 ///
 /// # Errors
 /// Fails if the data cannot be written or a change is rejected.

@@ -70,7 +70,7 @@ fn proposal_result(result: WriteResult<TypeConfig>) -> ProposalResult {
     Ok((written.log_id.index, written.log_id.leader_id.term, outcome))
 }
 
-/// Runs `work` on successive batches of the items in `waiting`.
+/// Runs `submit` on successive batches of the items in `queue`.
 async fn in_rounds<T, F: Future<Output = ()>>(
     mut waiting: mpsc::UnboundedReceiver<T>,
     work: impl Fn(Vec<T>) -> F,

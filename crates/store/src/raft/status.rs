@@ -1,4 +1,10 @@
-//! Converts openraft's metrics into [`RaftStatus`] and maintains the roster of peers.
+//! Converts openraft's metrics into [`RaftStatus`], tracks leader liveness and maintains the roster
+//! of peers.
+//!
+//! A leader is reported only while there is recent contact with it or, on the leader itself, with a
+//! quorum. This module also disables elections once the member is removed or superseded. A member
+//! is superseded when a peer reports that a restore or reset has replaced its cluster with a new
+//! one, which makes the member's data stale.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +30,8 @@ const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 type Metrics = openraft::RaftMetrics<TypeConfig>;
 
-/// Follows openraft's metrics until it stops.
+/// Publishes the status whenever openraft's metrics, the leader contact or the member's standing in
+/// the cluster changes, until openraft stops.
 pub(crate) async fn follow(shared: Arc<RaftShared>) {
     let mut metrics = shared.raft.metrics();
     let mut removed = shared.links.context.removed.subscribe();
@@ -54,7 +61,8 @@ pub(crate) async fn follow(shared: Arc<RaftShared>) {
     }
 }
 
-/// Updates the status and the roster from `metrics`.
+/// Updates the status and the roster from `metrics`, and disables elections if this member is
+/// removed or superseded.
 fn publish(shared: &RaftShared, metrics: &Metrics) -> RaftStatus {
     let mut status = status_of(metrics);
     status.leader = leader(&shared.contact, metrics).filter(|_| status.failed.is_none());
@@ -90,7 +98,8 @@ pub(crate) async fn wait_for_membership(shared: &RaftShared, log_id: LogId) {
     refresh_status(shared);
 }
 
-/// Returns the leader if it is still alive. openraft reports the last elected leader regardless.
+/// Returns the leader if it is still alive; openraft reports the last elected leader regardless. On
+/// the leader itself, this also records the latest contact with a quorum.
 fn leader(contact: &LeaderContact, metrics: &Metrics) -> Option<MemberId> {
     let (leader, term) = (metrics.current_leader?, metrics.current_term);
     if leader == metrics.id {

@@ -185,7 +185,7 @@ pub(super) fn get(key: &Bytes) -> pb::RangeRequest {
     pb::RangeRequest { key: key.clone(), ..Default::default() }
 }
 
-/// Returns the first key-value pair read by the operation at index `at` of a transaction.
+/// Returns the first key-value pair read by the operation at `index` of a transaction.
 pub(super) fn first_read(response: &pb::TxnResponse, at: usize) -> Option<&KeyValue> {
     match response.responses.get(at)?.response.as_ref()? {
         pb::response_op::Response::ResponseRange(range) => range.kvs.first(),

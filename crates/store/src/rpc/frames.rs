@@ -42,7 +42,7 @@ impl FrameScanner {
         self.have == 0 && self.skip == 0
     }
 
-    /// Consumes the next bytes and calls `each` for every complete header.
+    /// Consumes the next bytes and calls `on_header` for every complete header.
     pub(super) fn feed(&mut self, mut bytes: &[u8], mut each: impl FnMut(FrameHeader)) {
         while !bytes.is_empty() {
             if self.skip > 0 {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::frames::{FLAG_LOWEST, FrameHeader, kind};
 
-/// The number of excess pings that are tolerated.
+/// The number of strikes (pings that arrive too soon after the previous one) that are tolerated.
 const STRIKES_MAX: u32 = 2;
 /// The minimum interval between pings when no call is active.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2 * 60 * 60);

@@ -214,7 +214,7 @@ pub struct Txn {
 pub enum AlarmKind {
     /// The quota is exhausted, so writes that grow the store are rejected.
     NoSpace,
-    /// Members disagree: every request is refused.
+    /// Members disagree, so all changes to keys and leases are rejected.
     Corrupt,
 }
 

@@ -69,8 +69,8 @@ pub fn plan(
     Ok(plan)
 }
 
-/// Returns whether the attributes `now`, as shown by lsattr(1), already match what chattr(1) would
-/// set for `wanted`.
+/// Returns whether the attributes `current`, as shown by lsattr(1), already match what chattr(1)
+/// would set for `wanted`.
 fn attributes_match(current: &str, wanted: &str) -> bool {
     let (operator, letters) = match wanted.split_at_checked(1) {
         Some((operator @ ("+" | "-" | "="), letters)) => (operator, letters),

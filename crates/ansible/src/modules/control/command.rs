@@ -266,8 +266,8 @@ fn text_of(value: Option<&Json>) -> String {
     value.map(plain_text).unwrap_or_default()
 }
 
-/// Adds a program's output and exit status to the result under Ansible's keys. With `whole`,
-/// trailing newlines are kept.
+/// Adds a program's output and exit status to the result under Ansible's keys. With
+/// `keep_newlines`, trailing newlines are kept.
 fn set_exit_result(result: &mut Map<String, Json>, done: &[ChangeResult], keep_newlines: bool) {
     let output = done.iter().find_map(|done| match done {
         ChangeResult::Output(output) => Some(output),

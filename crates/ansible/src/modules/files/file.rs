@@ -341,7 +341,8 @@ fn plan_hard_link(
     Ok(())
 }
 
-/// Plans the requested access and modification times. For `touch`, they default to now.
+/// Plans the requested access and modification times. For `touch`, they default to the current
+/// time, which is encoded as 0.
 fn times(
     plan: &mut ModulePlan,
     args: &Args,

@@ -207,7 +207,7 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     Ok(plan)
 }
 
-/// Returns the files in `found` whose content matches `pattern`.
+/// Returns the files in `candidates` whose content matches `pattern`.
 fn containing<'a>(
     world: &HostState,
     found: &[(&'a str, &'a PathFacts)],
@@ -274,8 +274,8 @@ impl FindCriteria {
     }
 }
 
-/// Parses an integer with an optional suffix from `units`, whose multipliers are in `each`: `-3d`
-/// as seconds, `10m` as bytes.
+/// Parses an integer with an optional suffix from `units`, whose factors are in `multipliers`:
+/// `-3d` as seconds, `10m` as bytes.
 fn parse_with_unit(text: &str, units: &str, each: &[i64]) -> Result<i64, PlanError> {
     let text = text.trim().to_lowercase();
     let unit = text.chars().last().and_then(|last| units.find(last));

@@ -224,7 +224,7 @@ fn value_of<'a>(line: &'a str, option: &str, inactive: bool) -> Option<IniOption
     Some(IniOptionLine { value: value.trim_start_matches(blank), commented: commented.is_some() })
 }
 
-/// Sets `option` to `values` in the section lines `own`.
+/// Sets `option` to `values` in `section_lines`. Returns a message that describes the edit.
 fn set(
     section_lines: &mut Vec<String>,
     args: &Args,

@@ -128,7 +128,8 @@ impl LineMatcher {
     }
 }
 
-/// Returns the index of the last line that satisfies `is`, or of the first if `first` is set.
+/// Returns the index of the last line that satisfies `predicate`, or of the first if `first` is
+/// set.
 fn find(
     lines: &[String],
     first: bool,

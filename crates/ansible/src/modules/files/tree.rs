@@ -65,7 +65,7 @@ impl TreeSource {
         }
     }
 
-    /// Retains only the paths for which `keeps` returns true.
+    /// Retains only the paths for which `predicate` returns true.
     pub(crate) fn retain(&mut self, keeps: impl Fn(&str) -> bool) {
         self.directories.retain(|(path, _)| keeps(path));
         self.files.retain(|file| keeps(&file.path));
@@ -109,7 +109,7 @@ impl HostState {
     }
 }
 
-/// Plans the changes that make `dest` match `source`. Paths that `spared` selects are never
+/// Plans the changes that make `dest` match `source`. Paths that `is_protected` selects are never
 /// removed.
 pub(crate) fn plan(
     input: &ModuleInput,

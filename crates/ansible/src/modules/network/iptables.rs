@@ -149,7 +149,7 @@ impl IptablesRule {
         self
     }
 
-    /// Appends a match module if it is `needed` and not already named.
+    /// Appends a match module if it is `needed` and not already in `explicit_modules`.
     fn module(&mut self, named: &[String], name: &str, needed: bool) -> &mut Self {
         if needed && !named.iter().any(|known| known == name) {
             self.0.extend(["-m".to_owned(), name.to_owned()]);

@@ -174,8 +174,8 @@ fn plan(input: &ModuleInput, world: &HostState) -> Result<ModulePlan, PlanError>
     Ok(plan)
 }
 
-/// Returns `text` with the line for `place` set to `wanted`, or removed. Swap has no mount point
-/// and is matched by its source.
+/// Returns `text` with the line for `mount_point` set to `wanted`, or removed. Swap has no mount
+/// point and is matched by its source.
 fn edit_fstab(
     text: &str,
     src: &str,

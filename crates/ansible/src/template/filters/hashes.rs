@@ -18,7 +18,7 @@ const NAMESPACE: &str = "361E6D51-FAEC-444A-9079-341386DA8E2E";
 const CRYPT_ALPHABET: &[u8; 64] =
     b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-/// The default number of rounds, which is omitted from a password hash.
+/// The number of rounds that a password hash implies when it has no `rounds=` field.
 const ROUNDS: u32 = 5_000;
 
 /// The default bcrypt cost.

@@ -38,7 +38,7 @@ fn of_arguments(arguments: &Value) -> Result<Value, Error> {
     Ok(from_json(&Json::Object(installed::of_arguments(&text_of(arguments)?))))
 }
 
-/// Returns the `wanted` settings that differ from the host's settings in `there`.
+/// Returns the `wanted` settings that differ from the host's `current` settings.
 fn changes(wanted: &Value, current: &Value) -> Result<Value, Error> {
     let current: installed::Settings = serde_json::from_value(to_json(current)?)
         .map_err(|_| invalid("the host's settings are not lists of strings"))?;

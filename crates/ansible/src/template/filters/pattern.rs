@@ -75,7 +75,8 @@ fn matches(value: &Value, args: &mut FilterArgs, kind: Option<&str>) -> Result<b
     })
 }
 
-/// Replaces up to `most` matches (all if 0) and returns the text and the number of replacements.
+/// Replaces up to `max_count` matches (all if 0) and returns the text and the number of
+/// replacements.
 fn replace(
     pattern: &Pattern,
     text: &str,

@@ -77,8 +77,8 @@ pub struct ListenError {
 }
 
 impl Balancer {
-    /// Listens on each forward's address and forwards to the servers of `pool`, probing their
-    /// health with `ask`. The pool is shared, so all forwards fail over together.
+    /// Listens on each forward's address and forwards to the servers of `pool`, checking their
+    /// health with `probe`. The pool is shared, so all forwards fail over together.
     ///
     /// # Errors
     /// Fails if a port is in use.

@@ -13,8 +13,8 @@ use super::source::{ConfigOrigin, ConfigValues, SourcedValue};
 /// Reads `path` and `path.d/*.yaml`. If `required` is set, the file or a drop-in must exist;
 /// otherwise a missing file yields no values.
 ///
-/// Returns all findings at once, each with file and line: unknown keys, unsupported K3s keys, and
-/// values of the wrong type.
+/// Returns all diagnostics at once, each with file and line: unknown keys, unsupported K3s keys,
+/// and values of the wrong type.
 pub fn read(
     path: &Path,
     command: NodeCommand,

@@ -32,7 +32,7 @@ pub use source::ConfigValues;
 #[doc(hidden)]
 pub use crate::compat::node_config::*;
 
-/// An invalid configuration, with all findings.
+/// An invalid configuration, with all error messages.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .0.join("\n"))]
 pub struct ConfigError(pub Vec<String>);

@@ -140,8 +140,8 @@ impl SnapshotConfig {
 }
 
 impl S3Config {
-    /// Reads the S3 settings. `kept` is the local retention, if set; as in K3s, it also applies to
-    /// S3 unless that has its own.
+    /// Reads the S3 settings. `local_retention`, if set, also applies to S3 unless S3 has its own
+    /// retention, as in K3s.
     fn read(reader: &mut ConfigValueReader<'_>, local_retention: Option<usize>) -> Self {
         let default = Self::default();
         let text = |reader: &ConfigValueReader<'_>, name: &str, or: &str| {

@@ -2,7 +2,7 @@
 //! receives from a member, and what a cluster migrated from etcd or K3s starts from.
 //!
 //! `schema` defines the contents of each bucket (etcd 3.5, `server/storage/schema`), `write` and
-//! `load` convert the state to a file and back, and `tell` summarizes a file. An extra bucket,
+//! `load` convert the state to a file and back, and `summary` summarizes a file. An extra bucket,
 //! which etcd ignores, holds data that etcd has no place for. The page format is handled by
 //! `store::bolt`.
 

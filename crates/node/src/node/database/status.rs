@@ -1,5 +1,5 @@
 //! Computes the output of `etcdutl snapshot status` as etcd does
-//! (`etcdutl/snapshot/v3_snapshot.go`, `DatabaseStatus`).
+//! (`etcdutl/snapshot/v3_snapshot.go`, `Status`).
 
 use std::fs::File;
 

@@ -181,7 +181,7 @@ fn encryptor(key: &BundleCryptoKey) -> Result<Encryptor, BundleError> {
 }
 
 /// Decrypts a bundle and returns its manifest. If the snapshot's hash matches the manifest, the
-/// snapshot is written with mode 0600 to the new file that `place` returns.
+/// snapshot is written with mode 0600 to the new file that `destination` returns.
 ///
 /// # Errors
 /// On failure, no new file is left behind.

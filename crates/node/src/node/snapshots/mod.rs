@@ -1,7 +1,7 @@
 //! A server's snapshots: saving, inspection, retention and deletion.
 //!
 //! [`inspect`] examines files, including those of another distribution, without a running node.
-//! [`manager`] takes and prunes snapshots, [`mod@s3`] stores copies, `copies` uploads them,
+//! [`manager`] takes and prunes snapshots, [`mod@s3`] stores copies, `uploads` uploads them,
 //! `schedule` triggers scheduled snapshots, and [`api`] exposes the operations through the
 //! supervisor.
 
@@ -29,8 +29,8 @@ pub use crate::compat::node_snapshots::*;
 /// The maximum size of a snapshot's metadata file, in bytes.
 const METADATA_BYTES_MAX: u64 = 64 * 1024;
 
-/// Reads the recorded metadata of a snapshot from the file `note`. Returns `None` if it is missing
-/// or unreadable.
+/// Reads the recorded metadata of a snapshot from its metadata file. Returns `None` if the file is
+/// missing or unreadable.
 pub fn read_recorded_metadata(note: &Path) -> Option<SnapshotView> {
     let mut text = Vec::new();
     std::fs::File::open(note).ok()?.take(METADATA_BYTES_MAX).read_to_end(&mut text).ok()?;

@@ -10,8 +10,8 @@ use super::manager::SnapshotManager;
 use super::s3::{Bucket, S3Error};
 
 impl SnapshotManager {
-    /// Uploads a snapshot that was just taken. `is_own` means that the bucket is the server's
-    /// configured one, which should hold all its snapshots.
+    /// Uploads a snapshot that was just taken. `is_configured_bucket` is set for the server's
+    /// configured bucket, which should hold all its snapshots.
     pub(super) async fn copy(
         &self,
         bucket: Result<Bucket, S3Error>,

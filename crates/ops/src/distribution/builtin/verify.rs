@@ -1,4 +1,5 @@
-//! The drill's workload for the built-in node: keys, written and read through the etcd API.
+//! The workload of the failover drill (`verify`) for the built-in node: marker keys, written and
+//! read through the etcd API.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

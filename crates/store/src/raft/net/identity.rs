@@ -45,7 +45,8 @@ pub struct PeerTls {
     pub identify: Option<Identify>,
 }
 
-/// The members according to the last membership entry in the local log.
+/// The members according to the last membership entry in the local log, even if that entry is not
+/// yet committed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Roster {
     pub(crate) nodes: BTreeMap<MemberId, MemberNode>,

@@ -1,4 +1,4 @@
-//! All outgoing connections, one for each peer and lane.
+//! All outgoing connections, one for each peer and lane (traffic class).
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -34,7 +34,7 @@ impl From<WatchResponse> for EncodedWatchResponse {
 }
 
 impl EncodedWatchResponse {
-    /// Converts the reply into an ordinary message.
+    /// Converts the response into an ordinary message.
     pub(crate) fn message(self) -> Result<WatchResponse, Status> {
         let mut message = self.head;
         for event in self.events {
@@ -61,7 +61,7 @@ pub(crate) fn encode(event: &Arc<SharedEvent>, prev_kv: bool) -> Bytes {
     })
 }
 
-/// A prost codec with a custom encoder for replies.
+/// A prost codec with a custom encoder for responses.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WatchCodec;
 

@@ -98,7 +98,7 @@ impl<'f> Database<'f> {
         Ok(buckets)
     }
 
-    /// Calls `give` for each key-value pair of a bucket, in order.
+    /// Calls `on_pair` for each key-value pair of a bucket, in order.
     pub fn pairs<E: From<BoltError>>(
         &mut self,
         bucket: &Bucket,

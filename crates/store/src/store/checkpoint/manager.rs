@@ -55,8 +55,8 @@ fn catch_panic<T>(what: impl FnOnce() -> Result<T, CheckpointError>) -> Result<T
 }
 
 impl BackendManager {
-    /// Opens the checkpoint in `dir` and passes its records to `each`. An unusable checkpoint is
-    /// set aside; this fails only if the directory cannot be prepared.
+    /// Opens the checkpoint in `dir` and passes its records to `on_record`. An unusable checkpoint
+    /// is set aside; this fails only if the directory cannot be prepared.
     pub(super) fn open(
         dir: &Path,
         open: Opener,

@@ -13,7 +13,7 @@
 //!
 //! [`Checkpointer`] owns a thread, so nothing here runs on the request path. Only `tree` knows that
 //! the index is sled. Suggested reading order: `digest`, `block`, `blocks`, `edit` (the changes
-//! made by a batch), `tree`, `disk`, `keeper`, `thread`.
+//! made by a batch), `tree`, `disk`, `manager`, `thread`.
 
 mod block;
 mod blocks;
@@ -118,7 +118,7 @@ impl From<std::io::Error> for CheckpointError {
 
 /// An open storage backend. Any method may fail or panic; the caller handles both.
 trait Backend: Send {
-    /// Passes all records to `each`. Returns `None` if the backend holds no complete state.
+    /// Passes all records to `on_record`. Returns `None` if the backend holds no complete state.
     fn load(
         &mut self,
         each: &mut dyn FnMut(&[u8], Bytes),

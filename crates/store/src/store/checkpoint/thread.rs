@@ -42,9 +42,9 @@ pub struct Checkpointer {
 }
 
 impl Checkpointer {
-    /// Opens or creates the checkpoint in `dir` and passes all its records (key, value) to `each`
-    /// on the calling thread. If the result is [`CheckpointLoad::Nothing`], those records must be
-    /// discarded.
+    /// Opens or creates the checkpoint in `dir` and passes all its records (key, value) to
+    /// `on_record` on the calling thread. If the result is [`CheckpointLoad::Nothing`], those
+    /// records must be discarded.
     pub fn open(
         dir: &Path,
         mut each: impl FnMut(&[u8], Bytes),
@@ -78,7 +78,7 @@ impl Checkpointer {
         self.send(Request::Defragment(done));
     }
 
-    /// Passes the size of the checkpoint to `done`.
+    /// Passes the size of the checkpoint to `on_done`.
     pub fn size(&self, done: CheckpointCallback<CheckpointSize>) {
         self.send(Request::Size(done));
     }

@@ -156,7 +156,7 @@ pub(super) fn free_replaced() {
     }
 }
 
-/// Adds an entry to the counters and passes its records to `each`.
+/// Adds an entry to the counters and passes its records to `on_record`.
 fn emit_records(entry: LoadedEntry, counted: &mut Directory, each: &mut dyn FnMut(&[u8], Bytes)) {
     let mut emit = |counted: &mut Directory, key: &[u8], value: Bytes| {
         counted.add_record(key.len() + value.len());

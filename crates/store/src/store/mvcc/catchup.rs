@@ -4,8 +4,8 @@ use super::super::types::{Event, EventKind, KeyRange, KeyValue, Revision, StoreE
 use super::{Mvcc, Version, contains};
 
 impl Mvcc {
-    /// Calls `give` with the events in `range` for each revision starting at `from`, including
-    /// revisions without matching events. Stops when `give` returns `false` or about `budget`
+    /// Calls `emit` with the events in `range` for each revision starting at `from`, including
+    /// revisions without matching events. Stops when `emit` returns `false` or about `budget`
     /// changes were visited. Returns the last revision delivered.
     pub(crate) fn events_since(
         &self,
@@ -37,7 +37,7 @@ impl Mvcc {
         Ok(self.revision)
     }
 
-    /// Calls `give` for the versions written in `from..=to`, in whole revisions, until about
+    /// Calls `emit` for the versions written in `from..=to`, in whole revisions, until about
     /// `budget` were delivered. `from` must be after the trimmed history. Returns the revision at
     /// which to continue.
     pub(crate) fn versions_since(

@@ -37,7 +37,7 @@ impl Mvcc {
     }
 
     /// Frees up to `budget` changes, except those that a reader at `floor` may need, and calls
-    /// `forgotten` for each removed version. Returns whether work remains.
+    /// `on_removed` for each removed version. Returns whether work remains.
     pub(crate) fn trim(
         &mut self,
         floor: Revision,

@@ -87,7 +87,7 @@ impl History {
         after - usize::from(is_kept)
     }
 
-    /// Removes the versions that are invisible at `floor` and later, calling `forgotten` for each.
+    /// Removes the versions that are invisible at `floor` and later, calling `on_removed` for each.
     /// Returns whether any version remains.
     pub(crate) fn trim(&mut self, floor: Revision, mut on_removed: impl FnMut(&Version)) -> bool {
         let versions = self.versions();

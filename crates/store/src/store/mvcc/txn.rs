@@ -145,7 +145,7 @@ fn check_inner_range(mvcc: &Mvcc, query: &RangeQuery) -> Result<(), StoreError> 
     }
 }
 
-/// Calls `each` for every operation in the branches taken, stopping at the first error.
+/// Calls `check_op` for every operation in the branches taken, stopping at the first error.
 fn check(
     txn: &Txn,
     path: &mut BranchPath,

@@ -63,7 +63,7 @@ impl State {
 }
 
 impl Dump {
-    /// Calls `give` for every version that survives compaction, in revision order.
+    /// Calls `visit` for every version that survives compaction, in revision order.
     pub fn versions(&self, mut visit: impl FnMut(&Version) -> io::Result<()>) -> io::Result<()> {
         let (state, generation) = (self.state.clone(), self.generation);
         let mut versions =

@@ -238,7 +238,7 @@ impl State {
         &self.hub
     }
 
-    /// Runs `then` with the latest and the compacted revision while nothing is being applied.
+    /// Runs `read` with the latest and the compacted revision while nothing is being applied.
     pub(super) fn with_revisions<R>(&self, then: impl FnOnce(Revision, Revision) -> R) -> R {
         let contents = self.contents.read();
         then(contents.mvcc.revision(), contents.mvcc.compact_revision())
@@ -300,7 +300,7 @@ impl State {
         self.auth_enabled.load(Ordering::Acquire)
     }
 
-    /// Runs `look` with a consistent view of users, roles and leases.
+    /// Runs `read` with a consistent view of users, roles and leases.
     pub fn rights<R>(&self, read: impl FnOnce(&Auth, &Leases) -> R) -> R {
         let contents = self.contents.read();
         read(&contents.auth, &contents.leases)

@@ -36,7 +36,7 @@ pub(crate) trait DiskFile: Send + Sync {
     fn size(&self) -> io::Result<u64>;
     /// Writes all of `parts`, one after the other, from `offset` on.
     fn write_at(&self, parts: &[IoSlice<'_>], offset: u64) -> io::Result<()>;
-    /// Fills `into` from `offset` on.
+    /// Fills `buffer` with the bytes that start at `offset`.
     fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<()>;
     /// Makes written data durable. The size was made durable at creation and never changes.
     fn sync(&self) -> io::Result<()>;

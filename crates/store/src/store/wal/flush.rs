@@ -216,7 +216,7 @@ fn next_group(
     Some(WriteGroup { operations, committed, last: state.queued, closing: state.closing, idle })
 }
 
-/// Passes all operations to the writer. Their callbacks are added to `dones` even if one fails.
+/// Passes all operations to the writer. Their callbacks are added to `callbacks` even if one fails.
 fn put_all(
     writer: &mut SegmentWriter,
     operations: Vec<WalOperation>,

@@ -193,13 +193,13 @@ impl RecordHeader {
         }
     }
 
-    /// Decodes the header at `place.offset` of `segment`. Returns `None` if it is invalid.
+    /// Decodes the header at `location.offset` of `segment`. Returns `None` if it is invalid.
     pub(super) fn decode(segment: &[u8], location: RecordLocation) -> Option<Self> {
         Self::decode_at(segment.get(location.offset..)?, location)
     }
 
-    /// Decodes the header at the start of `bytes`, which are located at `place`. Returns `None` if
-    /// it is invalid.
+    /// Decodes the header at the start of `bytes`, which are located at `location`. Returns `None`
+    /// if it is invalid.
     pub(super) fn decode_at(bytes: &[u8], location: RecordLocation) -> Option<Self> {
         let bytes = bytes.get(..RECORD_HEADER)?;
         if u32_at(bytes, 0)? != header_crc(location, bytes.get(4..)?) {

@@ -181,8 +181,8 @@ impl Wal {
     }
 
     /// Appends entries with contiguous indexes that follow the last one (0 in a fresh log). They
-    /// can be read at once; `done` is called when they are durable. On an error nothing is appended
-    /// and `done` is not called.
+    /// can be read at once; `on_done` is called when they are durable. On an error nothing is
+    /// appended and `on_done` is not called.
     pub fn append(&self, entries: Vec<(u64, Bytes)>, done: WalCallback) -> Result<(), WalError> {
         let mut state = self.usable()?;
         let mut expected = state.next;
@@ -202,7 +202,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Saves the vote; `done` is called when it is durable.
+    /// Saves the vote; `on_done` is called when it is durable.
     pub fn save_vote(&self, vote: Bytes, done: WalCallback) -> Result<(), WalError> {
         check_size(0, &vote)?;
         self.queue(self.usable()?, WalOperation::Vote { vote, done });
@@ -218,7 +218,7 @@ impl Wal {
     }
 
     /// Removes the entries after `last`, or all entries if it is `None`. The removal is visible
-    /// immediately; `done` is called when it is durable.
+    /// immediately; `on_done` is called when it is durable.
     pub fn truncate_after(&self, last: Option<u64>, done: WalCallback) -> Result<(), WalError> {
         let mut state = self.usable()?;
         let next = last.map_or(0, |last| last.saturating_add(1)).clamp(state.first, state.next);
@@ -245,7 +245,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Calls `done` when all earlier operations are durable.
+    /// Calls `on_done` when all earlier operations are durable.
     pub fn sync(&self, done: WalCallback) -> Result<(), WalError> {
         self.queue(self.usable()?, WalOperation::Sync { done });
         Ok(())

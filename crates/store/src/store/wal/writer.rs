@@ -173,7 +173,7 @@ impl SegmentWriter {
         offset
     }
 
-    /// Queues the scratch buffer from `from` on, after the existing pieces.
+    /// Queues the scratch buffer, starting at `from`, after the existing chunks.
     fn push_scratch(&mut self, from: usize) {
         let to = self.scratch.len();
         match self.pieces.last_mut() {
@@ -212,7 +212,7 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// Ends the segment and starts the next, with room for a record of `need` bytes.
+    /// Ends the segment and starts the next, with room for a record of `needed_bytes` bytes.
     fn rotate(&mut self, need: usize) -> io::Result<()> {
         let state = record_bytes(self.meta.encode().len());
         let least = (DATA_START + state + need + RECORD_HEADER) as u64;

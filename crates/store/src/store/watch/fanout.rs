@@ -96,7 +96,7 @@ impl Fanout {
         }
     }
 
-    /// Calls `found` for each watcher whose range contains `key`.
+    /// Calls `visit` for each watcher whose range contains `key`.
     pub(super) fn each(&self, key: &[u8], mut found: impl FnMut(WatcherSlot)) {
         for slot in self.keys.get(key).into_iter().flatten() {
             found(*slot);

@@ -48,7 +48,7 @@ pub enum S3Error {
 }
 
 impl S3Error {
-    /// Classifies an `error` from `action` on `what` in `place`.
+    /// Classifies an error from performing `action` on a bucket or object in `location`.
     pub(super) fn classify(
         action: &'static str,
         what: &str,

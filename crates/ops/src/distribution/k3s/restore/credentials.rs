@@ -128,8 +128,9 @@ impl RestoreServer {
 
     /// Makes the next start of the service succeed with the data that it has now.
     ///
-    /// A server that `joins` another one gets that URL first: with `cluster-init` and no data it would create a
-    /// second cluster if its host rebooted. Any other server is only changed if its token is wrong.
+    /// A server that joins another one gets `join_url` first: with `cluster-init` and no data it
+    /// would create a second cluster if its host rebooted. Any other server is only changed if its
+    /// token is wrong.
     pub(super) async fn configure_start(
         &mut self,
         password: &Secret,

@@ -1,5 +1,6 @@
-//! Fences a K3s server. K3s has no fencing, so the fence is a systemd drop-in with an assertion,
-//! which works for any unit, including one that K3s's installer wrote.
+//! Fences a K3s server, so that its service cannot start during a restore: a closed fence blocks
+//! the start, an open one allows it. K3s has no fencing, so the fence is a systemd drop-in with an
+//! assertion, which works for any unit, including one that K3s's installer wrote.
 
 use bytes::Bytes;
 use k3sup_rs_cluster::fence::{FENCE, Fence, FenceStage};

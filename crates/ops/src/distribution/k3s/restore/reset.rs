@@ -142,7 +142,7 @@ impl Execution<'_> {
         server.move_store(&name).await
     }
 
-    /// Saves the store that the reset replaces (`restores`) or changes in place.
+    /// Saves the store that the reset replaces (if `is_restore`) or changes in place.
     async fn save_store(
         &self,
         server: &mut RestoreServer,

@@ -1,4 +1,4 @@
-//! Writes the drill's keys as `ConfigMap`s in a namespace of their own.
+//! Writes the failure drill's keys as `ConfigMap`s in a dedicated namespace.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
