@@ -122,7 +122,7 @@ pub async fn run(args: &RunArgs, playbook: &str, purpose: Purpose) -> Result<Fin
     PlaybookRun::new(playbook, purpose).run(&args.context()).await
 }
 
-/// Runs `playbook` on `inventory`. `cached_login` caches the login between runs.
+/// Runs `playbook` on `inventory`. `cached_login` holds the login options between runs.
 #[doc(hidden)]
 pub async fn run_on(
     args: &RunArgs,

@@ -38,7 +38,7 @@ pub(super) struct SourceSettings {
 }
 
 impl SourceSettings {
-    /// Reads the settings using `look`, which returns a variable's value, or null if it is unset.
+    /// Reads the settings using `lookup`, which returns a variable's value, or null if it is unset.
     pub(super) fn from_vars(lookup: impl Fn(&str) -> Result<Json, String>) -> Result<Self, String> {
         let text = |name: &str| match lookup(name)? {
             Json::Null => Ok(None),
@@ -223,7 +223,7 @@ impl K3sSourceResolver {
 }
 
 /// Returns the K3s that an inventory pins for hosts of `architecture`, reading variables through
-/// `look`.
+/// `lookup`.
 ///
 /// # Errors
 /// Returns an error if the variables are invalid or a file does not exist.

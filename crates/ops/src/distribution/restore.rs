@@ -90,8 +90,8 @@ pub(crate) trait RestoreState {
     /// Returns the short hashes of the tokens that decrypt the bootstrap data in `snapshot`.
     fn bootstrap_keys<'a>(&self, snapshot: &'a SnapshotView) -> &'a [String];
 
-    /// Chooses the cluster's current token from the one in the servers' files and the one that is
-    /// `known` on the control node, which is the inventory's if `is_in_inventory`.
+    /// Chooses the cluster's current token from the one in the servers' files and the one on the
+    /// control node, which is the inventory's if `is_in_inventory`.
     fn current_token(
         &self,
         on_servers: Option<Token>,
