@@ -7,7 +7,7 @@ use k3sup_rs_node::node::host;
 use sd_notify::NotifyState;
 
 use super::k3s::K3sOnly;
-use super::server::{NodeArgs, gather, one};
+use super::server::{NodeArgs, gather, single_flag};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -37,10 +37,10 @@ pub struct Args {
 impl Args {
     /// Builds the configuration from the command line, the configuration file and the environment.
     pub(crate) fn config(&self) -> Result<AgentConfig, Failure> {
-        let mut given = self.node.flag_values();
-        given.push(one("lb-server-port", self.lb_server_port.as_deref()));
-        let line = ConfigValues::from_command_line(given);
-        let (values, _) = gather(NodeCommand::Agent, line, self.node.config.as_deref())?;
+        let mut flags = self.node.flag_values();
+        flags.push(single_flag("lb-server-port", self.lb_server_port.as_deref()));
+        let command_line = ConfigValues::from_command_line(flags);
+        let (values, _) = gather(NodeCommand::Agent, command_line, self.node.config.as_deref())?;
         let registered = is_registered(&AgentConfig::data_dir(&values));
         Ok(AgentConfig::from_values(&values, registered)?)
     }
@@ -49,9 +49,9 @@ impl Args {
 /// Runs an agent until it receives a stop signal.
 pub async fn run(args: Args) -> Result<(), Failure> {
     host::harden();
-    host::spare_memory();
+    host::reduce_memory_usage();
     let config = args.config()?;
-    host::log(config.node.debug, config.node.log.as_deref())?;
+    host::init_logging(config.node.debug, config.node.log.as_deref())?;
     let mut signals = host::StopSignals::new()?;
     let agent = tokio::select! {
         started = Agent::start(config) => started?,

@@ -5,11 +5,13 @@ use std::path::Path;
 use k3sup_rs_core::error::Failure;
 
 #[doc(hidden)]
+pub use crate::compat::cli_bundle::*;
+#[doc(hidden)]
 pub use crate::ops::bundle::{fetch, refresh};
 use crate::ops::cluster_state;
 
 /// Returns the commands to suggest once the cluster `name` is up.
-pub fn how_to_reach(inventory_file: &Path, name: &str) -> Result<String, Failure> {
+pub fn usage_hint(inventory_file: &Path, name: &str) -> Result<String, Failure> {
     let env = cluster_state::directory(name)?.join("etcdctl.env");
     let env = env.to_string_lossy();
     let inventory = inventory_file.to_string_lossy();

@@ -38,10 +38,12 @@ pub fn run(args: &Args) -> Result<(), Failure> {
 /// (`k3sup-rs-snapshot-save.1`) for packaging.
 pub fn man(args: &ManArgs) -> Result<(), Failure> {
     if let Some(directory) = &args.directory {
-        let made = std::fs::create_dir_all(directory);
-        return made.and_then(|()| clap_mangen::generate_to(Cli::command(), directory)).map_err(
-            |error| Failure::new(ExitCode::Error, format!("{}: {error}", directory.display())),
-        );
+        let create_result = std::fs::create_dir_all(directory);
+        return create_result
+            .and_then(|()| clap_mangen::generate_to(Cli::command(), directory))
+            .map_err(|error| {
+                Failure::new(ExitCode::Error, format!("{}: {error}", directory.display()))
+            });
     }
     let mut page = Vec::new();
     let command = Cli::command();

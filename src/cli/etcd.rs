@@ -36,15 +36,15 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         return Err(Failure::new(ExitCode::BadInput, message));
     }
     host::harden();
-    host::spare_memory();
+    host::reduce_memory_usage();
     let values = source::gather(&args.flags, std::env::vars())?;
     let config = Config::new(&values)?;
-    log::set_up(&config.log)?;
+    log::init_logging(&config.log)?;
     for warning in &values.warnings {
         tracing::warn!("{warning}");
     }
     tracing::info!(
-        version = k3sup_rs_core::version::own(),
+        version = k3sup_rs_core::version::current_version(),
         api = ETCD_API_VERSION,
         "starting a member"
     );
@@ -55,7 +55,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         () = signals.wait() => return Ok(()),
     };
     let outcome = tokio::select! {
-        outcome = work(&server) => outcome,
+        outcome = serve(&server) => outcome,
         () = signals.wait() => Ok(()),
     };
     host::notify(&[NotifyState::Stopping]);
@@ -63,9 +63,9 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     outcome
 }
 
-async fn work(server: &Server) -> Result<(), Failure> {
+async fn serve(server: &Server) -> Result<(), Failure> {
     server.ready().await?;
-    host::ready();
+    host::notify_ready();
     Err(server.ended().await)
 }
 
@@ -73,7 +73,7 @@ async fn work(server: &Server) -> Result<(), Failure> {
 fn version() -> String {
     format!(
         "etcd Version: {ETCD_API_VERSION}\nk3sup-rs Version: {}\n",
-        k3sup_rs_core::version::own()
+        k3sup_rs_core::version::current_version()
     )
 }
 

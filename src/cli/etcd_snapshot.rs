@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use k3sup_rs_cluster::snapshots::schedule::duration;
+use k3sup_rs_cluster::snapshots::schedule::parse_duration;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::config::S3Config;
@@ -156,7 +156,7 @@ struct S3Flags {
     #[arg(long, visible_alias = "etcd-s3-folder", value_name = "NAME")]
     s3_folder: Option<String>,
     /// Timeout for each S3 operation
-    #[arg(long, visible_alias = "etcd-s3-timeout", value_name = "TIME", value_parser = duration)]
+    #[arg(long, visible_alias = "etcd-s3-timeout", value_name = "TIME", value_parser = parse_duration)]
     s3_timeout: Option<Duration>,
 }
 
@@ -165,15 +165,15 @@ impl S3Flags {
     fn config(&self) -> Option<S3Config> {
         let bucket = self.s3_bucket.clone()?;
         let default = S3Config::default();
-        let sent = |secret: &Option<Secret>| WireSecret(secret.clone().unwrap_or_default());
+        let to_wire = |secret: &Option<Secret>| WireSecret(secret.clone().unwrap_or_default());
         Some(S3Config {
             endpoint: self.s3_endpoint.clone().unwrap_or(default.endpoint),
             endpoint_ca: self.s3_endpoint_ca.clone().unwrap_or_default(),
             skip_ssl_verify: self.s3_skip_ssl_verify,
             insecure: self.s3_insecure,
             access_key: self.s3_access_key.clone().unwrap_or_default(),
-            secret_key: sent(&self.s3_secret_key),
-            session_token: sent(&self.s3_session_token),
+            secret_key: to_wire(&self.s3_secret_key),
+            session_token: to_wire(&self.s3_session_token),
             bucket,
             bucket_lookup_type: self
                 .s3_bucket_lookup_type
@@ -231,24 +231,24 @@ pub async fn run(args: Args) -> Result<(), Failure> {
             ..common.request(SnapshotOperation::Prune)
         },
     };
-    let answer = common.send(&request).await?;
+    let response = common.send(&request).await?;
     let parse_error = |error: serde_json::Error| {
         Failure::new(ExitCode::Error, format!("cannot parse the server's response: {error}"))
     };
     if let Command::Ls { output, .. } = &args.command {
-        return list(&serde_json::from_value(answer).map_err(parse_error)?, output);
+        return list(&serde_json::from_value(response).map_err(parse_error)?, output);
     }
-    let answer: SnapshotApiResponse = serde_json::from_value(answer).map_err(parse_error)?;
-    for name in &answer.created {
+    let response: SnapshotApiResponse = serde_json::from_value(response).map_err(parse_error)?;
+    for name in &response.created {
         output::line(&format!("Snapshot {name} saved."))?;
     }
-    for name in &answer.deleted {
+    for name in &response.deleted {
         output::line(&format!("Snapshot {name} deleted."))?;
     }
-    if answer.problems.is_empty() {
+    if response.problems.is_empty() {
         return Ok(());
     }
-    Err(Failure::new(ExitCode::Error, answer.problems.join("\n")))
+    Err(Failure::new(ExitCode::Error, response.problems.join("\n")))
 }
 
 fn list(list: &SnapshotList, format: &str) -> Result<(), Failure> {

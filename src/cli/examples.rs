@@ -24,28 +24,30 @@ fn pages() -> Vec<PathBuf> {
 /// Extracts the command from a line such as `$ k3sup-rs up -i lab.yaml | tail    # what it does`.
 fn command(line: &str) -> Option<Vec<String>> {
     let line = line.trim_start().trim_start_matches("$ ").trim_start_matches("sudo ");
-    let typed = line.starts_with("k3sup-rs ").then_some(line)?;
+    let command_line = line.starts_with("k3sup-rs ").then_some(line)?;
     // Drop trailing shell syntax and comments.
     let ends = ["  ", " #", " | ", " > ", " && ", " < ", " &"];
-    let end = ends.iter().filter_map(|end| typed.find(end)).min().unwrap_or(typed.len());
-    let typed = typed.get(..end)?.trim_end_matches(';').trim_end();
+    let end =
+        ends.iter().filter_map(|end| command_line.find(end)).min().unwrap_or(command_line.len());
+    let command_line = command_line.get(..end)?.trim_end_matches(';').trim_end();
     // Skip commands that are abbreviated or continue on the next line.
-    (!typed.contains('…') && !typed.ends_with('\\'))
-        .then(|| shell_words::split(typed).ok())
+    (!command_line.contains('…') && !command_line.ends_with('\\'))
+        .then(|| shell_words::split(command_line).ok())
         .flatten()
 }
 
 /// Returns the parse error for a command line, if any.
-fn parse_error(words: &[String]) -> Option<String> {
-    let error = Cli::try_parse_from(words).err()?;
-    let shown = [ErrorKind::DisplayHelp, ErrorKind::DisplayVersion].contains(&error.kind());
-    (!shown).then(|| error.to_string())
+fn parse_error(arguments: &[String]) -> Option<String> {
+    let error = Cli::try_parse_from(arguments).err()?;
+    let is_help_or_version =
+        [ErrorKind::DisplayHelp, ErrorKind::DisplayVersion].contains(&error.kind());
+    (!is_help_or_version).then(|| error.to_string())
 }
 
 #[test]
 fn commands_in_the_docs_parse() {
     let mut count = 0;
-    let mut wrong = Vec::new();
+    let mut errors = Vec::new();
     for page in pages() {
         let text = fs::read_to_string(&page).unwrap();
         let mut fenced = false;
@@ -56,32 +58,33 @@ fn commands_in_the_docs_parse() {
             if !fenced && !line.starts_with("    ") {
                 continue;
             }
-            let Some(words) = command(line) else { continue };
+            let Some(arguments) = command(line) else { continue };
             count += 1;
-            if let Some(why) = parse_error(&words) {
-                wrong.push(format!("{}:{}: {line}\n{why}", page.display(), number + 1));
+            if let Some(error) = parse_error(&arguments) {
+                errors.push(format!("{}:{}: {line}\n{error}", page.display(), number + 1));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
     assert!(count > 50, "only {count} found");
 }
 
 #[test]
 fn examples_in_the_help_parse() {
-    fn check_examples(command: &mut clap::Command, wrong: &mut Vec<String>) {
+    fn check_examples(command: &mut clap::Command, errors: &mut Vec<String>) {
         let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
         for line in help.lines() {
-            if let Some(why) = super::examples::command(line).and_then(|words| parse_error(&words))
+            if let Some(error) =
+                super::examples::command(line).and_then(|arguments| parse_error(&arguments))
             {
-                wrong.push(format!("{}: {line}\n{why}", command.get_name()));
+                errors.push(format!("{}: {line}\n{error}", command.get_name()));
             }
         }
-        command.get_subcommands_mut().for_each(|command| check_examples(command, wrong));
+        command.get_subcommands_mut().for_each(|command| check_examples(command, errors));
     }
-    let mut wrong = Vec::new();
-    check_examples(&mut Cli::command(), &mut wrong);
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    let mut errors = Vec::new();
+    check_examples(&mut Cli::command(), &mut errors);
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
 }
 
 #[test]
@@ -89,20 +92,20 @@ fn links_in_the_docs_resolve() {
     let link = regex::Regex::new(r"\]\(([^)#:]*)(?:#([^)]*))?\)").unwrap();
     for page in pages() {
         let text = fs::read_to_string(&page).unwrap();
-        for found in link.captures_iter(&text) {
-            let path = found.get(1).unwrap().as_str();
+        for captures in link.captures_iter(&text) {
+            let path = captures.get(1).unwrap().as_str();
             let target =
                 if path.is_empty() { page.clone() } else { page.parent().unwrap().join(path) };
-            assert!(target.exists(), "{}: {}", page.display(), found.get(0).unwrap().as_str());
-            let Some(anchor) = found.get(2) else { continue };
+            assert!(target.exists(), "{}: {}", page.display(), captures.get(0).unwrap().as_str());
+            let Some(anchor) = captures.get(2) else { continue };
             let titles = fs::read_to_string(&target).unwrap();
             let titles = titles.lines().filter(|line| line.starts_with('#'));
             // Derive anchors as common Markdown renderers do.
             let mut anchors = titles.map(|title| {
                 let title = title.trim_start_matches('#').trim().to_lowercase();
-                let kept =
+                let anchor_chars =
                     title.chars().filter(|char| char.is_alphanumeric() || " -_".contains(*char));
-                kept.collect::<String>().replace(' ', "-")
+                anchor_chars.collect::<String>().replace(' ', "-")
             });
             assert!(
                 anchors.any(|title| title == anchor.as_str()),

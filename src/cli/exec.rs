@@ -15,7 +15,7 @@ use crate::report::exec_results::{self, ExecHostResult};
 use crate::report::style::Style;
 
 /// The name of the task whose message carries a host's full result.
-const ANSWER: &str = "answer";
+const RESULT_TASK: &str = "answer";
 
 /// Arguments of `exec`.
 #[derive(Debug, clap::Args)]
@@ -79,17 +79,17 @@ impl Args {
         let mut task = self.task()?;
         let name = self.module.clone().unwrap_or_else(|| self.command.join(" "));
         task.extend([
-            ("name".to_owned(), no_template(&name).into()),
+            ("name".to_owned(), escape_jinja(&name).into()),
             ("register".to_owned(), "said".into()),
             ("ignore_errors".to_owned(), true.into()),
         ]);
-        let answer = json!({
-            "name": ANSWER,
+        let result_task = json!({
+            "name": RESULT_TASK,
             "debug": { "msg": "{{ said | to_json }}" },
             "check_mode": false,
         });
         let mut play = json!({
-            "name": "exec", "hosts": self.pattern, "gather_facts": false, "tasks": [task, answer],
+            "name": "exec", "hosts": self.pattern, "gather_facts": false, "tasks": [task, result_task],
         });
         if self.becomes
             && let Some(play) = play.as_object_mut()
@@ -101,10 +101,10 @@ impl Args {
 }
 
 /// Breaks up Jinja delimiters so that a task name is not treated as a template.
-fn no_template(text: &str) -> String {
-    ["{{", "{%", "{#"].iter().fold(text.to_owned(), |text, begin| {
-        let apart: Vec<String> = begin.chars().map(String::from).collect();
-        text.replace(begin, &apart.join(" "))
+fn escape_jinja(text: &str) -> String {
+    ["{{", "{%", "{#"].iter().fold(text.to_owned(), |text, delimiter| {
+        let characters: Vec<String> = delimiter.chars().map(String::from).collect();
+        text.replace(delimiter, &characters.join(" "))
     })
 }
 
@@ -116,7 +116,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     let run = PlaybookRun::ad_hoc("exec", text).on(context.read_inventory(ValidationLevel::Hosts)?);
     let inventory = run.with_listener(events.clone()).run(&context).await?.inventory;
     let mut results: Vec<ExecHostResult> = events.lock().iter().filter_map(answer).collect();
-    results.sort_by_key(|answer| inventory.hosts.iter().position(|host| host.name == answer.host));
+    results.sort_by_key(|result| inventory.hosts.iter().position(|host| host.name == result.host));
     match args.run.output {
         Format::Json => output::json(&results)?,
         Format::Text if !results.is_empty() => {
@@ -125,13 +125,13 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         }
         Format::Text => {}
     }
-    let of = |code| results.iter().filter(move |answer| answer.code() == code);
-    for (code, what) in
+    let with_code = |code| results.iter().filter(move |result| result.code() == code);
+    for (code, description) in
         [(ExitCode::HostFailed, "failed on"), (ExitCode::Unreachable, "cannot reach")]
     {
-        let hosts: Vec<&str> = of(code).map(|answer| answer.host.as_str()).collect();
+        let hosts: Vec<&str> = with_code(code).map(|result| result.host.as_str()).collect();
         if !hosts.is_empty() {
-            return Err(Failure::new(code, format!("{what} {}", hosts.join(", "))));
+            return Err(Failure::new(code, format!("{description} {}", hosts.join(", "))));
         }
     }
     Ok(())
@@ -144,7 +144,7 @@ fn answer(event: &Event) -> Option<ExecHostResult> {
     if result.status == Status::Unreachable {
         return Some(ExecHostResult::unreachable(&result.host, message));
     }
-    if result.task != ANSWER {
+    if result.task != RESULT_TASK {
         return None;
     }
     let value = serde_json::from_str(message).unwrap_or_else(|_| json!({ "msg": message }));
@@ -180,6 +180,6 @@ mod tests {
             json!({ "file": { "path": "/x" } })
         );
         assert!(Line::try_parse_from(["exec", "web"]).is_err(), "nothing to run");
-        assert_eq!(no_template("a {{.B}} {% c"), "a { {.B}} { % c");
+        assert_eq!(escape_jinja("a {{.B}} {% c"), "a { {.B}} { % c");
     }
 }

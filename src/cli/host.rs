@@ -38,13 +38,13 @@ fn input() -> impl tokio::io::AsyncRead + Unpin {
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
                 read => read,
             };
-            let ended = matches!(read, Ok(0) | Err(_));
+            let is_finished = matches!(read, Ok(0) | Err(_));
             let read = read.map(|length| {
                 chunk.truncate(length);
                 Bytes::from(chunk)
             });
             // A dropped receiver means that the executor has finished.
-            if sender.blocking_send(read).is_err() || ended {
+            if sender.blocking_send(read).is_err() || is_finished {
                 return;
             }
         }

@@ -36,8 +36,8 @@ impl InventoryArgs {
     }
 
     /// Reads the inventory, validates it to `level` and prints its warnings to standard error.
-    pub fn read(&self, need: ValidationLevel) -> Result<Inventory, Failure> {
-        let inventory = read(&self.inventory, &self.extra_vars, &self.vault, None, need)?;
+    pub fn read(&self, level: ValidationLevel) -> Result<Inventory, Failure> {
+        let inventory = read(&self.inventory, &self.extra_vars, &self.vault, None, level)?;
         if inventory.built_in {
             let path = self.inventory.join(",");
             output::error(&format!("note: {path} does not exist; using the built-in inventory"));
@@ -55,9 +55,9 @@ pub fn read(
     extra_vars: &[String],
     vault: &VaultArgs,
     playbook_dir: Option<&Path>,
-    need: ValidationLevel,
+    level: ValidationLevel,
 ) -> Result<Inventory, Failure> {
-    inventory_source::read(sources, extra_vars, vault.vault()?, playbook_dir, need)
+    inventory_source::read(sources, extra_vars, vault.vault()?, playbook_dir, level)
 }
 
 /// Arguments of `inventory`.
@@ -140,11 +140,11 @@ fn list(inventory: &Inventory, pattern: &str, format: Format) -> Result<(), Fail
 
 fn host(inventory: &Inventory, name: &str, format: Format) -> Result<(), Failure> {
     let Some(host) = inventory.host(name) else {
-        let known: Vec<&str> = inventory.hosts.iter().map(|host| host.name.as_str()).collect();
+        let host_names: Vec<&str> = inventory.hosts.iter().map(|host| host.name.as_str()).collect();
         let failure = Failure::new(ExitCode::BadInput, format!("there is no host `{name}`"));
-        return Err(match k3sup_rs_core::yaml::did_you_mean(name, known.iter().copied()) {
-            Some(near) => failure.hint(format!("did you mean `{near}`?")),
-            None => failure.hint(format!("known hosts: {}", known.join(", "))),
+        return Err(match k3sup_rs_core::yaml::did_you_mean(name, host_names.iter().copied()) {
+            Some(suggestion) => failure.hint(format!("did you mean `{suggestion}`?")),
+            None => failure.hint(format!("known hosts: {}", host_names.join(", "))),
         });
     };
     if format == Format::Json {

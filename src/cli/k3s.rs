@@ -28,14 +28,14 @@ impl Args for K3sOnly {
 
 impl FromArgMatches for K3sOnly {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let given = K3S_ONLY.iter().filter(|name| matches.contains_id(name));
-        let refused: Vec<String> = given
+        let passed_flags = K3S_ONLY.iter().filter(|name| matches.contains_id(name));
+        let errors: Vec<String> = passed_flags
             .map(|name| format!("--{name} is a K3s flag that this node does not have"))
             .collect();
-        if refused.is_empty() {
+        if errors.is_empty() {
             return Ok(Self);
         }
-        Err(clap::Error::raw(ErrorKind::UnknownArgument, refused.join("\n")))
+        Err(clap::Error::raw(ErrorKind::UnknownArgument, errors.join("\n")))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

@@ -7,9 +7,11 @@ use k3sup_rs_core::error::Failure;
 
 use super::output::{self, Format};
 use super::target::Target;
+#[doc(hidden)]
+pub use crate::compat::cli_kubeconfig::*;
 use crate::ops::kubeconfig::{self, KubeconfigRequest};
 #[doc(hidden)]
-pub use crate::ops::kubeconfig::{fetch, keep, text_of};
+pub use crate::ops::kubeconfig::{fetch, save_to_state_dir, to_yaml};
 
 /// Arguments of `kubeconfig`.
 #[derive(Debug, clap::Args)]
@@ -47,7 +49,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     let request = KubeconfigRequest { context_name: args.context, server: args.server };
     let config = kubeconfig::get(&args.target.context(Format::Text), &request).await?;
     if args.print {
-        return output::write_all(text_of(&config.document)?.as_bytes());
+        return output::write_all(to_yaml(&config.document)?.as_bytes());
     }
     let path = config.merge(args.file, args.switch)?;
     let name = config.context_name;

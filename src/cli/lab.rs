@@ -67,32 +67,32 @@ pub async fn daemon(args: DaemonArgs) -> Result<(), Failure> {
 pub fn run(command: &Command) -> Result<(), Failure> {
     match command {
         Command::Ls { output } => list(*output),
-        Command::Stop(selection) => each(selection, "stopped", hosts::stop),
+        Command::Stop(selection) => for_each_host(selection, "stopped", hosts::stop),
         Command::Start(selection) => {
-            each(selection, "started", |host| lab::ensure(host).map(|_| ()))
+            for_each_host(selection, "started", |host| lab::ensure_running(host).map(|_| ()))
         }
-        Command::Kill(selection) => each(selection, "killed", hosts::kill),
+        Command::Kill(selection) => for_each_host(selection, "killed", hosts::kill),
         Command::Rm { hosts: selection, yes } => {
-            let chosen = select_hosts(selection)?;
+            let selected = select_hosts(selection)?;
             let names: Vec<_> =
-                chosen.iter().map(|host| format!("{}/{}", host.lab, host.name)).collect();
+                selected.iter().map(|host| format!("{}/{}", host.lab, host.name)).collect();
             let question = format!("Remove {} with all data?", names.join(", "));
-            if !chosen.is_empty() {
+            if !selected.is_empty() {
                 super::prompt::confirm(&question, *yes)?;
             }
-            each(selection, "removed", hosts::remove)
+            for_each_host(selection, "removed", hosts::remove)
         }
     }
 }
 
-fn each(
+fn for_each_host(
     selection: &Hosts,
-    done: &str,
+    status: &str,
     action: impl Fn(&LabHost) -> Result<(), LabError>,
 ) -> Result<(), Failure> {
     for host in select_hosts(selection)? {
         action(&host).map_err(|error| failure(&error))?;
-        output::line(&format!("{}/{} {done}", host.lab, host.name))?;
+        output::line(&format!("{}/{} {status}", host.lab, host.name))?;
     }
     Ok(())
 }
@@ -100,34 +100,38 @@ fn each(
 /// Returns the selected hosts. Fails rather than guessing if there are several labs and none is
 /// named.
 fn select_hosts(selection: &Hosts) -> Result<Vec<LabHost>, Failure> {
-    let all: Vec<LabHost> = hosts::list().into_iter().map(|view| view.host).collect();
-    let mut labs: Vec<&str> = all.iter().map(|host| host.lab.as_str()).collect();
+    let all_hosts: Vec<LabHost> = hosts::list().into_iter().map(|view| view.host).collect();
+    let mut labs: Vec<&str> = all_hosts.iter().map(|host| host.lab.as_str()).collect();
     labs.dedup();
     let lab = match (&selection.lab, labs.as_slice()) {
         (Some(lab), _) if labs.contains(&lab.as_str()) => lab.clone(),
-        (Some(lab), _) => return Err(unknown(&format!("there is no lab {lab}"), &labs)),
+        (Some(lab), _) => return Err(selection_error(&format!("there is no lab {lab}"), &labs)),
         (None, [only]) => (*only).to_owned(),
         (None, []) => return Ok(Vec::new()),
-        (None, _) => return Err(unknown("there are several labs: name one with --lab", &labs)),
+        (None, _) => {
+            return Err(selection_error("there are several labs: name one with --lab", &labs));
+        }
     };
-    let of_lab: Vec<LabHost> = all.iter().filter(|host| host.lab == lab).cloned().collect();
+    let lab_hosts: Vec<LabHost> =
+        all_hosts.iter().filter(|host| host.lab == lab).cloned().collect();
     if selection.names.is_empty() {
-        return Ok(of_lab);
+        return Ok(lab_hosts);
     }
     let find = |name: &String| {
-        let found = of_lab.iter().find(|host| host.name == *name).cloned();
-        let names: Vec<&str> = of_lab.iter().map(|host| host.name.as_str()).collect();
-        found.ok_or_else(|| unknown(&format!("lab {lab} has no host {name}"), &names))
+        let matching_host = lab_hosts.iter().find(|host| host.name == *name).cloned();
+        let names: Vec<&str> = lab_hosts.iter().map(|host| host.name.as_str()).collect();
+        matching_host
+            .ok_or_else(|| selection_error(&format!("lab {lab} has no host {name}"), &names))
     };
     selection.names.iter().map(find).collect()
 }
 
-fn unknown(message: &str, known: &[&str]) -> Failure {
+fn selection_error(message: &str, available: &[&str]) -> Failure {
     let failure = Failure::new(ExitCode::BadInput, message);
-    if known.is_empty() {
+    if available.is_empty() {
         return failure.hint("create one with `k3sup-rs up -i inventories/lab.yaml`");
     }
-    failure.hint(format!("available: {}", known.join(", ")))
+    failure.hint(format!("available: {}", available.join(", ")))
 }
 
 fn list(format: Format) -> Result<(), Failure> {

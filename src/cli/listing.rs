@@ -31,7 +31,7 @@ pub struct Listing {
 }
 
 impl Listing {
-    pub(super) fn is_wanted(self) -> bool {
+    pub(super) fn is_requested(self) -> bool {
         self.syntax_check || self.list_hosts || self.list_tasks || self.list_tags
     }
 
@@ -74,8 +74,8 @@ impl Listing {
             );
         }
         if self.list_tags {
-            let all = tasks.iter().flat_map(|task| task.tags.iter().cloned()).collect();
-            lines.push(format!("      TASK {}", format_tags(&all)));
+            let all_tags = tasks.iter().flat_map(|task| task.tags.iter().cloned()).collect();
+            lines.push(format!("      TASK {}", format_tags(&all_tags)));
         }
         lines
     }

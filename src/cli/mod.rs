@@ -81,7 +81,7 @@ Exit codes: 0 ok, 1 error, 2 host failed, 4 unreachable, 5 bad input, 6 refused 
 
 /// Provision and run highly available clusters over SSH.
 #[derive(Debug, Parser)]
-#[command(name = "k3sup-rs", version = k3sup_rs_core::version::own(), about, after_help = AFTER_HELP, propagate_version = true)]
+#[command(name = "k3sup-rs", version = k3sup_rs_core::version::current_version(), about, after_help = AFTER_HELP, propagate_version = true)]
 pub struct Cli {
     /// The command to run.
     #[command(subcommand)]
@@ -200,7 +200,7 @@ pub fn main() -> u8 {
     };
     match parse(arguments) {
         Ok(cli) => report_result(run(cli.command)),
-        Err(error) => usage(&error),
+        Err(error) => report_usage_error(&error),
     }
 }
 
@@ -219,10 +219,10 @@ pub fn executor() -> u8 {
         Host(host::Args),
     }
     // Prevents the marker from being optimized out of the binary.
-    std::hint::black_box(&k3sup_rs_cluster::protocol::MARK);
+    std::hint::black_box(&k3sup_rs_cluster::protocol::PROTOCOL_FINGERPRINT);
     match Executor::try_parse() {
         Ok(Executor::Host(args)) => report_result(block_on(host::run(args))),
-        Err(error) => usage(&error),
+        Err(error) => report_usage_error(&error),
     }
 }
 
@@ -245,8 +245,8 @@ fn arguments() -> Vec<std::ffi::OsString> {
     let mut arguments: Vec<_> = std::env::args_os().collect();
     let name = arguments.first().and_then(|program| Path::new(program).file_name());
     let known = [("etcd", "etcd"), ("etcdctl", "etcdctl"), ("etcdutl", "etcdctl")];
-    let found = known.into_iter().find(|(known, _)| name.is_some_and(|name| name == *known));
-    if let Some((_, command)) = found {
+    let alias = known.into_iter().find(|(known, _)| name.is_some_and(|name| name == *known));
+    if let Some((_, command)) = alias {
         arguments.insert(1, command.into());
     }
     arguments
@@ -254,7 +254,7 @@ fn arguments() -> Vec<std::ffi::OsString> {
 
 /// Prints a clap error and returns the exit code: success for help and version output, bad input
 /// otherwise.
-fn usage(error: &clap::Error) -> u8 {
+fn report_usage_error(error: &clap::Error) -> u8 {
     // Ignore a closed pipe while printing help.
     let _ = error.print();
     if error.use_stderr() { ExitCode::BadInput as u8 } else { ExitCode::Ok as u8 }

@@ -54,7 +54,7 @@ impl Observer for Terminal {
         let quiet = self.quiet || start.is_validation;
         let verbosity = start.options.verbosity;
         let detail = Detail { diff: start.options.diff, verbosity, style };
-        let look = if start.is_ad_hoc {
+        let output_level = if start.is_ad_hoc {
             Verbosity::Warnings
         } else if start.purpose == Purpose::Own || verbosity > 0 {
             // Authors of playbooks expect the output of `ansible-playbook`.
@@ -63,7 +63,7 @@ impl Observer for Terminal {
             Verbosity::Short { width: output::size().map(|(columns, _)| columns), quiet }
         };
         let live = std::io::stderr().is_terminal() && !quiet;
-        Box::new(TextSink::new(std::io::stdout(), &look, detail, live).with_heartbeat())
+        Box::new(TextSink::new(std::io::stdout(), &output_level, detail, live).with_heartbeat())
     }
 
     fn restore_event(&self, event: &RestoreEvent<'_>) -> Result<(), Failure> {
@@ -79,7 +79,7 @@ impl Observer for Terminal {
     }
 
     fn watch_interrupts(&self, interrupted: Arc<AtomicBool>) -> BoxFuture<'static, ()> {
-        Box::pin(interrupts(interrupted))
+        Box::pin(handle_interrupts(interrupted))
     }
 
     fn confirm(&self, question: &str) -> Result<(), Failure> {
@@ -101,7 +101,7 @@ impl Observer for Terminal {
 
 /// Handles Ctrl-C and SIGTERM. The first signal lets the current step finish and starts no new one.
 /// The second exits the process.
-async fn interrupts(interrupted: Arc<AtomicBool>) {
+async fn handle_interrupts(interrupted: Arc<AtomicBool>) {
     loop {
         k3sup_rs_node::node::host::stop_signal().await;
         if interrupted.swap(true, Ordering::Relaxed) {

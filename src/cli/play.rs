@@ -73,7 +73,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     {
         args.run.inventory.clone_from(inventory);
     }
-    if args.listing.is_wanted() {
+    if args.listing.is_requested() {
         return args.listing.show(&args.run, &args.playbook, &name);
     }
     PlaybookRun::new(&name, Purpose::Own).run_to_success(&args.run.context()).await.map(drop)
@@ -81,12 +81,15 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
 
 /// Splits a playbook's path into its directory and file name.
 fn split_playbook_path(path: &Path) -> Result<(PathBuf, String), Failure> {
-    let bad = |why: &str| Failure::new(ExitCode::BadInput, format!("{}: {why}", path.display()));
+    let bad_input =
+        |reason: &str| Failure::new(ExitCode::BadInput, format!("{}: {reason}", path.display()));
     if !path.is_file() {
-        return Err(bad("no such file"));
+        return Err(bad_input("no such file"));
     }
-    let name =
-        path.file_name().and_then(|name| name.to_str()).ok_or_else(|| bad("invalid file name"))?;
+    let name = path
+        .file_name()
+        .and_then(|name| name.to_str())
+        .ok_or_else(|| bad_input("invalid file name"))?;
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     Ok((directory.unwrap_or(Path::new(".")).to_owned(), name.to_owned()))
 }

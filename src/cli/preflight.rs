@@ -65,21 +65,21 @@ pub async fn run(args: Args) -> Result<(), Failure> {
                 report::checks::lines(&findings)
             };
             output::line(&text)?;
-            let wrong = report::checks::wrong(&findings, style);
-            if !wrong.is_empty() {
-                output::line(&format!("\n{wrong}"))?;
+            let problems = report::checks::problems(&findings, style);
+            if !problems.is_empty() {
+                output::line(&format!("\n{problems}"))?;
             }
         }
     }
-    let stopping: Vec<&Finding> =
+    let blocking: Vec<&Finding> =
         findings.iter().filter(|finding| finding.stops(args.force)).collect();
-    if stopping.is_empty() {
+    if blocking.is_empty() {
         return Ok(());
     }
-    let message = format!("{} would stop `up`", report::checks::count(stopping.len(), "finding"));
-    let mut failure = Failure::new(exit_code(&stopping), message)
+    let message = format!("{} would stop `up`", report::checks::count(blocking.len(), "finding"));
+    let mut failure = Failure::new(exit_code(&blocking), message)
         .hint("nothing was changed on any host; fix the problems above and check again");
-    if stopping.iter().all(|finding| finding.forceable) {
+    if blocking.iter().all(|finding| finding.forceable) {
         failure = failure.hint("use `up --force` to continue anyway");
     }
     Err(failure)

@@ -47,10 +47,10 @@ impl Passwords {
     /// Prompts for the requested passwords. Without a terminal, reads one line of standard input
     /// for each, the SSH password first.
     pub fn ask(self) -> Result<LoginOptions, Failure> {
-        let password = self.ask_pass.then(|| secret("SSH password")).transpose()?;
+        let password = self.ask_pass.then(|| read_secret("SSH password")).transpose()?;
         let mut become_password =
-            self.ask_become_pass.then(|| secret("become password")).transpose()?;
-        if become_password.as_ref().is_some_and(|typed| typed.expose().is_empty()) {
+            self.ask_become_pass.then(|| read_secret("become password")).transpose()?;
+        if become_password.as_ref().is_some_and(|input| input.expose().is_empty()) {
             become_password.clone_from(&password);
         }
         Ok(LoginOptions {
@@ -62,15 +62,15 @@ impl Passwords {
     }
 }
 
-fn secret(what: &str) -> Result<Secret, Failure> {
+fn read_secret(label: &str) -> Result<Secret, Failure> {
     if std::io::stdin().is_terminal() {
-        let typed = dialoguer::Password::new().with_prompt(what).allow_empty_password(true);
-        return typed.interact().map(Secret::new).map_err(|error| {
-            Failure::new(ExitCode::Error, format!("cannot prompt for the {what}: {error}"))
+        let input = dialoguer::Password::new().with_prompt(label).allow_empty_password(true);
+        return input.interact().map(Secret::new).map_err(|error| {
+            Failure::new(ExitCode::Error, format!("cannot prompt for the {label}: {error}"))
         });
     }
     line(&mut std::io::stdin().lock()).map(Secret::new).ok_or_else(|| {
-        Failure::new(ExitCode::BadInput, format!("no {what} on standard input")).hint(
+        Failure::new(ExitCode::BadInput, format!("no {label} on standard input")).hint(
             "run the command in a terminal, or supply one line of standard input per password",
         )
     })
@@ -78,22 +78,22 @@ fn secret(what: &str) -> Result<Secret, Failure> {
 
 /// Prompts for a non-empty secret, with confirmation if `confirm_entry` is set. Without a terminal,
 /// reads a line of standard input.
-pub fn new_secret(what: &str, twice: bool) -> Result<Secret, Failure> {
-    let given = if twice && std::io::stdin().is_terminal() {
-        let again = format!("{what}, again");
-        let typed = dialoguer::Password::new()
-            .with_prompt(what)
-            .with_confirmation(again, "the entries do not match");
-        typed.interact().map(Secret::new).map_err(|error| {
-            Failure::new(ExitCode::Error, format!("cannot prompt for the {what}: {error}"))
+pub fn new_secret(label: &str, confirm_entry: bool) -> Result<Secret, Failure> {
+    let password = if confirm_entry && std::io::stdin().is_terminal() {
+        let confirmation_prompt = format!("{label}, again");
+        let input = dialoguer::Password::new()
+            .with_prompt(label)
+            .with_confirmation(confirmation_prompt, "the entries do not match");
+        input.interact().map(Secret::new).map_err(|error| {
+            Failure::new(ExitCode::Error, format!("cannot prompt for the {label}: {error}"))
         })?
     } else {
-        secret(what)?
+        read_secret(label)?
     };
-    if given.is_empty() {
-        return Err(Failure::new(ExitCode::BadInput, format!("the {what} is empty")));
+    if password.is_empty() {
+        return Err(Failure::new(ExitCode::BadInput, format!("the {label} is empty")));
     }
-    Ok(given)
+    Ok(password)
 }
 
 /// Reads one line byte by byte, leaving the remaining input for other readers.
@@ -115,7 +115,7 @@ fn passphrase(key: &Path) -> Option<Secret> {
         return None;
     }
     let question = format!("passphrase for {}", key.display());
-    let typed = dialoguer::Password::new().with_prompt(question).allow_empty_password(true);
-    let typed = with_progress_hidden(|| typed.interact().ok());
-    typed.filter(|typed| !typed.is_empty()).map(Secret::new)
+    let input = dialoguer::Password::new().with_prompt(question).allow_empty_password(true);
+    let input = with_progress_hidden(|| input.interact().ok());
+    input.filter(|input| !input.is_empty()).map(Secret::new)
 }

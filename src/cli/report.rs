@@ -37,10 +37,10 @@ pub struct Args {
 pub async fn run(args: Args) -> Result<(), Failure> {
     let context = args.target.context(Format::Text);
     let inventory = context.inventory()?;
-    let reach = context.connector(&inventory)?;
-    let view = server::find_active(&inventory, &reach).await?.view;
+    let connector = context.connector(&inventory)?;
+    let view = server::find_active(&inventory, &connector).await?.view;
     let nodes = inventory.hosts.iter().filter(|host| host.role() != Some(Role::LoadBalancer));
-    let listing = certificate::list_on(&inventory, &reach, nodes).await;
+    let listing = certificate::list_on(&inventory, &connector, nodes).await;
     let balancers = inventory.load_balancers().map(|host| {
         let address = match host.connection() {
             Connection::Ssh(ssh) => ssh.address.clone(),

@@ -23,6 +23,6 @@ pub struct Args {
 /// Asks for confirmation, then uninstalls the nodes.
 pub async fn run(args: Args) -> Result<(), Failure> {
     reset(&args.run.context()).await?;
-    let now = "The hosts have been reset. To create the cluster again:";
-    playbook::print_next_step(&args.run, now, "up")
+    let message = "The hosts have been reset. To create the cluster again:";
+    playbook::print_next_step(&args.run, message, "up")
 }

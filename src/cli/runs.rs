@@ -79,22 +79,22 @@ fn table(records: &[RunRecord], now_unix_s: u64) -> String {
     let mut table =
         output::table(["RUN", "BEGAN", "AGE", "TOOK", "CLUSTER", "WHAT", "BY", "RESULT"]);
     for record in records {
-        let took = record.last_unix_ms.saturating_sub(record.began_unix_ms);
+        let duration_ms = record.last_unix_ms.saturating_sub(record.began_unix_ms);
         table.add_row([
             record.beginning.id.clone(),
             time(record.began_unix_ms),
             output::age(now_unix_s.saturating_sub(record.began_unix_ms / 1000)),
-            format!("{}.{}s", took / 1000, took % 1000 / 100),
-            dash(&record.beginning.cluster),
-            dash(&record.beginning.what),
-            dash(&record.beginning.by),
+            format!("{}.{}s", duration_ms / 1000, duration_ms % 1000 / 100),
+            or_dash(&record.beginning.cluster),
+            or_dash(&record.beginning.what),
+            or_dash(&record.beginning.by),
             result(record),
         ]);
     }
     output::render(&mut table)
 }
 
-fn dash(text: &str) -> String {
+fn or_dash(text: &str) -> String {
     if text.is_empty() { "-".to_owned() } else { text.to_owned() }
 }
 
@@ -112,48 +112,48 @@ fn result(record: &RunRecord) -> String {
 }
 
 fn show(args: &Show) -> Result<(), Failure> {
-    let Some(story) = journal::read(&args.run)? else {
+    let Some(history) = journal::read(&args.run)? else {
         let message = format!("there is no run `{}`, or the prefix is ambiguous", args.run);
         return Err(Failure::new(ExitCode::BadInput, message).hint("k3sup-rs runs ls"));
     };
     match args.output {
-        Format::Json => output::json(&story),
-        Format::Text => output::line(&text(&story)),
+        Format::Json => output::json(&history),
+        Format::Text => output::line(&text(&history)),
     }
 }
 
-fn text(story: &RunHistory) -> String {
-    let RunRecord { beginning, began_unix_ms, last_unix_ms, .. } = &story.record;
+fn text(history: &RunHistory) -> String {
+    let RunRecord { beginning, began_unix_ms, last_unix_ms, .. } = &history.record;
     let mut output_lines = vec![
         format!("run        {}", beginning.id),
-        format!("what       {}", dash(&beginning.what)),
-        format!("cluster    {}", dash(&beginning.cluster)),
-        format!("inventory  {}", dash(&beginning.inventory)),
-        format!("by         {}", dash(&beginning.by)),
-        format!("version    {}", dash(&beginning.version)),
+        format!("what       {}", or_dash(&beginning.what)),
+        format!("cluster    {}", or_dash(&beginning.cluster)),
+        format!("inventory  {}", or_dash(&beginning.inventory)),
+        format!("by         {}", or_dash(&beginning.by)),
+        format!("version    {}", or_dash(&beginning.version)),
         format!("began      {}", time(*began_unix_ms)),
         format!("last event {}", time(*last_unix_ms)),
-        format!("result     {}", result(&story.record)),
+        format!("result     {}", result(&history.record)),
     ];
     let style = Style { colour: output::supports_colour(&std::io::stdout()) };
     let detail = Detail { diff: true, verbosity: 1, style };
-    for (at, event) in &story.events {
+    for (timestamp, event) in &history.events {
         let event_lines = lines(event, detail);
-        let clock = clock(*at);
+        let clock = clock(*timestamp);
         output_lines.extend(event_lines.into_iter().map(|line| match line.as_str() {
             "" => line,
             _ => format!("{clock}  {line}"),
         }));
     }
-    if story.record.damaged > 0 {
+    if history.record.damaged > 0 {
         output_lines
-            .push(format!("\n{} lines of the journal cannot be read", story.record.damaged));
+            .push(format!("\n{} lines of the journal cannot be read", history.record.damaged));
     }
-    if story.record.outcome == RunStatus::Died {
+    if history.record.outcome == RunStatus::Died {
         output_lines.push(format!(
             "\nThe run ended unexpectedly. Run it again to resume: k3sup-rs {} -i {}",
-            dash(&beginning.what),
-            dash(&beginning.inventory)
+            or_dash(&beginning.what),
+            or_dash(&beginning.inventory)
         ));
     }
     output_lines.join("\n")
@@ -162,12 +162,15 @@ fn text(story: &RunHistory) -> String {
 /// Formats a timestamp like `2026-11-21T10:45:00Z`.
 fn time(unix_ms: u64) -> String {
     let time = UNIX_EPOCH.checked_add(Duration::from_millis(unix_ms));
-    time.map_or_else(|| "?".to_owned(), |at| humantime::format_rfc3339_seconds(at).to_string())
+    time.map_or_else(
+        || "?".to_owned(),
+        |timestamp| humantime::format_rfc3339_seconds(timestamp).to_string(),
+    )
 }
 
 /// Formats a UTC time of day like `10:45:00.123`.
 fn clock(unix_ms: u64) -> String {
     let time = UNIX_EPOCH.checked_add(Duration::from_millis(unix_ms));
-    let text = time.map(|at| humantime::format_rfc3339_millis(at).to_string());
+    let text = time.map(|timestamp| humantime::format_rfc3339_millis(timestamp).to_string());
     text.and_then(|text| text.get(11..23).map(str::to_owned)).unwrap_or_default()
 }

@@ -143,12 +143,12 @@ pub struct NodeArgs {
 pub(crate) type CommandLineFlag<'a> = (&'static str, Vec<&'a str>);
 
 /// Returns the entry for a flag with at most one value.
-pub(crate) fn one<'a>(name: &'static str, value: Option<&'a str>) -> CommandLineFlag<'a> {
+pub(crate) fn single_flag<'a>(name: &'static str, value: Option<&'a str>) -> CommandLineFlag<'a> {
     (name, value.into_iter().collect())
 }
 
 /// Returns the entry for a repeatable flag.
-pub(crate) fn many<'a>(name: &'static str, values: &'a [String]) -> CommandLineFlag<'a> {
+pub(crate) fn repeated_flag<'a>(name: &'static str, values: &'a [String]) -> CommandLineFlag<'a> {
     (name, values.iter().map(String::as_str).collect())
 }
 
@@ -156,45 +156,46 @@ impl NodeArgs {
     /// Returns the flag values in the form that the configuration loader takes.
     pub(crate) fn flag_values(&self) -> Vec<CommandLineFlag<'_>> {
         vec![
-            one("token", self.token.as_ref().map(Secret::expose)),
-            one("token-file", self.token_file.as_deref()),
-            one("server", self.server.as_deref()),
-            one("data-dir", self.data_dir.as_deref()),
-            one("bind-address", self.bind_address.as_deref()),
-            one("node-name", self.node_name.as_deref()),
-            many("node-ip", &self.node_ip),
-            many("node-label", &self.node_label),
-            many("node-taint", &self.node_taint),
-            one("debug", self.debug.as_deref()),
-            one("log", self.log.as_deref()),
+            single_flag("token", self.token.as_ref().map(Secret::expose)),
+            single_flag("token-file", self.token_file.as_deref()),
+            single_flag("server", self.server.as_deref()),
+            single_flag("data-dir", self.data_dir.as_deref()),
+            single_flag("bind-address", self.bind_address.as_deref()),
+            single_flag("node-name", self.node_name.as_deref()),
+            repeated_flag("node-ip", &self.node_ip),
+            repeated_flag("node-label", &self.node_label),
+            repeated_flag("node-taint", &self.node_taint),
+            single_flag("debug", self.debug.as_deref()),
+            single_flag("log", self.log.as_deref()),
         ]
     }
 }
 
 impl Args {
     fn flag_values(&self) -> Vec<CommandLineFlag<'_>> {
-        let mut given = self.node.flag_values();
-        given.extend([
-            one("cluster-init", self.cluster_init.as_deref()),
-            one("cluster-reset", self.cluster_reset.as_deref()),
-            one("cluster-reset-restore-path", self.cluster_reset_restore_path.as_deref()),
-            one("agent-token", self.agent_token.as_ref().map(Secret::expose)),
-            one("agent-token-file", self.agent_token_file.as_deref()),
-            many("tls-san", &self.tls_san),
-            one("advertise-address", self.advertise_address.as_deref()),
-            one("https-listen-port", self.https_listen_port.as_deref()),
-            one("write-kubeconfig", self.write_kubeconfig.as_deref()),
-            one("write-kubeconfig-mode", self.write_kubeconfig_mode.as_deref()),
-            many("etcd-arg", &self.etcd_arg),
+        let mut flags = self.node.flag_values();
+        flags.extend([
+            single_flag("cluster-init", self.cluster_init.as_deref()),
+            single_flag("cluster-reset", self.cluster_reset.as_deref()),
+            single_flag("cluster-reset-restore-path", self.cluster_reset_restore_path.as_deref()),
+            single_flag("agent-token", self.agent_token.as_ref().map(Secret::expose)),
+            single_flag("agent-token-file", self.agent_token_file.as_deref()),
+            repeated_flag("tls-san", &self.tls_san),
+            single_flag("advertise-address", self.advertise_address.as_deref()),
+            single_flag("https-listen-port", self.https_listen_port.as_deref()),
+            single_flag("write-kubeconfig", self.write_kubeconfig.as_deref()),
+            single_flag("write-kubeconfig-mode", self.write_kubeconfig_mode.as_deref()),
+            repeated_flag("etcd-arg", &self.etcd_arg),
         ]);
-        given.extend(self.snapshots.flag_values());
-        given
+        flags.extend(self.snapshots.flag_values());
+        flags
     }
 
     /// Builds the configuration from the command line, the configuration file and the environment.
     pub(crate) fn config(&self) -> Result<ServerConfig, Failure> {
-        let line = ConfigValues::from_command_line(self.flag_values());
-        let (values, file) = gather(NodeCommand::Server, line, self.node.config.as_deref())?;
+        let command_line = ConfigValues::from_command_line(self.flag_values());
+        let (values, file) =
+            gather(NodeCommand::Server, command_line, self.node.config.as_deref())?;
         Ok(ServerConfig::from_values(&values, &file)?)
     }
 }
@@ -202,18 +203,18 @@ impl Args {
 /// Merges the command line, the configuration file and the process's environment.
 pub(crate) fn gather(
     command: NodeCommand,
-    line: ConfigValues,
+    command_line: ConfigValues,
     file: Option<&Path>,
 ) -> Result<(ConfigValues, PathBuf), Failure> {
-    Ok(config::gather(command, line, file, |name| std::env::var(name).ok())?)
+    Ok(config::merge_sources(command, command_line, file, |name| std::env::var(name).ok())?)
 }
 
 /// Runs a server until it receives a stop signal.
 pub async fn run(args: Args) -> Result<(), Failure> {
     host::harden();
-    host::spare_memory();
+    host::reduce_memory_usage();
     let config = args.config()?;
-    host::log(config.node.debug, config.node.log.as_deref())?;
+    host::init_logging(config.node.debug, config.node.log.as_deref())?;
     if config.cluster_reset {
         let reset = tokio::task::spawn_blocking(move || reset::run(&config)).await;
         return reset.map_err(|error| Failure::new(ExitCode::Error, error.to_string()))?;
@@ -225,7 +226,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         () = signals.wait() => return Ok(()),
     };
     let outcome = tokio::select! {
-        outcome = work(&server) => outcome,
+        outcome = serve(&server) => outcome,
         () = signals.wait() => Ok(()),
     };
     host::notify(&[NotifyState::Stopping]);
@@ -234,9 +235,9 @@ pub async fn run(args: Args) -> Result<(), Failure> {
 }
 
 /// Notifies the service manager once the server is ready, then waits for the server to stop.
-async fn work(server: &Server) -> Result<(), Failure> {
+async fn serve(server: &Server) -> Result<(), Failure> {
     server.ready().await?;
     tracing::info!("k3sup-rs is up and running");
-    host::ready();
-    Err(server.ended().await)
+    host::notify_ready();
+    Err(server.wait_for_failure().await)
 }

@@ -2,7 +2,7 @@
 
 use k3sup_rs_core::secret::Secret;
 
-use super::server::{CommandLineFlag, one};
+use super::server::{CommandLineFlag, single_flag};
 
 /// The schedule and storage of snapshots.
 #[derive(Debug, clap::Args)]
@@ -80,27 +80,30 @@ impl SnapshotFlags {
     /// Returns the flag values in the form that the configuration loader takes.
     pub(crate) fn flag_values(&self) -> Vec<CommandLineFlag<'_>> {
         vec![
-            one("etcd-disable-snapshots", self.etcd_disable_snapshots.as_deref()),
-            one("etcd-snapshot-schedule-cron", self.etcd_snapshot_schedule_cron.as_deref()),
-            one("etcd-snapshot-retention", self.etcd_snapshot_retention.as_deref()),
-            one("etcd-snapshot-dir", self.etcd_snapshot_dir.as_deref()),
-            one("etcd-snapshot-name", self.etcd_snapshot_name.as_deref()),
-            one("etcd-snapshot-compress", self.etcd_snapshot_compress.as_deref()),
-            one("etcd-s3", self.etcd_s3.as_deref()),
-            one("etcd-s3-endpoint", self.etcd_s3_endpoint.as_deref()),
-            one("etcd-s3-endpoint-ca", self.etcd_s3_endpoint_ca.as_deref()),
-            one("etcd-s3-skip-ssl-verify", self.etcd_s3_skip_ssl_verify.as_deref()),
-            one("etcd-s3-insecure", self.etcd_s3_insecure.as_deref()),
-            one("etcd-s3-access-key", self.etcd_s3_access_key.as_deref()),
-            one("etcd-s3-secret-key", self.etcd_s3_secret_key.as_ref().map(Secret::expose)),
-            one("etcd-s3-session-token", self.etcd_s3_session_token.as_ref().map(Secret::expose)),
-            one("etcd-s3-bucket", self.etcd_s3_bucket.as_deref()),
-            one("etcd-s3-bucket-lookup-type", self.etcd_s3_bucket_lookup_type.as_deref()),
-            one("etcd-s3-region", self.etcd_s3_region.as_deref()),
-            one("etcd-s3-folder", self.etcd_s3_folder.as_deref()),
-            one("etcd-s3-retention", self.etcd_s3_retention.as_deref()),
-            one("etcd-s3-proxy", self.etcd_s3_proxy.as_deref()),
-            one("etcd-s3-timeout", self.etcd_s3_timeout.as_deref()),
+            single_flag("etcd-disable-snapshots", self.etcd_disable_snapshots.as_deref()),
+            single_flag("etcd-snapshot-schedule-cron", self.etcd_snapshot_schedule_cron.as_deref()),
+            single_flag("etcd-snapshot-retention", self.etcd_snapshot_retention.as_deref()),
+            single_flag("etcd-snapshot-dir", self.etcd_snapshot_dir.as_deref()),
+            single_flag("etcd-snapshot-name", self.etcd_snapshot_name.as_deref()),
+            single_flag("etcd-snapshot-compress", self.etcd_snapshot_compress.as_deref()),
+            single_flag("etcd-s3", self.etcd_s3.as_deref()),
+            single_flag("etcd-s3-endpoint", self.etcd_s3_endpoint.as_deref()),
+            single_flag("etcd-s3-endpoint-ca", self.etcd_s3_endpoint_ca.as_deref()),
+            single_flag("etcd-s3-skip-ssl-verify", self.etcd_s3_skip_ssl_verify.as_deref()),
+            single_flag("etcd-s3-insecure", self.etcd_s3_insecure.as_deref()),
+            single_flag("etcd-s3-access-key", self.etcd_s3_access_key.as_deref()),
+            single_flag("etcd-s3-secret-key", self.etcd_s3_secret_key.as_ref().map(Secret::expose)),
+            single_flag(
+                "etcd-s3-session-token",
+                self.etcd_s3_session_token.as_ref().map(Secret::expose),
+            ),
+            single_flag("etcd-s3-bucket", self.etcd_s3_bucket.as_deref()),
+            single_flag("etcd-s3-bucket-lookup-type", self.etcd_s3_bucket_lookup_type.as_deref()),
+            single_flag("etcd-s3-region", self.etcd_s3_region.as_deref()),
+            single_flag("etcd-s3-folder", self.etcd_s3_folder.as_deref()),
+            single_flag("etcd-s3-retention", self.etcd_s3_retention.as_deref()),
+            single_flag("etcd-s3-proxy", self.etcd_s3_proxy.as_deref()),
+            single_flag("etcd-s3-timeout", self.etcd_s3_timeout.as_deref()),
         ]
     }
 }

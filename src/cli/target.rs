@@ -50,7 +50,7 @@ impl Target {
     }
 
     /// Returns the login options, prompting for passwords if requested.
-    pub fn asked(&self) -> Result<LoginOptions, Failure> {
+    pub fn login_options(&self) -> Result<LoginOptions, Failure> {
         self.passwords.ask()
     }
 
@@ -75,7 +75,8 @@ pub async fn cluster_view(target: &Target) -> Result<ClusterView, Failure> {
 /// Reads the inventory file at `path`. Superseded by [`Target::read`].
 #[doc(hidden)]
 pub fn inventory(path: &Path, extra_vars: &[String]) -> Result<Inventory, Failure> {
-    let invalid = |findings: Vec<_>| Failure::new(ExitCode::BadInput, yaml::report(&findings));
+    let invalid =
+        |diagnostics: Vec<_>| Failure::new(ExitCode::BadInput, yaml::report(&diagnostics));
     let extra = Inventory::extra_vars(extra_vars).map_err(invalid)?;
     Inventory::load(path, extra).map_err(invalid)
 }

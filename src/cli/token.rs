@@ -76,15 +76,15 @@ pub async fn run(command: Command) -> Result<(), Failure> {
 }
 
 async fn rotate(args: Rotate) -> Result<(), Failure> {
-    let given = args.new_token_file.as_deref().map(token::read_password).transpose()?;
+    let new_token = args.new_token_file.as_deref().map(token::read_password).transpose()?;
     let node = args.node.local();
     if node.is_selected(&args.run.inventory) {
-        node.rotate_token(&given.map_or_else(piped_or_generated, Ok)?).await?;
+        node.rotate_token(&new_token.map_or_else(piped_or_generated, Ok)?).await?;
         return output::line(
             "Token rotated, restart nodes that have yet to join with the new token",
         );
     }
-    let rotation = token::rotate(&args.run.context(), given).await?;
+    let rotation = token::rotate(&args.run.context(), new_token).await?;
     if args.run.check {
         return Ok(());
     }
@@ -96,16 +96,17 @@ async fn rotate(args: Rotate) -> Result<(), Failure> {
 
 /// Reads the new token from standard input, or generates one if nothing is piped in.
 fn piped_or_generated() -> Result<Secret, Failure> {
-    let wrong =
-        |why: String| Failure::new(ExitCode::BadInput, format!("cannot get the new token: {why}"));
+    let token_error = |reason: String| {
+        Failure::new(ExitCode::BadInput, format!("cannot get the new token: {reason}"))
+    };
     let mut text = String::new();
     if !std::io::stdin().is_terminal() {
         let read = std::io::stdin().take(TOKEN_BYTES_MAX).read_to_string(&mut text);
-        read.map_err(|error| wrong(error.to_string()))?;
+        read.map_err(|error| token_error(error.to_string()))?;
     }
     let text = zeroize::Zeroizing::new(text);
     match text.trim() {
-        "" => generate_password().map_err(|error| wrong(error.to_string())),
+        "" => generate_password().map_err(|error| token_error(error.to_string())),
         token => Ok(Secret::new(token)),
     }
 }

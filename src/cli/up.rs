@@ -50,7 +50,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     let next = match credentials {
         None => return Ok(()),
         Some(ClientCredentials::EtcdBundle) => {
-            bundle::how_to_reach(&args.run.inventory, &inventory.cluster_name)?
+            bundle::usage_hint(&args.run.inventory, &inventory.cluster_name)?
         }
         Some(ClientCredentials::Kubeconfig(path)) => {
             let (file, path) = (args.run.inventory.to_string_lossy(), path.to_string_lossy());

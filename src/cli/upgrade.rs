@@ -41,7 +41,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         Some(FollowUp::UpdateControlNode { version }) => output::line(&format!(
             "\nThe nodes now run {version}, but this program is {}: upgrade it on this \
                  machine too. An older `k3sup-rs up` leaves newer binaries unchanged.",
-            k3sup_rs_core::version::own()
+            k3sup_rs_core::version::current_version()
         )),
         None => Ok(()),
     }

@@ -69,12 +69,12 @@ fn prompt_password(label: &str) -> Result<Secret, Failure> {
 /// Reads a password from a file, or from its output if the file is executable, and trims
 /// whitespace.
 fn from_file(path: &Path, label: &str) -> Result<Secret, Failure> {
-    let bad = |why: String| {
-        Failure::new(ExitCode::BadInput, format!("vault password {}: {why}", path.display()))
+    let bad_input = |reason: String| {
+        Failure::new(ExitCode::BadInput, format!("vault password {}: {reason}", path.display()))
     };
-    let metadata = path.metadata().map_err(|error| bad(error.to_string()))?;
+    let metadata = path.metadata().map_err(|error| bad_input(error.to_string()))?;
     let bytes = if metadata.permissions().mode() & 0o111 == 0 {
-        std::fs::read(path).map_err(|error| bad(error.to_string()))?
+        std::fs::read(path).map_err(|error| bad_input(error.to_string()))?
     } else {
         let program = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         let mut command = Command::new(program);
@@ -83,17 +83,22 @@ fn from_file(path: &Path, label: &str) -> Result<Secret, Failure> {
             command.args(["--vault-id", label]);
         }
         let output = command.stdin(Stdio::inherit()).stderr(Stdio::inherit()).output();
-        let output = output
-            .map_err(|error| bad(format!("the file is executable but cannot be run: {error}")))?;
+        let output = output.map_err(|error| {
+            bad_input(format!("the file is executable but cannot be run: {error}"))
+        })?;
         if !output.status.success() {
-            return Err(bad(format!("the program failed: {}", output.status)));
+            return Err(bad_input(format!("the program failed: {}", output.status)));
         }
         output.stdout
     };
-    let text =
-        String::from_utf8(bytes).map_err(|_| bad("the password is not valid UTF-8".to_owned()))?;
+    let text = String::from_utf8(bytes)
+        .map_err(|_| bad_input("the password is not valid UTF-8".to_owned()))?;
     let password = Secret::new(text.trim());
-    if password.is_empty() { Err(bad("the password is empty".to_owned())) } else { Ok(password) }
+    if password.is_empty() {
+        Err(bad_input("the password is empty".to_owned()))
+    } else {
+        Ok(password)
+    }
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ struct Version {
 /// Prints the version.
 pub fn run(args: &Args) -> Result<(), Failure> {
     let version = Version {
-        k3sup_rs: k3sup_rs_core::version::own(),
+        k3sup_rs: k3sup_rs_core::version::current_version(),
         architecture: std::env::consts::ARCH,
         host_protocol: PROTOCOL_VERSION,
     };

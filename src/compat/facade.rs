@@ -4,16 +4,20 @@
 //! hidden aliases. New code uses the workspace's crates directly. `cargo xtask api` checks that no
 //! path is lost.
 
-pub use k3sup_rs_core::{digest, error, limits, secret, vault, version};
-pub use k3sup_rs_lab as lab;
+pub use k3sup_rs_core::{digest, error, limits, secret, vault};
 pub use k3sup_rs_runner::control;
 
 /// High-availability logic: quorum arithmetic, the bootstrap-or-join decision, names and paths, and
 /// health checks for hosts and clusters.
 pub mod cluster {
-    #[doc(hidden)]
-    pub use k3sup_rs_cluster::split_brain as apart;
     pub use k3sup_rs_cluster::*;
+
+    #[doc(hidden)]
+    pub mod apart {
+        #[doc(hidden)]
+        pub use k3sup_rs_cluster::split_brain::have_disjoint_members as are_apart;
+        pub use k3sup_rs_cluster::split_brain::*;
+    }
 
     /// Evaluates measurements and returns findings. Used by `preflight`, which runs before anything is
     /// changed, and by `doctor`, which inspects a running cluster.
@@ -34,7 +38,7 @@ pub mod cluster {
         #[doc(hidden)]
         pub use k3sup_rs_cluster::drill::{
             DrillClientLog as Seen, DrillFailureKind as Kind, DrillRow as Row,
-            InjectedFailure as Failure,
+            InjectedFailure as Failure, NEVER_MS as UNENDED, evaluate_failure as row,
         };
     }
 
@@ -44,7 +48,9 @@ pub mod cluster {
         pub use k3sup_rs_cluster::fence::*;
         #[doc(hidden)]
         pub use k3sup_rs_cluster::fence::{
-            FenceOperation as Operation, FenceStage as Stage, backup_dir_name as aside,
+            FENCE_PATH as FENCE, FenceOperation as Operation, FenceStage as Stage,
+            K3S_RESET_MARKER_PATH as K3S_MARK, LAST_RESTORE_PATH as RESTORED,
+            backup_dir_name as aside,
         };
     }
 
@@ -52,8 +58,6 @@ pub mod cluster {
     /// diagnosis of failed joins.
     pub mod k3s {
         pub use k3sup_rs_cluster::k3s::*;
-        #[doc(hidden)]
-        pub use k3sup_rs_k3s::kubeconfig;
 
         #[doc(hidden)]
         pub mod adopted {
@@ -70,12 +74,31 @@ pub mod cluster {
             pub use k3sup_rs_cluster::k3s::diagnose::*;
         }
 
+        /// The K3s settings that an inventory may put in `config`, for servers and for agents.
+        pub mod flags {
+            pub use k3sup_rs_cluster::k3s::flags::*;
+            #[doc(hidden)]
+            pub use k3sup_rs_cluster::k3s::flags::{
+                server_components as duties, settings_for_role as of_role,
+                settings_for_server_role as of_server_role,
+            };
+        }
+
         /// Discovers an existing K3s installation on a host, whoever installed it: its service and its
         /// settings.
         pub mod installed {
-            #[doc(hidden)]
-            pub use k3sup_rs_cluster::k3s::installed::K3sInstallation as Installed;
             pub use k3sup_rs_cluster::k3s::installed::*;
+            #[doc(hidden)]
+            pub use k3sup_rs_cluster::k3s::installed::{
+                K3sInstallation as Installed, config_from_arguments as of_arguments,
+            };
+        }
+
+        #[doc(hidden)]
+        pub mod kubeconfig {
+            pub use k3sup_rs_k3s::kubeconfig::*;
+            #[doc(hidden)]
+            pub use k3sup_rs_k3s::kubeconfig::{adapt_for_remote_use as adapted, merge as merged};
         }
     }
 
@@ -93,7 +116,17 @@ pub mod cluster {
     pub mod members {
         pub use k3sup_rs_cluster::members::*;
         #[doc(hidden)]
-        pub use k3sup_rs_cluster::members::{RemovalImpact as Leaving, removal_impact as leave};
+        pub use k3sup_rs_cluster::members::{
+            RemovalImpact as Leaving, removal_impact as leave,
+            should_add_before_removing as adds_first,
+        };
+    }
+
+    /// Quorum arithmetic: how many voters must agree, and how many may fail. Pure.
+    pub mod quorum {
+        #[doc(hidden)]
+        pub use k3sup_rs_core::quorum::fault_tolerance as survives;
+        pub use k3sup_rs_core::quorum::*;
     }
 
     /// Plans the steps of a restore, recovery or rollback from the observed state of the hosts.
@@ -103,7 +136,8 @@ pub mod cluster {
         #[doc(hidden)]
         pub use k3sup_rs_cluster::restore::{
             RestoreBlocker as Halt, RestoreIntent as Intent, RestoreServerState as Seen,
-            RestoreStep as Step, next_batch as together,
+            RestoreStep as Step, find_unfinished_intent as unfinished, next_batch as together,
+            rollback_intent as undo,
         };
     }
 
@@ -113,7 +147,8 @@ pub mod cluster {
         pub use k3sup_rs_cluster::rolling::*;
         #[doc(hidden)]
         pub use k3sup_rs_cluster::rolling::{
-            check_can_stop as spare, should_transfer_leadership as hands_over,
+            check_can_stop as spare, check_caught_up as caught_up, check_feasible as feasible,
+            should_transfer_leadership as hands_over,
         };
 
         /// Decides which version may follow which. Every path to another version goes through this check.
@@ -151,9 +186,11 @@ pub mod cluster {
 
     /// Snapshot metadata, naming, retention, schedules and S3 locations.
     pub mod snapshots {
-        #[doc(hidden)]
-        pub use k3sup_rs_cluster::snapshots::ServerSnapshotStatus as SnapshotStanding;
         pub use k3sup_rs_cluster::snapshots::*;
+        #[doc(hidden)]
+        pub use k3sup_rs_cluster::snapshots::{
+            ServerSnapshotStatus as SnapshotStanding, is_safety_snapshot as is_safety,
+        };
 
         /// Normalizes S3 endpoints. Users write a URL, but K3s's client accepts only a host and port.
         pub mod endpoint {
@@ -168,6 +205,7 @@ pub mod cluster {
             #[doc(hidden)]
             pub use k3sup_rs_cluster::snapshots::schedule::{
                 check_cron_job_schedule as cron_job_takes, check_k3s_schedule as k3s_takes,
+                parse_duration as duration,
             };
         }
     }
@@ -186,8 +224,9 @@ pub mod host {
         pub use k3sup_rs_cluster::protocol::{
             ChangeResult as Done, DownloadTarget as Save, HostHttpResponse as HttpAnswer,
             ListenOutcome as Opened, MachineFacts as Machine, MeasureRequest as Measure,
-            MeasureResult as Measured, PortListener as Listener, ProbeEndpoint as Door,
-            ProbeOutcome as Reached, ReadResult as Observed,
+            MeasureResult as Measured, PROTOCOL_FINGERPRINT as MARK, PortListener as Listener,
+            ProbeEndpoint as Door, ProbeOutcome as Reached, ReadResult as Observed,
+            has_protocol_fingerprint as is_marked,
         };
     }
 }
@@ -202,6 +241,21 @@ pub mod inventory {
     };
 }
 
+/// Loopback hosts for trying things out, each with an SSH server, a directory and a small
+/// supervisor.
+pub mod lab {
+    #[doc(hidden)]
+    pub use k3sup_rs_lab::ensure_running as ensure;
+    pub use k3sup_rs_lab::*;
+
+    /// Manages lab hosts from the outside: start, stop, kill, remove and list.
+    pub mod hosts {
+        #[doc(hidden)]
+        pub use k3sup_rs_lab::hosts::ensure_running as ensure;
+        pub use k3sup_rs_lab::hosts::*;
+    }
+}
+
 /// Ansible-style modules: typed arguments, host observations and a pure plan of changes.
 pub mod modules {
     pub use k3sup_rs_ansible::modules::*;
@@ -209,7 +263,7 @@ pub mod modules {
     pub use k3sup_rs_ansible::modules::{
         DiffSide as Side, FetchItem as Fetched, FetchItemKind as FetchedKind, HostState as World,
         ModuleInput as Input, ModuleSpec as Spec, PythonArchive as Archive, WaitCondition as Until,
-        external_module as foreign,
+        external_module as foreign, split_script_line as script_of,
     };
 }
 
@@ -234,15 +288,19 @@ pub mod pki {
     pub mod authority {
         pub use k3sup_rs_core::pki::authority::*;
         #[doc(hidden)]
-        pub use k3sup_rs_core::pki::authority::{CertificatePurpose as Purpose, LeafSpec as Leaf};
+        pub use k3sup_rs_core::pki::authority::{
+            CertificatePurpose as Purpose, LeafSpec as Leaf, generate_key as fresh_key,
+        };
     }
 
     /// Private files: created with mode 0600 in 0700 directories and replaced atomically. Looser modes
     /// are tightened.
     pub mod files {
-        #[doc(hidden)]
-        pub use k3sup_rs_core::pki::files::restrict_permissions as narrow;
         pub use k3sup_rs_core::pki::files::*;
+        #[doc(hidden)]
+        pub use k3sup_rs_core::pki::files::{
+            create_private_directory as private_directory, restrict_permissions as narrow,
+        };
     }
 
     /// Reads a certificate's subject, issuer, names and expiry.
@@ -297,7 +355,9 @@ pub mod plan {
     pub mod keywords {
         pub use k3sup_rs_ansible::plan::keywords::*;
         #[doc(hidden)]
-        pub use k3sup_rs_ansible::plan::keywords::{KeywordValue as Value, eval_keyword as said};
+        pub use k3sup_rs_ansible::plan::keywords::{
+            KeywordValue as Value, eval_keyword as said, merge_arguments as arguments,
+        };
     }
 }
 
@@ -309,7 +369,7 @@ pub mod playbook {
         DynamicInclude as Later, HostOrder as Order, IncludeSource as From,
         IncludedTasks as Opened, PlaybookRole as Role, PlaybookSource as Source,
         SpannedText as Text, TaskItem as Item, TaskLocation as Place, VarLayer as Layer,
-        VarsPrompt as Prompt,
+        VarsPrompt as Prompt, expand_include as open,
     };
 
     /// Flattens a play into a list of steps and tracks which steps a host runs after a failure.
@@ -330,8 +390,9 @@ pub mod protocol {
     pub use k3sup_rs_cluster::protocol::{
         ChangeResult as Done, DownloadTarget as Save, HostHttpResponse as HttpAnswer,
         ListenOutcome as Opened, MachineFacts as Machine, MeasureRequest as Measure,
-        MeasureResult as Measured, PortListener as Listener, ProbeEndpoint as Door,
-        ProbeOutcome as Reached, ReadResult as Observed,
+        MeasureResult as Measured, PROTOCOL_FINGERPRINT as MARK, PortListener as Listener,
+        ProbeEndpoint as Door, ProbeOutcome as Reached, ReadResult as Observed,
+        has_protocol_fingerprint as is_marked,
     };
 }
 
@@ -357,7 +418,9 @@ pub mod run {
         configured_address as said_address, configured_vip as said_vip, eval_host_var as said,
     };
     #[doc(hidden)]
-    pub use k3sup_rs_k3s::{PinnedK3s as Named, k3s_named, k3s_newest};
+    pub use k3sup_rs_k3s::{
+        PinnedK3s as Named, pinned_k3s as k3s_named, resolve_k3s_channel as k3s_newest,
+    };
     pub use k3sup_rs_runner::*;
     #[doc(hidden)]
     pub use k3sup_rs_runner::{
@@ -374,7 +437,7 @@ pub mod run {
             server_port, server_url,
         };
         #[doc(hidden)]
-        pub use k3sup_rs_k3s::duties;
+        pub use k3sup_rs_k3s::server_components as duties;
         #[doc(hidden)]
         pub use k3sup_rs_runner::address::NodeLocation as Place;
         pub use k3sup_rs_runner::address::*;
@@ -385,7 +448,7 @@ pub mod run {
         pub use k3sup_rs_runner::history::*;
         #[doc(hidden)]
         pub use k3sup_rs_runner::history::{
-            RunHistory as Story, RunRecord as Record, RunStatus as Outcome,
+            RunHistory as Story, RunRecord as Record, RunStatus as Outcome, load_run as story,
         };
     }
 
@@ -406,6 +469,17 @@ pub mod template {
     pub use k3sup_rs_ansible::template::{
         EvaluatedValue as Evaluated, LookupContext as Outside, PathMetadata as Entry,
         PluginKind as Plugin, RenderedText as Rendered, UrlLookupRequest as Request,
+        restore_trailing_newlines as with_ends, strip_final_newline as without_end,
+    };
+}
+
+/// The version of this program, and of other binaries. The only I/O is reading a binary.
+pub mod version {
+    pub use k3sup_rs_core::version::*;
+    #[doc(hidden)]
+    pub use k3sup_rs_core::version::{
+        binary_version as of_binary, current_version as own, file_version as of_file,
+        k3s_binary_version as of_k3s,
     };
 }
 

@@ -5,12 +5,25 @@
 
 pub(crate) mod facade;
 
+use k3sup_rs_core::error::Failure;
+use k3sup_rs_runner::reach::LoginOptions;
+
+use crate::cli::target::Target;
+
 pub(crate) mod cli {
     pub use crate::cli::prompt as ask;
 }
 
+pub(crate) mod cli_bundle {
+    pub use crate::cli::bundle::usage_hint as how_to_reach;
+}
+
 pub(crate) mod cli_certificate {
     pub use crate::cli::certificate::LocalNodeArgs as Here;
+}
+
+pub(crate) mod cli_kubeconfig {
+    pub use crate::cli::kubeconfig::{save_to_state_dir as keep, to_yaml as text_of};
 }
 
 pub(crate) mod cli_output {
@@ -27,6 +40,14 @@ pub(crate) mod report {
     pub use crate::report::exec_results as answers;
 }
 
+pub(crate) mod report_checks {
+    pub use crate::report::checks::problems as wrong;
+}
+
+pub(crate) mod report_cluster {
+    pub use crate::report::cluster::watch_status as watched;
+}
+
 pub(crate) mod report_exec_results {
     pub use crate::report::exec_results::ExecHostResult as Answer;
 }
@@ -37,4 +58,12 @@ pub(crate) mod report_short {
 
 pub(crate) mod report_sink {
     pub use crate::report::sink::Verbosity as Look;
+}
+
+impl Target {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `login_options`")]
+    pub fn asked(&self) -> Result<LoginOptions, Failure> {
+        self.login_options()
+    }
 }

@@ -7,9 +7,9 @@ use crate::ops::adopt::AdoptOutcome;
 /// Returns a summary of the cluster, the omitted settings and the commands to run next.
 pub(crate) fn summary(file: &str, outcome: &AdoptOutcome) -> String {
     let AdoptOutcome { cluster, adopted, token_file } = outcome;
-    let count = |is_server: bool, what: &str| {
+    let count = |is_server: bool, noun: &str| {
         let count = cluster.nodes.iter().filter(|node| node.is_server == is_server).count();
-        format!("{count} {what}{}", if count == 1 { "" } else { "s" })
+        format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
     };
     let mut lines = vec![format!(
         "{file}: {} and {} of K3s {}",
@@ -18,8 +18,8 @@ pub(crate) fn summary(file: &str, outcome: &AdoptOutcome) -> String {
         versions(&cluster.nodes)
     )];
     lines.push(format!("the token is in {}", token_file.display()));
-    lines.extend(cluster.unseen.iter().map(|(name, why)| {
-        format!("not inspected: {name} ({why}). Pass its address, or correct it in {file}")
+    lines.extend(cluster.unseen.iter().map(|(name, reason)| {
+        format!("not inspected: {name} ({reason}). Pass its address, or correct it in {file}")
     }));
     if !adopted.secrets.is_empty() {
         let names: Vec<&str> = adopted.secrets.iter().map(String::as_str).collect();

@@ -37,18 +37,20 @@ impl Row {
 
 /// Describes a certificate of `host` at the Unix time `now`.
 pub(crate) fn row(host: &str, view: CertificateView, now: u64) -> Row {
-    let left = view.not_after_unix_s.saturating_sub(now);
-    let until = UNIX_EPOCH.checked_add(Duration::from_secs(view.not_after_unix_s));
+    let remaining_s = view.not_after_unix_s.saturating_sub(now);
+    let expiry = UNIX_EPOCH.checked_add(Duration::from_secs(view.not_after_unix_s));
     Row {
         host: host.to_owned(),
         filename: view.file,
         subject: view.subject,
         issuer: view.issuer,
-        expiry_time: until
-            .map_or_else(|| "?".to_owned(), |at| humantime::format_rfc3339_seconds(at).to_string()),
-        residual_time: age(left),
-        status: match left / DAY_S {
-            _ if left == 0 => "EXPIRED",
+        expiry_time: expiry.map_or_else(
+            || "?".to_owned(),
+            |time| humantime::format_rfc3339_seconds(time).to_string(),
+        ),
+        residual_time: age(remaining_s),
+        status: match remaining_s / DAY_S {
+            _ if remaining_s == 0 => "EXPIRED",
             0..RENEW_DAYS => "WARNING",
             _ => "OK",
         },

@@ -7,6 +7,8 @@ use k3sup_rs_cluster::checks::{Check, Finding, Severity};
 use k3sup_rs_terminal::table::{render, table_of};
 
 use super::style::{Paint, Style};
+#[doc(hidden)]
+pub use crate::compat::report_checks::*;
 
 /// The host label for cluster-wide findings.
 const CLUSTER: &str = "(cluster)";
@@ -30,15 +32,18 @@ const COLUMNS: &[(&str, &[Check])] = &[
 /// Renders a table for a terminal, with a row per host, a column per check and the worst value in
 /// each cell, followed by the cluster-wide findings.
 pub fn table(findings: &[Finding], style: Style) -> String {
-    let headers: Vec<&str> = ["HOST"].into_iter().chain(COLUMNS.iter().map(|one| one.0)).collect();
+    let headers: Vec<&str> =
+        ["HOST"].into_iter().chain(COLUMNS.iter().map(|column| column.0)).collect();
     let mut rows = table_of(&headers);
     for host in hosts(findings) {
         let cells = COLUMNS.iter().map(|(_, checks)| {
-            let own = findings.iter().filter(|finding| {
+            let host_findings = findings.iter().filter(|finding| {
                 finding.host.as_deref() == Some(host) && checks.contains(&finding.check)
             });
             // Ties go to the last finding: the system description is more useful than reachability.
-            own.max_by_key(|finding| finding.severity).map_or_else(|| "-".to_owned(), cell)
+            host_findings
+                .max_by_key(|finding| finding.severity)
+                .map_or_else(|| "-".to_owned(), cell)
         });
         let row: Vec<String> = [host.to_owned()].into_iter().chain(cells).collect();
         rows.add_row(row);
@@ -97,28 +102,29 @@ pub fn lines(findings: &[Finding]) -> String {
 }
 
 /// Renders the problems, worst first, each with its host, description, impact and suggested action.
-pub fn wrong(findings: &[Finding], style: Style) -> String {
-    let mut wrong: Vec<&Finding> =
+pub fn problems(findings: &[Finding], style: Style) -> String {
+    let mut problems: Vec<&Finding> =
         findings.iter().filter(|finding| finding.severity >= Severity::Warning).collect();
-    wrong.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+    problems.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     let mut groups: Vec<Vec<&Finding>> = Vec::new();
-    for finding in wrong {
-        let is_alike = |group: &&mut Vec<&Finding>| group.iter().all(|other| alike(finding, other));
-        match groups.iter_mut().find(is_alike) {
+    for finding in problems {
+        let is_similar_group =
+            |group: &&mut Vec<&Finding>| group.iter().all(|other| is_similar(finding, other));
+        match groups.iter_mut().find(is_similar_group) {
             Some(group) => group.push(finding),
             None => groups.push(vec![finding]),
         }
     }
-    groups.iter().map(|group| block(group, style)).collect::<Vec<_>>().join("\n")
+    groups.iter().map(|group| render_group(group, style)).collect::<Vec<_>>().join("\n")
 }
 
 /// Returns whether two hosts have the same finding, apart from the numbers that were measured.
-fn alike(one: &Finding, other: &Finding) -> bool {
+fn is_similar(first: &Finding, other: &Finding) -> bool {
     let key = |finding: &Finding| {
-        let text = finding.message.replace(|each: char| each.is_ascii_digit(), "");
+        let text = finding.message.replace(|character: char| character.is_ascii_digit(), "");
         (finding.severity, finding.check, text, shared_action(finding), finding.host.is_some())
     };
-    one.host != other.host && key(one) == key(other)
+    first.host != other.host && key(first) == key(other)
 }
 
 /// Returns a finding's action without the name of its own host.
@@ -128,7 +134,7 @@ fn shared_action(finding: &Finding) -> Option<String> {
 }
 
 /// Renders findings that are alike: a line for each distinct message, then what they share.
-fn block(group: &[&Finding], style: Style) -> String {
+fn render_group(group: &[&Finding], style: Style) -> String {
     let Some(first) = group.first() else { return String::new() };
     let mut text = String::new();
     for (hosts, message) in hosts_by(group, |finding| &finding.message) {
@@ -138,8 +144,8 @@ fn block(group: &[&Finding], style: Style) -> String {
     let values = match hosts_by(group, |finding| &finding.value).as_slice() {
         [(_, value)] => (*value).to_owned(),
         several => {
-            let each = several.iter().map(|(hosts, value)| format!("{value} ({hosts})"));
-            each.collect::<Vec<_>>().join(", ")
+            let labelled_values = several.iter().map(|(hosts, value)| format!("{value} ({hosts})"));
+            labelled_values.collect::<Vec<_>>().join(", ")
         }
     };
     let _ = write!(text, "    {}: {values}\n    why: {}", first.check.name(), first.why);
@@ -155,7 +161,7 @@ fn hosts_by<'a>(group: &[&'a Finding], text: fn(&Finding) -> &String) -> Vec<(St
     let mut distinct: Vec<(String, &str)> = Vec::new();
     for finding in group {
         let host = finding.host.as_deref().unwrap_or_default();
-        match distinct.iter_mut().find(|(_, known)| known == text(finding)) {
+        match distinct.iter_mut().find(|(_, existing)| existing == text(finding)) {
             Some((hosts, _)) => *hosts = format!("{hosts}, {host}"),
             None => distinct.push((host.to_owned(), text(finding))),
         }
@@ -171,7 +177,7 @@ pub fn diagnosis(findings: &[Finding], style: Style) -> String {
     let checked = count(findings.len(), "check");
     let unknown = match count_severity(Severity::Unknown) {
         0 => String::new(),
-        some => format!(", {some} could not be measured"),
+        unknown_count => format!(", {unknown_count} could not be measured"),
     };
     if bad + warnings == 0 {
         return format!(
@@ -184,7 +190,7 @@ pub fn diagnosis(findings: &[Finding], style: Style) -> String {
         count(bad, "bad finding"),
         count(warnings, "warning")
     );
-    format!("{}\n\n{summary}", wrong(findings, style))
+    format!("{}\n\n{summary}", problems(findings, style))
 }
 
 /// Formats a count with its noun: `1 warning`, `2 warnings`.
@@ -250,7 +256,7 @@ mod tests {
         insta::assert_snapshot!(diagnosis(&findings(), Style::default()));
         let fine = [finding(Check::Reach, Some("server1"), Severity::Good, "yes", "")];
         assert_eq!(diagnosis(&fine, Style::default()), "ok: 1 check done, no problems found");
-        let painted = wrong(&findings(), Style { colour: true });
+        let painted = problems(&findings(), Style { colour: true });
         assert!(painted.starts_with("\u{1b}[31mbad\u{1b}[0m: "), "{painted}");
     }
 
@@ -260,7 +266,7 @@ mod tests {
             let (value, message) = (format!("{ms} ms"), format!("a write takes {ms} ms"));
             finding(Check::DiskSpeed, Some(host), Severity::Warning, &value, &message)
         };
-        let text = wrong(&[slow("s1", 12), slow("s2", 30), slow("s3", 12)], Style::default());
+        let text = problems(&[slow("s1", 12), slow("s2", 30), slow("s3", 12)], Style::default());
         let expected = "warning: s1, s3: a write takes 12 ms\nwarning: s2: a write takes 30 ms\n    \
                         fsync: 12 ms (s1, s3), 30 ms (s2)\n";
         assert!(text.starts_with(expected), "{text}");

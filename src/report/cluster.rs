@@ -5,9 +5,11 @@ use std::fmt::Write as _;
 use comfy_table::Table;
 use k3sup_rs_cluster::snapshots::ServerSnapshotStatus;
 use k3sup_rs_cluster::view::{ClusterView, MemberView, NodeView};
-use k3sup_rs_core::quorum::{quorum, survives};
+use k3sup_rs_core::quorum::{fault_tolerance, quorum};
 use k3sup_rs_terminal::table::{render, table};
 
+#[doc(hidden)]
+pub use crate::compat::report_cluster::*;
 use crate::ops::units::{age, bytes};
 
 /// Certificates that expire in fewer days than this are highlighted.
@@ -33,7 +35,7 @@ pub fn status(view: &ClusterView, now_unix_s: u64) -> String {
 }
 
 /// Renders the compact output of `status --watch`: the fast-changing state and the hosts' `loads`.
-pub fn watched(view: &ClusterView, loads: &str, now_unix_s: u64) -> String {
+pub fn watch_status(view: &ClusterView, loads: &str, now_unix_s: u64) -> String {
     let mut text = summary(view);
     if !view.members.is_empty() {
         let _ = write!(text, "\n\n{}", members(view));
@@ -41,8 +43,8 @@ pub fn watched(view: &ClusterView, loads: &str, now_unix_s: u64) -> String {
     let _ = write!(text, "\n\n{loads}");
     let first = view.certificates.iter().min_by_key(|certificate| certificate.not_after_unix_s);
     if let Some(first) = first {
-        let left = age(first.not_after_unix_s.saturating_sub(now_unix_s));
-        let _ = write!(text, "\n\nthe first certificate expires in {left}: {}", first.file);
+        let remaining = age(first.not_after_unix_s.saturating_sub(now_unix_s));
+        let _ = write!(text, "\n\nthe first certificate expires in {remaining}: {}", first.file);
     }
     for warning in warnings(view, now_unix_s) {
         let _ = write!(text, "\nwarning: {warning}");
@@ -58,7 +60,7 @@ fn summary(view: &ClusterView) -> String {
     }
     let voters = view.members.iter().filter(|member| member.voter).count();
     let healthy = view.members.iter().filter(|member| member.voter && member.healthy).count();
-    let state = match survives(voters, healthy) {
+    let state = match fault_tolerance(voters, healthy) {
         Some(1) => "survives 1 more failure".to_owned(),
         Some(0) => "survives no further failure".to_owned(),
         Some(more) => format!("survives {more} more failures"),
@@ -145,12 +147,12 @@ fn wide_header() -> Table {
 fn certificates(view: &ClusterView, now_unix_s: u64) -> String {
     let mut rows = table(["CERTIFICATE", "SUBJECT", "ISSUER", "EXPIRES IN"]);
     for certificate in &view.certificates {
-        let left = certificate.not_after_unix_s.checked_sub(now_unix_s);
+        let remaining = certificate.not_after_unix_s.checked_sub(now_unix_s);
         rows.add_row([
             certificate.file.clone(),
             certificate.subject.clone(),
             certificate.issuer.clone(),
-            left.map_or("EXPIRED".to_owned(), age),
+            remaining.map_or("EXPIRED".to_owned(), age),
         ]);
     }
     render(&mut rows)
@@ -161,15 +163,16 @@ fn snapshots(view: &ClusterView, now_unix_s: u64) -> String {
     let ago = |time: Option<u64>| {
         time.map_or("-".to_owned(), |time| age(now_unix_s.saturating_sub(time)))
     };
-    for standing in &view.snapshots {
-        let next = standing.next_unix_s.map(|next| next.saturating_sub(now_unix_s));
+    for snapshot_status in &view.snapshots {
+        let next = snapshot_status.next_unix_s.map(|next| next.saturating_sub(now_unix_s));
         rows.add_row([
-            standing.node.clone(),
-            standing.last.clone().unwrap_or_else(|| "none".to_owned()),
-            ago(standing.last_unix_s),
-            ago(standing.uploaded_unix_s),
+            snapshot_status.node.clone(),
+            snapshot_status.last.clone().unwrap_or_else(|| "none".to_owned()),
+            ago(snapshot_status.last_unix_s),
+            ago(snapshot_status.uploaded_unix_s),
             next.map_or("-".to_owned(), age),
-            if standing.schedule.is_empty() { "none" } else { &standing.schedule }.to_owned(),
+            if snapshot_status.schedule.is_empty() { "none" } else { &snapshot_status.schedule }
+                .to_owned(),
         ]);
     }
     render(&mut rows)
@@ -247,7 +250,7 @@ mod tests {
 
     #[test]
     fn watch_output_fits_a_small_terminal() {
-        let text = watched(&view(), "HOST   LOAD\na      0.5", 100);
+        let text = watch_status(&view(), "HOST   LOAD\na      0.5", 100);
         assert!(text.contains("MEMBER") && text.contains("a      0.5"), "{text}");
         assert!(text.contains("the first certificate expires in"), "{text}");
         assert!(!text.contains("CERTIFICATE") && text.lines().count() < 20, "{text}");

@@ -54,8 +54,8 @@ impl ExecHostResult {
     }
 
     /// Creates a result for an unreachable host.
-    pub fn unreachable(host: &str, why: &str) -> Self {
-        let fields = Map::from_iter([("msg".to_owned(), why.into())]);
+    pub fn unreachable(host: &str, reason: &str) -> Self {
+        let fields = Map::from_iter([("msg".to_owned(), reason.into())]);
         Self { host: host.to_owned(), unreachable: true, result: fields }
     }
 
@@ -74,14 +74,14 @@ impl ExecHostResult {
 
     /// Returns a short status, which is empty for a successful command.
     fn state(&self) -> String {
-        let is = |key: &str| self.result.get(key) == Some(&Json::Bool(true));
+        let is_set = |key: &str| self.result.get(key) == Some(&Json::Bool(true));
         match self.result.get("rc").and_then(Json::as_i64) {
             _ if self.unreachable => "UNREACHABLE".to_owned(),
             Some(0) => String::new(),
             Some(code) => format!("exit code {code}"),
-            None if is("failed") => "FAILED".to_owned(),
-            None if is("skipped") => "skipped".to_owned(),
-            None if is("changed") => "changed".to_owned(),
+            None if is_set("failed") => "FAILED".to_owned(),
+            None if is_set("skipped") => "skipped".to_owned(),
+            None if is_set("changed") => "changed".to_owned(),
             None => "ok".to_owned(),
         }
     }
@@ -106,21 +106,21 @@ impl ExecHostResult {
 
 /// Renders each distinct result once, with the hosts that returned it. A single successful command
 /// is shown without a heading.
-pub fn text(answers: &[ExecHostResult], style: Style) -> String {
-    if let [only] = answers
+pub fn text(results: &[ExecHostResult], style: Style) -> String {
+    if let [only] = results
         && only.state().is_empty()
     {
         return only.body();
     }
     let mut groups: Vec<(String, String, ExitCode, Vec<&str>)> = Vec::new();
-    for answer in answers {
-        let (state, body) = (answer.state(), answer.body());
+    for result in results {
+        let (state, body) = (result.state(), result.body());
         match groups.iter_mut().find(|group| (&group.0, &group.1) == (&state, &body)) {
-            Some(group) => group.3.push(&answer.host),
-            None => groups.push((state, body, answer.code(), vec![&answer.host])),
+            Some(group) => group.3.push(&result.host),
+            None => groups.push((state, body, result.code(), vec![&result.host])),
         }
     }
-    let shown = groups.into_iter().map(|(state, body, code, hosts)| {
+    let sections = groups.into_iter().map(|(state, body, code, hosts)| {
         let paint = if code == ExitCode::Ok { Paint::Ok } else { Paint::Failed };
         let hosts = hosts.join(", ");
         let head = match (state.is_empty(), body.is_empty()) {
@@ -132,7 +132,7 @@ pub fn text(answers: &[ExecHostResult], style: Style) -> String {
         let head = style.paint(paint, &head);
         if body.is_empty() { head } else { format!("{head}\n{body}") }
     });
-    shown.collect::<Vec<_>>().join("\n\n")
+    sections.collect::<Vec<_>>().join("\n\n")
 }
 
 #[cfg(test)]
@@ -145,7 +145,7 @@ mod tests {
     fn equal_answers_are_shown_once() {
         let up =
             |host| ExecHostResult::new(host, json!({ "rc": 0, "stdout": "up\n", "changed": true }));
-        let answers = [
+        let results = [
             up("a"),
             ExecHostResult::new(
                 "b",
@@ -156,13 +156,13 @@ mod tests {
             ExecHostResult::new("e", json!({ "ping": "pong", "changed": false })),
         ];
         assert_eq!(
-            text(&answers, Style::default()),
+            text(&results, Style::default()),
             "a, c:\nup\n\nb (exit code 3):\nno\n\nd (UNREACHABLE):\nno route\n\ne (ok):\nping: pong"
         );
         assert_eq!(text(&[up("a")], Style::default()), "up");
         let silent = |host| ExecHostResult::new(host, json!({ "rc": 0, "stdout": "" }));
         assert_eq!(text(&[silent("a"), silent("b")], Style::default()), "a, b: no output");
-        let codes = answers.map(|answer| answer.code());
+        let codes = results.map(|result| result.code());
         let expected =
             [ExitCode::Ok, ExitCode::HostFailed, ExitCode::Ok, ExitCode::Unreachable, ExitCode::Ok];
         assert_eq!(codes, expected);

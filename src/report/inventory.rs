@@ -14,9 +14,9 @@ pub(crate) fn list(inventory: &Inventory, hosts: &[&Host]) -> Map<String, Json> 
         .iter()
         .map(|host| (host.name.clone(), Json::Object(masked_vars(host, &|_, value| value.clone()))))
         .collect();
-    let mut all = groups(inventory);
-    all.insert("_meta".to_owned(), json!({ "hostvars": vars }));
-    all
+    let mut groups_by_name = groups(inventory);
+    groups_by_name.insert("_meta".to_owned(), json!({ "hostvars": vars }));
+    groups_by_name
 }
 
 /// Returns a table with the role, connection and groups of each host.
@@ -42,9 +42,9 @@ pub(crate) fn variable_table(host: &Host) -> String {
             Json::String(text) => text.escape_debug().to_string(),
             other => other.to_string(),
         };
-        let from =
+        let origin =
             host.marks.get(&name).map_or("-".to_owned(), |m| format!("{}:{}", m.file, m.line));
-        table.add_row([name, value, from]);
+        table.add_row([name, value, origin]);
     }
     render(&mut table)
 }
@@ -60,7 +60,7 @@ fn role(host: &Host) -> &'static str {
 
 fn connection(host: &Host) -> String {
     match host.connection() {
-        Connection::Container(it) => format!("{} {}", it.program, it.name),
+        Connection::Container(container) => format!("{} {}", container.program, container.name),
         Connection::Local => "local".to_owned(),
         Connection::Lab { address } => format!("lab {address}"),
         Connection::Ssh(ssh) => {
@@ -75,7 +75,7 @@ fn connection(host: &Host) -> String {
 
 /// Returns each group's direct hosts and child groups, omitting groups that have neither.
 pub(crate) fn groups(inventory: &Inventory) -> Map<String, Json> {
-    let mut all = Map::new();
+    let mut groups_by_name = Map::new();
     for name in &inventory.named {
         let mut group = Map::new();
         let hosts =
@@ -88,10 +88,10 @@ pub(crate) fn groups(inventory: &Inventory) -> Map<String, Json> {
             group.insert("children".to_owned(), json!(children));
         }
         if !group.is_empty() {
-            all.insert(name.clone(), Json::Object(group));
+            groups_by_name.insert(name.clone(), Json::Object(group));
         }
     }
-    all
+    groups_by_name
 }
 
 fn child_groups<'a>(inventory: &'a Inventory, group: &str) -> &'a [String] {
@@ -102,16 +102,16 @@ fn child_groups<'a>(inventory: &'a Inventory, group: &str) -> &'a [String] {
 pub(crate) fn graph(inventory: &Inventory) -> String {
     let mut lines = vec!["@all:".to_owned()];
     for group in child_groups(inventory, "all") {
-        branch(inventory, group, 1, &mut lines);
+        push_group_tree(inventory, group, 1, &mut lines);
     }
     lines.join("\n")
 }
 
-fn branch(inventory: &Inventory, group: &str, depth: usize, lines: &mut Vec<String>) {
+fn push_group_tree(inventory: &Inventory, group: &str, depth: usize, lines: &mut Vec<String>) {
     let indent = "  |".repeat(depth);
     lines.push(format!("{indent}--@{group}:"));
     for child in child_groups(inventory, group) {
-        branch(inventory, child, depth + 1, lines);
+        push_group_tree(inventory, child, depth + 1, lines);
     }
     for host in inventory.own_hosts.get(group).into_iter().flatten() {
         lines.push(format!("{indent}  |--{host}"));

@@ -20,9 +20,9 @@ pub(super) struct LiveProgress {
     uploads: BTreeMap<String, ProgressBar>,
     /// Drawn from the first connection to the recap.
     line: Option<ProgressBar>,
-    over: bool,
+    is_finished: bool,
     /// The hosts that have not connected yet.
-    awaited: BTreeSet<String>,
+    connecting: BTreeSet<String>,
     /// The hosts of the play's batch.
     batch: Vec<String>,
 }
@@ -36,15 +36,15 @@ impl LiveProgress {
             }
             Event::Connect { host, stage } => {
                 if stage == "connected" {
-                    self.awaited.remove(host);
+                    self.connecting.remove(host);
                 } else {
-                    self.awaited.insert(host.clone());
+                    self.connecting.insert(host.clone());
                 }
                 // During a play, the current step takes priority.
                 if self.batch.is_empty() {
-                    self.set_message(&match self.awaited.len() {
+                    self.set_message(&match self.connecting.len() {
                         0 => "inspecting the hosts".to_owned(),
-                        _ => format!("connecting to {}", self.hosts_awaited()),
+                        _ => format!("connecting to {}", self.connecting_hosts()),
                     });
                 }
             }
@@ -57,19 +57,19 @@ impl LiveProgress {
                 self.set_message(&format!("{host}: {task}, {left} more tries"));
             }
             Event::Recap { .. } => {
-                self.over = true;
+                self.is_finished = true;
                 self.line.take().iter().for_each(ProgressBar::finish_and_clear);
             }
             _ => {}
         }
     }
 
-    fn hosts_awaited(&self) -> String {
-        host_list(&self.awaited.iter().cloned().collect::<Vec<_>>())
+    fn connecting_hosts(&self) -> String {
+        host_list(&self.connecting.iter().cloned().collect::<Vec<_>>())
     }
 
     fn set_message(&mut self, text: &str) {
-        if self.over {
+        if self.is_finished {
             return;
         }
         let start_spinner = || {

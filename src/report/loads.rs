@@ -23,15 +23,15 @@ pub struct HostLoad {
 
 impl HostLoad {
     /// Creates the entry for a host that did not respond.
-    pub fn unknown(host: &str, why: &str) -> Self {
+    pub fn unknown(host: &str, reason: &str) -> Self {
         // The host name has its own column.
-        let why = why.strip_prefix(&format!("{host}: ")).unwrap_or(why);
+        let reason = reason.strip_prefix(&format!("{host}: ")).unwrap_or(reason);
         Self {
             host: host.to_owned(),
             load_milli: None,
             memory_available_bytes: None,
             uptime_s: None,
-            why: Some(why.lines().next().unwrap_or_default().to_owned()),
+            why: Some(reason.lines().next().unwrap_or_default().to_owned()),
         }
     }
 }

@@ -6,18 +6,18 @@ use std::time::Duration;
 use k3sup_rs_runner::event::{Event, HIDDEN, HostRecap, Status, TaskResult};
 
 use super::style::Paint;
-use super::text::{self, COUNTS, Count, Detail, clean};
+use super::text::{self, COUNTS, Detail, RecapColumn, clean};
 #[doc(hidden)]
 pub use crate::compat::report_short::*;
 
 /// Steps that take at least this long are shown with their duration.
-const LONG: Duration = Duration::from_secs(2);
+const SHOW_DURATION_AFTER: Duration = Duration::from_secs(2);
 
 /// Steps that take at least this long are shown even if they changed nothing.
-const WAIT: Duration = Duration::from_secs(10);
+const SHOW_UNCHANGED_AFTER: Duration = Duration::from_secs(10);
 
 /// The minimum width to which text is wrapped.
-const ROOM_MIN: usize = 20;
+const WRAP_WIDTH_MIN: usize = 20;
 
 /// The maximum number of hosts named in a line.
 const NAMED_MAX: usize = 5;
@@ -32,7 +32,7 @@ struct Step {
     name: String,
     handler: bool,
     started_at: Duration,
-    took: Duration,
+    duration: Duration,
     /// The hosts on which the step made changes.
     changed: Vec<String>,
 }
@@ -73,7 +73,7 @@ impl CompactOutput {
 
     /// Processes an event that occurred `elapsed` after the start, and returns the lines that are
     /// ready to print.
-    pub fn event(&mut self, event: &Event, at: Duration) -> Vec<String> {
+    pub fn event(&mut self, event: &Event, elapsed: Duration) -> Vec<String> {
         let style = self.detail.style;
         match event {
             Event::Run { check, .. } => {
@@ -82,7 +82,7 @@ impl CompactOutput {
                 if *check { vec![output] } else { Vec::new() }
             }
             Event::Play { name, hosts } => {
-                let output = self.flush_steps(at);
+                let output = self.flush_steps(elapsed);
                 // Plays with a custom batch order append the batch's hosts to their name.
                 let name = name.strip_suffix(&format!(": {}", hosts.join(", "))).unwrap_or(name);
                 if self.play != name {
@@ -93,19 +93,19 @@ impl CompactOutput {
                 output
             }
             Event::Task { name, handler } => {
-                self.end_step(at);
+                self.end_step(elapsed);
                 let (name, handler) = (name.clone(), *handler);
-                self.step = Some(Step { name, handler, started_at: at, ..Step::default() });
+                self.step = Some(Step { name, handler, started_at: elapsed, ..Step::default() });
                 Vec::new()
             }
-            Event::Result(result) => self.result(result, at),
+            Event::Result(result) => self.result(result, elapsed),
             Event::Warning { .. } | Event::Safety { .. } | Event::Undone { .. } => {
-                let mut output = self.flush_steps(at);
+                let mut output = self.flush_steps(elapsed);
                 output.extend(text::lines(event, self.detail));
                 output
             }
             Event::Recap { hosts, elapsed_ms } => {
-                let mut output = self.flush_steps(at);
+                let mut output = self.flush_steps(elapsed);
                 output.extend(self.recap(hosts, *elapsed_ms));
                 output
             }
@@ -113,16 +113,16 @@ impl CompactOutput {
         }
     }
 
-    fn result(&mut self, result: &TaskResult, at: Duration) -> Vec<String> {
+    fn result(&mut self, result: &TaskResult, elapsed: Duration) -> Vec<String> {
         let handler = self.step.as_ref().is_some_and(|step| step.handler);
         match result.status {
             Status::Failed | Status::Unreachable => {
-                let mut output = self.flush_steps(at);
+                let mut output = self.flush_steps(elapsed);
                 output.extend(self.failure(result));
                 output
             }
             Status::Changed if self.detail.diff && result.diff.is_some() => {
-                let mut output = self.flush_steps(at);
+                let mut output = self.flush_steps(elapsed);
                 output.push(self.line(&result.host, &task_label(result)));
                 let diff = result.diff.iter().flat_map(|diff| diff.lines());
                 output.extend(diff.map(|line| text::diff_line(line, self.detail.style)));
@@ -139,7 +139,7 @@ impl CompactOutput {
             // Messages from handlers are only of interest to playbook authors.
             Status::Ok if !handler => match &result.message {
                 Some(message) if message != HIDDEN => {
-                    let mut output = self.flush_steps(at);
+                    let mut output = self.flush_steps(elapsed);
                     output.push(self.line(&result.host, message));
                     output
                 }
@@ -174,10 +174,10 @@ impl CompactOutput {
     }
 
     /// Finishes the current step.
-    fn end_step(&mut self, at: Duration) {
+    fn end_step(&mut self, elapsed: Duration) {
         let Some(mut step) = self.step.take() else { return };
-        step.took = at.saturating_sub(step.started_at);
-        if step.changed.is_empty() && step.took >= WAIT {
+        step.duration = elapsed.saturating_sub(step.started_at);
+        if step.changed.is_empty() && step.duration >= SHOW_UNCHANGED_AFTER {
             step.changed.clone_from(&self.batch);
         }
         if !step.changed.is_empty() {
@@ -186,21 +186,23 @@ impl CompactOutput {
     }
 
     /// Flushes the finished steps, with one line per group of hosts that had the same changes.
-    fn flush_steps(&mut self, at: Duration) -> Vec<String> {
-        let under_way = self.step.as_ref().map(|step| (step.name.clone(), step.handler));
-        self.end_step(at);
+    fn flush_steps(&mut self, elapsed: Duration) -> Vec<String> {
+        let current_step = self.step.as_ref().map(|step| (step.name.clone(), step.handler));
+        self.end_step(elapsed);
         // More results for the current step may follow.
-        self.step = under_way.map(|(name, handler)| Step {
+        self.step = current_step.map(|(name, handler)| Step {
             name,
             handler,
-            started_at: at,
+            started_at: elapsed,
             ..Step::default()
         });
         let steps = std::mem::take(&mut self.steps);
         let mut groups: Vec<(&[String], Vec<String>)> = Vec::new();
         for step in &steps {
-            let name = match step.took {
-                took if took >= LONG => format!("{} ({}s)", clean(&step.name), took.as_secs()),
+            let name = match step.duration {
+                duration if duration >= SHOW_DURATION_AFTER => {
+                    format!("{} ({}s)", clean(&step.name), duration.as_secs())
+                }
                 _ => clean(&step.name),
             };
             match groups.iter_mut().find(|(hosts, _)| *hosts == step.changed) {
@@ -227,28 +229,29 @@ impl CompactOutput {
         let rows = rows(hosts);
         let width = rows.iter().map(|row| row.host.chars().count()).max().unwrap_or(0);
         // Omit columns that are zero for every host.
-        let is_shown = |(name, count): &&Count| {
+        let is_shown = |(name, count): &&RecapColumn| {
             ["ok", "changed"].contains(name) || hosts.iter().any(|host| count(host) > 0)
         };
-        let columns: Vec<&Count> = COUNTS.iter().filter(is_shown).collect();
+        let columns: Vec<&RecapColumn> = COUNTS.iter().filter(is_shown).collect();
         let mut lines = vec![String::new()];
         for host in &rows {
             let name = text::recap_name(host, width, self.detail.style);
             lines.push(format!("{name} : {}", text::counts(host, &columns)));
         }
-        let of = |is: fn(&HostRecap) -> bool| hosts.iter().filter(|host| is(host)).count();
-        let changed = of(|host| host.changed > 0);
-        let failed = of(|host| host.failed + host.unreachable > 0);
-        let all = hosts.len();
-        let would = if self.check { "would change" } else { "changed" };
-        let ended = match (changed, failed) {
+        let count_hosts =
+            |predicate: fn(&HostRecap) -> bool| hosts.iter().filter(|host| predicate(host)).count();
+        let changed = count_hosts(|host| host.changed > 0);
+        let failed = count_hosts(|host| host.failed + host.unreachable > 0);
+        let host_count = hosts.len();
+        let change_label = if self.check { "would change" } else { "changed" };
+        let summary = match (changed, failed) {
             // The run did not get far enough to know that there is nothing to change.
             (0, 0) if self.is_aborted => return Vec::new(),
             (0, 0) => "nothing to change".to_owned(),
-            (_, 0) => format!("{would} {changed} of {all} hosts"),
-            _ => format!("{would} {changed} of {all} hosts, failed on {failed}"),
+            (_, 0) => format!("{change_label} {changed} of {host_count} hosts"),
+            _ => format!("{change_label} {changed} of {host_count} hosts, failed on {failed}"),
         };
-        lines.push(format!("{ended}, {}.{} s", elapsed_ms / 1000, elapsed_ms % 1000 / 100));
+        lines.push(format!("{summary}, {}.{} s", elapsed_ms / 1000, elapsed_ms % 1000 / 100));
         lines
     }
 }
@@ -258,8 +261,8 @@ fn rows(hosts: &[HostRecap]) -> Vec<HostRecap> {
     let counts = |host: &HostRecap| COUNTS.map(|(_, count)| count(host));
     let mut rows: Vec<(&HostRecap, usize)> = Vec::new();
     for host in hosts {
-        let shares = hosts.len() > RECAP_MAX && host.failed + host.unreachable == 0;
-        match rows.iter_mut().find(|(first, _)| shares && counts(first) == counts(host)) {
+        let can_share_row = hosts.len() > RECAP_MAX && host.failed + host.unreachable == 0;
+        match rows.iter_mut().find(|(first, _)| can_share_row && counts(first) == counts(host)) {
             Some((_, more)) => *more += 1,
             None => rows.push((host, 0)),
         }
@@ -293,15 +296,15 @@ fn wrapped(text: &str, indent: usize, width: Option<usize>) -> String {
     // If there is too little room, leave the wrapping to the terminal.
     let available_width = width
         .and_then(|width| width.checked_sub(indent))
-        .filter(|available_width| *available_width >= ROOM_MIN);
+        .filter(|available_width| *available_width >= WRAP_WIDTH_MIN);
     let available_width = available_width.unwrap_or(usize::MAX);
     let mut lines = Vec::new();
     for paragraph in text.lines() {
         let mut line = String::new();
         let mut columns = 0;
         for word in paragraph.split(' ') {
-            let more = word.chars().count() + 1;
-            if columns > 0 && columns + more > available_width {
+            let word_width = word.chars().count() + 1;
+            if columns > 0 && columns + word_width > available_width {
                 lines.push(std::mem::take(&mut line));
                 columns = 0;
             }
@@ -309,7 +312,7 @@ fn wrapped(text: &str, indent: usize, width: Option<usize>) -> String {
                 line.push(' ');
             }
             line.push_str(word);
-            columns += more;
+            columns += word_width;
         }
         lines.push(line);
     }

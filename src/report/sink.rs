@@ -54,15 +54,15 @@ pub struct TextSink<W: Write + Send> {
 
 impl<W: Write + Send> TextSink<W> {
     /// Creates a sink that writes to `out`. If `live` is set, progress is drawn on standard error.
-    pub fn new(out: W, look: &Verbosity, detail: Detail, live: bool) -> Self {
-        let formatter = match look {
+    pub fn new(out: W, verbosity: &Verbosity, detail: Detail, live: bool) -> Self {
+        let formatter = match verbosity {
             Verbosity::Whole => LineFormatter::Whole { pending: Vec::new() },
             Verbosity::Short { width, quiet } => {
-                let short = Box::new(CompactOutput::new(detail, *width));
+                let compact = Box::new(CompactOutput::new(detail, *width));
                 if *quiet {
-                    LineFormatter::Quiet(short, Vec::new())
+                    LineFormatter::Quiet(compact, Vec::new())
                 } else {
-                    LineFormatter::Short(short)
+                    LineFormatter::Short(compact)
                 }
             }
             Verbosity::Warnings => LineFormatter::Warnings,
@@ -115,12 +115,12 @@ fn full_lines(pending: &mut Vec<String>, event: &Event, detail: Detail) -> Vec<S
             pending.extend(lines(event, detail));
         }
         _ => {
-            let mut shown = match event {
+            let mut output = match event {
                 Event::Result(_) | Event::Retry { .. } => std::mem::take(pending),
                 _ => Vec::new(),
             };
-            shown.extend(lines(event, detail));
-            return shown;
+            output.extend(lines(event, detail));
+            return output;
         }
     }
     Vec::new()
@@ -128,11 +128,11 @@ fn full_lines(pending: &mut Vec<String>, event: &Event, detail: Detail) -> Vec<S
 
 impl<W: Write + Send> EventSink for TextSink<W> {
     fn event(&mut self, event: &Event) {
-        let shown = match &mut self.formatter {
+        let output = match &mut self.formatter {
             LineFormatter::Whole { pending } => full_lines(pending, event, self.detail),
-            LineFormatter::Short(short) => short.event(event, self.started_at.elapsed()),
-            LineFormatter::Quiet(short, buffered) => {
-                buffered.extend(short.event(event, self.started_at.elapsed()));
+            LineFormatter::Short(compact) => compact.event(event, self.started_at.elapsed()),
+            LineFormatter::Quiet(compact, buffered) => {
+                buffered.extend(compact.event(event, self.started_at.elapsed()));
                 match event {
                     Event::Recap { hosts, .. } if hosts.iter().any(has_changes_or_failures) => {
                         std::mem::take(buffered)
@@ -153,12 +153,14 @@ impl<W: Write + Send> EventSink for TextSink<W> {
         if let Some(heartbeat) = &mut self.heartbeat {
             heartbeat.event(event);
         }
-        self.print(&shown);
+        self.print(&output);
     }
 
     fn aborted(&mut self) {
-        if let LineFormatter::Short(short) | LineFormatter::Quiet(short, _) = &mut self.formatter {
-            short.is_aborted = true;
+        if let LineFormatter::Short(compact) | LineFormatter::Quiet(compact, _) =
+            &mut self.formatter
+        {
+            compact.is_aborted = true;
         }
     }
 
@@ -172,11 +174,11 @@ impl<W: Write + Send> EventSink for TextSink<W> {
         }
         with_progress_hidden(|| {
             if echo {
-                let typed = dialoguer::Input::new().with_prompt(question).allow_empty(true);
-                return typed.interact_text().ok();
+                let prompt = dialoguer::Input::new().with_prompt(question).allow_empty(true);
+                return prompt.interact_text().ok();
             }
-            let typed = dialoguer::Password::new().with_prompt(question);
-            typed.allow_empty_password(true).interact().ok()
+            let prompt = dialoguer::Password::new().with_prompt(question);
+            prompt.allow_empty_password(true).interact().ok()
         })
     }
 }

@@ -20,10 +20,10 @@ pub struct Detail {
 }
 
 /// A recap column: its name in Ansible and its value for a host.
-pub(super) type Count = (&'static str, fn(&HostRecap) -> u32);
+pub(super) type RecapColumn = (&'static str, fn(&HostRecap) -> u32);
 
 /// The columns of the recap, in Ansible's order.
-pub(super) const COUNTS: [Count; 7] = [
+pub(super) const COUNTS: [RecapColumn; 7] = [
     ("ok", |host| host.ok),
     ("changed", |host| host.changed),
     ("unreachable", |host| host.unreachable),
@@ -60,9 +60,9 @@ pub fn lines(event: &Event, detail: Detail) -> Vec<String> {
             &format!("FAILED - RETRYING: [{host}]: {} ({left} retries left).", clean(task)),
         )],
         Event::Safety { rule, message, refuses } => {
-            let (paint, word) =
+            let (paint, label) =
                 if *refuses { (Paint::Failed, "REFUSED") } else { (Paint::Changed, "WARNING") };
-            vec![style.paint(paint, &format!("[{word}] {rule}: {}", clean(message)))]
+            vec![style.paint(paint, &format!("[{label}] {rule}: {}", clean(message)))]
         }
         Event::Undone { steps } => {
             let mut lines = vec![String::new(), banner("NOT DONE")];
@@ -80,14 +80,14 @@ fn banner(title: &str) -> String {
 }
 
 fn task_result(result: &TaskResult, detail: Detail) -> Vec<String> {
-    let (paint, word) = match result.status {
+    let (paint, label) = match result.status {
         Status::Ok => (Paint::Ok, "ok"),
         Status::Changed => (Paint::Changed, "changed"),
         Status::Skipped => (Paint::Skipped, "skipping"),
         Status::Failed | Status::Unreachable => (Paint::Failed, "fatal"),
         Status::Unknown => (Paint::Notice, "unknown"),
     };
-    let mut line = format!("{word}: [{}]", result.host);
+    let mut line = format!("{label}: [{}]", result.host);
     if result.status == Status::Failed {
         line.push_str(": FAILED!");
     } else if result.status == Status::Unreachable {
@@ -158,7 +158,7 @@ pub(super) fn recap_name(host: &HostRecap, width: usize, style: Style) -> String
 }
 
 /// Formats the given columns for a host, like `ok=2    changed=1`.
-pub(super) fn counts(host: &HostRecap, columns: &[&Count]) -> String {
+pub(super) fn counts(host: &HostRecap, columns: &[&RecapColumn]) -> String {
     let counts = columns.iter().map(|(name, count)| format!("{name}={:<4}", count(host)));
     counts.collect::<Vec<_>>().join(" ").trim_end().to_owned()
 }

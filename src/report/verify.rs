@@ -18,16 +18,24 @@ pub(crate) fn text(verdict: &Verdict) -> String {
             DrillFailureKind::LoadBalancer => "load balancer stopped",
             DrillFailureKind::QuorumLost => "quorum lost",
         };
-        let led = if row.led { "yes" } else { "-" };
+        let was_leader = if row.led { "yes" } else { "-" };
         let (writes, retried) = (row.writes.to_string(), row.retried.to_string());
-        let (rto, back) = (seconds(row.outage_ms), seconds(row.back_ms));
-        table.add_row([failure, &row.hosts.join(","), led, &rto, &back, &writes, &retried]);
+        let (rto, rejoin_time) = (seconds(row.outage_ms), seconds(row.back_ms));
+        table.add_row([
+            failure,
+            &row.hosts.join(","),
+            was_leader,
+            &rto,
+            &rejoin_time,
+            &writes,
+            &retried,
+        ]);
     }
-    let mut shown = vec![String::new(), render(&mut table), String::new()];
+    let mut lines = vec![String::new(), render(&mut table), String::new()];
     for row in verdict.failures.iter().filter(|row| row.failure == DrillFailureKind::QuorumLost) {
-        shown.push(format!("without a quorum: {} writes acknowledged", row.during));
+        lines.push(format!("without a quorum: {} writes acknowledged", row.during));
     }
-    shown.push(format!(
+    lines.push(format!(
         "{} writes acknowledged, {} lost",
         verdict.acknowledged,
         verdict.lost.len()
@@ -36,17 +44,17 @@ pub(crate) fn text(verdict: &Verdict) -> String {
         verdict.members.hashes.first().filter(|_| verdict.violation().is_none())
     {
         let (members, revision) = (verdict.members.hashes.len(), verdict.members.revision);
-        shown.push(format!(
+        lines.push(format!(
             "{members} members hold the same data at revision {revision} (hash {hash:08x})"
         ));
     }
-    if let Some(why) = &verdict.uncompared {
-        shown.push(format!("the members' data was not compared: {why}"));
+    if let Some(reason) = &verdict.uncompared {
+        lines.push(format!("the members' data was not compared: {reason}"));
     }
-    shown.push(
+    lines.push(
         "RTO: the longest time that any client went without an acknowledged write. BACK: \
              the time from the restart until the member is a caught-up voter."
             .to_owned(),
     );
-    shown.join("\n")
+    lines.join("\n")
 }

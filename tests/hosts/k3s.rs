@@ -4,7 +4,7 @@
 //! Kubelets need cgroup v1 here, which [`crate::cgroups`] provides for each machine.
 //! [`crate::pods`] prepares the rest.
 
-use k3sup_rs::cluster::k3s::installed::of_arguments;
+use k3sup_rs::cluster::k3s::installed::config_from_arguments;
 
 use crate::fleet::{Fleet, MachineSpec};
 use crate::machines::{Login, Network, tree};
@@ -43,8 +43,10 @@ pub fn fleet(hosts: &[MachineSpec]) -> Fleet {
     network.runs_pods = true;
     let images = pods::image_archive(&tree, network.dir.path());
     let mut fleet = Fleet::boot_in(network, hosts);
-    let config =
-        serde_json::Value::Object(of_arguments(&format!("{} {SERVER_FLAGS}", node_flags())));
+    let config = serde_json::Value::Object(config_from_arguments(&format!(
+        "{} {SERVER_FLAGS}",
+        node_flags()
+    )));
     fleet.common = format!(
         "    distribution: k3s\n    k3s_binary: {binary}\n    k3s_airgap_images: {}\n    config: {config}\n",
         images.display()

@@ -246,7 +246,7 @@ fn manual_real_k3s_made_by_k3s_ansible() {
         .expect("K3s runs");
     let version = format!(
         "    k3s_version: {}\n",
-        k3sup_rs::version::of_k3s(&version.stdout).expect("a version")
+        k3sup_rs::version::k3s_binary_version(&version.stdout).expect("a version")
     );
     let text = format!(
         "k3s_cluster:\n  children:\n    server:\n      hosts:\n{servers}    agent:\n      hosts:\n{agent}  vars:\n    \

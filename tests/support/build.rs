@@ -8,7 +8,7 @@ use k3sup_rs::remote::Executor;
 
 /// Returns the program, which is read and hashed once for all tests.
 pub fn executor() -> Arc<Executor> {
-    static EXECUTOR: LazyLock<Arc<Executor>> = LazyLock::new(|| Executor::at(super::BINARY));
+    static EXECUTOR: LazyLock<Arc<Executor>> = LazyLock::new(|| Executor::from_path(super::BINARY));
     Arc::clone(&EXECUTOR)
 }
 

@@ -144,7 +144,7 @@ pub fn options(known: &Path, mode: HostKeyMode, executor: &str) -> ConnectOption
     ConnectOptions {
         host_keys: HostKeys { files, learn_into: Some(known), hashed: false, mode },
         keys: Arc::new(KeyRing::new(PathBuf::from("/nonexistent"))),
-        executor: Executor::at(executor),
+        executor: Executor::from_path(executor),
         ..ConnectOptions::new()
     }
 }

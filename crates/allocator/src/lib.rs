@@ -59,10 +59,10 @@ unsafe impl GlobalAlloc for Allocator {
     }
 
     unsafe fn realloc(&self, memory: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        let is_plain = fits_default_alignment(layout) && layout.align() <= size;
+        let has_default_alignment = fits_default_alignment(layout) && layout.align() <= size;
         // SAFETY: as above.
         let memory = unsafe {
-            if is_plain {
+            if has_default_alignment {
                 mi::mi_realloc(memory.cast(), size)
             } else {
                 mi::mi_realloc_aligned(memory.cast(), size, layout.align())
@@ -100,10 +100,10 @@ const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 /// MiB after a load of small requests.
 pub fn release_when_idle() {
     thread_local! {
-        static LAST: Cell<Option<Instant>> = const { Cell::new(None) };
+        static LAST_RELEASE: Cell<Option<Instant>> = const { Cell::new(None) };
     }
     let now = Instant::now();
-    LAST.with(|last| {
+    LAST_RELEASE.with(|last| {
         if last.get().is_none_or(|last| now.duration_since(last) >= RELEASE_INTERVAL) {
             last.set(Some(now));
             release_unused();

@@ -76,8 +76,8 @@ impl Dialect {
         is_wanted: impl Fn(Option<&str>) -> bool,
     ) -> Vec<Section<'_>> {
         let mut sections = Vec::new();
-        let mut in_wanted = is_wanted(None);
-        if in_wanted {
+        let mut in_wanted_section = is_wanted(None);
+        if in_wanted_section {
             sections.push(Section { name: None, entries: Vec::new() });
         }
         for raw in text.lines() {
@@ -85,14 +85,14 @@ impl Dialect {
             if line.is_empty() || line.starts_with(self.comment_prefixes) {
                 continue;
             }
-            if let name @ Some(_) = self.header(line) {
-                in_wanted = is_wanted(name);
-                if in_wanted {
+            if let name @ Some(_) = self.parse_header(line) {
+                in_wanted_section = is_wanted(name);
+                if in_wanted_section {
                     sections.push(Section { name, entries: Vec::new() });
                 }
                 continue;
             }
-            if !in_wanted {
+            if !in_wanted_section {
                 continue;
             }
             if self.multiline_values
@@ -103,14 +103,14 @@ impl Dialect {
                 value.push('\n');
                 value.push_str(line);
             } else if let Some(section) = sections.last_mut() {
-                section.entries.extend(self.entry(line));
+                section.entries.extend(self.parse_entry(line));
             }
         }
         sections
     }
 
     /// Returns the section name if `line` is a header.
-    fn header(self, line: &str) -> Option<&str> {
+    fn parse_header(self, line: &str) -> Option<&str> {
         let rest = line.strip_prefix('[')?;
         if self.lenient_headers {
             rest.split(']').next().map(str::trim)
@@ -120,13 +120,13 @@ impl Dialect {
     }
 
     /// Splits `line` into a key and a value.
-    fn entry(self, line: &str) -> Option<(String, String)> {
+    fn parse_entry(self, line: &str) -> Option<(String, String)> {
         let (key, value) =
             line.split_once(self.delimiters).or(self.bare_keys.then_some((line, "")))?;
         let key = key.trim();
         let key = if self.case_sensitive { key.to_owned() } else { key.to_lowercase() };
-        let commented = self.inline_comment.and_then(|start| value.split_once(start));
-        let value = commented.map_or(value, |(value, _)| value);
+        let value_and_comment = self.inline_comment.and_then(|start| value.split_once(start));
+        let value = value_and_comment.map_or(value, |(value, _)| value);
         Some((key, value.trim().to_owned()))
     }
 }

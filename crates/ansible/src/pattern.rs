@@ -50,36 +50,37 @@ impl Pattern {
 
     /// Returns all matches in `text` in order, like Python's `finditer`.
     pub fn find_all<'t>(&self, text: &'t str) -> Result<Vec<Captures<'t>>, String> {
-        let mut found = Vec::new();
-        let mut at = 0;
-        while at <= text.len() {
-            let next = self.0.captures_from_pos(text, at).map_err(|error| error.to_string())?;
+        let mut matches = Vec::new();
+        let mut position = 0;
+        while position <= text.len() {
+            let next =
+                self.0.captures_from_pos(text, position).map_err(|error| error.to_string())?;
             let Some(captures) = next else { break };
-            let Some(all) = captures.get(0) else { break };
-            at = all.end();
-            if all.start() == all.end() {
-                let rest = text.get(at..).and_then(|rest| rest.chars().next());
-                at += rest.map_or(1, char::len_utf8);
+            let Some(whole_match) = captures.get(0) else { break };
+            position = whole_match.end();
+            if whole_match.start() == whole_match.end() {
+                let rest = text.get(position..).and_then(|rest| rest.chars().next());
+                position += rest.map_or(1, char::len_utf8);
             }
-            found.push(captures);
+            matches.push(captures);
         }
-        Ok(found)
+        Ok(matches)
     }
 
     /// Replaces every match in `text` with `replacement`, in which `\1`, `\g<1>` and `\g<name>`
     /// refer to groups. Also returns the number of matches.
     pub fn replace_all(&self, text: &str, replacement: &str) -> Result<(String, usize), String> {
-        let found = self.find_all(text)?;
+        let matches = self.find_all(text)?;
         let mut out = String::with_capacity(text.len());
         let mut last = 0;
-        for captures in &found {
-            let Some(all) = captures.get(0) else { continue };
-            out.push_str(text.get(last..all.start()).unwrap_or_default());
+        for captures in &matches {
+            let Some(whole_match) = captures.get(0) else { continue };
+            out.push_str(text.get(last..whole_match.start()).unwrap_or_default());
             out.push_str(&expand(captures, replacement));
-            last = all.end();
+            last = whole_match.end();
         }
         out.push_str(text.get(last..).unwrap_or_default());
-        Ok((out, found.len()))
+        Ok((out, matches.len()))
     }
 }
 
@@ -124,7 +125,7 @@ pub fn expand(captures: &Captures<'_>, template: &str) -> String {
 fn has_flag(pattern: &str, flag: char) -> bool {
     let flags = pattern.strip_prefix("(?").and_then(|rest| rest.split_once(')'));
     flags.is_some_and(|(flags, _)| {
-        flags.chars().all(|each| each.is_ascii_lowercase()) && flags.contains(flag)
+        flags.chars().all(|c| c.is_ascii_lowercase()) && flags.contains(flag)
     })
 }
 
@@ -195,7 +196,7 @@ mod tests {
 
     #[test]
     fn patterns_match_as_in_python() {
-        for (text, subject, found) in [
+        for (text, subject, matches) in [
             ("^a$", "a\n", true),
             ("^a$", "a\nb", false),
             (r"^a\Z", "a\n", false),
@@ -210,7 +211,7 @@ mod tests {
             ("(?m)^b$", "a\nb\nc", true),
             (r"[a&&b]", "&", true),
         ] {
-            assert_eq!(pattern(text).matches(subject), Ok(found), "{text} in {subject:?}");
+            assert_eq!(pattern(text).matches(subject), Ok(matches), "{text} in {subject:?}");
         }
         assert!(Pattern::new("(a", RegexFlags::default()).unwrap_err().contains("(a"));
     }

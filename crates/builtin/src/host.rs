@@ -18,8 +18,8 @@ pub fn disk(data_dir: &str) -> HostResult<Option<DiskView>> {
 /// Handles [`k3sup_rs_cluster::protocol::Read::LogEnd`]. Blocks the thread.
 pub fn log_end(data_dir: &str) -> HostResult<Option<k3sup_rs_cluster::restore::LogEnd>> {
     let data = k3sup_rs_node::node::identity::DataDir::new(data_dir);
-    let failed = |error: std::io::Error| HostError::io("read the log of", data_dir, &error);
-    k3sup_rs_store::raft::reset::log_end(&data.store(), &data.db()).map_err(failed)
+    let to_host_error = |error: std::io::Error| HostError::io("read the log of", data_dir, &error);
+    k3sup_rs_store::raft::reset::log_end(&data.store(), &data.db()).map_err(to_host_error)
 }
 
 /// Returns the files of the administrator's client certificate on a server.
@@ -35,12 +35,13 @@ pub fn tls_files(data_dir: &str) -> TlsFiles {
 
 /// Handles [`k3sup_rs_cluster::protocol::Read::StoreHash`].
 pub async fn store_hash(data_dir: &str, endpoint: &str, revision: i64) -> HostResult<(i64, u32)> {
-    let failed =
-        |why: String| HostError::other(format!("cannot get the store hash from {endpoint}: {why}"));
+    let to_host_error = |reason: String| {
+        HostError::other(format!("cannot get the store hash from {endpoint}: {reason}"))
+    };
     let client = connect(&[endpoint.to_owned()], Some(&tls_files(data_dir)));
-    match client.map_err(|error| failed(chain(&error)))?.hash_at(revision).await {
-        Some(answer) => answer.map_err(|status| failed(status.message().to_owned())),
-        None => Err(failed("no response".to_owned())),
+    match client.map_err(|error| to_host_error(chain(&error)))?.hash_at(revision).await {
+        Some(response) => response.map_err(|status| to_host_error(status.message().to_owned())),
+        None => Err(to_host_error("no response".to_owned())),
     }
 }
 
@@ -54,7 +55,8 @@ pub async fn view(data_dir: &str, supervisor: &str) -> HostResult<Option<Box<Clu
 
 /// Handles [`k3sup_rs_cluster::protocol::Read::Ready`].
 pub async fn ready(data_dir: &str, supervisor: &str, timeout_ms: u64) -> Result<(), String> {
-    client::ready(Path::new(data_dir), supervisor, Duration::from_millis(timeout_ms)).await
+    client::wait_until_ready(Path::new(data_dir), supervisor, Duration::from_millis(timeout_ms))
+        .await
 }
 
 /// Applies [`k3sup_rs_cluster::protocol::Change::RemoveMember`].
@@ -66,7 +68,7 @@ pub async fn remove_member(data_dir: &str, supervisor: &str, id: &str) -> HostRe
 
 /// Applies [`k3sup_rs_cluster::protocol::Change::HandOver`].
 pub async fn hand_over(data_dir: &str, supervisor: &str) -> HostResult<()> {
-    client::hand_over(Path::new(data_dir), supervisor).await.map_err(|error| {
+    client::transfer_leadership(Path::new(data_dir), supervisor).await.map_err(|error| {
         HostError::other(format!("cannot transfer leadership to another server: {}", chain(&error)))
     })
 }

@@ -63,39 +63,44 @@ impl NodeReads for BuiltInReads<'_> {
 
 /// Returns the addresses and ports on which a node listens. They must match the node's defaults
 /// and the templates of its configuration.
-pub(crate) fn listens(
+pub(crate) fn listen_addresses(
     engine: &Engine,
     vars: &Vars,
     role: Role,
     is_lab: bool,
     node_ip: &str,
 ) -> Vec<(String, u16)> {
-    let set =
+    let config_value =
         |key: &str| eval_host_var(engine, vars, &format!("(config | default({{}}))['{key}']"));
-    let port =
-        |key: &str, default: u16| set(key).and_then(|port| port.parse().ok()).unwrap_or(default);
-    let bind = set("bind-address").or_else(|| is_lab.then(|| node_ip.to_owned()));
-    let at = |address: &str, port: u16| (address.to_owned(), port);
+    let port = |key: &str, default: u16| {
+        config_value(key).and_then(|port| port.parse().ok()).unwrap_or(default)
+    };
+    let bind = config_value("bind-address").or_else(|| is_lab.then(|| node_ip.to_owned()));
+    let endpoint = |address: &str, port: u16| (address.to_owned(), port);
     match role {
         Role::LoadBalancer => Vec::new(),
         Role::Agent => {
             let bind = bind.as_deref().unwrap_or("127.0.0.1");
-            let lb = at(bind, port("lb-server-port", AGENT_LB_PORT));
-            let health = at(if is_lab { bind } else { "127.0.0.1" }, AGENT_HEALTH_PORT);
-            vec![lb, at(bind, CLIENT_PORT), health]
+            let lb = endpoint(bind, port("lb-server-port", AGENT_LB_PORT));
+            let health = endpoint(if is_lab { bind } else { "127.0.0.1" }, AGENT_HEALTH_PORT);
+            vec![lb, endpoint(bind, CLIENT_PORT), health]
         }
         Role::Server => {
             let supervisor = port("https-listen-port", SUPERVISOR_PORT);
             match bind.as_deref() {
                 Some(bind) if bind != "0.0.0.0" && bind != "::" => {
-                    vec![at(bind, supervisor), at(bind, CLIENT_PORT), at(bind, PEER_PORT)]
+                    vec![
+                        endpoint(bind, supervisor),
+                        endpoint(bind, CLIENT_PORT),
+                        endpoint(bind, PEER_PORT),
+                    ]
                 }
-                any => vec![
-                    at(any.unwrap_or("0.0.0.0"), supervisor),
-                    at(node_ip, CLIENT_PORT),
-                    at("127.0.0.1", CLIENT_PORT),
-                    at(node_ip, PEER_PORT),
-                    at("127.0.0.1", PEER_PORT),
+                wildcard => vec![
+                    endpoint(wildcard.unwrap_or("0.0.0.0"), supervisor),
+                    endpoint(node_ip, CLIENT_PORT),
+                    endpoint("127.0.0.1", CLIENT_PORT),
+                    endpoint(node_ip, PEER_PORT),
+                    endpoint("127.0.0.1", PEER_PORT),
                 ],
             }
         }

@@ -9,7 +9,7 @@ use k3sup_rs_core::error::Failure;
 use k3sup_rs_distribution::{
     Files, FirewallNeeds, NodeInputs, Preparation, Provisioner, RunState, SettingLookup,
 };
-use k3sup_rs_node::node::config::etcd::differences;
+use k3sup_rs_node::node::config::etcd::critical_mismatches;
 use serde_json::Value as Json;
 
 use crate::{files, node};
@@ -37,7 +37,7 @@ impl Provisioner for BuiltInProvisioner {
 
     fn listeners(&self, node: NodeInputs<'_>) -> Vec<(String, u16)> {
         let is_lab = node.facts.lab_root.is_some();
-        node::listens(node.engine, node.vars, node.role, is_lab, node.node_ip)
+        node::listen_addresses(node.engine, node.vars, node.role, is_lab, node.node_ip)
     }
 
     fn k3s_node(&self, _: NodeInputs<'_>) -> Option<K3sNode> {
@@ -81,16 +81,16 @@ impl Provisioner for BuiltInProvisioner {
         let servers = run.hosts().into_iter().filter(|host| host.role == Some(Role::Server));
         let settings = servers.map(|host| {
             let args = run.engine().evaluate(&expression, host.inventory_vars);
-            (host.name, args.map(|args| texts(&args.value)).unwrap_or_default())
+            (host.name, args.map(|args| flatten_strings(&args.value)).unwrap_or_default())
         });
-        differences(&settings.collect::<Vec<_>>())
+        critical_mismatches(&settings.collect::<Vec<_>>())
     }
 }
 
 /// Flattens a string or a list of strings.
-fn texts(value: &Json) -> Vec<String> {
+fn flatten_strings(value: &Json) -> Vec<String> {
     match value {
-        Json::Array(items) => items.iter().flat_map(texts).collect(),
+        Json::Array(items) => items.iter().flat_map(flatten_strings).collect(),
         Json::String(text) => vec![text.clone()],
         _ => Vec::new(),
     }

@@ -18,7 +18,7 @@ pub enum DrillFailureKind {
 }
 
 /// The timestamp of an event that never happened because the drill was interrupted.
-pub const UNENDED: u64 = u64::MAX;
+pub const NEVER_MS: u64 = u64::MAX;
 
 /// An injected failure and its timeline.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,34 +72,34 @@ pub struct DrillRow {
 
 /// Evaluates one failure from the clients' observations. `leaders` lists each leader's name with
 /// the time at which it was first seen, in ascending order.
-pub fn row(
+pub fn evaluate_failure(
     failure: &InjectedFailure,
     clients: &[DrillClientLog],
     leaders: &[(u64, String)],
 ) -> DrillRow {
     let balanced = failure.kind == DrillFailureKind::LoadBalancer;
-    let counted = || clients.iter().filter(|client| client.balanced || !balanced);
+    let relevant_clients = || clients.iter().filter(|client| client.balanced || !balanced);
     let within = |times: &[u64], from: u64, to: u64| {
-        times.iter().filter(|at| (from..=to).contains(*at)).count()
+        times.iter().filter(|time_ms| (from..=to).contains(*time_ms)).count()
     };
-    let count_between = |which: fn(&DrillClientLog) -> &[u64], from, to| {
-        counted().map(|client| within(which(client), from, to)).sum()
+    let count_between = |select_times: fn(&DrillClientLog) -> &[u64], from, to| {
+        relevant_clients().map(|client| within(select_times(client), from, to)).sum()
     };
     let last =
         clients.iter().flat_map(|client| [client.acknowledged_ms.last(), client.failed_ms.last()]);
     let last = last.flatten().max().copied().unwrap_or(failure.from_ms);
     // An unfinished failure is evaluated up to the last observation.
-    let ended = failure.to_ms != UNENDED;
-    let to_ms = if ended { failure.to_ms } else { last.max(failure.from_ms) };
-    let leader = leaders.iter().rev().find(|(at, _)| *at <= failure.from_ms);
+    let has_ended = failure.to_ms != NEVER_MS;
+    let to_ms = if has_ended { failure.to_ms } else { last.max(failure.from_ms) };
+    let leader = leaders.iter().rev().find(|(time_ms, _)| *time_ms <= failure.from_ms);
     DrillRow {
         failure: failure.kind,
         hosts: failure.hosts.clone(),
         led: leader.is_some_and(|(_, name)| failure.hosts.contains(name)),
-        outage_ms: counted()
+        outage_ms: relevant_clients()
             .map(|client| longest_gap(&client.acknowledged_ms, failure.from_ms, to_ms))
             .max(),
-        back_ms: ended.then(|| failure.to_ms.saturating_sub(failure.mending_ms)),
+        back_ms: has_ended.then(|| failure.to_ms.saturating_sub(failure.mending_ms)),
         writes: count_between(|client| &client.acknowledged_ms, failure.from_ms, to_ms),
         retried: count_between(|client| &client.failed_ms, failure.from_ms, to_ms),
         during: count_between(
@@ -112,13 +112,13 @@ pub fn row(
 
 /// Returns the longest gap between `times` that overlaps `from..to`.
 fn longest_gap(times: &[u64], from: u64, to: u64) -> u64 {
-    let before = times.iter().rev().find(|at| **at < from).copied().unwrap_or(from);
+    let before = times.iter().rev().find(|time_ms| **time_ms < from).copied().unwrap_or(from);
     let mut last = before;
     let mut longest = 0;
-    for at in times.iter().copied().filter(|at| *at >= from) {
-        longest = longest.max(at.saturating_sub(last));
-        last = at;
-        if at > to {
+    for time_ms in times.iter().copied().filter(|time_ms| *time_ms >= from) {
+        longest = longest.max(time_ms.saturating_sub(last));
+        last = time_ms;
+        if time_ms > to {
             return longest;
         }
     }
@@ -143,7 +143,7 @@ mod tests {
         };
         let clients = [seen(&[10, 90, 110, 200, 310, 390, 410]), seen(&[95, 350, 420])];
         let leaders = [(0, "server1".to_owned()), (150, "server2".to_owned())];
-        let row = row(&failure(DrillFailureKind::Killed), &clients, &leaders);
+        let row = evaluate_failure(&failure(DrillFailureKind::Killed), &clients, &leaders);
         assert_eq!((row.outage_ms, row.writes, row.retried, row.during), (Some(255), 5, 2, 1));
         assert_eq!((row.led, row.back_ms), (true, Some(100)));
         assert_eq!(longest_gap(&[10], 100, 400), 390);
@@ -159,7 +159,8 @@ mod tests {
             balanced: true,
             ..direct.clone()
         };
-        let row = row(&failure(DrillFailureKind::LoadBalancer), &[direct, through], &[]);
+        let row =
+            evaluate_failure(&failure(DrillFailureKind::LoadBalancer), &[direct, through], &[]);
         assert_eq!((row.outage_ms, row.writes, row.led), (Some(190), 2, false));
     }
 
@@ -167,9 +168,12 @@ mod tests {
     fn handles_unobserved_and_unfinished_failures() {
         let direct = DrillClientLog { acknowledged_ms: vec![90, 350], ..DrillClientLog::default() };
         let clients = [direct];
-        assert_eq!(row(&failure(DrillFailureKind::LoadBalancer), &clients, &[]).outage_ms, None);
-        let cut = InjectedFailure { to_ms: UNENDED, ..failure(DrillFailureKind::Killed) };
-        let cut = row(&cut, &clients, &[]);
+        assert_eq!(
+            evaluate_failure(&failure(DrillFailureKind::LoadBalancer), &clients, &[]).outage_ms,
+            None
+        );
+        let cut = InjectedFailure { to_ms: NEVER_MS, ..failure(DrillFailureKind::Killed) };
+        let cut = evaluate_failure(&cut, &clients, &[]);
         assert_eq!((cut.outage_ms, cut.back_ms, cut.writes), (Some(260), None, 1));
     }
 }

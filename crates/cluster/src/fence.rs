@@ -125,13 +125,13 @@ impl Fence {
 }
 
 /// The path of the fence file, relative to the data directory.
-pub const FENCE: &str = "server/fence.json";
+pub const FENCE_PATH: &str = "server/fence.json";
 
 /// The path of the marker that a reset leaves on a K3s server, relative to the data directory. The
 /// marker is inside the new store, so it moves with the store.
-pub const K3S_MARK: &str = "server/db/etcd/k3sup-reset.json";
+pub const K3S_RESET_MARKER_PATH: &str = "server/db/etcd/k3sup-reset.json";
 
-/// The content of [`K3S_MARK`].
+/// The content of [`K3S_RESET_MARKER_PATH`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct K3sMark {
     /// The ID of the restore or recovery.
@@ -140,7 +140,7 @@ pub struct K3sMark {
 
 /// The path of the record of the last restore, relative to the data directory. The file holds the
 /// final state of the fence.
-pub const RESTORED: &str = "server/restored.json";
+pub const LAST_RESTORE_PATH: &str = "server/restored.json";
 
 /// Returns the name under `server/db` to which a store's old directory is moved.
 pub fn backup_dir_name(stamp: &str) -> String {

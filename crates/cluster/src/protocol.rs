@@ -21,7 +21,7 @@ pub use answers::{
 use bytes::Bytes;
 pub use http::{DownloadTarget, HostHttpResponse, HttpRequest};
 pub use machine::{MachineFacts, Mount, Nic, NicAddress};
-pub use mark::{MARK, is_marked};
+pub use mark::{PROTOCOL_FINGERPRINT, has_protocol_fingerprint};
 pub use measure::{
     DiskSpeed, ListenOutcome, MeasureRequest, MeasureResult, MetricsSource, ProbeEndpoint,
     ProbeOutcome, Vitals,
@@ -299,15 +299,15 @@ pub enum Read {
 
 /// Replaces `$NAME` and `${NAME}` in `text` with the values from `known`. Unknown names are left
 /// unchanged.
-pub fn expand_variables(text: &str, known: impl Fn(&str) -> Option<String>) -> String {
+pub fn expand_variables(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('$') {
         out.push_str(before);
         let inner = after.strip_prefix('{').and_then(|inner| inner.split_once('}'));
-        let end = after.find(|each: char| !each.is_ascii_alphanumeric() && each != '_');
+        let end = after.find(|ch: char| !ch.is_ascii_alphanumeric() && ch != '_');
         let (name, tail) = inner.unwrap_or_else(|| after.split_at(end.unwrap_or(after.len())));
-        if let Some(value) = known(name).filter(|_| !name.is_empty()) {
+        if let Some(value) = lookup(name).filter(|_| !name.is_empty()) {
             out.push_str(&value);
             rest = tail;
         } else {

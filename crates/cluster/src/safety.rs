@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use k3sup_rs_core::quorum::{quorum, survives};
+use k3sup_rs_core::quorum::{fault_tolerance, quorum};
 
 use super::view::ClusterView;
 
@@ -105,7 +105,7 @@ pub fn may_stop(view: &ClusterView, node: &str) -> Result<(), SafetyFinding> {
     if voters.len() == 1 || !member.healthy {
         return Ok(());
     }
-    match survives(voters.len(), healthy) {
+    match fault_tolerance(voters.len(), healthy) {
         Some(1..) => Ok(()),
         _ => Err(SafetyFinding::new(
             SafetyRule::QuorumRisk,

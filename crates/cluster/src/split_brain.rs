@@ -5,7 +5,7 @@
 use super::view::ClusterView;
 
 /// Returns whether both views have members and share none of them.
-pub fn are_apart(one: &ClusterView, other: &ClusterView) -> bool {
+pub fn have_disjoint_members(one: &ClusterView, other: &ClusterView) -> bool {
     let is_shared = |name: &str| other.members.iter().any(|member| member.name == name);
     !one.members.is_empty()
         && !other.members.is_empty()
@@ -17,8 +17,10 @@ pub fn are_apart(one: &ClusterView, other: &ClusterView) -> bool {
 pub fn best_view<'a>(views: impl Iterator<Item = &'a ClusterView>) -> Option<&'a ClusterView> {
     let views: Vec<&ClusterView> = views.collect();
     let is_minority_store = |view: &ClusterView| {
-        views.iter().any(|other| other.members.len() > view.members.len() && are_apart(view, other))
+        views.iter().any(|other| {
+            other.members.len() > view.members.len() && have_disjoint_members(view, other)
+        })
     };
-    let rest = || views.iter().copied().filter(|view| !is_minority_store(view));
-    rest().find(|view| view.leader_id.is_some()).or_else(|| rest().next())
+    let candidates = || views.iter().copied().filter(|view| !is_minority_store(view));
+    candidates().find(|view| view.leader_id.is_some()).or_else(|| candidates().next())
 }

@@ -15,8 +15,8 @@ pub fn create_private_dir(dir: &Path) -> io::Result<()> {
     let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.is_dir();
     let missing: Vec<&Path> = dir.ancestors().take_while(is_missing).collect();
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    for new in missing {
-        match sync_dir(parent(new)) {
+    for new_dir in missing {
+        match sync_dir(parent(new_dir)) {
             // A parent that this user cannot read was not created here.
             Err(error) if error.kind() != io::ErrorKind::PermissionDenied => return Err(error),
             _ => {}
@@ -51,13 +51,14 @@ pub fn parent(path: &Path) -> &Path {
 /// so the next write cleans up after a killed process.
 pub fn write_atomic(path: &Path, content: &[u8]) -> io::Result<()> {
     let name = path.file_name().unwrap_or_default();
-    let new = path.with_file_name([OsStr::new("."), name, OsStr::new(".new")].join(OsStr::new("")));
-    remove_file(&new)?;
-    let mut file = create_private_file(&new)?;
+    let temp_path =
+        path.with_file_name([OsStr::new("."), name, OsStr::new(".new")].join(OsStr::new("")));
+    remove_file(&temp_path)?;
+    let mut file = create_private_file(&temp_path)?;
     let written = file.write_all(content).and_then(|()| file.sync_all());
-    if let Err(error) = written.and_then(|()| std::fs::rename(&new, path)) {
+    if let Err(error) = written.and_then(|()| std::fs::rename(&temp_path, path)) {
         // Free the space, since the disk may be full.
-        let _ = std::fs::remove_file(&new);
+        let _ = std::fs::remove_file(&temp_path);
         return Err(error);
     }
     sync_dir(parent(path))
@@ -73,8 +74,8 @@ pub fn remove_dir_all(path: &Path) -> io::Result<()> {
     ignore_not_found(std::fs::remove_dir_all(path))
 }
 
-fn ignore_not_found(done: io::Result<()>) -> io::Result<()> {
-    match done {
+fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
+    match result {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }

@@ -7,7 +7,7 @@ pub const fn quorum(voters: usize) -> usize {
 
 /// Returns how many more voters can fail without losing quorum, or `None` if there is no quorum
 /// now.
-pub const fn survives(voters: usize, healthy: usize) -> Option<usize> {
+pub const fn fault_tolerance(voters: usize, healthy: usize) -> Option<usize> {
     if voters == 0 { None } else { healthy.checked_sub(quorum(voters)) }
 }
 
@@ -23,12 +23,15 @@ mod tests {
     #[test]
     fn an_even_number_survives_no_more_than_the_odd_one_below() {
         for odd in [1, 3, 5, 7] {
-            assert_eq!(survives(odd, odd), survives(odd + 1, odd + 1));
+            assert_eq!(fault_tolerance(odd, odd), fault_tolerance(odd + 1, odd + 1));
         }
     }
 
     #[test]
     fn without_a_quorum_nothing_survives() {
-        assert_eq!((survives(3, 2), survives(3, 1), survives(0, 0)), (Some(0), None, None));
+        assert_eq!(
+            (fault_tolerance(3, 2), fault_tolerance(3, 1), fault_tolerance(0, 0)),
+            (Some(0), None, None)
+        );
     }
 }

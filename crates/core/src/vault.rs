@@ -80,14 +80,19 @@ impl Vault {
 
     /// Decrypts `encrypted`. Passwords with the label in its header are tried first.
     pub fn open(&self, encrypted: &str) -> Result<Secret, VaultError> {
-        let sealed = VaultCiphertext::parse(encrypted)?;
+        let ciphertext = VaultCiphertext::parse(encrypted)?;
         if self.keys.is_empty() {
             return Err(VaultError::NoPassword);
         }
-        let fits = |key: &&LabeledPassword| sealed.label.as_deref() == Some(key.label.as_str());
-        let keys = self.keys.iter().filter(fits).chain(self.keys.iter().filter(|key| !fits(key)));
+        let has_label =
+            |key: &&LabeledPassword| ciphertext.label.as_deref() == Some(key.label.as_str());
+        let keys = self
+            .keys
+            .iter()
+            .filter(has_label)
+            .chain(self.keys.iter().filter(|key| !has_label(key)));
         for key in keys {
-            if let Some(plain) = sealed.open(&key.password) {
+            if let Some(plain) = ciphertext.decrypt(&key.password) {
                 let text = std::str::from_utf8(&plain)
                     .map_err(|_| VaultError::Malformed("the plaintext is not UTF-8"))?;
                 return Ok(Secret::new(text));
@@ -101,8 +106,8 @@ impl Vault {
 pub fn seal(plain: &Secret, password: &Secret, salt: &[u8], label: Option<&str>) -> String {
     let keys = DerivedKeys::new(password, salt);
     let mut bytes = Zeroizing::new(plain.expose().as_bytes().to_vec());
-    let missing = BLOCK - bytes.len() % BLOCK;
-    bytes.extend(std::iter::repeat_n(u8::try_from(missing).unwrap_or_default(), missing));
+    let padding = BLOCK - bytes.len() % BLOCK;
+    bytes.extend(std::iter::repeat_n(u8::try_from(padding).unwrap_or_default(), padding));
     keys.cipher().apply_keystream(&mut bytes);
     let mac = keys.mac(&bytes).finalize().into_bytes();
     let body = hex::encode([hex::encode(salt), hex::encode(mac), hex::encode(&*bytes)].join("\n"));
@@ -137,11 +142,11 @@ impl VaultCiphertext {
                 "only versions 1.1 and 1.2 with AES256 are supported",
             ));
         }
-        let damaged = || VaultError::Malformed("it is damaged");
-        let body = hex::decode(lines.collect::<String>()).map_err(|_| damaged())?;
+        let damaged_error = || VaultError::Malformed("it is damaged");
+        let body = hex::decode(lines.collect::<String>()).map_err(|_| damaged_error())?;
         let mut parts = body.split(|byte| *byte == b'\n').map(hex::decode);
-        let mut next = || parts.next().and_then(Result::ok).ok_or_else(damaged);
-        let (salt, mac, bytes) = (next()?, next()?, next()?);
+        let mut next_part = || parts.next().and_then(Result::ok).ok_or_else(damaged_error);
+        let (salt, mac, bytes) = (next_part()?, next_part()?, next_part()?);
         Ok(Self {
             label: fields.next().map(str::to_owned),
             salt,
@@ -151,7 +156,7 @@ impl VaultCiphertext {
     }
 
     /// Decrypts the data. Returns `None` if the password is wrong.
-    fn open(&self, password: &Secret) -> Option<Zeroizing<Vec<u8>>> {
+    fn decrypt(&self, password: &Secret) -> Option<Zeroizing<Vec<u8>>> {
         let keys = DerivedKeys::new(password, &self.salt);
         keys.mac(&self.bytes).verify_slice(&self.mac).ok()?;
         let mut bytes = self.bytes.clone();
@@ -181,8 +186,8 @@ impl DerivedKeys {
             counter: [0; BLOCK],
         };
         let mac = keys.mac.iter_mut().take(32);
-        let places = keys.cipher.iter_mut().chain(mac).chain(&mut keys.counter);
-        places.zip(bytes.iter()).for_each(|(slot, byte)| *slot = *byte);
+        let key_bytes = keys.cipher.iter_mut().chain(mac).chain(&mut keys.counter);
+        key_bytes.zip(bytes.iter()).for_each(|(slot, byte)| *slot = *byte);
         keys
     }
 

@@ -8,7 +8,8 @@ use serde_json::{Value as Json, json};
 /// string or a number.
 pub fn eval_host_var(engine: &Engine, vars: &Vars, expression: &str) -> Option<String> {
     // Fast path: most hosts do not define the variable, and there may be many hosts.
-    let is_name = expression.chars().all(|each| each.is_ascii_alphanumeric() || each == '_');
+    let is_name =
+        expression.chars().all(|character| character.is_ascii_alphanumeric() || character == '_');
     if is_name && vars.get(expression).is_none() {
         return None;
     }

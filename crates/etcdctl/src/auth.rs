@@ -28,7 +28,7 @@ pub(super) enum Command {
 
 pub(super) async fn run(
     connection: &Connection,
-    show: ResponsePrinter,
+    printer: ResponsePrinter,
     command: Command,
 ) -> Result<(), Failure> {
     let mut client = connection.client()?;
@@ -42,10 +42,11 @@ pub(super) async fn run(
             output::line("Authentication Disabled")
         }
         Command::Status => {
-            let answer = connection.request(client.auth.auth_status(AuthStatusRequest {})).await?;
-            let (enabled, revision) = (answer.enabled, answer.auth_revision);
+            let response =
+                connection.request(client.auth.auth_status(AuthStatusRequest {})).await?;
+            let (enabled, revision) = (response.enabled, response.auth_revision);
             let text = format!("Authentication Status: {enabled}\nAuthRevision: {revision}");
-            show.print_or_message(&answer, &text)
+            printer.print_or_message(&response, &text)
         }
     }
 }
@@ -55,7 +56,7 @@ async fn enable(connection: &Connection, client: &mut Client) -> Result<(), Fail
     let auth = &mut client.auth;
     match connection.request(auth.auth_enable(AuthEnableRequest {})).await {
         Err(failure) if failure.message == ApiError::ROOT_ROLE_NOT_GRANTED.text() => {}
-        done => return done.map(drop),
+        result => return result.map(drop),
     }
     let role = AuthRoleAddRequest { name: ROOT.to_owned() };
     connection.request(auth.role_add(role)).await?;

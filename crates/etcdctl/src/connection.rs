@@ -13,7 +13,7 @@ use k3sup_rs_store::rpc::client::{Client, User};
 use super::passwords;
 
 /// The file in which a server records its endpoint and client certificates.
-const ENVIRONMENT: &str = "/var/lib/k3sup/server/cred/etcdctl.env";
+const ENV_FILE: &str = "/var/lib/k3sup/server/cred/etcdctl.env";
 
 /// etcdctl's global flags.
 #[derive(Clone, Debug, clap::Args)]
@@ -77,7 +77,7 @@ impl Connection {
         if !self.endpoints.is_empty() {
             return Ok(self);
         }
-        if let Ok(text) = std::fs::read_to_string(ENVIRONMENT) {
+        if let Ok(text) = std::fs::read_to_string(ENV_FILE) {
             for line in text.lines() {
                 self.apply_export(line);
             }
@@ -90,9 +90,9 @@ impl Connection {
 
     /// Prompts for the user's password if it was not given.
     fn complete_password(&mut self) -> Result<(), Failure> {
-        let named = |user: &Secret| !user.is_empty() && !user.expose().contains(':');
-        let is_given = self.password.as_ref().is_some_and(|password| !password.is_empty());
-        if self.user.as_ref().is_some_and(named) && !is_given {
+        let lacks_password = |user: &Secret| !user.is_empty() && !user.expose().contains(':');
+        let has_password = self.password.as_ref().is_some_and(|password| !password.is_empty());
+        if self.user.as_ref().is_some_and(lacks_password) && !has_password {
             self.password = Some(passwords::prompt_existing()?);
         }
         Ok(())
@@ -140,12 +140,12 @@ impl Connection {
 
     /// Creates a client for all endpoints.
     pub(super) fn client(&self) -> Result<Client, Failure> {
-        let bad = |error: &dyn std::error::Error| {
+        let bad_input = |error: &dyn std::error::Error| {
             Failure::new(ExitCode::BadInput, k3sup_rs_core::error::chain(error))
         };
         let tls = self.tls()?;
         client::connect_with(&self.endpoints, tls.as_ref(), self.user())
-            .map_err(|error| bad(&error))
+            .map_err(|error| bad_input(&error))
     }
 
     /// Builds the TLS configuration, or returns `None` if no flag or endpoint calls for TLS.
@@ -155,11 +155,12 @@ impl Connection {
         if !is_https && !has_files && !self.insecure_skip_tls_verify {
             return Ok(None);
         }
-        let unusable = |error: PkiError| Failure::new(ExitCode::BadInput, error.to_string());
+        let bad_input = |error: PkiError| Failure::new(ExitCode::BadInput, error.to_string());
         let identity = match (&self.cert, &self.key) {
             (Some(cert), Some(key)) => {
-                let pair = KeyPairPem { certificate: read(cert)?, key: Secret::new(read(key)?) };
-                Some(ReloadableCert::new(&pair).map_err(unusable)?)
+                let pair =
+                    KeyPairPem { certificate: read_file(cert)?, key: Secret::new(read_file(key)?) };
+                Some(ReloadableCert::new(&pair).map_err(bad_input)?)
             }
             (None, None) => None,
             _ => {
@@ -174,12 +175,12 @@ impl Connection {
             tls::client_without_verification(identity, alpn)
         } else {
             let roots = match &self.cacert {
-                Some(path) => TrustRoots::new(&read(path)?),
+                Some(path) => TrustRoots::new(&read_file(path)?),
                 None => TrustRoots::from_system_store(),
             };
             roots.and_then(|roots| tls::client_with_roots(roots, identity, alpn))
         };
-        config.map(Some).map_err(unusable)
+        config.map(Some).map_err(bad_input)
     }
 
     /// Awaits a response, subject to the request timeout.
@@ -189,13 +190,13 @@ impl Connection {
     ) -> Result<T, Failure> {
         match tokio::time::timeout(self.timeout(), call).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) => Err(super::refused(status)),
+            Ok(Err(status)) => Err(super::status_to_failure(status)),
             Err(_) => Err(Failure::new(ExitCode::Error, "context deadline exceeded")),
         }
     }
 }
 
-fn read(path: &Path) -> Result<String, Failure> {
+fn read_file(path: &Path) -> Result<String, Failure> {
     std::fs::read_to_string(path)
         .map_err(|error| Failure::new(ExitCode::BadInput, format!("{}: {error}", path.display())))
 }

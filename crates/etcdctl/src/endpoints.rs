@@ -42,18 +42,18 @@ pub(super) enum Command {
 
 pub(super) async fn run(
     connection: &Connection,
-    show: ResponsePrinter,
+    printer: ResponsePrinter,
     command: Command,
 ) -> Result<(), Failure> {
     match command {
         Command::Health { cluster } => {
-            health(&per_endpoint(connection, cluster).await?, show).await
+            health(&per_endpoint(connection, cluster).await?, printer).await
         }
         Command::Status { cluster } => {
-            status(&per_endpoint(connection, cluster).await?, show).await
+            status(&per_endpoint(connection, cluster).await?, printer).await
         }
         Command::Hashkv { cluster, rev } => {
-            hash(&per_endpoint(connection, cluster).await?, show, rev).await
+            hash(&per_endpoint(connection, cluster).await?, printer, rev).await
         }
     }
 }
@@ -64,13 +64,13 @@ async fn per_endpoint(connection: &Connection, cluster: bool) -> Result<Vec<Conn
     if cluster {
         let mut client = connection.client()?;
         let request = MemberListRequest { linearizable: false };
-        let answer = connection.request(client.cluster.member_list(request)).await?;
-        endpoints = answer.members.into_iter().flat_map(|member| member.client_ur_ls).collect();
+        let response = connection.request(client.cluster.member_list(request)).await?;
+        endpoints = response.members.into_iter().flat_map(|member| member.client_ur_ls).collect();
     }
     Ok(endpoints.into_iter().map(|endpoint| connection.with_endpoints(vec![endpoint])).collect())
 }
 
-fn name(connection: &Connection) -> &str {
+fn endpoint_name(connection: &Connection) -> &str {
     connection.endpoints().first().map_or("", String::as_str)
 }
 
@@ -118,7 +118,7 @@ impl PrintableResponse for Vec<Health<'_>> {
     }
 }
 
-async fn health(connections: &[Connection], show: ResponsePrinter) -> Result<(), Failure> {
+async fn health(connections: &[Connection], printer: ResponsePrinter) -> Result<(), Failure> {
     let checks = connections.iter().map(async |connection| {
         let started_at = Instant::now();
         let request = RangeRequest { key: "health".into(), ..RangeRequest::default() };
@@ -129,10 +129,10 @@ async fn health(connections: &[Connection], show: ResponsePrinter) -> Result<(),
         let error = result.err().map(|failure| failure.message);
         // "Permission denied" also requires consensus, so the endpoint is healthy.
         let error = error.filter(|error| error != ApiError::PERMISSION_DENIED.text());
-        Health { endpoint: name(connection), took: started_at.elapsed(), error }
+        Health { endpoint: endpoint_name(connection), took: started_at.elapsed(), error }
     });
     let checks = futures::future::join_all(checks).await;
-    if !show.print_structured(&checks)? {
+    if !printer.print_structured(&checks)? {
         for Health { endpoint, took, error } in &checks {
             output::line(&match error {
                 None => format!(
@@ -150,34 +150,41 @@ async fn health(connections: &[Connection], show: ResponsePrinter) -> Result<(),
     Err(Failure::new(ExitCode::Error, "unhealthy cluster"))
 }
 
-async fn status(connections: &[Connection], show: ResponsePrinter) -> Result<(), Failure> {
+async fn status(connections: &[Connection], printer: ResponsePrinter) -> Result<(), Failure> {
     let requests = connections.iter().map(async |connection| {
         let mut client = connection.client()?;
-        let answer = connection.request(client.maintenance.status(StatusRequest {})).await;
-        answer.map(|status| (name(connection), status))
+        let response = connection.request(client.maintenance.status(StatusRequest {})).await;
+        response.map(|status| (endpoint_name(connection), status))
     });
     let mut statuses = Vec::new();
-    let mut failed = Vec::new();
-    for (connection, answer) in connections.iter().zip(futures::future::join_all(requests).await) {
-        match answer {
+    let mut failures = Vec::new();
+    for (connection, response) in connections.iter().zip(futures::future::join_all(requests).await)
+    {
+        match response {
             Ok(status) => statuses.push(status),
-            Err(failure) => failed.push(format!("{}: {}", name(connection), failure.message)),
+            Err(failure) => {
+                failures.push(format!("{}: {}", endpoint_name(connection), failure.message));
+            }
         }
     }
-    show.rows(&Statuses(&statuses))?;
-    if failed.is_empty() { Ok(()) } else { Err(Failure::new(ExitCode::Error, failed.join("\n"))) }
+    printer.print_rows(&Statuses(&statuses))?;
+    if failures.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::new(ExitCode::Error, failures.join("\n")))
+    }
 }
 
 async fn hash(
     connections: &[Connection],
-    show: ResponsePrinter,
+    printer: ResponsePrinter,
     revision: i64,
 ) -> Result<(), Failure> {
     for connection in connections {
         let mut client = connection.client()?;
         let request = HashKvRequest { revision };
-        let answer = connection.request(client.maintenance.hash_kv(request)).await?;
-        show.rows(&Hash { endpoint: name(connection), answer })?;
+        let response = connection.request(client.maintenance.hash_kv(request)).await?;
+        printer.print_rows(&Hash { endpoint: endpoint_name(connection), response })?;
     }
     Ok(())
 }
@@ -191,7 +198,7 @@ fn status_row((endpoint, status): &(&str, StatusResponse)) -> Vec<String> {
         (*endpoint).to_owned(),
         format!("{id:x}"),
         status.version.clone(),
-        size(status.db_size),
+        format_size(status.db_size),
         (status.leader == id).to_string(),
         status.is_learner.to_string(),
         status.raft_term.to_string(),
@@ -203,7 +210,7 @@ fn status_row((endpoint, status): &(&str, StatusResponse)) -> Vec<String> {
 
 /// Formats a size in decimal units, as etcdctl does.
 #[expect(clippy::cast_precision_loss, reason = "two digits are shown")]
-pub(super) fn size(bytes: i64) -> String {
+pub(super) fn format_size(bytes: i64) -> String {
     let mut value = bytes as f64;
     for unit in ["B", "kB", "MB", "GB"] {
         if value < 1000.0 {
@@ -273,27 +280,27 @@ impl PrintableResponse for Statuses<'_> {
 /// The hash of one endpoint.
 struct Hash<'a> {
     endpoint: &'a str,
-    answer: HashKvResponse,
+    response: HashKvResponse,
 }
 
 impl PrintableResponse for Hash<'_> {
     fn json(&self) -> Json {
         json!([{ "Endpoint": self.endpoint, "HashKV": omit_empty(json!({
-            "header": header(self.answer.header.as_ref()),
-            "hash": self.answer.hash,
-            "compact_revision": self.answer.compact_revision,
+            "header": header(self.response.header.as_ref()),
+            "hash": self.response.hash,
+            "compact_revision": self.response.compact_revision,
         })) }])
     }
 
     fn fields(&self, fields: &mut Fields) {
-        fields.header(self.answer.header.as_ref());
+        fields.header(self.response.header.as_ref());
         fields.quoted("Endpoint", self.endpoint);
-        fields.plain("Hash", self.answer.hash);
+        fields.plain("Hash", self.response.hash);
         fields.end();
     }
 
     fn table(&self) -> Option<Table> {
-        let row = vec![self.endpoint.to_owned(), self.answer.hash.to_string()];
+        let row = vec![self.endpoint.to_owned(), self.response.hash.to_string()];
         Some((vec!["ENDPOINT", "HASH"], vec![row]))
     }
 }

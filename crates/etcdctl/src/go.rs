@@ -4,24 +4,24 @@ use std::fmt::Write as _;
 
 /// Parses a leading quoted string after optional whitespace, like `%q` in `fmt.Sscanf`. Returns the
 /// string and the remaining input.
-pub(super) fn quoted(text: &str) -> Option<(Vec<u8>, &str)> {
+pub(super) fn parse_quoted(text: &str) -> Option<(Vec<u8>, &str)> {
     let text = text.trim_start();
     if let Some(text) = text.strip_prefix('`') {
         let (inner, rest) = text.split_once('`')?;
         return Some((inner.as_bytes().to_vec(), rest));
     }
-    let (inner, rest) = double_quoted(text)?;
-    Some((unescaped(inner)?, rest))
+    let (inner, rest) = split_double_quoted(text)?;
+    Some((unescape(inner)?, rest))
 }
 
 /// Splits `text` into the contents of its leading double-quoted string and the remaining input.
-fn double_quoted(text: &str) -> Option<(&str, &str)> {
+fn split_double_quoted(text: &str) -> Option<(&str, &str)> {
     let text = text.strip_prefix('"')?;
     let mut characters = text.char_indices();
-    while let Some((at, character)) = characters.next() {
+    while let Some((index, character)) = characters.next() {
         match character {
             '"' => {
-                let (inner, rest) = text.split_at_checked(at)?;
+                let (inner, rest) = text.split_at_checked(index)?;
                 return Some((inner, rest.strip_prefix('"')?));
             }
             '\\' => drop(characters.next()),
@@ -36,20 +36,20 @@ fn double_quoted(text: &str) -> Option<(&str, &str)> {
 /// string. Single-quoted arguments are kept in full, whereas etcdctl 3.5 truncates them based on
 /// the argument count.
 pub(super) fn split_arguments(mut line: &str) -> Option<Vec<Vec<u8>>> {
-    let mut split_arguments = Vec::new();
+    let mut arguments = Vec::new();
     while let Some(first) = line.chars().next() {
         let after = line.strip_prefix(first).unwrap_or_default();
         line = match first {
-            '"' => match double_quoted(line) {
+            '"' => match split_double_quoted(line) {
                 Some((inner, rest)) => {
-                    split_arguments.push(unescaped(inner)?);
+                    arguments.push(unescape(inner)?);
                     rest
                 }
                 None => after,
             },
             '\'' => match after.split_once('\'') {
                 Some((inner, rest)) => {
-                    split_arguments.push(inner.as_bytes().to_vec());
+                    arguments.push(inner.as_bytes().to_vec());
                     rest
                 }
                 None => after,
@@ -58,16 +58,16 @@ pub(super) fn split_arguments(mut line: &str) -> Option<Vec<Vec<u8>>> {
             _ => {
                 let end = line.find(|next: char| next.is_ascii_whitespace());
                 let (word, rest) = line.split_at_checked(end.unwrap_or(line.len()))?;
-                split_arguments.push(word.as_bytes().to_vec());
+                arguments.push(word.as_bytes().to_vec());
                 rest
             }
         };
     }
-    Some(split_arguments)
+    Some(arguments)
 }
 
 /// Unescapes the contents of a double-quoted string, like Go's `strconv.Unquote`.
-fn unescaped(text: &str) -> Option<Vec<u8>> {
+fn unescape(text: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut rest = text;
     while let Some((plain, escaped)) = rest.split_once('\\') {
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn quoted_strings_are_read_as_go_reads_them() {
-        let read = |text: &str| quoted(text).map(|(bytes, rest)| (bytes, rest.to_owned()));
+        let read = |text: &str| parse_quoted(text).map(|(bytes, rest)| (bytes, rest.to_owned()));
         let got = |bytes: &[u8], rest: &str| Some((bytes.to_vec(), rest.to_owned()));
         assert_eq!(read(r#" "a b") x"#), got(b"a b", ") x"));
         assert_eq!(read(r"`a\b`c"), got(br"a\b", "c"));

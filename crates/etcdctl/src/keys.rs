@@ -16,8 +16,8 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::connection::Connection;
 use super::printer::ResponsePrinter;
-use super::responses::kind;
-use super::{hex_number, refused};
+use super::responses::event_type_name;
+use super::{parse_hex_id, status_to_failure};
 use crate::output;
 
 /// A key or key range.
@@ -162,28 +162,31 @@ impl Get {
 
 pub(super) async fn get(
     connection: &Connection,
-    show: ResponsePrinter,
+    printer: ResponsePrinter,
     args: Get,
 ) -> Result<(), Failure> {
     let (count_only, print_value_only) = (args.count_only, args.print_value_only);
     let request = args.request();
     let mut client = connection.client()?;
-    let answer = connection.request(client.kv.range(request)).await?;
-    if show.print_structured(&answer)? {
+    let response = connection.request(client.kv.range(request)).await?;
+    if printer.print_structured(&response)? {
         return Ok(());
     }
     if count_only {
-        return show.line(answer.count.to_string().as_bytes());
+        return printer.print_line(response.count.to_string().as_bytes());
     }
     if print_value_only {
-        return answer.kvs.iter().try_for_each(|found| show.line(&found.value));
+        return response.kvs.iter().try_for_each(|pair| printer.print_line(&pair.value));
     }
-    show_range(show, &answer)
+    print_range(printer, &response)
 }
 
 /// Prints a range response in the simple format.
-pub(super) fn show_range(show: ResponsePrinter, answer: &RangeResponse) -> Result<(), Failure> {
-    answer.kvs.iter().try_for_each(|found| show.pair(found))
+pub(super) fn print_range(
+    printer: ResponsePrinter,
+    response: &RangeResponse,
+) -> Result<(), Failure> {
+    response.kvs.iter().try_for_each(|pair| printer.print_pair(pair))
 }
 
 /// Arguments of `put`.
@@ -197,7 +200,7 @@ pub(super) struct Put {
     value: Option<String>,
 
     /// ID of the lease to attach to the key, in hex
-    #[arg(long, value_parser = hex_number, value_name = "ID")]
+    #[arg(long, value_parser = parse_hex_id, value_name = "ID")]
     lease: Option<u64>,
 
     /// Print the previous key-value pair
@@ -246,22 +249,22 @@ fn read_stdin() -> Result<Bytes, Failure> {
 
 pub(super) async fn put(
     connection: &Connection,
-    show: ResponsePrinter,
+    printer: ResponsePrinter,
     args: Put,
 ) -> Result<(), Failure> {
     let request = args.request(read_stdin)?;
     let mut client = connection.client()?;
-    let answer = connection.request(client.kv.put(request)).await?;
-    if show.print_structured(&answer)? {
+    let response = connection.request(client.kv.put(request)).await?;
+    if printer.print_structured(&response)? {
         return Ok(());
     }
-    show_put(show, &answer)
+    print_put(printer, &response)
 }
 
 /// Prints a put response in the simple format.
-pub(super) fn show_put(show: ResponsePrinter, answer: &PutResponse) -> Result<(), Failure> {
+pub(super) fn print_put(printer: ResponsePrinter, response: &PutResponse) -> Result<(), Failure> {
     output::line("OK")?;
-    answer.prev_kv.iter().try_for_each(|before| show.pair(before))
+    response.prev_kv.iter().try_for_each(|previous| printer.print_pair(previous))
 }
 
 /// Arguments of `del`.
@@ -285,24 +288,24 @@ impl Del {
 
 pub(super) async fn del(
     connection: &Connection,
-    show: ResponsePrinter,
+    printer: ResponsePrinter,
     args: Del,
 ) -> Result<(), Failure> {
     let mut client = connection.client()?;
-    let answer = connection.request(client.kv.delete_range(args.request())).await?;
-    if show.print_structured(&answer)? {
+    let response = connection.request(client.kv.delete_range(args.request())).await?;
+    if printer.print_structured(&response)? {
         return Ok(());
     }
-    show_deleted(show, &answer)
+    print_deleted(printer, &response)
 }
 
 /// Prints a delete response in the simple format.
-pub(super) fn show_deleted(
-    show: ResponsePrinter,
-    answer: &DeleteRangeResponse,
+pub(super) fn print_deleted(
+    printer: ResponsePrinter,
+    response: &DeleteRangeResponse,
 ) -> Result<(), Failure> {
-    output::line(&answer.deleted.to_string())?;
-    answer.prev_kvs.iter().try_for_each(|before| show.pair(before))
+    output::line(&response.deleted.to_string())?;
+    response.prev_kvs.iter().try_for_each(|previous| printer.print_pair(previous))
 }
 
 /// Arguments of `watch`.
@@ -322,7 +325,7 @@ pub(super) struct Watch {
 
 pub(super) async fn watch(
     connection: &Connection,
-    show: ResponsePrinter,
+    printer: ResponsePrinter,
     args: Watch,
 ) -> Result<(), Failure> {
     let (key, range_end) = args.keys.range();
@@ -338,25 +341,25 @@ pub(super) async fn watch(
     let closed = |_| Failure::new(ExitCode::Error, "the watch stream was closed");
     requests.send(request).await.map_err(closed)?;
     let mut client = connection.client()?;
-    let mut answers = connection.request(client.watch.watch(ReceiverStream::new(stream))).await?;
-    while let Some(answer) = answers.message().await.map_err(refused)? {
-        if answer.canceled {
-            let why = if answer.compact_revision > 0 {
+    let mut responses = connection.request(client.watch.watch(ReceiverStream::new(stream))).await?;
+    while let Some(response) = responses.message().await.map_err(status_to_failure)? {
+        if response.canceled {
+            let reason = if response.compact_revision > 0 {
                 ApiError::COMPACTED.text().to_owned()
             } else {
-                answer.cancel_reason
+                response.cancel_reason
             };
-            return Err(Failure::new(ExitCode::Error, format!("watch was canceled ({why})")));
+            return Err(Failure::new(ExitCode::Error, format!("watch was canceled ({reason})")));
         }
-        if answer.events.is_empty() {
+        if response.events.is_empty() {
             continue;
         }
-        if show.print_structured(&answer)? {
+        if printer.print_structured(&response)? {
             continue;
         }
-        for event in &answer.events {
-            output::line(kind(event))?;
-            event.prev_kv.iter().chain(&event.kv).try_for_each(|pair| show.pair(pair))?;
+        for event in &response.events {
+            output::line(event_type_name(event))?;
+            event.prev_kv.iter().chain(&event.kv).try_for_each(|pair| printer.print_pair(pair))?;
         }
     }
     Ok(())

@@ -111,8 +111,8 @@ impl Command {
 
     /// Returns whether the command supports `shape`. Always true for commands with a fixed output
     /// format.
-    fn supports_format(&self, shape: EtcdctlFormat) -> bool {
-        match shape {
+    fn supports_format(&self, format: EtcdctlFormat) -> bool {
+        match format {
             EtcdctlFormat::Simple | EtcdctlFormat::Fields | EtcdctlFormat::Json => true,
             EtcdctlFormat::Protobuf => {
                 let status = matches!(self, Self::Snapshot(snapshots::Command::Status { .. }));
@@ -143,44 +143,44 @@ impl Command {
 
 /// Runs one command.
 pub async fn run(args: Args) -> Result<(), Failure> {
-    let Args { connection, write_out: shape, hex, command } = args;
+    let Args { connection, write_out: format, hex, command } = args;
     if matches!(command, Command::Version) {
         return output::line("etcdctl version: 3.5.30\nAPI version: 3.5");
     }
-    if !command.supports_format(shape) {
-        return Err(printer::unsupported(shape));
+    if !command.supports_format(format) {
+        return Err(printer::unsupported_format(format));
     }
     let connection = if command.needs_server() { connection.with_defaults()? } else { connection };
-    let show = ResponsePrinter { shape, hex };
+    let printer = ResponsePrinter { format, hex };
     match command {
-        Command::Get(args) => keys::get(&connection, show, args).await,
-        Command::Put(args) => keys::put(&connection, show, args).await,
-        Command::Del(args) => keys::del(&connection, show, args).await,
-        Command::Watch(args) => keys::watch(&connection, show, args).await,
-        Command::Txn(args) => txn::run(&connection, show, args).await,
+        Command::Get(args) => keys::get(&connection, printer, args).await,
+        Command::Put(args) => keys::put(&connection, printer, args).await,
+        Command::Del(args) => keys::del(&connection, printer, args).await,
+        Command::Watch(args) => keys::watch(&connection, printer, args).await,
+        Command::Txn(args) => txn::run(&connection, printer, args).await,
         Command::Compaction(args) => maintenance::compaction(&connection, args).await,
-        Command::Lease(command) => leases::run(&connection, show, command).await,
-        Command::Member(command) => members::run(&connection, show, command).await,
-        Command::Endpoint(command) => endpoints::run(&connection, show, command).await,
-        Command::Auth(command) => auth::run(&connection, show, command).await,
-        Command::User(command) => users::run(&connection, show, command).await,
-        Command::Role(command) => roles::run(&connection, show, command).await,
-        Command::Alarm(command) => maintenance::alarm(&connection, show, command).await,
+        Command::Lease(command) => leases::run(&connection, printer, command).await,
+        Command::Member(command) => members::run(&connection, printer, command).await,
+        Command::Endpoint(command) => endpoints::run(&connection, printer, command).await,
+        Command::Auth(command) => auth::run(&connection, printer, command).await,
+        Command::User(command) => users::run(&connection, printer, command).await,
+        Command::Role(command) => roles::run(&connection, printer, command).await,
+        Command::Alarm(command) => maintenance::alarm(&connection, printer, command).await,
         Command::Defrag => maintenance::defrag(&connection).await,
         Command::MoveLeader(args) => members::move_leader(&connection, args).await,
-        Command::Snapshot(command) => snapshots::run(&connection, show, command).await,
+        Command::Snapshot(command) => snapshots::run(&connection, printer, command).await,
         Command::Version => Ok(()),
     }
 }
 
 /// Converts a gRPC error to a failure with the server's message.
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn refused(status: tonic::Status) -> Failure {
+fn status_to_failure(status: tonic::Status) -> Failure {
     Failure::new(ExitCode::Error, status.message())
 }
 
 /// Parses a hexadecimal ID, as etcdctl does.
-fn hex_number(text: &str) -> Result<u64, String> {
+fn parse_hex_id(text: &str) -> Result<u64, String> {
     u64::from_str_radix(text, 16).map_err(|_| format!("bad number `{text}`, expected hex"))
 }
 
@@ -196,13 +196,13 @@ mod tests {
         args: Args,
     }
 
-    fn refused(line: &str) -> Vec<EtcdctlFormat> {
+    fn status_to_failure(line: &str) -> Vec<EtcdctlFormat> {
         let words = ["etcdctl"].into_iter().chain(line.split(' '));
         let command = Program::parse_from(words).args.command;
         EtcdctlFormat::value_variants()
             .iter()
             .copied()
-            .filter(|shape| !command.supports_format(*shape))
+            .filter(|format| !command.supports_format(*format))
             .collect()
     }
 
@@ -220,11 +220,11 @@ mod tests {
             "role add r",
             "auth status",
         ] {
-            assert_eq!(refused(line), [EtcdctlFormat::Table], "{line}");
+            assert_eq!(status_to_failure(line), [EtcdctlFormat::Table], "{line}");
         }
-        assert_eq!(refused("member remove a1"), [EtcdctlFormat::Table]);
+        assert_eq!(status_to_failure("member remove a1"), [EtcdctlFormat::Table]);
         for line in ["endpoint health", "endpoint status", "endpoint hashkv", "snapshot status f"] {
-            assert_eq!(refused(line), [EtcdctlFormat::Protobuf], "{line}");
+            assert_eq!(status_to_failure(line), [EtcdctlFormat::Protobuf], "{line}");
         }
         for line in [
             "member list",
@@ -234,7 +234,7 @@ mod tests {
             "snapshot save f",
             "auth enable",
         ] {
-            assert_eq!(refused(line), [], "{line}");
+            assert_eq!(status_to_failure(line), [], "{line}");
         }
     }
 

@@ -39,19 +39,19 @@ pub(super) enum AlarmCommand {
 
 pub(super) async fn alarm(
     connection: &Connection,
-    show: ResponsePrinter,
+    printer: ResponsePrinter,
     command: AlarmCommand,
 ) -> Result<(), Failure> {
     let mut client = connection.client()?;
-    let mut ask = async |action: AlarmAction, member_id, alarm: AlarmType| {
+    let mut send_alarm_request = async |action: AlarmAction, member_id, alarm: AlarmType| {
         let request = AlarmRequest { action: action.into(), member_id, alarm: alarm.into() };
         connection.request(client.maintenance.alarm(request)).await
     };
-    let active = ask(AlarmAction::Get, 0, AlarmType::None).await?;
-    let printed = show.print_structured(&active)?;
+    let active = send_alarm_request(AlarmAction::Get, 0, AlarmType::None).await?;
+    let printed = printer.print_structured(&active)?;
     for alarm in &active.alarms {
         if matches!(command, AlarmCommand::Disarm) {
-            ask(AlarmAction::Deactivate, alarm.member_id, alarm.alarm()).await?;
+            send_alarm_request(AlarmAction::Deactivate, alarm.member_id, alarm.alarm()).await?;
         }
         if !printed {
             let kind = alarm.alarm().as_str_name();
@@ -63,14 +63,15 @@ pub(super) async fn alarm(
 
 /// Defragments the endpoints one at a time, because defragmentation keeps a member busy.
 pub(super) async fn defrag(connection: &Connection) -> Result<(), Failure> {
-    let mut failed = false;
+    let mut has_failed = false;
     for endpoint in connection.endpoints() {
-        let single = connection.with_endpoints(vec![endpoint.clone()]);
-        let mut client = single.client()?;
-        match single.request(client.maintenance.defragment(DefragmentRequest {})).await {
+        let endpoint_connection = connection.with_endpoints(vec![endpoint.clone()]);
+        let mut client = endpoint_connection.client()?;
+        match endpoint_connection.request(client.maintenance.defragment(DefragmentRequest {})).await
+        {
             Ok(_) => output::line(&format!("Finished defragmenting etcd member[{endpoint}]"))?,
             Err(failure) => {
-                failed = true;
+                has_failed = true;
                 output::line(&format!(
                     "Failed to defragment etcd member[{endpoint}] ({})",
                     failure.message
@@ -78,7 +79,7 @@ pub(super) async fn defrag(connection: &Connection) -> Result<(), Failure> {
             }
         }
     }
-    if failed {
+    if has_failed {
         Err(Failure::new(ExitCode::Error, "failed to defragment one or more members"))
     } else {
         Ok(())

@@ -8,7 +8,7 @@ use k3sup_rs_store::rpc::pb::etcdserverpb::{
 };
 
 use super::connection::Connection;
-use super::hex_number;
+use super::parse_hex_id;
 use super::printer::{PrintableResponse, ResponsePrinter};
 use crate::output;
 
@@ -30,13 +30,13 @@ pub(super) enum Command {
     /// Remove a member
     Remove {
         /// Member ID, in hex
-        #[arg(value_parser = hex_number)]
+        #[arg(value_parser = parse_hex_id)]
         id: u64,
     },
     /// Update the peer URLs of a member
     Update {
         /// Member ID, in hex
-        #[arg(value_parser = hex_number)]
+        #[arg(value_parser = parse_hex_id)]
         id: u64,
         /// New peer URLs of the member, comma-separated
         #[arg(long, value_delimiter = ',', required = true, value_name = "URL")]
@@ -45,14 +45,14 @@ pub(super) enum Command {
     /// Promote a learner to a voting member
     Promote {
         /// Member ID, in hex
-        #[arg(value_parser = hex_number)]
+        #[arg(value_parser = parse_hex_id)]
         id: u64,
     },
 }
 
 pub(super) async fn run(
     connection: &Connection,
-    show: ResponsePrinter,
+    printer: ResponsePrinter,
     command: Command,
 ) -> Result<(), Failure> {
     let mut client = connection.client()?;
@@ -60,47 +60,50 @@ pub(super) async fn run(
     match command {
         Command::List => {
             let request = MemberListRequest { linearizable: true };
-            let answer = connection.request(cluster.member_list(request)).await?;
-            show.rows(&answer)
+            let response = connection.request(cluster.member_list(request)).await?;
+            printer.print_rows(&response)
         }
         Command::Add { name, peer_urls, learner } => {
             let request = MemberAddRequest { peer_ur_ls: peer_urls, is_learner: learner };
-            let answer = connection.request(cluster.member_add(request)).await?;
-            if show.print_structured(&answer)? {
+            let response = connection.request(cluster.member_add(request)).await?;
+            if printer.print_structured(&response)? {
                 return Ok(());
             }
-            let added = answer.member.unwrap_or_default();
-            let cluster_id = answer.header.map_or(0, |header| header.cluster_id);
-            output::line(&format!("Member {:16x} added to cluster {cluster_id:16x}", added.id))?;
-            output::line(&startup_environment(&name, &added, &answer.members))
+            let new_member = response.member.unwrap_or_default();
+            let cluster_id = response.header.map_or(0, |header| header.cluster_id);
+            output::line(&format!(
+                "Member {:16x} added to cluster {cluster_id:16x}",
+                new_member.id
+            ))?;
+            output::line(&startup_environment(&name, &new_member, &response.members))
         }
         Command::Remove { id } => {
-            let answer =
+            let response =
                 connection.request(cluster.member_remove(MemberRemoveRequest { id })).await?;
-            print_change(show, &answer, answer.header.as_ref(), id, "removed from")
+            print_change(printer, &response, response.header.as_ref(), id, "removed from")
         }
         Command::Update { id, peer_urls } => {
             let request = MemberUpdateRequest { id, peer_ur_ls: peer_urls };
-            let answer = connection.request(cluster.member_update(request)).await?;
-            print_change(show, &answer, answer.header.as_ref(), id, "updated in")
+            let response = connection.request(cluster.member_update(request)).await?;
+            print_change(printer, &response, response.header.as_ref(), id, "updated in")
         }
         Command::Promote { id } => {
             let request = MemberPromoteRequest { id };
-            let answer = connection.request(cluster.member_promote(request)).await?;
-            print_change(show, &answer, answer.header.as_ref(), id, "promoted in")
+            let response = connection.request(cluster.member_promote(request)).await?;
+            print_change(printer, &response, response.header.as_ref(), id, "promoted in")
         }
     }
 }
 
 /// Prints the result of a change to member `id`.
 fn print_change(
-    show: ResponsePrinter,
-    answer: &impl PrintableResponse,
+    printer: ResponsePrinter,
+    response: &impl PrintableResponse,
     header: Option<&ResponseHeader>,
     id: u64,
     action: &str,
 ) -> Result<(), Failure> {
-    if show.print_structured(answer)? {
+    if printer.print_structured(response)? {
         return Ok(());
     }
     let cluster_id = header.map_or(0, |header| header.cluster_id);
@@ -108,17 +111,17 @@ fn print_change(
 }
 
 /// Returns the environment variables for starting the new member.
-fn startup_environment(name: &str, added: &Member, members: &[Member]) -> String {
-    let named = members.iter().flat_map(|member| {
-        let name = if member.id == added.id { name } else { member.name.as_str() };
+fn startup_environment(name: &str, new_member: &Member, members: &[Member]) -> String {
+    let peer_entries = members.iter().flat_map(|member| {
+        let name = if member.id == new_member.id { name } else { member.name.as_str() };
         member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
     });
-    let initial: Vec<String> = named.collect();
+    let initial_cluster: Vec<String> = peer_entries.collect();
     format!(
         "\nETCD_NAME=\"{name}\"\nETCD_INITIAL_CLUSTER=\"{}\"\nETCD_INITIAL_ADVERTISE_PEER_URLS=\"{}\"\n\
          ETCD_INITIAL_CLUSTER_STATE=\"existing\"",
-        initial.join(","),
-        added.peer_ur_ls.join(",")
+        initial_cluster.join(","),
+        new_member.peer_ur_ls.join(",")
     )
 }
 
@@ -126,16 +129,18 @@ fn startup_environment(name: &str, added: &Member, members: &[Member]) -> String
 #[derive(Debug, clap::Args)]
 pub(super) struct MoveLeader {
     /// ID of the new leader, in hex
-    #[arg(value_parser = hex_number)]
+    #[arg(value_parser = parse_hex_id)]
     id: u64,
 }
 
 /// Sends the request to the leader's endpoint, because only the leader can transfer leadership.
 pub(super) async fn move_leader(connection: &Connection, args: MoveLeader) -> Result<(), Failure> {
     for endpoint in connection.endpoints() {
-        let single = connection.with_endpoints(vec![endpoint.clone()]);
-        let mut client = single.client()?;
-        let Ok(status) = single.request(client.maintenance.status(StatusRequest {})).await else {
+        let endpoint_connection = connection.with_endpoints(vec![endpoint.clone()]);
+        let mut client = endpoint_connection.client()?;
+        let Ok(status) =
+            endpoint_connection.request(client.maintenance.status(StatusRequest {})).await
+        else {
             continue;
         };
         let id = status.header.map_or(0, |header| header.member_id);
@@ -143,7 +148,7 @@ pub(super) async fn move_leader(connection: &Connection, args: MoveLeader) -> Re
             continue;
         }
         let request = MoveLeaderRequest { target_id: args.id };
-        single.request(client.maintenance.move_leader(request)).await?;
+        endpoint_connection.request(client.maintenance.move_leader(request)).await?;
         let text = format!("Leadership transferred from {id:x} to {:x}", args.id);
         return output::line(&text);
     }

@@ -8,32 +8,32 @@ use k3sup_rs_core::secret::Secret;
 /// Prompts for the password of the authenticating user.
 pub(super) fn prompt_existing() -> Result<Secret, Failure> {
     require_terminal("--password, --user NAME:PASSWORD, or ETCDCTL_PASSWORD")?;
-    let typed = dialoguer::Password::new().with_prompt("Password").allow_empty_password(true);
-    typed.interact().map(Secret::new).map_err(|error| prompt_failed(&error))
+    let prompt = dialoguer::Password::new().with_prompt("Password").allow_empty_password(true);
+    prompt.interact().map(Secret::new).map_err(|error| prompt_failed(&error))
 }
 
 /// Prompts for a new password, with confirmation.
-pub(super) fn new(user: &str) -> Result<Secret, Failure> {
+pub(super) fn prompt_new(user: &str) -> Result<Secret, Failure> {
     require_terminal("--interactive=false and a line on standard input")?;
-    let typed =
+    let prompt =
         dialoguer::Password::new().with_prompt(format!("Password of {user}")).with_confirmation(
             format!("Type password of {user} again for confirmation"),
             "given passwords are different",
         );
-    typed.interact().map(Secret::new).map_err(|error| prompt_failed(&error))
+    prompt.interact().map(Secret::new).map_err(|error| prompt_failed(&error))
 }
 
 /// Reads a new password: the first word on the first line of standard input.
-pub(super) fn piped() -> Result<Secret, Failure> {
-    let bad = |why: String| Failure::new(ExitCode::BadInput, why);
+pub(super) fn read_from_stdin() -> Result<Secret, Failure> {
+    let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
     let mut line = zeroize::Zeroizing::new(String::new());
     std::io::stdin()
         .lock()
         .read_line(&mut line)
-        .map_err(|error| bad(format!("cannot read standard input: {error}")))?;
+        .map_err(|error| bad_input(format!("cannot read standard input: {error}")))?;
     match line.split_whitespace().next() {
         Some(word) => Ok(word.into()),
-        None => Err(bad("empty password".to_owned()).hint(
+        None => Err(bad_input("empty password".to_owned()).hint(
             "with --interactive=false, the password is read from the first line of \
                  standard input",
         )),
@@ -41,12 +41,13 @@ pub(super) fn piped() -> Result<Secret, Failure> {
 }
 
 /// Fails unless standard input is a terminal. `instead` names the alternatives to a prompt.
-fn require_terminal(instead: &str) -> Result<(), Failure> {
+fn require_terminal(alternatives: &str) -> Result<(), Failure> {
     if std::io::stdin().is_terminal() {
         return Ok(());
     }
-    let why = "failed to ask password: standard input is not a terminal";
-    Err(Failure::new(ExitCode::BadInput, why).hint(format!("pass the password with {instead}")))
+    let reason = "failed to ask password: standard input is not a terminal";
+    Err(Failure::new(ExitCode::BadInput, reason)
+        .hint(format!("pass the password with {alternatives}")))
 }
 
 fn prompt_failed(error: &dialoguer::Error) -> Failure {

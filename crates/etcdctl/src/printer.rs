@@ -51,27 +51,31 @@ pub(super) trait PrintableResponse {
 /// Prints responses in the selected format.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ResponsePrinter {
-    pub(super) shape: EtcdctlFormat,
+    pub(super) format: EtcdctlFormat,
     pub(super) hex: bool,
 }
 
 impl ResponsePrinter {
     /// Prints `answer` unless the format is simple. Returns whether it was printed.
-    pub(super) fn print_structured(self, answer: &impl PrintableResponse) -> Result<bool, Failure> {
-        match self.shape {
+    pub(super) fn print_structured(
+        self,
+        response: &impl PrintableResponse,
+    ) -> Result<bool, Failure> {
+        match self.format {
             EtcdctlFormat::Simple => return Ok(false),
-            EtcdctlFormat::Json => output::line(&answer.json().to_string())?,
+            EtcdctlFormat::Json => output::line(&response.json().to_string())?,
             EtcdctlFormat::Fields => {
                 let mut fields = Fields::default();
-                answer.fields(&mut fields);
+                response.fields(&mut fields);
                 output::write_all(fields.text.as_bytes())?;
             }
             EtcdctlFormat::Protobuf => {
-                let message = answer.message().ok_or_else(|| unsupported(self.shape))?;
+                let message = response.message().ok_or_else(|| unsupported_format(self.format))?;
                 output::write_all(&message)?;
             }
             EtcdctlFormat::Table => {
-                let (head, rows) = answer.table().ok_or_else(|| unsupported(self.shape))?;
+                let (head, rows) =
+                    response.table().ok_or_else(|| unsupported_format(self.format))?;
                 table::boxed(&head, rows)?;
             }
         }
@@ -79,37 +83,37 @@ impl ResponsePrinter {
     }
 
     /// Prints `answer`, or one line per table row in the simple format.
-    pub(super) fn rows(self, answer: &impl PrintableResponse) -> Result<(), Failure> {
-        if self.print_structured(answer)? {
+    pub(super) fn print_rows(self, response: &impl PrintableResponse) -> Result<(), Failure> {
+        if self.print_structured(response)? {
             return Ok(());
         }
-        let (_, rows) = answer.table().unwrap_or_default();
+        let (_, rows) = response.table().unwrap_or_default();
         rows.iter().try_for_each(|row| output::line(&row.join(", ")))
     }
 
     /// Prints `answer`, or `text` in the simple format.
     pub(super) fn print_or_message(
         self,
-        answer: &impl PrintableResponse,
+        response: &impl PrintableResponse,
         text: &str,
     ) -> Result<(), Failure> {
-        if self.print_structured(answer)? { Ok(()) } else { output::line(text) }
+        if self.print_structured(response)? { Ok(()) } else { output::line(text) }
     }
 
     /// Prints `answer`, or one line per name in the simple format.
-    pub(super) fn names(
+    pub(super) fn print_names(
         self,
-        answer: &impl PrintableResponse,
+        response: &impl PrintableResponse,
         names: &[String],
     ) -> Result<(), Failure> {
-        if self.print_structured(answer)? {
+        if self.print_structured(response)? {
             return Ok(());
         }
         names.iter().try_for_each(|name| output::line(name))
     }
 
     /// Returns a key or value, hex-escaped if `--hex` is set.
-    fn bytes(self, bytes: &[u8]) -> Vec<u8> {
+    fn escape_bytes(self, bytes: &[u8]) -> Vec<u8> {
         if self.hex {
             let hex: Vec<String> = bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect();
             return hex.concat().into_bytes();
@@ -118,20 +122,20 @@ impl ResponsePrinter {
     }
 
     /// Prints a key or value on its own line.
-    pub(super) fn line(self, bytes: &[u8]) -> Result<(), Failure> {
-        output::write_all(&[self.bytes(bytes), b"\n".to_vec()].concat())
+    pub(super) fn print_line(self, bytes: &[u8]) -> Result<(), Failure> {
+        output::write_all(&[self.escape_bytes(bytes), b"\n".to_vec()].concat())
     }
 
     /// Prints the key and the value on separate lines.
-    pub(super) fn pair(self, pair: &KeyValue) -> Result<(), Failure> {
-        self.line(&pair.key)?;
-        self.line(&pair.value)
+    pub(super) fn print_pair(self, pair: &KeyValue) -> Result<(), Failure> {
+        self.print_line(&pair.key)?;
+        self.print_line(&pair.value)
     }
 }
 
 /// Returns the error for a command that does not support `shape`.
-pub(super) fn unsupported(shape: EtcdctlFormat) -> Failure {
-    let name = shape.to_possible_value().map(|value| value.get_name().to_owned());
+pub(super) fn unsupported_format(format: EtcdctlFormat) -> Failure {
+    let name = format.to_possible_value().map(|value| value.get_name().to_owned());
     let name = name.unwrap_or_default();
     Failure::new(ExitCode::BadInput, format!("{name} not supported as output format"))
 }
@@ -203,15 +207,16 @@ mod tests {
             }
             fn fields(&self, _: &mut Fields) {}
         }
-        for (shape, why) in [(EtcdctlFormat::Table, "table"), (EtcdctlFormat::Protobuf, "protobuf")]
+        for (format, why) in
+            [(EtcdctlFormat::Table, "table"), (EtcdctlFormat::Protobuf, "protobuf")]
         {
             let refused =
-                ResponsePrinter { shape, hex: false }.print_structured(&Bare).unwrap_err();
+                ResponsePrinter { format, hex: false }.print_structured(&Bare).unwrap_err();
             assert_eq!(refused.code, ExitCode::BadInput);
             assert_eq!(refused.message, format!("{why} not supported as output format"));
         }
         assert!(
-            !ResponsePrinter { shape: EtcdctlFormat::Simple, hex: false }
+            !ResponsePrinter { format: EtcdctlFormat::Simple, hex: false }
                 .print_structured(&Bare)
                 .unwrap()
         );

@@ -51,10 +51,10 @@ pub(super) fn omit_empty(value: Json) -> Json {
 }
 
 /// Merges the header's fields with `more`, as Go serializes an embedded struct.
-fn with_header(of: Option<&ResponseHeader>, more: Json) -> Json {
-    let mut value = header(of);
-    if let (Some(fields), Json::Object(more)) = (value.as_object_mut(), more) {
-        fields.extend(more);
+fn with_header(response_header: Option<&ResponseHeader>, extra_fields: Json) -> Json {
+    let mut value = header(response_header);
+    if let (Some(fields), Json::Object(extra_fields)) = (value.as_object_mut(), extra_fields) {
+        fields.extend(extra_fields);
     }
     value
 }
@@ -88,8 +88,8 @@ impl PrintableResponse for RangeResponse {
 
 impl PrintableResponse for PutResponse {
     fn json(&self) -> Json {
-        let before = self.prev_kv.as_ref().map(pair);
-        omit_empty(json!({ "header": header(self.header.as_ref()), "prev_kv": before }))
+        let previous = self.prev_kv.as_ref().map(pair);
+        omit_empty(json!({ "header": header(self.header.as_ref()), "prev_kv": previous }))
     }
 
     fn fields(&self, fields: &mut Fields) {
@@ -102,9 +102,9 @@ impl PrintableResponse for PutResponse {
 
 impl PrintableResponse for DeleteRangeResponse {
     fn json(&self) -> Json {
-        let before: Vec<_> = self.prev_kvs.iter().map(pair).collect();
+        let previous: Vec<_> = self.prev_kvs.iter().map(pair).collect();
         let header = header(self.header.as_ref());
-        omit_empty(json!({ "header": header, "deleted": self.deleted, "prev_kvs": before }))
+        omit_empty(json!({ "header": header, "deleted": self.deleted, "prev_kvs": previous }))
     }
 
     fn fields(&self, fields: &mut Fields) {
@@ -117,7 +117,7 @@ impl PrintableResponse for DeleteRangeResponse {
 }
 
 /// Returns the API's name for the event type.
-pub(super) fn kind(event: &Event) -> &'static str {
+pub(super) fn event_type_name(event: &Event) -> &'static str {
     event.r#type().as_str_name()
 }
 
@@ -138,7 +138,7 @@ impl PrintableResponse for WatchResponse {
     fn fields(&self, fields: &mut Fields) {
         fields.header(self.header.as_ref());
         for event in &self.events {
-            fields.plain("Type", kind(event));
+            fields.plain("Type", event_type_name(event));
             event.prev_kv.iter().for_each(|pair| fields.pair("Prev", pair));
             event.kv.iter().for_each(|pair| fields.pair("", pair));
         }
@@ -235,10 +235,10 @@ fn member(member: &Member) -> Json {
 
 /// Returns the columns that `member list` prints for a member.
 fn member_row(member: &Member) -> Vec<String> {
-    let started = if member.name.is_empty() { "unstarted" } else { "started" };
+    let status = if member.name.is_empty() { "unstarted" } else { "started" };
     vec![
         format!("{:x}", member.id),
-        started.to_owned(),
+        status.to_owned(),
         member.name.clone(),
         member.peer_ur_ls.join(","),
         member.client_ur_ls.join(","),
@@ -295,9 +295,9 @@ membership!(MemberRemoveResponse, MemberUpdateResponse, MemberPromoteResponse);
 impl PrintableResponse for MemberAddResponse {
     fn json(&self) -> Json {
         let members: Vec<_> = self.members.iter().map(member).collect();
-        let added = self.member.as_ref().map(member);
+        let new_member = self.member.as_ref().map(member);
         let header = header(self.header.as_ref());
-        omit_empty(json!({ "header": header, "member": added, "members": members }))
+        omit_empty(json!({ "header": header, "member": new_member, "members": members }))
     }
 
     fn fields(&self, fields: &mut Fields) {

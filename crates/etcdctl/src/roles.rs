@@ -77,7 +77,7 @@ impl From<PermissionKind> for Type {
 
 pub(super) async fn run(
     connection: &Connection,
-    show: ResponsePrinter,
+    printer: ResponsePrinter,
     command: Command,
 ) -> Result<(), Failure> {
     let mut client = connection.client()?;
@@ -86,34 +86,35 @@ pub(super) async fn run(
         Command::Add { role } => {
             let message = format!("Role {role} created");
             let request = AuthRoleAddRequest { name: role };
-            show.print_or_message(&connection.request(auth.role_add(request)).await?, &message)
+            printer.print_or_message(&connection.request(auth.role_add(request)).await?, &message)
         }
         Command::Delete { role } => {
             let message = format!("Role {role} deleted");
             let request = AuthRoleDeleteRequest { role };
-            show.print_or_message(&connection.request(auth.role_delete(request)).await?, &message)
+            printer
+                .print_or_message(&connection.request(auth.role_delete(request)).await?, &message)
         }
-        Command::Get { role } => get(connection, &mut client, show, role).await,
+        Command::Get { role } => get(connection, &mut client, printer, role).await,
         Command::List => {
-            let answer = connection.request(auth.role_list(AuthRoleListRequest {})).await?;
-            show.names(&answer, &answer.roles)
+            let response = connection.request(auth.role_list(AuthRoleListRequest {})).await?;
+            printer.print_names(&response, &response.roles)
         }
         Command::GrantPermission { role, permission, keys } => {
             let message = format!("Role {role} updated");
             let (key, range_end) = permission_range(keys);
             let perm = Permission { perm_type: Type::from(permission).into(), key, range_end };
             let request = AuthRoleGrantPermissionRequest { name: role, perm: Some(perm) };
-            show.print_or_message(
+            printer.print_or_message(
                 &connection.request(auth.role_grant_permission(request)).await?,
                 &message,
             )
         }
         Command::RevokePermission { role, keys } => {
-            let given = keys.key().to_owned();
+            let key_arg = keys.key().to_owned();
             let (key, range_end) = permission_range(keys);
-            let message = revoked_message(&role, &given, &range_end);
+            let message = revoked_message(&role, &key_arg, &range_end);
             let request = AuthRoleRevokePermissionRequest { role, key, range_end };
-            show.print_or_message(
+            printer.print_or_message(
                 &connection.request(auth.role_revoke_permission(request)).await?,
                 &message,
             )
@@ -125,21 +126,21 @@ pub(super) async fn run(
 pub(super) async fn get(
     connection: &Connection,
     client: &mut Client,
-    show: ResponsePrinter,
+    printer: ResponsePrinter,
     role: String,
 ) -> Result<(), Failure> {
     let head = format!("Role {role}");
-    let answer = connection.request(client.auth.role_get(AuthRoleGetRequest { role })).await?;
-    if show.print_structured(&answer)? {
+    let response = connection.request(client.auth.role_get(AuthRoleGetRequest { role })).await?;
+    if printer.print_structured(&response)? {
         return Ok(());
     }
     output::line(&head)?;
     for (title, kind) in [("KV Read:", Type::Read), ("KV Write:", Type::Write)] {
         output::line(title)?;
-        let allowing = |permission: &&Permission| {
+        let allows_access = |permission: &&Permission| {
             permission.perm_type() == kind || permission.perm_type() == Type::Readwrite
         };
-        let mut lines = answer.perm.iter().filter(allowing).map(range);
+        let mut lines = response.perm.iter().filter(allows_access).map(format_range);
         lines.try_for_each(|line| output::write_all(&line))?;
     }
     Ok(())
@@ -152,7 +153,7 @@ fn permission_range(keys: Keys) -> (Bytes, Bytes) {
 }
 
 /// Formats a permission's key range as a line of raw bytes.
-fn range(permission: &Permission) -> Vec<u8> {
+fn format_range(permission: &Permission) -> Vec<u8> {
     let (key, end): (&[u8], &[u8]) = (&permission.key, &permission.range_end);
     let mut line = vec![b"\t".as_slice()];
     match end {

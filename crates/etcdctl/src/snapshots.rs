@@ -16,9 +16,9 @@ use k3sup_rs_store::store::types::Revision;
 use serde_json::{Value as Json, json};
 
 use super::connection::Connection;
-use super::endpoints::size;
+use super::endpoints::format_size;
 use super::printer::{Fields, PrintableResponse, ResponsePrinter, Table};
-use super::refused;
+use super::status_to_failure;
 use crate::output;
 
 #[derive(Debug, Subcommand)]
@@ -84,50 +84,51 @@ pub(super) struct RestoreArgs {
 
 pub(super) async fn run(
     connection: &Connection,
-    show: ResponsePrinter,
+    printer: ResponsePrinter,
     command: Command,
 ) -> Result<(), Failure> {
     match command {
         Command::Save { file } => save(connection, &file).await,
-        Command::Status { file } => status(show, &file),
+        Command::Status { file } => status(printer, &file),
         Command::Restore(args) => restore(*args),
     }
 }
 
 async fn save(connection: &Connection, file: &Path) -> Result<(), Failure> {
     if connection.endpoints().len() != 1 {
-        let why = "snapshot must be requested to one selected node, not multiple";
-        return Err(Failure::new(ExitCode::BadInput, why));
+        let reason = "snapshot must be requested to one selected node, not multiple";
+        return Err(Failure::new(ExitCode::BadInput, reason));
     }
     let mut client = connection.client()?;
-    let mut parts = connection.request(client.maintenance.snapshot(SnapshotRequest {})).await?;
-    let failed = |error: std::io::Error| {
+    let mut chunks = connection.request(client.maintenance.snapshot(SnapshotRequest {})).await?;
+    let io_failure = |error: std::io::Error| {
         Failure::new(ExitCode::Error, format!("{}: {error}", file.display()))
     };
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let mut part = tempfile::Builder::new()
+    let mut temp_file = tempfile::Builder::new()
         .prefix(".snapshot-")
         .suffix(".part")
         .tempfile_in(directory.unwrap_or(Path::new(".")))
-        .map_err(failed)?;
-    while let Some(answer) = parts.message().await.map_err(refused)? {
-        part.write_all(&answer.blob).map_err(failed)?;
+        .map_err(io_failure)?;
+    while let Some(response) = chunks.message().await.map_err(status_to_failure)? {
+        temp_file.write_all(&response.blob).map_err(io_failure)?;
     }
-    part.as_file().sync_all().map_err(failed)?;
-    part.persist(file).map_err(|error| failed(error.error))?;
+    temp_file.as_file().sync_all().map_err(io_failure)?;
+    temp_file.persist(file).map_err(|error| io_failure(error.error))?;
     output::line(&format!("Snapshot saved at {}", file.display()))
 }
 
-fn status(show: ResponsePrinter, path: &Path) -> Result<(), Failure> {
-    let bad = |why: String| Failure::new(ExitCode::Error, format!("{}: {why}", path.display()));
-    let file = content(path).map_err(|why| Failure::new(ExitCode::BadInput, why))?;
+fn status(printer: ResponsePrinter, path: &Path) -> Result<(), Failure> {
+    let file_failure =
+        |reason: String| Failure::new(ExitCode::Error, format!("{}: {reason}", path.display()));
+    let file = content(path).map_err(|reason| Failure::new(ExitCode::BadInput, reason))?;
     if !database::is_bolt_file(&file) {
-        return Err(bad("not an etcd database".to_owned())
+        return Err(file_failure("not an etcd database".to_owned())
             .hint("list snapshots from `etcd-snapshot save` with `k3sup-rs etcd-snapshot ls`"));
     }
-    let read = || database::status(&file, database::body(&file, HashCheck::IfThere)?);
-    let status = read().map_err(|error| bad(chain(&error)))?;
-    show.rows(&SnapshotStatusOutput(status))
+    let read = || database::status(&file, database::find_extent(&file, HashCheck::IfThere)?);
+    let status = read().map_err(|error| file_failure(chain(&error)))?;
+    printer.print_rows(&SnapshotStatusOutput(status))
 }
 
 /// The status of a snapshot file.
@@ -158,7 +159,7 @@ impl PrintableResponse for SnapshotStatusOutput {
             format!("{:x}", status.hash),
             status.revision.to_string(),
             status.total_keys.to_string(),
-            size(i64::try_from(status.bytes).unwrap_or(i64::MAX)),
+            format_size(i64::try_from(status.bytes).unwrap_or(i64::MAX)),
         ];
         Some((vec!["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"], vec![row]))
     }

@@ -40,22 +40,22 @@ pub(super) struct Txn {
 
 pub(super) async fn run(
     connection: &Connection,
-    show: ResponsePrinter,
+    printer: ResponsePrinter,
     args: Txn,
 ) -> Result<(), Failure> {
     let request = args.read(&mut std::io::stdin().lock())?;
     let mut client = connection.client()?;
     let answer = connection.request(client.kv.txn(request)).await?;
-    if show.print_structured(&answer)? {
+    if printer.print_structured(&answer)? {
         return Ok(());
     }
     output::line(if answer.succeeded { "SUCCESS" } else { "FAILURE" })?;
     for ResponseOp { response } in &answer.responses {
         output::line("")?;
         match response {
-            Some(Response::ResponseRange(answer)) => keys::show_range(show, answer)?,
-            Some(Response::ResponsePut(answer)) => keys::show_put(show, answer)?,
-            Some(Response::ResponseDeleteRange(answer)) => keys::show_deleted(show, answer)?,
+            Some(Response::ResponseRange(answer)) => keys::print_range(printer, answer)?,
+            Some(Response::ResponsePut(answer)) => keys::print_put(printer, answer)?,
+            Some(Response::ResponseDeleteRange(answer)) => keys::print_deleted(printer, answer)?,
             // Never requested: the input syntax has no nested transactions.
             Some(Response::ResponseTxn(_)) | None => {}
         }
@@ -67,11 +67,11 @@ impl Txn {
     /// Reads the comparisons, success requests and failure requests.
     fn read(&self, input: &mut impl BufRead) -> Result<TxnRequest, Failure> {
         self.prompt("compares:")?;
-        let compare = part(input, comparison)?;
+        let compare = read_section(input, parse_comparison)?;
         self.prompt("success requests (get, put, del):")?;
-        let success = part(input, operation)?;
+        let success = read_section(input, parse_operation)?;
         self.prompt("failure requests (get, put, del):")?;
-        let failure = part(input, operation)?;
+        let failure = read_section(input, parse_operation)?;
         Ok(TxnRequest { compare, success, failure })
     }
 
@@ -80,47 +80,47 @@ impl Txn {
     }
 }
 
-fn bad(why: String) -> Failure {
-    Failure::new(ExitCode::BadInput, why)
+fn bad_input(reason: String) -> Failure {
+    Failure::new(ExitCode::BadInput, reason)
 }
 
 /// Parses lines up to the next empty line.
-fn part<T>(
+fn read_section<T>(
     input: &mut impl BufRead,
     parse: fn(&str) -> Result<T, Failure>,
 ) -> Result<Vec<T>, Failure> {
-    let mut found = Vec::new();
+    let mut items = Vec::new();
     loop {
         let mut line = String::new();
         input
             .read_line(&mut line)
-            .map_err(|error| bad(format!("cannot read standard input: {error}")))?;
+            .map_err(|error| bad_input(format!("cannot read standard input: {error}")))?;
         if !line.ends_with('\n') {
-            return Err(bad("standard input ended within the transaction".to_owned()).hint(
+            return Err(bad_input("standard input ended within the transaction".to_owned()).hint(
                 "end the comparisons, the success requests and the failure requests each \
                      with an empty line",
             ));
         }
         match line.trim() {
-            "" => return Ok(found),
-            line => found.push(parse(line)?),
+            "" => return Ok(items),
+            line => items.push(parse(line)?),
         }
     }
 }
 
 /// Parses `TARGET("KEY") OPERATOR "VALUE"`.
-fn comparison(line: &str) -> Result<Compare, Failure> {
+fn parse_comparison(line: &str) -> Result<Compare, Failure> {
     let malformed = || {
-        bad(format!("malformed comparison: {line}"))
+        bad_input(format!("malformed comparison: {line}"))
             .hint(r#"expected the form value("KEY") = "VALUE", with spaces around the operator"#)
     };
     let (target, rest) = line.split_once('(').ok_or_else(malformed)?;
-    let (key, rest) = go::quoted(rest).ok_or_else(malformed)?;
+    let (key, rest) = go::parse_quoted(rest).ok_or_else(malformed)?;
     let rest = rest.strip_prefix(")").ok_or_else(malformed)?;
     let rest = rest.strip_prefix(char::is_whitespace).ok_or_else(malformed)?;
     let (operator, rest) =
         rest.trim_start().split_once(char::is_whitespace).ok_or_else(malformed)?;
-    let (value, _) = go::quoted(rest).ok_or_else(malformed)?;
+    let (value, _) = go::parse_quoted(rest).ok_or_else(malformed)?;
     let result = match operator {
         "=" => CompareResult::Equal,
         "!=" => CompareResult::NotEqual,
@@ -131,7 +131,7 @@ fn comparison(line: &str) -> Result<Compare, Failure> {
     let number = || {
         let text = std::str::from_utf8(&value).ok();
         let number = text.and_then(|text| text.parse().ok());
-        number.ok_or_else(|| bad(format!("invalid txn compare request: {line}")))
+        number.ok_or_else(|| bad_input(format!("invalid txn compare request: {line}")))
     };
     let (target, union) = match target {
         "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number()?)),
@@ -139,7 +139,9 @@ fn comparison(line: &str) -> Result<Compare, Failure> {
         "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number()?)),
         "val" | "value" => (CompareTarget::Value, TargetUnion::Value(value.into())),
         _ => {
-            return Err(bad(format!("malformed comparison: {line} (unknown target {target})")));
+            return Err(bad_input(format!(
+                "malformed comparison: {line} (unknown target {target})"
+            )));
         }
     };
     Ok(Compare {
@@ -161,8 +163,8 @@ enum Operation {
 }
 
 /// Parses `get …`, `put …` or `del …`.
-fn operation(line: &str) -> Result<RequestOp, Failure> {
-    let invalid = || bad(format!("invalid txn request: {line}"));
+fn parse_operation(line: &str) -> Result<RequestOp, Failure> {
+    let invalid = || bad_input(format!("invalid txn request: {line}"));
     let words = go::split_arguments(line).ok_or_else(invalid)?;
     let words = words.into_iter().map(OsString::from_vec);
     let request = match Operation::try_parse_from(words).map_err(|_| invalid())? {
@@ -178,19 +180,25 @@ fn operation(line: &str) -> Result<RequestOp, Failure> {
 
 impl PrintableResponse for TxnResponse {
     fn json(&self) -> Json {
-        let one = |answer: &ResponseOp| {
-            let answer = match &answer.response {
-                Some(Response::ResponseRange(answer)) => json!({ "response_range": answer.json() }),
-                Some(Response::ResponsePut(answer)) => json!({ "response_put": answer.json() }),
-                Some(Response::ResponseDeleteRange(answer)) => {
-                    json!({ "response_delete_range": answer.json() })
+        let op_to_json = |op_response: &ResponseOp| {
+            let op_response = match &op_response.response {
+                Some(Response::ResponseRange(op_response)) => {
+                    json!({ "response_range": op_response.json() })
                 }
-                Some(Response::ResponseTxn(answer)) => json!({ "response_txn": answer.json() }),
+                Some(Response::ResponsePut(op_response)) => {
+                    json!({ "response_put": op_response.json() })
+                }
+                Some(Response::ResponseDeleteRange(op_response)) => {
+                    json!({ "response_delete_range": op_response.json() })
+                }
+                Some(Response::ResponseTxn(op_response)) => {
+                    json!({ "response_txn": op_response.json() })
+                }
                 None => Json::Null,
             };
-            json!({ "Response": answer })
+            json!({ "Response": op_response })
         };
-        let responses: Vec<_> = self.responses.iter().map(one).collect();
+        let responses: Vec<_> = self.responses.iter().map(op_to_json).collect();
         let header = header(self.header.as_ref());
         omit_empty(json!({ "header": header, "succeeded": self.succeeded, "responses": responses }))
     }
@@ -198,12 +206,12 @@ impl PrintableResponse for TxnResponse {
     fn fields(&self, fields: &mut Fields) {
         fields.header(self.header.as_ref());
         fields.plain("Succeeded", self.succeeded);
-        for answer in &self.responses {
-            match &answer.response {
-                Some(Response::ResponseRange(answer)) => answer.fields(fields),
-                Some(Response::ResponsePut(answer)) => answer.fields(fields),
-                Some(Response::ResponseDeleteRange(answer)) => answer.fields(fields),
-                Some(Response::ResponseTxn(answer)) => answer.fields(fields),
+        for op_response in &self.responses {
+            match &op_response.response {
+                Some(Response::ResponseRange(op_response)) => op_response.fields(fields),
+                Some(Response::ResponsePut(op_response)) => op_response.fields(fields),
+                Some(Response::ResponseDeleteRange(op_response)) => op_response.fields(fields),
+                Some(Response::ResponseTxn(op_response)) => op_response.fields(fields),
                 None => {}
             }
         }

@@ -75,7 +75,7 @@ pub(super) struct NewPasswordArgs {
 impl NewPasswordArgs {
     /// Reads the new password.
     fn password(&self, user: &str) -> Result<Secret, Failure> {
-        if self.interactive { passwords::new(user) } else { passwords::piped() }
+        if self.interactive { passwords::prompt_new(user) } else { passwords::read_from_stdin() }
     }
 }
 
@@ -101,20 +101,22 @@ pub(super) struct Add {
 impl Add {
     /// Builds the request, prompting for the password if none was given.
     fn request(self) -> Result<AuthUserAddRequest, Failure> {
-        let given = self.name.expose();
-        let with_name = |password: Secret| (given.to_owned(), password);
+        let argument = self.name.expose();
+        let with_name = |password: Secret| (argument.to_owned(), password);
         let (name, password) = if self.no_password {
             with_name(Secret::default())
-        } else if let Some(password) = self.new_user_password.filter(|given| !given.is_empty()) {
+        } else if let Some(password) =
+            self.new_user_password.filter(|argument| !argument.is_empty())
+        {
             with_name(password)
-        } else if let Some((name, password)) = given.split_once(':') {
+        } else if let Some((name, password)) = argument.split_once(':') {
             if name.is_empty() {
                 let why = "empty user name is not allowed";
                 return Err(Failure::new(ExitCode::BadInput, why));
             }
             (name.to_owned(), password.into())
         } else {
-            with_name(self.password_args.password(given)?)
+            with_name(self.password_args.password(argument)?)
         };
         Ok(AuthUserAddRequest {
             name,
@@ -127,7 +129,7 @@ impl Add {
 
 pub(super) async fn run(
     connection: &Connection,
-    show: ResponsePrinter,
+    printer: ResponsePrinter,
     command: Command,
 ) -> Result<(), Failure> {
     let mut client = connection.client()?;
@@ -136,29 +138,30 @@ pub(super) async fn run(
         Command::Add(add) => {
             let request = add.request()?;
             let message = format!("User {} created", request.name);
-            show.print_or_message(&connection.request(auth.user_add(request)).await?, &message)
+            printer.print_or_message(&connection.request(auth.user_add(request)).await?, &message)
         }
         Command::Delete { name } => {
             let message = format!("User {name} deleted");
             let request = AuthUserDeleteRequest { name };
-            show.print_or_message(&connection.request(auth.user_delete(request)).await?, &message)
+            printer
+                .print_or_message(&connection.request(auth.user_delete(request)).await?, &message)
         }
-        Command::Get { name, detail } => get(connection, show, name, detail).await,
+        Command::Get { name, detail } => get(connection, printer, name, detail).await,
         Command::List => {
-            let answer = connection.request(auth.user_list(AuthUserListRequest {})).await?;
-            show.names(&answer, &answer.users)
+            let response = connection.request(auth.user_list(AuthUserListRequest {})).await?;
+            printer.print_names(&response, &response.users)
         }
         Command::Passwd { name, password_args } => {
             let password = password_args.password(&name)?.expose().to_owned();
             let hashed_password = String::new();
             let request = AuthUserChangePasswordRequest { name, password, hashed_password };
-            let answer = connection.request(auth.user_change_password(request)).await?;
-            show.print_or_message(&answer, "Password updated")
+            let response = connection.request(auth.user_change_password(request)).await?;
+            printer.print_or_message(&response, "Password updated")
         }
         Command::GrantRole { name, role } => {
             let message = format!("Role {role} is granted to user {name}");
             let request = AuthUserGrantRoleRequest { user: name, role };
-            show.print_or_message(
+            printer.print_or_message(
                 &connection.request(auth.user_grant_role(request)).await?,
                 &message,
             )
@@ -166,7 +169,7 @@ pub(super) async fn run(
         Command::RevokeRole { name, role } => {
             let message = format!("Role {role} is revoked from user {name}");
             let request = AuthUserRevokeRoleRequest { name, role };
-            show.print_or_message(
+            printer.print_or_message(
                 &connection.request(auth.user_revoke_role(request)).await?,
                 &message,
             )
@@ -176,21 +179,21 @@ pub(super) async fn run(
 
 async fn get(
     connection: &Connection,
-    show: ResponsePrinter,
+    printer: ResponsePrinter,
     name: String,
     detail: bool,
 ) -> Result<(), Failure> {
     let mut client = connection.client()?;
     let head = format!("User: {name}");
-    let answer = connection.request(client.auth.user_get(AuthUserGetRequest { name })).await?;
+    let response = connection.request(client.auth.user_get(AuthUserGetRequest { name })).await?;
     if !detail {
-        let roles: String = answer.roles.iter().flat_map(|role| [" ", role]).collect();
-        return show.print_or_message(&answer, &format!("{head}\nRoles:{roles}"));
+        let roles: String = response.roles.iter().flat_map(|role| [" ", role]).collect();
+        return printer.print_or_message(&response, &format!("{head}\nRoles:{roles}"));
     }
     output::line(&head)?;
-    for role in answer.roles {
+    for role in response.roles {
         output::line("")?;
-        roles::get(connection, &mut client, show, role).await?;
+        roles::get(connection, &mut client, printer, role).await?;
     }
     Ok(())
 }

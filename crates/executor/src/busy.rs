@@ -21,7 +21,7 @@ pub(crate) fn mark_busy() -> Option<File> {
 }
 
 /// Waits until no executor is making changes. Returns `false` if `limit` expires first.
-pub(crate) fn wait(limit: Duration) -> bool {
+pub(crate) fn wait_until_idle(limit: Duration) -> bool {
     let Some(file) = open_own_binary() else { return true };
     let started_at = Instant::now();
     loop {
@@ -51,9 +51,9 @@ mod tests {
         let busy = mark_busy().unwrap();
         let second = mark_busy();
         assert!(second.is_some(), "two executors can hold the lock at once");
-        assert!(!wait(Duration::ZERO));
+        assert!(!wait_until_idle(Duration::ZERO));
         drop(second);
-        let waiting = std::thread::spawn(|| wait(Duration::from_secs(600)));
+        let waiting = std::thread::spawn(|| wait_until_idle(Duration::from_secs(600)));
         drop(busy);
         assert!(waiting.join().unwrap());
     }

@@ -41,8 +41,8 @@ const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sb
 /// Runs `spec` and returns its output and status. A non-zero status is not an error.
 pub async fn run(spec: &CommandSpec) -> HostResult<Output> {
     let started_at = SystemTime::now();
-    let ready = substitute_host_values(spec)?;
-    let spec = ready.as_ref().map_or(spec, |(spec, _)| spec);
+    let substituted = substitute_host_values(spec)?;
+    let spec = substituted.as_ref().map_or(spec, |(spec, _)| spec);
     let mut child = spawn(spec).await?;
     let limit = match spec.timeout_ms {
         0 => TIMEOUT_DEFAULT,
@@ -51,7 +51,7 @@ pub async fn run(spec: &CommandSpec) -> HostResult<Output> {
     let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
     let stdin = child.stdin.take();
     let input = spec.stdin.clone();
-    let feed = tokio::spawn(async move {
+    let stdin_task = tokio::spawn(async move {
         // A command may ignore its input. Only its exit status indicates failure.
         if let (Some(mut stdin), Some(input)) = (stdin, input) {
             let _ = stdin.write_all(&input).await;
@@ -60,24 +60,24 @@ pub async fn run(spec: &CommandSpec) -> HostResult<Output> {
     let (out, err) = (SharedPipeOutput::default(), SharedPipeOutput::default());
     let mut out_task = tokio::spawn(collect(child.stdout.take(), Arc::clone(&out)));
     let mut err_task = tokio::spawn(collect(child.stderr.take(), Arc::clone(&err)));
-    let ended = timeout(limit, child.wait()).await;
-    let timed_out = ended.is_err();
+    let wait_result = timeout(limit, child.wait()).await;
+    let timed_out = wait_result.is_err();
     if timed_out && let Some(group) = group {
         let _ = kill_process_group(group, Signal::KILL);
     }
-    let status = match ended {
+    let status = match wait_result {
         Ok(status) => status,
         Err(_) => child.wait().await,
     };
-    feed.abort();
+    stdin_task.abort();
     let status = status.map_err(|error| HostError::io("run", program(spec), &error))?;
-    let (stdout, cut_out) = drain(&mut out_task, &out).await;
-    let (stderr, cut_err) = drain(&mut err_task, &err).await;
+    let (stdout, stdout_truncated) = drain(&mut out_task, &out).await;
+    let (stderr, stderr_truncated) = drain(&mut err_task, &err).await;
     Ok(Output {
         status: exit_code(status),
         stdout,
         stderr,
-        truncated: cut_out || cut_err,
+        truncated: stdout_truncated || stderr_truncated,
         timed_out,
         began_unix_us: micros(started_at.duration_since(UNIX_EPOCH).unwrap_or_default()),
         took_us: micros(started_at.elapsed().unwrap_or_default()),
@@ -96,32 +96,32 @@ fn substitute_host_values(
     if !spec.expand && spec.script.is_none() {
         return Ok(None);
     }
-    let mut substitute_host_values = spec.clone();
+    let mut substituted = spec.clone();
     if spec.expand {
-        let known = |name: &str| {
-            let own = spec.env.iter().find(|(known, _)| known == name);
-            own.map(|(_, value)| value.clone()).or_else(|| std::env::var(name).ok())
+        let env_var = |name: &str| {
+            let spec_var = spec.env.iter().find(|(env_var, _)| env_var == name);
+            spec_var.map(|(_, value)| value.clone()).or_else(|| std::env::var(name).ok())
         };
-        for word in &mut substitute_host_values.argv {
-            *word = with_home(expand_variables(word, known), known);
+        for word in &mut substituted.argv {
+            *word = expand_tilde(expand_variables(word, env_var), env_var);
         }
     }
     let file = spec.script.as_ref().map(|script| write_script(script)).transpose()?;
     if let Some(file) = &file {
         let path = file.to_string_lossy();
-        for word in substitute_host_values.argv.iter_mut().filter(|word| *word == "%s") {
+        for word in substituted.argv.iter_mut().filter(|word| *word == "%s") {
             *word = path.clone().into_owned();
         }
     }
-    Ok(Some((substitute_host_values, file)))
+    Ok(Some((substituted, file)))
 }
 
 /// Expands a leading `~` in `word` to a home directory.
-fn with_home(word: String, known: impl Fn(&str) -> Option<String>) -> String {
+fn expand_tilde(word: String, lookup_env: impl Fn(&str) -> Option<String>) -> String {
     let Some(rest) = word.strip_prefix('~') else { return word };
     let (name, rest) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let home = match name {
-        "" => known("HOME"),
+        "" => lookup_env("HOME"),
         name => users::home(name),
     };
     home.map_or(word.clone(), |home| format!("{}{rest}", home.trim_end_matches('/')))
@@ -141,7 +141,7 @@ fn write_script(script: &[u8]) -> HostResult<TempPath> {
 }
 
 /// Applies [`k3sup_rs_cluster::protocol::Change::Run`].
-pub(crate) async fn change(spec: &CommandSpec) -> HostResult<Output> {
+pub(crate) async fn apply_run(spec: &CommandSpec) -> HostResult<Output> {
     if !spec.strict {
         return run(spec).await;
     }
@@ -163,11 +163,11 @@ pub(crate) async fn change(spec: &CommandSpec) -> HostResult<Output> {
 
 /// Runs `spec` and requires exit status 0. Any other outcome is an error that starts with
 /// `cannot <what>`.
-pub(crate) async fn run_checked(spec: &CommandSpec, what: &str) -> HostResult<Output> {
+pub(crate) async fn run_checked(spec: &CommandSpec, action: &str) -> HostResult<Output> {
     let output = run(spec).await?;
     if output.timed_out {
         let message =
-            format!("cannot {what}: {} timed out after {} ms", program(spec), spec.timeout_ms);
+            format!("cannot {action}: {} timed out after {} ms", program(spec), spec.timeout_ms);
         return Err(HostError::new(HostErrorKind::Timeout, message));
     }
     if output.status != 0 {
@@ -178,7 +178,7 @@ pub(crate) async fn run_checked(spec: &CommandSpec, what: &str) -> HostResult<Ou
         } else {
             tool_output.to_owned()
         };
-        return Err(HostError::other(format!("cannot {what}: {reason}")));
+        return Err(HostError::other(format!("cannot {action}: {reason}")));
     }
     Ok(output)
 }
@@ -219,17 +219,17 @@ async fn spawn(spec: &CommandSpec) -> HostResult<Child> {
         command.current_dir(directory);
     }
     spawn_with_retry(&mut command).await.map_err(|error| {
-        let failed = HostError::io("run", program, &error);
-        match (&spec.cwd, failed.kind) {
+        let spawn_error = HostError::io("run", program, &error);
+        match (&spec.cwd, spawn_error.kind) {
             (Some(directory), HostErrorKind::NotFound)
                 if !std::path::Path::new(directory).is_dir() =>
             {
                 HostError::io("run a command in directory", directory, &error)
             }
             (_, HostErrorKind::NotFound) => {
-                failed.hint(format!("install {program}, or give its full path"))
+                spawn_error.hint(format!("install {program}, or give its full path"))
             }
-            _ => failed,
+            _ => spawn_error,
         }
     })
 }
@@ -242,7 +242,7 @@ async fn spawn_with_retry(command: &mut Command) -> io::Result<Child> {
             Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => {
                 tokio::time::sleep(BUSY_PAUSE).await;
             }
-            started => return started,
+            result => return result,
         }
     }
     command.spawn()
@@ -260,11 +260,11 @@ type SharedPipeOutput = Arc<Mutex<PipeOutput>>;
 
 /// Keeps the first [`OUTPUT_BYTES_MAX`] bytes of a pipe. The rest is read and discarded, so that
 /// the command does not block on a full pipe.
-async fn collect(pipe: Option<impl AsyncRead + Unpin>, into: SharedPipeOutput) {
+async fn collect(pipe: Option<impl AsyncRead + Unpin>, output: SharedPipeOutput) {
     let Some(mut pipe) = pipe else { return };
     let mut chunk = vec![0; 16 * 1024];
     while let Ok(length @ 1..) = pipe.read(&mut chunk).await {
-        let mut collected = into.lock();
+        let mut collected = output.lock();
         let remaining = OUTPUT_BYTES_MAX - collected.bytes.len();
         collected.bytes.extend_from_slice(chunk.get(..length.min(remaining)).unwrap_or_default());
         collected.truncated |= length > remaining;
@@ -273,11 +273,11 @@ async fn collect(pipe: Option<impl AsyncRead + Unpin>, into: SharedPipeOutput) {
 
 /// Waits briefly for the pipe to close, then returns the collected output. A background child may
 /// hold the pipe open indefinitely, and its later output does not belong to the command.
-async fn drain(task: &mut JoinHandle<()>, from: &SharedPipeOutput) -> (Bytes, bool) {
+async fn drain(task: &mut JoinHandle<()>, output: &SharedPipeOutput) -> (Bytes, bool) {
     if timeout(DRAIN_TIME, &mut *task).await.is_err() {
         task.abort();
     }
-    let mut collected = from.lock();
+    let mut collected = output.lock();
     (Bytes::from(std::mem::take(&mut collected.bytes)), collected.truncated)
 }
 
@@ -354,9 +354,9 @@ mod tests {
     #[tokio::test]
     async fn strict_command_fails_with_its_stderr() {
         let mut spec = spec(&["sh", "-c", "echo no room >&2; exit 3"]);
-        assert_eq!(change(&spec).await.unwrap().status, 3);
+        assert_eq!(apply_run(&spec).await.unwrap().status, 3);
         spec.strict = true;
-        assert_eq!(change(&spec).await.unwrap_err().message, "no room");
+        assert_eq!(apply_run(&spec).await.unwrap_err().message, "no room");
     }
 
     #[tokio::test]

@@ -28,7 +28,7 @@ fn gather(
     let field = |name: &str| release.get(name).cloned().unwrap_or_default();
     let executor = fs::read_link("/proc/self/exe").unwrap_or_default();
     let executor_sha256 = match sha256 {
-        Some(known) => known,
+        Some(hash) => hash,
         None => files::hash_file(Path::new("/proc/self/exe"))?,
     };
     let lab = lab_root.map(LabIdentity::from_root);
@@ -42,7 +42,8 @@ fn gather(
         None => kernel.nodename().to_string_lossy().into_owned(),
     };
     // A lab host runs no containers, so the real machine's cgroups do not apply to it.
-    let under_root = |path| fs::read_to_string(lab_root.unwrap_or(Path::new("/")).join(path)).ok();
+    let read_under_root =
+        |path| fs::read_to_string(lab_root.unwrap_or(Path::new("/")).join(path)).ok();
     Ok(Facts {
         k3s: crate::installed_k3s::installed(lab_root, &hostname),
         hostname,
@@ -62,8 +63,8 @@ fn gather(
         selinux: selinux(fs::read_to_string("/sys/fs/selinux/enforce").ok().as_deref()).to_owned(),
         model: read_trimmed("/proc/device-tree/model").trim_end_matches('\0').to_owned(),
         cgroups: cgroups(
-            under_root("sys/fs/cgroup/cgroup.controllers").as_deref(),
-            under_root("proc/cgroups").as_deref(),
+            read_under_root("sys/fs/cgroup/cgroup.controllers").as_deref(),
+            read_under_root("proc/cgroups").as_deref(),
         ),
         lab_root: lab_root.map(|root| root.to_string_lossy().into_owned()),
         addresses,
@@ -98,8 +99,8 @@ struct LabDefinition {
 
 impl LabIdentity {
     fn from_root(root: &Path) -> Self {
-        let read_trimmed = fs::read(root.join("lab.json")).unwrap_or_default();
-        let host: Option<LabDefinition> = serde_json::from_slice(&read_trimmed).ok();
+        let bytes = fs::read(root.join("lab.json")).unwrap_or_default();
+        let host: Option<LabDefinition> = serde_json::from_slice(&bytes).ok();
         let directory = root.file_name().unwrap_or_default().to_string_lossy().into_owned();
         Self {
             name: host.as_ref().map_or(directory, |host| host.name.clone()),
@@ -128,12 +129,11 @@ fn read_trimmed(path: &str) -> String {
 /// Parses the assignments in `/etc/os-release` (os-release(5)), with shell-like quoting and no
 /// expansion.
 fn os_release() -> HashMap<String, String> {
-    let read_trimmed = ["/etc/os-release", "/usr/lib/os-release"]
+    let text = ["/etc/os-release", "/usr/lib/os-release"]
         .iter()
         .find_map(|path| fs::read_to_string(path).ok())
         .unwrap_or_default();
-    read_trimmed
-        .lines()
+    text.lines()
         .filter_map(|line| line.split_once('='))
         .map(|(name, value)| {
             let words = shell_words::split(value).unwrap_or_default();
@@ -159,11 +159,11 @@ fn cgroups(controllers: Option<&str>, table: Option<&str>) -> Option<Cgroups> {
         let memory = controllers.split_whitespace().any(|name| name == "memory");
         return Some(Cgroups { version: 2, memory });
     }
-    let is_on = |line: &str| {
+    let is_memory_enabled = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         matches!(fields.as_slice(), ["memory", _, _, "1"])
     };
-    table.map(|table| Cgroups { version: 1, memory: table.lines().any(is_on) })
+    table.map(|table| Cgroups { version: 1, memory: table.lines().any(is_memory_enabled) })
 }
 
 /// Counts the online CPUs, which `/proc/stat` lists as `cpu0`, `cpu1` and so on.
@@ -179,8 +179,8 @@ fn cpus() -> u32 {
 
 /// Returns `MemTotal` from `/proc/meminfo`, converted from KiB to bytes.
 fn memory_bytes() -> u64 {
-    let read_trimmed = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let total = read_trimmed.lines().find_map(|line| line.strip_prefix("MemTotal:"));
+    let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kib = total.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
     kib.unwrap_or(0).saturating_mul(1024)
 }
@@ -188,26 +188,26 @@ fn memory_bytes() -> u64 {
 /// Returns the addresses of all interfaces, IPv4 first, excluding loopback and link-local
 /// addresses.
 fn addresses() -> Vec<String> {
-    let four = local_v4(&fs::read_to_string("/proc/net/fib_trie").unwrap_or_default());
-    let six = local_v6(&fs::read_to_string("/proc/net/if_inet6").unwrap_or_default());
-    let four = four.iter().map(ToString::to_string);
-    four.chain(six.iter().map(ToString::to_string)).collect()
+    let ipv4 = local_v4(&fs::read_to_string("/proc/net/fib_trie").unwrap_or_default());
+    let ipv6 = local_v6(&fs::read_to_string("/proc/net/if_inet6").unwrap_or_default());
+    let ipv4 = ipv4.iter().map(ToString::to_string);
+    ipv4.chain(ipv6.iter().map(ToString::to_string)).collect()
 }
 
 /// Returns the addresses that the kernel's routing trie marks `host LOCAL`. Each address is on the
 /// line before its marker.
 fn local_v4(trie: &str) -> BTreeSet<Ipv4Addr> {
-    let mut found = BTreeSet::new();
+    let mut local_addresses = BTreeSet::new();
     let mut last = None;
     for line in trie.lines() {
         let line = line.trim();
         if let Some(address) = line.strip_prefix("|-- ") {
             last = address.parse::<Ipv4Addr>().ok();
         } else if line.contains("/32 host LOCAL") {
-            found.extend(last.filter(|address| !address.is_loopback()));
+            local_addresses.extend(last.filter(|address| !address.is_loopback()));
         }
     }
-    found
+    local_addresses
 }
 
 /// Parses `/proc/net/if_inet6`, whose first field is the address as 32 hex digits.

@@ -38,16 +38,16 @@ const GREETING_BYTES_MAX: usize = 64 * 1024;
 /// Sends `request`. If no response arrives, the result has status -1 instead of being an error.
 pub(crate) async fn send(request: &HttpRequest) -> HostResult<HostHttpResponse> {
     let started_at = Instant::now();
-    let took = || u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+    let elapsed_ms = || u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
     let response = match send_following_redirects(request).await {
         Ok(response) => response,
-        Err(root_cause) => {
+        Err(reason) => {
             let url = request.url.clone();
             return Ok(HostHttpResponse {
                 status: -1,
-                reason: root_cause,
+                reason,
                 url,
-                took_ms: took(),
+                took_ms: elapsed_ms(),
                 ..HostHttpResponse::default()
             });
         }
@@ -56,7 +56,7 @@ pub(crate) async fn send(request: &HttpRequest) -> HostResult<HostHttpResponse> 
     let phrase = response.extensions().get::<hyper::ext::ReasonPhrase>();
     let phrase = phrase.map(|phrase| String::from_utf8_lossy(phrase.as_bytes()).into_owned());
     let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
-    let mut answer = HostHttpResponse {
+    let mut host_response = HostHttpResponse {
         status: status.as_u16().into(),
         reason: phrase.or(status.canonical_reason().map(str::to_owned)).unwrap_or_default(),
         url: response.url().to_string(),
@@ -69,12 +69,12 @@ pub(crate) async fn send(request: &HttpRequest) -> HostResult<HostHttpResponse> 
     };
     match &request.save {
         Some(save) if save.statuses.contains(&status.as_u16()) => {
-            save_response(response, save, &mut answer).await?;
+            save_response(response, save, &mut host_response).await?;
         }
-        _ => answer.body = body(response).await?,
+        _ => host_response.body = body(response).await?,
     }
-    answer.took_ms = took();
-    Ok(answer)
+    host_response.took_ms = elapsed_ms();
+    Ok(host_response)
 }
 
 /// Sends `request`, follows redirects and returns the final response.
@@ -90,24 +90,24 @@ async fn send_following_redirects(request: &HttpRequest) -> Result<Response, Str
     }
     let mut body = request.body.clone();
     for _ in 0..=REDIRECTS_MAX {
-        let mut one = client(request, &url)?.request(method.clone(), url.clone());
-        one = one.headers(headers.clone());
+        let mut builder = build_client(request, &url)?.request(method.clone(), url.clone());
+        builder = builder.headers(headers.clone());
         if let Some(body) = &body {
-            one = one.body(body.clone());
+            builder = builder.body(body.clone());
         }
-        let response = send_with_retry(one).await.map_err(|error| root_cause(&error))?;
+        let response = send_with_retry(builder).await.map_err(|error| root_cause(&error))?;
         let location = response.headers().get("location").and_then(|value| value.to_str().ok());
         let next = location.and_then(|location| url.join(location).ok());
-        let plain = matches!(method, Method::GET | Method::HEAD);
+        let is_safe_method = matches!(method, Method::GET | Method::HEAD);
         let follows = match request.follow.as_str() {
             "all" => true,
-            "safe" => plain,
+            "safe" => is_safe_method,
             _ => false,
         };
         let (Some(next), true, true) = (next, follows, response.status().is_redirection()) else {
             return Ok(response);
         };
-        if !plain && !matches!(response.status().as_u16(), 307 | 308) {
+        if !is_safe_method && !matches!(response.status().as_u16(), 307 | 308) {
             method = Method::GET;
             body = None;
             headers.remove("content-type");
@@ -136,7 +136,7 @@ async fn send_with_retry(request: reqwest::RequestBuilder) -> reqwest::Result<Re
     for copy in std::iter::from_fn(|| request.try_clone()).take(TRIES) {
         match copy.send().await {
             Err(error) if error.is_connect() && k3sup_rs_http::is_refused(&error) => {}
-            answer => return answer,
+            result => return result,
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -148,12 +148,12 @@ fn root_cause(error: &reqwest::Error) -> String {
     if error.is_timeout() { "timed out".to_owned() } else { k3sup_rs_http::root_cause(error) }
 }
 
-fn client(request: &HttpRequest, url: &Url) -> Result<Client, String> {
+fn build_client(request: &HttpRequest, url: &Url) -> Result<Client, String> {
     let limit = match request.timeout_ms {
         0 => TIMEOUT_DEFAULT,
         millis => Duration::from_millis(millis),
     };
-    let mut builder = k3sup_rs_http::direct_builder(tls(request, url.scheme() == "https")?)
+    let mut builder = k3sup_rs_http::direct_builder(tls_config(request, url.scheme() == "https")?)
         .connect_timeout(limit)
         .read_timeout(limit);
     if let Some(path) = &request.unix_socket {
@@ -166,40 +166,43 @@ fn client(request: &HttpRequest, url: &Url) -> Result<Client, String> {
 
 /// Returns the proxy that the environment configures for `url`.
 fn proxy(request: &HttpRequest, url: &Url) -> Option<Result<reqwest::Proxy, String>> {
-    let known = |name: &str| {
-        let own = request.env.iter().find(|(known, _)| known == name);
-        own.map(|(_, value)| value.clone()).or_else(|| std::env::var(name).ok())
+    let env_var = |name: &str| {
+        let request_var = request.env.iter().find(|(env_var, _)| env_var == name);
+        request_var.map(|(_, value)| value.clone()).or_else(|| std::env::var(name).ok())
     };
-    let either = |name: &str| known(name).or_else(|| known(&name.to_uppercase()));
-    let proxy = either(&format!("{}_proxy", url.scheme())).or_else(|| either("all_proxy"));
+    let env_var_any_case = |name: &str| env_var(name).or_else(|| env_var(&name.to_uppercase()));
+    let proxy = env_var_any_case(&format!("{}_proxy", url.scheme()))
+        .or_else(|| env_var_any_case("all_proxy"));
     let proxy = proxy.filter(|proxy| request.use_proxy && !proxy.is_empty())?;
     let proxy = if proxy.contains("://") { proxy } else { format!("http://{proxy}") };
-    let except = either("no_proxy").and_then(|names| reqwest::NoProxy::from_string(&names));
-    let made = reqwest::Proxy::all(&proxy).map(|proxy| proxy.no_proxy(except));
-    Some(made.map_err(|error| format!("invalid proxy {proxy}: {}", root_cause(&error))))
+    let no_proxy =
+        env_var_any_case("no_proxy").and_then(|names| reqwest::NoProxy::from_string(&names));
+    let result = reqwest::Proxy::all(&proxy).map(|proxy| proxy.no_proxy(no_proxy));
+    Some(result.map_err(|error| format!("invalid proxy {proxy}: {}", root_cause(&error))))
 }
 
 /// Builds a TLS configuration that trusts the host's root certificates and the CAs that the task
 /// specifies.
-fn tls(request: &HttpRequest, needed: bool) -> Result<ClientConfig, String> {
-    let mut roots = if needed { k3sup_rs_http::system_roots().0 } else { RootCertStore::empty() };
+fn tls_config(request: &HttpRequest, needs_system_roots: bool) -> Result<ClientConfig, String> {
+    let mut roots =
+        if needs_system_roots { k3sup_rs_http::system_roots().0 } else { RootCertStore::empty() };
     let read = |path: &str| {
         std::fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"))
     };
-    let show = |error: PkiError| error.to_string();
+    let to_message = |error: PkiError| error.to_string();
     if let Some(path) = &request.ca_path {
-        roots.add_parsable_certificates(certificates(&read(path)?).map_err(show)?);
+        roots.add_parsable_certificates(certificates(&read(path)?).map_err(to_message)?);
     }
     let client_cert = match &request.client_cert {
         Some((certificate, key)) => {
             let key = Secret::new(read(key.as_ref().unwrap_or(certificate))?);
             let pair = KeyPairPem { certificate: read(certificate)?, key };
-            Some(ReloadableCert::new(&pair).map_err(show)?)
+            Some(ReloadableCert::new(&pair).map_err(to_message)?)
         }
         None => None,
     };
     if request.insecure {
-        let config = client_without_verification(client_cert, &[]).map_err(show)?;
+        let config = client_without_verification(client_cert, &[]).map_err(to_message)?;
         return Ok(Arc::unwrap_or_clone(config));
     }
     let builder = k3sup_rs_http::tls_builder(roots).map_err(|error| error.to_string())?;
@@ -212,14 +215,14 @@ fn tls(request: &HttpRequest, needed: bool) -> Result<ClientConfig, String> {
 async fn body(mut response: Response) -> HostResult<Bytes> {
     let mut body = Vec::new();
     let url = response.url().to_string();
-    while let Some(piece) =
+    while let Some(chunk) =
         response.chunk().await.map_err(|error| truncated_response_error(&url, &error))?
     {
-        if body.len() + piece.len() > OUTPUT_BYTES_MAX {
+        if body.len() + chunk.len() > OUTPUT_BYTES_MAX {
             let message = format!("the response is larger than {OUTPUT_BYTES_MAX} bytes");
             return Err(HostError::other(message).hint("set `dest` to save the response to a file"));
         }
-        body.extend_from_slice(&piece);
+        body.extend_from_slice(&chunk);
     }
     Ok(Bytes::from(body))
 }
@@ -232,93 +235,101 @@ fn truncated_response_error(url: &str, error: &reqwest::Error) -> HostError {
 async fn save_response(
     response: Response,
     save: &DownloadTarget,
-    answer: &mut HostHttpResponse,
+    host_response: &mut HostHttpResponse,
 ) -> HostResult<()> {
     let path = match save.path.strip_suffix('/') {
-        Some(directory) => format!("{directory}/{}", file_name(answer)),
+        Some(directory) => format!("{directory}/{}", file_name(host_response)),
         None => save.path.clone(),
     };
     let destination = files::absolute(&path)?.to_owned();
     let temporary = files::temporary_beside(&destination)?;
-    let result = download(response, save, answer, &destination, &temporary).await;
+    let result = download(response, save, host_response, &destination, &temporary).await;
     // The temporary file has either been copied or is not needed.
     let _ = tokio::fs::remove_file(&temporary).await;
-    answer.path = Some(path);
+    host_response.path = Some(path);
     result
 }
 
 async fn download(
     mut response: Response,
     save: &DownloadTarget,
-    answer: &mut HostHttpResponse,
+    host_response: &mut HostHttpResponse,
     path: &Path,
     temporary: &Path,
 ) -> HostResult<()> {
-    let failed = |error: std::io::Error| HostError::io("write", path.display(), &error);
+    let write_error = |error: std::io::Error| HostError::io("write", path.display(), &error);
     let mut options = tokio::fs::OpenOptions::new();
-    let mut file =
-        options.write(true).create_new(true).mode(0o600).open(temporary).await.map_err(failed)?;
+    let mut file = options
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(temporary)
+        .await
+        .map_err(write_error)?;
     let (mut sha1, mut sha256) = (sha1::Sha1::default(), sha2::Sha256::default());
-    let mut wanted = match &save.digest {
+    let mut expected_digest = match &save.digest {
         Some((algorithm, hash)) => Some((Digester::for_algorithm(algorithm)?, hash)),
         None => None,
     };
-    while let Some(piece) =
-        response.chunk().await.map_err(|error| truncated_response_error(&answer.url, &error))?
+    while let Some(chunk) = response
+        .chunk()
+        .await
+        .map_err(|error| truncated_response_error(&host_response.url, &error))?
     {
-        sha1.update(&piece);
-        sha256.update(&piece);
-        if let Some((digester, _)) = &mut wanted {
-            digester.update(&piece);
+        sha1.update(&chunk);
+        sha256.update(&chunk);
+        if let Some((digester, _)) = &mut expected_digest {
+            digester.update(&chunk);
         }
-        answer.size += piece.len() as u64;
-        file.write_all(&piece).await.map_err(failed)?;
+        host_response.size += chunk.len() as u64;
+        file.write_all(&chunk).await.map_err(write_error)?;
     }
-    file.flush().await.map_err(failed)?;
+    file.flush().await.map_err(write_error)?;
     drop(file);
-    if let Some((digester, hash)) = wanted {
-        let found = digester.finish();
-        if found != *hash {
+    if let Some((digester, hash)) = expected_digest {
+        let actual = digester.finish();
+        if actual != *hash {
             let message = format!(
-                "the checksum of {} is {found}, not {hash}: the download was discarded",
-                answer.url
+                "the checksum of {} is {actual}, not {hash}: the download was discarded",
+                host_response.url
             );
             return Err(HostError::other(message));
         }
     }
-    answer.sha1 = Some(hex::encode(sha1.finalize()));
+    host_response.sha1 = Some(hex::encode(sha1.finalize()));
     let sha256 = hex::encode(sha256.finalize());
-    let shown = path.to_string_lossy().into_owned();
-    let before = blocking({
-        let shown = shown.clone();
-        move || files::stat(&shown, true, true)
+    let destination = path.to_string_lossy().into_owned();
+    let existing = blocking({
+        let destination = destination.clone();
+        move || files::stat(&destination, true, true)
     })
     .await?;
-    if before.as_ref().is_some_and(|before| before.sha256.as_ref() == Some(&sha256)) {
+    if existing.as_ref().is_some_and(|existing| existing.sha256.as_ref() == Some(&sha256)) {
         return Ok(());
     }
-    answer.changed = true;
+    host_response.changed = true;
     let put = Change::PutFile {
-        path: shown,
+        path: destination,
         content: FileContent::CopyOf { path: temporary.to_string_lossy().into_owned(), sha256 },
-        mode: save.mode.or(before.as_ref().map(|before| before.mode)).unwrap_or(0o644),
+        mode: save.mode.or(existing.as_ref().map(|existing| existing.mode)).unwrap_or(0o644),
         owner: save.owner.clone(),
         group: save.group.clone(),
-        backup: save.backup && before.is_some(),
+        backup: save.backup && existing.is_some(),
         validate: Vec::new(),
     };
     files::put(put, &mut None, &files::HashCache::default()).await.map(drop)
 }
 
 /// Returns the file name from `Content-Disposition`, or else the last segment of the URL.
-fn file_name(answer: &HostHttpResponse) -> String {
-    let header = answer.headers.iter().find(|(name, _)| name == "content-disposition");
-    let named = header.and_then(|(_, value)| value.split_once("filename=")).map(|(_, name)| {
-        name.split(';').next().unwrap_or_default().trim().trim_matches('"').to_owned()
-    });
-    let url = answer.url.split(['?', '#']).next().unwrap_or_default();
+fn file_name(host_response: &HostHttpResponse) -> String {
+    let header = host_response.headers.iter().find(|(name, _)| name == "content-disposition");
+    let header_file_name =
+        header.and_then(|(_, value)| value.split_once("filename=")).map(|(_, name)| {
+            name.split(';').next().unwrap_or_default().trim().trim_matches('"').to_owned()
+        });
+    let url = host_response.url.split(['?', '#']).next().unwrap_or_default();
     // Keep only the last path component, so that the name cannot escape the directory.
-    let name = named.unwrap_or_else(|| url.to_owned());
+    let name = header_file_name.unwrap_or_else(|| url.to_owned());
     match name.rsplit('/').next() {
         Some("" | "." | "..") | None => "index.html".to_owned(),
         Some(name) => name.to_owned(),
@@ -330,10 +341,10 @@ fn file_name(answer: &HostHttpResponse) -> String {
 pub(crate) async fn greeting(host: &str, port: u16, limit: Duration) -> Option<Bytes> {
     let mut stream = timeout(limit, TcpStream::connect((host, port))).await.ok()?.ok()?;
     let mut received = Vec::new();
-    let mut piece = vec![0; 4096];
+    let mut chunk = vec![0; 4096];
     let listen = async {
-        while let Ok(length @ 1..) = stream.read(&mut piece).await {
-            received.extend_from_slice(piece.get(..length).unwrap_or_default());
+        while let Ok(length @ 1..) = stream.read(&mut chunk).await {
+            received.extend_from_slice(chunk.get(..length).unwrap_or_default());
             if received.len() >= GREETING_BYTES_MAX {
                 break;
             }

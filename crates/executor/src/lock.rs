@@ -30,7 +30,7 @@ struct HeldLock {
 
 impl LockGuard {
     /// Acquires the lock, or renews it if `holder.id` already holds it.
-    pub(crate) fn take(
+    pub(crate) fn acquire(
         &mut self,
         path: &str,
         mut holder: LockHolder,
@@ -54,7 +54,7 @@ impl LockGuard {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(HostError::io("create the lock", path.display(), &error)),
             }
-            match read(&path)? {
+            match read_holder(&path)? {
                 Some(other) if other.id == holder.id => {
                     holder.since_unix_ms = other.since_unix_ms;
                     files::replace_private(&path, &encode(&holder))?;
@@ -62,7 +62,7 @@ impl LockGuard {
                     return Ok(());
                 }
                 Some(other) if !steal && now < other.expires_unix_ms => {
-                    return Err(locked(&path, &other));
+                    return Err(locked_error(&path, &other));
                 }
                 Some(other) => remove_if_held_by(&path, &other)?,
                 None => {}
@@ -78,9 +78,9 @@ impl LockGuard {
     /// renews that lock.
     pub(crate) fn check(&mut self) -> HostResult<()> {
         let Some(held) = &mut self.held else { return Ok(()) };
-        match read(&held.path)? {
-            Some(found) if found.id == held.holder.id => {}
-            Some(other) => return Err(locked(&held.path, &other)),
+        match read_holder(&held.path)? {
+            Some(holder) if holder.id == held.holder.id => {}
+            Some(other) => return Err(locked_error(&held.path, &other)),
             None => {
                 let path = held.path.display();
                 let message = format!("the lock {path} was removed; no further changes are made");
@@ -88,8 +88,8 @@ impl LockGuard {
             }
         }
         let now = files::unix_ms();
-        let left = held.holder.expires_unix_ms.saturating_sub(now);
-        if left < held.ttl_ms - held.ttl_ms / RENEW_AFTER_DIVISOR {
+        let remaining_ms = held.holder.expires_unix_ms.saturating_sub(now);
+        if remaining_ms < held.ttl_ms - held.ttl_ms / RENEW_AFTER_DIVISOR {
             held.holder.expires_unix_ms = now.saturating_add(held.ttl_ms);
             files::replace_private(&held.path, &encode(&held.holder))?;
         }
@@ -102,7 +102,7 @@ impl LockGuard {
         if self.held.as_ref().is_some_and(|held| held.path == path && held.holder.id == id) {
             self.held = None;
         }
-        match read(path)? {
+        match read_holder(path)? {
             Some(holder) if holder.id == id => remove_if_held_by(path, &holder),
             _ => Ok(()),
         }
@@ -115,7 +115,7 @@ fn encode(holder: &LockHolder) -> Vec<u8> {
 
 /// Returns the lock's holder, or `None` if the lock is free. An unparsable file counts as held by
 /// an unknown owner until the user inspects it or breaks the lock.
-fn read(path: &Path) -> HostResult<Option<LockHolder>> {
+fn read_holder(path: &Path) -> HostResult<Option<LockHolder>> {
     match fs::read(path) {
         Ok(text) => Ok(Some(serde_json::from_slice(&text).unwrap_or_else(|_| LockHolder {
             owner: "an unknown owner (the lock file is damaged)".to_owned(),
@@ -130,23 +130,24 @@ fn read(path: &Path) -> HostResult<Option<LockHolder>> {
 /// Removes the lock file only if it belongs to `expected`. The file is renamed and then reread, so
 /// that when two runs clear a stale lock, neither removes the other's new lock.
 fn remove_if_held_by(path: &Path, expected: &LockHolder) -> HostResult<()> {
-    let aside = files::temporary_beside(path)?;
-    match fs::rename(path, &aside) {
+    let temporary = files::temporary_beside(path)?;
+    match fs::rename(path, &temporary) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(HostError::io("clear the lock", path.display(), &error)),
     }
-    let moved = read(&aside)?;
-    if moved.as_ref().is_some_and(|holder| holder.id != expected.id) {
+    let moved_holder = read_holder(&temporary)?;
+    if moved_holder.as_ref().is_some_and(|holder| holder.id != expected.id) {
         // This is another run's new lock: restore it, unless a third run has acquired the lock in
         // the meantime.
-        let _ = fs::hard_link(&aside, path);
+        let _ = fs::hard_link(&temporary, path);
     }
-    fs::remove_file(&aside).map_err(|error| HostError::io("remove", aside.display(), &error))
+    fs::remove_file(&temporary)
+        .map_err(|error| HostError::io("remove", temporary.display(), &error))
 }
 
-fn locked(path: &Path, holder: &LockHolder) -> HostError {
-    let when = |unix_ms: u64| {
+fn locked_error(path: &Path, holder: &LockHolder) -> HostError {
+    let format_time = |unix_ms: u64| {
         let since = std::time::UNIX_EPOCH.checked_add(std::time::Duration::from_millis(unix_ms));
         since.map_or_else(
             || "?".to_owned(),
@@ -157,7 +158,8 @@ fn locked(path: &Path, holder: &LockHolder) -> HostError {
     let message = if holder.since_unix_ms == 0 {
         format!("the lock {path} is held by {owner}")
     } else {
-        let (since, until) = (when(holder.since_unix_ms), when(holder.expires_unix_ms));
+        let (since, until) =
+            (format_time(holder.since_unix_ms), format_time(holder.expires_unix_ms));
         let seconds = files::unix_ms().saturating_sub(holder.since_unix_ms) / 1000;
         let age = humantime::format_duration(std::time::Duration::from_secs(seconds));
         let purpose = &holder.purpose;
@@ -189,15 +191,15 @@ mod tests {
         let path = dir.path().join("run/lock");
         let path = path.to_str().unwrap();
         let (mut ada, mut bob) = (LockGuard::default(), LockGuard::default());
-        ada.take(path, holder("ada"), 60_000, false).unwrap();
-        let error = bob.take(path, holder("bob"), 60_000, false).unwrap_err();
+        ada.acquire(path, holder("ada"), 60_000, false).unwrap();
+        let error = bob.acquire(path, holder("bob"), 60_000, false).unwrap_err();
         assert_eq!(error.kind, HostErrorKind::Locked);
         assert!(error.message.contains("ada@laptop pid 1 for `up` since 2"), "{error}");
         ada.check().unwrap();
-        ada.take(path, holder("ada"), 60_000, false).unwrap();
+        ada.acquire(path, holder("ada"), 60_000, false).unwrap();
         bob.release(path, "bob").unwrap();
         ada.release(path, "ada").unwrap();
-        bob.take(path, holder("bob"), 60_000, false).unwrap();
+        bob.acquire(path, holder("bob"), 60_000, false).unwrap();
     }
 
     #[test]
@@ -206,8 +208,8 @@ mod tests {
         let path = dir.path().join("lock");
         let text = path.to_str().unwrap();
         let (mut ada, mut bob) = (LockGuard::default(), LockGuard::default());
-        ada.take(text, holder("ada"), 60_000, false).unwrap();
-        bob.take(text, holder("bob"), 60_000, true).unwrap();
+        ada.acquire(text, holder("ada"), 60_000, false).unwrap();
+        bob.acquire(text, holder("bob"), 60_000, true).unwrap();
         assert_eq!(ada.check().unwrap_err().kind, HostErrorKind::Locked);
         std::fs::remove_file(&path).unwrap();
         assert_eq!(bob.check().unwrap_err().kind, HostErrorKind::Locked);
@@ -219,11 +221,11 @@ mod tests {
         let path = dir.path().join("lock");
         let text = path.to_str().unwrap();
         let (mut ada, mut bob) = (LockGuard::default(), LockGuard::default());
-        ada.take(text, holder("ada"), 0, false).unwrap();
-        bob.take(text, holder("bob"), 60_000, false).unwrap();
+        ada.acquire(text, holder("ada"), 0, false).unwrap();
+        bob.acquire(text, holder("bob"), 60_000, false).unwrap();
         std::fs::write(&path, "{").unwrap();
-        assert!(ada.take(text, holder("ada"), 60_000, false).is_err());
-        ada.take(text, holder("ada"), 60_000, true).unwrap();
+        assert!(ada.acquire(text, holder("ada"), 60_000, false).is_err());
+        ada.acquire(text, holder("ada"), 60_000, true).unwrap();
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "no temporary file is left");
     }
 
@@ -237,7 +239,7 @@ mod tests {
                     let path = path.clone();
                     scope.spawn(move || {
                         let mine = holder(&n.to_string());
-                        LockGuard::default().take(&path, mine, 60_000, false).is_ok()
+                        LockGuard::default().acquire(&path, mine, 60_000, false).is_ok()
                     })
                 })
                 .collect();

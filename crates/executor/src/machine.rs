@@ -15,11 +15,11 @@ use crate::{commands, users};
 pub(super) fn machine(release: &HashMap<String, String>) -> MachineFacts {
     let uid = rustix::process::geteuid().as_raw();
     let account = account(uid);
-    let field = |at: usize| account.get(at).cloned().unwrap_or_default();
+    let field = |index: usize| account.get(index).cloned().unwrap_or_default();
     let memory = memory();
-    let of = |name: &str| memory.get(name).copied().unwrap_or_default();
-    let (processors, sockets_cores) = processors(&read("/proc/cpuinfo"));
-    let text = |path: &str| read(path).trim().to_owned();
+    let meminfo_value = |name: &str| memory.get(name).copied().unwrap_or_default();
+    let (processors, sockets_cores) = processors(&read_or_empty("/proc/cpuinfo"));
+    let text = |path: &str| read_or_empty(path).trim().to_owned();
     MachineFacts {
         env: std::env::vars_os()
             .map(|(name, value)| (name.to_string_lossy().into(), value.to_string_lossy().into()))
@@ -33,16 +33,16 @@ pub(super) fn machine(release: &HashMap<String, String>) -> MachineFacts {
         .unwrap_or_default(),
         codename: release.get("VERSION_CODENAME").cloned().unwrap_or_default(),
         package_manager: package_manager().to_owned(),
-        fqdn: fqdn(&text("/proc/sys/kernel/hostname"), &read("/etc/hosts")),
+        fqdn: fqdn(&text("/proc/sys/kernel/hostname"), &read_or_empty("/etc/hosts")),
         nics: nics(),
-        gateway: gateway(&read("/proc/net/route")),
-        mounts: read("/proc/mounts").lines().filter_map(mount).collect(),
-        memory_free_bytes: of("MemFree"),
-        swap_bytes: (of("SwapTotal"), of("SwapFree")),
+        gateway: gateway(&read_or_empty("/proc/net/route")),
+        mounts: read_or_empty("/proc/mounts").lines().filter_map(parse_mount).collect(),
+        memory_free_bytes: meminfo_value("MemFree"),
+        swap_bytes: (meminfo_value("SwapTotal"), meminfo_value("SwapFree")),
         processors,
         sockets_cores,
         kernel_version: text("/proc/sys/kernel/version"),
-        zone: zone(),
+        zone: time_zone(),
         uptime_s: text("/proc/uptime")
             .split('.')
             .next()
@@ -58,8 +58,8 @@ pub(super) fn machine(release: &HashMap<String, String>) -> MachineFacts {
         is_chroot: is_chroot(),
         virtualization: virtualization(),
         python: python(),
-        cmdline: read("/proc/cmdline").split_whitespace().map(str::to_owned).collect(),
-        dns: dns(&read("/etc/resolv.conf")),
+        cmdline: read_or_empty("/proc/cmdline").split_whitespace().map(str::to_owned).collect(),
+        dns: dns(&read_or_empty("/etc/resolv.conf")),
         local: local_facts(Path::new("/etc/ansible/facts.d")),
     }
 }
@@ -92,26 +92,26 @@ fn files() -> std::collections::BTreeMap<String, String> {
 }
 
 fn is_chroot() -> bool {
-    let inode = |path: &str| rustix::fs::stat(path).ok().map(|it| (it.st_dev, it.st_ino));
-    inode("/proc/1/root/.").is_some_and(|first| Some(first) != inode("/"))
+    let inode = |path: &str| rustix::fs::stat(path).ok().map(|stat| (stat.st_dev, stat.st_ino));
+    inode("/proc/1/root/.").is_some_and(|init_root| Some(init_root) != inode("/"))
 }
 
 /// Reads a file as text. Returns an empty string if the file is unreadable.
-fn read(path: &str) -> String {
+fn read_or_empty(path: &str) -> String {
     fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
 }
 
 /// Returns the fields of the user's line in `/etc/passwd`.
 fn account(uid: u32) -> Vec<String> {
     let name = users::user_name(uid);
-    let text = read("/etc/passwd");
+    let text = read_or_empty("/etc/passwd");
     let line = text.lines().find(|line| line.split(':').next() == Some(&name));
     line.unwrap_or_default().split(':').map(str::to_owned).collect()
 }
 
 /// Returns the values in `/proc/meminfo`, converted from KiB to bytes.
 fn memory() -> BTreeMap<String, u64> {
-    let text = read("/proc/meminfo");
+    let text = read_or_empty("/proc/meminfo");
     let pair = |line: &str| {
         let (name, value) = line.split_once(':')?;
         let kib: u64 = value.split_whitespace().next()?.parse().ok()?;
@@ -123,28 +123,30 @@ fn memory() -> BTreeMap<String, u64> {
 /// Returns the vendor and model of each CPU, the number of sockets and the number of cores per
 /// socket.
 fn processors(text: &str) -> (Vec<(String, String)>, (u32, u32)) {
-    let mut found: Vec<(String, String)> = Vec::new();
+    let mut cpus: Vec<(String, String)> = Vec::new();
     let mut sockets = BTreeSet::new();
     let mut cores = 0;
     for line in text.lines() {
         let Some((name, value)) = line.split_once(':') else { continue };
         let value = value.trim();
         match name.trim() {
-            "processor" => found.push(Default::default()),
-            "vendor_id" => found.last_mut().into_iter().for_each(|it| value.clone_into(&mut it.0)),
-            "model name" => found.last_mut().into_iter().for_each(|it| value.clone_into(&mut it.1)),
+            "processor" => cpus.push(Default::default()),
+            "vendor_id" => cpus.last_mut().into_iter().for_each(|cpu| value.clone_into(&mut cpu.0)),
+            "model name" => {
+                cpus.last_mut().into_iter().for_each(|cpu| value.clone_into(&mut cpu.1));
+            }
             "physical id" => drop(sockets.insert(value.to_owned())),
             "cpu cores" => cores = value.parse().unwrap_or_default(),
             _ => {}
         }
     }
     let sockets = u32::try_from(sockets.len()).unwrap_or_default();
-    (found, (sockets, cores))
+    (cpus, (sockets, cores))
 }
 
 /// Returns Ansible's name for the host's package manager.
 fn package_manager() -> &'static str {
-    let known = [
+    let managers = [
         ("apt-get", "apt"),
         ("dnf5", "dnf5"),
         ("dnf", "dnf"),
@@ -153,7 +155,7 @@ fn package_manager() -> &'static str {
         ("pacman", "pacman"),
         ("apk", "apk"),
     ];
-    known
+    managers
         .iter()
         .find(|(program, _)| commands::is_on_path(program))
         .map_or("unknown", |(_, name)| name)
@@ -161,13 +163,13 @@ fn package_manager() -> &'static str {
 
 /// Returns the fully qualified form of `name` according to `/etc/hosts`.
 fn fqdn(name: &str, hosts: &str) -> String {
-    let full = hosts.lines().find_map(|line| {
+    let qualified_name = hosts.lines().find_map(|line| {
         let mut names = line.split('#').next()?.split_whitespace().skip(1);
         let first = names.next()?;
-        let is_own = first == name || names.any(|other| other == name);
-        (is_own && first.contains('.') && !first.starts_with("localhost")).then_some(first)
+        let matches_name = first == name || names.any(|other| other == name);
+        (matches_name && first.contains('.') && !first.starts_with("localhost")).then_some(first)
     });
-    full.filter(|_| !name.contains('.')).unwrap_or(name).to_owned()
+    qualified_name.filter(|_| !name.contains('.')).unwrap_or(name).to_owned()
 }
 
 /// Returns the network interfaces with their addresses.
@@ -175,15 +177,17 @@ fn nics() -> Vec<Nic> {
     let mut nics: Vec<Nic> = Vec::new();
     for entry in fs::read_dir("/sys/class/net").into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        let of = |file: &str| read(&entry.path().join(file).to_string_lossy()).trim().to_owned();
-        let loopback = of("type") == "772";
+        let attribute = |file: &str| {
+            read_or_empty(&entry.path().join(file).to_string_lossy()).trim().to_owned()
+        };
+        let loopback = attribute("type") == "772";
         nics.push(Nic {
             // Check `IFF_UP` (netdevice(7)), because an interface's link state may be unknown.
-            active: u32::from_str_radix(of("flags").trim_start_matches("0x"), 16)
+            active: u32::from_str_radix(attribute("flags").trim_start_matches("0x"), 16)
                 .is_ok_and(|flags| flags & 1 == 1)
-                && of("operstate") != "down",
-            mac: if loopback { String::new() } else { of("address") },
-            mtu: of("mtu").parse().unwrap_or_default(),
+                && attribute("operstate") != "down",
+            mac: if loopback { String::new() } else { attribute("address") },
+            mtu: attribute("mtu").parse().unwrap_or_default(),
             kind: match () {
                 () if loopback => "loopback",
                 () if entry.path().join("bridge").exists() => "bridge",
@@ -196,9 +200,9 @@ fn nics() -> Vec<Nic> {
         });
     }
     nics.sort_by(|one, other| one.name.cmp(&other.name));
-    for found in if_addrs::get_if_addrs().unwrap_or_default() {
-        let Some(nic) = nics.iter_mut().find(|nic| nic.name == found.name) else { continue };
-        nic.addresses.push(match found.addr {
+    for interface in if_addrs::get_if_addrs().unwrap_or_default() {
+        let Some(nic) = nics.iter_mut().find(|nic| nic.name == interface.name) else { continue };
+        nic.addresses.push(match interface.addr {
             IfAddr::V4(one) => NicAddress {
                 address: one.ip.into(),
                 prefix: one.prefixlen,
@@ -224,27 +228,27 @@ fn gateway(table: &str) -> Option<String> {
 }
 
 /// Parses a line of `/proc/mounts`. Returns `None` unless it is a disk or network file system.
-fn mount(line: &str) -> Option<Mount> {
+fn parse_mount(line: &str) -> Option<Mount> {
     let fields: Vec<String> = line.split(' ').map(|field| field.replace("\\040", " ")).collect();
     let [device, path, kind, options, ..] = fields.as_slice() else { return None };
     if !device.starts_with('/') && !device.contains(":/") {
         return None;
     }
-    let found = rustix::fs::statvfs(path.as_str()).ok()?;
+    let stats = rustix::fs::statvfs(path.as_str()).ok()?;
     Some(Mount {
         path: path.clone(),
         device: device.clone(),
         kind: kind.clone(),
         options: options.clone(),
-        size_bytes: found.f_blocks.saturating_mul(found.f_frsize),
-        free_bytes: found.f_bavail.saturating_mul(found.f_frsize),
-        block: found.f_bsize,
-        inodes: (found.f_files, found.f_favail),
+        size_bytes: stats.f_blocks.saturating_mul(stats.f_frsize),
+        free_bytes: stats.f_bavail.saturating_mul(stats.f_frsize),
+        block: stats.f_bsize,
+        inodes: (stats.f_files, stats.f_favail),
     })
 }
 
 /// Returns the time zone's abbreviation and its UTC offset in seconds.
-fn zone() -> (String, i32) {
+fn time_zone() -> (String, i32) {
     let offset = chrono::Local::now().offset().local_minus_utc();
     let rules = fs::read("/etc/localtime").unwrap_or_default();
     let rules =
@@ -260,8 +264,8 @@ fn abbreviation(rule: &str, offset: i32) -> String {
     let standard = name(rule);
     let rest = rule.get(standard.len()..).unwrap_or_default();
     let end = rest.find(|c: char| c.is_ascii_alphabetic() || c == ',').unwrap_or(rest.len());
-    let (distance, rest) = rest.split_at(end);
-    let hours = distance.split(':').next().and_then(|hours| hours.parse::<i32>().ok());
+    let (offset_text, rest) = rest.split_at(end);
+    let hours = offset_text.split(':').next().and_then(|hours| hours.parse::<i32>().ok());
     // In these rules, offsets west of Greenwich are positive.
     let is_standard = hours.is_none_or(|hours| -hours * 3600 == offset);
     let summer = name(rest);
@@ -274,7 +278,7 @@ fn abbreviation(rule: &str, offset: i32) -> String {
 
 /// Returns the virtualization or container type, as far as it can be detected from files.
 fn virtualization() -> String {
-    let container = read("/run/systemd/container").trim().to_owned();
+    let container = read_or_empty("/run/systemd/container").trim().to_owned();
     match container.as_str() {
         "" => {}
         "docker" | "podman" | "lxc" => return container,
@@ -284,9 +288,9 @@ fn virtualization() -> String {
     if Path::new("/.dockerenv").exists() {
         return "docker".to_owned();
     }
-    let vendor = read("/sys/class/dmi/id/sys_vendor");
-    let product = read("/sys/class/dmi/id/product_name");
-    let known = [
+    let vendor = read_or_empty("/sys/class/dmi/id/sys_vendor");
+    let product = read_or_empty("/sys/class/dmi/id/product_name");
+    let hypervisors = [
         ("QEMU", "kvm"),
         ("KVM", "kvm"),
         ("Amazon EC2", "kvm"),
@@ -297,8 +301,8 @@ fn virtualization() -> String {
         ("Virtual Machine", "VirtualPC"),
         ("Xen", "xen"),
     ];
-    let is = |word: &str| vendor.contains(word) || product.contains(word);
-    known.iter().find(|(word, _)| is(word)).map_or("", |(_, name)| name).to_owned()
+    let dmi_contains = |word: &str| vendor.contains(word) || product.contains(word);
+    hypervisors.iter().find(|(word, _)| dmi_contains(word)).map_or("", |(_, name)| name).to_owned()
 }
 
 /// Returns the path of the host's Python and the version in its resolved file name.
@@ -330,7 +334,7 @@ fn dns(text: &str) -> (Vec<String>, Vec<String>) {
 /// Returns the local facts that the administrator defines. Plain files are read, and executable
 /// files are run.
 fn local_facts(directory: &Path) -> Vec<(String, String)> {
-    let mut found = Vec::new();
+    let mut facts = Vec::new();
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let path = entry.path();
         if path.extension().is_none_or(|extension| extension != "fact") {
@@ -338,18 +342,18 @@ fn local_facts(directory: &Path) -> Vec<(String, String)> {
         }
         let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         let is_executable =
-            entry.metadata().is_ok_and(|found| found.permissions().mode() & 0o100 != 0);
+            entry.metadata().is_ok_and(|facts| facts.permissions().mode() & 0o100 != 0);
         let text = if is_executable {
             let output =
                 Command::new(&path).output().map(|output| output.stdout).unwrap_or_default();
             String::from_utf8_lossy(&output).into_owned()
         } else {
-            read(&path.to_string_lossy())
+            read_or_empty(&path.to_string_lossy())
         };
-        found.push((name, text));
+        facts.push((name, text));
     }
-    found.sort();
-    found
+    facts.sort();
+    facts
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ pub trait NodeAdmin: Sync {
     fn measure<'a>(
         &self,
         host: &'a Host,
-        what: MeasureRequest,
+        request: MeasureRequest,
     ) -> BoxFuture<'a, HostResult<MeasureResult>>;
 
     /// Applies a change to the node, its store or its snapshots.

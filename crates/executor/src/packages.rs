@@ -58,7 +58,7 @@ impl PackageManager {
 
     /// Returns the command that queries the state of `names`. A non-zero status only means that a
     /// package is missing.
-    fn query(self, names: &[String]) -> Vec<String> {
+    fn query_argv(self, names: &[String]) -> Vec<String> {
         let head: &[&str] = match self {
             Self::Apt => {
                 &["dpkg-query", "--show", "--showformat=${db:Status-Status} ${Package}\\n", "--"]
@@ -70,9 +70,9 @@ impl PackageManager {
     }
 
     /// Returns those of `names` that the query output lists as installed.
-    fn installed(self, names: &[String], printed: &str) -> Vec<String> {
+    fn parse_installed(self, names: &[String], query_output: &str) -> Vec<String> {
         let is_installed = |name: &String| {
-            printed.lines().any(|line| match self {
+            query_output.lines().any(|line| match self {
                 Self::Apt | Self::Dnf(_) => line.strip_prefix("installed ") == Some(name.as_str()),
                 Self::Apk => line == name,
             })
@@ -80,7 +80,7 @@ impl PackageManager {
         names.iter().filter(|name| is_installed(name)).cloned().collect()
     }
 
-    fn update(self) -> Vec<String> {
+    fn update_argv(self) -> Vec<String> {
         let argv: &[&str] = match self {
             Self::Apt => &["apt-get", "--quiet", "update"],
             Self::Dnf(program) => &[program, "--assumeyes", "makecache"],
@@ -89,7 +89,7 @@ impl PackageManager {
         build_argv(argv, &[])
     }
 
-    fn change(self, names: &[String], action: PackageAction) -> Vec<String> {
+    fn change_argv(self, names: &[String], action: PackageAction) -> Vec<String> {
         let head: &[&str] = match (self, action) {
             // Keep locally modified configuration files, without prompting.
             (Self::Apt, PackageAction::Install) => &[
@@ -138,9 +138,9 @@ pub(crate) async fn read(host: &Host, names: &[String]) -> HostResult<PackageFac
         return Ok(PackageFacts { manager: Some("lab".to_owned()), installed });
     }
     let Some(manager) = PackageManager::detect() else { return Ok(PackageFacts::default()) };
-    let spec = spec(manager.query(names), QUERY_TIMEOUT_MS);
+    let spec = spec(manager.query_argv(names), QUERY_TIMEOUT_MS);
     let output = commands::run(&spec).await?;
-    let installed = manager.installed(names, &String::from_utf8_lossy(&output.stdout));
+    let installed = manager.parse_installed(names, &String::from_utf8_lossy(&output.stdout));
     Ok(PackageFacts { manager: Some(manager.name().to_owned()), installed })
 }
 
@@ -152,52 +152,54 @@ pub(crate) async fn change(
     update_cache: bool,
 ) -> HostResult<()> {
     names.iter().try_for_each(|name| check_name(name))?;
-    let shown = names.join(", ");
+    let name_list = names.join(", ");
     if host.lab_root.is_some() {
-        let message = format!("a lab host cannot install or remove packages: {shown}");
+        let message = format!("a lab host cannot install or remove packages: {name_list}");
         return Err(HostError::other(message)
             .hint("install it on this machine with its own package manager, then run again"));
     }
     let Some(manager) = PackageManager::detect() else {
         return Err(HostError::other(format!(
-            "no supported package manager was found for {shown}"
+            "no supported package manager was found for {name_list}"
         ))
         .hint("install it manually, then run again"));
     };
-    let what = match action {
-        PackageAction::Install => format!("install {shown}"),
-        PackageAction::Remove => format!("remove {shown}"),
+    let description = match action {
+        PackageAction::Install => format!("install {name_list}"),
+        PackageAction::Remove => format!("remove {name_list}"),
     };
     let lock_timeout = Duration::from_secs(LOCK_SECONDS);
-    let update = spec(manager.update(), PACKAGES_TIMEOUT_MS);
+    let update = spec(manager.update_argv(), PACKAGES_TIMEOUT_MS);
     if update_cache {
-        run_when_unlocked(&update, &what, lock_timeout).await?;
+        run_when_unlocked(&update, &description, lock_timeout).await?;
     }
-    let change = spec(manager.change(names, action), PACKAGES_TIMEOUT_MS);
-    let Err(error) = run_when_unlocked(&change, &what, lock_timeout).await else { return Ok(()) };
+    let change = spec(manager.change_argv(names, action), PACKAGES_TIMEOUT_MS);
+    let Err(error) = run_when_unlocked(&change, &description, lock_timeout).await else {
+        return Ok(());
+    };
     if update_cache || action == PackageAction::Remove {
         return Err(error);
     }
     // A new host has no package lists yet, and stale lists name packages that the mirror no longer
     // has.
-    run_when_unlocked(&update, &what, lock_timeout).await?;
-    run_when_unlocked(&change, &what, lock_timeout).await
+    run_when_unlocked(&update, &description, lock_timeout).await?;
+    run_when_unlocked(&change, &description, lock_timeout).await
 }
 
 /// Runs `spec`, retrying for up to `lock_timeout` while another package manager process holds a
 /// lock. apt waits for the dpkg lock by itself, but not for the locks on its lists and cache.
 async fn run_when_unlocked(
     spec: &CommandSpec,
-    what: &str,
+    description: &str,
     lock_timeout: Duration,
 ) -> HostResult<()> {
-    let end = Instant::now() + lock_timeout;
+    let deadline = Instant::now() + lock_timeout;
     loop {
-        match commands::run_checked(spec, what).await {
-            Err(error) if is_locked(&error.message) && Instant::now() + LOCK_PAUSE < end => {
+        match commands::run_checked(spec, description).await {
+            Err(error) if is_locked(&error.message) && Instant::now() + LOCK_PAUSE < deadline => {
                 tokio::time::sleep(LOCK_PAUSE).await;
             }
-            ended => return ended.map(drop),
+            result => return result.map(drop),
         }
     }
 }
@@ -220,7 +222,9 @@ fn spec(argv: Vec<String>, timeout_ms: u64) -> CommandSpec {
 fn check_name(name: &str) -> HostResult<()> {
     let is_valid = name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.len() <= 128
-        && name.chars().all(|each| each.is_ascii_alphanumeric() || "+-._".contains(each));
+        && name
+            .chars()
+            .all(|character| character.is_ascii_alphanumeric() || "+-._".contains(character));
     if is_valid {
         return Ok(());
     }
@@ -249,15 +253,15 @@ mod tests {
             ),
             (PackageManager::Apk, "haproxy\n"),
         ];
-        for (manager, printed) in table {
-            assert_eq!(manager.installed(&wanted, printed), ["haproxy"], "{manager:?}");
+        for (manager, query_output) in table {
+            assert_eq!(manager.parse_installed(&wanted, query_output), ["haproxy"], "{manager:?}");
         }
     }
 
     #[test]
     fn apk_waits_for_its_lock() {
         for action in [PackageAction::Install, PackageAction::Remove] {
-            assert_eq!(PackageManager::Apk.change(&names(&["nginx"]), action)[1], "--wait");
+            assert_eq!(PackageManager::Apk.change_argv(&names(&["nginx"]), action)[1], "--wait");
         }
     }
 
@@ -265,7 +269,7 @@ mod tests {
     fn dnf_gets_only_what_all_its_versions_take() {
         for manager in [PackageManager::Dnf("dnf"), PackageManager::Dnf("yum")] {
             for action in [PackageAction::Install, PackageAction::Remove] {
-                let argv = manager.change(&names(&["haproxy"]), action);
+                let argv = manager.change_argv(&names(&["haproxy"]), action);
                 assert!(
                     !argv.iter().any(|word| word == "--" || word == "--noautoremove"),
                     "{argv:?}"
@@ -273,7 +277,8 @@ mod tests {
                 assert_eq!(argv.last().map(String::as_str), Some("haproxy"));
             }
         }
-        let remove = PackageManager::Dnf("dnf").change(&names(&["haproxy"]), PackageAction::Remove);
+        let remove =
+            PackageManager::Dnf("dnf").change_argv(&names(&["haproxy"]), PackageAction::Remove);
         assert!(remove.contains(&"--setopt=clean_requirements_on_remove=False".to_owned()));
     }
 

@@ -18,7 +18,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns whether `host`:`port` accepts a connection within the timeout.
-pub async fn reaches(host: &str, port: u16, timeout_ms: u64) -> bool {
+pub async fn is_reachable(host: &str, port: u16, timeout_ms: u64) -> bool {
     let attempt = TcpStream::connect((host, port));
     matches!(timeout(Duration::from_millis(timeout_ms), attempt).await, Ok(Ok(_)))
 }
@@ -37,7 +37,7 @@ pub fn listener(address: &str, port: u16) -> HostResult<Option<PortListener>> {
     for table in ["/proc/net/tcp", "/proc/net/tcp6"] {
         // Without IPv6 there is no second table.
         let text = fs::read_to_string(table).unwrap_or_default();
-        inodes.extend(listening(&text, address, port));
+        inodes.extend(listening_inodes(&text, address, port));
     }
     Ok(if inodes.is_empty() { None } else { Some(owner_of(&inodes)) })
 }
@@ -52,18 +52,18 @@ fn can_bind(address: SocketAddr) -> bool {
 /// Like `listener`, but waits for processes that are exiting. The executor of a killed run keeps
 /// its probe listeners open until it notices that its caller is gone, and an exiting process can
 /// still hold its ports after its open files are no longer visible.
-pub fn lasting_listener(address: &str, port: u16) -> HostResult<Option<PortListener>> {
-    let end = Instant::now() + EXIT_TIMEOUT;
+pub fn listener_after_exits(address: &str, port: u16) -> HostResult<Option<PortListener>> {
+    let deadline = Instant::now() + EXIT_TIMEOUT;
     loop {
-        let found = listener(address, port)?;
-        let is_exiting = match found.as_ref().map(|found| found.pid) {
+        let port_listener = listener(address, port)?;
+        let is_exiting = match port_listener.as_ref().map(|port_listener| port_listener.pid) {
             Some(Some(pid)) => pid != std::process::id() && is_executor(pid),
             // Root can see the files of every live process, so this one is exiting.
             Some(None) => rustix::process::geteuid().is_root(),
             None => false,
         };
-        if !is_exiting || Instant::now() > end {
-            return Ok(found);
+        if !is_exiting || Instant::now() > deadline {
+            return Ok(port_listener);
         }
         std::thread::sleep(EXIT_POLL_INTERVAL);
     }
@@ -73,13 +73,13 @@ pub fn lasting_listener(address: &str, port: u16) -> HostResult<Option<PortListe
 /// a node may run from the same file.
 fn is_executor(pid: u32) -> bool {
     let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let first: Vec<&[u8]> = arguments.split(|byte| *byte == 0).skip(1).take(2).collect();
-    first == COMMAND.map(str::as_bytes)
+    let leading_args: Vec<&[u8]> = arguments.split(|byte| *byte == 0).skip(1).take(2).collect();
+    leading_args == COMMAND.map(str::as_bytes)
 }
 
 /// Returns `: NAME (pid N) has it` for an error message if a visible process listens on `address`,
 /// or else an empty string.
-pub fn holder(address: SocketAddr) -> String {
+pub fn describe_port_owner(address: SocketAddr) -> String {
     match listener(&address.ip().to_string(), address.port()) {
         Ok(Some(PortListener { pid: Some(pid), process, .. })) => {
             format!(": {} (pid {pid}) has it", process.as_deref().unwrap_or("a process"))
@@ -90,15 +90,15 @@ pub fn holder(address: SocketAddr) -> String {
 
 /// Returns the inodes of the sockets in state LISTEN (0A) on `port` whose address overlaps
 /// `address`.
-fn listening(table: &str, address: IpAddr, port: u16) -> Vec<u64> {
+fn listening_inodes(table: &str, address: IpAddr, port: u16) -> Vec<u64> {
     let parse = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let (local, state, inode) = (fields.get(1)?, fields.get(3)?, fields.get(9)?);
         let (ip, local_port) = local.split_once(':')?;
-        let taken = *state == "0A"
+        let is_conflicting = *state == "0A"
             && u16::from_str_radix(local_port, 16).ok()? == port
             && overlap(parse_ip(ip)?, address);
-        taken.then_some(inode.parse().ok()?)
+        is_conflicting.then_some(inode.parse().ok()?)
     };
     table.lines().filter_map(parse).collect()
 }
@@ -111,7 +111,7 @@ fn parse_ip(hex_text: &str) -> Option<IpAddr> {
         bytes.extend(u32::from_be_bytes(word).to_ne_bytes());
     }
     match bytes.len() {
-        4 => <[u8; 4]>::try_from(bytes).ok().map(|four| IpAddr::V4(Ipv4Addr::from(four))),
+        4 => <[u8; 4]>::try_from(bytes).ok().map(|octets| IpAddr::V4(Ipv4Addr::from(octets))),
         16 => <[u8; 16]>::try_from(bytes).ok().map(|all| IpAddr::V6(Ipv6Addr::from(all))),
         _ => None,
     }
@@ -129,18 +129,20 @@ fn overlap(a: IpAddr, b: IpAddr) -> bool {
 
 /// Returns the process that has one of these sockets open, if it is visible.
 fn owner_of(inodes: &HashSet<u64>) -> PortListener {
-    let wanted: HashSet<String> = inodes.iter().map(|inode| format!("socket:[{inode}]")).collect();
-    let holds = |pid: &u32| {
+    let socket_links: HashSet<String> =
+        inodes.iter().map(|inode| format!("socket:[{inode}]")).collect();
+    let holds_socket = |pid: &u32| {
         fs::read_dir(format!("/proc/{pid}/fd")).is_ok_and(|files| {
             files.flatten().any(|file| {
-                fs::read_link(file.path())
-                    .is_ok_and(|target| target.to_str().is_some_and(|text| wanted.contains(text)))
+                fs::read_link(file.path()).is_ok_and(|target| {
+                    target.to_str().is_some_and(|text| socket_links.contains(text))
+                })
             })
         })
     };
     let pid = fs::read_dir("/proc").ok().and_then(|processes| {
         let pids = processes.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        pids.into_iter().find(holds)
+        pids.into_iter().find(holds_socket)
     });
     let command = pid.and_then(|pid| fs::read_to_string(format!("/proc/{pid}/comm")).ok());
     PortListener { pid, process: command.map(|name| name.trim().to_owned()) }
@@ -157,9 +159,9 @@ mod tests {
     async fn a_listener_is_found_and_named() {
         let socket = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = socket.local_addr().unwrap().port();
-        assert!(reaches("127.0.0.1", port, 2_000).await);
-        let found = listener("127.0.0.1", port).unwrap().unwrap();
-        assert_eq!(found.pid, Some(std::process::id()));
+        assert!(is_reachable("127.0.0.1", port, 2_000).await);
+        let port_listener = listener("127.0.0.1", port).unwrap().unwrap();
+        assert_eq!(port_listener.pid, Some(std::process::id()));
         assert!(listener("0.0.0.0", port).unwrap().is_some());
         assert_eq!(listener("127.0.0.2", port).unwrap(), None);
         drop(socket);
@@ -167,7 +169,7 @@ mod tests {
         while listener("127.0.0.1", port).unwrap().is_some() {
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
-        assert!(!reaches("127.0.0.1", port, 2_000).await);
+        assert!(!is_reachable("127.0.0.1", port, 2_000).await);
         assert!(listener("localhost", port).is_err());
     }
 

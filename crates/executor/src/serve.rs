@@ -62,15 +62,15 @@ impl Host {
                 facts.await.map(ReadResult::Path)
             }
             Read::File { path, bytes_max } => {
-                blocking(move || files::content(&path, bytes_max)).await.map(ReadResult::File)
+                blocking(move || files::read_file(&path, bytes_max)).await.map(ReadResult::File)
             }
             Read::FilePart { path, offset, bytes_max } => {
                 blocking(move || files::part(&path, offset, bytes_max)).await.map(ReadResult::File)
             }
             Read::Directory { path } => {
-                blocking(move || files::names(&path)).await.map(ReadResult::Names)
+                blocking(move || files::list_names(&path)).await.map(ReadResult::Names)
             }
-            Read::Space { path } => blocking(move || files::space(&path)).await,
+            Read::Space { path } => blocking(move || files::free_space(&path)).await,
             Read::Command(spec) => commands::run(&spec).await.map(ReadResult::Output),
             Read::Service { name } => self.manager.facts(&name).await.map(ReadResult::Service),
             Read::ServiceLog { name, lines } => {
@@ -81,14 +81,14 @@ impl Host {
             }
             Read::User { name } => users::user(&name).await.map(ReadResult::User),
             Read::TcpProbe { host, port, timeout_ms } => {
-                Ok(ReadResult::Reachable(ports::reaches(&host, port, timeout_ms).await))
+                Ok(ReadResult::Reachable(ports::is_reachable(&host, port, timeout_ms).await))
             }
             Read::Idle { timeout_ms } => {
                 let limit = Duration::from_millis(timeout_ms);
-                blocking(move || Ok(busy::wait(limit))).await.map(ReadResult::Idle)
+                blocking(move || Ok(busy::wait_until_idle(limit))).await.map(ReadResult::Idle)
             }
             Read::Listener { address, port } => {
-                blocking(move || ports::lasting_listener(&address, port))
+                blocking(move || ports::listener_after_exits(&address, port))
                     .await
                     .map(ReadResult::Listener)
             }
@@ -135,7 +135,7 @@ impl Host {
         let lock = &mut state.lock;
         match change {
             Change::Lock { path, holder, ttl_ms, steal } => {
-                return lock.take(&path, holder, ttl_ms, steal).map(|()| ChangeResult::Ok);
+                return lock.acquire(&path, holder, ttl_ms, steal).map(|()| ChangeResult::Ok);
             }
             Change::Unlock { path, id } => {
                 return lock.release(&path, &id).map(|()| ChangeResult::Ok);
@@ -149,24 +149,24 @@ impl Host {
         &self,
         node: &dyn NodeAdmin,
         change: Change,
-        grown: &mut Option<files::PartialFile>,
+        partial: &mut Option<files::PartialFile>,
     ) -> HostResult<ChangeResult> {
         match change {
-            Change::PutFile { .. } => return files::put(change, grown, &self.hashes).await,
+            Change::PutFile { .. } => return files::put(change, partial, &self.hashes).await,
             Change::MakeDirectory { path, mode, owner, group } => {
-                let owner = files::Owner::find(owner.as_deref(), group.as_deref()).await?;
+                let owner = files::Owner::resolve(owner.as_deref(), group.as_deref()).await?;
                 blocking(move || files::make_directory(&path, mode, owner)).await?;
             }
             Change::Link { path, target } => {
                 blocking(move || files::link(&path, &target)).await?;
             }
             Change::SetAttributes { path, mode, owner, group } => {
-                let owner = files::Owner::find(owner.as_deref(), group.as_deref()).await?;
+                let owner = files::Owner::resolve(owner.as_deref(), group.as_deref()).await?;
                 blocking(move || files::set_attributes(&path, mode, owner)).await?;
             }
             Change::Remove { path } => blocking(move || files::remove(&path)).await?,
             Change::Move { from, to } => blocking(move || files::rename(&from, &to)).await?,
-            Change::Run(spec) => return commands::change(&spec).await.map(ChangeResult::Output),
+            Change::Run(spec) => return commands::apply_run(&spec).await.map(ChangeResult::Output),
             Change::Http(request) => return http::send(&request).await.map(ChangeResult::Http),
             Change::HardLink { path, target } => {
                 blocking(move || files::hard_link(&path, &target)).await?;
@@ -176,7 +176,7 @@ impl Host {
             }
             Change::Service { name, action, timeout_ms } => {
                 node.before_service_action(&name, action);
-                self.manager.act(&name, action, timeout_ms).await?;
+                self.manager.apply_action(&name, action, timeout_ms).await?;
             }
             Change::ReloadUnits => self.manager.reload().await?,
             Change::Packages { names, action, update_cache } => {
@@ -217,7 +217,7 @@ impl Host {
         match request {
             Request::Hello { .. } => Response::Welcome {
                 protocol: PROTOCOL_VERSION,
-                version: k3sup_rs_core::version::own().to_owned(),
+                version: k3sup_rs_core::version::current_version().to_owned(),
             },
             Request::Read(reads) => {
                 let answers = stream::iter(reads).map(|read| self.read(node, read));
@@ -228,9 +228,9 @@ impl Host {
                 let mut results = Vec::with_capacity(changes.len());
                 for change in changes {
                     let result = self.change(node, change, state).await;
-                    let failed = result.is_err();
+                    let has_failed = result.is_err();
                     results.push(result);
-                    if failed {
+                    if has_failed {
                         break;
                     }
                 }
@@ -243,8 +243,8 @@ impl Host {
                     Err(error) => Err(error),
                 };
                 let received = files::receive(opened, input, length).await;
-                Response::Changed(vec![received.map(|grown| {
-                    state.upload = Some(grown);
+                Response::Changed(vec![received.map(|partial| {
+                    state.upload = Some(partial);
                     ChangeResult::Ok
                 })])
             }
@@ -295,7 +295,7 @@ where
         let body = match frame::encode(&response) {
             Ok(body) => body,
             Err(FrameError::TooLong(length)) => {
-                frame::encode(&too_long(&response, length)).map_err(into_io_error)?
+                frame::encode(&truncated_response(&response, length)).map_err(into_io_error)?
             }
             Err(error) => return Err(into_io_error(error)),
         };
@@ -316,7 +316,7 @@ fn into_io_error(error: FrameError) -> std::io::Error {
 
 /// Builds a replacement, with the same number of results, for a response that exceeds the frame
 /// limit. Changes have still been applied, and only their output is lost.
-fn too_long(response: &Response, length: usize) -> Response {
+fn truncated_response(response: &Response, length: usize) -> Response {
     let error = || {
         let message = format!("the results total {length} bytes, more than fits in one message");
         HostError::new(HostErrorKind::TooLarge, message).hint("request less data at a time")
@@ -345,9 +345,9 @@ fn too_long(response: &Response, length: usize) -> Response {
 
 /// Runs blocking work on the blocking thread pool.
 pub async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> HostResult<T> + Send + 'static,
+    task: impl FnOnce() -> HostResult<T> + Send + 'static,
 ) -> HostResult<T> {
-    tokio::task::spawn_blocking(work)
+    tokio::task::spawn_blocking(task)
         .await
         .unwrap_or_else(|error| Err(HostError::other(format!("the executor failed: {error}"))))
 }

@@ -16,7 +16,7 @@ const TOOL_TIMEOUT_MS: u64 = 60_000;
 /// Returns the user named `name`, or `None` if there is no such user.
 pub(crate) async fn user(name: &str) -> HostResult<Option<UserFacts>> {
     check_name(name)?;
-    Ok(entry("passwd", name).await?.and_then(|line| parse_user(&line)))
+    Ok(lookup_entry("passwd", name).await?.and_then(|line| parse_user(&line)))
 }
 
 /// Returns the UID of the user `name`, or `name` itself if it is numeric.
@@ -36,7 +36,7 @@ pub(crate) async fn group_id(name: &str) -> HostResult<u32> {
         return Ok(number);
     }
     check_name(name)?;
-    entry("group", name)
+    lookup_entry("group", name)
         .await?
         .and_then(|line| line.split(':').nth(2).and_then(|number| number.parse().ok()))
         .ok_or_else(|| HostError::new(HostErrorKind::NotFound, format!("there is no group {name}")))
@@ -44,12 +44,12 @@ pub(crate) async fn group_id(name: &str) -> HostResult<u32> {
 
 /// Returns the name of user `uid`, or the UID as text if `/etc/passwd` does not list it.
 pub fn user_name(uid: u32) -> String {
-    name_of("/etc/passwd", uid)
+    name_for_id("/etc/passwd", uid)
 }
 
 /// Returns the name of group `gid`, or the GID as text if `/etc/group` does not list it.
 pub(crate) fn group_name(gid: u32) -> String {
-    name_of("/etc/group", gid)
+    name_for_id("/etc/group", gid)
 }
 
 /// Returns the home directory of the user `name` from `/etc/passwd`.
@@ -60,7 +60,7 @@ pub(crate) fn home(name: &str) -> Option<String> {
 }
 
 /// Returns the line for `name` in `/etc/<database>`, falling back to `getent`.
-async fn entry(database: &str, name: &str) -> HostResult<Option<String>> {
+async fn lookup_entry(database: &str, name: &str) -> HostResult<Option<String>> {
     let path = format!("/etc/{database}");
     let text = match std::fs::read_to_string(&path) {
         Ok(text) => text,
@@ -90,35 +90,35 @@ fn parse_user(line: &str) -> Option<UserFacts> {
         home: (*home).to_owned(),
         shell: (*shell).to_owned(),
         comment: (*comment).to_owned(),
-        groups: groups_of(name, gid),
+        groups: supplementary_groups(name, gid),
         group: group_name(gid),
     })
 }
 
 /// Returns the user's supplementary groups from `/etc/group`, sorted.
-fn groups_of(user: &str, primary: u32) -> Vec<String> {
+fn supplementary_groups(user: &str, primary: u32) -> Vec<String> {
     let text = std::fs::read_to_string("/etc/group").unwrap_or_default();
     let group = |line: &str| {
         let fields: Vec<&str> = line.split(':').collect();
         let [name, _, gid, members] = fields.as_slice() else { return None };
-        let is_in = members.split(',').any(|member| member == user);
-        (is_in && gid.parse() != Ok(primary)).then(|| (*name).to_owned())
+        let is_member = members.split(',').any(|member| member == user);
+        (is_member && gid.parse() != Ok(primary)).then(|| (*name).to_owned())
     };
     let mut groups: Vec<String> = text.lines().filter_map(group).collect();
     groups.sort();
     groups
 }
 
-fn name_of(path: &str, number: u32) -> String {
-    let wanted = number.to_string();
+fn name_for_id(path: &str, number: u32) -> String {
+    let id_text = number.to_string();
     std::fs::read_to_string(path)
         .ok()
         .and_then(|text| {
             text.lines()
-                .find(|line| line.split(':').nth(2) == Some(&wanted))
+                .find(|line| line.split(':').nth(2) == Some(&id_text))
                 .and_then(|line| line.split(':').next().map(str::to_owned))
         })
-        .unwrap_or(wanted)
+        .unwrap_or(id_text)
 }
 
 /// Accepts only the names that `useradd` accepts (shadow's default grammar), so that a name cannot

@@ -32,10 +32,10 @@ pub fn direct_builder(tls: ClientConfig) -> ClientBuilder {
 ///
 /// Also returns the errors from certificate sources that could not be read. The store may be empty.
 pub fn system_roots() -> (RootCertStore, Vec<rustls_native_certs::Error>) {
-    let found = rustls_native_certs::load_native_certs();
+    let loaded = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(found.certs);
-    (roots, found.errors)
+    roots.add_parsable_certificates(loaded.certs);
+    (roots, loaded.errors)
 }
 
 /// Starts a TLS configuration that trusts `roots` and uses the `ring` crypto provider.

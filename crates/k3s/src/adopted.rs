@@ -91,7 +91,7 @@ pub fn inventory(
     }
     vars.extend(api_endpoint_vars(nodes));
     let connection: Vec<&Map<String, Json>> = nodes.iter().map(|node| &node.connection).collect();
-    let shared = common(&connection);
+    let shared = common_entries(&connection);
     vars.extend(shared.clone());
 
     let mut adopted = AdoptedInventory::default();
@@ -103,18 +103,21 @@ pub fn inventory(
         }
         let mut hosts = Map::new();
         for node in &nodes {
-            let mut own = host_vars(node, &shared);
+            let mut node_vars = host_vars(node, &shared);
             if version.is_none() {
-                own.insert("k3s_version".to_owned(), node.version.as_str().into());
+                node_vars.insert("k3s_version".to_owned(), node.version.as_str().into());
             }
-            hosts.insert(node.name.clone(), if own.is_empty() { Json::Null } else { own.into() });
+            hosts.insert(
+                node.name.clone(),
+                if node_vars.is_empty() { Json::Null } else { node_vars.into() },
+            );
         }
-        let mut group_of = Map::from_iter([("hosts".to_owned(), hosts.into())]);
+        let mut group_entry = Map::from_iter([("hosts".to_owned(), hosts.into())]);
         let config = config(role, &nodes, &is_secret, &mut adopted.secrets);
         if !config.is_empty() {
-            group_of.insert("vars".to_owned(), json!({ "config": config }));
+            group_entry.insert("vars".to_owned(), json!({ "config": config }));
         }
-        children.insert(group.to_owned(), group_of.into());
+        children.insert(group.to_owned(), group_entry.into());
     }
     adopted.inventory = json!({ "all": { "vars": vars, "children": children } });
     adopted
@@ -147,12 +150,12 @@ impl AdoptedInventory {
 }
 
 /// Returns the entries that are equal in all maps, except `ansible_host`.
-fn common(all: &[&Map<String, Json>]) -> Map<String, Json> {
+fn common_entries(all: &[&Map<String, Json>]) -> Map<String, Json> {
     let Some((first, others)) = all.split_first() else { return Map::new() };
-    let everywhere = |(key, value): &(&String, &Json)| {
+    let is_in_all = |(key, value): &(&String, &Json)| {
         *key != "ansible_host" && others.iter().all(|other| other.get(*key) == Some(value))
     };
-    first.iter().filter(everywhere).map(|(key, value)| (key.clone(), value.clone())).collect()
+    first.iter().filter(is_in_all).map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
 /// Returns the API endpoint variables if nodes connect through an address that belongs to none of
@@ -169,8 +172,8 @@ fn api_endpoint_vars(nodes: &[AdoptedNode]) -> Map<String, Json> {
     let is_node_address = |host: &str| {
         let host = host.trim_matches(['[', ']']);
         nodes.iter().any(|node| {
-            let reached = node.connection.get("ansible_host").and_then(Json::as_str);
-            host == node.name || host == node.internal_ip || reached == Some(host)
+            let ansible_host = node.connection.get("ansible_host").and_then(Json::as_str);
+            host == node.name || host == node.internal_ip || ansible_host == Some(host)
         })
     };
     let mut vars = Map::new();
@@ -196,10 +199,10 @@ fn host_vars(node: &AdoptedNode, shared: &Map<String, Json>) -> Map<String, Json
     if default_address != Some(node.internal_ip.as_str()) && !node.internal_ip.is_empty() {
         vars.insert("node_ip".to_owned(), node.internal_ip.as_str().into());
     }
-    let is_on = |name| node.installed.as_ref().is_some_and(|installed| installed.is_on(name));
-    if is_on("disable-apiserver") {
+    let is_enabled = |name| node.installed.as_ref().is_some_and(|installed| installed.is_on(name));
+    if is_enabled("disable-apiserver") {
         vars.insert("server_role".to_owned(), "etcd".into());
-    } else if is_on("disable-etcd") {
+    } else if is_enabled("disable-etcd") {
         vars.insert("server_role".to_owned(), "control-plane".into());
     }
     let settings = node.installed.as_ref().map(|installed| &installed.settings);
@@ -221,10 +224,10 @@ fn config(
     let installed = nodes.iter().filter_map(|node| node.installed.as_ref());
     let configs: Vec<Map<String, Json>> =
         installed.map(|installed| as_config(&installed.settings)).collect();
-    let mut shared = common(&configs.iter().collect::<Vec<_>>());
+    let mut shared = common_entries(&configs.iter().collect::<Vec<_>>());
     shared.retain(|name, value| {
-        let alone = Map::from_iter([(name.clone(), value.clone())]);
-        let is_allowed = flags::check(role, &alone).is_empty();
+        let single_setting = Map::from_iter([(name.clone(), value.clone())]);
+        let is_allowed = flags::check(role, &single_setting).is_empty();
         if is_allowed && is_secret(name) {
             secrets.insert(name.clone());
             return false;
@@ -265,9 +268,10 @@ mod tests {
 
     #[test]
     fn shared_settings_go_to_groups_and_others_to_hosts() {
-        let common = [("disable", "traefik"), ("token", "x"), ("etcd-s3-secret-key", "y")];
-        let first = [&common[..], &[("cluster-init", "true"), ("node-label", "a=b")]].concat();
-        let second = [&common[..], &[("server", "https://lb.lan:7443")]].concat();
+        let common_entries = [("disable", "traefik"), ("token", "x"), ("etcd-s3-secret-key", "y")];
+        let first =
+            [&common_entries[..], &[("cluster-init", "true"), ("node-label", "a=b")]].concat();
+        let second = [&common_entries[..], &[("server", "https://lb.lan:7443")]].concat();
         let mut offline = node("a3", false, &[]);
         offline.installed = None;
         offline.internal_ip = "192.168.0.3".to_owned();

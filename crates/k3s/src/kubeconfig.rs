@@ -35,16 +35,21 @@ const REFUSED_FIELDS: [&str; 8] = [
 ///
 /// # Errors
 /// Fails if an entry is missing or a field is unsafe to use. The message names it.
-pub fn adapted(own: &Json, name: &str, server: &str) -> Result<Json, String> {
-    let first = |list: &str, key: &str| {
-        let found = own.get(list).and_then(|list| list.get(0)).and_then(|entry| entry.get(key));
-        let found = found.and_then(Json::as_object);
+pub fn adapt_for_remote_use(
+    server_config: &Json,
+    name: &str,
+    server: &str,
+) -> Result<Json, String> {
+    let first_entry = |list: &str, key: &str| {
+        let section =
+            server_config.get(list).and_then(|list| list.get(0)).and_then(|entry| entry.get(key));
+        let section = section.and_then(Json::as_object);
         inline_fields(
-            found.ok_or_else(|| format!("the server's kubeconfig has no `{list}[0].{key}`"))?,
+            section.ok_or_else(|| format!("the server's kubeconfig has no `{list}[0].{key}`"))?,
         )
     };
-    let mut cluster = first("clusters", "cluster")?;
-    let user = first("users", "user")?;
+    let mut cluster = first_entry("clusters", "cluster")?;
+    let user = first_entry("users", "user")?;
     cluster.insert("server".to_owned(), server.into());
     Ok(json!({
         "apiVersion": "v1",
@@ -76,7 +81,7 @@ fn inline_fields(entry: &Map<String, Json>) -> Result<Map<String, Json>, String>
 ///
 /// # Errors
 /// Fails if `existing` is not a kubeconfig.
-pub fn merged(existing: &Json, new: &Json, switch: bool) -> Result<Json, String> {
+pub fn merge(existing: &Json, new: &Json, switch: bool) -> Result<Json, String> {
     let mut result = match existing {
         Json::Null => Map::from_iter([
             ("apiVersion".to_owned(), "v1".into()),
@@ -89,15 +94,20 @@ pub fn merged(existing: &Json, new: &Json, switch: bool) -> Result<Json, String>
         return Err("its `kind` is not `Config`".to_owned());
     }
     for list in LISTS {
-        let own = result.entry(list).or_insert(Json::Null);
-        if own.is_null() {
-            *own = Json::Array(Vec::new());
+        let entries = result.entry(list).or_insert(Json::Null);
+        if entries.is_null() {
+            *entries = Json::Array(Vec::new());
         }
-        let Some(own) = own.as_array_mut() else { return Err(format!("`{list}` is not a list")) };
+        let Some(entries) = entries.as_array_mut() else {
+            return Err(format!("`{list}` is not a list"));
+        };
         for entry in new.get(list).and_then(Json::as_array).into_iter().flatten() {
-            match own.iter_mut().find(|known| known.get("name") == entry.get("name")) {
-                Some(known) => known.clone_from(entry),
-                None => own.push(entry.clone()),
+            match entries
+                .iter_mut()
+                .find(|existing_entry| existing_entry.get("name") == entry.get("name"))
+            {
+                Some(existing_entry) => existing_entry.clone_from(entry),
+                None => entries.push(entry.clone()),
             }
         }
     }
@@ -128,7 +138,7 @@ mod tests {
 
     #[test]
     fn server_kubeconfig_is_adapted_for_remote_use() {
-        let adapted = adapted(&own(), "prod", "https://lb:6443").unwrap();
+        let adapted = adapt_for_remote_use(&own(), "prod", "https://lb:6443").unwrap();
         assert_eq!(adapted["clusters"][0]["cluster"]["server"], "https://lb:6443");
         assert_eq!(adapted["clusters"][0]["cluster"]["certificate-authority-data"], "Q0E=");
         assert_eq!(
@@ -137,7 +147,11 @@ mod tests {
             "user": "prod" } })
         );
         assert_eq!(adapted["users"][0]["user"]["client-key-data"], "S0VZ");
-        assert!(super::adapted(&json!({}), "x", "y").unwrap_err().contains("clusters[0].cluster"));
+        assert!(
+            super::adapt_for_remote_use(&json!({}), "x", "y")
+                .unwrap_err()
+                .contains("clusters[0].cluster")
+        );
     }
 
     #[test]
@@ -149,19 +163,22 @@ mod tests {
             for field in fields.split(' ') {
                 let mut own = own();
                 own[list][0][key][field] = "x".into();
-                let error = adapted(&own, "prod", "https://lb:6443").unwrap_err();
+                let error = adapt_for_remote_use(&own, "prod", "https://lb:6443").unwrap_err();
                 assert!(error.contains(&format!("has `{field}`")), "{error}");
             }
             let mut other = own();
             other[list][0][key]["Exec"] = json!({ "command": "x" });
             other[list][0][key]["extensions"] = json!([]);
-            assert_eq!(adapted(&other, "a", "b"), adapted(&own(), "a", "b"));
+            assert_eq!(
+                adapt_for_remote_use(&other, "a", "b"),
+                adapt_for_remote_use(&own(), "a", "b")
+            );
         }
     }
 
     #[test]
     fn merge_replaces_entries_by_name() {
-        let new = adapted(&own(), "prod", "https://lb:6443").unwrap();
+        let new = adapt_for_remote_use(&own(), "prod", "https://lb:6443").unwrap();
         let mine = json!({
             "kind": "Config",
             "clusters": [{ "name": "mine", "cluster": { "server": "https://a" } },
@@ -170,23 +187,23 @@ mod tests {
             "current-context": "mine",
             "extensions": ["kept"],
         });
-        let merged = super::merged(&mine, &new, false).unwrap();
-        assert_eq!(merged["clusters"].as_array().unwrap().len(), 2);
-        assert_eq!(merged["clusters"][0]["name"], "mine");
-        assert_eq!(merged["clusters"][1]["cluster"]["server"], "https://lb:6443");
-        assert_eq!(merged["users"][0]["name"], "prod");
-        assert_eq!(merged["current-context"], "mine");
-        assert_eq!(merged["extensions"], json!(["kept"]));
-        assert_eq!(super::merged(&mine, &new, true).unwrap()["current-context"], "prod");
-        assert_eq!(super::merged(&merged, &new, false).unwrap(), merged, "merging is idempotent");
+        let merge = super::merge(&mine, &new, false).unwrap();
+        assert_eq!(merge["clusters"].as_array().unwrap().len(), 2);
+        assert_eq!(merge["clusters"][0]["name"], "mine");
+        assert_eq!(merge["clusters"][1]["cluster"]["server"], "https://lb:6443");
+        assert_eq!(merge["users"][0]["name"], "prod");
+        assert_eq!(merge["current-context"], "mine");
+        assert_eq!(merge["extensions"], json!(["kept"]));
+        assert_eq!(super::merge(&mine, &new, true).unwrap()["current-context"], "prod");
+        assert_eq!(super::merge(&merge, &new, false).unwrap(), merge, "merging is idempotent");
     }
 
     #[test]
     fn merge_handles_empty_and_invalid_files() {
-        let new = adapted(&own(), "prod", "https://lb:6443").unwrap();
-        assert_eq!(merged(&Json::Null, &new, false).unwrap()["current-context"], "prod");
-        assert!(merged(&json!([1]), &new, false).is_err());
-        assert!(merged(&json!({ "kind": "Pod" }), &new, false).unwrap_err().contains("kind"));
-        assert!(merged(&json!({ "users": 3 }), &new, false).unwrap_err().contains("users"));
+        let new = adapt_for_remote_use(&own(), "prod", "https://lb:6443").unwrap();
+        assert_eq!(merge(&Json::Null, &new, false).unwrap()["current-context"], "prod");
+        assert!(merge(&json!([1]), &new, false).is_err());
+        assert!(merge(&json!({ "kind": "Pod" }), &new, false).unwrap_err().contains("kind"));
+        assert!(merge(&json!({ "users": 3 }), &new, false).unwrap_err().contains("users"));
     }
 }

@@ -12,6 +12,6 @@ mod prepare;
 mod provisioner;
 pub mod reset;
 
-pub use node::{K3sReads, duties};
-pub use prepare::{PinnedK3s, k3s_named, k3s_newest, k3s_supervisor, planned_versions};
+pub use node::{K3sReads, server_components};
+pub use prepare::{PinnedK3s, k3s_supervisor, pinned_k3s, planned_versions, resolve_k3s_channel};
 pub use provisioner::K3sProvisioner;

@@ -67,15 +67,15 @@ pub(crate) fn describe_node(inputs: NodeInputs<'_>) -> K3sNode {
         },
         None => layout.k3s_node(role, &new_node_name(name, facts)),
     };
-    K3sNode { duties: duties(engine, vars), ..node }
+    K3sNode { duties: server_components(engine, vars), ..node }
 }
 
 /// Returns the name for a new node: its inventory name or, if that is only an IP address, the
 /// host's own name.
 fn new_node_name(name: &str, facts: &Facts) -> String {
-    let own = facts.k3s.iter().find(|installed| installed.is_own);
-    match own {
-        Some(own) if own.node_name == name => name.to_owned(),
+    let managed = facts.k3s.iter().find(|installed| installed.is_own);
+    match managed {
+        Some(managed) if managed.node_name == name => name.to_owned(),
         _ if name.parse::<std::net::IpAddr>().is_ok() && !facts.hostname.is_empty() => {
             facts.hostname.to_lowercase()
         }
@@ -84,16 +84,16 @@ fn new_node_name(name: &str, facts: &Facts) -> String {
 }
 
 /// Returns the components that a K3s server runs, according to `server_role` and its settings.
-pub fn duties(engine: &Engine, vars: &Vars) -> ServerComponents {
+pub fn server_components(engine: &Engine, vars: &Vars) -> ServerComponents {
     let evaluated = engine.evaluate(&json!("{{ config | default({}) }}"), vars);
     let config = evaluated
         .ok()
         .and_then(|evaluated| evaluated.value.as_object().cloned())
         .unwrap_or_default();
     let role = configured_role(engine, vars);
-    let own = flags::of_server_role(&role).unwrap_or_default().iter();
-    let own = own.map(|key| ((*key).to_owned(), Json::Bool(true)));
-    flags::duties(&config.into_iter().chain(own).collect())
+    let role_settings = flags::settings_for_server_role(&role).unwrap_or_default().iter();
+    let role_settings = role_settings.map(|key| ((*key).to_owned(), Json::Bool(true)));
+    flags::server_components(&config.into_iter().chain(role_settings).collect())
 }
 
 /// Returns the variable `server_role`, which defaults to `all`.
@@ -103,25 +103,25 @@ pub(crate) fn configured_role(engine: &Engine, vars: &Vars) -> String {
 
 /// Returns the addresses and ports that a K3s node listens on, including the kubelet's. A lab agent
 /// has none.
-pub(crate) fn k3s_listens(
+pub(crate) fn k3s_listeners(
     engine: &Engine,
     vars: &Vars,
     role: Role,
     is_lab: bool,
     node_ip: &str,
 ) -> Vec<(String, u16)> {
-    let any = if is_lab { node_ip } else { "0.0.0.0" };
-    let at = |address: &str, port: u16| (address.to_owned(), port);
-    let mut listens = match role {
+    let wildcard = if is_lab { node_ip } else { "0.0.0.0" };
+    let listener = |address: &str, port: u16| (address.to_owned(), port);
+    let mut listeners = match role {
         Role::LoadBalancer => Vec::new(),
-        Role::Agent => vec![at("127.0.0.1", AGENT_LB_PORT)],
-        Role::Server => vec![at(any, server_port(engine, vars))],
+        Role::Agent => vec![listener("127.0.0.1", AGENT_LB_PORT)],
+        Role::Server => vec![listener(wildcard, server_port(engine, vars))],
     };
     if role == Role::Server && eval_host_var(engine, vars, "datastore_endpoint").is_none() {
-        listens.extend([at(node_ip, CLIENT_PORT), at(node_ip, PEER_PORT)]);
+        listeners.extend([listener(node_ip, CLIENT_PORT), listener(node_ip, PEER_PORT)]);
     }
     if role != Role::LoadBalancer {
-        listens.push(at(any, KUBELET_PORT));
+        listeners.push(listener(wildcard, KUBELET_PORT));
     }
-    if is_lab && role == Role::Agent { Vec::new() } else { listens }
+    if is_lab && role == Role::Agent { Vec::new() } else { listeners }
 }

@@ -42,7 +42,7 @@ impl Provisioner for K3sProvisioner {
 
     fn listeners(&self, node: NodeInputs<'_>) -> Vec<(String, u16)> {
         let is_lab = node.facts.lab_root.is_some();
-        node::k3s_listens(node.engine, node.vars, node.role, is_lab, node.node_ip)
+        node::k3s_listeners(node.engine, node.vars, node.role, is_lab, node.node_ip)
     }
 
     fn k3s_node(&self, node: NodeInputs<'_>) -> Option<K3sNode> {
@@ -50,7 +50,7 @@ impl Provisioner for K3sProvisioner {
     }
 
     fn duties(&self, engine: &Engine, vars: &Vars) -> ServerComponents {
-        node::duties(engine, vars)
+        node::server_components(engine, vars)
     }
 
     fn firewall_needs(&self, setting: SettingLookup<'_>) -> Result<FirewallNeeds, String> {
@@ -58,7 +58,7 @@ impl Provisioner for K3sProvisioner {
         if setting("flannel-backend")?.iter().any(|backend| backend == "wireguard-native") {
             needs.ports.extend([51820, 51821].map(|port| RequiredPort { port, udp: true }));
         }
-        if setting("embedded-registry")?.iter().any(|on| on == "true") {
+        if setting("embedded-registry")?.iter().any(|value| value == "true") {
             needs.ports.push(RequiredPort { port: 5001, udp: false });
         }
         for (key, default) in DEFAULT_NETWORKS {

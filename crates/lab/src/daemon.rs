@@ -26,18 +26,18 @@ pub async fn run(root: &Path) -> Result<(), LabError> {
     // Start a new session so that the process outlives its terminal. This fails only if the process
     // is already a leader, which is just as good.
     let _ = rustix::process::setsid();
-    let paths = HostPaths::of_root(root);
+    let paths = HostPaths::from_root(root);
     let host = LabHost::read(&paths)?;
     let address = SocketAddr::new(host.address, SSH_PORT);
-    let host_key = keys::read_or_make(&paths.host_key())?;
-    let client_key = keys::read_or_make(&paths.client_key())?.public_key().clone();
+    let host_key = keys::read_or_generate(&paths.host_key())?;
+    let client_key = keys::read_or_generate(&paths.client_key())?.public_key().clone();
     let listener = TcpListener::bind(address)
         .await
         .map_err(|error| LabError::host(&host.name, format!("{address}: {error}")))?;
     hosts::kill_leftover_services(&paths);
-    let me = ProcessHandle::from_pid(std::process::id())
+    let this_process = ProcessHandle::from_pid(std::process::id())
         .ok_or_else(|| LabError::host(&host.name, "/proc is not mounted"))?;
-    me.write(&paths.pid_file())?;
+    this_process.write(&paths.pid_file())?;
 
     let supervisor = Supervisor::new(paths.clone());
     let control = tokio::spawn(std::sync::Arc::clone(&supervisor).serve());
@@ -47,13 +47,13 @@ pub async fn run(root: &Path) -> Result<(), LabError> {
     let mut term = signal(SignalKind::terminate()).map_err(LabError::io(root))?;
     tokio::select! {
         _ = term.recv() => {}
-        () = wait_until_disowned(&paths, me) => {
+        () = wait_until_disowned(&paths, this_process) => {
             // The directory was removed while the host was running. Treat that as a power cut with
             // a wiped disk.
             supervisor.stop_all().await;
             return Ok(());
         }
-        ended = control => return ended.unwrap_or(Ok(())),
+        result = control => return result.unwrap_or(Ok(())),
     }
     supervisor.stop_all().await;
     // The file may already be gone.
@@ -62,10 +62,10 @@ pub async fn run(root: &Path) -> Result<(), LabError> {
 }
 
 /// Completes when the pid file no longer names this process.
-async fn wait_until_disowned(paths: &HostPaths, me: ProcessHandle) {
+async fn wait_until_disowned(paths: &HostPaths, this_process: ProcessHandle) {
     loop {
         tokio::time::sleep(WATCH_INTERVAL).await;
-        if ProcessHandle::from_file(&paths.pid_file()) != Some(me) {
+        if ProcessHandle::from_file(&paths.pid_file()) != Some(this_process) {
             hosts::signal_services(paths, Signal::KILL);
             return;
         }

@@ -12,7 +12,7 @@ use rustix::fs::FlockOperation;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
-use super::paths::{HostPaths, labs_dir, private_dir, subdirectories};
+use super::paths::{HostPaths, create_private_dir, labs_dir, subdirectories};
 use super::process::ProcessHandle;
 use super::{LabError, SSH_PORT, keys};
 
@@ -103,23 +103,23 @@ pub fn access(host: &LabHost) -> LabAccess {
 /// # Errors
 /// Returns an error if the directory cannot be created, the address is in use or the host does not
 /// start.
-pub fn ensure(host: &LabHost) -> Result<LabAccess, LabError> {
+pub fn ensure_running(host: &LabHost) -> Result<LabAccess, LabError> {
     if !host.address.is_loopback() {
         let reason = format!("{} is not a loopback address (127.0.0.0/8)", host.address);
         return Err(LabError::host(&host.name, reason));
     }
     let paths = host.paths();
-    private_dir(&paths.lab)?;
+    create_private_dir(&paths.lab)?;
     let _lock = lock(&paths.lock())?;
     if host.process().is_some() && is_listening(host) {
         return Ok(access(host));
     }
-    paths.make()?;
+    paths.create_dirs()?;
     let definition = serde_json::to_vec_pretty(host).unwrap_or_default();
     let file = paths.definition();
     write_atomic(&file, &definition).map_err(LabError::io(&file))?;
-    let key = keys::read_or_make(&paths.host_key())?;
-    keys::read_or_make(&paths.client_key())?;
+    let key = keys::read_or_generate(&paths.host_key())?;
+    keys::read_or_generate(&paths.client_key())?;
     keys::add_known_host(&paths, host.address, &key)?;
     wait_for_address(host)?;
     spawn(host, &paths)?;
@@ -129,9 +129,9 @@ pub fn ensure(host: &LabHost) -> Result<LabAccess, LabError> {
 /// Waits until the host's address is free. A host whose directory was removed takes a moment to
 /// notice and exit.
 fn wait_for_address(host: &LabHost) -> Result<(), LabError> {
-    let until = Instant::now() + ADDRESS_RELEASE_LIMIT;
+    let deadline = Instant::now() + ADDRESS_RELEASE_LIMIT;
     while is_listening(host) {
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             let address = access(host).address;
             let reason =
                 format!("{address} is in use by another process (possibly a host of another lab)");
@@ -153,18 +153,18 @@ fn spawn(host: &LabHost, paths: &HostPaths) -> Result<(), LabError> {
         .mode(0o600)
         .open(&log_path)
         .map_err(LabError::io(&log_path))?;
-    let errors = log.try_clone().map_err(LabError::io(&log_path))?;
+    let stderr_log = log.try_clone().map_err(LabError::io(&log_path))?;
     let binary = std::env::current_exe().map_err(LabError::io(Path::new("/proc/self/exe")))?;
     let mut child = Command::new(&binary)
         .arg("lab-host")
         .arg(&paths.root)
         .stdin(Stdio::null())
         .stdout(log)
-        .stderr(errors)
+        .stderr(stderr_log)
         .current_dir("/")
         .spawn()
         .map_err(LabError::io(&binary))?;
-    let until = Instant::now() + START_LIMIT;
+    let deadline = Instant::now() + START_LIMIT;
     loop {
         if host.process().is_some_and(|process| process.pid == child.id()) && is_listening(host) {
             // The process runs independently and is never waited for, whichever side exits first.
@@ -173,7 +173,7 @@ fn spawn(host: &LabHost, paths: &HostPaths) -> Result<(), LabError> {
         if let Ok(Some(status)) = child.try_wait() {
             return Err(LabError::host(&host.name, format!("{status}: {}", last_line(&log_path))));
         }
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             // Do not leave a half-started host behind.
             let _ = child.kill();
             let reason = format!("did not start in time, see {}", log_path.display());
@@ -249,7 +249,7 @@ pub(super) fn signal_services(paths: &HostPaths, signal: Signal) {
 pub(super) fn kill_leftover_services(paths: &HostPaths) {
     for (_, process) in services(paths) {
         process.signal_group(Signal::KILL);
-        process.wait_gone(STOP_LIMIT);
+        process.wait_for_exit(STOP_LIMIT);
     }
 }
 
@@ -260,7 +260,7 @@ pub(super) fn kill_leftover_services(paths: &HostPaths) {
 pub fn stop(host: &LabHost) -> Result<(), LabError> {
     let Some(process) = host.process() else { return Ok(()) };
     process.signal(Signal::TERM);
-    if process.wait_gone(STOP_LIMIT) {
+    if process.wait_for_exit(STOP_LIMIT) {
         return Ok(());
     }
     Err(LabError::host(&host.name, "did not stop in time; `lab kill` terminates it immediately"))
@@ -280,9 +280,9 @@ pub fn kill(host: &LabHost) -> Result<(), LabError> {
     for (_, service) in &services {
         service.signal_group(Signal::KILL);
     }
-    let all = process.into_iter().chain(services.into_iter().map(|(_, service)| service));
-    for process in all {
-        if !process.wait_gone(STOP_LIMIT) {
+    let processes = process.into_iter().chain(services.into_iter().map(|(_, service)| service));
+    for process in processes {
+        if !process.wait_for_exit(STOP_LIMIT) {
             let reason = format!("process {} did not exit", process.pid);
             return Err(LabError::host(&host.name, reason));
         }

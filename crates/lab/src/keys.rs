@@ -8,24 +8,25 @@ use k3sup_rs_core::fs::write_atomic;
 use russh::keys::ssh_key::LineEnding;
 use russh::keys::{Algorithm, PrivateKey};
 
-use super::paths::{HostPaths, private_dir};
+use super::paths::{HostPaths, create_private_dir};
 use super::{LabError, SSH_PORT};
 
 /// Reads a key, generating it first if it does not exist.
-pub(super) fn read_or_make(path: &Path) -> Result<PrivateKey, LabError> {
-    let failed = |error: &dyn std::fmt::Display| LabError::Key {
+pub(super) fn read_or_generate(path: &Path) -> Result<PrivateKey, LabError> {
+    let key_error = |error: &dyn std::fmt::Display| LabError::Key {
         path: path.to_owned(),
         reason: error.to_string(),
     };
     if path.exists() {
         let text = fs::read_to_string(path).map_err(LabError::io(path))?;
-        return PrivateKey::from_openssh(&text).map_err(|error| failed(&error));
+        return PrivateKey::from_openssh(&text).map_err(|error| key_error(&error));
     }
     if let Some(dir) = path.parent() {
-        private_dir(dir)?;
+        create_private_dir(dir)?;
     }
-    let key = PrivateKey::random(&mut rand::rng(), Algorithm::Ed25519).map_err(|e| failed(&e))?;
-    let text = key.to_openssh(LineEnding::LF).map_err(|error| failed(&error))?;
+    let key =
+        PrivateKey::random(&mut rand::rng(), Algorithm::Ed25519).map_err(|e| key_error(&e))?;
+    let text = key.to_openssh(LineEnding::LF).map_err(|error| key_error(&error))?;
     write_atomic(path, text.as_bytes()).map_err(LabError::io(path))?;
     Ok(key)
 }
@@ -44,10 +45,11 @@ pub(super) fn add_known_host(
         .map_err(|error| LabError::Key { path: paths.host_key(), reason: error.to_string() })?;
     let line = format!("{name}{public}");
     let old = fs::read_to_string(&file).unwrap_or_default();
-    if old.lines().any(|known| known == line) {
+    if old.lines().any(|existing_line| existing_line == line) {
         return Ok(());
     }
-    let mut lines: Vec<&str> = old.lines().filter(|known| !known.starts_with(&name)).collect();
+    let mut lines: Vec<&str> =
+        old.lines().filter(|existing_line| !existing_line.starts_with(&name)).collect();
     lines.push(&line);
     let text = lines.join("\n") + "\n";
     write_atomic(&file, text.as_bytes()).map_err(LabError::io(&file))
@@ -60,17 +62,17 @@ mod tests {
     #[test]
     fn a_host_is_known_by_its_newest_key_only() {
         let dir = tempfile::tempdir().unwrap();
-        let paths = HostPaths::of_root(&dir.path().join("lab/server1"));
+        let paths = HostPaths::from_root(&dir.path().join("lab/server1"));
         let address: IpAddr = "127.77.0.11".parse().unwrap();
-        let first = read_or_make(&paths.host_key()).unwrap();
+        let first = read_or_generate(&paths.host_key()).unwrap();
         add_known_host(&paths, address, &first).unwrap();
         add_known_host(&paths, "127.77.0.12".parse().unwrap(), &first).unwrap();
         fs::remove_file(paths.host_key()).unwrap();
-        let second = read_or_make(&paths.host_key()).unwrap();
+        let second = read_or_generate(&paths.host_key()).unwrap();
         add_known_host(&paths, address, &second).unwrap();
         let text = fs::read_to_string(paths.known_hosts()).unwrap();
         assert_eq!(text.lines().count(), 2);
         assert!(text.contains(&second.public_key().to_openssh().unwrap()));
-        assert_eq!(read_or_make(&paths.host_key()).unwrap(), second);
+        assert_eq!(read_or_generate(&paths.host_key()).unwrap(), second);
     }
 }

@@ -20,7 +20,7 @@ mod unit;
 
 pub use daemon::run as run_daemon;
 pub use error::LabError;
-pub use hosts::{LabAccess, LabHost, access, ensure};
+pub use hosts::{LabAccess, LabHost, access, ensure_running};
 pub use k3sup_rs_executor::lab::ROOT_VARIABLE;
 pub use paths::labs_dir;
 

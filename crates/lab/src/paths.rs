@@ -34,7 +34,7 @@ impl HostPaths {
     }
 
     /// Returns the paths of the host whose directory is `root`.
-    pub(super) fn of_root(root: &Path) -> Self {
+    pub(super) fn from_root(root: &Path) -> Self {
         Self { lab: root.parent().unwrap_or(root).to_owned(), root: root.to_owned() }
     }
 
@@ -87,23 +87,23 @@ impl HostPaths {
     }
 
     /// Returns the path where systemd records that `service` starts at boot.
-    pub(super) fn wants(&self, service: &str) -> PathBuf {
+    pub(super) fn wants_link(&self, service: &str) -> PathBuf {
         self.unit_dir().join(format!("multi-user.target.wants/{service}.service"))
     }
 
     /// Creates a new host's initial directories, with mode 0700.
-    pub(super) fn make(&self) -> Result<(), LabError> {
+    pub(super) fn create_dirs(&self) -> Result<(), LabError> {
         for dir in
             ["etc/ssh", "run", "var/log", "root", "tmp", "usr/local/bin", "etc/systemd/system"]
         {
-            private_dir(&self.root.join(dir))?;
+            create_private_dir(&self.root.join(dir))?;
         }
         Ok(())
     }
 }
 
 /// Creates a directory and any missing parents, each with mode 0700.
-pub(super) fn private_dir(path: &Path) -> Result<(), LabError> {
+pub(super) fn create_private_dir(path: &Path) -> Result<(), LabError> {
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(LabError::io(path))
 }
 

@@ -14,37 +14,37 @@ use super::LabError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ProcessHandle {
     pub(super) pid: u32,
-    started: u64,
+    start_ticks: u64,
 }
 
 impl ProcessHandle {
     /// Returns the running process with this PID.
     pub(super) fn from_pid(pid: u32) -> Option<Self> {
-        Some(Self { pid, started: start_time(pid)? })
+        Some(Self { pid, start_ticks: start_time(pid)? })
     }
 
     /// Returns the process that a pid file names, if it is still running.
     pub(super) fn from_file(path: &Path) -> Option<Self> {
         let text = fs::read_to_string(path).ok()?;
-        let (pid, started) = text.trim().split_once(' ')?;
-        let process = Self { pid: pid.parse().ok()?, started: started.parse().ok()? };
-        process.alive().then_some(process)
+        let (pid, start_ticks) = text.trim().split_once(' ')?;
+        let process = Self { pid: pid.parse().ok()?, start_ticks: start_ticks.parse().ok()? };
+        process.is_alive().then_some(process)
     }
 
     /// Writes the pid file.
     pub(super) fn write(self, path: &Path) -> Result<(), LabError> {
-        let text = format!("{} {}\n", self.pid, self.started);
+        let text = format!("{} {}\n", self.pid, self.start_ticks);
         write_atomic(path, text.as_bytes()).map_err(LabError::io(path))
     }
 
     /// Returns whether the process is still running.
-    pub(super) fn alive(self) -> bool {
-        start_time(self.pid) == Some(self.started)
+    pub(super) fn is_alive(self) -> bool {
+        start_time(self.pid) == Some(self.start_ticks)
     }
 
     /// Sends a signal to the process group. Does nothing if the process has exited.
     pub(super) fn signal_group(self, signal: Signal) {
-        if let (true, Some(pid)) = (self.alive(), raw_pid(self.pid)) {
+        if let (true, Some(pid)) = (self.is_alive(), raw_pid(self.pid)) {
             // The process may exit between the check and the signal, which is harmless.
             let _ = kill_process_group(pid, signal);
         }
@@ -52,17 +52,17 @@ impl ProcessHandle {
 
     /// Sends a signal to this process only.
     pub(super) fn signal(self, signal: Signal) {
-        if let (true, Some(pid)) = (self.alive(), raw_pid(self.pid)) {
+        if let (true, Some(pid)) = (self.is_alive(), raw_pid(self.pid)) {
             // The process may exit between the check and the signal, which is harmless.
             let _ = rustix::process::kill_process(pid, signal);
         }
     }
 
     /// Waits for the process to exit. Returns `false` if it is still running after `limit`.
-    pub(super) fn wait_gone(self, limit: Duration) -> bool {
-        let until = std::time::Instant::now() + limit;
-        while self.alive() {
-            if std::time::Instant::now() >= until {
+    pub(super) fn wait_for_exit(self, limit: Duration) -> bool {
+        let deadline = std::time::Instant::now() + limit;
+        while self.is_alive() {
+            if std::time::Instant::now() >= deadline {
                 return false;
             }
             std::thread::sleep(Duration::from_millis(20));
@@ -121,9 +121,9 @@ mod tests {
     fn an_ended_process_is_gone() {
         let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
         let process = ProcessHandle::from_pid(child.id()).unwrap();
-        assert!(process.alive());
+        assert!(process.is_alive());
         process.signal(Signal::KILL);
-        assert!(process.wait_gone(Duration::from_secs(30)));
+        assert!(process.wait_for_exit(Duration::from_secs(30)));
         child.wait().unwrap();
     }
 }

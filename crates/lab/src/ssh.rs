@@ -70,8 +70,8 @@ impl Handler for LabConnection {
         _user: &str,
         key: VerifiedPublicKey<'_>,
     ) -> Result<Auth, Self::Error> {
-        let known = key.public_key.key_data() == self.client_key.key_data();
-        Ok(if known { Auth::Accept } else { Auth::reject() })
+        let is_authorized = key.public_key.key_data() == self.client_key.key_data();
+        Ok(if is_authorized { Auth::Accept } else { Auth::reject() })
     }
 
     async fn channel_open_session(
@@ -92,7 +92,8 @@ impl Handler for LabConnection {
         session: &mut Session,
     ) -> Result<(), Self::Error> {
         let channel = self.channel.take().filter(|channel| channel.id() == id);
-        let child = String::from_utf8(command.to_vec()).ok().map(|text| shell(&self.root, &text));
+        let child =
+            String::from_utf8(command.to_vec()).ok().map(|text| spawn_shell(&self.root, &text));
         match (channel, child) {
             (Some(channel), Some(Ok(child))) => {
                 session.channel_success(id)?;
@@ -106,7 +107,7 @@ impl Handler for LabConnection {
 
 /// Starts a command as sshd does: through the shell, in the home directory, with a minimal
 /// environment.
-fn shell(root: &Path, command: &str) -> std::io::Result<Child> {
+fn spawn_shell(root: &Path, command: &str) -> std::io::Result<Child> {
     let home = root.join("root");
     Command::new("/bin/sh")
         .args(["-c", command])
@@ -129,9 +130,9 @@ async fn relay(channel: Channel<Msg>, mut child: Child) {
     let (mut from_client, to_client) = channel.split();
     let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     let (Some(stdin), Some(stdout), Some(stderr)) = (stdin, stdout, stderr) else { return };
-    let input = tokio::spawn(async move { feed(&mut from_client, stdin).await });
+    let input = tokio::spawn(async move { forward_stdin(&mut from_client, stdin).await });
     let (mut out, mut err) = (to_client.make_writer(), to_client.make_writer_ext(Some(1)));
-    tokio::join!(pump(stdout, &mut out), pump(stderr, &mut err));
+    tokio::join!(forward_output(stdout, &mut out), forward_output(stderr, &mut err));
     let status = child.wait().await.ok().and_then(|status| status.code()).unwrap_or(255);
     input.abort();
     finish(&to_client, u32::try_from(status).unwrap_or(255)).await;
@@ -139,14 +140,17 @@ async fn relay(channel: Channel<Msg>, mut child: Child) {
 
 /// Forwards the client's data to the command's stdin. When the client disconnects, stdin is closed,
 /// which makes the executor exit.
-async fn feed(from_client: &mut ChannelReadHalf, mut stdin: tokio::process::ChildStdin) {
+async fn forward_stdin(from_client: &mut ChannelReadHalf, mut stdin: tokio::process::ChildStdin) {
     let mut reader = from_client.make_reader();
     // The command may close its input early, which is not an error.
     let _ = tokio::io::copy(&mut reader, &mut stdin).await;
     let _ = stdin.shutdown().await;
 }
 
-async fn pump(mut from: impl AsyncRead + Unpin, to: &mut (impl tokio::io::AsyncWrite + Unpin)) {
+async fn forward_output(
+    mut from: impl AsyncRead + Unpin,
+    to: &mut (impl tokio::io::AsyncWrite + Unpin),
+) {
     let mut buffer = vec![0_u8; 64 * 1024];
     while let Ok(length @ 1..) = from.read(&mut buffer).await {
         let Some(bytes) = buffer.get(..length) else { return };

@@ -68,8 +68,9 @@ fn conf_files(dir: &Path) -> Result<Vec<PathBuf>, LabError> {
 fn assert_paths(file: &Path, text: &str) -> Result<(), LabError> {
     for (line, content) in logical_lines(text) {
         let Some(value) = content.strip_prefix("AssertPathExists=") else { continue };
-        let (path, wanted) = value.strip_prefix('!').map_or((value, true), |path| (path, false));
-        if Path::new(path).exists() != wanted {
+        let (path, must_exist) =
+            value.strip_prefix('!').map_or((value, true), |path| (path, false));
+        if Path::new(path).exists() != must_exist {
             let reason = format!("Assertion failed: {content}");
             return Err(LabError::Unit { path: file.to_owned(), line, reason });
         }
@@ -99,7 +100,7 @@ fn parse(path: &Path, text: &str) -> Result<Unit, LabError> {
             return Err(invalid(format!("expected `Key=value`, found {content:?}")));
         };
         if section == "Service" {
-            set(&mut unit, key.trim(), value.trim()).map_err(invalid)?;
+            apply_setting(&mut unit, key.trim(), value.trim()).map_err(invalid)?;
         }
     }
     if unit.argv.is_empty() {
@@ -109,7 +110,7 @@ fn parse(path: &Path, text: &str) -> Result<Unit, LabError> {
     Ok(unit)
 }
 
-fn set(unit: &mut Unit, key: &str, value: &str) -> Result<(), String> {
+fn apply_setting(unit: &mut Unit, key: &str, value: &str) -> Result<(), String> {
     match key {
         "Type" => {
             unit.notify = match value {
@@ -122,7 +123,7 @@ fn set(unit: &mut Unit, key: &str, value: &str) -> Result<(), String> {
         "ExecReload" => unit.reload = words(value)?,
         "Environment" => {
             for word in words(value)? {
-                unit.environment.extend(word.split_once('=').map(owned));
+                unit.environment.extend(word.split_once('=').map(to_owned_pair));
             }
         }
         "EnvironmentFile" => unit.environment.extend(environment_file(value)?),
@@ -142,7 +143,7 @@ fn set(unit: &mut Unit, key: &str, value: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn owned((key, value): (&str, &str)) -> (String, String) {
+fn to_owned_pair((key, value): (&str, &str)) -> (String, String) {
     (key.to_owned(), value.to_owned())
 }
 
@@ -181,17 +182,17 @@ fn time_span(value: &str) -> Result<Duration, String> {
 /// trailing `\` joins the next line.
 fn logical_lines(text: &str) -> Vec<(usize, String)> {
     let mut lines = Vec::new();
-    let mut joined: Option<(usize, String)> = None;
+    let mut continued_line: Option<(usize, String)> = None;
     for (number, line) in (1..).zip(text.lines()) {
         let line = line.trim();
         if line.starts_with(['#', ';']) {
             continue;
         }
-        let (first, mut content) = joined.take().unwrap_or((number, String::new()));
+        let (first, mut content) = continued_line.take().unwrap_or((number, String::new()));
         if let Some(part) = line.strip_suffix('\\') {
             content.push_str(part);
             content.push(' ');
-            joined = Some((first, content));
+            continued_line = Some((first, content));
             continue;
         }
         content.push_str(line);
@@ -231,7 +232,7 @@ WantedBy=multi-user.target
         let unit = parse(Path::new("node.service"), UNIT).unwrap();
         assert_eq!(unit.argv, ["/usr/local/bin/node", "server", "--config", "/etc/node.yaml"]);
         assert_eq!(unit.reload, ["/bin/kill", "-HUP", "$MAINPID"]);
-        let environment = [("A", "1"), ("B", "two words")].map(owned);
+        let environment = [("A", "1"), ("B", "two words")].map(to_owned_pair);
         assert_eq!(unit.environment, environment);
         assert!(unit.notify);
         assert_eq!(

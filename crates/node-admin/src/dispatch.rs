@@ -12,8 +12,7 @@ use k3sup_rs_executor::{Host, NodeAdmin, blocking};
 use k3sup_rs_k3s::host as k3s;
 
 use crate::measure::{certificates, metrics};
-use crate::profile;
-use crate::{maintenance, snapshots};
+use crate::{maintenance, profile, snapshots};
 
 /// Handles the instructions of both distributions.
 pub(crate) struct Dispatcher;
@@ -26,9 +25,9 @@ impl NodeAdmin for Dispatcher {
     fn measure<'a>(
         &self,
         host: &'a Host,
-        what: MeasureRequest,
+        request: MeasureRequest,
     ) -> BoxFuture<'a, HostResult<MeasureResult>> {
-        measure(host, what).boxed()
+        measure(host, request).boxed()
     }
 
     fn change<'a>(
@@ -60,7 +59,7 @@ async fn read(read: Read) -> HostResult<ReadResult> {
         }
         Read::K3sCluster { node } => k3s::view(&node).await.map(ReadResult::Cluster),
         Read::K3sReady { node, timeout_ms } => {
-            Ok(ReadResult::Ready(k3s::ready(&node, timeout_ms).await))
+            Ok(ReadResult::Ready(k3s::wait_until_ready(&node, timeout_ms).await))
         }
         Read::Snapshot { path } => blocking(move || snapshots::read(&path))
             .await
@@ -86,12 +85,12 @@ async fn read(read: Read) -> HostResult<ReadResult> {
         Read::K3sSandboxFailures { node } => {
             Ok(ReadResult::Names(k3s::pods::sandbox_failures(&node).await))
         }
-        _ => Err(misrouted()),
+        _ => Err(misrouted_error()),
     }
 }
 
-async fn measure(host: &Host, what: MeasureRequest) -> HostResult<MeasureResult> {
-    Ok(match what {
+async fn measure(host: &Host, request: MeasureRequest) -> HostResult<MeasureResult> {
+    Ok(match request {
         MeasureRequest::Certificates { data_dir } => {
             MeasureResult::Certificates(blocking(move || Ok(certificates(&data_dir))).await?)
         }
@@ -107,7 +106,7 @@ async fn measure(host: &Host, what: MeasureRequest) -> HostResult<MeasureResult>
             let text = host.service_log(&service, profile::select(is_k3s).log_lines).await?;
             MeasureResult::Log(relevant_lines(&text).join("\n"))
         }
-        _ => return Err(misrouted()),
+        _ => return Err(misrouted_error()),
     })
 }
 
@@ -129,7 +128,7 @@ async fn apply(host: &Host, change: Change) -> HostResult<ChangeResult> {
         Change::ForgetNode { data_dir, supervisor, name } => {
             builtin::forget_node(&data_dir, &supervisor, &name).await?;
         }
-        Change::HandOverK3s { node } => k3s::hand_over(&node).await?,
+        Change::HandOverK3s { node } => k3s::transfer_leadership(&node).await?,
         Change::RotateK3sToken { data_dir, supervisor, token } => {
             k3s::token::rotate(&data_dir, &supervisor, &token.0).await?;
         }
@@ -137,7 +136,7 @@ async fn apply(host: &Host, change: Change) -> HostResult<ChangeResult> {
             return Ok(ChangeResult::PodProbes(k3s::pods::probe(&node, targets, timeout_ms).await));
         }
         Change::MakeK3sAuthorities { data_dir, path } => {
-            blocking(move || k3s::authorities::make(&data_dir, &path)).await?;
+            blocking(move || k3s::authorities::generate_cas(&data_dir, &path)).await?;
         }
         Change::MaintainStore { endpoint, step } => {
             maintenance::maintain(&endpoint, step).await?;
@@ -149,11 +148,11 @@ async fn apply(host: &Host, change: Change) -> HostResult<ChangeResult> {
         Change::DeleteK3sSnapshot { node, name } => {
             k3s::snapshots::delete(host.lab_root(), &node, &name).await?;
         }
-        _ => return Err(misrouted()),
+        _ => return Err(misrouted_error()),
     }
     Ok(ChangeResult::Ok)
 }
 
-fn misrouted() -> HostError {
+fn misrouted_error() -> HostError {
     HostError::other("internal error: the instruction does not concern a node")
 }

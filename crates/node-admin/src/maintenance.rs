@@ -120,8 +120,8 @@ async fn clear_alarms(mut client: Client) -> Result<(), Status> {
         member_id,
         alarm: pb::AlarmType::Nospace.into(),
     };
-    let raised = client.maintenance.alarm(request(AlarmAction::Get, 0)).await?.into_inner();
-    for alarm in raised.alarms {
+    let active = client.maintenance.alarm(request(AlarmAction::Get, 0)).await?.into_inner();
+    for alarm in active.alarms {
         client.maintenance.alarm(request(AlarmAction::Deactivate, alarm.member_id)).await?;
     }
     Ok(())
@@ -139,20 +139,21 @@ async fn probe_write(mut client: Client) -> Result<(), Status> {
 /// Repeats `attempt` while the member is unavailable, for as long as `endpoint` allows.
 async fn retry<T, F>(
     endpoint: &StoreEndpoint,
-    what: &str,
+    action: &str,
     limit: Duration,
     attempt: impl Fn(Client) -> F,
 ) -> HostResult<T>
 where
     F: Future<Output = Result<T, Status>>,
 {
-    let failed = |why: &str| HostError::other(format!("cannot {what}: {why}"));
+    let to_host_error = |reason: &str| HostError::other(format!("cannot {action}: {reason}"));
     let files = (profile::select(endpoint.is_k3s).store_tls_files)(&endpoint.data_dir);
     let url = |address: &String| format!("https://{address}:{CLIENT_PORT}");
     let urls: Vec<String> = endpoint.addresses.iter().map(url).collect();
     let started_at = Instant::now();
     loop {
-        let client = connect(&urls, Some(&files)).map_err(|error| failed(&error.to_string()))?;
+        let client =
+            connect(&urls, Some(&files)).map_err(|error| to_host_error(&error.to_string()))?;
         let response = tokio::time::timeout(limit, attempt(client)).await;
         let status = match response {
             Ok(Ok(value)) => return Ok(value),
@@ -162,7 +163,7 @@ where
         if !is_transient(&status)
             || started_at.elapsed().as_millis() >= u128::from(endpoint.retry_ms)
         {
-            return Err(failed(status.message()));
+            return Err(to_host_error(status.message()));
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }

@@ -39,23 +39,23 @@ const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
 pub fn certificates(data_dir: &str) -> Vec<CertificateView> {
     let root = Path::new(data_dir);
     let mut files: Vec<PathBuf> =
-        DIRECTORIES.iter().flat_map(|dir| names(&root.join(dir))).collect();
+        DIRECTORIES.iter().flat_map(|dir| certificate_files(&root.join(dir))).collect();
     files.sort();
-    files.iter().filter_map(|file| view(root, file)).collect()
+    files.iter().filter_map(|file| read_certificate(root, file)).collect()
 }
 
 /// Lists the regular `.crt` files in `dir`. Symlinks are skipped because they duplicate other
 /// files.
-fn names(dir: &Path) -> Vec<PathBuf> {
+fn certificate_files(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let regular = entries.filter(|entry| {
         entry.file_name() != BUNDLE && entry.file_type().is_ok_and(|kind| kind.is_file())
     });
     let paths = regular.map(|entry| entry.path());
-    paths.filter(|path| path.extension().is_some_and(|end| end == "crt")).collect()
+    paths.filter(|path| path.extension().is_some_and(|extension| extension == "crt")).collect()
 }
 
-fn view(root: &Path, file: &Path) -> Option<CertificateView> {
+fn read_certificate(root: &Path, file: &Path) -> Option<CertificateView> {
     if fs::metadata(file).ok()?.len() > FILE_BYTES_MAX {
         return None;
     }
@@ -108,9 +108,10 @@ mod tests {
         fs::write(dir.path().join("agent/broken.crt"), "no certificate").unwrap();
         std::os::unix::fs::symlink("b.crt", dir.path().join("agent/link.crt")).unwrap();
         let found = certificates(dir.path().to_str().unwrap());
-        let files: Vec<&str> = found.iter().map(|view| view.file.as_str()).collect();
+        let files: Vec<&str> =
+            found.iter().map(|read_certificate| read_certificate.file.as_str()).collect();
         assert_eq!(files, ["agent/b.crt", "server/tls/etcd/a.crt"]);
-        assert!(found.iter().all(|view| view.not_after_unix_s > 0));
+        assert!(found.iter().all(|read_certificate| read_certificate.not_after_unix_s > 0));
         assert!(certificates("/no/such/directory").is_empty());
     }
 

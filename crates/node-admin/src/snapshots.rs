@@ -49,43 +49,43 @@ fn write_copy(
     write: impl FnOnce(&File, &File) -> io::Result<()>,
 ) -> HostResult<()> {
     let (path, to) = (absolute(path)?, absolute(to)?);
-    let failed = |error: io::Error| HostError::io("write", to.display(), &error);
+    let io_error = |error: io::Error| HostError::io("write", to.display(), &error);
     let from = content(path).map_err(HostError::other)?;
     let directory = to.parent().unwrap_or(Path::new("/"));
-    let file = tempfile::NamedTempFile::new_in(directory).map_err(failed)?;
-    write(&from, file.as_file()).map_err(failed)?;
-    file.as_file().sync_all().map_err(failed)?;
-    file.persist(to).map_err(|error| failed(error.error))?;
-    File::open(directory).and_then(|dir| dir.sync_all()).map_err(failed)
+    let file = tempfile::NamedTempFile::new_in(directory).map_err(io_error)?;
+    write(&from, file.as_file()).map_err(io_error)?;
+    file.as_file().sync_all().map_err(io_error)?;
+    file.persist(to).map_err(|error| io_error(error.error))?;
+    File::open(directory).and_then(|dir| dir.sync_all()).map_err(io_error)
 }
 
 /// Handles [`k3sup_rs_cluster::protocol::Read::Snapshots`]. Blocks the thread.
 pub(crate) fn list(dir: &str, metadata: &str) -> HostResult<Vec<SnapshotView>> {
     let (dir, metadata) = (absolute(dir)?, absolute(metadata)?);
-    let failed = |error: io::Error| HostError::io("list", dir.display(), &error);
+    let io_error = |error: io::Error| HostError::io("list", dir.display(), &error);
     let entries = match std::fs::read_dir(dir) {
         Err(error) if is_absent(&error) => return Ok(Vec::new()),
-        other => other.map_err(failed)?,
+        other => other.map_err(io_error)?,
     };
-    let mut named = Vec::new();
+    let mut snapshots = Vec::new();
     for entry in entries {
-        let entry = entry.map_err(failed)?;
+        let entry = entry.map_err(io_error)?;
         let name = entry.file_name().to_string_lossy().into_owned();
         if let Some(parsed) = SnapshotName::parse(&name) {
-            named.push((parsed.unix_s, name, entry.path()));
+            snapshots.push((parsed.unix_s, name, entry.path()));
         }
     }
-    named.sort();
-    let listed = named.iter().rev().take(LISTED_MAX);
+    snapshots.sort();
+    let newest = snapshots.iter().rev().take(LISTED_MAX);
     let mut views: Vec<SnapshotView> =
-        listed.filter_map(|(_, name, path)| view(path, &metadata.join(name))).collect();
+        newest.filter_map(|(_, name, path)| view(path, &metadata.join(name))).collect();
     views.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(views)
 }
 
 /// Describes a snapshot file, including its recorded metadata. Returns `None` if the file has since
 /// been removed.
-fn view(path: &Path, noted: &Path) -> Option<SnapshotView> {
+fn view(path: &Path, recorded: &Path) -> Option<SnapshotView> {
     let mut view = match read_metadata(path) {
         Ok(view) => view,
         Err(error) if is_absent(&error) => return None,
@@ -96,10 +96,10 @@ fn view(path: &Path, noted: &Path) -> Option<SnapshotView> {
             ..SnapshotView::default()
         },
     };
-    if let Some(noted) = k3sup_rs_node::node::snapshots::read_recorded_metadata(noted)
-        .filter(|noted| view.matches_record(noted))
+    if let Some(recorded) = k3sup_rs_node::node::snapshots::read_recorded_metadata(recorded)
+        .filter(|recorded| view.matches_record(recorded))
     {
-        view.complete(noted);
+        view.complete(recorded);
     }
     Some(view)
 }

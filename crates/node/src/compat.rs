@@ -4,13 +4,19 @@
 //! checks that no path of an earlier release is lost.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
 
 use k3sup_rs_cluster::snapshots::ServerSnapshotStatus;
+use k3sup_rs_core::error::Failure;
 
+use crate::etcd::source::FlagValues;
+use crate::node::config::ConfigValues;
 use crate::node::context::ServerContext;
 use crate::node::http::Connector;
 use crate::node::records::{ClusterSettingsRecord, RecordError, SystemRecords};
+use crate::node::secrets::AuthThrottle;
+use crate::node::server::Server;
 use crate::node::snapshots::manager::SnapshotManager;
 use crate::node::trust::{TrustError, TrustedCluster};
 
@@ -20,6 +26,10 @@ pub(crate) mod etcd_config {
 
 pub(crate) mod etcd_flags {
     pub use crate::etcd::flags::{EtcdFlag as Flag, EtcdFlagKind as Kind, EtcdFlagSupport as Use};
+}
+
+pub(crate) mod etcd_log {
+    pub use crate::etcd::log::init_logging as set_up;
 }
 
 pub(crate) mod etcd_restore {
@@ -40,11 +50,17 @@ pub(crate) mod node_balancer {
 }
 
 pub(crate) mod node_boot {
-    pub use crate::node::boot::ServerStartMode as Start;
+    pub use crate::node::boot::{
+        ServerStartMode as Start, decide_start_mode as decide, needs_initialization as initializes,
+    };
+}
+
+pub(crate) mod node_client {
+    pub use crate::node::client::{transfer_leadership as hand_over, wait_until_ready as ready};
 }
 
 pub(crate) mod node_config {
-    pub use k3sup_rs_cluster::snapshots::schedule::duration;
+    pub use k3sup_rs_cluster::snapshots::schedule::parse_duration;
 
     /// Parses a cron expression with five fields, or a name such as `@daily`.
     #[deprecated(note = "use `cluster::snapshots::schedule::Schedule::parse`")]
@@ -58,12 +74,19 @@ pub(crate) mod node_config {
         text.parse().map_err(|error| format!("`{text}` is not a schedule: {error}"))
     }
 
-    pub use crate::node::config::{ConfigValues as Values, NodeCommand as Command};
+    pub use crate::node::config::{
+        ConfigValues as Values, NodeCommand as Command, merge_sources as gather,
+    };
+}
+
+pub(crate) mod node_config_etcd {
+    pub use crate::node::config::etcd::critical_mismatches as differences;
 }
 
 pub(crate) mod node_config_schema {
     pub use crate::node::config::schema::{
         FlagScope as Commands, NodeCommand as Command, NodeFlag as Flag, NodeFlagKind as Kind,
+        unsupported_key_message as refusal,
     };
 }
 
@@ -79,7 +102,19 @@ pub(crate) mod node_context {
 
 pub(crate) mod node_database {
     pub use crate::node::database::{
-        DatabaseExtent as Body, DatabaseStatus as Status, is_bolt_file as looks_like_one,
+        DatabaseExtent as Body, DatabaseStatus as Status, find_extent as body,
+        is_bolt_file as looks_like_one,
+    };
+}
+
+pub(crate) mod node_fence {
+    pub use crate::node::fence::mark_superseded as superseded;
+}
+
+pub(crate) mod node_host {
+    pub use crate::node::host::{
+        init_logging as log, node_info as about, notify_ready as ready,
+        reduce_memory_usage as spare_memory,
     };
 }
 
@@ -95,6 +130,10 @@ pub(crate) mod node_records {
     pub use crate::node::records::{ClusterSettingsRecord as Settings, SystemRecords as Records};
 }
 
+pub(crate) mod node_reset {
+    pub use crate::node::reset::remove_reset_flag as forget_flag;
+}
+
 pub(crate) mod node_secrets {
     pub use crate::node::secrets::AuthThrottle as Guard;
 }
@@ -106,6 +145,7 @@ pub(crate) mod node_snapshots {
 pub(crate) mod node_snapshots_api {
     pub use crate::node::snapshots::api::{
         SnapshotApiResponse as SnapshotAnswer, SnapshotOperation as Operation,
+        handle_request as answer,
     };
 }
 
@@ -133,7 +173,7 @@ pub(crate) mod node_tasks {
 }
 
 pub(crate) mod node_trust {
-    pub use crate::node::trust::TrustedCluster as Trusted;
+    pub use crate::node::trust::{TrustedCluster as Trusted, trust_saved_ca as trusting};
 }
 
 pub(crate) mod node_view {
@@ -204,4 +244,49 @@ impl SnapshotManager {
     pub fn standing(&self) -> ServerSnapshotStatus {
         self.snapshot_status()
     }
+}
+
+impl FlagValues {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `invalid_value`")]
+    pub fn bad(&self, name: &str, reason: impl std::fmt::Display) -> Failure {
+        self.invalid_value(name, reason)
+    }
+}
+
+impl ConfigValues {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `with_fallback`")]
+    pub fn over(self, lower: Self) -> Self {
+        self.with_fallback(lower)
+    }
+}
+
+impl AuthThrottle {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `record_failure`")]
+    pub fn failed(&self, source: IpAddr, now: Instant) -> Duration {
+        self.record_failure(source, now)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `record_success`")]
+    pub fn succeeded(&self, source: IpAddr) {
+        self.record_success(source);
+    }
+}
+
+impl Server {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `wait_for_failure`")]
+    pub async fn ended(&self) -> Failure {
+        self.wait_for_failure().await
+    }
+}
+
+/// Port inspection, which has moved to the executor.
+pub mod ports {
+    pub use k3sup_rs_executor::ports::{
+        is_reachable as reaches, listener_after_exits as lasting_listener,
+    };
 }

@@ -40,20 +40,22 @@ impl AnsibleConfig {
     /// # Errors
     /// Fails if the file cannot be read.
     pub fn find() -> Result<Self, Failure> {
-        let named = std::env::var_os("ANSIBLE_CONFIG").map(PathBuf::from);
-        let here = PathBuf::from("ansible.cfg");
+        let env_path = std::env::var_os("ANSIBLE_CONFIG").map(PathBuf::from);
+        let local_path = PathBuf::from("ansible.cfg");
         let candidates = [
-            Some(here),
+            Some(local_path),
             Some(expand_home("~/.ansible.cfg")),
             Some("/etc/ansible/ansible.cfg".into()),
         ];
-        let path =
-            named.into_iter().chain(candidates.into_iter().flatten()).find(|path| path.is_file());
+        let path = env_path
+            .into_iter()
+            .chain(candidates.into_iter().flatten())
+            .find(|path| path.is_file());
         let text = match &path {
             None => String::new(),
             Some(path) => std::fs::read_to_string(path).map_err(|error| {
-                let what = format!("cannot read {}: {error}", path.display());
-                Failure::new(ExitCode::BadInput, what)
+                let message = format!("cannot read {}: {error}", path.display());
+                Failure::new(ExitCode::BadInput, message)
             })?,
         };
         let directory = path.as_deref().and_then(Path::parent).unwrap_or(Path::new(""));
@@ -91,9 +93,9 @@ impl AnsibleConfig {
                 .find(|path| !path.trim().is_empty())
                 .map(|path| resolve_path(path, is_from_file))
         });
-        let keys = text("defaults.host_key_checking", "ANSIBLE_HOST_KEY_CHECKING");
-        let is =
-            |name: &str, variable: &str| text(name, variable).is_some_and(|text| is_yes(&text));
+        let host_key_checking = text("defaults.host_key_checking", "ANSIBLE_HOST_KEY_CHECKING");
+        let is_enabled =
+            |name: &str, variable: &str| text(name, variable).is_some_and(|text| is_truthy(&text));
         let vault = lookup(&["defaults.vault_password_file"], "ANSIBLE_VAULT_PASSWORD_FILE");
         let key = lookup(&["defaults.private_key_file"], "ANSIBLE_PRIVATE_KEY_FILE");
         Self {
@@ -107,9 +109,9 @@ impl AnsibleConfig {
             vault_password_file: vault
                 .map(|(path, is_from_file)| resolve_path(&path, is_from_file)),
             plays: PlayDefaults {
-                becomes: is("privilege_escalation.become", "ANSIBLE_BECOME"),
+                becomes: is_enabled("privilege_escalation.become", "ANSIBLE_BECOME"),
                 become_user: text("privilege_escalation.become_user", "ANSIBLE_BECOME_USER"),
-                force_handlers: is("defaults.force_handlers", "ANSIBLE_FORCE_HANDLERS"),
+                force_handlers: is_enabled("defaults.force_handlers", "ANSIBLE_FORCE_HANDLERS"),
                 managed: settings.get("defaults.ansible_managed").cloned(),
                 ..PlayDefaults::default()
             },
@@ -118,7 +120,8 @@ impl AnsibleConfig {
                 resolve_path(&path, is_from_file).to_string_lossy().into_owned()
             }),
             // Host key checking is disabled only by an explicit false value.
-            host_key_checking: keys.map(|text| text.trim().is_empty() || is_yes(&text)),
+            host_key_checking: host_key_checking
+                .map(|text| text.trim().is_empty() || is_truthy(&text)),
         }
     }
 
@@ -141,7 +144,7 @@ impl AnsibleConfig {
 }
 
 /// Returns whether a setting is enabled, which is any value that is neither empty nor false.
-fn is_yes(text: &str) -> bool {
+fn is_truthy(text: &str) -> bool {
     !matches!(text.trim().to_ascii_lowercase().as_str(), "false" | "no" | "off" | "0" | "")
 }
 
@@ -160,10 +163,7 @@ fn settings(text: &str) -> BTreeMap<String, String> {
 /// Expands a leading `~/` in `path` to the home directory.
 fn expand_home(path: &str) -> PathBuf {
     let rest = path.strip_prefix("~/").zip(std::env::var_os("HOME"));
-    rest.map_or_else(
-        || PathBuf::from(path),
-        |(rest, expand_home)| Path::new(&expand_home).join(rest),
-    )
+    rest.map_or_else(|| PathBuf::from(path), |(rest, home)| Path::new(&home).join(rest))
 }
 
 #[cfg(test)]

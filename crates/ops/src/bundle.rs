@@ -26,8 +26,8 @@ const FILES: [(&str, &str); 4] = [
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// Fetches the bundle from a responding server, with the endpoints of all members.
-pub async fn refresh(inventory: &Inventory, reach: &InventoryConnector) -> Result<(), Failure> {
-    let mut server = server::find_active(inventory, reach).await?;
+pub async fn refresh(inventory: &Inventory, connector: &InventoryConnector) -> Result<(), Failure> {
+    let mut server = server::find_active(inventory, connector).await?;
     let mut endpoints: Vec<String> =
         server.view.members.iter().flat_map(|member| member.client_urls.clone()).collect();
     // Only the servers themselves can use 127.0.0.1. Lab hosts also have loopback addresses, but
@@ -49,21 +49,21 @@ pub async fn fetch(
         bytes_max: FILE_BYTES_MAX,
     };
     let reads = session.read(FILES.iter().map(read).collect()).await;
-    let responses = reads.map_err(|error| failed(&error.to_string()))?;
+    let responses = reads.map_err(|error| fetch_failure(&error.to_string()))?;
     let dir = cluster_state::private_directory(cluster)?;
     let mut written: Vec<&str> = Vec::new();
-    for (index, ((name, _), answer)) in FILES.iter().zip(responses).enumerate() {
+    for (index, ((name, _), response)) in FILES.iter().zip(responses).enumerate() {
         if written.contains(name) {
             continue;
         }
-        match answer {
+        match response {
             Ok(ReadResult::File(Some(content))) => {
                 write(&dir.join(name), &content)?;
                 written.push(name);
             }
             Ok(_) if FILES.iter().skip(index + 1).any(|(other, _)| other == name) => {}
-            Ok(_) => return Err(failed(&format!("the server has no {name}"))),
-            Err(error) => return Err(failed(&error.to_string())),
+            Ok(_) => return Err(fetch_failure(&format!("the server has no {name}"))),
+            Err(error) => return Err(fetch_failure(&error.to_string())),
         }
     }
     write(&dir.join("etcdctl.env"), environment(&dir, endpoints).as_bytes())
@@ -73,7 +73,7 @@ fn write(path: &Path, content: &[u8]) -> Result<(), Failure> {
     files::write_private(path, content).map_err(|error| cluster_state::io_failure(path, &error))
 }
 
-fn failed(reason: &str) -> Failure {
+fn fetch_failure(reason: &str) -> Failure {
     Failure::new(ExitCode::Error, format!("cannot fetch the client bundle: {reason}"))
 }
 

@@ -49,19 +49,19 @@ pub enum CaRotation {
 /// Lists the certificates of all servers and agents.
 pub async fn list(context: &Context) -> Result<CertificateListing, Failure> {
     let inventory = context.inventory()?;
-    let reach = context.connector(&inventory)?;
+    let connector = context.connector(&inventory)?;
     let is_node = |host: &&Host| matches!(host.role(), Some(Role::Server | Role::Agent));
-    Ok(list_on(&inventory, &reach, inventory.hosts.iter().filter(is_node)).await)
+    Ok(list_on(&inventory, &connector, inventory.hosts.iter().filter(is_node)).await)
 }
 
 /// Lists the certificates of `hosts` in parallel.
 pub async fn list_on(
     inventory: &Inventory,
-    reach: &InventoryConnector,
+    connector: &InventoryConnector,
     hosts: impl Iterator<Item = &Host>,
 ) -> CertificateListing {
     let mut listing = CertificateListing::default();
-    let reads = hosts.map(async |host| (&host.name, read(inventory, reach, host).await));
+    let reads = hosts.map(async |host| (&host.name, read(inventory, connector, host).await));
     for (name, result) in join_all(reads).await {
         match result {
             Ok(views) => {
@@ -75,17 +75,17 @@ pub async fn list_on(
 
 async fn read(
     inventory: &Inventory,
-    reach: &InventoryConnector,
+    connector: &InventoryConnector,
     host: &Host,
 ) -> Result<Vec<CertificateView>, String> {
-    let session = server::session(reach, host).await;
+    let session = server::session(connector, host).await;
     let mut session = session.map_err(|failure| failure.message)?;
     let facts = server::facts(session.as_mut()).await?;
     let role = host.role().unwrap_or(Role::Server);
     let data_dir = Layout::on_host(inventory.distribution, role, &facts).data_dir;
     let read = Read::Measure(MeasureRequest::Certificates { data_dir });
-    let answers = session.read(vec![read]).await.map_err(|error| error.to_string())?;
-    match answers.into_iter().next() {
+    let responses = session.read(vec![read]).await.map_err(|error| error.to_string())?;
+    match responses.into_iter().next() {
         Some(Ok(ReadResult::Measured(MeasureResult::Certificates(views)))) => Ok(views),
         Some(Err(error)) => Err(error.to_string()),
         _ => Err("unexpected reply to the certificate listing".to_owned()),

@@ -29,20 +29,20 @@ fn next_token_file(name: &str) -> Result<PathBuf, Failure> {
 
 /// Returns the token of an unfinished rotation, else the requested one, else a generated one. The
 /// token is stored before any host is changed, so that it survives an interrupted run.
-pub(crate) fn next_token(name: &str, given: Option<Secret>) -> Result<Secret, Failure> {
+pub(crate) fn next_token(name: &str, requested: Option<Secret>) -> Result<Secret, Failure> {
     let path = next_token_file(name)?;
     let stored = files::read_private(&path).map_err(|error| io_failure(&path, &error))?;
     let stored = stored.filter(|text| !text.trim().is_empty()).map(|text| Secret::new(text.trim()));
-    match (stored, given) {
-        (Some(stored), Some(given)) if stored != given => {
+    match (stored, requested) {
+        (Some(stored), Some(requested)) if stored != requested => {
             let message = format!("a rotation to another token is unfinished ({})", path.display());
             Err(Failure::new(ExitCode::Refused, message)
                 .hint("finish that rotation first: run the same command without --new-token-file"))
         }
         (Some(stored), _) => Ok(stored),
-        (None, given) => {
-            let new = match given {
-                Some(given) => given,
+        (None, requested) => {
+            let new = match requested {
+                Some(requested) => requested,
                 None => generate_password()
                     .map_err(|error| Failure::new(ExitCode::Error, error.to_string()))?,
             };
@@ -112,7 +112,7 @@ pub(crate) fn strip_ca_hash(name: &str) -> Result<(), Failure> {
 /// Creates the cluster's state directory with mode 0700.
 pub fn private_directory(name: &str) -> Result<PathBuf, Failure> {
     let dir = directory(name)?;
-    files::private_directory(&dir).map_err(|error| io_failure(&dir, &error))?;
+    files::create_private_directory(&dir).map_err(|error| io_failure(&dir, &error))?;
     Ok(dir)
 }
 

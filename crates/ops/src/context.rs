@@ -119,7 +119,7 @@ impl Context {
 
     /// Returns the context for a playbook that is one step of an operation which is already
     /// confirmed and under way, so that neither preflight checks nor fences may stop it.
-    pub(crate) fn step(&self, limit: Option<String>) -> Self {
+    pub(crate) fn for_internal_step(&self, limit: Option<String>) -> Self {
         self.with_options(|options| {
             options.limit = limit;
             options.tags.clear();
@@ -169,8 +169,9 @@ impl Context {
     /// Returns a connector to the hosts of `inventory` that reports no progress and leaves stopped
     /// lab hosts stopped.
     pub fn connector(&self, inventory: &Inventory) -> Result<InventoryConnector, Failure> {
-        let reach = InventoryConnector::new(inventory, &self.login()?, false, Arc::new(|_, _| {}));
-        Ok(reach.with_binaries(self.options.bin_dir.as_deref()))
+        let connector =
+            InventoryConnector::new(inventory, &self.login()?, false, Arc::new(|_, _| {}));
+        Ok(connector.with_binaries(self.options.bin_dir.as_deref()))
     }
 
     /// Reads and validates the inventory of the cluster.
@@ -179,8 +180,8 @@ impl Context {
     }
 
     /// Reads the inventory and validates it to the given level.
-    pub fn read_inventory(&self, need: ValidationLevel) -> Result<Inventory, Failure> {
-        self.read_sources(&[self.options.inventory.display().to_string()], need)
+    pub fn read_inventory(&self, level: ValidationLevel) -> Result<Inventory, Failure> {
+        self.read_sources(&[self.options.inventory.display().to_string()], level)
     }
 
     /// Reads the inventory for a playbook with `purpose`.
@@ -199,13 +200,13 @@ impl Context {
     fn read_sources(
         &self,
         sources: &[String],
-        need: ValidationLevel,
+        level: ValidationLevel,
     ) -> Result<Inventory, Failure> {
         // Only a user's playbook has `group_vars` and `host_vars` next to it.
         let playbook_dir =
-            self.options.playbook_dir.as_deref().filter(|_| need == ValidationLevel::Hosts);
+            self.options.playbook_dir.as_deref().filter(|_| level == ValidationLevel::Hosts);
         let vault = self.observer.vault()?;
-        inventory_source::read(sources, &self.options.extra_vars, vault, playbook_dir, need)
+        inventory_source::read(sources, &self.options.extra_vars, vault, playbook_dir, level)
     }
 
     /// Returns the playbooks and templates available to a playbook with `purpose`.

@@ -28,19 +28,19 @@ pub enum Discovery {
 /// Finds the inventory of `directory`: the one that `ansible.cfg` specifies, else the first with a
 /// conventional name.
 pub fn discover(directory: &Path) -> Result<Option<Discovery>, Failure> {
-    let configured = ["ANSIBLE_CONFIG", "ANSIBLE_INVENTORY"];
+    let env_vars = ["ANSIBLE_CONFIG", "ANSIBLE_INVENTORY"];
     if directory.join("ansible.cfg").is_file()
-        || configured.iter().any(|name| std::env::var_os(name).is_some())
+        || env_vars.iter().any(|name| std::env::var_os(name).is_some())
     {
-        let named = AnsibleConfig::find()?.inventory.filter(|path| path.exists());
-        if let Some(path) = named {
+        let configured_path = AnsibleConfig::find()?.inventory.filter(|path| path.exists());
+        if let Some(path) = configured_path {
             return Ok(Some(Discovery::One(path)));
         }
     }
     let candidates = inventories(directory);
     let with_stem = |name: &str| {
-        let is = |path: &&PathBuf| path.file_stem().is_some_and(|stem| stem == name);
-        candidates.iter().filter(is).cloned().collect::<Vec<_>>()
+        let has_stem = |path: &&PathBuf| path.file_stem().is_some_and(|stem| stem == name);
+        candidates.iter().filter(has_stem).cloned().collect::<Vec<_>>()
     };
     let first = NAMES.into_iter().map(with_stem).find(|paths| !paths.is_empty());
     Ok(first.map(|paths| match paths.as_slice() {
@@ -59,7 +59,7 @@ fn from_candidates(mut paths: Vec<PathBuf>, directory: &Path) -> Discovery {
 
 /// Returns the entries of `directory` that could be inventories, sorted by name.
 fn inventories(directory: &Path) -> Vec<PathBuf> {
-    let may_be = |path: &PathBuf| {
+    let is_candidate = |path: &PathBuf| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let extension = path.extension().unwrap_or_default().to_string_lossy();
         !name.starts_with('.')
@@ -68,7 +68,7 @@ fn inventories(directory: &Path) -> Vec<PathBuf> {
             && !IGNORED_EXTENSIONS.contains(&&*extension)
     };
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
-    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(may_be).collect();
+    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(is_candidate).collect();
     for path in &mut paths {
         if let Ok(short) = path.strip_prefix(".") {
             *path = short.to_owned();

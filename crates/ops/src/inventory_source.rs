@@ -37,23 +37,29 @@ pub fn read(
     extra_vars: &[String],
     vault: Vault,
     playbook_dir: Option<&Path>,
-    need: ValidationLevel,
+    level: ValidationLevel,
 ) -> Result<Inventory, Failure> {
     let machine = ControlMachine::new(vault, playbook_dir.unwrap_or(Path::new(".")));
-    let outside: Option<Arc<dyn LookupContext>> = Some(Arc::new(machine));
-    let extra =
-        Inventory::extra_vars_with(extra_vars, outside.clone()).map_err(|all| failure(&all))?;
+    let lookup_context: Option<Arc<dyn LookupContext>> = Some(Arc::new(machine));
+    let extra = Inventory::extra_vars_with(extra_vars, lookup_context.clone())
+        .map_err(|diagnostics| failure(&diagnostics))?;
     let playbook_dir = playbook_dir.map(Path::to_owned);
-    let texts = generated_inventories(sources, need)?;
-    let request =
-        InventoryRequest { sources: sources.to_vec(), texts, extra, playbook_dir, need, outside };
-    Inventory::read(request).map_err(|all| failure(&all))
+    let texts = generated_inventories(sources, level)?;
+    let request = InventoryRequest {
+        sources: sources.to_vec(),
+        texts,
+        extra,
+        playbook_dir,
+        need: level,
+        outside: lookup_context,
+    };
+    Inventory::read(request).map_err(|diagnostics| failure(&diagnostics))
 }
 
 /// Combines all diagnostics into one failure, with one line for each.
-pub fn failure(findings: &[SourceDiagnostic]) -> Failure {
-    let text = report(findings);
-    let message = match findings {
+pub fn failure(diagnostics: &[SourceDiagnostic]) -> Failure {
+    let text = report(diagnostics);
+    let message = match diagnostics {
         [_] => text,
         _ => format!("{} findings\n{text}", text.lines().count()),
     };
@@ -81,21 +87,22 @@ pub fn address_and_port(endpoint: &str) -> Option<(&str, Option<u16>)> {
 /// Returns the inventory text of each source that is not a plain inventory file, keyed by source.
 fn generated_inventories(
     sources: &[String],
-    need: ValidationLevel,
+    level: ValidationLevel,
 ) -> Result<BTreeMap<String, String>, Failure> {
-    let mut generated_inventories = BTreeMap::new();
+    let mut texts = BTreeMap::new();
     for source in sources {
         let text = if source == STDIN {
             Some(from_program(stdin()?)?)
-        } else if is_host_list(source) && (need == ValidationLevel::Cluster || source.contains('@'))
+        } else if is_host_list(source)
+            && (level == ValidationLevel::Cluster || source.contains('@'))
         {
-            Some(hosts(source, need)?)
+            Some(hosts(source, level)?)
         } else {
-            outputs_in(Path::new(source))?
+            read_terraform_outputs(Path::new(source))?
         };
-        generated_inventories.extend(text.map(|text| (source.clone(), text)));
+        texts.extend(text.map(|text| (source.clone(), text)));
     }
-    Ok(generated_inventories)
+    Ok(texts)
 }
 
 /// Returns whether `source` is a host list, such as `web1,web2` or `ops@web1`.
@@ -104,7 +111,7 @@ fn is_host_list(source: &str) -> bool {
 }
 
 /// Converts a host list to an inventory. If a cluster is required, the hosts are its servers.
-fn hosts(source: &str, need: ValidationLevel) -> Result<String, Failure> {
+fn hosts(source: &str, level: ValidationLevel) -> Result<String, Failure> {
     let mut hosts = Map::new();
     for endpoint in source.split(',').map(str::trim).filter(|endpoint| !endpoint.is_empty()) {
         let (user, endpoint) = match endpoint.rsplit_once('@') {
@@ -134,7 +141,7 @@ fn hosts(source: &str, need: ValidationLevel) -> Result<String, Failure> {
     if hosts.is_empty() {
         return Err(bad_input(format!("-i {source}: the host list is empty")));
     }
-    let group = if need == ValidationLevel::Cluster { "servers" } else { "ungrouped" };
+    let group = if level == ValidationLevel::Cluster { "servers" } else { "ungrouped" };
     Ok(json!({ (group): { "hosts": hosts } }).to_string())
 }
 
@@ -151,14 +158,14 @@ fn stdin() -> Result<&'static str, Failure> {
     match TEXT.get_or_init(read) {
         Ok(text) if text.trim().is_empty() => Err(bad_input("-i -: standard input is empty")),
         Ok(text) => Ok(text),
-        Err(why) => Err(bad_input(format!("-i -: {why}"))),
+        Err(reason) => Err(bad_input(format!("-i -: {reason}"))),
     }
 }
 
 /// Converts program output to inventory text. Accepts the `--list` output of an inventory script,
 /// Terraform outputs, or an inventory.
 fn from_program(text: &str) -> Result<String, Failure> {
-    match object(text) {
+    match parse_json_object(text) {
         Some(outputs) if are_outputs(&outputs) => convert_terraform_outputs(&outputs),
         Some(list) if list.contains_key("_meta") => Ok(convert_script_list(list)),
         _ => Ok(text.to_owned()),
@@ -166,16 +173,19 @@ fn from_program(text: &str) -> Result<String, Failure> {
 }
 
 /// Returns the inventory in a file of Terraform outputs, or `None` for any other file.
-fn outputs_in(path: &Path) -> Result<Option<String>, Failure> {
+fn read_terraform_outputs(path: &Path) -> Result<Option<String>, Failure> {
     if path.extension().is_none_or(|extension| extension != "json") || !path.is_file() {
         return Ok(None);
     }
     // The inventory parser reports any problem with the file.
     let Ok(text) = std::fs::read_to_string(path) else { return Ok(None) };
-    object(&text).filter(are_outputs).map(|outputs| convert_terraform_outputs(&outputs)).transpose()
+    parse_json_object(&text)
+        .filter(are_outputs)
+        .map(|outputs| convert_terraform_outputs(&outputs))
+        .transpose()
 }
 
-fn object(text: &str) -> Option<Map<String, Json>> {
+fn parse_json_object(text: &str) -> Option<Map<String, Json>> {
     match text.trim_start().starts_with('{').then(|| serde_json::from_str(text)) {
         Some(Ok(Json::Object(map))) => Some(map),
         _ => None,
@@ -196,7 +206,7 @@ fn convert_script_list(mut list: Map<String, Json>) -> String {
     let vars = |host: &str| {
         meta.get("hostvars").and_then(|vars| vars.get(host)).cloned().unwrap_or_default()
     };
-    let named = |names: &Json, value: &dyn Fn(&str) -> Json| match names {
+    let names_to_map = |names: &Json, value: &dyn Fn(&str) -> Json| match names {
         Json::Array(names) => {
             let names = names.iter().filter_map(Json::as_str);
             names.map(|name| (name.to_owned(), value(name))).collect()
@@ -209,10 +219,10 @@ fn convert_script_list(mut list: Map<String, Json>) -> String {
         }
         let Some(parts) = group.as_object_mut() else { continue };
         if let Some(hosts) = parts.get_mut("hosts") {
-            *hosts = named(hosts, &vars);
+            *hosts = names_to_map(hosts, &vars);
         }
         if let Some(children) = parts.get_mut("children") {
-            *children = named(children, &|_| Json::Null);
+            *children = names_to_map(children, &|_| Json::Null);
         }
     }
     Json::Object(list).to_string()
@@ -262,9 +272,9 @@ fn hosts_of(output: &str, value: &Json) -> Option<Map<String, Json>> {
     let singular = singular.strip_suffix('s').unwrap_or(singular).replace('_', "-");
     let hosts: Map<String, Json> = match value {
         Json::Array(items) => {
-            let host = |(at, item): (usize, &Json)| {
+            let host = |(index, item): (usize, &Json)| {
                 let name = item.get("name").or_else(|| item.get("hostname")).and_then(Json::as_str);
-                let name = name.map_or_else(|| format!("{singular}{}", at + 1), str::to_owned);
+                let name = name.map_or_else(|| format!("{singular}{}", index + 1), str::to_owned);
                 Some((name, host_vars(item)?))
             };
             items.iter().enumerate().map(host).collect::<Option<_>>()?
@@ -287,7 +297,7 @@ fn host_vars(item: &Json) -> Option<Json> {
             let mut vars: Map<String, Json> = attributes
                 .iter()
                 .filter(|(key, _)| key.starts_with("ansible_"))
-                .map(owned)
+                .map(clone_entry)
                 .collect();
             vars.insert("ansible_host".to_owned(), address.into());
             Some(Json::Object(vars))
@@ -296,7 +306,7 @@ fn host_vars(item: &Json) -> Option<Json> {
     }
 }
 
-fn owned((key, value): (&String, &Json)) -> (String, Json) {
+fn clone_entry((key, value): (&String, &Json)) -> (String, Json) {
     (key.clone(), value.clone())
 }
 
@@ -309,8 +319,8 @@ fn is_address(text: &str) -> bool {
     text.parse::<std::net::IpAddr>().is_ok() || is_name(text)
 }
 
-fn bad_input(why: impl Into<String>) -> Failure {
-    Failure::new(ExitCode::BadInput, why)
+fn bad_input(reason: impl Into<String>) -> Failure {
+    Failure::new(ExitCode::BadInput, reason)
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ pub(crate) fn new_run_id() -> (String, String) {
     let stamp = now_unix_s().to_string();
     let id = match STARTED.fetch_add(1, Ordering::Relaxed) {
         0 => format!("{stamp}-{}", std::process::id()),
-        before => format!("{stamp}-{}-{}", std::process::id(), before + 1),
+        earlier_runs => format!("{stamp}-{}-{}", std::process::id(), earlier_runs + 1),
     };
     (id, stamp)
 }
@@ -33,7 +33,7 @@ pub(crate) fn new_run_id() -> (String, String) {
 /// Creates the journal of the run `id` of the given command.
 pub(crate) fn start(
     id: &str,
-    what: String,
+    command: String,
     inventory_file: &Path,
     inventory: &Inventory,
 ) -> Result<Journal, Failure> {
@@ -41,30 +41,31 @@ pub(crate) fn start(
     let path = Some(inventory_file).filter(|path| path.exists());
     let path = path.and_then(|path| std::path::absolute(path).ok());
     let path = path.unwrap_or_else(|| inventory_file.to_owned());
-    let beginning = JournalHeader {
+    let header = JournalHeader {
         id: id.to_owned(),
-        what,
+        what: command,
         inventory: path.display().to_string(),
         cluster: inventory.cluster_name.clone(),
         by: owner(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
     let directory = directory()?;
-    Journal::begin(&directory, &beginning).map_err(|error| io_failure(&directory, &error))
+    Journal::begin(&directory, &header).map_err(|error| io_failure(&directory, &error))
 }
 
 /// Returns the last `limit` runs, newest first, optionally only those on `cluster`.
 pub fn list(cluster: Option<&str>, limit: usize) -> Result<Vec<RunRecord>, Failure> {
     let directory = directory()?;
     let records = history::list(&directory).map_err(|error| io_failure(&directory, &error))?;
-    let wanted = |run: &RunRecord| cluster.is_none_or(|cluster| run.beginning.cluster == cluster);
-    Ok(records.into_iter().filter(wanted).take(limit).collect())
+    let matches_cluster =
+        |run: &RunRecord| cluster.is_none_or(|cluster| run.beginning.cluster == cluster);
+    Ok(records.into_iter().filter(matches_cluster).take(limit).collect())
 }
 
 /// Reads the journal of `run`: an ID, a unique prefix of one, or `last`.
 pub fn read(run: &str) -> Result<Option<RunHistory>, Failure> {
     let directory = directory()?;
-    history::story(&directory, run).map_err(|error| io_failure(&directory, &error))
+    history::load_run(&directory, run).map_err(|error| io_failure(&directory, &error))
 }
 
 fn directory() -> Result<PathBuf, Failure> {

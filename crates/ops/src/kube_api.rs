@@ -41,7 +41,7 @@ pub(crate) fn client(kubeconfig: &Json) -> Result<reqwest::Client, String> {
 
 impl Api {
     /// Returns a client of the API at `url` (`https://host:port`).
-    pub(crate) fn at(http: &reqwest::Client, url: &str) -> Self {
+    pub(crate) fn new(http: &reqwest::Client, url: &str) -> Self {
         Self { http: http.clone(), url: url.to_owned() }
     }
 
@@ -56,9 +56,9 @@ impl Api {
         method: Method,
         path: &str,
         object: Option<&Json>,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<(u16, Json), String> {
-        let mut request = self.http.request(method, format!("{}{path}", self.url)).timeout(limit);
+        let mut request = self.http.request(method, format!("{}{path}", self.url)).timeout(timeout);
         if let Some(object) = object {
             let text = object.to_string();
             request = request.header(header::CONTENT_TYPE, "application/json").body(text);

@@ -11,7 +11,7 @@ use k3sup_rs_core::limits::SUPERVISOR_PORT;
 use k3sup_rs_core::pki::files;
 use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::settings;
-use k3sup_rs_k3s::kubeconfig::{adapted, merged};
+use k3sup_rs_k3s::kubeconfig::{adapt_for_remote_use, merge};
 use k3sup_rs_runner::reach::InventoryConnector;
 use serde_json::Value as Json;
 
@@ -53,35 +53,36 @@ impl Kubeconfig {
 pub async fn get(context: &Context, request: &KubeconfigRequest) -> Result<Kubeconfig, Failure> {
     let inventory = context.inventory()?;
     if !distribution::describe(inventory.distribution).has_kubernetes {
-        let why = "only a cluster with `distribution: k3s` has a kubeconfig";
-        return Err(Failure::new(ExitCode::BadInput, why).hint(
+        let reason = "only a cluster with `distribution: k3s` has a kubeconfig";
+        return Err(Failure::new(ExitCode::BadInput, reason).hint(
             "the built-in node has no Kubernetes API; connect to its store with the \
                  etcdctl.env whose path `up` prints",
         ));
     }
-    let reach = context.connector(&inventory)?;
+    let connector = context.connector(&inventory)?;
     let context_name = request.context_name.as_ref().unwrap_or(&inventory.cluster_name).clone();
-    let document = fetch(&inventory, &reach, &context_name, request.server.as_deref()).await?;
-    Ok(Kubeconfig { context_name, document, inventory_file: named_file(&inventory) })
+    let document = fetch(&inventory, &connector, &context_name, request.server.as_deref()).await?;
+    Ok(Kubeconfig { context_name, document, inventory_file: inventory_kubeconfig_path(&inventory) })
 }
 
 /// Fetches the kubeconfig from the first server that has one, and adapts it for use on the control
 /// node.
 pub async fn fetch(
     inventory: &Inventory,
-    reach: &InventoryConnector,
+    connector: &InventoryConnector,
     name: &str,
     server: Option<&str>,
 ) -> Result<Json, Failure> {
     let mut reasons = Vec::new();
     let engine = Engine::new();
-    let has_api = |host: &&Host| k3sup_rs_k3s::duties(&engine, &host.vars).api;
+    let has_api = |host: &&Host| k3sup_rs_k3s::server_components(&engine, &host.vars).api;
     for host in inventory.servers().filter(has_api) {
-        match read(reach, host).await {
+        match read(connector, host).await {
             Ok(server_config) => {
-                let url = server.map_or_else(|| entry(inventory, host), str::to_owned);
-                let failed = |why| Failure::new(ExitCode::Error, format!("{}: {why}", host.name));
-                return adapted(&server_config, name, &url).map_err(failed);
+                let url = server.map_or_else(|| api_url(inventory, host), str::to_owned);
+                let to_failure =
+                    |why| Failure::new(ExitCode::Error, format!("{}: {why}", host.name));
+                return adapt_for_remote_use(&server_config, name, &url).map_err(to_failure);
             }
             Err(reason) => reasons.push(format!("{}: {reason}", host.name)),
         }
@@ -90,8 +91,8 @@ pub async fn fetch(
     Err(Failure::new(ExitCode::Unreachable, message).hint("bring the cluster up: `k3sup-rs up`"))
 }
 
-async fn read(reach: &InventoryConnector, host: &Host) -> Result<Json, String> {
-    let mut session = server::session(reach, host).await.map_err(|failure| failure.message)?;
+async fn read(connector: &InventoryConnector, host: &Host) -> Result<Json, String> {
+    let mut session = server::session(connector, host).await.map_err(|failure| failure.message)?;
     let facts = server::facts(session.as_mut()).await?;
     let layout = Layout::on_host(Distribution::K3s, Role::Server, &facts);
     let path = layout.k3s_node(Role::Server, &host.name).kubeconfig;
@@ -109,28 +110,30 @@ async fn read(reach: &InventoryConnector, host: &Host) -> Result<Json, String> {
 fn parse_kubeconfig(name: &str, text: &str) -> Result<Json, String> {
     match yaml::parse(name, text) {
         Ok(document) => Ok(document.root().to_json()),
-        Err(findings) => Err(yaml::report(&findings)),
+        Err(diagnostics) => Err(yaml::report(&diagnostics)),
     }
 }
 
 /// Returns the API URL for clients: the inventory's endpoint, else the only load balancer, else the
 /// server.
-fn entry(inventory: &Inventory, host: &Host) -> String {
+fn api_url(inventory: &Inventory, host: &Host) -> String {
     let engine = Engine::new();
     let eval = |expression: &str| settings::eval_host_var(&engine, &host.vars, expression);
     let balancers: Vec<&Host> = inventory.load_balancers().collect();
-    let balanced = eval("loadbalancer_address")
+    let balancer_address = eval("loadbalancer_address")
         .or_else(|| settings::configured_vip(&engine, &host.vars))
         .or_else(|| match balancers.as_slice() {
             [only] => Some(connection_address(only)),
             _ => None,
         });
-    let own_port = || settings::server_port(&engine, &host.vars);
+    let server_port = || settings::server_port(&engine, &host.vars);
     let api_port = || eval("api_port").and_then(|port| port.parse().ok());
-    let (name, port) = match (eval("api_endpoint"), balanced) {
-        (Some(endpoint), _) => (endpoint, api_port().unwrap_or_else(own_port)),
-        (None, Some(balanced)) => (balanced, SUPERVISOR_PORT),
-        (None, None) => (eval("node_ip").unwrap_or_else(|| connection_address(host)), own_port()),
+    let (name, port) = match (eval("api_endpoint"), balancer_address) {
+        (Some(endpoint), _) => (endpoint, api_port().unwrap_or_else(server_port)),
+        (None, Some(balancer_address)) => (balancer_address, SUPERVISOR_PORT),
+        (None, None) => {
+            (eval("node_ip").unwrap_or_else(|| connection_address(host)), server_port())
+        }
     };
     settings::server_url(&name, port)
 }
@@ -146,7 +149,7 @@ fn connection_address(host: &Host) -> String {
 }
 
 /// Returns the file in the inventory variable `kubeconfig`, as in k3s-ansible.
-fn named_file(inventory: &Inventory) -> Option<PathBuf> {
+fn inventory_kubeconfig_path(inventory: &Inventory) -> Option<PathBuf> {
     let server = inventory.servers().next()?;
     let file = settings::eval_host_var(&Engine::new(), &server.vars, "kubeconfig")?;
     Some(match (file.strip_prefix("~/"), etcetera::home_dir()) {
@@ -169,47 +172,51 @@ fn default_file() -> Result<PathBuf, Failure> {
 /// Merges `config` into the file at `path`, and saves a backup of the previous contents next to it.
 pub fn merge_into(path: &Path, config: &Json, switch: bool) -> Result<(), Failure> {
     let display_path = path.display();
-    let failed =
+    let to_failure =
         |error: std::io::Error| Failure::new(ExitCode::Error, format!("{display_path}: {error}"));
-    let bad = |why: String| Failure::new(ExitCode::BadInput, format!("{display_path}: {why}"));
+    let bad_input =
+        |reason: String| Failure::new(ExitCode::BadInput, format!("{display_path}: {reason}"));
     let old = match std::fs::read_to_string(path) {
         Ok(text) => Some(text),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-        Err(error) => return Err(failed(error)),
+        Err(error) => return Err(to_failure(error)),
     };
     let existing = match &old {
         Some(text) if !text.trim().is_empty() => {
-            parse_kubeconfig(&display_path.to_string(), text).map_err(bad)?
+            parse_kubeconfig(&display_path.to_string(), text).map_err(bad_input)?
         }
         _ => Json::Null,
     };
-    let new = merged(&existing, config, switch).map_err(bad)?;
+    let new = merge(&existing, config, switch).map_err(bad_input)?;
     if new == existing {
         return Ok(());
     }
     if let Some(parent) = path.parent().filter(|parent| !parent.exists()) {
-        files::private_directory(parent).map_err(failed)?;
+        files::create_private_directory(parent).map_err(to_failure)?;
     }
     if let Some(old) = old {
         let backup = format!("{display_path}.{}~", journal::now_unix_s());
-        files::write_private(Path::new(&backup), old.as_bytes()).map_err(failed)?;
+        files::write_private(Path::new(&backup), old.as_bytes()).map_err(to_failure)?;
     }
-    files::write_private(path, text_of(&new)?.as_bytes()).map_err(failed)
+    files::write_private(path, to_yaml(&new)?.as_bytes()).map_err(to_failure)
 }
 
 /// Serializes a kubeconfig as YAML.
-pub fn text_of(config: &Json) -> Result<String, Failure> {
-    yaml::to_text(config).map_err(|why| Failure::new(ExitCode::Error, why))
+pub fn to_yaml(config: &Json) -> Result<String, Failure> {
+    yaml::to_text(config).map_err(|reason| Failure::new(ExitCode::Error, reason))
 }
 
 /// Stores the kubeconfig in the cluster's state directory, and returns its path.
-pub async fn keep(inventory: &Inventory, reach: &InventoryConnector) -> Result<PathBuf, Failure> {
+pub async fn save_to_state_dir(
+    inventory: &Inventory,
+    connector: &InventoryConnector,
+) -> Result<PathBuf, Failure> {
     let path = cluster_state::private_directory(&inventory.cluster_name)?.join("kubeconfig");
-    let config = fetch(inventory, reach, &inventory.cluster_name, None).await?;
-    files::write_private(&path, text_of(&config)?.as_bytes())
+    let config = fetch(inventory, connector, &inventory.cluster_name, None).await?;
+    files::write_private(&path, to_yaml(&config)?.as_bytes())
         .map_err(|error| cluster_state::io_failure(&path, &error))?;
-    if let Some(named) = named_file(inventory) {
-        merge_into(&named, &config, false)?;
+    if let Some(inventory_file) = inventory_kubeconfig_path(inventory) {
+        merge_into(&inventory_file, &config, false)?;
     }
     Ok(path)
 }
@@ -241,7 +248,7 @@ mod tests {
                 "servers:\n  hosts: {{s1: {{ansible_host: 10.0.0.1}}}}\n  vars: {vars}\n{more}\n"
             );
             let inventory = inventory_of(&text);
-            assert_eq!(entry(&inventory, inventory.host("s1").unwrap()), expected, "{text}");
+            assert_eq!(api_url(&inventory, inventory.host("s1").unwrap()), expected, "{text}");
         }
     }
 
@@ -259,8 +266,8 @@ mod tests {
         merge_into(&path, &config("b"), true).unwrap();
         let names: Vec<_> = std::fs::read_dir(path.parent().unwrap()).unwrap().flatten().collect();
         assert_eq!(names.len(), 2, "one backup: {names:?}");
-        for entry in &names {
-            assert_eq!(entry.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        for api_url in &names {
+            assert_eq!(api_url.metadata().unwrap().permissions().mode() & 0o777, 0o600);
         }
         let text = std::fs::read_to_string(&path).unwrap();
         assert!(text.contains("name: a") && text.contains("current-context: b"), "{text}");

@@ -27,8 +27,8 @@ impl LocalNode {
     /// Returns whether a command refers to this node instead of `inventory`: the node is named
     /// explicitly, or it exists and the inventory does not.
     pub fn is_selected(&self, inventory: &Path) -> bool {
-        let named = self.data_dir.is_some() || self.server.is_some();
-        named || (!inventory.exists() && Path::new(DATA_DIR).is_dir())
+        let is_explicit = self.data_dir.is_some() || self.server.is_some();
+        is_explicit || (!inventory.exists() && Path::new(DATA_DIR).is_dir())
     }
 
     fn data_dir(&self) -> &Path {
@@ -38,8 +38,8 @@ impl LocalNode {
     fn supervisor(&self) -> String {
         let is_agent = is_registered(self.data_dir());
         let port = if is_agent { AGENT_HEALTH_PORT } else { SUPERVISOR_PORT };
-        let given = self.server.as_deref().map(|server| server.trim_start_matches("https://"));
-        given.map_or_else(|| format!("127.0.0.1:{port}"), str::to_owned)
+        let configured = self.server.as_deref().map(|server| server.trim_start_matches("https://"));
+        configured.map_or_else(|| format!("127.0.0.1:{port}"), str::to_owned)
     }
 
     /// Returns the node's certificates.
@@ -50,23 +50,23 @@ impl LocalNode {
     /// Makes the node renew its certificates.
     pub async fn rotate_certificates(&self) -> Result<(), Failure> {
         let result = client::rotate_certificates(self.data_dir(), &self.supervisor()).await;
-        result.map(drop).map_err(|error| refused(&error))
+        result.map(drop).map_err(|error| to_failure(&error))
     }
 
     /// Takes one stage of a CA rotation. Returns the CA that the node signs with afterwards.
     pub async fn rotate_ca(&self, stage: CaRolloverStage) -> Result<String, Failure> {
         let result = client::roll_ca(self.data_dir(), &self.supervisor(), stage).await;
-        result.map(|state| state.signing).map_err(|error| refused(&error))
+        result.map(|state| state.signing).map_err(|error| to_failure(&error))
     }
 
     /// Replaces the cluster's token through this node.
     pub async fn rotate_token(&self, token: &Secret) -> Result<(), Failure> {
         let result = client::rotate_token(self.data_dir(), &self.supervisor(), token).await;
-        result.map(drop).map_err(|error| refused(&error))
+        result.map(drop).map_err(|error| to_failure(&error))
     }
 }
 
-fn refused(error: &ClientError) -> Failure {
+fn to_failure(error: &ClientError) -> Failure {
     let failure = Failure::new(ExitCode::Error, chain(error));
     match error {
         ClientError::Refused { status: 409, .. } => Failure { code: ExitCode::Refused, ..failure },

@@ -23,8 +23,8 @@ pub struct OsUpgradeRequest {
 pub async fn restart(context: &Context) -> Result<(), Failure> {
     if !context.options.check {
         let inventory = context.inventory()?;
-        let which = context.options.limit.as_deref().map_or("all nodes", |limit| limit);
-        let question = format!("Restart {which} of cluster {}?", inventory.cluster_name);
+        let targets = context.options.limit.as_deref().map_or("all nodes", |limit| limit);
+        let question = format!("Restart {targets} of cluster {}?", inventory.cluster_name);
         context.confirm(&question)?;
     }
     PlaybookRun::new("restart.yml", Purpose::Tend).run_to_success(context).await.map(drop)
@@ -34,10 +34,11 @@ pub async fn restart(context: &Context) -> Result<(), Failure> {
 pub async fn reboot(context: &Context, request: RebootRequest) -> Result<(), Failure> {
     let mut inventory = context.inventory()?;
     if !context.options.check {
-        let which = context.options.limit.as_deref().unwrap_or("hosts");
-        let need = if request.all { "" } else { " that need it" };
+        let targets = context.options.limit.as_deref().unwrap_or("hosts");
+        let qualifier = if request.all { "" } else { " that need it" };
         let name = &inventory.cluster_name;
-        let question = format!("Reboot the {which} of cluster {name}{need}, one after another?");
+        let question =
+            format!("Reboot the {targets} of cluster {name}{qualifier}, one after another?");
         context.confirm(&question)?;
     }
     inventory.set_extra("reboot_all", request.all);
@@ -52,10 +53,10 @@ pub async fn reboot(context: &Context, request: RebootRequest) -> Result<(), Fai
 pub async fn upgrade_os(context: &Context, request: OsUpgradeRequest) -> Result<(), Failure> {
     let mut inventory = context.inventory()?;
     if !context.options.check {
-        let which = context.options.limit.as_deref().unwrap_or("hosts");
+        let targets = context.options.limit.as_deref().unwrap_or("hosts");
         let reboot = if request.no_reboot { "" } else { ", with reboots where they are needed" };
         let name = &inventory.cluster_name;
-        let question = format!("Upgrade all packages of the {which} of cluster {name}{reboot}?");
+        let question = format!("Upgrade all packages of the {targets} of cluster {name}{reboot}?");
         context.confirm(&question)?;
     }
     inventory.set_extra("reboot_never", request.no_reboot);

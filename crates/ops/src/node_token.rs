@@ -25,13 +25,16 @@ pub async fn read(
     // K3s provides the token under both names.
     let files = ["node-token", "token"].map(|name| format!("{server}/{name}"));
     let reads = files.map(|path| Read::File { path, bytes_max: FILE_BYTES_MAX });
-    let failed = |why: String| Failure::new(ExitCode::HostFailed, why);
-    let answers = session.read(reads.to_vec()).await.map_err(|error| failed(error.to_string()))?;
-    for answer in answers {
-        if let ReadResult::File(Some(token)) = answer.map_err(|error| failed(error.to_string()))? {
+    let host_failure = |reason: String| Failure::new(ExitCode::HostFailed, reason);
+    let responses =
+        session.read(reads.to_vec()).await.map_err(|error| host_failure(error.to_string()))?;
+    for response in responses {
+        if let ReadResult::File(Some(token)) =
+            response.map_err(|error| host_failure(error.to_string()))?
+        {
             return Ok(Secret::new(String::from_utf8_lossy(&token).trim()));
         }
     }
-    Err(failed(format!("no token found in {server}"))
+    Err(host_failure(format!("no token found in {server}"))
         .hint("install a server with `k3sup-rs install`"))
 }

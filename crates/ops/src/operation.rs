@@ -22,42 +22,47 @@ impl ActiveOperation {
     /// Starts the journal of a command, such as `snapshot save`.
     pub(crate) fn start(
         context: &Context,
-        what: &str,
+        command: &str,
         inventory: &Inventory,
     ) -> Result<Self, Failure> {
         let (id, _) = journal::new_run_id();
         let mut journal =
-            journal::start(&id, what.to_owned(), &context.options.inventory, inventory)?;
-        journal.event(&Event::Run { id: id.clone(), playbook: what.to_owned(), check: false });
-        Ok(Self { id, purpose: what.to_owned(), break_lock: context.options.break_lock, journal })
+            journal::start(&id, command.to_owned(), &context.options.inventory, inventory)?;
+        journal.event(&Event::Run { id: id.clone(), playbook: command.to_owned(), check: false });
+        Ok(Self {
+            id,
+            purpose: command.to_owned(),
+            break_lock: context.options.break_lock,
+            journal,
+        })
     }
 
     /// Records the result of a step on `host` in the journal.
     pub(crate) fn record_step(
         &mut self,
         host: &str,
-        what: &str,
+        step: &str,
         outcome: Result<Option<String>, String>,
     ) {
         let (status, message) = match outcome {
             Ok(message) => (Status::Changed, message),
             Err(message) => (Status::Failed, Some(message)),
         };
-        self.journal.event(&Event::Task { name: what.to_owned(), handler: false });
-        let (host, task) = (host.to_owned(), what.to_owned());
+        self.journal.event(&Event::Task { name: step.to_owned(), handler: false });
+        let (host, task) = (host.to_owned(), step.to_owned());
         let result = TaskResult { host, task, status, message, ..TaskResult::default() };
         self.journal.event(&Event::Result(Box::new(result)));
     }
 
     /// Records the outcome in the journal, and returns it unchanged.
     pub(crate) fn end<T>(&mut self, outcome: Result<T, Failure>) -> Result<T, Failure> {
-        let ending = match &outcome {
+        let footer = match &outcome {
             Ok(_) => JournalFooter::default(),
             Err(failure) => {
                 JournalFooter { exit: failure.code as u8, message: Some(failure.message.clone()) }
             }
         };
-        self.journal.end(&ending);
+        self.journal.end(&footer);
         outcome
     }
 
@@ -79,7 +84,7 @@ impl ActiveOperation {
             Some(Ok(ReadResult::File(Some(bytes)))) => Some(bytes.as_ref()),
             _ => None,
         };
-        let take = OperationLock::take(root, &self.id, &self.purpose, held, self.break_lock);
+        let acquire = OperationLock::take(root, &self.id, &self.purpose, held, self.break_lock);
         let refused = |error: HostError| match error.kind {
             HostErrorKind::Locked => {
                 Failure::new(ExitCode::Locked, format!("{name}: {}", error.message)).hint(
@@ -89,12 +94,12 @@ impl ActiveOperation {
             }
             _ => Failure::new(ExitCode::HostFailed, format!("{name}: {error}")),
         };
-        let answers = session.change(vec![take]).await.map_err(unreachable_error)?;
-        answers.into_iter().try_for_each(|answer| answer.map(drop).map_err(refused))
+        let responses = session.change(vec![acquire]).await.map_err(unreachable_error)?;
+        responses.into_iter().try_for_each(|response| response.map(drop).map_err(refused))
     }
 
     /// Releases the lock. On an unreachable host, the lock expires instead.
     pub(crate) async fn unlock(&self, session: &mut dyn Session, root: &str) {
-        let _ = session.change(vec![OperationLock::give_back(root, &self.id)]).await;
+        let _ = session.change(vec![OperationLock::release(root, &self.id)]).await;
     }
 }

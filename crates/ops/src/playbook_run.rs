@@ -140,7 +140,7 @@ impl<'a> PlaybookRun<'a> {
         for warning in &inventory.warnings {
             sink.event(&Event::Warning { message: warning.to_string() });
         }
-        let reach = InventoryConnector::new(
+        let connector = InventoryConnector::new(
             &inventory,
             &context.login()?,
             true,
@@ -160,7 +160,7 @@ impl<'a> PlaybookRun<'a> {
             library,
             fleet: fleet(&inventory, token),
             options: runner_options(&start),
-            connector: &reach,
+            connector: &connector,
             journal,
             id,
             stamp,
@@ -168,7 +168,7 @@ impl<'a> PlaybookRun<'a> {
         };
         let summary = execute(job, &mut sink).await;
         watcher.abort();
-        Ok(PlaybookOutcome { summary: summary?, inventory, reach })
+        Ok(PlaybookOutcome { summary: summary?, inventory, reach: connector })
     }
 }
 

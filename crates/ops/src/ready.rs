@@ -39,14 +39,15 @@ pub async fn wait(observer: &dyn Observer, request: &ReadyRequest) -> Result<(),
     };
     let text =
         std::fs::read_to_string(&path).map_err(|error| cluster_state::io_failure(&path, &error))?;
-    let bad = |why: String| Failure::new(ExitCode::BadInput, format!("{}: {why}", path.display()));
+    let bad_input =
+        |reason: String| Failure::new(ExitCode::BadInput, format!("{}: {reason}", path.display()));
     let config = yaml::parse(&path.display().to_string(), &text)
-        .map_err(|findings| bad(yaml::report(&findings)))?;
+        .map_err(|diagnostics| bad_input(yaml::report(&diagnostics)))?;
     let (url, config) =
-        extract_context(&config.root().to_json(), &request.context, &path).map_err(bad)?;
-    let api = Api::at(&client(&config).map_err(bad)?, &url);
+        extract_context(&config.root().to_json(), &request.context, &path).map_err(bad_input)?;
+    let api = Api::new(&client(&config).map_err(bad_input)?, &url);
     for attempt in 1..=request.attempts.max(1) {
-        let Some(missing) = missing(&api).await else { break };
+        let Some(missing) = unmet_condition(&api).await else { break };
         if attempt >= request.attempts {
             let message = format!("not ready after {attempt} attempts: {missing}");
             return Err(Failure::new(ExitCode::Error, message).hint(
@@ -60,11 +61,11 @@ pub async fn wait(observer: &dyn Observer, request: &ReadyRequest) -> Result<(),
 }
 
 /// Returns the unmet readiness condition, or `None` if the cluster is ready.
-async fn missing(api: &Api) -> Option<String> {
+async fn unmet_condition(api: &Api) -> Option<String> {
     let nodes = match api.get("/api/v1/nodes").await {
         Ok((200, nodes)) => nodes,
         Ok((status, _)) => return Some(format!("the API server responded with status {status}")),
-        Err(why) => return Some(why),
+        Err(reason) => return Some(reason),
     };
     let nodes = nodes.get("items").and_then(Json::as_array).cloned().unwrap_or_default();
     let waiting: Vec<&str> = nodes
@@ -97,10 +98,10 @@ fn is_ready(node: &Json) -> bool {
 fn extract_context(config: &Json, name: &str, path: &Path) -> Result<(String, Json), String> {
     let entry = |list: &str, name: &str, part: &str| -> Result<Map<String, Json>, String> {
         let entries = config.get(list).and_then(Json::as_array);
-        let found =
+        let item =
             entries.into_iter().flatten().find(|entry| entry.get("name") == Some(&name.into()));
-        let found = found.and_then(|entry| entry.get(part)).and_then(Json::as_object);
-        found.cloned().ok_or_else(|| format!("`{list}` has no `{name}`"))
+        let item = item.and_then(|entry| entry.get(part)).and_then(Json::as_object);
+        item.cloned().ok_or_else(|| format!("`{list}` has no `{name}`"))
     };
     let text = |map: &Map<String, Json>, key: &str| {
         map.get(key).and_then(Json::as_str).unwrap_or_default().to_owned()
@@ -109,7 +110,7 @@ fn extract_context(config: &Json, name: &str, path: &Path) -> Result<(String, Js
     let mut cluster = entry("clusters", &text(&context, "cluster"), "cluster")?;
     let mut user = entry("users", &text(&context, "user"), "user")?;
     let base_dir = path.parent().unwrap_or(Path::new("."));
-    let read = |map: &mut Map<String, Json>, key: &str| -> Result<(), String> {
+    let inline_file = |map: &mut Map<String, Json>, key: &str| -> Result<(), String> {
         let file = text(map, key);
         let data = format!("{key}-data");
         if !file.is_empty() && !map.contains_key(&data) {
@@ -119,9 +120,9 @@ fn extract_context(config: &Json, name: &str, path: &Path) -> Result<(String, Js
         }
         Ok(())
     };
-    read(&mut cluster, "certificate-authority")?;
-    read(&mut user, "client-certificate")?;
-    read(&mut user, "client-key")?;
+    inline_file(&mut cluster, "certificate-authority")?;
+    inline_file(&mut user, "client-certificate")?;
+    inline_file(&mut user, "client-key")?;
     let url = text(&cluster, "server").trim_end_matches('/').to_owned();
     Ok((url, json!({ "clusters": [{ "cluster": cluster }], "users": [{ "user": user }] })))
 }

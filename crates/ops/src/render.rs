@@ -102,7 +102,7 @@ impl HostFile {
     }
 
     /// Returns whether this file makes a machine join the cluster by itself.
-    fn joins(self) -> bool {
+    fn joins_on_boot(self) -> bool {
         matches!(self, Self::CloudInit | Self::K3os)
     }
 }
@@ -132,8 +132,8 @@ pub fn render(
     if rendered.origin != LibraryFile::BUILT_IN {
         context.warning(&format!("note: the template is {}", rendered.origin));
     }
-    if request.file.joins() {
-        warn(context, request, &host.name);
+    if request.file.joins_on_boot() {
+        warn_about_user_data(context, request, &host.name);
     }
     if let Some(note) = distribution.render_note(request.file, host) {
         context.warning(note);
@@ -154,18 +154,18 @@ fn check_monitor_applies(inventory: &Inventory) -> Result<(), Failure> {
 
 /// Returns the requested host, or the only host that the file applies to.
 fn select_host<'a>(inventory: &'a Inventory, request: &RenderRequest) -> Result<&'a Host, Failure> {
-    let bad = |why: String| Failure::new(ExitCode::BadInput, why);
-    let what = request.file.name();
+    let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
+    let file_name = request.file.name();
     let candidates: Vec<&Host> =
         inventory.hosts.iter().filter(|host| request.file.is_for(host.role())).collect();
     let names = candidates.iter().map(|host| host.name.as_str()).collect::<Vec<_>>().join(", ");
     let host = match (&request.host, candidates.as_slice()) {
         (Some(name), _) => match inventory.host(name) {
-            None => return Err(bad(format!("{name} is not in the inventory"))),
+            None => return Err(bad_input(format!("{name} is not in the inventory"))),
             Some(host) if request.file.is_for(host.role()) => host,
             Some(_) => {
                 let hint = format!("it applies to: {names}");
-                return Err(bad(format!("{what} does not apply to {name}")).hint(hint));
+                return Err(bad_input(format!("{file_name} does not apply to {name}")).hint(hint));
             }
         },
         (None, [host]) => host,
@@ -175,22 +175,25 @@ fn select_host<'a>(inventory: &'a Inventory, request: &RenderRequest) -> Result<
                 HostFile::Haproxy | HostFile::Keepalived | HostFile::Nginx => "loadbalancers",
                 _ => "servers",
             };
-            return Err(bad(format!("{what} applies to no host in the inventory"))
+            return Err(bad_input(format!("{file_name} applies to no host in the inventory"))
                 .hint(format!("add a host to the group {group}")));
         }
         (None, _) => {
-            return Err(bad(format!("{what} differs from host to host"))
+            return Err(bad_input(format!("{file_name} differs from host to host"))
                 .hint(format!("choose one with --host: {names}")));
         }
     };
-    let server = host.role() == Some(Role::Server);
-    let alone = inventory.servers().count() == 1 && inventory.load_balancers().next().is_none();
-    if request.file.joins() && !request.first && server && alone {
-        return Err(bad(format!("there is no server that {} could join", host.name))
+    let is_server = host.role() == Some(Role::Server);
+    let is_only_server =
+        inventory.servers().count() == 1 && inventory.load_balancers().next().is_none();
+    if request.file.joins_on_boot() && !request.first && is_server && is_only_server {
+        return Err(bad_input(format!("there is no server that {} could join", host.name))
             .hint("pass --first to bootstrap a new cluster"));
     }
-    if request.first && !(request.file.joins() && server) {
-        return Err(bad("--first applies only to servers, with cloud-init or k3os".to_owned()));
+    if request.first && !(request.file.joins_on_boot() && is_server) {
+        return Err(bad_input(
+            "--first applies only to servers, with cloud-init or k3os".to_owned(),
+        ));
     }
     Ok(host)
 }
@@ -198,21 +201,21 @@ fn select_host<'a>(inventory: &'a Inventory, request: &RenderRequest) -> Result<
 /// Returns the token in the form that a node joins with. The value is arbitrary when the token is
 /// masked.
 fn known_token(inventory: &Inventory, request: &RenderRequest) -> Result<Secret, Failure> {
-    let known = cluster_state::known_token(inventory)?;
+    let stored_token = cluster_state::known_token(inventory)?;
     if !request.with_token {
-        return Ok(known.unwrap_or_default());
+        return Ok(stored_token.unwrap_or_default());
     }
-    if !request.file.joins() {
-        return Ok(known.unwrap_or_default());
+    if !request.file.joins_on_boot() {
+        return Ok(stored_token.unwrap_or_default());
     }
-    let Some(secret) = known else {
+    let Some(secret) = stored_token else {
         return Err(Failure::new(ExitCode::BadInput, "the cluster has no token yet").hint(
             "`k3sup-rs up` generates one, or pass your own: -e @FILE with `token: …` in it",
         ));
     };
     let parsed = Token::parse(secret.expose())
         .map_err(|error| Failure::new(ExitCode::BadInput, format!("invalid token: {error}")))?;
-    let full = token::full(parsed, &inventory.cluster_name)?;
+    let full = token::with_ca_hash(parsed, &inventory.cluster_name)?;
     let needs_hash =
         distribution::describe(inventory.distribution).joins_with_ca_hash && !request.first;
     if full.ca_hash.is_none() && needs_hash && request.file == HostFile::CloudInit {
@@ -226,7 +229,7 @@ fn known_token(inventory: &Inventory, request: &RenderRequest) -> Result<Secret,
     Ok(full.text())
 }
 
-fn warn(context: &Context, request: &RenderRequest, host: &str) {
+fn warn_about_user_data(context: &Context, request: &RenderRequest, host: &str) {
     if request.with_token {
         context.warning(
             "warning: the output contains the cluster's token: anyone who reads it can \

@@ -11,21 +11,21 @@ use crate::playbook_run::{PlaybookRun, Purpose};
 pub async fn reset(context: &Context) -> Result<(), Failure> {
     let inventory = context.inventory()?;
     if !context.options.check {
-        let which = context.options.limit.as_deref().map_or_else(
+        let target_hosts = context.options.limit.as_deref().map_or_else(
             || inventory.hosts.iter().map(|host| host.name.as_str()).collect::<Vec<_>>().join(", "),
             |limit| format!("the hosts of `{limit}`"),
         );
         let question = format!(
-            "Stop the nodes of cluster {} on {which} and remove ALL THEIR DATA?",
+            "Stop the nodes of cluster {} on {target_hosts} and remove ALL THEIR DATA?",
             inventory.cluster_name
         );
         context.confirm(&question)?;
     }
     // Resetting all nodes ends the cluster on purpose, so there is no quorum to protect.
     let whole = context.options.limit.as_deref().is_none_or(|limit| {
-        let chosen = inventory.select(limit).unwrap_or_default();
+        let selected_hosts = inventory.select(limit).unwrap_or_default();
         let is_node = |host: &&Host| matches!(host.role, Some(Role::Server | Role::Agent));
-        inventory.hosts.iter().filter(is_node).all(|node| chosen.contains(&node.name))
+        inventory.hosts.iter().filter(is_node).all(|node| selected_hosts.contains(&node.name))
     });
     let playbook = PlaybookRun::new("reset.yml", Purpose::Reset { whole });
     playbook.on(inventory).run_to_success(context).await.map(drop)

@@ -51,30 +51,31 @@ impl SnapshotApi {
         };
         let Some(token) = token else {
             let response = client::snapshot(&data_dir, &authority, request, timeout).await;
-            return response.map_err(|error| refused(&error));
+            return response.map_err(|error| client_failure(&error));
         };
         let token = Token::parse(token.expose())
             .map_err(|error| Failure::new(ExitCode::BadInput, error.to_string()))?;
-        let failed = |error: String| {
+        let request_failure = |error: String| {
             Failure::new(ExitCode::Error, format!("{authority}: {error}"))
                 .hint("check that a server is running at that address, and see its log")
         };
         let trusted = trust::establish(&authority, &token).await;
-        let trusted = trusted.map_err(|error| failed(chain(&error)))?;
-        let body = serde_json::to_vec(request).map_err(|error| failed(error.to_string()))?;
+        let trusted = trusted.map_err(|error| request_failure(chain(&error)))?;
+        let body =
+            serde_json::to_vec(request).map_err(|error| request_failure(error.to_string()))?;
         let header = k3sup_rs_node::node::http::basic("server", &token.password);
         let answer = trusted.connector_with_timeout(timeout);
         let answer = answer.ask(&authority, "POST", "/db/snapshot", Some(&header), &body).await;
-        let answer = answer.map_err(|error| failed(chain(&error)))?;
+        let answer = answer.map_err(|error| request_failure(chain(&error)))?;
         if answer.status >= 300 {
             return Err(Failure::new(ExitCode::Error, answer.text()));
         }
-        answer.json().map_err(|error| failed(chain(&error)))
+        answer.json().map_err(|error| request_failure(chain(&error)))
     }
 }
 
 /// Converts a client error into a failure, using the server's message if it refused the request.
-fn refused(error: &ClientError) -> Failure {
+fn client_failure(error: &ClientError) -> Failure {
     match error {
         ClientError::Refused { message, .. } => Failure::new(ExitCode::Error, message.clone()),
         other => Failure::new(ExitCode::Error, chain(other))

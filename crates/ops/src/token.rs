@@ -38,7 +38,7 @@ pub async fn rotate(
     context.confirm(&format!(
         "Replace the token of cluster {cluster}? The old one stops working{restart}"
     ))?;
-    let new = match &inventory.token {
+    let next_token = match &inventory.token {
         Some(_) if new_token.is_some() => {
             let message =
                 "the token is set in the inventory, so the new token must be set there too";
@@ -48,7 +48,7 @@ pub async fn rotate(
         Some(token) => token.clone(),
         None => cluster_state::next_token(cluster, new_token)?,
     };
-    playbook.with_token(new).run_to_success(context).await?;
+    playbook.with_token(next_token).run_to_success(context).await?;
     let old_token_file =
         inventory.token.is_none().then(|| cluster_state::commit_next_token(cluster));
     Ok(TokenRotation { old_token_file: old_token_file.transpose()? })
@@ -73,18 +73,18 @@ pub fn show(context: &Context) -> Result<Token, Failure> {
     };
     let token = Token::parse(secret.expose())
         .map_err(|error| Failure::new(ExitCode::BadInput, error.to_string()))?;
-    full(token, &inventory.cluster_name)
+    with_ca_hash(token, &inventory.cluster_name)
 }
 
 /// Returns `token` in its full form, prefixed with the CA hash, if the client bundle has the CA.
-pub(crate) fn full(token: Token, cluster: &str) -> Result<Token, Failure> {
+pub(crate) fn with_ca_hash(token: Token, cluster: &str) -> Result<Token, Failure> {
     let path = cluster_state::directory(cluster)?.join("ca.crt");
     let ca =
         files::read_private(&path).map_err(|error| cluster_state::io_failure(&path, &error))?;
     Ok(match (ca, &token.ca_hash) {
         (Some(ca), None) => {
-            let signing = token::split(&ca).first().copied().unwrap_or(&ca).to_owned();
-            Token::full(&signing, "server", token.password)
+            let signing_ca = token::split(&ca).first().copied().unwrap_or(&ca).to_owned();
+            Token::full(&signing_ca, "server", token.password)
         }
         _ => token,
     })

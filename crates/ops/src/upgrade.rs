@@ -42,8 +42,8 @@ pub async fn upgrade(
     let distribution = distribution::select(inventory.distribution);
     let target =
         distribution.resolve_target(context, &mut inventory, request.to.as_deref()).await?;
-    let reach = context.connector(&inventory)?;
-    let view = server::wait_for_active(context, &inventory, &reach)
+    let connector = context.connector(&inventory)?;
+    let view = server::wait_for_active(context, &inventory, &connector)
         .await
         .map_err(|failure| {
             failure
@@ -56,10 +56,12 @@ pub async fn upgrade(
             .map_err(|finding| refused(&finding))?;
     }
     if !options.check {
-        let which = options.limit.as_deref().unwrap_or("all nodes");
-        let to = target.version.as_deref().unwrap_or("the inventory's K3s version");
-        context
-            .confirm(&format!("Upgrade {which} of cluster {} to {to}?", inventory.cluster_name))?;
+        let target_nodes = options.limit.as_deref().unwrap_or("all nodes");
+        let target_version = target.version.as_deref().unwrap_or("the inventory's K3s version");
+        context.confirm(&format!(
+            "Upgrade {target_nodes} of cluster {} to {target_version}?",
+            inventory.cluster_name
+        ))?;
     }
     PlaybookRun::new("upgrade.yml", Purpose::Tend).on(inventory).run_to_success(context).await?;
     Ok(target.follow_up.filter(|_| !options.check && request.to.is_some()))
@@ -72,8 +74,9 @@ fn versions(
     limit: Option<&str>,
     target: &str,
 ) -> Result<Vec<NodeVersion>, Failure> {
-    let bad = |why| Failure::new(ExitCode::BadInput, format!("--limit: {why}"));
-    let select = |pattern| fleet(inventory, Secret::default()).select(pattern).map_err(bad);
+    let invalid_limit = |reason| Failure::new(ExitCode::BadInput, format!("--limit: {reason}"));
+    let select =
+        |pattern| fleet(inventory, Secret::default()).select(pattern).map_err(invalid_limit);
     let limit = limit.map(select).transpose()?;
     let is_selected = |name: &String| limit.as_ref().is_none_or(|names| names.contains(name));
     let ready = view.nodes.iter().filter(|node| node.ready);

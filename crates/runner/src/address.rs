@@ -26,14 +26,14 @@ pub struct NodeLocation {
     /// The port on which other nodes reach a server's supervisor.
     pub(crate) port: u16,
     /// Addresses and ports that the node listens on.
-    pub(crate) listens: Vec<(String, u16)>,
+    pub(crate) listeners: Vec<(String, u16)>,
     /// The details for querying the node, if it is a K3s node.
     pub k3s: Option<K3sNode>,
 }
 
 impl NodeLocation {
     /// Locates the node on the host `name`, using inventory variables and facts.
-    pub fn of(
+    pub fn locate(
         engine: &Engine,
         name: &str,
         role: Role,
@@ -59,7 +59,7 @@ impl NodeLocation {
             NodeInputs { engine, vars, facts, name, role, node_ip: &node_ip, layout: &layout };
         Self {
             k3s: provisioner.k3s_node(node),
-            listens: provisioner.listeners(node),
+            listeners: provisioner.listeners(node),
             layout,
             supervisor,
             port,
@@ -68,7 +68,7 @@ impl NodeLocation {
     }
 
     /// Returns the reads that observe the node's state.
-    pub(crate) fn reads(&self) -> [Read; 2] {
+    pub(crate) fn state_reads(&self) -> [Read; 2] {
         [self.disk_read(), self.cluster_read()]
     }
 

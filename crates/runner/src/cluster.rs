@@ -41,7 +41,7 @@ fn is_valid_san(name: &str) -> bool {
         !label.is_empty()
             && !label.starts_with('-')
             && !label.ends_with('-')
-            && label.chars().all(|each| each.is_ascii_alphanumeric() || each == '-')
+            && label.chars().all(|character| character.is_ascii_alphanumeric() || character == '-')
     };
     name.parse::<std::net::IpAddr>().is_ok() || name.split('.').all(label)
 }
@@ -57,21 +57,21 @@ pub(super) struct ClusterState {
     /// Each server's address and supervisor port according to the inventory.
     inventory_addresses: BTreeMap<String, (String, u16)>,
     /// The components of those K3s servers that do not run all of them.
-    duties: BTreeMap<String, ServerComponents>,
+    components: BTreeMap<String, ServerComponents>,
     /// The load balancers' names and addresses, in inventory order. Their facts are ignored, so
     /// that a run that excludes them configures the servers identically.
     balancers: Vec<(String, String)>,
     /// The address through which each host reaches the cluster.
-    entries: BTreeMap<String, String>,
+    entry_addresses: BTreeMap<String, String>,
     ca_hash: Option<String>,
     name: String,
     secret: Secret,
     /// Whether the servers use an external datastore.
-    pub(super) external: bool,
+    pub(super) has_external_datastore: bool,
     /// Descriptions of K3s settings that must be equal on all servers but differ.
     pub(super) differences: Vec<String>,
     /// Additional K3s and firewall variables that only some hosts have.
-    pub(super) more_vars: BTreeMap<String, BTreeMap<String, Var>>,
+    pub(super) extra_host_vars: BTreeMap<String, BTreeMap<String, Var>>,
 }
 
 impl ClusterState {
@@ -104,27 +104,31 @@ impl ClusterState {
         self.read_inventory_addresses(engine, &fleet.hosts);
         let provisioner = provisioner(fleet.distribution);
         let servers = fleet.hosts.iter().filter(|host| host.role == Some(Role::Server));
-        let all = servers.map(|host| (host.name.clone(), provisioner.duties(engine, &host.vars)));
-        self.duties = all.filter(|(_, duties)| *duties != ServerComponents::default()).collect();
+        let server_components =
+            servers.map(|host| (host.name.clone(), provisioner.duties(engine, &host.vars)));
+        self.components = server_components
+            .filter(|(_, duties)| *duties != ServerComponents::default())
+            .collect();
         for host in hosts {
             if let (Some(role), Some(facts)) = (host.fleet.role, host.facts()) {
                 let (name, vars) = (host.name(), &host.fleet.vars);
                 let location =
-                    NodeLocation::of(engine, name, role, vars, facts, fleet.distribution);
+                    NodeLocation::locate(engine, name, role, vars, facts, fleet.distribution);
                 self.locations.insert(name.to_owned(), location);
             }
         }
     }
 
     /// Takes the CA hash from the hosts' observed state, unless it is already known.
-    pub(super) fn learn_ca(&mut self, hosts: &[HostRun]) {
+    pub(super) fn update_ca_hash(&mut self, hosts: &[HostRun]) {
         if self.ca_hash.is_some() {
             return;
         }
         let servers = hosts.iter().filter(|host| host.fleet.role == Some(Role::Server));
-        self.ca_hash = servers.filter_map(|host| self.observe(host)).find_map(|seen| {
-            let live = seen.view.map(|view| view.ca_hash).filter(|hash| !hash.is_empty());
-            live.or_else(|| seen.disk.filter(|disk| !disk.removed)?.ca_hash)
+        self.ca_hash = servers.filter_map(|host| self.observe(host)).find_map(|observation| {
+            let live_hash =
+                observation.view.map(|view| view.ca_hash).filter(|hash| !hash.is_empty());
+            live_hash.or_else(|| observation.disk.filter(|disk| !disk.removed)?.ca_hash)
         });
     }
 
@@ -141,9 +145,9 @@ impl ClusterState {
     }
 
     /// Decides each server's bootstrap action from the observed state.
-    pub(super) fn decide(&mut self, hosts: &[HostRun]) -> Result<(), Vec<SafetyFinding>> {
+    pub(super) fn plan_bootstrap(&mut self, hosts: &[HostRun]) -> Result<(), Vec<SafetyFinding>> {
         for host in hosts {
-            let view = self.observe(host).and_then(|seen| seen.view);
+            let view = self.observe(host).and_then(|observation| observation.view);
             self.ready.insert(host.name().to_owned(), view.is_some_and(|view| view.ready));
         }
         let servers: Vec<Observation> = hosts
@@ -157,13 +161,13 @@ impl ClusterState {
             })
             .collect();
         if !servers.is_empty() {
-            self.plan = Some(if self.external {
+            self.plan = Some(if self.has_external_datastore {
                 bootstrap::decide_external(&servers)?
             } else {
                 bootstrap::decide(&servers, false)?
             });
         }
-        self.learn_ca(hosts);
+        self.update_ca_hash(hosts);
         Ok(())
     }
 
@@ -181,13 +185,13 @@ impl ClusterState {
                 _ => None::<DiskView>,
             },
             view: self.view(host).cloned(),
-            storeless: !self.duties(host.name()).store,
+            storeless: !self.components(host.name()).store,
         })
     }
 
     /// Returns the components that the server `name` runs.
-    fn duties(&self, name: &str) -> ServerComponents {
-        self.duties.get(name).copied().unwrap_or_default()
+    fn components(&self, name: &str) -> ServerComponents {
+        self.components.get(name).copied().unwrap_or_default()
     }
 
     /// Returns the most recently observed cluster view of the node on `host`.
@@ -209,16 +213,16 @@ impl ClusterState {
             set("node_ip", location.node_ip.as_str().into());
             set("node_name", self.node_name(host).into());
         }
-        let more = self.more_vars.get(host);
+        let extra_vars = self.extra_host_vars.get(host);
         let peers = || servers.iter().filter(|name| name.as_str() != host);
         // Only a store member can admit a joining server, so list members first.
-        let members = peers().filter(|name| self.duties(name).store);
-        let peers = members.chain(peers().filter(|name| !self.duties(name).store));
-        let peers: Vec<String> = peers.filter_map(|name| self.url(name)).collect();
+        let members = peers().filter(|name| self.components(name).store);
+        let peers = members.chain(peers().filter(|name| !self.components(name).store));
+        let peers: Vec<String> = peers.filter_map(|name| self.supervisor_url(name)).collect();
         set("peers", peers.into());
         let server = |name: &String| {
             let (address, port) = self.address(name)?;
-            let ServerComponents { api, store, .. } = self.duties(name);
+            let ServerComponents { api, store, .. } = self.components(name);
             Some(
                 json!({ "name": name, "address": address, "port": port, "api": api, "store": store }),
             )
@@ -227,11 +231,13 @@ impl ClusterState {
         let balancer =
             |(name, address): &(String, String)| json!({ "name": name, "address": address });
         set("loadbalancers", self.balancers.iter().map(balancer).collect());
-        let entry = self.entries.get(host);
+        let entry = self.entry_addresses.get(host);
         set("entry_address", json!(entry));
         set("entry_url", json!(entry.map(|entry| server_url(entry, SUPERVISOR_PORT))));
         set("entry_names", self.entry_names(host).into());
-        vars.extend(more.into_iter().flatten().map(|(name, var)| (name.clone(), var.clone())));
+        vars.extend(
+            extra_vars.into_iter().flatten().map(|(name, var)| (name.clone(), var.clone())),
+        );
         let mut set = |name: &str, value: Json| vars.insert(name.to_owned(), Var::Plain(value));
         if let Some(ready) = self.ready.get(host) {
             let supervisor = location.map(|location| location.supervisor.as_str());
@@ -240,7 +246,7 @@ impl ClusterState {
             let node =
                 json!({ "ready": ready, "supervisor": supervisor, "has_kubelet": has_kubelet });
             set("node", node);
-            set("bootstrap", self.bootstrap(host));
+            set("bootstrap", self.bootstrap_var(host));
             set("doors", self.ready_servers(servers).into());
             vars.insert("cluster_token".to_owned(), Var::Secret(self.token()));
             let cluster = json!({
@@ -261,13 +267,13 @@ impl ClusterState {
     /// Those that run an API server come first, because `kubectl` uses them.
     fn ready_servers(&self, servers: &[String]) -> Vec<String> {
         let ready = servers.iter().filter(|name| self.is_ready(name));
-        let (api, others): (Vec<_>, Vec<_>) = ready.partition(|name| self.duties(name).api);
+        let (api, others): (Vec<_>, Vec<_>) = ready.partition(|name| self.components(name).api);
         api.into_iter().chain(others).cloned().collect()
     }
 
     /// Returns the URL of a server's supervisor from its facts, falling back to the inventory, so
     /// that a temporarily offline server does not change the other servers' configuration.
-    fn url(&self, server: &str) -> Option<String> {
+    fn supervisor_url(&self, server: &str) -> Option<String> {
         self.address(server).map(|(address, port)| server_url(address, port))
     }
 
@@ -300,7 +306,7 @@ impl ClusterState {
                     [(_, address)] => Some(address.clone()),
                     _ => None,
                 });
-            self.entries.extend(entry.map(|entry| (host.name.clone(), entry)));
+            self.entry_addresses.extend(entry.map(|entry| (host.name.clone(), entry)));
         }
     }
 
@@ -308,7 +314,7 @@ impl ClusterState {
     fn entry_names(&self, host: &str) -> Vec<String> {
         let mut names: Vec<String> = Vec::new();
         let balancers = self.balancers.iter().flat_map(|(name, address)| [name, address]);
-        for name in self.entries.get(host).into_iter().chain(balancers) {
+        for name in self.entry_addresses.get(host).into_iter().chain(balancers) {
             // A load balancer's inventory name is not necessarily a valid DNS name.
             if !names.contains(name) && is_valid_san(name) {
                 names.push(name.clone());
@@ -323,16 +329,16 @@ impl ClusterState {
         Token { ca_hash: self.ca_hash.clone(), user, password: self.secret.clone() }.text()
     }
 
-    fn bootstrap(&self, name: &str) -> Json {
+    fn bootstrap_var(&self, name: &str) -> Json {
         let steps = self.plan.as_ref().map(|plan| plan.steps.as_slice()).unwrap_or_default();
-        let url = |server: &str| self.url(server);
+        let url = |server: &str| self.supervisor_url(server);
         // With an external datastore, all servers are equivalent.
         let is_live = |step: &&bootstrap::Step| match step.action {
             Action::None | Action::Start | Action::Init | Action::Migrate => true,
-            Action::Join => self.external,
+            Action::Join => self.has_external_datastore,
             Action::Rejoin | Action::Absent => false,
         };
-        let has_api = |step: &&bootstrap::Step| self.duties(&step.server).api;
+        let has_api = |step: &&bootstrap::Step| self.components(&step.server).api;
         let api_server = steps.iter().filter(has_api).find(is_live);
         if let Some(step) = steps.iter().find(|step| step.server == name) {
             return json!({

@@ -91,11 +91,11 @@ impl PlayDefaults {
                 inherited.become_.get_or_insert(Setting::Is(true));
             }
             let text = |text: &String| SpannedText { text: text.clone(), mark: play.mark.clone() };
-            for (own, default) in [
+            for (setting, default) in [
                 (&mut inherited.become_user, &self.become_user),
                 (&mut inherited.connection, &self.connection),
             ] {
-                *own = own.take().or_else(|| default.as_ref().map(text));
+                *setting = setting.take().or_else(|| default.as_ref().map(text));
             }
         }
     }
@@ -112,7 +112,7 @@ pub(super) struct RunContext<'a> {
     /// The run's unique ID.
     pub(super) id: String,
     /// The number of background tasks started so far.
-    pub(super) jobs: AtomicU32,
+    pub(super) background_job_count: AtomicU32,
     /// The purpose of the run, which is recorded in the lock.
     pub(super) purpose: String,
     pub(super) sinks: Mutex<EventSinks<'a>>,
@@ -136,31 +136,31 @@ impl RunContext<'_> {
 
     /// Prompts the user.
     pub(super) fn prompt(&self, question: &str, echo: bool) -> Option<String> {
-        self.sinks.lock().report.ask(&self.masker.text(question), echo)
+        self.sinks.lock().report.ask(&self.masker.mask(question), echo)
     }
 
     /// Appends the run's outcome to its journal.
-    pub(super) fn end(&self, result: &Result<RunSummary, Failure>) {
-        let ending = match result {
-            Ok(summary) => JournalFooter::of(summary),
+    pub(super) fn write_journal_footer(&self, result: &Result<RunSummary, Failure>) {
+        let footer = match result {
+            Ok(summary) => JournalFooter::from_summary(summary),
             Err(failure) => {
-                let message = self.masker.text(&failure.message);
+                let message = self.masker.mask(&failure.message);
                 JournalFooter { exit: failure.code as u8, message: Some(message) }
             }
         };
         if let Some(journal) = &mut self.sinks.lock().journal {
-            journal.end(&ending);
+            journal.end(&footer);
         }
     }
 
     pub(super) fn warn(&self, message: impl Into<String>) {
-        self.emit(&Event::Warning { message: self.masker.text(&message.into()) });
+        self.emit(&Event::Warning { message: self.masker.mask(&message.into()) });
     }
 
-    pub(super) fn result(&self, mut result: TaskResult) {
+    pub(super) fn emit_result(&self, mut result: TaskResult) {
         let mask = |text: &mut Option<String>| {
             if let Some(text) = text {
-                *text = self.masker.text(text);
+                *text = self.masker.mask(text);
             }
         };
         mask(&mut result.message);
@@ -168,15 +168,15 @@ impl RunContext<'_> {
         mask(&mut result.diff);
         mask(&mut result.item);
         for reason in &mut result.reasons {
-            *reason = self.masker.text(reason);
+            *reason = self.masker.mask(reason);
         }
-        result.task = self.masker.text(&result.task);
+        result.task = self.masker.mask(&result.task);
         self.emit(&Event::Result(Box::new(result)));
     }
 
     /// Returns a new ID for a background task.
-    pub(super) fn next_job(&self) -> String {
-        format!("{}.{}", self.id, self.jobs.fetch_add(1, Ordering::Relaxed))
+    pub(super) fn next_job_id(&self) -> String {
+        format!("{}.{}", self.id, self.background_job_count.fetch_add(1, Ordering::Relaxed))
     }
 
     pub(super) fn is_interrupted(&self) -> bool {
@@ -186,16 +186,16 @@ impl RunContext<'_> {
     /// Runs `work`, which has one future per host, with as much concurrency as the options allow.
     pub(super) async fn for_all_hosts<F: Future>(
         &self,
-        work: impl Iterator<Item = F>,
+        tasks: impl Iterator<Item = F>,
     ) -> Vec<F::Output> {
-        futures::stream::iter(work).buffer_unordered(self.concurrency(1).min(4096)).collect().await
+        futures::stream::iter(tasks).buffer_unordered(self.concurrency(1).min(4096)).collect().await
     }
 
     /// Returns the number of hosts to process concurrently, which is at least `least`.
-    pub(super) fn concurrency(&self, least: usize) -> usize {
+    pub(super) fn concurrency(&self, minimum: usize) -> usize {
         match self.options.forks {
             0 => usize::MAX,
-            forks => forks.max(least).max(1),
+            forks => forks.max(minimum).max(1),
         }
     }
 }

@@ -36,9 +36,9 @@ struct FirewallHost<'a> {
     /// The port of a server's supervisor.
     port: u16,
     /// Additional ports that all nodes need, according to K3s's settings.
-    more: Vec<RequiredPort>,
+    extra_ports: Vec<RequiredPort>,
     /// The ports that are open to any source.
-    open: Vec<String>,
+    open_ports: Vec<String>,
     /// The networks from which all traffic is allowed.
     networks: Vec<String>,
 }
@@ -56,9 +56,9 @@ impl Run<'_> {
             return Ok(());
         }
         let engine = &self.context.engine;
-        let places = &self.cluster.locations;
+        let locations = &self.cluster.locations;
         let neighbour = |host: &crate::hosts::fleet::FleetHost| {
-            let address = places.get(&host.name).map(|location| location.node_ip.clone());
+            let address = locations.get(&host.name).map(|location| location.node_ip.clone());
             let address =
                 address.unwrap_or_else(|| configured_address(engine, &host.name, &host.vars));
             // Firewall rules need IP addresses. A host that has only a name here is admitted once
@@ -67,16 +67,16 @@ impl Run<'_> {
             Some(Neighbour { name: host.name.clone(), role: host.role?, address })
         };
         let neighbours: Vec<Neighbour> = self.fleet.hosts.iter().filter_map(neighbour).collect();
-        let wiring = NetworkTopology {
+        let topology = NetworkTopology {
             distribution: self.fleet.distribution,
-            external: self.cluster.external,
+            external: self.cluster.has_external_datastore,
         };
         let no_play = PlayVars::default();
         let scope = self.scope(&no_play);
-        let mut found = BTreeMap::new();
+        let mut openings_by_host = BTreeMap::new();
         for host in &self.hosts {
             let (Some(role @ (Role::Server | Role::Agent)), Some(location)) =
-                (host.fleet.role, places.get(host.name()))
+                (host.fleet.role, locations.get(host.name()))
             else {
                 continue;
             };
@@ -84,19 +84,22 @@ impl Run<'_> {
             if !manages_firewall(engine, &vars) {
                 continue;
             }
-            let own = FirewallHost::from_vars(
+            let firewall_host = FirewallHost::from_vars(
                 engine,
                 &vars,
                 host.name(),
                 role,
                 location.port,
-                wiring.distribution,
+                topology.distribution,
             )
-            .map_err(|why| Failure::new(ExitCode::BadInput, format!("{}: {why}", host.name())))?;
-            found.insert(host.name().to_owned(), own.openings(wiring, &neighbours));
+            .map_err(|reason| {
+                Failure::new(ExitCode::BadInput, format!("{}: {reason}", host.name()))
+            })?;
+            openings_by_host
+                .insert(host.name().to_owned(), firewall_host.openings(topology, &neighbours));
         }
-        for (name, openings) in found {
-            let vars = self.cluster.more_vars.entry(name).or_default();
+        for (name, openings) in openings_by_host {
+            let vars = self.cluster.extra_host_vars.entry(name).or_default();
             vars.insert("openings".to_owned(), Var::Plain(openings.into()));
         }
         Ok(())
@@ -117,38 +120,43 @@ impl<'a> FirewallHost<'a> {
             let evaluated =
                 engine.evaluate(&template, vars).map_err(|error| error.to_string())?.value;
             let items = evaluated.as_array().into_iter().flatten();
-            Ok(items.flat_map(words).collect())
+            Ok(items.flat_map(split_values).collect())
         };
         let default = if role == Role::Server { format!("{port}/tcp") } else { String::new() };
-        let open = list(&format!("firewall_open | default('{default}')"))?;
-        if let Some(wrong) = open.iter().find(|port| !is_port(port)) {
+        let open_ports = list(&format!("firewall_open | default('{default}')"))?;
+        if let Some(invalid) = open_ports.iter().find(|port| !is_port(port)) {
             return Err(format!(
-                "`firewall_open`: `{wrong}` is not a port such as 443/tcp or 30000-32767/tcp"
+                "`firewall_open`: `{invalid}` is not a port such as 443/tcp or 30000-32767/tcp"
             ));
         }
         let setting = |key: &str| list(&format!("(config | default({{}}))['{key}'] | default([])"));
-        let FirewallNeeds { ports: more, networks } =
+        let FirewallNeeds { ports: extra_ports, networks } =
             provisioner(distribution).firewall_needs(&setting)?;
-        Ok(Self { name, role, port, more, open, networks })
+        Ok(Self { name, role, port, extra_ports, open_ports, networks })
     }
 
-    fn openings(&self, wiring: NetworkTopology, neighbours: &[Neighbour]) -> Vec<String> {
+    fn openings(&self, topology: NetworkTopology, neighbours: &[Neighbour]) -> Vec<String> {
         let mut openings: Vec<String> = Vec::new();
-        for port in &self.open {
-            openings.extend(port.split_once('/').map(|(port, kind)| format!("any {port} {kind}")));
+        for port in &self.open_ports {
+            openings.extend(
+                port.split_once('/').map(|(port, protocol)| format!("any {port} {protocol}")),
+            );
         }
         openings.extend(self.networks.iter().map(|network| format!("{network} any any")));
         for other in neighbours.iter().filter(|other| other.name != self.name) {
-            let mut needs = wiring.needs(other.role, self.role, self.port);
+            let mut required_ports = topology.required_ports(other.role, self.role, self.port);
             if other.role != Role::LoadBalancer {
-                needs.extend(&self.more);
+                required_ports.extend(&self.extra_ports);
             }
-            for (udp, kind) in [(false, "tcp"), (true, "udp")] {
-                let ports: BTreeSet<u16> =
-                    needs.iter().filter(|need| need.udp == udp).map(|need| need.port).collect();
+            for (udp, protocol) in [(false, "tcp"), (true, "udp")] {
+                let ports: BTreeSet<u16> = required_ports
+                    .iter()
+                    .filter(|required| required.udp == udp)
+                    .map(|required| required.port)
+                    .collect();
                 if !ports.is_empty() {
                     let ports: Vec<String> = ports.iter().map(ToString::to_string).collect();
-                    openings.push(format!("{} {} {kind}", other.address, ports.join(",")));
+                    openings.push(format!("{} {} {protocol}", other.address, ports.join(",")));
                 }
             }
         }
@@ -157,10 +165,10 @@ impl<'a> FirewallHost<'a> {
 }
 
 /// Splits a comma-separated string, or a single value, into words.
-fn words(value: &Json) -> Vec<String> {
+fn split_values(value: &Json) -> Vec<String> {
     let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let words = text.split(',').map(str::trim).filter(|word| !word.is_empty());
-    words.map(str::to_owned).collect()
+    let split_values = text.split(',').map(str::trim).filter(|word| !word.is_empty());
+    split_values.map(str::to_owned).collect()
 }
 
 /// Returns whether `text` is a port or port range with its protocol.
@@ -194,8 +202,8 @@ mod tests {
         for (key, value) in vars {
             host_vars.set(*key, Var::Plain(value.clone()));
         }
-        let wiring = NetworkTopology { distribution: Distribution::K3s, external: false };
-        let own = FirewallHost::from_vars(
+        let topology = NetworkTopology { distribution: Distribution::K3s, external: false };
+        let firewall_host = FirewallHost::from_vars(
             &Engine::new(),
             &host_vars,
             name,
@@ -203,7 +211,7 @@ mod tests {
             6443,
             Distribution::K3s,
         )?;
-        Ok(own.openings(wiring, &neighbours()))
+        Ok(firewall_host.openings(topology, &neighbours()))
     }
 
     #[test]
@@ -246,10 +254,10 @@ mod tests {
 
     #[test]
     fn invalid_ports_are_rejected() {
-        for wrong in ["443", "443/sctp", "0/tcp", "9-3/tcp", "70000/tcp", "x; reboot/tcp"] {
-            let vars = [("firewall_open", json!([wrong]))];
+        for invalid in ["443", "443/sctp", "0/tcp", "9-3/tcp", "70000/tcp", "x; reboot/tcp"] {
+            let vars = [("firewall_open", json!([invalid]))];
             let error = openings(&vars, "s1", Role::Server).unwrap_err();
-            assert!(error.contains("30000-32767/tcp"), "{wrong}: {error}");
+            assert!(error.contains("30000-32767/tcp"), "{invalid}: {error}");
         }
     }
 }

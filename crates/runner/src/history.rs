@@ -75,8 +75,10 @@ pub struct RunHistory {
 /// # Errors
 /// Returns an error if the directory cannot be listed. Unreadable files are skipped.
 pub fn list(directory: &Path) -> io::Result<Vec<RunRecord>> {
-    let mut records: Vec<RunRecord> =
-        journals(directory)?.into_iter().filter_map(|path| read(&path, |_, _| {}).ok()).collect();
+    let mut records: Vec<RunRecord> = journal_paths(directory)?
+        .into_iter()
+        .filter_map(|path| read(&path, |_, _| {}).ok())
+        .collect();
     records.sort_by(|one, other| {
         let key = |record: &RunRecord| (record.began_unix_ms, record.beginning.id.clone());
         key(other).cmp(&key(one))
@@ -89,32 +91,32 @@ pub fn list(directory: &Path) -> io::Result<Vec<RunRecord>> {
 ///
 /// # Errors
 /// Returns an error if the journal cannot be read.
-pub fn story(directory: &Path, id: &str) -> io::Result<Option<RunHistory>> {
-    let mut found = journals(directory)?;
+pub fn load_run(directory: &Path, id: &str) -> io::Result<Option<RunHistory>> {
+    let mut paths = journal_paths(directory)?;
     if id == "last" {
         let Some(newest) = list(directory)?.into_iter().next() else { return Ok(None) };
-        found.retain(|path| name_of(path) == Some(&newest.beginning.id));
-    } else if found.iter().any(|path| name_of(path) == Some(id)) {
-        found.retain(|path| name_of(path) == Some(id));
+        paths.retain(|path| run_id_from_path(path) == Some(&newest.beginning.id));
+    } else if paths.iter().any(|path| run_id_from_path(path) == Some(id)) {
+        paths.retain(|path| run_id_from_path(path) == Some(id));
     } else {
-        found.retain(|path| name_of(path).is_some_and(|name| name.starts_with(id)));
+        paths.retain(|path| run_id_from_path(path).is_some_and(|name| name.starts_with(id)));
     }
-    let [path] = found.as_slice() else { return Ok(None) };
+    let [path] = paths.as_slice() else { return Ok(None) };
     let mut events = Vec::new();
-    let record = read(path, |at, event| events.push((at, event)))?;
+    let record = read(path, |at_unix_ms, event| events.push((at_unix_ms, event)))?;
     Ok(Some(RunHistory { record, events }))
 }
 
-fn journals(directory: &Path) -> io::Result<Vec<PathBuf>> {
+fn journal_paths(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         other => other?,
     };
     let paths = entries.flatten().map(|entry| entry.path());
-    Ok(paths.filter(|path| name_of(path).is_some()).collect())
+    Ok(paths.filter(|path| run_id_from_path(path).is_some()).collect())
 }
 
-fn name_of(path: &Path) -> Option<&str> {
+fn run_id_from_path(path: &Path) -> Option<&str> {
     path.file_name()?.to_str()?.strip_suffix(SUFFIX)
 }
 
@@ -123,12 +125,12 @@ fn read(path: &Path, mut on_event: impl FnMut(u64, Event)) -> io::Result<RunReco
     let file = File::open(path)?;
     // Check the lock before reading, so that a run that ends in between has already written its
     // last line.
-    let held = match rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared) {
+    let is_locked = match rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared) {
         Err(error) => error == rustix::io::Errno::WOULDBLOCK,
         Ok(()) => rustix::fs::flock(&file, FlockOperation::Unlock).is_err(),
     };
     let mut record = record_from_file_name(path);
-    let mut ending = None;
+    let mut footer = None;
     let mut input = BufReader::new(file);
     loop {
         let mut line = Vec::new();
@@ -139,33 +141,34 @@ fn read(path: &Path, mut on_event: impl FnMut(u64, Event)) -> io::Result<RunReco
             record.damaged += 1;
             continue;
         };
-        let at = entry.get("at_unix_ms").and_then(Json::as_u64).unwrap_or(record.last_unix_ms);
-        record.last_unix_ms = at;
+        let at_unix_ms =
+            entry.get("at_unix_ms").and_then(Json::as_u64).unwrap_or(record.last_unix_ms);
+        record.last_unix_ms = at_unix_ms;
         let kind = entry.get("event").and_then(Json::as_str).unwrap_or_default().to_owned();
         let entry = Json::Object(entry);
         match kind.as_str() {
             "begin" => {
-                record.began_unix_ms = at;
+                record.began_unix_ms = at_unix_ms;
                 record.beginning = serde_json::from_value(entry).unwrap_or(record.beginning);
             }
-            "end" => ending = serde_json::from_value::<JournalFooter>(entry).ok(),
+            "end" => footer = serde_json::from_value::<JournalFooter>(entry).ok(),
             _ => match serde_json::from_value(entry) {
                 Ok(event) => {
                     apply_event(&mut record, &event);
-                    on_event(at, event);
+                    on_event(at_unix_ms, event);
                 }
                 Err(_) => record.damaged += 1,
             },
         }
     }
-    record.outcome = match (&ending, held) {
-        (Some(ending), _) if ending.exit == 0 => RunStatus::Ok,
+    record.outcome = match (&footer, is_locked) {
+        (Some(footer), _) if footer.exit == 0 => RunStatus::Ok,
         (Some(_), _) => RunStatus::Failed,
         (None, true) => RunStatus::Running,
         (None, false) => RunStatus::Died,
     };
-    record.exit = ending.as_ref().map(|ending| ending.exit);
-    record.message = ending.and_then(|ending| ending.message);
+    record.exit = footer.as_ref().map(|footer| footer.exit);
+    record.message = footer.and_then(|footer| footer.message);
     Ok(record)
 }
 
@@ -180,7 +183,7 @@ fn apply_event(record: &mut RunRecord, event: &Event) {
 
 /// Builds a record from the file name alone.
 fn record_from_file_name(path: &Path) -> RunRecord {
-    let id = name_of(path).unwrap_or_default().to_owned();
+    let id = run_id_from_path(path).unwrap_or_default().to_owned();
     let seconds = id.split('-').next().and_then(|stamp| stamp.parse::<u64>().ok()).unwrap_or(0);
     RunRecord {
         beginning: JournalHeader { id, ..JournalHeader::default() },
@@ -221,9 +224,9 @@ mod tests {
         let runs = dir.path().join("runs");
         assert!(list(&runs).unwrap().is_empty());
         let outcomes = || -> Vec<_> {
-            let mut found = list(&runs).unwrap();
-            found.sort_by(|one, other| one.beginning.id.cmp(&other.beginning.id));
-            found.into_iter().map(|record| (record.beginning.id, record.outcome)).collect()
+            let mut paths = list(&runs).unwrap();
+            paths.sort_by(|one, other| one.beginning.id.cmp(&other.beginning.id));
+            paths.into_iter().map(|record| (record.beginning.id, record.outcome)).collect()
         };
         let mut good = begin(&runs, "100-1");
         good.event(&Event::Warning { message: "mind the step".to_owned() });
@@ -237,13 +240,13 @@ mod tests {
             [("100-1", RunStatus::Ok), ("100-2", RunStatus::Failed), ("200-3", RunStatus::Died)];
         assert_eq!(outcomes(), expected.map(|(id, outcome)| (id.to_owned(), outcome)));
 
-        let history = story(&runs, "100-1").unwrap().unwrap();
+        let history = load_run(&runs, "100-1").unwrap().unwrap();
         assert_eq!(history.events.len(), 1);
         assert_eq!(history.record.beginning.cluster, "lab");
-        assert_eq!(story(&runs, "last").unwrap().unwrap().record.beginning.id, "200-3");
-        assert!(story(&runs, "100").unwrap().is_none(), "two runs have this prefix");
-        assert_eq!(story(&runs, "2").unwrap().unwrap().record.beginning.id, "200-3");
-        assert!(story(&runs, "7").unwrap().is_none());
+        assert_eq!(load_run(&runs, "last").unwrap().unwrap().record.beginning.id, "200-3");
+        assert!(load_run(&runs, "100").unwrap().is_none(), "two runs have this prefix");
+        assert_eq!(load_run(&runs, "2").unwrap().unwrap().record.beginning.id, "200-3");
+        assert!(load_run(&runs, "7").unwrap().is_none());
     }
 
     #[test]
@@ -255,7 +258,7 @@ mod tests {
             r#"{"event":"run","id":"1700000000-7","playbook":"site.yml (built in)","check":true}"#;
         let warning = r#"{"event":"warning","message":"x"}"#;
         write!(file, "{run}\n{{\"event\":\"wa\n{warning}\n{{\"eve").unwrap();
-        let history = story(dir.path(), "1700000000-7").unwrap().unwrap();
+        let history = load_run(dir.path(), "1700000000-7").unwrap().unwrap();
         assert_eq!((history.events.len(), history.record.damaged), (2, 2));
         assert_eq!(history.record.beginning.what, "site.yml (built in)");
         assert_eq!(history.record.began_unix_ms, 1_700_000_000_000);

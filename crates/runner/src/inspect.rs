@@ -9,7 +9,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::{SourceDiagnostic, SourcePosition, report};
 use serde_json::Value as Json;
 
-use crate::execution::play_setup::{LOCAL, select};
+use crate::execution::play_setup::{LOCAL_HOST_NAMES, select};
 use crate::files::library::{Library, LibraryFile};
 use crate::hosts::fleet::Fleet;
 
@@ -26,24 +26,24 @@ pub fn inspect(
     let is_user_defined = library.is_user_playbook();
     limited_hosts(fleet, limit, is_user_defined)?;
     let (_, playbook) = read(library, fleet.distribution, playbook)?;
-    let mut findings = Vec::new();
+    let mut diagnostics = Vec::new();
     // Once a task can write to the control node, a missing file may still be created later.
     let mut writes_locally =
         is_user_defined && fleet.hosts.iter().any(|host| is_local_host(&host.vars));
     for play in &playbook.plays {
         writes_locally |=
-            is_user_defined && LOCAL.iter().any(|name| play.hosts.text.contains(name));
-        files(library, play, writes_locally, &mut findings);
+            is_user_defined && LOCAL_HOST_NAMES.iter().any(|name| play.hosts.text.contains(name));
+        files(library, play, writes_locally, &mut diagnostics);
         writes_locally |= is_user_defined
             && PlayProgram::ahead(play).tasks().any(|step| may_create_local_files(step));
         // A templated pattern is only known at run time.
         if !play.hosts.text.contains("{{")
             && let Err(error) = select(fleet, &play.hosts.text, is_user_defined)
         {
-            findings.push(play.hosts.mark.finding(error.to_string()));
+            diagnostics.push(play.hosts.mark.finding(error.to_string()));
         }
     }
-    if findings.is_empty() { Ok(()) } else { Err(bad(report(&findings))) }
+    if diagnostics.is_empty() { Ok(()) } else { Err(bad_input(report(&diagnostics))) }
 }
 
 /// Reads the playbook `name` for `distribution`.
@@ -52,10 +52,10 @@ pub(super) fn read(
     distribution: Distribution,
     name: &str,
 ) -> Result<(LibraryFile, Playbook), Failure> {
-    let found = crate::distribution::playbook(library, distribution, name)?;
-    let playbook = k3sup_rs_ansible::playbook::parse(&found.file, library)
-        .map_err(|findings| bad(report(&findings)))?;
-    Ok((found, playbook))
+    let library_file = crate::distribution::playbook(library, distribution, name)?;
+    let playbook = k3sup_rs_ansible::playbook::parse(&library_file.file, library)
+        .map_err(|diagnostics| bad_input(report(&diagnostics)))?;
+    Ok((library_file, playbook))
 }
 
 /// Returns the hosts that `--limit` selects, which must be at least one. With `is_user_defined`,
@@ -67,13 +67,15 @@ pub(super) fn limited_hosts(
 ) -> Result<Vec<String>, Failure> {
     let hosts = match limit {
         None => fleet.hosts.iter().map(|host| host.name.clone()).collect(),
-        Some(pattern) => fleet.select(pattern).map_err(|why| bad(format!("--limit: {why}")))?,
+        Some(pattern) => {
+            fleet.select(pattern).map_err(|reason| bad_input(format!("--limit: {reason}")))?
+        }
     };
     match (hosts.as_slice(), limit) {
         ([], Some(pattern)) => {
-            Err(bad(format!("no host is left to work on: --limit {pattern:?} selects none")))
+            Err(bad_input(format!("no host is left to work on: --limit {pattern:?} selects none")))
         }
-        ([], None) if !is_user_defined => Err(bad("the inventory has no hosts".to_owned())),
+        ([], None) if !is_user_defined => Err(bad_input("the inventory has no hosts".to_owned())),
         _ => Ok(hosts),
     }
 }
@@ -84,19 +86,23 @@ pub(super) fn check_start_task(
     options: &super::Options,
 ) -> Result<(), Failure> {
     let Some(start) = &options.plays.start_at else { return Ok(()) };
-    let is_it = |step: &TaskStep| {
-        options.is_wanted(&step.inherited.tags)
+    let is_start_task = |step: &TaskStep| {
+        options.selects_tags(&step.inherited.tags)
             && crate::execution::selection::is_named(step, start)
     };
-    if playbook.plays.iter().any(|play| PlayProgram::of(play).tasks().any(|step| is_it(step))) {
+    if playbook
+        .plays
+        .iter()
+        .any(|play| PlayProgram::from_play(play).tasks().any(|step| is_start_task(step)))
+    {
         return Ok(());
     }
-    Err(bad(format!("--start-at-task: no task is called {start:?}"))
+    Err(bad_input(format!("--start-at-task: no task is called {start:?}"))
         .hint("--list-tasks shows the tasks that a run can start at"))
 }
 
-fn bad(why: String) -> Failure {
-    Failure::new(ExitCode::BadInput, why)
+fn bad_input(reason: String) -> Failure {
+    Failure::new(ExitCode::BadInput, reason)
 }
 
 /// Returns whether a host is the control node.
@@ -107,8 +113,9 @@ pub(super) fn is_local_host(vars: &Vars) -> bool {
 
 /// Returns whether `step` may create files on the control node.
 fn may_create_local_files(step: &TaskStep) -> bool {
-    let may_be_local =
-        |text: &SpannedText| text.text.contains("{{") || LOCAL.contains(&text.text.as_str());
+    let may_be_local = |text: &SpannedText| {
+        text.text.contains("{{") || LOCAL_HOST_NAMES.contains(&text.text.as_str())
+    };
     matches!(step.task.module.name, "fetch" | "synchronize")
         || step.inherited.delegate_to.as_ref().is_some_and(may_be_local)
         || step.inherited.connection.as_ref().is_some_and(|text| text.text.contains("local"))
@@ -120,7 +127,7 @@ fn files(
     library: &Library,
     play: &Play,
     writes_locally: bool,
-    findings: &mut Vec<SourceDiagnostic>,
+    diagnostics: &mut Vec<SourceDiagnostic>,
 ) {
     let mut writes_locally = writes_locally;
     for files in &play.vars_files {
@@ -129,24 +136,27 @@ fn files(
         if files.iter().any(is_templated) {
             continue;
         }
-        let found = files.iter().find_map(|file| library.vars_at(&file.text, &play.place).ok());
-        match (found, files.first()) {
-            (Some(found), _) => findings.extend(read_vars(&found.file).err().unwrap_or_default()),
+        let library_file =
+            files.iter().find_map(|file| library.vars_at(&file.text, &play.place).ok());
+        match (library_file, files.first()) {
+            (Some(library_file), _) => {
+                diagnostics.extend(read_vars(&library_file.file).err().unwrap_or_default());
+            }
             (None, Some(file)) => {
-                let why = library.vars_at(&file.text, &play.place).err().unwrap_or_default();
-                findings.push(file.mark.finding(why));
+                let reason = library.vars_at(&file.text, &play.place).err().unwrap_or_default();
+                diagnostics.push(file.mark.finding(reason));
             }
             (None, None) => {}
         }
     }
-    let program = PlayProgram::of(play);
+    let program = PlayProgram::from_play(play);
     let handlers = PlayProgram::handlers(play, &play.handlers);
     let engine = Engine::new();
     for step in program.tasks().chain(handlers.tasks()) {
         let task = &step.task;
         // A task that may never run does not need its file to exist.
         writes_locally |= library.is_user_playbook() && may_create_local_files(step);
-        let certain =
+        let must_exist =
             !library.is_user_playbook() || (step.inherited.when.is_empty() && !writes_locally);
         let Some(src) = task.args.get("src").and_then(Json::as_str) else { continue };
         if src.contains("{{") {
@@ -154,11 +164,11 @@ fn files(
         }
         if task.module.name == "copy" && !task.args.contains_key("remote_src") {
             let exists = library.path_at("files", src, &task.place).is_some();
-            if let Err(why) = library.file(src)
-                && certain
+            if let Err(reason) = library.file(src)
+                && must_exist
                 && !exists
             {
-                findings.push(task.mark.finding(why));
+                diagnostics.push(task.mark.finding(reason));
             }
             continue;
         }
@@ -167,16 +177,19 @@ fn files(
         }
         match library.template_at(src, &task.place) {
             // A template with custom delimiters is checked when it is rendered.
-            Ok(found) if found.file.text.starts_with("#jinja2:") => {}
+            Ok(library_file) if library_file.file.text.starts_with("#jinja2:") => {}
             Ok(_) if task.args.keys().any(|key| key.ends_with("_string")) => {}
-            Ok(found) => {
-                if let Err(error) = engine.check_text(&found.file.text) {
-                    let mark =
-                        SourcePosition::new(found.file.name.as_str(), error.line.unwrap_or(1), 1);
-                    findings.push(mark.finding(format!("bad template: {error}")));
+            Ok(library_file) => {
+                if let Err(error) = engine.check_text(&library_file.file.text) {
+                    let mark = SourcePosition::new(
+                        library_file.file.name.as_str(),
+                        error.line.unwrap_or(1),
+                        1,
+                    );
+                    diagnostics.push(mark.finding(format!("bad template: {error}")));
                 }
             }
-            Err(why) if certain => findings.push(task.mark.finding(why)),
+            Err(reason) if must_exist => diagnostics.push(task.mark.finding(reason)),
             Err(_) => {}
         }
     }

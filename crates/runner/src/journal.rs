@@ -45,15 +45,15 @@ pub struct JournalFooter {
 
 impl JournalFooter {
     /// Returns the outcome of a run that ran to completion.
-    pub(super) fn of(summary: &RunSummary) -> Self {
-        let (code, what, hosts) = if !summary.failed.is_empty() {
+    pub(super) fn from_summary(summary: &RunSummary) -> Self {
+        let (code, description, hosts) = if !summary.failed.is_empty() {
             (ExitCode::HostFailed, "failed on", &summary.failed)
         } else if summary.unreachable.is_empty() {
             return Self::default();
         } else {
             (ExitCode::Unreachable, "cannot reach", &summary.unreachable)
         };
-        Self { exit: code as u8, message: Some(format!("{what} {}", hosts.join(", "))) }
+        Self { exit: code as u8, message: Some(format!("{description} {}", hosts.join(", "))) }
     }
 }
 
@@ -87,13 +87,13 @@ impl Journal {
     ///
     /// # Errors
     /// Returns an error if the directory or the file cannot be created or written.
-    pub fn begin(directory: &Path, beginning: &JournalHeader) -> io::Result<Self> {
+    pub fn begin(directory: &Path, header: &JournalHeader) -> io::Result<Self> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        let path = directory.join(format!("{}.jsonl", beginning.id));
+        let path = directory.join(format!("{}.jsonl", header.id));
         let file = OpenOptions::new().append(true).create_new(true).mode(0o600).open(&path)?;
         rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
         let mut journal = Self { file, path, failed: false };
-        journal.append(&BoundaryEntry::Begin(beginning))?;
+        journal.append(&BoundaryEntry::Begin(header))?;
         File::open(directory)?.sync_all()?;
         Ok(journal)
     }
@@ -105,12 +105,12 @@ impl Journal {
 
     /// Records the run's outcome. A journal without one belongs to a run that died or is still in
     /// progress.
-    pub fn end(&mut self, ending: &JournalFooter) {
-        self.note(&BoundaryEntry::End(ending));
+    pub fn end(&mut self, footer: &JournalFooter) {
+        self.append_or_warn(&BoundaryEntry::End(footer));
     }
 
     // A full disk on the control node must not abort work on hosts halfway.
-    fn note(&mut self, entry: &impl Serialize) {
+    fn append_or_warn(&mut self, entry: &impl Serialize) {
         if self.failed {
             return;
         }
@@ -136,7 +136,7 @@ impl Journal {
 impl EventSink for Journal {
     fn event(&mut self, event: &Event) {
         if !matches!(event, Event::Connect { .. } | Event::Upload { .. }) {
-            self.note(event);
+            self.append_or_warn(event);
         }
     }
 }

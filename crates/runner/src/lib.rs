@@ -118,12 +118,12 @@ struct Run<'a> {
     lock: RunLock,
     /// Names of the hosts inside `--limit`.
     limit: BTreeSet<String>,
-    own_vars: Arc<BTreeMap<String, Var>>,
+    special_vars: Arc<BTreeMap<String, Var>>,
     /// The user's answers to prompts, keyed by the location of the play that asks.
-    answers: BTreeMap<String, Arc<VarLayer>>,
+    prompt_answers: BTreeMap<String, Arc<VarLayer>>,
     /// The number of servers.
-    servers: usize,
-    plays_left: Vec<String>,
+    server_count: usize,
+    remaining_plays: Vec<String>,
     /// The task of `--start-at-task`, until it is reached.
     start_at: Option<String>,
     changed: bool,
@@ -163,7 +163,7 @@ fn options_as_vars(options: &Options) -> BTreeMap<String, Var> {
 fn engine(library: &Library) -> k3sup_rs_ansible::template::Engine {
     let templates = library.clone();
     k3sup_rs_ansible::template::Engine::with_loader(move |name| {
-        Ok(templates.template(name).ok().map(|found| found.file.text))
+        Ok(templates.template(name).ok().map(|library_file| library_file.file.text))
     })
 }
 
@@ -183,18 +183,19 @@ pub fn execute<'a>(
 
 async fn run(job: Job<'_>, sink: &mut dyn EventSink) -> Result<RunSummary, Failure> {
     let started_at = Instant::now();
-    let (found, mut playbook) = inspect::read(&job.library, job.fleet.distribution, job.playbook)?;
+    let (library_file, mut playbook) =
+        inspect::read(&job.library, job.fleet.distribution, job.playbook)?;
     job.options.plays.apply_to(&mut playbook);
     inspect::check_start_task(&playbook, &job.options)?;
     let name = job.playbook.to_owned();
     let mut run = Run::new(job, sink)?;
     run.context.emit(&Event::Run {
         id: run.context.id.clone(),
-        playbook: format!("{name} ({})", found.origin),
+        playbook: format!("{name} ({})", library_file.origin),
         check: run.context.options.check,
     });
-    if found.replaces {
-        run.context.warn(format!("{name} is {}, not the built-in one", found.origin));
+    if library_file.replaces {
+        run.context.warn(format!("{name} is {}, not the built-in one", library_file.origin));
     }
     let result = run.run_playbook(&playbook).await;
     run.lock.release(&run.context, &mut run.hosts).await;
@@ -204,13 +205,13 @@ async fn run(job: Job<'_>, sink: &mut dyn EventSink) -> Result<RunSummary, Failu
     }
     let summary = run.summary(elapsed_ms);
     let result = result.map(|()| summary);
-    run.context.end(&result);
+    run.context.write_journal_footer(&result);
     result
 }
 
 impl<'a> Run<'a> {
     fn new(job: Job<'a>, sink: &'a mut dyn EventSink) -> Result<Self, Failure> {
-        let bad = |why: String| Failure::new(ExitCode::BadInput, why);
+        let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
         let fleet = job.fleet;
         let is_user_defined = job.library.is_user_playbook();
         let limit = inspect::limited_hosts(&fleet, job.options.limit.as_deref(), is_user_defined)?;
@@ -225,7 +226,7 @@ impl<'a> Run<'a> {
             hosts.push(HostRun::implicit(fleet.distribution));
         }
         let cluster = ClusterState::new(&fleet.cluster_name, &fleet.token)
-            .map_err(|error| bad(format!("invalid token: {error}")))?;
+            .map_err(|error| bad_input(format!("invalid token: {error}")))?;
         let mut masker = variables::mask::Masker::default();
         masker.add_secret(cluster.secret());
         let vars = fleet.hosts.iter().flat_map(|host| host.vars.iter().map(|(_, var)| var));
@@ -242,14 +243,14 @@ impl<'a> Run<'a> {
         }
         let purpose = library.command_name(job.playbook);
         let engine = engine(&library);
-        let about_run = json!({
+        let run_info = json!({
             "id": job.id,
             "stamp": job.stamp,
             "ends_cluster": job.options.ends_cluster,
             "past_fence": job.options.past_fence,
         });
-        let mut own_vars = options_as_vars(&job.options);
-        own_vars.insert("run".to_owned(), Var::Plain(about_run));
+        let mut run_vars = options_as_vars(&job.options);
+        run_vars.insert("run".to_owned(), Var::Plain(run_info));
         let servers = hosts.iter().filter(|host| host.fleet.role == Some(Role::Server)).count();
         Ok(Self {
             start_at: job.options.plays.start_at.clone(),
@@ -261,7 +262,7 @@ impl<'a> Run<'a> {
                 masker,
                 interrupted: job.interrupted,
                 id: job.id,
-                jobs: AtomicU32::new(0),
+                background_job_count: AtomicU32::new(0),
                 purpose,
                 sinks: Mutex::new(EventSinks { report: sink, journal: job.journal }),
             }),
@@ -271,17 +272,17 @@ impl<'a> Run<'a> {
             hostvars_cache: RefCell::default(),
             lock: RunLock::default(),
             limit,
-            own_vars: Arc::new(own_vars),
-            answers: BTreeMap::new(),
-            servers,
-            plays_left: Vec::new(),
+            special_vars: Arc::new(run_vars),
+            prompt_answers: BTreeMap::new(),
+            server_count: servers,
+            remaining_plays: Vec::new(),
             changed: false,
             installs_k3s: false,
         })
     }
 
     async fn run_playbook(&mut self, playbook: &Playbook) -> Result<(), Failure> {
-        self.ask_for_vars(playbook)?;
+        self.prompt_for_vars(playbook)?;
         // Detect errors in the plays' hosts and files before contacting any host.
         for play in &playbook.plays {
             self.hosts_of(play)?;
@@ -302,17 +303,17 @@ impl<'a> Run<'a> {
             let applies_settings = self.uses_bootstrap_plan(playbook);
             self.provisioner().check_release(self, applies_settings).await?;
         }
-        self.decide(playbook)?;
+        self.plan_bootstrap(playbook)?;
         if self.uses_bootstrap_plan(playbook) {
-            self.warn_of_snapshots();
+            self.warn_about_snapshots();
         }
         if self.uses_bootstrap_plan(playbook) && !self.context.options.skip_preflight {
             self.preflight().await?;
         }
-        self.plays_left = playbook.plays.iter().map(|play| play.name.clone()).collect();
+        self.remaining_plays = playbook.plays.iter().map(|play| play.name.clone()).collect();
         for play in &playbook.plays {
-            self.plays_left.remove(0);
-            let end = self.play(play).await?;
+            self.remaining_plays.remove(0);
+            let end = self.run_play(play).await?;
             for host in &mut self.hosts {
                 host.is_out |= host.flow.is_dead();
             }
@@ -337,9 +338,9 @@ impl<'a> Run<'a> {
             for host in &mut self.hosts {
                 // A server holds the lock and is observed in the same way, even if it is not in the
                 // play.
-                let is_in = host.observe_only || names.contains(host.name());
-                host.becomes |= is_in && is_root(&play.inherited);
-                host.has_root |= has_root && (is_in || !host.connects_lazily);
+                let is_in_play = host.observe_only || names.contains(host.name());
+                host.becomes |= is_in_play && is_root(&play.inherited);
+                host.has_root |= has_root && (is_in_play || !host.connects_lazily);
             }
         }
         Ok(())
@@ -347,14 +348,15 @@ impl<'a> Run<'a> {
 
     /// Starts hashing the local files that `playbook` copies.
     fn read_ahead(&self, playbook: &Playbook) {
-        let copied = |step: &Arc<TaskStep>| {
+        let copied_file = |step: &Arc<TaskStep>| {
             let args = &step.task.args;
-            let from_here = step.task.module.name == "copy" && !args.contains_key("remote_src");
+            let is_local_copy = step.task.module.name == "copy" && !args.contains_key("remote_src");
             let src = args.get("src").and_then(serde_json::Value::as_str);
-            let src = src.filter(|src| from_here && !src.contains("{{"))?;
+            let src = src.filter(|src| is_local_copy && !src.contains("{{"))?;
             Some((src.to_owned(), Arc::clone(&step.task.place)))
         };
-        let files = |play| PlayProgram::ahead(play).tasks().filter_map(copied).collect::<Vec<_>>();
+        let files =
+            |play| PlayProgram::ahead(play).tasks().filter_map(copied_file).collect::<Vec<_>>();
         let names: Vec<(String, Arc<k3sup_rs_ansible::playbook::TaskLocation>)> =
             playbook.plays.iter().flat_map(files).collect();
         if !names.is_empty() {
@@ -363,8 +365,8 @@ impl<'a> Run<'a> {
     }
 
     /// Decides whether each server bootstraps or joins. A blocking finding ends the run.
-    fn decide(&mut self, playbook: &Playbook) -> Result<(), Failure> {
-        let findings = match self.cluster.decide(&self.hosts) {
+    fn plan_bootstrap(&mut self, playbook: &Playbook) -> Result<(), Failure> {
+        let findings = match self.cluster.plan_bootstrap(&self.hosts) {
             Ok(()) => {
                 let plan = self.cluster.plan.as_ref();
                 self.report_findings(plan.map_or(&[], |plan| &plan.warnings), false);
@@ -377,11 +379,11 @@ impl<'a> Run<'a> {
         let mut failure = Failure::new(ExitCode::Refused, "it is not safe to continue");
         // If no server is reachable at all, report that as the problem to fix.
         let mut servers = self.hosts.iter().filter(|h| h.fleet.role == Some(Role::Server));
-        let refusing = self.hosts.iter().any(|host| host.recap.failed > 0);
+        let any_failed = self.hosts.iter().any(|host| host.recap.failed > 0);
         if servers.all(|host| host.recap.unreachable > 0 || host.recap.failed > 0)
             && findings.iter().all(|finding| finding.rule == SafetyRule::MayHaveData)
         {
-            failure.code = if refusing { ExitCode::HostFailed } else { ExitCode::Unreachable };
+            failure.code = if any_failed { ExitCode::HostFailed } else { ExitCode::Unreachable };
         }
         self.report_findings(&findings, true);
         for finding in findings {
@@ -410,9 +412,9 @@ impl<'a> Run<'a> {
         for host in &mut self.hosts {
             let trips = host.round_trips();
             host.recap.round_trips += trips;
-            let idle =
+            let counts =
                 [host.recap.ok, host.recap.failed, host.recap.skipped, host.recap.unreachable];
-            if host.observe_only || (host.implicit && idle == [0; 4]) {
+            if host.observe_only || (host.implicit && counts == [0; 4]) {
                 continue;
             }
             summary.round_trips_max = summary.round_trips_max.max(host.recap.round_trips);

@@ -49,18 +49,18 @@ pub fn list(
 ) -> Result<Vec<ListedPlay>, Failure> {
     let limit = options.limit.as_deref();
     inspect(library, playbook, fleet, limit)?;
-    let left: BTreeSet<String> = limited_hosts(fleet, limit, true)?.into_iter().collect();
+    let limited: BTreeSet<String> = limited_hosts(fleet, limit, true)?.into_iter().collect();
     let engine = Engine::new();
-    let listed = |play: &Play| {
+    let list_play = |play: &Play| {
         let vars = Vars::default().with(layer(&play.vars)).with(fleet.extra.clone());
         // A pattern that depends on host facts selects no hosts yet.
         let pattern = engine.render(&play.hosts.text, &vars);
         let pattern = pattern.map_or_else(|_| play.hosts.text.clone(), |rendered| rendered.text);
         let hosts = select(fleet, &pattern, true).unwrap_or_default().into_iter();
-        let hosts = hosts.filter(|host| limit.is_none() || left.contains(*host));
+        let hosts = hosts.filter(|host| limit.is_none() || limited.contains(*host));
         let hosts = hosts.map(str::to_owned).collect();
-        let program = PlayProgram::of(play);
-        let tasks = program.tasks().filter(|step| options.is_wanted(&step.inherited.tags));
+        let program = PlayProgram::from_play(play);
+        let tasks = program.tasks().filter(|step| options.selects_tags(&step.inherited.tags));
         let tasks = tasks.map(|step| ListedTask {
             name: step.full_name(&step.task.name),
             tags: step.inherited.tags.iter().cloned().collect(),
@@ -68,5 +68,5 @@ pub fn list(
         let tags = play.inherited.tags.iter().cloned().collect();
         ListedPlay { name: play.name.clone(), pattern, hosts, tags, tasks: tasks.collect() }
     };
-    Ok(read(library, fleet.distribution, playbook)?.1.plays.iter().map(listed).collect())
+    Ok(read(library, fleet.distribution, playbook)?.1.plays.iter().map(list_play).collect())
 }

@@ -2,14 +2,14 @@
 
 /// Returns the user, machine and process, for example `ada@laptop pid 4711`.
 pub fn owner() -> String {
-    let person = ["SUDO_USER", "USER", "LOGNAME"]
+    let user = ["SUDO_USER", "USER", "LOGNAME"]
         .iter()
         .find_map(|name| std::env::var(name).ok().filter(|name| !name.is_empty()))
         .unwrap_or_else(|| "somebody".to_owned());
-    format!("{person}@{} pid {}", machine(), std::process::id())
+    format!("{user}@{} pid {}", hostname(), std::process::id())
 }
 
 /// Returns the control node's host name.
-pub(crate) fn machine() -> String {
+pub(crate) fn hostname() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }

@@ -42,10 +42,10 @@ pub async fn examine(
     sink: &mut dyn EventSink,
 ) -> Result<(ClusterFacts, Vec<Finding>), Failure> {
     let mut run = Run::new(job, sink)?;
-    let nothing = Playbook { file: String::new(), plays: Vec::new() };
-    run.gather(&nothing).await?;
-    let safety = run.safety();
-    let external = run.cluster.external;
+    let empty_playbook = Playbook { file: String::new(), plays: Vec::new() };
+    run.gather(&empty_playbook).await?;
+    let safety = run.safety_findings();
+    let external = run.cluster.has_external_datastore;
     let depth = |host: &HostRun| {
         if host.observe_only {
             return SurveyDepth::default();
@@ -65,8 +65,8 @@ pub async fn examine(
         SurveyPurpose::Preflight => checks::preflight(&cluster_facts),
         SurveyPurpose::Doctor => checks::doctor(&cluster_facts),
     };
-    let inside = |name: &String| run.limit.contains(name);
-    findings.retain(|finding| finding.host.as_ref().is_none_or(inside));
+    let is_within_limit = |name: &String| run.limit.contains(name);
+    findings.retain(|finding| finding.host.as_ref().is_none_or(is_within_limit));
     Ok((cluster_facts, findings))
 }
 
@@ -76,7 +76,8 @@ impl Run<'_> {
     /// # Errors
     /// Returns all problems found, each with its host.
     pub(super) async fn preflight(&mut self) -> Result<(), Failure> {
-        let depths: Vec<SurveyDepth> = self.hosts.iter().map(|host| self.depth(host)).collect();
+        let depths: Vec<SurveyDepth> =
+            self.hosts.iter().map(|host| self.survey_depth(host)).collect();
         let differences = self.differences();
         if depths.iter().all(|depth| !depth.basics) && differences.is_empty() {
             return Ok(());
@@ -92,11 +93,11 @@ impl Run<'_> {
         // All lab hosts share one machine. Its capacity is reported by `preflight`, not by every
         // run.
         let is_lab = cluster_facts.hosts.iter().any(checks::HostObservation::is_lab);
-        let of_machine = [Check::Processors, Check::Memory, Check::Disk];
-        let counts = |finding: &Finding| match &finding.host {
+        let capacity_checks = [Check::Processors, Check::Memory, Check::Disk];
+        let is_relevant = |finding: &Finding| match &finding.host {
             _ if is_lab
                 && finding.severity < Severity::Bad
-                && of_machine.contains(&finding.check) =>
+                && capacity_checks.contains(&finding.check) =>
             {
                 false
             }
@@ -105,54 +106,55 @@ impl Run<'_> {
             None => finding.check == Check::Settings,
         };
         let findings: Vec<Finding> =
-            checks::preflight(&cluster_facts).into_iter().filter(counts).collect();
+            checks::preflight(&cluster_facts).into_iter().filter(is_relevant).collect();
         self.enforce_findings(&findings)
     }
 
     /// Warns about snapshots that were not taken or are missing from their destination.
-    pub(super) fn warn_of_snapshots(&self) {
+    pub(super) fn warn_about_snapshots(&self) {
         let snapshots = self.best_view().into_iter().flat_map(|view| &view.snapshots);
         for warning in snapshots.flat_map(ServerSnapshotStatus::warnings) {
-            self.context.emit(&Event::Warning { message: self.context.masker.text(&warning) });
+            self.context.emit(&Event::Warning { message: self.context.masker.mask(&warning) });
         }
     }
 
     /// Warns about tolerable findings and fails on the rest.
     fn enforce_findings(&self, findings: &[Finding]) -> Result<(), Failure> {
         let force = self.context.options.force;
-        let (stopping, rest): (Vec<&Finding>, Vec<&Finding>) =
+        let (blocking, rest): (Vec<&Finding>, Vec<&Finding>) =
             findings.iter().partition(|finding| finding.stops(force));
         for finding in rest.iter().filter(|finding| finding.severity >= Severity::Warning) {
             self.context
-                .emit(&Event::Warning { message: self.context.masker.text(&finding.line()) });
+                .emit(&Event::Warning { message: self.context.masker.mask(&finding.line()) });
         }
-        if stopping.is_empty() { Ok(()) } else { Err(checks::refusal(&stopping)) }
+        if blocking.is_empty() { Ok(()) } else { Err(checks::refusal(&blocking)) }
     }
 
     /// Returns how thoroughly `host` is surveyed.
-    fn depth(&self, host: &HostRun) -> SurveyDepth {
-        if !self.starts(host) {
+    fn survey_depth(&self, host: &HostRun) -> SurveyDepth {
+        if !self.will_start_node(host) {
             return SurveyDepth::default();
         }
         let location = self.cluster.locations.get(host.name());
         let is_fresh = location.is_some_and(|location| !has_data(location, host))
             && !self.context.options.check;
         let is_lab = host.facts().is_some_and(|facts| facts.lab_root.is_some());
-        let has_store = host.fleet.role == Some(Role::Server) && !self.cluster.external;
+        let has_store =
+            host.fleet.role == Some(Role::Server) && !self.cluster.has_external_datastore;
         // The firewall is opened just before the node starts, so the network cannot be tested yet.
-        let is_closed =
+        let manages_firewall =
             super::firewall_rules::manages_firewall(&self.context.engine, &host.fleet.vars);
         // Lab hosts share one disk, which the user cannot change.
         SurveyDepth {
             basics: true,
-            network: is_fresh && !is_closed,
+            network: is_fresh && !manages_firewall,
             disk: is_fresh && has_store && !is_lab,
             node: false,
         }
     }
 
     /// Returns whether a node will be started on `host`, as far as is known.
-    fn starts(&self, host: &HostRun) -> bool {
+    fn will_start_node(&self, host: &HostRun) -> bool {
         let has_node = matches!(host.fleet.role, Some(Role::Server | Role::Agent));
         has_node && !host.is_out && !host.observe_only && !self.cluster.is_ready(host.name())
     }

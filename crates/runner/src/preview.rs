@@ -52,42 +52,43 @@ pub fn preview(
     library: &Library,
     request: PreviewRequest<'_>,
 ) -> Result<Preview, Failure> {
-    let bad = |why: String| Failure::new(ExitCode::BadInput, why);
-    let found = library.template(request.template).map_err(bad)?;
+    let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
+    let template_file = library.template(request.template).map_err(bad_input)?;
     let engine = super::engine(library);
     let manager = if request.template.ends_with(".openrc.j2") { "openrc" } else { "systemd" };
     let assumed = |host| assumed_host(&engine, host, manager);
     let hosts: Vec<HostRun> = fleet.hosts.iter().map(assumed).collect();
     let mut cluster = ClusterState::new(&fleet.cluster_name, &fleet.token)
-        .map_err(|error| bad(format!("invalid token: {error}")))?;
+        .map_err(|error| bad_input(format!("invalid token: {error}")))?;
     cluster.locate_nodes(&engine, fleet, &hosts);
-    cluster.decide(&hosts).map_err(|findings| {
+    cluster.plan_bootstrap(&hosts).map_err(|findings| {
         let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
-        bad(lines.join("\n"))
+        bad_input(lines.join("\n"))
     })?;
     let host = hosts.iter().find(|host| host.name() == request.host);
-    let host = host.ok_or_else(|| bad(format!("{} is not in the inventory", request.host)))?;
+    let host =
+        host.ok_or_else(|| bad_input(format!("{} is not in the inventory", request.host)))?;
     let run = BTreeMap::from([("run".to_owned(), Var::Plain(json!({ "stamp": "0" })))]);
     let (fleet, cluster) = (CowArc::new(fleet.clone()), CowArc::new(cluster));
-    let (all, others) = HostVarsCache::default().current(&fleet, &hosts, &cluster, false);
+    let (host_vars, others) = HostVarsCache::default().current(&fleet, &hosts, &cluster, false);
     let scope = VarScope {
-        hosts: all,
+        hosts: host_vars,
         others,
         play: &PlayVars::default(),
         run: Arc::new(run),
         extra: Arc::clone(&fleet.extra),
     };
     let vars = scope.task(host, &Map::new(), request.vars);
-    let rendered = engine.render(&found.file.text, &vars).map_err(|error| {
+    let rendered = engine.render(&template_file.file.text, &vars).map_err(|error| {
         let line = error.line.map(|line| format!(":{line}")).unwrap_or_default();
-        bad(format!("{}{line}: {error}", found.file.name))
+        bad_input(format!("{}{line}: {error}", template_file.file.name))
     })?;
     let text = if rendered.secret && !request.secrets {
-        masker(&fleet, cluster.secret()).text(&rendered.text)
+        masker(&fleet, cluster.secret()).mask(&rendered.text)
     } else {
         rendered.text
     };
-    Ok(Preview { text, origin: found.origin })
+    Ok(Preview { text, origin: template_file.origin })
 }
 
 fn masker(fleet: &Fleet, token: &Secret) -> Masker {

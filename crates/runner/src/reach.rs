@@ -95,7 +95,8 @@ impl InventoryConnector {
         on_progress: ProgressCallback,
     ) -> Self {
         let options = ConnectOptions::new().with_passphrases(login_options.passphrases.clone());
-        let mut configs = SshConfigCache { me: LocalUser::current(), read: BTreeMap::new() };
+        let mut configs =
+            SshConfigCache { local_user: LocalUser::current(), configs: BTreeMap::new() };
         let lab = inventory.cluster_name.clone();
         let entry = |host: &Host| {
             let settings = (host.connection(), &host.r#become);
@@ -109,7 +110,7 @@ impl InventoryConnector {
     /// run.
     #[must_use]
     pub fn with_binaries(mut self, directory: Option<&Path>) -> Self {
-        self.options.binaries = Binaries::usual(directory);
+        self.options.binaries = Binaries::with_default_dirs(directory);
         self
     }
 
@@ -158,10 +159,11 @@ impl InventoryConnector {
 
 impl InventoryConnector {
     /// Builds the target for a host that is not in the inventory, or whose login a play overrides.
-    fn unlisted(&self, host: &FleetHost) -> Result<Target, RemoteError> {
+    fn resolve_target(&self, host: &FleetHost) -> Result<Target, RemoteError> {
         let (connection, escalation) = resolve_connection(&host.name, &host.connection_vars())
-            .map_err(|why| unreachable(why, None))?;
-        let mut configs = SshConfigCache { me: LocalUser::current(), read: BTreeMap::new() };
+            .map_err(|reason| unreachable(reason, None))?;
+        let mut configs =
+            SshConfigCache { local_user: LocalUser::current(), configs: BTreeMap::new() };
         target(&self.lab, &host.name, (&connection, &escalation), &self.login_options, &mut configs)
     }
 }
@@ -175,7 +177,7 @@ impl Connector for InventoryConnector {
         Box::pin(async move {
             let target = match self.hosts.get(&host.name) {
                 Some(target) if host.login.is_empty() => target.clone()?,
-                _ => self.unlisted(host)?,
+                _ => self.resolve_target(host)?,
             };
             let mut options = self.options.clone();
             if !host.needs_program && !matches!(target.connection, Connection::Local) {
@@ -192,8 +194,8 @@ fn unreachable(message: String, hint: Option<String>) -> RemoteError {
 
 /// A cache of SSH configuration files, so that each is read once.
 struct SshConfigCache {
-    me: LocalUser,
-    read: BTreeMap<Option<String>, Result<SshConfig, String>>,
+    local_user: LocalUser,
+    configs: BTreeMap<Option<String>, Result<SshConfig, String>>,
 }
 
 impl SshConfigCache {
@@ -202,21 +204,24 @@ impl SshConfigCache {
         ssh: &Ssh,
         login_options: &LoginOptions,
     ) -> Result<SshTarget, String> {
-        let me = &self.me;
+        let local_user = &self.local_user;
         let file = ssh.config_file.clone();
         let config = self
-            .read
+            .configs
             .entry(file)
-            .or_insert_with_key(|file| SshConfig::read(me.clone(), file.as_deref()));
-        config.as_ref().map_err(Clone::clone)?.destination(&ssh.address, given(ssh, login_options)?)
+            .or_insert_with_key(|file| SshConfig::read(local_user.clone(), file.as_deref()));
+        config
+            .as_ref()
+            .map_err(Clone::clone)?
+            .destination(&ssh.address, ssh_options(ssh, login_options)?)
     }
 }
 
 /// Converts the inventory's settings to SSH options, which take precedence over the configuration
 /// files.
-fn given(ssh: &Ssh, login_options: &LoginOptions) -> Result<Options, String> {
+fn ssh_options(ssh: &Ssh, login_options: &LoginOptions) -> Result<Options, String> {
     let key = ssh.private_key_file.as_ref().or(login_options.private_key_file.as_ref());
-    let mut given = Options {
+    let mut options = Options {
         user: ssh.user.as_ref().or(login_options.user.as_ref()).cloned(),
         port: ssh.port,
         identity_files: key.into_iter().cloned().collect(),
@@ -230,14 +235,14 @@ fn given(ssh: &Ssh, login_options: &LoginOptions) -> Result<Options, String> {
     };
     for (keyword, value) in &ssh.options {
         let source = "ansible_ssh_common_args";
-        let values = given_values(keyword, value);
-        given.set(source, keyword, &values).map_err(|why| format!("{source}: {why}"))?;
+        let values = split_option_values(keyword, value);
+        options.set(source, keyword, &values).map_err(|reason| format!("{source}: {reason}"))?;
     }
-    Ok(given)
+    Ok(options)
 }
 
 /// Splits `value` into words for options that take several values.
-fn given_values(keyword: &str, value: &str) -> Vec<String> {
+fn split_option_values(keyword: &str, value: &str) -> Vec<String> {
     match keyword {
         "userknownhostsfile" | "globalknownhostsfile" => {
             value.split_whitespace().map(str::to_owned).collect()
@@ -257,9 +262,9 @@ fn target(
         Said::Container(container) => {
             let user = container.user.as_ref().or(login_options.user.as_ref());
             let user = user.map(|user| format!("--user={user}"));
-            let enter = [container.program, "exec", "--interactive"].map(str::to_owned);
-            let words = enter.into_iter().chain(user).chain([container.name.clone()]);
-            Connection::Program(words.collect())
+            let exec_command = [container.program, "exec", "--interactive"].map(str::to_owned);
+            let argv = exec_command.into_iter().chain(user).chain([container.name.clone()]);
+            Connection::Program(argv.collect())
         }
         Said::Local => Connection::Local,
         Said::Lab { address } => Connection::Lab(LabHost {
@@ -270,7 +275,7 @@ fn target(
         Said::Ssh(ssh) => {
             let mut target = configs
                 .destination(ssh, login_options)
-                .map_err(|why| unreachable(why, Some("see docs/guide/ssh.md".to_owned())))?;
+                .map_err(|reason| unreachable(reason, Some("see docs/guide/ssh.md".to_owned())))?;
             target.password = ssh.password.as_ref().or(login_options.password.as_ref()).cloned();
             Connection::Ssh(target)
         }

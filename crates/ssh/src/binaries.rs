@@ -17,7 +17,7 @@ use super::executor::{Executor, LoadedBinary, can_run};
 pub struct Binaries {
     directories: Vec<PathBuf>,
     // Keyed by path, so that each binary is read once for all hosts.
-    known: Mutex<HashMap<PathBuf, Arc<Executor>>>,
+    loaded_executors: Mutex<HashMap<PathBuf, Arc<Executor>>>,
     /// The directory that caches compressed binaries for later runs, if any.
     cache_dir: Option<PathBuf>,
 }
@@ -27,7 +27,7 @@ pub struct Binaries {
 pub(super) struct HostPlatform<'a> {
     /// `uname -m`.
     pub(super) machine: &'a str,
-    pub(super) library: HostLibc,
+    pub(super) libc: HostLibc,
 }
 
 impl Binaries {
@@ -37,11 +37,11 @@ impl Binaries {
     }
 
     /// Searches `first` (`--bin-dir`), if given, and then `~/.cache/k3sup-rs/bin`.
-    pub fn usual(first: Option<&Path>) -> Arc<Self> {
+    pub fn with_default_dirs(bin_dir: Option<&Path>) -> Arc<Self> {
         use etcetera::BaseStrategy as _;
         let cache = etcetera::choose_base_strategy().ok();
         let cache = cache.map(|base| base.cache_dir().join("k3sup-rs/bin"));
-        let directories = first.map(Path::to_owned).into_iter().chain(cache).collect();
+        let directories = bin_dir.map(Path::to_owned).into_iter().chain(cache).collect();
         Arc::new(Self {
             directories,
             cache_dir: super::compressed_cache::directory(),
@@ -57,28 +57,28 @@ impl Binaries {
     pub(super) async fn choose(
         &self,
         name: &str,
-        own: &Arc<Executor>,
-        kind: HostPlatform<'_>,
+        current_executable: &Arc<Executor>,
+        platform: HostPlatform<'_>,
     ) -> Result<Arc<Executor>, RemoteError> {
-        let Err(reason) = check_compatible(own.load().await?, kind) else {
-            return Ok(Arc::clone(own));
+        let Err(reason) = check_compatible(current_executable.load().await?, platform) else {
+            return Ok(Arc::clone(current_executable));
         };
-        let mut reasons = vec![format!("{name} {}: this program {reason}", kind.describe())];
+        let mut reasons = vec![format!("{name} {}: this program {reason}", platform.describe())];
         for directory in &self.directories {
-            let path = directory.join(format!("k3sup-rs-{}", kind.machine));
+            let path = directory.join(format!("k3sup-rs-{}", platform.machine));
             if !path.is_file() {
                 reasons.push(format!("{} does not exist", path.display()));
                 continue;
             }
             let executor = self.executor_at(&path);
             let loaded = executor.load().await?;
-            match check_compatible(loaded, kind) {
+            match check_compatible(loaded, platform) {
                 Ok(()) if loaded.is_this_version() => return Ok(executor),
                 Ok(()) => reasons.push(format!("{} is a different version", path.display())),
                 Err(reason) => reasons.push(format!("{} {reason}", path.display())),
             }
         }
-        let machine = kind.machine;
+        let machine = platform.machine;
         Err(RemoteError::Executor {
             message: format!("{}; nothing was pushed", reasons.join("; ")),
             hint: Some(format!(
@@ -89,9 +89,9 @@ impl Binaries {
     }
 
     fn executor_at(&self, path: &Path) -> Arc<Executor> {
-        let mut known = self.known.lock();
+        let mut loaded_executors = self.loaded_executors.lock();
         Arc::clone(
-            known
+            loaded_executors
                 .entry(path.to_owned())
                 .or_insert_with(|| Executor::with_cache(path, self.cache_dir.clone())),
         )
@@ -100,7 +100,7 @@ impl Binaries {
 
 impl HostPlatform<'_> {
     fn describe(&self) -> String {
-        match self.library {
+        match self.libc {
             HostLibc::Unknown => format!("is {}", self.machine),
             library => format!("is {} with {library}", self.machine),
         }
@@ -108,22 +108,22 @@ impl HostPlatform<'_> {
 }
 
 /// Checks whether a binary runs on this kind of host, and returns the reason if it does not.
-fn check_compatible(binary: &LoadedBinary, kind: HostPlatform<'_>) -> Result<(), String> {
-    let (Some(machine), Some(needs)) = (binary.machine, binary.needs) else {
+fn check_compatible(binary: &LoadedBinary, platform: HostPlatform<'_>) -> Result<(), String> {
+    let (Some(machine), Some(required_libc)) = (binary.machine, binary.required_libc) else {
         return Err("is not a Linux binary".to_owned());
     };
-    if !can_run(kind.machine, machine) {
+    if !can_run(platform.machine, machine) {
         return Err(format!("is built for {machine}"));
     }
-    if kind.library.meets(needs) { Ok(()) } else { Err(format!("needs {needs}")) }
+    if platform.libc.meets(required_libc) { Ok(()) } else { Err(format!("needs {required_libc}")) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn kind(machine: &'static str, library: &str) -> HostPlatform<'static> {
-        HostPlatform { machine, library: HostLibc::parse(library) }
+    fn platform(machine: &'static str, library: &str) -> HostPlatform<'static> {
+        HostPlatform { machine, libc: HostLibc::parse(library) }
     }
 
     /// Writes a copy of this binary with the aarch64 machine number in its header (`e_machine` in
@@ -136,27 +136,28 @@ mod tests {
 
     #[tokio::test]
     async fn a_host_like_this_one_gets_this_program() {
-        let own = Executor::own();
+        let current_executable = Executor::current_program();
         let binaries = Binaries::default();
-        let chosen = binaries.choose("one", &own, kind(std::env::consts::ARCH, "-"));
-        assert!(Arc::ptr_eq(&chosen.await.unwrap(), &own));
+        let chosen =
+            binaries.choose("one", &current_executable, platform(std::env::consts::ARCH, "-"));
+        assert!(Arc::ptr_eq(&chosen.await.unwrap(), &current_executable));
     }
 
     #[tokio::test]
     async fn another_machine_gets_its_own_from_a_directory() {
         let dir = tempfile::tempdir().unwrap();
         let binaries = Binaries::new(vec![dir.path().to_owned()]);
-        let (own, arm) = (Executor::own(), kind("aarch64", "-"));
-        let error = binaries.choose("one", &own, arm).await.unwrap_err().to_string();
+        let (current_executable, arm) = (Executor::current_program(), platform("aarch64", "-"));
+        let error = binaries.choose("one", &current_executable, arm).await.unwrap_err().to_string();
         assert!(error.contains("one is aarch64: this program is built for"), "{error}");
         assert!(error.contains("k3sup-rs-aarch64 does not exist; nothing was pushed"), "{error}");
         let path = dir.path().join("k3sup-rs-aarch64");
         for_aarch64(&path);
-        assert_eq!(binaries.choose("one", &own, arm).await.unwrap().path(), path);
+        assert_eq!(binaries.choose("one", &current_executable, arm).await.unwrap().path(), path);
         // The file is read only once, so later changes to it have no effect.
         std::fs::remove_file(&path).unwrap();
         std::fs::write(&path, "").unwrap();
-        assert_eq!(binaries.choose("two", &own, arm).await.unwrap().path(), path);
+        assert_eq!(binaries.choose("two", &current_executable, arm).await.unwrap().path(), path);
     }
 
     #[tokio::test]
@@ -165,8 +166,8 @@ mod tests {
         let path = dir.path().join(format!("k3sup-rs-{}", std::env::consts::ARCH));
         std::fs::write(&path, "#!/bin/sh\n").unwrap();
         let binaries = Binaries::new(vec![dir.path().to_owned()]);
-        let old = kind(std::env::consts::ARCH, "glibc-2.1");
-        let error = binaries.choose("old", &Executor::own(), old).await.unwrap_err();
+        let old = platform(std::env::consts::ARCH, "glibc-2.1");
+        let error = binaries.choose("old", &Executor::current_program(), old).await.unwrap_err();
         let text = error.to_string();
         assert!(text.contains("with glibc 2.1: this program needs glibc 2."), "{text}");
         assert!(text.contains("is not a Linux binary; nothing was pushed"), "{text}");

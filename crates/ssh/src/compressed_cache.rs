@@ -44,8 +44,8 @@ pub(super) fn find(directory: &Path, sha256: &str) -> Option<Bytes> {
 
 /// Stores an entry atomically with mode 0600, and prunes all but the newest entries. If the write
 /// fails, for example on a full disk, nothing is cached.
-pub(super) fn store(directory: &Path, sha256: &str, packed: &[u8]) {
-    let content = [&Sha256::digest(packed)[..], packed].concat();
+pub(super) fn store(directory: &Path, sha256: &str, compressed: &[u8]) {
+    let content = [&Sha256::digest(compressed)[..], compressed].concat();
     let stored = make_private_directory(directory)
         .and_then(|()| replace_private(&entry_path(directory, sha256), &content));
     if let Err(error) = stored {
@@ -57,14 +57,14 @@ pub(super) fn store(directory: &Path, sha256: &str, packed: &[u8]) {
 
 fn prune(directory: &Path) {
     let Ok(entries) = fs::read_dir(directory) else { return };
-    let dated = |entry: fs::DirEntry| {
-        let date = entry.metadata().and_then(|found| found.modified());
+    let with_mtime = |entry: fs::DirEntry| {
+        let date = entry.metadata().and_then(|metadata| metadata.modified());
         (date.unwrap_or(SystemTime::UNIX_EPOCH), entry.path())
     };
-    let mut all: Vec<_> = entries.flatten().map(dated).collect();
-    all.sort();
-    let surplus = all.len().saturating_sub(ENTRIES_MAX);
-    for (_, path) in all.into_iter().take(surplus) {
+    let mut files: Vec<_> = entries.flatten().map(with_mtime).collect();
+    files.sort();
+    let surplus = files.len().saturating_sub(ENTRIES_MAX);
+    for (_, path) in files.into_iter().take(surplus) {
         // Another run may have removed it already.
         let _ = fs::remove_file(path);
     }

@@ -77,7 +77,9 @@ impl HostLibc {
             (LibcRequirement::Nothing, _)
             | (_, Self::Unknown)
             | (LibcRequirement::Musl, Self::Musl) => true,
-            (LibcRequirement::Glibc(required_libc), Self::Glibc(has)) => has >= required_libc,
+            (LibcRequirement::Glibc(required_libc), Self::Glibc(available)) => {
+                available >= required_libc
+            }
             (LibcRequirement::Musl, Self::Glibc(_)) | (LibcRequirement::Glibc(_), Self::Musl) => {
                 false
             }

@@ -86,8 +86,8 @@ impl LaunchMode {
     /// Adjusts the escalation for the control node: none is needed if this process already runs as
     /// the target user.
     pub(super) fn for_local(self) -> Self {
-        let own = k3sup_rs_executor::user_name(rustix::process::geteuid().as_raw());
-        if self.user() == Some(&own) { Self::Direct } else { self }
+        let current_user = k3sup_rs_executor::user_name(rustix::process::geteuid().as_raw());
+        if self.user() == Some(&current_user) { Self::Direct } else { self }
     }
 
     pub(super) fn is_direct(&self) -> bool {
@@ -96,41 +96,42 @@ impl LaunchMode {
 
     /// Returns the user to become.
     pub(super) fn user(&self) -> Option<&str> {
-        self.other().map(|other| other.user.as_str())
+        self.settings().map(|settings| settings.user.as_str())
     }
 
     /// Returns whether the executor is started on a terminal.
     pub(super) fn on_terminal(&self) -> bool {
-        self.other().is_some_and(|other| other.terminal)
+        self.settings().is_some_and(|settings| settings.terminal)
     }
 
     /// Returns whether a password prompt may appear before the executor's first output.
     pub(super) fn may_prompt(&self) -> bool {
-        self.other().is_some_and(|other| other.password.is_some())
+        self.settings().is_some_and(|settings| settings.password.is_some())
     }
 
     /// Returns the same escalation with a terminal, if `output` shows an unmet demand for one
     /// (`requiretty` in sudoers(5)). The word "tty" appears in every translation of sudo's message.
     pub(super) fn with_terminal(&self, output: &str) -> Option<Self> {
-        let other = self.other()?;
-        let demanded = output.contains("tty") && output.contains(other.program());
-        let other = TargetUser { terminal: true, ..other.clone() };
-        (demanded && !self.on_terminal()).then_some(Self::BecomeUser(other))
+        let settings = self.settings()?;
+        let demanded = output.contains("tty") && output.contains(settings.program());
+        let settings = TargetUser { terminal: true, ..settings.clone() };
+        (demanded && !self.on_terminal()).then_some(Self::BecomeUser(settings))
     }
 
-    fn other(&self) -> Option<&TargetUser> {
+    fn settings(&self) -> Option<&TargetUser> {
         match self {
             Self::Direct => None,
-            Self::BecomeUser(other) => Some(other),
+            Self::BecomeUser(settings) => Some(settings),
         }
     }
 
     /// Returns the program and arguments that start the executor at `path`.
-    pub(super) fn argv(&self, path: &str, start: &LaunchToken) -> Vec<String> {
-        let mut argv = self.other().map(|other| other.argv(start)).unwrap_or_default();
+    pub(super) fn argv(&self, path: &str, launch_token: &LaunchToken) -> Vec<String> {
+        let mut argv =
+            self.settings().map(|settings| settings.argv(launch_token)).unwrap_or_default();
         let [host, marker] = COMMAND;
-        argv.extend([path, host, marker, &start.marker()].map(str::to_owned));
-        if let Some(sha256) = &start.sha256 {
+        argv.extend([path, host, marker, &launch_token.marker()].map(str::to_owned));
+        if let Some(sha256) = &launch_token.sha256 {
             argv.extend(["--sha256".to_owned(), sha256.clone()]);
         }
         argv
@@ -146,22 +147,22 @@ impl TargetUser {
     }
 
     /// Returns the arguments up to and including `--`. The executor's own arguments follow them.
-    fn argv(&self, start: &LaunchToken) -> Vec<String> {
-        let prompt = start.prompt();
-        let how: &[&str] = match (self.method, &self.password) {
+    fn argv(&self, launch_token: &LaunchToken) -> Vec<String> {
+        let prompt = launch_token.prompt();
+        let command: &[&str] = match (self.method, &self.password) {
             (Method::Sudo, None) => &["sudo", "-n", "-H"],
             (Method::Sudo, Some(_)) => &["sudo", "-S", "-p", &prompt, "-H"],
             (Method::Doas, None) => &["doas", "-n"],
             (Method::Doas, Some(_)) => &["doas"],
         };
-        let whom = ["-u", &self.user, "--"];
-        how.iter().chain(&whom).map(|word| (*word).to_owned()).collect()
+        let user_args = ["-u", &self.user, "--"];
+        command.iter().chain(&user_args).map(|word| (*word).to_owned()).collect()
     }
 
     /// Returns the program's password prompt. doas does not allow a custom one.
-    fn prompt(&self, start: &LaunchToken) -> String {
+    fn prompt(&self, launch_token: &LaunchToken) -> String {
         match self.method {
-            Method::Sudo => start.prompt(),
+            Method::Sudo => launch_token.prompt(),
             Method::Doas => ") password: ".to_owned(),
         }
     }
@@ -206,43 +207,53 @@ impl TargetUser {
 pub(super) async fn first_line(
     pipe: &mut Pipe,
     mode: &LaunchMode,
-    start: &LaunchToken,
+    launch_token: &LaunchToken,
 ) -> Result<Option<String>, RemoteError> {
-    let lost = |error: std::io::Error| RemoteError::Unreachable {
+    let connection_error = |error: std::io::Error| RemoteError::Unreachable {
         message: format!("lost the connection: {error}"),
         hint: None,
     };
-    let Some(TargetUser { password: Some(password), .. }) = mode.other() else {
-        return read_marker_line(pipe, &start.nonce, None)
+    let Some(TargetUser { password: Some(password), .. }) = mode.settings() else {
+        return read_marker_line(pipe, &launch_token.nonce, None)
             .await
-            .map_err(lost)
+            .map_err(connection_error)
             .map(StartupEvent::line);
     };
-    let Some(other) = mode.other() else { return Ok(None) };
-    let prompt = other.prompt(start);
-    match read_marker_line(pipe, &start.nonce, Some((&prompt, 1))).await.map_err(lost)? {
+    let Some(settings) = mode.settings() else { return Ok(None) };
+    let prompt = settings.prompt(launch_token);
+    match read_marker_line(pipe, &launch_token.nonce, Some((&prompt, 1)))
+        .await
+        .map_err(connection_error)?
+    {
         StartupEvent::Prompt => {}
-        heard => return Ok(heard.line()),
+        event => return Ok(event.line()),
     }
     let send_password = async {
         pipe.input.write_all(password.expose().as_bytes()).await?;
         pipe.input.write_all(b"\n").await?;
         pipe.input.flush().await
     };
-    send_password.await.map_err(lost)?;
-    match read_marker_line(pipe, &start.nonce, Some((&prompt, 2))).await.map_err(lost)? {
-        StartupEvent::Prompt => Err(other.wrong_password()),
-        heard => Ok(heard.line()),
+    send_password.await.map_err(connection_error)?;
+    match read_marker_line(pipe, &launch_token.nonce, Some((&prompt, 2)))
+        .await
+        .map_err(connection_error)?
+    {
+        StartupEvent::Prompt => Err(settings.wrong_password()),
+        event => Ok(event.line()),
     }
 }
 
 /// Returns the process's output other than the executor's own lines and our password prompt.
-pub(super) fn diagnostic_output(pipe: &Pipe, mode: &LaunchMode, start: &LaunchToken) -> String {
+pub(super) fn diagnostic_output(
+    pipe: &Pipe,
+    mode: &LaunchMode,
+    launch_token: &LaunchToken,
+) -> String {
     let mut text = pipe.stderr.borrow().text();
     if mode.on_terminal() {
         text = format!("{}\n{text}", pipe.preamble);
     }
-    sanitize(&text.replace(&start.prompt(), "\n"))
+    sanitize(&text.replace(&launch_token.prompt(), "\n"))
 }
 
 /// Builds the error for an executor that printed nothing in time, possibly because of an unexpected
@@ -251,15 +262,15 @@ pub(super) fn timeout_error(
     name: &str,
     pipe: &Pipe,
     mode: &LaunchMode,
-    start: &LaunchToken,
+    launch_token: &LaunchToken,
     seconds: u64,
 ) -> RemoteError {
-    let text = diagnostic_output(pipe, mode, start);
-    match mode.other() {
-        Some(other) if !text.is_empty() => RemoteError::Become {
+    let text = diagnostic_output(pipe, mode, launch_token);
+    match mode.settings() {
+        Some(settings) if !text.is_empty() => RemoteError::Become {
             message: format!(
                 "{} on {name} is waiting at an unexpected prompt: {text}",
-                other.program()
+                settings.program()
             ),
             hint: Some("only password prompts are supported".to_owned()),
         },
@@ -274,20 +285,23 @@ pub(super) fn timeout_error(
 pub(super) async fn launch_error(
     pipe: &mut Pipe,
     mode: &LaunchMode,
-    start: &LaunchToken,
+    launch_token: &LaunchToken,
 ) -> RemoteError {
-    let ended = pipe.stderr.wait_for(|output| output.status.is_some());
+    let exited = pipe.stderr.wait_for(|output| output.status.is_some());
     // If no exit status arrives in time, continue without it.
-    let _ = tokio::time::timeout(std::time::Duration::from_secs(2), ended).await;
+    let _ = tokio::time::timeout(std::time::Duration::from_secs(2), exited).await;
     let status = pipe.stderr.borrow().status;
-    let text = diagnostic_output(pipe, mode, start);
-    if let Some(other) = mode.other().filter(|other| text.contains(other.program())) {
+    let text = diagnostic_output(pipe, mode, launch_token);
+    if let Some(settings) = mode.settings().filter(|settings| text.contains(settings.program())) {
         // If only one attempt is allowed, there is no second prompt.
-        let wrong = ["incorrect password", "Authentication failed", "Authorization failed"];
-        if other.password.is_some() && wrong.iter().any(|phrase| text.contains(phrase)) {
-            return other.wrong_password();
+        let wrong_password_messages =
+            ["incorrect password", "Authentication failed", "Authorization failed"];
+        if settings.password.is_some()
+            && wrong_password_messages.iter().any(|phrase| text.contains(phrase))
+        {
+            return settings.wrong_password();
         }
-        return other.refusal(&text);
+        return settings.refusal(&text);
     }
     let (reason, hint) = match status {
         Some(126) => ("execution is not permitted", Some("is the file system mounted noexec?")),

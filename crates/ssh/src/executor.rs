@@ -37,7 +37,7 @@ pub(crate) struct LoadedBinary {
     /// The machine name as `uname -m` reports it, or `None` if this is not a recognized ELF binary.
     pub(crate) machine: Option<&'static str>,
     /// The required C library, or `None` if the file is not a binary.
-    pub(super) needs: Option<LibcRequirement>,
+    pub(super) required_libc: Option<LibcRequirement>,
     /// The complete file content.
     pub(crate) bytes: Bytes,
 }
@@ -50,14 +50,16 @@ impl fmt::Debug for Executor {
 
 impl Executor {
     /// Returns the running program, even if its file has been replaced since it started.
-    pub fn own() -> Arc<Self> {
-        static OWN: OnceLock<Arc<Executor>> = OnceLock::new();
+    pub fn current_program() -> Arc<Self> {
+        static CURRENT_PROGRAM: OnceLock<Arc<Executor>> = OnceLock::new();
         let path = if cfg!(target_os = "linux") {
             PathBuf::from("/proc/self/exe")
         } else {
             std::env::current_exe().unwrap_or_default()
         };
-        Arc::clone(OWN.get_or_init(|| Self::with_cache(path, compressed_cache::directory())))
+        Arc::clone(
+            CURRENT_PROGRAM.get_or_init(|| Self::with_cache(path, compressed_cache::directory())),
+        )
     }
 
     /// Returns `k3sup-rs-executor` from this program's directory if it exists and uses the same
@@ -69,13 +71,14 @@ impl Executor {
             let small = Self::with_cache(path, compressed_cache::directory());
             // Hash it now so that the hash is cached.
             small.sha256().await.ok()?;
-            k3sup_rs_cluster::protocol::is_marked(&small.load().await.ok()?.bytes).then_some(small)
+            k3sup_rs_cluster::protocol::has_protocol_fingerprint(&small.load().await.ok()?.bytes)
+                .then_some(small)
         });
-        small.await.clone().unwrap_or_else(Self::own)
+        small.await.clone().unwrap_or_else(Self::current_program)
     }
 
     /// Returns the binary at `path`, for example one built for another architecture.
-    pub fn at(path: impl Into<PathBuf>) -> Arc<Self> {
+    pub fn from_path(path: impl Into<PathBuf>) -> Arc<Self> {
         Self::with_cache(path, None)
     }
 
@@ -96,8 +99,9 @@ impl Executor {
         if let Some(loaded) = self.loaded.get() {
             return Ok(&loaded.sha256);
         }
-        let hashed = || self.with_file(|path, hashes| hashes.hash(path).map_err(io::Error::other));
-        self.sha256.get_or_try_init(hashed).await.map(String::as_str)
+        let compute_hash =
+            || self.with_file(|path, hashes| hashes.hash(path).map_err(io::Error::other));
+        self.sha256.get_or_try_init(compute_hash).await.map(String::as_str)
     }
 
     /// Reads the binary on first use.
@@ -108,12 +112,12 @@ impl Executor {
     /// Runs a blocking function on the binary's file.
     async fn with_file<T: Send + 'static>(
         &self,
-        work: fn(&Path, &HashCache) -> io::Result<T>,
+        operation: fn(&Path, &HashCache) -> io::Result<T>,
     ) -> Result<T, RemoteError> {
         let path = self.path.clone();
         let hashes = hashes_beside(self.cache_dir.as_deref());
-        let done = tokio::task::spawn_blocking(move || work(&path, &hashes)).await;
-        done.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| {
+        let joined = tokio::task::spawn_blocking(move || operation(&path, &hashes)).await;
+        joined.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| {
             let message = format!("cannot read {}: {error}", self.path.display());
             RemoteError::Executor { message, hint: None }
         })
@@ -125,8 +129,10 @@ impl Executor {
         let loaded = self.load().await?;
         let compressed = self.compressed.get_or_try_init(|| async {
             let (loaded, cache_dir) = (loaded.clone(), self.cache_dir.clone());
-            let packed =
-                tokio::task::spawn_blocking(move || pack(&loaded, cache_dir.as_deref())).await;
+            let packed = tokio::task::spawn_blocking(move || {
+                compress_with_cache(&loaded, cache_dir.as_deref())
+            })
+            .await;
             packed.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| {
                 RemoteError::Executor {
                     message: format!("cannot compress the executor: {error}"),
@@ -150,25 +156,25 @@ fn hashes_beside(cache_dir: Option<&Path>) -> HashCache {
 fn read(path: &Path, hashes: &HashCache) -> io::Result<LoadedBinary> {
     let (mut file, mut bytes) = (File::open(path)?, Vec::new());
     file.read_to_end(&mut bytes)?;
-    let known = hashes.cached(path, &file.metadata()?);
-    let sha256 = known.unwrap_or_else(|| hex::encode(Sha256::digest(&bytes)));
-    let (machine, needs) = (machine(&bytes), elf::required_libc(&bytes));
-    Ok(LoadedBinary { sha256, machine, needs, bytes: Bytes::from(bytes) })
+    let cached_hash = hashes.cached(path, &file.metadata()?);
+    let sha256 = cached_hash.unwrap_or_else(|| hex::encode(Sha256::digest(&bytes)));
+    let (machine, required_libc) = (machine(&bytes), elf::required_libc(&bytes));
+    Ok(LoadedBinary { sha256, machine, required_libc, bytes: Bytes::from(bytes) })
 }
 
 impl LoadedBinary {
     /// Returns whether the binary has exactly this program's version.
     pub(super) fn is_this_version(&self) -> bool {
-        k3sup_rs_core::version::of_binary(&self.bytes).as_deref()
-            == Some(k3sup_rs_core::version::own())
+        k3sup_rs_core::version::binary_version(&self.bytes).as_deref()
+            == Some(k3sup_rs_core::version::current_version())
     }
 }
 
-fn pack(loaded: &LoadedBinary, cache_dir: Option<&Path>) -> io::Result<Bytes> {
-    if let Some(found) =
+fn compress_with_cache(loaded: &LoadedBinary, cache_dir: Option<&Path>) -> io::Result<Bytes> {
+    if let Some(cached) =
         cache_dir.and_then(|cache_dir| compressed_cache::find(cache_dir, &loaded.sha256))
     {
-        return Ok(found);
+        return Ok(cached);
     }
     let packed = compress(&loaded.bytes)?;
     if let Some(cache_dir) = cache_dir {
@@ -188,9 +194,9 @@ fn compress(bytes: &[u8]) -> io::Result<Bytes> {
 /// constants in `elf.h`.
 fn machine(bytes: &[u8]) -> Option<&'static str> {
     let header: &[u8; ELF_HEADER_BYTES] = bytes.first_chunk()?;
-    let [0x7f, b'E', b'L', b'F', class, order, .., low, high] = *header else { return None };
+    let [0x7f, b'E', b'L', b'F', class, byte_order, .., low, high] = *header else { return None };
     let pair = [low, high];
-    let number = if order == 1 { u16::from_le_bytes(pair) } else { u16::from_be_bytes(pair) };
+    let number = if byte_order == 1 { u16::from_le_bytes(pair) } else { u16::from_be_bytes(pair) };
     match (number, class) {
         (62, _) => Some("x86_64"),
         (183, _) => Some("aarch64"),
@@ -198,7 +204,7 @@ fn machine(bytes: &[u8]) -> Option<&'static str> {
         (3, _) => Some("i686"),
         (243, 2) => Some("riscv64"),
         (22, 2) => Some("s390x"),
-        (21, 2) if order == 1 => Some("ppc64le"),
+        (21, 2) if byte_order == 1 => Some("ppc64le"),
         _ => None,
     }
 }
@@ -218,10 +224,10 @@ mod tests {
 
     #[tokio::test]
     async fn this_binary_is_for_this_machine() {
-        let own = Executor::own();
+        let own = Executor::current_program();
         let loaded = own.load().await.unwrap();
         assert_eq!(loaded.machine, Some(std::env::consts::ARCH));
-        assert!(loaded.is_this_version() && loaded.needs.is_some());
+        assert!(loaded.is_this_version() && loaded.required_libc.is_some());
         assert_eq!(loaded.sha256, hex::encode(Sha256::digest(&loaded.bytes)));
     }
 
@@ -244,11 +250,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("binary");
         std::fs::write(&path, b"some bytes ".repeat(10_000)).unwrap();
-        let executor = Executor::at(&path);
+        let executor = Executor::from_path(&path);
         let packed = executor.compressed().await.unwrap();
         let mut back = Vec::new();
         flate2::read::GzDecoder::new(&packed[..]).read_to_end(&mut back).unwrap();
         assert_eq!(back, b"some bytes ".repeat(10_000));
-        assert!(Executor::at("/no/such/file").load().await.is_err());
+        assert!(Executor::from_path("/no/such/file").load().await.is_err());
     }
 }

@@ -27,31 +27,31 @@ pub(super) enum LaunchOutcome {
 }
 
 /// Performs the handshake with the executor at the other end of `pipe`.
-pub(super) async fn greet(
+pub(super) async fn handshake(
     name: &str,
     pipe: Pipe,
     mode: &LaunchMode,
-    start: &LaunchToken,
+    token: &LaunchToken,
 ) -> Result<FrameSession, RemoteError> {
-    match try_handshake(name, pipe, mode, start).await? {
+    match try_handshake(name, pipe, mode, token).await? {
         LaunchOutcome::Session(session) => Ok(*session),
         LaunchOutcome::RetryWithTerminal(_) => Err(RemoteError::Become {
             message: format!("switching users on {name} requires a terminal"),
             hint: Some("run this as that user, or see requiretty in sudoers(5)".to_owned()),
         }),
-        LaunchOutcome::Reply(answer) => Err(RemoteError::Executor {
-            message: format!("the executor on {name} sent {answer:?} instead of a greeting"),
+        LaunchOutcome::Reply(response) => Err(RemoteError::Executor {
+            message: format!("the executor on {name} sent {response:?} instead of a greeting"),
             hint: None,
         }),
     }
 }
 
-/// Like [`greet`], but allows for responses other than a greeting.
+/// Like [`handshake`], but allows for responses other than a greeting.
 pub(super) async fn try_handshake(
     name: &str,
     mut pipe: Pipe,
     mode: &LaunchMode,
-    start: &LaunchToken,
+    token: &LaunchToken,
 ) -> Result<LaunchOutcome, RemoteError> {
     // Sending the greeting immediately saves a round trip. However, sudo would read it as the
     // password, and a terminal may drop input that arrives before its modes are set.
@@ -60,12 +60,12 @@ pub(super) async fn try_handshake(
         // A failed write means that the process has exited. Its final output is read below.
         let _ = frame::write(&mut pipe.input, &body).await;
     }
-    let line = timeout(START_TIMEOUT, first_line(&mut pipe, mode, start)).await;
+    let line = timeout(START_TIMEOUT, first_line(&mut pipe, mode, token)).await;
     let Ok(line) = line else {
-        return Err(timeout_error(name, &pipe, mode, start, START_TIMEOUT.as_secs()));
+        return Err(timeout_error(name, &pipe, mode, token, START_TIMEOUT.as_secs()));
     };
     match line? {
-        Some(line) if line == start.marker() => {
+        Some(line) if line == token.marker() => {
             let session = FrameSession::open(name, pipe, greet_early, START_TIMEOUT).await?;
             Ok(LaunchOutcome::Session(Box::new(session)))
         }
@@ -74,8 +74,8 @@ pub(super) async fn try_handshake(
             Ok(LaunchOutcome::Reply(rest.to_owned()))
         }
         None => {
-            let error = launch_error(&mut pipe, mode, start).await;
-            match mode.with_terminal(&diagnostic_output(&pipe, mode, start)) {
+            let error = launch_error(&mut pipe, mode, token).await;
+            match mode.with_terminal(&diagnostic_output(&pipe, mode, token)) {
                 Some(mode) => Ok(LaunchOutcome::RetryWithTerminal(mode)),
                 None => Err(error),
             }

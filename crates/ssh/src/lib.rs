@@ -5,6 +5,7 @@
 //! [`connect`] turns a [`Target`] into a [`Session`].
 
 mod binaries;
+mod compat;
 mod compressed_cache;
 pub mod config;
 mod elf;
@@ -87,13 +88,13 @@ pub enum RemoteError {
 
 impl RemoteError {
     /// Prefixes the message with the source of the error.
-    fn with_prefix(mut self, who: &str) -> Self {
+    fn with_prefix(mut self, prefix: &str) -> Self {
         let (Self::Unreachable { message, .. }
         | Self::HostKey { message, .. }
         | Self::Authentication { message, .. }
         | Self::Become { message, .. }
         | Self::Executor { message, .. }) = &mut self;
-        message.insert_str(0, &format!("{who}: "));
+        message.insert_str(0, &format!("{prefix}: "));
         self
     }
 }
@@ -139,16 +140,16 @@ pub async fn connect(
             push::copy_to_local_cache(&options.executor, &host.home()).await?;
             ssh::connect(&target.name, &access, LaunchMode::Direct, options, progress).await?
         }
-        Connection::Program(words) => {
+        Connection::Program(command_prefix) => {
             let mode = LaunchMode::from_become(target.escalation.as_ref())?;
-            let shell = shell::Shell::Program(words.clone());
+            let shell = shell::Shell::Program(command_prefix.clone());
             shell::start_executor(&target.name, &shell, mode, options, progress).await?
         }
         Connection::Local => {
             let mode = LaunchMode::from_become(target.escalation.as_ref())?.for_local();
-            let start = LaunchToken::new(None);
-            let pipe = local::spawn(&options.executor, &mode, &start)?;
-            launch::greet(&target.name, pipe, &mode, &start).await?
+            let token = LaunchToken::new(None);
+            let pipe = local::spawn(&options.executor, &mode, &token)?;
+            launch::handshake(&target.name, pipe, &mode, &token).await?
         }
     };
     progress(Progress::Ready);
@@ -158,14 +159,14 @@ pub async fn connect(
 /// Starts a lab host unless it is running. The lab generated its keys, so no new key needs to be
 /// recorded.
 async fn lab_access(host: LabHost) -> Result<SshTarget, RemoteError> {
-    let started = tokio::task::spawn_blocking(move || k3sup_rs_lab::ensure(&host)).await;
+    let started = tokio::task::spawn_blocking(move || k3sup_rs_lab::ensure_running(&host)).await;
     let access = started
-        .map_err(|error| unreachable(error.to_string()))?
-        .map_err(|error| unreachable(k3sup_rs_core::error::chain(&error)))?;
-    let known = access.known_hosts;
+        .map_err(|error| unreachable_error(error.to_string()))?
+        .map_err(|error| unreachable_error(k3sup_rs_core::error::chain(&error)))?;
+    let known_hosts_path = access.known_hosts;
     let host_keys = HostKeys {
-        files: vec![known.clone()],
-        learn_into: Some(known),
+        files: vec![known_hosts_path.clone()],
+        learn_into: Some(known_hosts_path),
         hashed: false,
         mode: HostKeyMode::Yes,
     };
@@ -178,6 +179,6 @@ async fn lab_access(host: LabHost) -> Result<SshTarget, RemoteError> {
     })
 }
 
-fn unreachable(message: String) -> RemoteError {
+fn unreachable_error(message: String) -> RemoteError {
     RemoteError::Unreachable { message, hint: None }
 }

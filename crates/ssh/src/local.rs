@@ -15,26 +15,26 @@ use super::pipe::{CapturedStderr, Pipe, capture_stderr};
 pub(super) fn spawn(
     executor: &Executor,
     mode: &LaunchMode,
-    start: &LaunchToken,
+    token: &LaunchToken,
 ) -> Result<Pipe, RemoteError> {
     let mut path = executor.path().to_owned();
     // Resolve the link now, because under sudo `/proc/self` would refer to a different process.
     if !mode.is_direct()
-        && let Ok(real) = std::fs::read_link(&path)
+        && let Ok(resolved_path) = std::fs::read_link(&path)
     {
-        path = real;
+        path = resolved_path;
     }
-    run(&mode.argv(&path.to_string_lossy(), start))
+    run(&mode.argv(&path.to_string_lossy(), token))
 }
 
 /// Starts a program with piped streams. The process is killed when the pipe is dropped.
 pub(super) fn run(argv: &[String]) -> Result<Pipe, RemoteError> {
-    let failed = |error: std::io::Error| RemoteError::Executor {
+    let spawn_error = |error: std::io::Error| RemoteError::Executor {
         message: format!("cannot start {}: {error}", argv.first().map_or("", String::as_str)),
         hint: None,
     };
     let Some((program, arguments)) = argv.split_first() else {
-        return Err(failed(std::io::ErrorKind::NotFound.into()));
+        return Err(spawn_error(std::io::ErrorKind::NotFound.into()));
     };
     let mut child = Command::new(program)
         .args(arguments)
@@ -45,10 +45,10 @@ pub(super) fn run(argv: &[String]) -> Result<Pipe, RemoteError> {
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
-        .map_err(failed)?;
+        .map_err(spawn_error)?;
     let streams = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     let (Some(input), Some(output), Some(errors)) = streams else {
-        return Err(failed(std::io::ErrorKind::BrokenPipe.into()));
+        return Err(spawn_error(std::io::ErrorKind::BrokenPipe.into()));
     };
     let (stderr_sender, receiver) = watch::channel(CapturedStderr::default());
     let task = tokio::spawn(async move {
@@ -60,7 +60,7 @@ pub(super) fn run(argv: &[String]) -> Result<Pipe, RemoteError> {
         output: Box::new(BufReader::new(output)),
         stderr: receiver,
         preamble: String::new(),
-        _keep: Box::new(tokio_util::task::AbortOnDropHandle::new(task)),
+        _keep_alive: Box::new(tokio_util::task::AbortOnDropHandle::new(task)),
     })
 }
 

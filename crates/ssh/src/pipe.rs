@@ -7,7 +7,7 @@ use tokio::io::{AsyncBufRead, AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::sync::watch;
 
 /// The maximum amount of standard error to keep. The most recent output is kept.
-const ERRORS_KEPT_BYTES: usize = 16 * 1024;
+const STDERR_BYTES_MAX: usize = 16 * 1024;
 
 /// A process and its streams.
 pub(crate) struct Pipe {
@@ -21,7 +21,7 @@ pub(crate) struct Pipe {
     /// error too.
     pub(crate) preamble: String,
     /// Resources that must stay alive while the process is in use.
-    pub(crate) _keep: Box<dyn Any + Send>,
+    pub(crate) _keep_alive: Box<dyn Any + Send>,
 }
 
 /// A process's standard error, and its exit status once it has exited.
@@ -36,7 +36,7 @@ impl CapturedStderr {
     /// Appends to the captured output.
     pub(crate) fn add(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
-        let excess = self.bytes.len().saturating_sub(ERRORS_KEPT_BYTES);
+        let excess = self.bytes.len().saturating_sub(STDERR_BYTES_MAX);
         self.bytes.drain(..excess);
     }
 
@@ -89,7 +89,7 @@ mod tests {
         let mut captured = CapturedStderr::default();
         captured.add(b"\x1b[2Jone\r\n\n  two\x07 \n");
         assert_eq!(captured.text(), "[2Jone; two");
-        captured.add(&vec![b'x'; 2 * ERRORS_KEPT_BYTES]);
-        assert_eq!(captured.text().len(), ERRORS_KEPT_BYTES);
+        captured.add(&vec![b'x'; 2 * STDERR_BYTES_MAX]);
+        assert_eq!(captured.text().len(), STDERR_BYTES_MAX);
     }
 }

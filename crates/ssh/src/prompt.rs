@@ -38,7 +38,7 @@ pub(super) async fn read_marker_line(
     nonce: &str,
     prompt: Option<(&str, usize)>,
 ) -> io::Result<StartupEvent> {
-    let mark = format!("k3sup-rs {nonce} ");
+    let marker = format!("k3sup-rs {nonce} ");
     let stderr = pipe.stderr.clone();
     let was_prompted = |preamble: &str| {
         prompt.is_some_and(|(prompt, times)| {
@@ -46,28 +46,29 @@ pub(super) async fn read_marker_line(
         })
     };
     let mut stderr_changes = pipe.stderr.clone();
-    let mut left = NOISE_BYTES_MAX;
+    let mut remaining_bytes = NOISE_BYTES_MAX;
     loop {
         if was_prompted(&pipe.preamble) {
             return Ok(StartupEvent::Prompt);
         }
         let chunk = {
-            let mut more = pin!(pipe.output.fill_buf());
+            let mut fill = pin!(pipe.output.fill_buf());
             loop {
                 tokio::select! {
                     biased;
-                    chunk = &mut more => break chunk?,
+                    chunk = &mut fill => break chunk?,
                     Ok(()) = stderr_changes.changed() => if was_prompted(&pipe.preamble) { return Ok(StartupEvent::Prompt) },
                 }
             }
         };
         // Consume only up to the newline, because frames may follow.
-        let length = chunk.iter().position(|b| *b == b'\n').map_or(chunk.len(), |at| at + 1);
+        let length =
+            chunk.iter().position(|b| *b == b'\n').map_or(chunk.len(), |offset| offset + 1);
         let text = String::from_utf8_lossy(chunk.get(..length).unwrap_or_default()).into_owned();
-        if length == 0 || length > left {
+        if length == 0 || length > remaining_bytes {
             return Ok(StartupEvent::Eof);
         }
-        left -= length;
+        remaining_bytes -= length;
         pipe.output.consume(length);
         pipe.preamble.push_str(&text);
         if !pipe.preamble.ends_with('\n') {
@@ -76,9 +77,9 @@ pub(super) async fn read_marker_line(
         // The marker may follow unterminated output on the same line, including the prompt.
         let line = pipe.preamble.lines().last().unwrap_or_default();
         let line = prompt.map_or(line.to_owned(), |(prompt, _)| line.replace(prompt, ""));
-        if let Some(at) = line.find(&mark) {
+        if let Some(offset) = line.find(&marker) {
             return Ok(StartupEvent::Line(
-                line.get(at..).unwrap_or_default().trim_end().to_owned(),
+                line.get(offset..).unwrap_or_default().trim_end().to_owned(),
             ));
         }
     }

@@ -127,41 +127,41 @@ pub(super) struct PushRequest {
     /// Whether the host can decompress gzip.
     gzip: bool,
     /// The boot ID of the host's kernel.
-    boot: String,
+    boot_id: String,
 }
 
 impl PushRequest {
     /// Parses `push MACHINE gzip|raw LIBRARY BOOT`.
-    pub(super) fn parse(answer: &str) -> Option<Self> {
-        let words: Vec<&str> = answer.split(' ').collect();
+    pub(super) fn parse(response: &str) -> Option<Self> {
+        let words: Vec<&str> = response.split(' ').collect();
         let ["push", machine, packing, library, boot] = words.as_slice() else { return None };
         let is_valid = machine.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c));
         let (machine, boot) = ((*machine).to_owned(), (*boot).to_owned());
         let (library, gzip) = (HostLibc::parse(library), *packing == "gzip");
-        is_valid.then_some(Self { machine, library, gzip, boot })
+        is_valid.then_some(Self { machine, library, gzip, boot_id: boot })
     }
 
     /// Returns whether the host is a container on the control node, in which case they share a
     /// kernel and its boot ID.
     fn is_local(&self) -> bool {
-        let own = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
-        own.is_ok_and(|own| own.trim_end() == self.boot)
+        let local_boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
+        local_boot_id.is_ok_and(|local_boot_id| local_boot_id.trim_end() == self.boot_id)
     }
 
     /// Returns the platform that the executor must run on.
     pub(super) fn platform(&self) -> HostPlatform<'_> {
-        HostPlatform { machine: &self.machine, library: self.library }
+        HostPlatform { machine: &self.machine, libc: self.library }
     }
 }
 
 /// Returns the command line that execs the executor, or reports that the host lacks it.
-pub(super) fn probe(mode: &LaunchMode, start: &LaunchToken) -> String {
+pub(super) fn probe_command(mode: &LaunchMode, token: &LaunchToken) -> String {
     let user = mode.user().unwrap_or_default();
-    let sha256 = start.sha256.as_deref().unwrap_or_default();
-    let argv = mode.argv("EXECUTOR", start);
-    let mut words = vec![sha256, hash_prefix(sha256), &start.nonce, user];
-    words.extend(argv.iter().map(String::as_str));
-    script(PROBE, &words)
+    let sha256 = token.sha256.as_deref().unwrap_or_default();
+    let argv = mode.argv("EXECUTOR", token);
+    let mut arguments = vec![sha256, hash_prefix(sha256), &token.nonce, user];
+    arguments.extend(argv.iter().map(String::as_str));
+    script_command(PROBE, &arguments)
 }
 
 /// Returns the hash prefix that names the file.
@@ -170,7 +170,7 @@ fn hash_prefix(sha256: &str) -> &str {
 }
 
 /// Formats a script and its arguments as one command line for a login shell.
-fn script(text: &str, arguments: &[&str]) -> String {
+fn script_command(text: &str, arguments: &[&str]) -> String {
     let mut line = format!("exec /bin/sh -c '{text}' k3sup-rs");
     for argument in arguments {
         line.push(' ');
@@ -197,9 +197,9 @@ pub(super) async fn copy_to_local_cache(
         return Ok(());
     }
     // Remove the leftovers of killed runs. A run that is copying right now falls back to pushing.
-    for left in std::fs::read_dir(&cache).into_iter().flatten().flatten() {
-        if left.file_name().to_string_lossy().starts_with(".k3sup-rs-copy-") {
-            let _ = std::fs::remove_file(left.path());
+    for leftover in std::fs::read_dir(&cache).into_iter().flatten().flatten() {
+        if leftover.file_name().to_string_lossy().starts_with(".k3sup-rs-copy-") {
+            let _ = std::fs::remove_file(leftover.path());
         }
     }
     let part = cache.join(format!(".k3sup-rs-copy-{:x}.part", rand::random::<u64>()));
@@ -223,7 +223,7 @@ pub(super) async fn push(
 ) -> Result<(), RemoteError> {
     let loaded = executor.load().await?;
     let is_cheap = match shell.distance() {
-        Distance::Here => true,
+        Distance::Local => true,
         Distance::Lan => loaded.bytes.len() <= LAN_RAW_BYTES_MAX,
         Distance::Far => false,
     };
@@ -231,19 +231,19 @@ pub(super) async fn push(
     let bytes = if packed { executor.compressed().await? } else { loaded.bytes.clone() };
     let nonce = format!("{:032x}", rand::random::<u128>());
     let packing = if packed { "gzip" } else { "raw" };
-    let words = [&loaded.sha256, hash_prefix(&loaded.sha256), &nonce, packing];
-    let mut pipe = shell.run(&script(RECEIVE, &words), false).await?;
-    let ended = wait_until_closed(pipe.stderr.clone());
+    let arguments = [&loaded.sha256, hash_prefix(&loaded.sha256), &nonce, packing];
+    let mut pipe = shell.run(&script_command(RECEIVE, &arguments), false).await?;
+    let closed = wait_until_closed(pipe.stderr.clone());
     let mark = format!("k3sup-rs {nonce} ");
     let mut received = Vec::new();
     let sending = async {
-        timeout(FINISH_TIMEOUT, until_ready(&mut pipe.output, &mark, &mut received)).await??;
+        timeout(FINISH_TIMEOUT, wait_until_ready(&mut pipe.output, &mark, &mut received)).await??;
         send(&mut pipe.input, &bytes, progress).await
     };
     let sent = tokio::select! {
         biased;
         sent = sending => sent,
-        () = ended => Err(std::io::ErrorKind::ConnectionReset.into()),
+        () = closed => Err(std::io::ErrorKind::ConnectionReset.into()),
     };
     // A local process sees EOF only when its pipe is closed.
     pipe.input = Box::new(tokio::io::sink());
@@ -252,9 +252,10 @@ pub(super) async fn push(
     let read_result =
         timeout(limit, (&mut pipe.output).take(64 * 1024).read_to_end(&mut received)).await;
     let received = String::from_utf8_lossy(&received).into_owned();
-    let answer = received.lines().find_map(|line| line.find(&mark).and_then(|at| line.get(at..)));
-    let answer = answer.and_then(|line| line.strip_prefix(&mark));
-    if answer == Some("pushed") {
+    let response =
+        received.lines().find_map(|line| line.find(&mark).and_then(|offset| line.get(offset..)));
+    let response = response.and_then(|line| line.strip_prefix(&mark));
+    if response == Some("pushed") {
         return Ok(());
     }
     let _ = timeout(
@@ -263,17 +264,19 @@ pub(super) async fn push(
     )
     .await;
     let errors = pipe.stderr.borrow().text();
-    Err(match (answer, sent, read_result) {
-        (Some(answer), ..) => push_failure(answer, &errors),
-        (None, Err(error), _) => lost(&error.to_string(), &errors),
-        (None, Ok(()), Err(_)) => lost("the host did not confirm the upload", &errors),
-        (None, Ok(()), Ok(_)) => lost("the connection ended", &errors),
+    Err(match (response, sent, read_result) {
+        (Some(response), ..) => push_failure(response, &errors),
+        (None, Err(error), _) => connection_lost_error(&error.to_string(), &errors),
+        (None, Ok(()), Err(_)) => {
+            connection_lost_error("the host did not confirm the upload", &errors)
+        }
+        (None, Ok(()), Ok(_)) => connection_lost_error("the connection ended", &errors),
     })
 }
 
 /// Waits until the script is ready to read, leaving any other output in `received`. Sending earlier
 /// is slow, because OpenSSH copies its whole buffer for each packet that it has to queue.
-async fn until_ready(
+async fn wait_until_ready(
     output: &mut (impl tokio::io::AsyncRead + Unpin),
     mark: &str,
     received: &mut Vec<u8>,
@@ -306,7 +309,7 @@ async fn send(
     input.shutdown().await
 }
 
-fn lost(reason: &str, errors: &str) -> RemoteError {
+fn connection_lost_error(reason: &str, errors: &str) -> RemoteError {
     let errors = if errors.is_empty() { String::new() } else { format!(": {errors}") };
     RemoteError::Unreachable {
         message: format!("lost the connection while pushing the executor: {reason}{errors}"),
@@ -314,9 +317,9 @@ fn lost(reason: &str, errors: &str) -> RemoteError {
     }
 }
 
-fn push_failure(answer: &str, errors: &str) -> RemoteError {
+fn push_failure(response: &str, errors: &str) -> RemoteError {
     let errors = if errors.is_empty() { String::new() } else { format!(": {errors}") };
-    let (reason, hint) = match answer {
+    let (reason, hint) = match response {
         "failed place" => (
             "neither ~/.cache nor /var/tmp can hold executable files",
             "make one of them writable, and not mounted noexec",

@@ -115,8 +115,8 @@ impl FrameSession {
 
     async fn part_response(&mut self) -> Result<Result<(), HostError>, RemoteError> {
         match self.receive(RESPONSE_TIMEOUT).await? {
-            Response::Changed(mut answers) if answers.len() == 1 => {
-                Ok(answers.pop().unwrap_or(Ok(ChangeResult::Ok)).map(|_| ()))
+            Response::Changed(mut change_results) if change_results.len() == 1 => {
+                Ok(change_results.pop().unwrap_or(Ok(ChangeResult::Ok)).map(|_| ()))
             }
             _ => Err(self.unexpected_response()),
         }
@@ -138,14 +138,14 @@ impl FrameSession {
     }
 
     async fn send(&mut self, request: &Request) -> Result<(), RemoteError> {
-        let body = frame::encode(request).map_err(|error| self.unsendable(&error))?;
-        let framed = frame::framed(&body).map_err(|error| self.unsendable(&error))?;
+        let body = frame::encode(request).map_err(|error| self.send_error(&error))?;
+        let framed = frame::framed(&body).map_err(|error| self.send_error(&error))?;
         self.transmit(&framed).await
     }
 
     /// Writes raw bytes to the executor.
     async fn transmit(&mut self, bytes: &[u8]) -> Result<(), RemoteError> {
-        let ended = wait_until_closed(self.pipe.stderr.clone());
+        let closed = wait_until_closed(self.pipe.stderr.clone());
         let written = timeout(RESPONSE_TIMEOUT, async {
             self.pipe.input.write_all(bytes).await?;
             self.pipe.input.flush().await
@@ -157,7 +157,7 @@ impl FrameSession {
                 Ok(Err(error)) => error.to_string(),
                 Err(_) => "the host stopped accepting data".to_owned(),
             },
-            () = ended => "the connection closed while data was being sent".to_owned(),
+            () = closed => "the connection closed while data was being sent".to_owned(),
         };
         Err(self.lost(&reason).await)
     }
@@ -177,9 +177,9 @@ impl FrameSession {
     /// Builds the connection-lost error, including the remote end's last output, which may still be
     /// in transit.
     async fn lost(&mut self, reason: &str) -> RemoteError {
-        let ended = self.pipe.stderr.wait_for(|stderr| stderr.status.is_some());
+        let exited = self.pipe.stderr.wait_for(|stderr| stderr.status.is_some());
         // It is fine if no exit status arrives.
-        let _ = timeout(Duration::from_millis(200), ended).await;
+        let _ = timeout(Duration::from_millis(200), exited).await;
         let stderr = self.pipe.stderr.borrow().text();
         let message = match stderr.as_str() {
             "" => format!("lost the connection to {}: {reason}", self.name),
@@ -190,7 +190,7 @@ impl FrameSession {
         RemoteError::Unreachable { message, hint: Some(hint.to_owned()) }
     }
 
-    fn unsendable(&self, error: &FrameError) -> RemoteError {
+    fn send_error(&self, error: &FrameError) -> RemoteError {
         let message = format!("cannot send to {}: {error}", self.name);
         RemoteError::Executor { message, hint: None }
     }
@@ -209,7 +209,7 @@ impl FrameSession {
         if reads.is_empty() {
             return Ok(Vec::new());
         }
-        let limit = RESPONSE_TIMEOUT + reads.iter().map(read_time).sum::<Duration>();
+        let limit = RESPONSE_TIMEOUT + reads.iter().map(read_timeout).sum::<Duration>();
         let count = reads.len();
         match self.round_trip(&Request::Read(reads), limit).await? {
             Response::Read(results) if results.len() == count => Ok(results),
@@ -222,17 +222,17 @@ impl FrameSession {
         changes: Vec<Change>,
     ) -> Result<Vec<Result<ChangeResult, HostError>>, RemoteError> {
         let mut results = Vec::with_capacity(changes.len());
-        for run in upload::group_changes(changes) {
-            let all_made = match run {
+        for group in upload::group_changes(changes) {
+            let all_applied = match group {
                 ChangeGroup::Batch(changes) => self.send_batches(changes, &mut results).await?,
                 ChangeGroup::Upload(upload) => {
                     let result = self.upload(upload).await?;
-                    let made = result.is_ok();
+                    let succeeded = result.is_ok();
                     results.push(result);
-                    made
+                    succeeded
                 }
             };
-            if !all_made {
+            if !all_applied {
                 break;
             }
         }
@@ -267,24 +267,26 @@ impl FrameSession {
         results: &mut Vec<Result<ChangeResult, HostError>>,
     ) -> Result<bool, RemoteError> {
         for batch in batches(changes) {
-            if let Err(error) = fits(&batch) {
+            if let Err(error) = check_fits_in_frame(&batch) {
                 results.push(Err(error));
                 return Ok(false);
             }
-            let limit = RESPONSE_TIMEOUT + batch.iter().map(change_time).sum::<Duration>();
+            let limit = RESPONSE_TIMEOUT + batch.iter().map(change_timeout).sum::<Duration>();
             let count = batch.len();
-            let Response::Changed(answers) =
+            let Response::Changed(change_results) =
                 self.round_trip(&Request::Change(batch), limit).await?
             else {
                 return Err(self.unexpected_response());
             };
-            let all_made = answers.len() == count && answers.iter().all(Result::is_ok);
-            if answers.len() > count || (answers.len() < count && answers.iter().all(Result::is_ok))
+            let all_applied =
+                change_results.len() == count && change_results.iter().all(Result::is_ok);
+            if change_results.len() > count
+                || (change_results.len() < count && change_results.iter().all(Result::is_ok))
             {
                 return Err(self.unexpected_response());
             }
-            results.extend(answers);
-            if !all_made {
+            results.extend(change_results);
+            if !all_applied {
                 return Ok(false);
             }
         }
@@ -344,7 +346,7 @@ fn size(change: &Change) -> usize {
 
 /// Checks that a batch fits in a frame. It can be too large only if it consists of one oversized
 /// change.
-fn fits(batch: &[Change]) -> Result<(), HostError> {
+fn check_fits_in_frame(batch: &[Change]) -> Result<(), HostError> {
     match batch {
         [only] if size(only) > HOST_FRAME_BYTES_MAX - FRAME_MARGIN_BYTES => {
             let path = match only {
@@ -359,16 +361,16 @@ fn fits(batch: &[Change]) -> Result<(), HostError> {
     }
 }
 
-fn command_time(spec: &CommandSpec) -> Duration {
+fn command_timeout(spec: &CommandSpec) -> Duration {
     match spec.timeout_ms {
         0 => COMMAND_TIMEOUT,
         millis => Duration::from_millis(millis),
     }
 }
 
-fn read_time(read: &Read) -> Duration {
+fn read_timeout(read: &Read) -> Duration {
     match read {
-        Read::Command(spec) => command_time(spec),
+        Read::Command(spec) => command_timeout(spec),
         Read::TcpProbe { timeout_ms, .. }
         | Read::Ready { timeout_ms, .. }
         | Read::K3sReady { timeout_ms, .. }
@@ -378,9 +380,9 @@ fn read_time(read: &Read) -> Duration {
     }
 }
 
-fn change_time(change: &Change) -> Duration {
+fn change_timeout(change: &Change) -> Duration {
     match change {
-        Change::Run(spec) => command_time(spec),
+        Change::Run(spec) => command_timeout(spec),
         Change::Service { timeout_ms, .. } => Duration::from_millis(*timeout_ms),
         Change::UnpackSnapshot { .. }
         | Change::BumpSnapshot { .. }
@@ -409,7 +411,7 @@ mod tests {
     fn slow_store_work_is_not_taken_for_a_lost_connection() {
         let node = Layout::new(Distribution::K3s, Role::Server, None).k3s_node(Role::Server, "s1");
         let save = Change::SaveK3sSnapshot { node, base: "daily".to_owned() };
-        assert_eq!(change_time(&save), STORE_TIMEOUT);
+        assert_eq!(change_timeout(&save), STORE_TIMEOUT);
     }
 
     fn put(length: usize) -> Change {
@@ -436,6 +438,6 @@ mod tests {
         for batch in batches((0..5).map(|_| put(third)).collect()) {
             assert!(frame::encode(&Request::Change(batch)).is_ok());
         }
-        assert!(fits(&[put(HOST_FRAME_BYTES_MAX)]).is_err());
+        assert!(check_fits_in_frame(&[put(HOST_FRAME_BYTES_MAX)]).is_err());
     }
 }

@@ -24,9 +24,9 @@ impl Shell {
     pub(super) async fn run(&self, line: &str, terminal: bool) -> Result<Pipe, RemoteError> {
         match self {
             Self::Ssh(connection) => connection.run(line, terminal).await,
-            Self::Program(words) => {
-                local::run(&[words, &["/bin/sh", "-c", line].map(str::to_owned)[..]].concat())
-            }
+            Self::Program(command_prefix) => local::run(
+                &[command_prefix, &["/bin/sh", "-c", line].map(str::to_owned)[..]].concat(),
+            ),
         }
     }
 
@@ -44,7 +44,7 @@ impl Shell {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Distance {
     /// The host is the control node itself.
-    Here,
+    Local,
     Lan,
     Far,
 }
@@ -57,15 +57,16 @@ pub(super) async fn start_executor(
     options: &ConnectOptions,
     progress: ProgressFn<'_>,
 ) -> Result<FrameSession, RemoteError> {
-    let answer = match start(name, shell, &mut mode, options.executor.sha256().await?).await? {
+    let response = match start(name, shell, &mut mode, options.executor.sha256().await?).await? {
         LaunchOutcome::Session(session) => return Ok(*session),
-        LaunchOutcome::Reply(answer) => answer,
-        LaunchOutcome::RetryWithTerminal(_) => return Err(no_terminal(name)),
+        LaunchOutcome::Reply(response) => response,
+        LaunchOutcome::RetryWithTerminal(_) => return Err(terminal_required_error(name)),
     };
-    let push_request = push::PushRequest::parse(&answer).ok_or_else(|| RemoteError::Executor {
-        message: format!("{name} sent an unexpected response: {answer:?}"),
-        hint: None,
-    })?;
+    let push_request =
+        push::PushRequest::parse(&response).ok_or_else(|| RemoteError::Executor {
+            message: format!("{name} sent an unexpected response: {response:?}"),
+            hint: None,
+        })?;
     let chosen = options.binaries.choose(name, &options.executor, push_request.platform()).await?;
     let loaded = chosen.load().await?;
     // The host may already have the chosen binary, which differs from the one that was tried first.
@@ -81,7 +82,7 @@ pub(super) async fn start_executor(
     .await?;
     match start(name, shell, &mut mode, &loaded.sha256).await? {
         LaunchOutcome::Session(session) => Ok(*session),
-        LaunchOutcome::RetryWithTerminal(_) => Err(no_terminal(name)),
+        LaunchOutcome::RetryWithTerminal(_) => Err(terminal_required_error(name)),
         LaunchOutcome::Reply(_) => Err(RemoteError::Executor {
             message: format!("the executor is missing on {name} right after it was pushed"),
             hint: Some("is its disk full, or does something delete ~/.cache?".to_owned()),
@@ -98,17 +99,17 @@ async fn start(
     sha256: &str,
 ) -> Result<LaunchOutcome, RemoteError> {
     let start = LaunchToken::new(Some(sha256.to_owned()));
-    let pipe = shell.run(&push::probe(mode, &start), mode.on_terminal()).await?;
+    let pipe = shell.run(&push::probe_command(mode, &start), mode.on_terminal()).await?;
     match try_handshake(name, pipe, mode, &start).await? {
         LaunchOutcome::RetryWithTerminal(on_terminal) => *mode = on_terminal,
-        started => return Ok(started),
+        outcome => return Ok(outcome),
     }
     let start = LaunchToken::new(Some(sha256.to_owned()));
-    let pipe = shell.run(&push::probe(mode, &start), true).await?;
+    let pipe = shell.run(&push::probe_command(mode, &start), true).await?;
     try_handshake(name, pipe, mode, &start).await
 }
 
-fn no_terminal(name: &str) -> RemoteError {
+fn terminal_required_error(name: &str) -> RemoteError {
     let message = format!("{name} still requires a terminal although one was allocated");
     RemoteError::Become { message, hint: None }
 }

@@ -169,17 +169,17 @@ impl ConnectOptions {
     /// and push the running binary.
     pub fn new() -> Self {
         let ssh = ssh_dir();
-        let known = ssh.join("known_hosts");
+        let known_hosts_path = ssh.join("known_hosts");
         Self {
             host_keys: HostKeys {
-                files: vec![known.clone(), PathBuf::from("/etc/ssh/ssh_known_hosts")],
-                learn_into: Some(known),
+                files: vec![known_hosts_path.clone(), PathBuf::from("/etc/ssh/ssh_known_hosts")],
+                learn_into: Some(known_hosts_path),
                 hashed: false,
                 mode: HostKeyMode::AcceptNew,
             },
             keys: Arc::new(KeyRing::new(ssh).with_agent(agent_socket())),
-            executor: Executor::own(),
-            binaries: Binaries::usual(None),
+            executor: Executor::current_program(),
+            binaries: Binaries::with_default_dirs(None),
             connect_timeout: CONNECT_TIMEOUT,
             hops: Arc::default(),
         }
@@ -188,10 +188,10 @@ impl ConnectOptions {
 
 impl ConnectOptions {
     /// Sets the callback that provides passphrases for encrypted keys.
-    pub fn with_passphrases(mut self, ask: Option<Arc<AskPassphrase>>) -> Self {
-        if let Some(ask) = ask {
+    pub fn with_passphrases(mut self, prompt: Option<Arc<AskPassphrase>>) -> Self {
+        if let Some(prompt) = prompt {
             let ring = KeyRing::new(ssh_dir()).with_agent(agent_socket());
-            self.keys = Arc::new(ring.with_passphrases(ask));
+            self.keys = Arc::new(ring.with_passphrases(prompt));
         }
         self
     }

@@ -14,7 +14,8 @@ fn script(path: &Path, text: &str) -> PathBuf {
 
 async fn local(executor: &Path, escalation: Option<Become>) -> Result<(), RemoteError> {
     let target = Target { name: "here".to_owned(), connection: Connection::Local, escalation };
-    let options = ConnectOptions { executor: Executor::at(executor), ..ConnectOptions::new() };
+    let options =
+        ConnectOptions { executor: Executor::from_path(executor), ..ConnectOptions::new() };
     connect(&target, &options, &|_| {}).await.map(drop)
 }
 

@@ -21,28 +21,28 @@ pub(super) enum ChangeGroup {
 
 /// Splits `changes` into groups, preserving their order and giving each large upload its own group.
 pub(super) fn group_changes(changes: Vec<Change>) -> Vec<ChangeGroup> {
-    let mut group_changes = Vec::new();
+    let mut groups = Vec::new();
     for change in changes {
         match Upload::from_change(change) {
-            Ok(upload) => group_changes.push(ChangeGroup::Upload(upload)),
-            Err(change) => match group_changes.last_mut() {
-                Some(ChangeGroup::Batch(together)) => together.push(*change),
-                _ => group_changes.push(ChangeGroup::Batch(vec![*change])),
+            Ok(upload) => groups.push(ChangeGroup::Upload(upload)),
+            Err(change) => match groups.last_mut() {
+                Some(ChangeGroup::Batch(batch)) => batch.push(*change),
+                _ => groups.push(ChangeGroup::Batch(vec![*change])),
             },
         }
     }
-    group_changes
+    groups
 }
 
 /// A large file to upload.
 pub(super) struct Upload {
     /// The source path on the control node.
-    from: String,
+    source_path: String,
     size: u64,
     /// The path of the partial file on the host.
     part_path: String,
     /// The change that moves the file into place.
-    last: Change,
+    final_change: Change,
 }
 
 impl Upload {
@@ -53,25 +53,25 @@ impl Upload {
             let part_path = format!("{path}{PART_SUFFIX}");
             let (from, size) = (from.clone(), *size);
             *content = FileContent::CopyOf { path: part_path.clone(), sha256: sha256.clone() };
-            return Ok(Self { from, size, part_path, last: change });
+            return Ok(Self { source_path: from, size, part_path, final_change: change });
         }
         Err(Box::new(change))
     }
 
     /// Returns the file's parts in order.
     pub(super) async fn parts(&self) -> Result<Parts, HostError> {
-        let from = self.from.clone();
+        let from = self.source_path.clone();
         let opened = tokio::task::spawn_blocking(move || File::open(from)).await;
         let opened = opened.unwrap_or_else(|error| Err(io::Error::other(error)));
-        let file = opened.map_err(|error| HostError::io("read", &self.from, &error))?;
-        let (from, part_path) = (self.from.clone(), self.part_path.clone());
+        let file = opened.map_err(|error| HostError::io("read", &self.source_path, &error))?;
+        let (from, part_path) = (self.source_path.clone(), self.part_path.clone());
         let mut parts = Parts {
             file: Arc::new(file),
-            from,
+            source_path: from,
             part_path,
             size: self.size,
             offset: 0,
-            ahead: None,
+            pending_read: None,
         };
         parts.read_ahead();
         Ok(parts)
@@ -80,7 +80,7 @@ impl Upload {
     /// Returns the changes that follow the last part: move the file into place if its hash matches,
     /// then remove the partial file.
     pub(super) fn finish(self) -> Vec<Change> {
-        vec![self.last, Change::Remove { path: self.part_path }]
+        vec![self.final_change, Change::Remove { path: self.part_path }]
     }
 }
 
@@ -93,29 +93,30 @@ pub(super) struct Part {
 /// The parts of a file. Each part is read while the previous one is sent.
 pub(super) struct Parts {
     file: Arc<File>,
-    from: String,
+    source_path: String,
     part_path: String,
     size: u64,
     /// The offset of the part that is being read ahead.
     offset: u64,
-    ahead: Option<JoinHandle<io::Result<Vec<u8>>>>,
+    pending_read: Option<JoinHandle<io::Result<Vec<u8>>>>,
 }
 
 impl Parts {
     fn read_ahead(&mut self) {
         let (file, offset) = (Arc::clone(&self.file), self.offset);
-        let left = usize::try_from(self.size.saturating_sub(offset)).unwrap_or(usize::MAX);
-        self.ahead = Some(tokio::task::spawn_blocking(move || {
-            let mut bytes = vec![0; left.min(PART_BYTES_MAX)];
+        let remaining_bytes =
+            usize::try_from(self.size.saturating_sub(offset)).unwrap_or(usize::MAX);
+        self.pending_read = Some(tokio::task::spawn_blocking(move || {
+            let mut bytes = vec![0; remaining_bytes.min(PART_BYTES_MAX)];
             file.read_exact_at(&mut bytes, offset).map(|()| bytes)
         }));
     }
 
     /// Returns the next part, or `None` after the last one. An empty file has one part.
     pub(super) async fn next(&mut self) -> Result<Option<Part>, HostError> {
-        let Some(ahead) = self.ahead.take() else { return Ok(None) };
+        let Some(ahead) = self.pending_read.take() else { return Ok(None) };
         let read = ahead.await.unwrap_or_else(|error| Err(io::Error::other(error)));
-        let bytes = read.map_err(|error| HostError::io("read", &self.from, &error))?;
+        let bytes = read.map_err(|error| HostError::io("read", &self.source_path, &error))?;
         let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         let request = Request::Part { path: self.part_path.clone(), offset: self.offset, length };
         self.offset += u64::from(length);

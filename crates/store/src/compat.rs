@@ -9,7 +9,12 @@ use bytes::Bytes;
 use tokio::net::TcpListener;
 
 use crate::rpc::ClientListener;
-use crate::store::state::Import;
+use crate::rpc::jwt::Jwt;
+use crate::rpc::metrics::{Metrics, PeerMetrics};
+use crate::store::auth::Auth;
+use crate::store::lease::Leases;
+use crate::store::state::{Import, RangeCursor, State, StoreActivity};
+use crate::store::types::{MemberId, RangeQuery, StoreError};
 
 pub(crate) mod raft {
     pub use crate::raft::{
@@ -88,5 +93,41 @@ impl ClientListener {
         tls: Option<&Arc<rustls::ServerConfig>>,
     ) -> Vec<Self> {
         Self::with_full_api(listeners, tls)
+    }
+}
+
+impl Jwt {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `is_verify_only`")]
+    pub fn only_checks(&self) -> bool {
+        self.is_verify_only()
+    }
+}
+
+impl Metrics {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `register_member`")]
+    pub fn of_member(&self, local: MemberId) -> prometheus::Result<PeerMetrics> {
+        self.register_member(local)
+    }
+}
+
+impl State {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `with_auth`")]
+    pub fn rights<R>(&self, read: impl FnOnce(&Auth, &Leases) -> R) -> R {
+        self.with_auth(read)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `range_cursor`")]
+    pub fn reading(self: &Arc<Self>, query: RangeQuery) -> Result<RangeCursor, StoreError> {
+        self.range_cursor(query)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `activity`")]
+    pub fn work(&self) -> StoreActivity {
+        self.activity()
     }
 }

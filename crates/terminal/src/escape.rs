@@ -25,11 +25,11 @@ pub fn is_control(character: char) -> bool {
 /// `colour`, the program's own style sequences are preserved.
 pub fn printable(text: &str, colour: bool) -> String {
     let mut safe = String::with_capacity(text.len());
-    for (at, character) in text.char_indices() {
-        let continues = |start: &&str| text.get(at..).is_some_and(|rest| rest.starts_with(start));
-        if !is_control(character) || (colour && STYLES.iter().any(continues)) {
+    for (offset, character) in text.char_indices() {
+        let is_next = |start: &&str| text.get(offset..).is_some_and(|rest| rest.starts_with(start));
+        if !is_control(character) || (colour && STYLES.iter().any(is_next)) {
             safe.push(character);
-        } else if !continues(&"\r\n") {
+        } else if !is_next(&"\r\n") {
             // Writing to a string cannot fail.
             let _ = write!(safe, "\\u{:04x}", u32::from(character));
         }

@@ -41,18 +41,18 @@ pub fn json<T: Serialize>(value: &T) -> Result<(), Failure> {
 
 /// Returns the shared progress display. All other output is written above it.
 pub fn progress_display() -> &'static MultiProgress {
-    static MOVING: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
-    &MOVING
+    static PROGRESS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
+    &PROGRESS
 }
 
 /// Runs `prompt` with the progress display hidden.
-pub fn with_progress_hidden<T>(ask: impl FnOnce() -> T) -> T {
+pub fn with_progress_hidden<T>(prompt: impl FnOnce() -> T) -> T {
     // If this fails, there is nothing on the terminal to clear.
     let _ = progress_display().clear();
     progress_display().set_draw_target(ProgressDrawTarget::hidden());
-    let answer = ask();
+    let response = prompt();
     progress_display().set_draw_target(ProgressDrawTarget::stderr());
-    answer
+    response
 }
 
 /// Prints an error message to standard error. Control characters are escaped.

@@ -37,9 +37,9 @@ pub fn boxed(header: &[&str], rows: Vec<Vec<String>>) -> Result<(), Failure> {
         row.into_iter().map(|text| aligned(&text, CellAlignment::Right)).collect::<Vec<_>>()
     };
     // A title that cannot be centred exactly is shifted left.
-    let title = |(at, title): (usize, &&str)| {
+    let title = |(column, title): (usize, &&str)| {
         let width =
-            rows.iter().filter_map(|row| row.get(at)).map(|text| text.chars().count()).max();
+            rows.iter().filter_map(|row| row.get(column)).map(|text| text.chars().count()).max();
         let gap = width.unwrap_or(0).saturating_sub(title.len());
         aligned(&format!("{title}{}", " ".repeat(gap % 2)), CellAlignment::Center)
     };

@@ -67,7 +67,7 @@ pub(super) async fn run(args: Check) -> Result<(), Failure> {
     }
     if !unreachable.is_empty() {
         let reasons: Vec<_> =
-            unreachable.iter().map(|(host, why)| format!("{host}: {why}")).collect();
+            unreachable.iter().map(|(host, reason)| format!("{host}: {reason}")).collect();
         let message = format!("some hosts are unreachable\n{}", reasons.join("\n"));
         return Err(Failure::new(ExitCode::Unreachable, message));
     }

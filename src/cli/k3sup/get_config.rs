@@ -28,7 +28,7 @@ pub struct Args {
 /// Fetches the kubeconfig and saves it.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let inventory = args.login.single_server_inventory()?.inventory(&[])?;
-    let reach =
+    let connector =
         InventoryConnector::new(&inventory, &args.passwords.ask()?, false, Arc::new(|_, _| {}));
-    args.save.fetch(&inventory, &reach, &args.login).await
+    args.save.fetch(&inventory, &connector, &args.login).await
 }

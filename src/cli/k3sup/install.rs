@@ -56,42 +56,44 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     let login_options = args.passwords.ask()?;
     let single_host = args.login.single_server_inventory()?.inventory(&args.k3s.extra_vars)?;
     if args.skip_install {
-        let reach =
+        let connector =
             InventoryConnector::new(&single_host, &login_options, false, Arc::new(|_, _| {}));
-        return args.save.fetch(&single_host, &reach, &args.login).await;
+        return args.save.fetch(&single_host, &connector, &args.login).await;
     }
     let facts = args.login.session(&single_host, &login_options).await?.1;
     let address = args.login.address()?.to_owned();
     // An existing cluster keeps its settings, token and nodes.
-    let found = match facts.k3s.as_slice() {
+    let cluster = match facts.k3s.as_slice() {
         [] => None,
         installed => match adopt::find_cluster(args.login.vars()?, &login_options).await {
-            Ok(found) => Some(found),
+            Ok(cluster) => Some(cluster),
             // An earlier `install` was interrupted.
             Err(_) if installed.iter().all(|k3s| k3s.is_own) => None,
             Err(failure) => return Err(failure),
         },
     };
-    let (mut typed, host, token) = match found {
-        Some(found) => (InventoryDraft { tree: found.inventory }, found.name, Some(found.token)),
+    let (mut draft, host, token) = match cluster {
+        Some(cluster) => {
+            (InventoryDraft { tree: cluster.inventory }, cluster.name, Some(cluster.token))
+        }
         None => (args.login.single_server_inventory()?, host_name(&address), None),
     };
-    args.describe(&mut typed, &address);
-    let mut inventory = typed.inventory(&args.k3s.extra_vars)?;
+    args.apply_to(&mut draft, &address);
+    let mut inventory = draft.inventory(&args.k3s.extra_vars)?;
     inventory.token = token.or_else(|| args.token.as_deref().map(Secret::new));
     if inventory.host(&host).is_none() {
         return Err(Failure::new(ExitCode::Error, format!("{host} is not a node of the cluster")));
     }
-    let run = args.k3s.run(&args.login, &host)?;
-    let reach = up(&run, inventory.clone(), login_options).await?;
-    args.save.fetch(&inventory, &reach, &args.login).await
+    let run = args.k3s.run_args(&args.login, &host)?;
+    let connector = up(&run, inventory.clone(), login_options).await?;
+    args.save.fetch(&inventory, &connector, &args.login).await
 }
 
 impl Args {
     /// Applies the command-line options to the inventory.
-    fn describe(&self, typed: &mut InventoryDraft, address: &str) {
-        typed.without_version();
-        let mut vars = self.k3s.source();
+    fn apply_to(&self, draft: &mut InventoryDraft, address: &str) {
+        draft.remove_version();
+        let mut vars = self.k3s.release_vars();
         let names: Vec<Json> = [address]
             .into_iter()
             .chain(self.k3s.tls_san.iter().map(String::as_str))
@@ -101,11 +103,11 @@ impl Args {
         if let Some(datastore) = &self.datastore {
             vars.insert("datastore_endpoint".to_owned(), datastore.as_str().into());
         }
-        typed.set_vars(vars);
+        draft.set_vars(vars);
         let mut config = self.k3s.config();
         if self.ipsec {
             config.insert("flannel-backend".to_owned(), "ipsec".into());
         }
-        typed.configure("servers", config);
+        draft.configure("servers", config);
     }
 }

@@ -69,33 +69,33 @@ pub struct Args {
 pub async fn run(args: Args) -> Result<(), Failure> {
     let login_options = args.passwords.ask()?;
     let server = args.server_login()?;
-    let found = adopt::find_cluster(server.vars()?, &login_options).await?;
+    let cluster = adopt::find_cluster(server.vars()?, &login_options).await?;
     let address = args.login.address()?.to_owned();
     // These values come from the hosts, so they must not be evaluated as templates.
-    let mut typed = InventoryDraft { tree: with_templates_disabled(found.inventory) };
-    let host = existing_host(&typed.tree, &address).unwrap_or_else(|| host_name(&address));
-    args.describe(&mut typed, &host)?;
-    let mut inventory = typed.inventory(&args.k3s.extra_vars)?;
-    inventory.token = Some(args.token()?.unwrap_or(found.token));
-    up(&args.k3s.run(&args.login, &host)?, inventory, login_options).await?;
+    let mut draft = InventoryDraft { tree: with_templates_disabled(cluster.inventory) };
+    let host = existing_host(&draft.tree, &address).unwrap_or_else(|| host_name(&address));
+    args.add_to(&mut draft, &host)?;
+    let mut inventory = draft.inventory(&args.k3s.extra_vars)?;
+    inventory.token = Some(args.token()?.unwrap_or(cluster.token));
+    up(&args.k3s.run_args(&args.login, &host)?, inventory, login_options).await?;
     let kind = if args.server { "a server" } else { "an agent" };
     output::line(&format!(
         "\n{address} is now {kind} in the cluster of {}. To see the whole cluster:\n  \
              k3sup-rs adopt {}\n  k3sup-rs nodes",
         server.address()?,
-        server.for_adopt()?
+        server.adopt_args()?
     ))
 }
 
 impl Args {
     fn server_login(&self) -> Result<Login, Failure> {
         let address = self.server_host.as_deref().or(self.server_ip.as_deref());
-        let address =
-            address.ok_or_else(|| bad("no server specified: pass --server-ip or --server-host"))?;
+        let address = address
+            .ok_or_else(|| bad_input("no server specified: pass --server-ip or --server-host"))?;
         Ok(Login {
             user: self.server_user.clone().unwrap_or_else(|| self.login.user.clone()),
             ssh_port: self.server_ssh_port.unwrap_or(self.login.ssh_port),
-            ..self.login.at(address)
+            ..self.login.with_address(address)
         })
     }
 
@@ -109,44 +109,45 @@ impl Args {
             (None, None) => None,
         };
         match text.as_deref().map(str::trim) {
-            Some("") => Err(bad("the token is empty")
+            Some("") => Err(bad_input("the token is empty")
                 .hint(self.node_token_path.as_deref().map_or_else(String::new, quoted))),
             text => Ok(text.map(Secret::new)),
         }
     }
 
     /// Adds the new host to the cluster's inventory.
-    fn describe(&self, typed: &mut InventoryDraft, host: &str) -> Result<(), Failure> {
+    fn add_to(&self, draft: &mut InventoryDraft, host: &str) -> Result<(), Failure> {
         let group = if self.server { "servers" } else { "agents" };
         let mut vars = self.login.vars()?;
         // Command-line options apply to this node only. It inherits all other settings from its
         // group.
-        let own = self.k3s.config();
-        if !own.is_empty() {
-            let mut config: Map<String, Json> = typed
+        let node_config = self.k3s.config();
+        if !node_config.is_empty() {
+            let mut config: Map<String, Json> = draft
                 .mapping_at(&["all", "children", group, "vars", "config"])
                 .cloned()
                 .unwrap_or_default();
-            config.extend(own);
+            config.extend(node_config);
             vars.insert("config".to_owned(), config.into());
         }
         if !self.k3s.tls_san.is_empty() {
             vars.insert("tls_san".to_owned(), self.k3s.tls_san.clone().into());
         }
-        typed.without_version();
-        vars.extend(self.k3s.source());
+        draft.remove_version();
+        vars.extend(self.k3s.release_vars());
         if let Some(url) = &self.server_url {
-            let wrong = || {
-                bad(format!(
+            let invalid_url = || {
+                bad_input(format!(
                     "invalid --server-url {url}: expected a URL like https://api.example.com:6443"
                 ))
             };
-            let authority = url.strip_prefix("https://").ok_or_else(wrong)?.trim_end_matches('/');
-            let (name, port) = address_and_port(authority).ok_or_else(wrong)?;
+            let authority =
+                url.strip_prefix("https://").ok_or_else(invalid_url)?.trim_end_matches('/');
+            let (name, port) = address_and_port(authority).ok_or_else(invalid_url)?;
             vars.insert("api_endpoint".to_owned(), name.into());
             vars.insert("api_port".to_owned(), port.unwrap_or(443).into());
         }
-        typed.add(group, host, vars);
+        draft.add(group, host, vars);
         Ok(())
     }
 }
@@ -155,12 +156,12 @@ impl Args {
 fn existing_host(tree: &Json, address: &str) -> Option<String> {
     let groups = tree.pointer("/all/children")?.as_object()?;
     let mut hosts = groups.values().filter_map(|group| group.get("hosts")?.as_object()).flatten();
-    let is_it = |(name, vars): &(&String, &Json)| {
+    let has_address = |(name, vars): &(&String, &Json)| {
         *name == address || vars.get("ansible_host").and_then(Json::as_str) == Some(address)
     };
-    hosts.find(is_it).map(|(name, _)| name.clone())
+    hosts.find(has_address).map(|(name, _)| name.clone())
 }
 
-fn bad(why: impl Into<String>) -> Failure {
-    Failure::new(ExitCode::BadInput, why)
+fn bad_input(reason: impl Into<String>) -> Failure {
+    Failure::new(ExitCode::BadInput, reason)
 }

@@ -59,7 +59,7 @@ impl Login {
     }
 
     /// Returns the `adopt` arguments for this host.
-    pub(super) fn for_adopt(&self) -> Result<String, Failure> {
+    pub(super) fn adopt_args(&self) -> Result<String, Failure> {
         let port =
             if self.ssh_port == 22 { String::new() } else { format!(" -p {}", self.ssh_port) };
         let key = self.ssh_key.as_deref().map(|key| format!(" -i {}", quoted(key)));
@@ -67,7 +67,7 @@ impl Login {
     }
 
     /// Returns the same login options for another host.
-    pub(super) fn at(&self, address: &str) -> Self {
+    pub(super) fn with_address(&self, address: &str) -> Self {
         Self { ip: None, host: Some(address.to_owned()), local: false, ..self.clone() }
     }
 
@@ -101,9 +101,9 @@ impl Login {
     /// Returns an inventory that contains only this server.
     pub(super) fn single_server_inventory(&self) -> Result<InventoryDraft, Failure> {
         let address = self.address()?;
-        let mut typed = InventoryDraft::new(&label(address));
-        typed.add("servers", &host_name(address), self.vars()?);
-        Ok(typed)
+        let mut draft = InventoryDraft::new(&cluster_name(address));
+        draft.add("servers", &host_name(address), self.vars()?);
+        Ok(draft)
     }
 
     /// Opens a session to the only host of `inventory` and gathers its facts.
@@ -116,11 +116,13 @@ impl Login {
             .hosts
             .first()
             .ok_or_else(|| Failure::new(ExitCode::Error, "the inventory has no hosts"))?;
-        let reach = InventoryConnector::new(inventory, login_options, false, Arc::new(|_, _| {}));
-        let mut session = server::session(&reach, host).await?;
+        let connector =
+            InventoryConnector::new(inventory, login_options, false, Arc::new(|_, _| {}));
+        let mut session = server::session(&connector, host).await?;
         let facts = server::facts(session.as_mut()).await;
-        let facts = facts
-            .map_err(|why| Failure::new(ExitCode::HostFailed, format!("{}: {why}", host.name)))?;
+        let facts = facts.map_err(|reason| {
+            Failure::new(ExitCode::HostFailed, format!("{}: {reason}", host.name))
+        })?;
         Ok((session, facts))
     }
 }
@@ -131,8 +133,8 @@ pub(super) fn host_name(address: &str) -> String {
 }
 
 /// Derives the cluster name under which local state is stored.
-fn label(address: &str) -> String {
-    address.to_lowercase().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-")
+fn cluster_name(address: &str) -> String {
+    address.to_lowercase().replace(|character: char| !character.is_ascii_alphanumeric(), "-")
 }
 
 /// Quotes `path` for a shell.

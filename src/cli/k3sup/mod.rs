@@ -13,7 +13,7 @@ mod save;
 use std::collections::BTreeMap;
 
 use k3sup_rs_ansible::inventory::{Inventory, InventoryRequest, ValidationLevel};
-use k3sup_rs_cluster::k3s::installed::of_arguments;
+use k3sup_rs_cluster::k3s::installed::config_from_arguments;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::reach::{InventoryConnector, LoginOptions};
 use login::Login;
@@ -51,7 +51,7 @@ pub struct K3sArgs {
 
 impl K3sArgs {
     /// Returns the variables that select the K3s release.
-    fn source(&self) -> Map<String, Json> {
+    fn release_vars(&self) -> Map<String, Json> {
         let values = [("k3s_version", &self.k3s_version), ("k3s_channel", &self.k3s_channel)];
         let values = values.into_iter().filter_map(|(name, value)| Some((name, value.as_deref()?)));
         values.map(|(name, value)| (name.to_owned(), value.into())).collect()
@@ -59,7 +59,7 @@ impl K3sArgs {
 
     /// Returns the K3s configuration.
     fn config(&self) -> Map<String, Json> {
-        let mut config = of_arguments(self.k3s_extra_args.as_deref().unwrap_or_default());
+        let mut config = config_from_arguments(self.k3s_extra_args.as_deref().unwrap_or_default());
         if self.no_extras {
             let disabled = config.entry("disable").or_insert_with(|| json!([]));
             if let Some(disabled) = disabled.as_array_mut() {
@@ -70,7 +70,7 @@ impl K3sArgs {
     }
 
     /// Returns the arguments for a run limited to `host`.
-    fn run(&self, login: &Login, host: &str) -> Result<RunArgs, Failure> {
+    fn run_args(&self, login: &Login, host: &str) -> Result<RunArgs, Failure> {
         Ok(RunArgs {
             inventory: login.display_name()?.into(),
             limit: Some(host.to_owned()),
@@ -112,17 +112,17 @@ impl InventoryDraft {
 
     /// Sets variables for all hosts.
     fn set_vars(&mut self, vars: Map<String, Json>) {
-        if let Some(all) = self.mapping_at(&["all", "vars"]) {
-            all.extend(vars);
+        if let Some(mapping) = self.mapping_at(&["all", "vars"]) {
+            mapping.extend(vars);
         }
     }
 
     /// Adds K3s configuration to a group.
     fn configure(&mut self, group: &str, config: Map<String, Json>) {
         if !config.is_empty()
-            && let Some(all) = self.mapping_at(&["all", "children", group, "vars", "config"])
+            && let Some(mapping) = self.mapping_at(&["all", "children", group, "vars", "config"])
         {
-            all.extend(config);
+            mapping.extend(config);
         }
     }
 
@@ -135,9 +135,9 @@ impl InventoryDraft {
 
     /// Removes the pinned K3s version. A new node gets the cluster's version by default, and the
     /// flags may request another.
-    fn without_version(&mut self) {
-        if let Some(all) = self.mapping_at(&["all", "vars"]) {
-            all.remove("k3s_version");
+    fn remove_version(&mut self) {
+        if let Some(mapping) = self.mapping_at(&["all", "vars"]) {
+            mapping.remove("k3s_version");
         }
     }
 
@@ -153,10 +153,10 @@ impl InventoryDraft {
             need: ValidationLevel::Cluster,
             ..InventoryRequest::default()
         };
-        let read = Inventory::read(request)
+        let inventory = Inventory::read(request)
             .map_err(|diagnostics| inventory_source::failure(&diagnostics))?;
         // Drop the warnings, because the user has no file to correct.
-        Ok(Inventory { warnings: Vec::new(), ..read })
+        Ok(Inventory { warnings: Vec::new(), ..inventory })
     }
 }
 

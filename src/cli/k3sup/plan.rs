@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_cluster::k3s::installed::of_arguments;
+use k3sup_rs_cluster::k3s::installed::config_from_arguments;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml;
 use serde::Deserialize;
@@ -83,7 +83,7 @@ struct Machine {
 pub fn run(args: &Args) -> Result<(), Failure> {
     let mut machines = Vec::new();
     for path in &args.files {
-        machines.extend(read(path)?);
+        machines.extend(read_machines(path)?);
     }
     if args.limit > 0 {
         machines.truncate(args.limit);
@@ -94,7 +94,7 @@ pub fn run(args: &Args) -> Result<(), Failure> {
     output::line(&script(args, &machines)?)
 }
 
-fn read(path: &Path) -> Result<Vec<Machine>, Failure> {
+fn read_machines(path: &Path) -> Result<Vec<Machine>, Failure> {
     let text =
         std::fs::read_to_string(path).map_err(|error| cluster_state::io_failure(path, &error))?;
     serde_json::from_str(&text).map_err(|error| {
@@ -116,19 +116,20 @@ fn script(args: &Args, machines: &[Machine]) -> Result<String, Failure> {
         vars.insert("tls_san".to_owned(), args.tls_san.clone().into());
     }
     draft.set_vars(vars);
-    for (at, machine) in machines.iter().enumerate() {
-        let group = if at < args.servers { "servers" } else { "agents" };
+    for (index, machine) in machines.iter().enumerate() {
+        let group = if index < args.servers { "servers" } else { "agents" };
         let name = if machine.hostname.is_empty() { &machine.ip } else { &machine.hostname };
         let vars = Map::from_iter([("ansible_host".to_owned(), machine.ip.as_str().into())]);
         draft.add(group, name, vars);
     }
-    let more = [("servers", &args.more_of_servers), ("agents", &args.more_of_agents)];
-    for (group, more) in more {
-        draft.configure(group, of_arguments(more.as_deref().unwrap_or_default()));
+    let extra_args = [("servers", &args.more_of_servers), ("agents", &args.more_of_agents)];
+    for (group, extra_args) in extra_args {
+        draft.configure(group, config_from_arguments(extra_args.as_deref().unwrap_or_default()));
     }
     // Validate the inventory now rather than when the script runs.
     draft.inventory(&[])?;
-    let text = yaml::to_text(&draft.tree).map_err(|why| Failure::new(ExitCode::Error, why))?;
+    let text =
+        yaml::to_text(&draft.tree).map_err(|reason| Failure::new(ExitCode::Error, reason))?;
     let servers = machines.len().min(args.servers);
     let (servers, agents) = (count(servers, "server"), count(machines.len() - servers, "agent"));
     let file = shell_words::quote(&args.local_path.to_string_lossy()).into_owned();

@@ -32,7 +32,7 @@ impl KubeconfigSaveArgs {
     pub(super) async fn fetch(
         &self,
         inventory: &Inventory,
-        reach: &InventoryConnector,
+        connector: &InventoryConnector,
         login: &Login,
     ) -> Result<(), Failure> {
         let port =
@@ -40,13 +40,13 @@ impl KubeconfigSaveArgs {
                 settings::server_port(&Engine::new(), &server.vars)
             });
         let url = settings::server_url(login.address()?, port);
-        let config = kubeconfig::fetch(inventory, reach, &self.context, Some(&url)).await?;
+        let config = kubeconfig::fetch(inventory, connector, &self.context, Some(&url)).await?;
         let path =
             std::path::absolute(&self.local_path).unwrap_or_else(|_| self.local_path.clone());
         if self.merge {
             kubeconfig::merge_into(&path, &config, false)?;
         } else {
-            let text = kubeconfig::text_of(&config)?;
+            let text = kubeconfig::to_yaml(&config)?;
             files::write_private(&path, text.as_bytes())
                 .map_err(|error| cluster_state::io_failure(&path, &error))?;
         }
@@ -58,7 +58,7 @@ impl KubeconfigSaveArgs {
                  adopt {}",
             path.display(),
             quoted(&path),
-            login.for_adopt()?
+            login.adopt_args()?
         ))
     }
 }

@@ -121,7 +121,7 @@ pub struct Prune {
     #[arg(long)]
     pub(super) name: Option<String>,
     #[command(flatten)]
-    pub(super) how: SnapshotRemovalArgs,
+    pub(super) removal: SnapshotRemovalArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -207,7 +207,7 @@ pub struct Push {
     #[arg(long, short = 'C')]
     pub(super) check: bool,
     #[command(flatten)]
-    pub(super) hold: SnapshotLockArgs,
+    pub(super) lock: SnapshotLockArgs,
 }
 
 /// The key that decrypts a bundle. Without one, the user is prompted for the passphrase.
@@ -228,10 +228,10 @@ impl SnapshotCommonArgs {
     }
 
     /// Returns the context for an operation that takes the cluster's lock.
-    pub(super) fn locking_context(&self, check: bool, hold: SnapshotLockArgs) -> Context {
+    pub(super) fn locking_context(&self, check: bool, lock: SnapshotLockArgs) -> Context {
         let mut context = self.context();
         context.options.check = check;
-        context.options.break_lock = hold.break_lock;
+        context.options.break_lock = lock.break_lock;
         context
     }
 }

@@ -58,7 +58,7 @@ pub async fn run(command: Command) -> Result<(), Failure> {
             let outcome = snapshot::remove(&how.context(), &names, how.from.as_deref()).await?;
             show::removal(&outcome, how.common.output)
         }
-        Command::Prune(args::Prune { keep, name, how }) => {
+        Command::Prune(args::Prune { keep, name, removal: how }) => {
             let request = PruneRequest { keep, name, from: how.from.clone() };
             show::removal(&snapshot::prune(&how.context(), &request).await?, how.common.output)
         }
@@ -94,7 +94,7 @@ async fn save(args: args::Save) -> Result<(), Failure> {
 }
 
 async fn push(args: args::Push) -> Result<(), Failure> {
-    let args::Push { file, common, to, name, key, check, hold } = args;
+    let args::Push { file, common, to, name, key, check, lock: hold } = args;
     let request = PushRequest { file, to, name, key: key.source() };
     let outcome = snapshot::push(&common.locking_context(check, hold), &request).await?;
     if check {

@@ -37,12 +37,12 @@ pub(in crate::cli) fn event(event: &SnapshotEvent<'_>, format: Format) -> Result
         }
         (SnapshotEvent::RemovalPlanned { snapshots, check }, Format::Text) => {
             let action = if check { "would remove" } else { "to remove" };
-            snapshots.iter().try_for_each(|found| {
-                output::line(&format!("{action}: {} on {}", found.view.name, found.place))
+            snapshots.iter().try_for_each(|stored| {
+                output::line(&format!("{action}: {} on {}", stored.view.name, stored.place))
             })
         }
-        (SnapshotEvent::Removed(found), Format::Text) => {
-            output::line(&format!("removed {} on {}", found.view.name, found.place))
+        (SnapshotEvent::Removed(stored), Format::Text) => {
+            output::line(&format!("removed {} on {}", stored.view.name, stored.place))
         }
         (SnapshotEvent::RemovalFinished { removed, problems }, Format::Json) => {
             output::json(&json!({ "removed": removed, "problems": problems }))
@@ -114,9 +114,9 @@ fn print(format: Format, text: &str, value: &Json) -> Result<(), Failure> {
 }
 
 /// Renders the snapshot table.
-fn text(found: &[StoredSnapshot], now_unix_s: u64) -> String {
+fn text(snapshots: &[StoredSnapshot], now_unix_s: u64) -> String {
     let mut rows = table(["NAME", "WHERE", "SIZE", "AGE", "REVISION", "CLUSTER", "VERIFIED"]);
-    for StoredSnapshot { place: location, view } in found {
+    for StoredSnapshot { place: location, view } in snapshots {
         let known = |known: bool, text: String| if known { text } else { "-".to_owned() };
         let verified = match (&view.problem, view.verified_unix_s) {
             (Some(problem), _) => format!("WRONG: {problem}"),

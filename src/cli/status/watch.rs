@@ -28,23 +28,25 @@ pub(super) async fn run(context: &Context, format: Format, seconds: u64) -> Resu
     let inventory = context.inventory()?;
     let mut monitor = Monitor::new(context, &inventory)?;
     let screen = (format == Format::Text && std::io::stdout().is_terminal()).then(Screen::open);
-    let mut last = format!("querying {} …", inventory.cluster_name);
+    let mut last_text = format!("querying {} …", inventory.cluster_name);
     if screen.is_some() {
-        Screen::show(&last);
+        Screen::show(&last_text);
     }
     let mut stop = std::pin::pin!(stop_signal());
     loop {
-        let look = tokio::select! {
+        let status_frame = tokio::select! {
             () = &mut stop => break,
             sample = monitor.sample() => frame(sample),
         };
         match (format, &screen) {
-            (Format::Json, _) => output::line(&serde_json::to_string(&look).unwrap_or_default())?,
+            (Format::Json, _) => {
+                output::line(&serde_json::to_string(&status_frame).unwrap_or_default())?;
+            }
             (Format::Text, screen) => {
-                last = text(&look);
+                last_text = text(&status_frame);
                 match screen {
-                    Some(_) => Screen::show(&last),
-                    None => output::line(&format!("{last}\n"))?,
+                    Some(_) => Screen::show(&last_text),
+                    None => output::line(&format!("{last_text}\n"))?,
                 }
             }
         }
@@ -56,7 +58,7 @@ pub(super) async fn run(context: &Context, format: Format, seconds: u64) -> Resu
     if let Some(screen) = screen {
         drop(screen);
         // Leave the last status on the screen.
-        output::line(&last)?;
+        output::line(&last_text)?;
     }
     Ok(())
 }
@@ -70,7 +72,7 @@ fn frame(sample: Sample) -> StatusFrame {
             uptime_s: Some(vitals.uptime_s),
             why: None,
         },
-        Err(why) => HostLoad::unknown(&host, &why),
+        Err(reason) => HostLoad::unknown(&host, &reason),
     });
     StatusFrame { at_unix_s: now_unix_s(), cluster: sample.cluster, hosts: hosts.collect() }
 }
@@ -79,7 +81,7 @@ fn text(frame: &StatusFrame) -> String {
     let time = humantime::format_rfc3339_seconds(SystemTime::now());
     let loads = loads(&frame.hosts);
     match &frame.cluster {
-        Some(view) => format!("{time}\n\n{}", cluster::watched(view, &loads, frame.at_unix_s)),
+        Some(view) => format!("{time}\n\n{}", cluster::watch_status(view, &loads, frame.at_unix_s)),
         None => format!("{time}\n\nno server answers\n\n{loads}"),
     }
 }

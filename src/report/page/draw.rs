@@ -27,30 +27,30 @@ fn svg(height: usize, title: &str, body: &str) -> String {
 /// A host on the map.
 struct Host {
     name: String,
-    below: String,
+    caption: String,
     /// The CSS class: `ok`, `bad`, or empty if the state is unknown.
     class: &'static str,
     mark: &'static str,
 }
 
 /// Draws the topology: load balancers above servers above agents.
-pub(super) fn map(view: &ClusterView, balancers: &[(String, String)]) -> String {
+pub(super) fn topology(view: &ClusterView, balancers: &[(String, String)]) -> String {
     let leader = view.members.iter().find(|member| Some(&member.id) == view.leader_id.as_ref());
     let leader = leader.map(|member| node_of(&member.name));
     let nodes = |is_server: bool| -> Vec<Host> {
-        let is_such =
+        let has_role =
             |node: &&NodeView| node.roles.iter().any(|role| role != "worker") == is_server;
         let host = |node: &NodeView| Host {
             name: node.name.clone(),
-            below: node.internal_ip.clone(),
+            caption: node.internal_ip.clone(),
             class: if node.ready { "ok" } else { "bad" },
             mark: if leader == Some(node.name.as_str()) { "leader" } else { "" },
         };
-        view.nodes.iter().filter(is_such).map(host).collect()
+        view.nodes.iter().filter(has_role).map(host).collect()
     };
     let balancer = |(name, address): &(String, String)| Host {
         name: name.clone(),
-        below: address.clone(),
+        caption: address.clone(),
         class: "",
         mark: "load balancer",
     };
@@ -60,12 +60,12 @@ pub(super) fn map(view: &ClusterView, balancers: &[(String, String)]) -> String 
     let mut above: Option<usize> = None;
     for tier in tiers.iter().filter(|tier| !tier.is_empty()) {
         let rows = tier.len().div_ceil(ROW);
-        for (at, host) in tier.iter().enumerate() {
-            let in_row = if at / ROW + 1 < rows { ROW } else { tier.len() - (rows - 1) * ROW };
-            let left = (WIDTH - in_row * STEP.0) / 2 + at % ROW * STEP.0 + (STEP.0 - BOX.0) / 2;
-            let y = top + at / ROW * STEP.1;
+        for (index, host) in tier.iter().enumerate() {
+            let in_row = if index / ROW + 1 < rows { ROW } else { tier.len() - (rows - 1) * ROW };
+            let left = (WIDTH - in_row * STEP.0) / 2 + index % ROW * STEP.0 + (STEP.0 - BOX.0) / 2;
+            let y = top + index / ROW * STEP.1;
             boxes.push(draw_host(host, left, y));
-            if let Some(above) = above.filter(|_| at < ROW) {
+            if let Some(above) = above.filter(|_| index < ROW) {
                 let (from, to) = (WIDTH / 2, left + BOX.0 / 2);
                 lines
                     .push(format!("<line x1=\"{from}\" y1=\"{above}\" x2=\"{to}\" y2=\"{y}\"/>\n"));
@@ -80,10 +80,10 @@ pub(super) fn map(view: &ClusterView, balancers: &[(String, String)]) -> String 
 
 fn draw_host(host: &Host, x: usize, y: usize) -> String {
     let (width, height) = BOX;
-    let short: String = host.name.chars().take(24).collect();
-    let below = match host.mark {
-        "" => host.below.clone(),
-        mark => format!("{}, {mark}", host.below),
+    let short_name: String = host.name.chars().take(24).collect();
+    let caption = match host.mark {
+        "" => host.caption.clone(),
+        mark => format!("{}, {mark}", host.caption),
     };
     format!(
         "<g><title>{}</title><rect class=\"box mark {}\" x=\"{x}\" y=\"{y}\" width=\"{width}\" height=\"{height}\" rx=\"6\"/>\
@@ -92,15 +92,15 @@ fn draw_host(host: &Host, x: usize, y: usize) -> String {
         host.class,
         x + 12,
         y + 24,
-        escaped(&short),
+        escaped(&short_name),
         x + 12,
         y + 43,
-        escaped(&below)
+        escaped(&caption)
     )
 }
 
 /// Draws a timeline with a point for each run.
-pub(super) fn time_line(runs: &[RunRecord]) -> String {
+pub(super) fn timeline(runs: &[RunRecord]) -> String {
     let times = runs.iter().map(|run| run.began_unix_ms);
     let (Some(first), Some(last)) = (times.clone().min(), times.max()) else {
         return String::new();
@@ -140,23 +140,26 @@ pub(super) fn outages(failures: &[Outage]) -> String {
     const HEIGHT: usize = 26;
     let longest = failures.iter().filter_map(|one| one.outage_ms).max().unwrap_or(0).max(1);
     let span_width = u64::try_from(WIDTH - LEFT - 160).unwrap_or_default();
-    let bar = |(at, failure): (usize, &Outage)| {
-        let led = if failure.led { " (leader)" } else { "" };
-        let what =
-            format!("{} {}{led}", failure.failure.replace('-', " "), failure.hosts.join(", "));
-        let shown = failure.outage_ms.map_or_else(
+    let bar = |(index, failure): (usize, &Outage)| {
+        let leader_suffix = if failure.led { " (leader)" } else { "" };
+        let label = format!(
+            "{} {}{leader_suffix}",
+            failure.failure.replace('-', " "),
+            failure.hosts.join(", ")
+        );
+        let duration = failure.outage_ms.map_or_else(
             || "not seen by any client".to_owned(),
             |ms| format!("{}.{:02} s", ms / 1000, ms % 1000 / 10),
         );
         let width = (failure.outage_ms.unwrap_or(0) * span_width / longest).max(2);
-        let y = at * HEIGHT;
+        let y = index * HEIGHT;
         format!(
             "<text x=\"{}\" y=\"{}\" text-anchor=\"end\">{}</text>\
              <rect class=\"bar\" x=\"{LEFT}\" y=\"{}\" width=\"{width}\" height=\"14\" rx=\"3\"/>\
-             <text class=\"dim\" x=\"{LEFT}\" dx=\"{}\" y=\"{}\">{shown}</text>\n",
+             <text class=\"dim\" x=\"{LEFT}\" dx=\"{}\" y=\"{}\">{duration}</text>\n",
             LEFT - 12,
             y + 16,
-            escaped(&what),
+            escaped(&label),
             y + 5,
             width + 8,
             y + 16

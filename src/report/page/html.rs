@@ -3,15 +3,15 @@
 /// Escapes `text` for HTML.
 pub(super) fn escaped(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
-    for letter in text.chars() {
-        match letter {
+    for character in text.chars() {
+        match character {
             '&' => safe.push_str("&amp;"),
             '<' => safe.push_str("&lt;"),
             '>' => safe.push_str("&gt;"),
             '"' => safe.push_str("&quot;"),
             '\'' => safe.push_str("&#39;"),
-            letter if letter.is_control() && letter != '\n' => safe.push('?'),
-            letter => safe.push(letter),
+            character if character.is_control() && character != '\n' => safe.push('?'),
+            character => safe.push(character),
         }
     }
     safe
@@ -21,7 +21,7 @@ pub(super) fn escaped(text: &str) -> String {
 /// highlighted.
 pub(super) fn table(header: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
     let cell = |text: &String| match text.strip_prefix('!') {
-        Some(wrong) => format!("<td class=\"bad\">{}</td>", escaped(wrong)),
+        Some(highlighted) => format!("<td class=\"bad\">{}</td>", escaped(highlighted)),
         None => format!("<td>{}</td>", escaped(text)),
     };
     let rows: Vec<String> = rows

@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use html::{escaped, table};
 use k3sup_rs_cluster::view::{CertificateView, ClusterView};
-use k3sup_rs_core::quorum::{quorum, survives};
+use k3sup_rs_core::quorum::{fault_tolerance, quorum};
 use k3sup_rs_runner::history::{RunRecord, RunStatus};
 use serde::Deserialize;
 
@@ -78,7 +78,7 @@ impl Page {
         let name = escaped(&self.cluster);
         let parts = [
             self.head(),
-            section("Map", &draw::map(&self.view, &self.balancers)),
+            section("Map", &draw::topology(&self.view, &self.balancers)),
             section("Nodes", &self.nodes()),
             section("Certificates", &self.certificates()),
             section("Snapshots", &self.snapshots()),
@@ -96,11 +96,11 @@ impl Page {
     /// Renders the header: the cluster's name and fault tolerance.
     fn head(&self) -> String {
         let voters = self.view.members.iter().filter(|member| member.voter);
-        let (all, healthy) = voters.fold((0, 0), |(all, healthy), member| {
-            (all + 1, healthy + usize::from(member.healthy))
+        let (voter_count, healthy) = voters.fold((0, 0), |(voter_count, healthy), member| {
+            (voter_count + 1, healthy + usize::from(member.healthy))
         });
-        let (class, state) = match survives(all, healthy) {
-            _ if all == 0 && self.view.ready => {
+        let (class, state) = match fault_tolerance(voter_count, healthy) {
+            _ if voter_count == 0 && self.view.ready => {
                 ("ok", "running, with an external datastore".to_owned())
             }
             Some(0) => {
@@ -112,15 +112,16 @@ impl Page {
             None => (
                 "bad",
                 format!(
-                    "quorum lost: {healthy} of {all} voters answer, {} are needed",
-                    quorum(all)
+                    "quorum lost: {healthy} of {voter_count} voters answer, {} are needed",
+                    quorum(voter_count)
                 ),
             ),
         };
         let alarms = self.view.alarms.iter().map(|alarm| format!("alarm {alarm}"));
-        let silent = self.silent.iter().map(|(host, why)| format!("{host} does not answer: {why}"));
+        let unreachable =
+            self.silent.iter().map(|(host, reason)| format!("{host} does not answer: {reason}"));
         let notes: Vec<String> = alarms
-            .chain(silent)
+            .chain(unreachable)
             .map(|note| format!("<p class=\"bad\">{}</p>", escaped(&note)))
             .collect();
         format!(
@@ -129,7 +130,7 @@ impl Page {
             escaped(&state),
             notes.concat(),
             date(self.at_unix_s),
-            escaped(k3sup_rs_core::version::own())
+            escaped(k3sup_rs_core::version::current_version())
         )
     }
 
@@ -162,34 +163,34 @@ impl Page {
 
     /// Renders the certificates, earliest expiry first.
     fn certificates(&self) -> String {
-        let mut all: Vec<&(String, CertificateView)> = self.certificates.iter().collect();
-        all.sort_by_key(|(host, view)| (view.not_after_unix_s, host.clone()));
-        let rows = all.into_iter().map(|(host, view)| {
-            let left = view.not_after_unix_s.saturating_sub(self.at_unix_s);
-            let soon = left / 86_400 < CERTIFICATE_WARN_DAYS;
-            let left = if left == 0 { "expired".to_owned() } else { age(left) };
+        let mut certificates: Vec<&(String, CertificateView)> = self.certificates.iter().collect();
+        certificates.sort_by_key(|(host, view)| (view.not_after_unix_s, host.clone()));
+        let rows = certificates.into_iter().map(|(host, view)| {
+            let remaining = view.not_after_unix_s.saturating_sub(self.at_unix_s);
+            let expires_soon = remaining / 86_400 < CERTIFICATE_WARN_DAYS;
+            let remaining = if remaining == 0 { "expired".to_owned() } else { age(remaining) };
             vec![
                 host.clone(),
                 view.file.clone(),
                 view.subject.clone(),
                 date(view.not_after_unix_s),
-                if soon { format!("!{left}") } else { left },
+                if expires_soon { format!("!{remaining}") } else { remaining },
             ]
         });
         table(&["Host", "File", "Subject", "Until", "Left"], rows)
     }
 
     fn snapshots(&self) -> String {
-        let when = |time: Option<u64>| time.map_or_else(|| "–".to_owned(), date);
-        let rows = self.view.snapshots.iter().map(|standing| {
-            let problem = standing.warnings().join("; ");
+        let format_time = |time: Option<u64>| time.map_or_else(|| "–".to_owned(), date);
+        let rows = self.view.snapshots.iter().map(|snapshot_status| {
+            let problem = snapshot_status.warnings().join("; ");
             vec![
-                standing.node.clone(),
-                standing.last.clone().unwrap_or_else(|| "none".to_owned()),
-                when(standing.last_unix_s),
-                when(standing.uploaded_unix_s),
-                when(standing.next_unix_s),
-                standing.schedule.clone(),
+                snapshot_status.node.clone(),
+                snapshot_status.last.clone().unwrap_or_else(|| "none".to_owned()),
+                format_time(snapshot_status.last_unix_s),
+                format_time(snapshot_status.uploaded_unix_s),
+                format_time(snapshot_status.next_unix_s),
+                snapshot_status.schedule.clone(),
                 if problem.is_empty() { problem } else { format!("!{problem}") },
             ]
         });
@@ -207,17 +208,17 @@ impl Page {
                 }
                 (RunStatus::Failed, None) => "!failed".to_owned(),
             };
-            let took = run.last_unix_ms.saturating_sub(run.began_unix_ms);
+            let duration_ms = run.last_unix_ms.saturating_sub(run.began_unix_ms);
             vec![
                 date(run.began_unix_ms / 1000),
                 run.beginning.what.clone(),
                 run.beginning.by.clone(),
-                format!("{}.{} s", took / 1000, took % 1000 / 100),
+                format!("{}.{} s", duration_ms / 1000, duration_ms % 1000 / 100),
                 result,
             ]
         });
         let rows = table(&["Began", "What", "By", "Took", "Result"], rows);
-        format!("{}{rows}", draw::time_line(&self.runs))
+        format!("{}{rows}", draw::timeline(&self.runs))
     }
 
     fn drill(&self) -> String {

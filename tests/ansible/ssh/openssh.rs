@@ -350,7 +350,7 @@ async fn a_key_can_stay_in_the_agent() {
     let ring = KeyRing::new(sshd.dir.path().join("none")).with_agent(Some(socket));
     let options = ConnectOptions {
         keys: Arc::new(ring),
-        executor: Executor::at("/bin/true"),
+        executor: Executor::from_path("/bin/true"),
         ..options(sshd.dir.path(), HostKeyMode::AcceptNew)
     };
     // The key that the inventory names is found among eight, although the server allows only six

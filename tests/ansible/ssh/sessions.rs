@@ -444,7 +444,7 @@ async fn a_binary_for_another_machine_is_refused_before_it_is_pushed() {
     let other = host.dir.path().join("other");
     std::fs::write(&other, bytes).unwrap();
     let mut options = options(&host.dir.path().join("known"), HostKeyMode::AcceptNew);
-    options.executor = Executor::at(other);
+    options.executor = Executor::from_path(other);
     let (session, events) = reach(&host.target(), &options).await;
     let error = session.err().unwrap();
     assert!(matches!(error, RemoteError::Executor { .. }), "{error:?}");

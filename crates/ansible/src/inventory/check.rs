@@ -7,7 +7,7 @@ use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::yaml::{SourceDiagnostic, SourcePosition, did_you_mean};
 use serde_json::Value as Json;
 
-use super::connection::{Connection, IGNORED, KNOWN};
+use super::connection::{Connection, IGNORED_VARIABLES, KNOWN};
 use super::model::{Host, Inventory};
 use super::names::node_name_problem;
 use super::resolve::{ROLE_GROUPS, role_group, roles};
@@ -18,29 +18,29 @@ use crate::template::Engine;
 const CLUSTER_NAME_DEFAULT: &str = "default";
 
 /// Reads the cluster-wide variables, which must be the same on all hosts.
-pub(super) fn cluster_settings(
+pub(super) fn read_cluster_settings(
     inventory: &mut Inventory,
-    findings: &mut Vec<SourceDiagnostic>,
+    errors: &mut Vec<SourceDiagnostic>,
     warnings: &mut Vec<SourceDiagnostic>,
 ) {
-    if let Some((mark, text)) = common_text(inventory, "distribution", findings) {
+    if let Some((mark, text)) = cluster_wide_string(inventory, "distribution", errors) {
         match text.as_str() {
             "embedded" => inventory.distribution = Distribution::Embedded,
             "k3s" => inventory.distribution = Distribution::K3s,
             other => {
-                let finding = mark.finding(format!("unknown distribution `{other}`"));
-                findings.push(match did_you_mean(other, ["embedded", "k3s"]) {
-                    Some(near) => finding.hint(format!("did you mean `{near}`?")),
-                    None => finding.hint("use `embedded` or `k3s`"),
+                let diagnostic = mark.finding(format!("unknown distribution `{other}`"));
+                errors.push(match did_you_mean(other, ["embedded", "k3s"]) {
+                    Some(suggestion) => diagnostic.hint(format!("did you mean `{suggestion}`?")),
+                    None => diagnostic.hint("use `embedded` or `k3s`"),
                 });
             }
         }
     }
     CLUSTER_NAME_DEFAULT.clone_into(&mut inventory.cluster_name);
-    if let Some((mark, text)) = common_text(inventory, "cluster_name", findings) {
+    if let Some((mark, text)) = cluster_wide_string(inventory, "cluster_name", errors) {
         match node_name_problem(&text) {
             Some(problem) => {
-                findings
+                errors
                     .push(mark.finding(format!("`{text}` is not a valid cluster name: {problem}")));
             }
             // Many Kubernetes playbooks use this variable for the cluster domain: `cluster.local`.
@@ -52,22 +52,21 @@ pub(super) fn cluster_settings(
             None => inventory.cluster_name = text,
         }
     }
-    if let Some((mark, text)) = common_text(inventory, "token", findings)
+    if let Some((mark, text)) = cluster_wide_string(inventory, "token", errors)
         && !text.is_empty()
     {
         if text.chars().any(|c| c.is_control() || c.is_whitespace()) {
-            findings
-                .push(mark.finding("`token`: must not contain whitespace or control characters"));
+            errors.push(mark.finding("`token`: must not contain whitespace or control characters"));
         }
         inventory.token = Some(Secret::new(text));
     }
 }
 
 /// Returns the source position and string value of a variable that must be the same on all hosts.
-fn common_text(
+fn cluster_wide_string(
     inventory: &Inventory,
     name: &str,
-    findings: &mut Vec<SourceDiagnostic>,
+    errors: &mut Vec<SourceDiagnostic>,
 ) -> Option<(SourcePosition, String)> {
     let engine = Engine::new();
     let lookup = Json::String(format!("{{{{ {name} }}}}"));
@@ -82,17 +81,17 @@ fn common_text(
             Ok(Json::Number(number)) => number.to_string(),
             Ok(Json::Null) => continue,
             Ok(_) => {
-                findings.push(mark.finding(format!("`{name}`: it must be a string")));
+                errors.push(mark.finding(format!("`{name}`: it must be a string")));
                 return None;
             }
             Err(error) => {
-                findings.push(mark.finding(format!("`{name}`: {error}")));
+                errors.push(mark.finding(format!("`{name}`: {error}")));
                 return None;
             }
         };
         match &common {
-            Some((first, _, known)) if *known != text => {
-                findings.push(mark.finding(format!(
+            Some((first, _, first_text)) if *first_text != text => {
+                errors.push(mark.finding(format!(
                     "`{name}` differs between hosts `{}` and `{}`",
                     first.name, host.name
                 )));
@@ -106,9 +105,9 @@ fn common_text(
 }
 
 /// Warns about names that are likely mistakes.
-pub(super) fn variables(inventory: &Inventory, warnings: &mut Vec<SourceDiagnostic>) {
+pub(super) fn check_names(inventory: &Inventory, warnings: &mut Vec<SourceDiagnostic>) {
     for host in &inventory.hosts {
-        unknown_connection_variables(host, warnings);
+        warn_unknown_connection_variables(host, warnings);
         if inventory.groups.contains_key(&host.name) {
             warnings.push(host.mark.finding(format!("`{}` is both a host and a group", host.name)));
         }
@@ -116,12 +115,12 @@ pub(super) fn variables(inventory: &Inventory, warnings: &mut Vec<SourceDiagnost
 }
 
 /// Checks each cluster host, on its own and for conflicts with other hosts.
-pub(super) fn hosts(inventory: &Inventory, findings: &mut Vec<SourceDiagnostic>) {
+pub(super) fn check_hosts(inventory: &Inventory, errors: &mut Vec<SourceDiagnostic>) {
     let mut addresses: BTreeMap<String, &Host> = BTreeMap::new();
     for host in &inventory.hosts {
         let roles: Vec<Role> = roles(&host.groups).collect();
         if let [first, second, ..] = roles.as_slice() {
-            findings.push(host.mark.finding(format!(
+            errors.push(host.mark.finding(format!(
                 "host `{}` is in two roles: {} and {}",
                 host.name,
                 role_group(*first),
@@ -133,14 +132,14 @@ pub(super) fn hosts(inventory: &Inventory, findings: &mut Vec<SourceDiagnostic>)
             && let Some(problem) = node_name_problem(&host.name)
         {
             let message = format!("`{}` is not a valid node name: {problem}", host.name);
-            findings.push(host.mark.finding(message));
+            errors.push(host.mark.finding(message));
         }
         let Some(address) = address(host) else { continue };
         match addresses.get(&address) {
             Some(other) => {
                 let address_mark =
                     |host: &Host| host.marks.get("ansible_host").unwrap_or(&host.mark).clone();
-                findings.push(address_mark(host).finding(format!(
+                errors.push(address_mark(host).finding(format!(
                     "host `{}` has the same address and port ({address}) as `{}` on line {}",
                     host.name,
                     other.name,
@@ -164,42 +163,47 @@ fn address(host: &Host) -> Option<String> {
             Some(format!("{}:{port}", ssh.address.to_ascii_lowercase()))
         }
         Connection::Lab { address } => Some(address.to_string()),
-        Connection::Container(it) => Some(format!("{} {}", it.program, it.name)),
+        Connection::Container(container) => {
+            Some(format!("{} {}", container.program, container.name))
+        }
         Connection::Local => None,
     }
 }
 
 /// Warns about variables that look like Ansible connection variables but are not supported.
-fn unknown_connection_variables(host: &Host, warnings: &mut Vec<SourceDiagnostic>) {
+fn warn_unknown_connection_variables(host: &Host, warnings: &mut Vec<SourceDiagnostic>) {
     for (name, mark) in &host.marks {
         let name = name.as_str();
-        if !name.starts_with("ansible_") || KNOWN.contains(&name) || IGNORED.contains(&name) {
+        if !name.starts_with("ansible_")
+            || KNOWN.contains(&name)
+            || IGNORED_VARIABLES.contains(&name)
+        {
             continue;
         }
-        let finding = mark.finding(format!("`{name}` is not supported and is ignored"));
+        let diagnostic = mark.finding(format!("`{name}` is not supported and is ignored"));
         warnings.push(match did_you_mean(name, KNOWN) {
-            Some(near) => finding.hint(format!("did you mean `{near}`?")),
-            None => finding,
+            Some(suggestion) => diagnostic.hint(format!("did you mean `{suggestion}`?")),
+            None => diagnostic,
         });
     }
 }
 
 /// Checks the groups that assign roles.
-pub(super) fn groups(
+pub(super) fn check_role_groups(
     inventory: &Inventory,
     tree: &GroupTree,
-    findings: &mut Vec<SourceDiagnostic>,
+    errors: &mut Vec<SourceDiagnostic>,
     warnings: &mut Vec<SourceDiagnostic>,
 ) {
     let servers: Vec<&Host> = inventory.servers().collect();
-    let named = ROLE_GROUPS
+    let server_group_mark = ROLE_GROUPS
         .iter()
         .filter(|(role, _)| *role == Role::Server)
         .flat_map(|(_, names)| names)
         .find_map(|name| tree.groups.get(*name)?.mark.as_ref());
-    match (named, servers.as_slice()) {
+    match (server_group_mark, servers.as_slice()) {
         (Some(mark), []) => {
-            findings.push(
+            errors.push(
                 mark.finding("the server group has no hosts")
                     .hint("a cluster needs at least one server, three to survive the loss of one"),
             );
@@ -217,7 +221,7 @@ pub(super) fn groups(
         _ => {}
     }
     let has_role = inventory.hosts.iter().any(|host| host.role.is_some());
-    if let (None, true, Some(host)) = (named, has_role, inventory.hosts.first()) {
+    if let (None, true, Some(host)) = (server_group_mark, has_role, inventory.hosts.first()) {
         warnings.push(host.mark.finding(format!("no group `{}`", role_group(Role::Server))));
     }
 }

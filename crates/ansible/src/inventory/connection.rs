@@ -123,7 +123,7 @@ pub const KNOWN: [&str; 24] = [
 ];
 
 /// Ansible variables that have no effect here and are safe to ignore.
-pub(super) const IGNORED: [&str; 7] = [
+pub(super) const IGNORED_VARIABLES: [&str; 7] = [
     "ansible_python_interpreter",
     "ansible_ssh_pipelining",
     "ansible_pipelining",
@@ -160,7 +160,7 @@ pub(super) struct ConnectionVarsReader<'a> {
 
 impl ConnectionVarsReader<'_> {
     /// Returns the rendered value of the first of `names` that is set. Null counts as unset.
-    fn value(&mut self, names: &[&'static str]) -> Option<(&'static str, Json)> {
+    fn read_value(&mut self, names: &[&'static str]) -> Option<(&'static str, Json)> {
         let name = *names.iter().find(|name| self.vars.get(name).is_some())?;
         let lookup = Json::String(format!("{{{{ {name} }}}}"));
         match self.engine.evaluate(&lookup, self.vars) {
@@ -173,61 +173,61 @@ impl ConnectionVarsReader<'_> {
         }
     }
 
-    fn refuse(&mut self, name: &'static str, reason: impl Into<String>) {
+    fn report_invalid(&mut self, name: &'static str, reason: impl Into<String>) {
         self.problems.push((name, reason.into()));
     }
 
-    fn text(&mut self, names: &[&'static str]) -> Option<(&'static str, String)> {
-        match self.value(names)? {
+    fn read_string(&mut self, names: &[&'static str]) -> Option<(&'static str, String)> {
+        match self.read_value(names)? {
             (name, Json::String(text)) => Some((name, text)),
             (name, Json::Number(number)) => Some((name, number.to_string())),
             (name, _) => {
-                self.refuse(name, "it must be a string");
+                self.report_invalid(name, "it must be a string");
                 None
             }
         }
     }
 
     /// Reads a host name or an IP address.
-    fn address(&mut self, names: &[&'static str]) -> Option<String> {
-        let (name, text) = self.text(names)?;
+    fn read_address(&mut self, names: &[&'static str]) -> Option<String> {
+        let (name, text) = self.read_string(names)?;
         if is_address(&text) {
             return Some(text);
         }
-        self.refuse(name, "it must be a host name or an IP address");
+        self.report_invalid(name, "it must be a host name or an IP address");
         None
     }
 
     /// Reads a single shell-safe word, such as a user name.
-    fn word(&mut self, names: &[&'static str]) -> Option<String> {
-        let (name, text) = self.text(names)?;
+    fn read_word(&mut self, names: &[&'static str]) -> Option<String> {
+        let (name, text) = self.read_string(names)?;
         if is_plain_word(&text) {
             return Some(text);
         }
-        self.refuse(
+        self.report_invalid(
             name,
             "it must be a single word without whitespace, quotes or shell characters",
         );
         None
     }
 
-    fn secret(&mut self, names: &[&'static str]) -> Option<Secret> {
-        self.text(names).map(|(_, text)| Secret::new(text))
+    fn read_secret(&mut self, names: &[&'static str]) -> Option<Secret> {
+        self.read_string(names).map(|(_, text)| Secret::new(text))
     }
 
-    fn number(&mut self, names: &[&'static str], from: u64, to: u64) -> Option<u64> {
-        let (name, text) = self.text(names)?;
+    fn read_number(&mut self, names: &[&'static str], min: u64, max: u64) -> Option<u64> {
+        let (name, text) = self.read_string(names)?;
         match text.trim().parse() {
-            Ok(number) if (from..=to).contains(&number) => Some(number),
+            Ok(number) if (min..=max).contains(&number) => Some(number),
             _ => {
-                self.refuse(name, format!("it must be an integer from {from} to {to}"));
+                self.report_invalid(name, format!("it must be an integer from {min} to {max}"));
                 None
             }
         }
     }
 
-    fn flag(&mut self, names: &[&'static str]) -> Option<bool> {
-        match self.value(names)? {
+    fn read_bool(&mut self, names: &[&'static str]) -> Option<bool> {
+        match self.read_value(names)? {
             (_, Json::Bool(flag)) => Some(flag),
             (name, Json::String(text)) => {
                 let flag = match text.trim().to_ascii_lowercase().as_str() {
@@ -236,12 +236,12 @@ impl ConnectionVarsReader<'_> {
                     _ => None,
                 };
                 if flag.is_none() {
-                    self.refuse(name, "it must be `true` or `false`");
+                    self.report_invalid(name, "it must be `true` or `false`");
                 }
                 flag
             }
             (name, _) => {
-                self.refuse(name, "it must be `true` or `false`");
+                self.report_invalid(name, "it must be `true` or `false`");
                 None
             }
         }
@@ -249,7 +249,7 @@ impl ConnectionVarsReader<'_> {
 
     /// Returns the connection settings of `host`.
     pub(super) fn connection(&mut self, host: &str) -> Connection {
-        let kind = self.text(&["ansible_connection"]).map(|(_, kind)| kind);
+        let kind = self.read_string(&["ansible_connection"]).map(|(_, kind)| kind);
         match kind.as_deref() {
             Some("docker" | "community.docker.docker") => self.container("docker", host),
             Some("podman" | "containers.podman.podman") => self.container("podman", host),
@@ -259,7 +259,7 @@ impl ConnectionVarsReader<'_> {
                 Connection::Ssh(self.ssh(host))
             }
             Some(_) => {
-                self.refuse(
+                self.report_invalid(
                     "ansible_connection",
                     "it must be `ssh`, `local`, `docker`, `podman` or `lab`",
                 );
@@ -269,18 +269,21 @@ impl ConnectionVarsReader<'_> {
     }
 
     fn container(&mut self, program: &'static str, host: &str) -> Connection {
-        let name = self.word(&["ansible_host"]).unwrap_or_else(|| host.to_owned());
-        Connection::Container(Container { program, name, user: self.word(&["ansible_user"]) })
+        let name = self.read_word(&["ansible_host"]).unwrap_or_else(|| host.to_owned());
+        Connection::Container(Container { program, name, user: self.read_word(&["ansible_user"]) })
     }
 
     fn lab(&mut self) -> Connection {
-        let address = self.address(&["ansible_host", "ansible_ssh_host"]);
+        let address = self.read_address(&["ansible_host", "ansible_ssh_host"]);
         match address.as_deref().map(str::parse::<std::net::IpAddr>) {
             Some(Ok(address)) if address.is_loopback() => return Connection::Lab { address },
             Some(_) => {
-                self.refuse("ansible_host", "a lab host must have an address in 127.0.0.0/8");
+                self.report_invalid(
+                    "ansible_host",
+                    "a lab host must have an address in 127.0.0.0/8",
+                );
             }
-            None => self.refuse(
+            None => self.report_invalid(
                 "ansible_connection",
                 "a lab host needs a unique loopback address in `ansible_host` (such as \
                      127.77.0.11)",
@@ -290,20 +293,20 @@ impl ConnectionVarsReader<'_> {
     }
 
     fn ssh(&mut self, host: &str) -> Ssh {
-        let port = self.number(&["ansible_port", "ansible_ssh_port"], 1, u64::from(u16::MAX));
-        let timeout = self.number(&["ansible_ssh_timeout", "ansible_timeout"], 1, 3600);
+        let port = self.read_number(&["ansible_port", "ansible_ssh_port"], 1, u64::from(u16::MAX));
+        let timeout = self.read_number(&["ansible_ssh_timeout", "ansible_timeout"], 1, 3600);
         let host_keys = self.host_keys();
         let SshArgs { options, config_file } = self.ssh_args();
         Ssh {
             address: self
-                .address(&["ansible_host", "ansible_ssh_host"])
+                .read_address(&["ansible_host", "ansible_ssh_host"])
                 .unwrap_or_else(|| host.to_owned()),
             port: port.and_then(|port| u16::try_from(port).ok()),
-            user: self.word(&["ansible_user", "ansible_ssh_user"]),
+            user: self.read_word(&["ansible_user", "ansible_ssh_user"]),
             private_key_file: self
-                .text(&["ansible_ssh_private_key_file", "ansible_private_key_file"])
+                .read_string(&["ansible_ssh_private_key_file", "ansible_private_key_file"])
                 .map(|(_, file)| file),
-            password: self.secret(&[
+            password: self.read_secret(&[
                 "ansible_password",
                 "ansible_ssh_password",
                 "ansible_ssh_pass",
@@ -319,10 +322,10 @@ impl ConnectionVarsReader<'_> {
     fn ssh_args(&mut self) -> SshArgs {
         let mut args = SshArgs::default();
         for name in ["ansible_ssh_args", "ansible_ssh_common_args", "ansible_ssh_extra_args"] {
-            if let Some((name, text)) = self.text(&[name])
+            if let Some((name, text)) = self.read_string(&[name])
                 && let Err(reason) = ssh_args::read(&text, &mut args)
             {
-                self.refuse(name, reason);
+                self.report_invalid(name, reason);
             }
         }
         args
@@ -330,10 +333,10 @@ impl ConnectionVarsReader<'_> {
 
     fn host_keys(&mut self) -> Option<HostKeys> {
         let names = ["ansible_host_key_checking", "ansible_ssh_host_key_checking"];
-        match self.value(&names) {
+        match self.read_value(&names) {
             Some((_, Json::String(text))) if text == "accept-new" => Some(HostKeys::AcceptNew),
             Some(_) => {
-                let strict = self.flag(&names)?;
+                let strict = self.read_bool(&names)?;
                 Some(if strict { HostKeys::Strict } else { HostKeys::Off })
             }
             None => None,
@@ -342,27 +345,27 @@ impl ConnectionVarsReader<'_> {
 
     /// Returns the privilege escalation settings.
     pub(super) fn r#become(&mut self) -> Become {
-        let method = match self.text(&["ansible_become_method"]) {
+        let method = match self.read_string(&["ansible_become_method"]) {
             None => BecomeMethod::Sudo,
             Some((name, method)) => match method.trim_start_matches("ansible.builtin.") {
                 "sudo" => BecomeMethod::Sudo,
                 "doas" | "community.general.doas" => BecomeMethod::Doas,
                 "su" => {
                     // `su` needs the target user's password and reads it only from a terminal.
-                    self.refuse(name, "`su` is not supported; use `sudo` or `doas`");
+                    self.report_invalid(name, "`su` is not supported; use `sudo` or `doas`");
                     BecomeMethod::Sudo
                 }
                 _ => {
-                    self.refuse(name, "it must be `sudo` or `doas`");
+                    self.report_invalid(name, "it must be `sudo` or `doas`");
                     BecomeMethod::Sudo
                 }
             },
         };
         Become {
-            enabled: self.flag(&["ansible_become"]),
-            user: self.word(&["ansible_become_user"]).unwrap_or_else(|| "root".to_owned()),
+            enabled: self.read_bool(&["ansible_become"]),
+            user: self.read_word(&["ansible_become_user"]).unwrap_or_else(|| "root".to_owned()),
             method,
-            password: self.secret(&["ansible_become_password", "ansible_become_pass"]),
+            password: self.read_secret(&["ansible_become_password", "ansible_become_pass"]),
         }
     }
 }

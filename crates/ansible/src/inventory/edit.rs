@@ -52,8 +52,8 @@ impl Inventory {
         }
         match &mut host.connection {
             Connection::Ssh(ssh) => address.clone_into(&mut ssh.address),
-            Connection::Lab { address: at } => {
-                *at =
+            Connection::Lab { address: lab_address } => {
+                *lab_address =
                     address.parse().map_err(|_| format!("{address} is not a loopback address"))?;
             }
             Connection::Container(container) => address.clone_into(&mut container.name),
@@ -73,24 +73,27 @@ impl Inventory {
             return Vec::new();
         }
         if root.is_dir() {
-            files_below(root, 3, &mut files);
+            collect_files(root, 3, &mut files);
         } else {
             files.push(root.to_owned());
             for kind in ["host_vars", "group_vars"] {
-                let beside = root.parent().unwrap_or(Path::new(".")).join(kind);
-                files_below(&beside, 2, &mut files);
+                let vars_dir = root.parent().unwrap_or(Path::new(".")).join(kind);
+                collect_files(&vars_dir, 2, &mut files);
             }
         }
         let mut mentions = Vec::new();
         for file in files {
-            let short = file.metadata().is_ok_and(|facts| facts.len() <= FILE_BYTES_MAX);
-            let Some(text) = short.then(|| std::fs::read_to_string(&file).ok()).flatten() else {
+            let is_small_enough =
+                file.metadata().is_ok_and(|metadata| metadata.len() <= FILE_BYTES_MAX);
+            let Some(text) = is_small_enough.then(|| std::fs::read_to_string(&file).ok()).flatten()
+            else {
                 continue;
             };
-            for (at, line) in text.lines().enumerate().filter(|(_, line)| mentions_host(line, name))
+            for (index, line) in
+                text.lines().enumerate().filter(|(_, line)| mentions_host(line, name))
             {
                 let file = file.display().to_string();
-                mentions.push(HostMention { file, line: at + 1, text: line.trim().to_owned() });
+                mentions.push(HostMention { file, line: index + 1, text: line.trim().to_owned() });
             }
         }
         mentions
@@ -104,13 +107,13 @@ impl Inventory {
     }
 }
 
-fn files_below(directory: &Path, depth: usize, files: &mut Vec<PathBuf>) {
+fn collect_files(directory: &Path, depth: usize, files: &mut Vec<PathBuf>) {
     let Ok(entries) = std::fs::read_dir(directory) else { return };
     let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     paths.sort();
     for path in paths {
         if path.is_dir() && depth > 1 {
-            files_below(&path, depth - 1, files);
+            collect_files(&path, depth - 1, files);
         } else if path.is_file() && files.len() < FILES_MAX {
             files.push(path);
         }
@@ -120,11 +123,11 @@ fn files_below(directory: &Path, depth: usize, files: &mut Vec<PathBuf>) {
 /// Returns whether `line` contains `name` as a whole word outside a comment.
 fn mentions_host(line: &str, name: &str) -> bool {
     let line = line.split('#').next().unwrap_or_default();
-    let word = |each: char| each.is_ascii_alphanumeric() || "-_.".contains(each);
-    line.match_indices(name).any(|(at, _)| {
-        let before = line.get(..at).and_then(|text| text.chars().next_back());
-        let after = line.get(at + name.len()..).and_then(|text| text.chars().next());
-        !before.is_some_and(word) && !after.is_some_and(word)
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    line.match_indices(name).any(|(offset, _)| {
+        let before = line.get(..offset).and_then(|text| text.chars().next_back());
+        let after = line.get(offset + name.len()..).and_then(|text| text.chars().next());
+        !before.is_some_and(is_name_char) && !after.is_some_and(is_name_char)
     })
 }
 

@@ -48,11 +48,12 @@ pub(super) fn parse(argument: &str) -> Result<ExtraVars, Vec<SourceDiagnostic>> 
 
 /// Returns the variables in a YAML document.
 pub(super) fn from_document(document: &yaml::Document) -> Result<ExtraVars, Vec<SourceDiagnostic>> {
-    let entries = document.root().expect_map("extra variables").map_err(|finding| vec![finding])?;
-    let mut findings = Vec::new();
-    super::tree::check_variable_names(entries, &mut findings);
-    if !findings.is_empty() {
-        return Err(findings);
+    let entries =
+        document.root().expect_map("extra variables").map_err(|diagnostic| vec![diagnostic])?;
+    let mut errors = Vec::new();
+    super::tree::check_variable_names(entries, &mut errors);
+    if !errors.is_empty() {
+        return Err(errors);
     }
     Ok(entries.iter().map(|e| (e.key.to_string(), e.value.to_json())).collect())
 }
@@ -71,8 +72,8 @@ pub fn is_secret_name(name: &str) -> bool {
         "private_key",
     ];
     let name = name.to_ascii_lowercase().replace('-', "_");
-    SECRET_SUFFIXES.iter().any(|word| {
-        name.strip_suffix(word).is_some_and(|before| before.is_empty() || before.ends_with('_'))
+    SECRET_SUFFIXES.iter().any(|suffix| {
+        name.strip_suffix(suffix).is_some_and(|before| before.is_empty() || before.ends_with('_'))
     })
 }
 
@@ -112,10 +113,13 @@ fn has_password(name: &str, value: &Json) -> bool {
     const SETTINGS: [&str; 4] =
         ["agent_config_yaml", "extra_agent_args", "extra_server_args", "server_config_yaml"];
     let Some(text) = value.as_str() else { return false };
-    let has_word = || ["token", "secret", "vpn-auth"].iter().any(|word| text.contains(word));
+    let has_secret_keyword =
+        || ["token", "secret", "vpn-auth"].iter().any(|word| text.contains(word));
     match name {
         "datastore_endpoint" => text.contains('@'),
-        _ if SETTINGS.contains(&name) => has_word() || text.contains("://") && text.contains('@'),
+        _ if SETTINGS.contains(&name) => {
+            has_secret_keyword() || text.contains("://") && text.contains('@')
+        }
         _ => false,
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use k3sup_rs_core::yaml::{Document, Entry, Node, SourceDiagnostic, SourcePosition, Value};
 
-use super::literal::{literal, split_words};
+use super::literal::{parse_literal, split_words};
 
 /// The kind of an INI section.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -35,49 +35,52 @@ struct IniInventoryParser {
 pub(super) fn parse(
     file_name: &str,
     text: &str,
-    known: &[String],
+    known_groups: &[String],
 ) -> Result<Document, Vec<SourceDiagnostic>> {
     let file: Arc<str> = file_name.into();
-    let mut reader =
-        IniInventoryParser { groups: Vec::new(), declared: known.to_vec(), pending: Vec::new() };
-    let mut findings = Vec::new();
+    let mut parser = IniInventoryParser {
+        groups: Vec::new(),
+        declared: known_groups.to_vec(),
+        pending: Vec::new(),
+    };
+    let mut errors = Vec::new();
     let mut section = ("ungrouped".to_owned(), SectionKind::Hosts);
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    for (index, full) in text.split('\n').enumerate() {
-        let line = full.trim();
-        let column = 1 + full.chars().take_while(|c| c.is_whitespace()).count();
+    for (index, raw_line) in text.split('\n').enumerate() {
+        let line = raw_line.trim();
+        let column = 1 + raw_line.chars().take_while(|c| c.is_whitespace()).count();
         let mark = SourcePosition::new(Arc::clone(&file), index + 1, column);
         if line.is_empty() || line.starts_with(['#', ';']) {
             continue;
         }
-        let result = match header(line, &mark) {
+        let result = match parse_header(line, &mark) {
             Some(Ok((name, kind))) => {
-                reader.declare(&name, kind, &mark);
+                parser.declare(&name, kind, &mark);
                 section = (name, kind);
                 Ok(())
             }
-            Some(Err(finding)) => Err(finding),
-            None => reader.item(line, &section.0, section.1, &mark),
+            Some(Err(diagnostic)) => Err(diagnostic),
+            None => parser.parse_line(line, &section.0, section.1, &mark),
         };
-        findings.extend(result.err());
+        errors.extend(result.err());
     }
-    if !findings.is_empty() {
-        return Err(findings);
+    if !errors.is_empty() {
+        return Err(errors);
     }
-    reader.finish();
-    let root = Node { value: Value::Map(reader.groups), mark: SourcePosition::new(file, 1, 1) };
+    parser.finish();
+    let root = Node { value: Value::Map(parser.groups), mark: SourcePosition::new(file, 1, 1) };
     Ok(Document::from_root(root))
 }
 
 /// Parses a section header into its group and kind. Returns `None` for other lines, such as the
 /// host `[1:3].example`.
-fn header(
+fn parse_header(
     line: &str,
     mark: &SourcePosition,
 ) -> Option<Result<(String, SectionKind), SourceDiagnostic>> {
     let (inside, after) = line.strip_prefix('[')?.split_once(']')?;
-    let is_alone = after.trim_start().is_empty() || after.trim_start().starts_with('#');
-    if !is_alone {
+    let is_whole_line = after.trim_start().is_empty() || after.trim_start().starts_with('#');
+    if !is_whole_line {
         return None;
     }
     let (name, kind) = inside.split_once(':').map_or((inside, None), |(a, b)| (a, Some(b)));
@@ -104,29 +107,31 @@ impl IniInventoryParser {
     /// determines the order of their children.
     fn declare(&mut self, name: &str, kind: SectionKind, mark: &SourcePosition) {
         self.groups.push(entry(name, Value::Null, mark));
-        if kind == SectionKind::Vars || self.declared.iter().any(|known| known == name) {
+        if kind == SectionKind::Vars
+            || self.declared.iter().any(|declared_name| declared_name == name)
+        {
             return;
         }
         self.declared.push(name.to_owned());
-        if let Some(at) = self.pending.iter().position(|pending| pending.name == name) {
-            let pending = self.pending.remove(at);
+        if let Some(index) = self.pending.iter().position(|pending| pending.name == name) {
+            let pending = self.pending.remove(index);
             for (parent, mark) in pending.parents {
-                self.join(&parent, name, &mark);
+                self.add_child_group(&parent, name, &mark);
             }
         }
     }
 
-    fn join(&mut self, parent: &str, child: &str, mark: &SourcePosition) {
-        self.put(parent, "children", entry(child, Value::Null, mark), mark);
+    fn add_child_group(&mut self, parent: &str, child: &str, mark: &SourcePosition) {
+        self.add_to_group(parent, "children", entry(child, Value::Null, mark), mark);
     }
 
     /// Adds `item` to the `hosts`, `vars` or `children` mapping (`part`) of a group.
-    fn put(&mut self, group: &str, part: &str, item: Entry, mark: &SourcePosition) {
+    fn add_to_group(&mut self, group: &str, part: &str, item: Entry, mark: &SourcePosition) {
         let part = entry(part, Value::Map(vec![item]), mark);
         self.groups.push(entry(group, Value::Map(vec![part]), mark));
     }
 
-    fn item(
+    fn parse_line(
         &mut self,
         line: &str,
         group: &str,
@@ -138,18 +143,18 @@ impl IniInventoryParser {
                 let (name, value) = line
                     .split_once('=')
                     .ok_or_else(|| mark.finding("expected `name=value` in a `:vars` section"))?;
-                let value = literal(value.trim(), mark);
-                self.put(group, "vars", entry(name.trim(), value, mark), mark);
+                let value = parse_literal(value.trim(), mark);
+                self.add_to_group(group, "vars", entry(name.trim(), value, mark), mark);
             }
             SectionKind::Children => {
                 let name = line.split('#').next().unwrap_or(line).trim();
                 if name.contains([' ', '\t', ':', ']']) {
                     return Err(mark.finding(format!("`{name}` is not a valid group name")));
                 }
-                if self.declared.iter().any(|known| known == name) {
-                    self.join(group, name, mark);
+                if self.declared.iter().any(|candidate| candidate == name) {
+                    self.add_child_group(group, name, mark);
                 } else if let Some(pending) =
-                    self.pending.iter_mut().find(|known| known.name == name)
+                    self.pending.iter_mut().find(|candidate| candidate.name == name)
                 {
                     pending.parents.push((group.to_owned(), mark.clone()));
                 } else {
@@ -159,7 +164,7 @@ impl IniInventoryParser {
             }
             SectionKind::Hosts => {
                 let host = host(line, mark)?;
-                self.put(group, "hosts", host, mark);
+                self.add_to_group(group, "hosts", host, mark);
             }
         }
         Ok(())
@@ -169,14 +174,14 @@ impl IniInventoryParser {
     fn finish(&mut self) {
         for pending in std::mem::take(&mut self.pending) {
             for (parent, mark) in pending.parents {
-                self.join(&parent, &pending.name, &mark);
+                self.add_child_group(&parent, &pending.name, &mark);
             }
         }
     }
 }
 
 fn host(line: &str, mark: &SourcePosition) -> Result<Entry, SourceDiagnostic> {
-    let mut words = split_words(line).map_err(|why| mark.finding(why))?.into_iter();
+    let mut words = split_words(line).map_err(|reason| mark.finding(reason))?.into_iter();
     let name = words.next().unwrap_or_default();
     if name.ends_with(':') || name == "---" {
         return Err(mark
@@ -188,7 +193,7 @@ fn host(line: &str, mark: &SourcePosition) -> Result<Entry, SourceDiagnostic> {
         let (key, value) = word
             .split_once('=')
             .ok_or_else(|| mark.finding("expected `name=value` after the host name"))?;
-        vars.push(entry(key, literal(value, mark), mark));
+        vars.push(entry(key, parse_literal(value, mark), mark));
     }
     Ok(entry(&name, Value::Map(vars), mark))
 }

@@ -46,12 +46,13 @@ pub(super) fn translate_vars(
     source_vars: &BTreeMap<String, Var>,
     is_server: bool,
 ) -> BTreeMap<String, Var> {
-    let has = |name: &&str| source_vars.contains_key(*name);
+    let is_set = |name: &&str| source_vars.contains_key(*name);
     let mut native_vars = BTreeMap::from([("distribution".to_owned(), Var::Plain("k3s".into()))]);
     let mut set = |name: &str, template: &str| {
         native_vars.insert(name.to_owned(), Var::Template(json!(template)));
     };
-    for (name, _, template) in TRANSLATIONS.iter().filter(|(_, of, _)| has(of)) {
+    for (name, _, template) in TRANSLATIONS.iter().filter(|(_, source_name, _)| is_set(source_name))
+    {
         set(name, template);
     }
     let (yaml, args) = if is_server {
@@ -59,17 +60,22 @@ pub(super) fn translate_vars(
     } else {
         ("agent_config_yaml", "extra_agent_args")
     };
-    if has(&yaml) || has(&args) {
-        let all = format!(
+    if is_set(&yaml) || is_set(&args) {
+        let merged_settings = format!(
             "({yaml} | default('{{}}') | from_yaml | default({{}}, true) \
              | combine({args} | default('') | k3s_settings))"
         );
         set(
             "config",
-            &format!("{{{{ {all} | dict2items | {DROP_JOIN_SETTINGS} | list | items2dict }}}}"),
+            &format!(
+                "{{{{ {merged_settings} | dict2items | {DROP_JOIN_SETTINGS} | list | items2dict }}}}"
+            ),
         );
-        if [yaml, args].iter().any(|name| source_vars.get(*name).is_some_and(names_a_datastore)) {
-            set("datastore_endpoint", &format!("{{{{ {all}['datastore-endpoint'] }}}}"));
+        if [yaml, args].iter().any(|name| source_vars.get(*name).is_some_and(mentions_datastore)) {
+            set(
+                "datastore_endpoint",
+                &format!("{{{{ {merged_settings}['datastore-endpoint'] }}}}"),
+            );
         }
     }
     // The k3s-ansible playbooks always become root, while ours do so only if the inventory enables
@@ -82,7 +88,7 @@ pub(super) fn translate_vars(
     native_vars
 }
 
-fn names_a_datastore(var: &Var) -> bool {
+fn mentions_datastore(var: &Var) -> bool {
     let text = match var {
         Var::Template(value) | Var::Plain(value) | Var::Sensitive { value, .. } => value.as_str(),
         Var::Secret(secret) => Some(secret.expose()),

@@ -39,32 +39,32 @@ struct HostVarsCollector<'a> {
     encrypted: &'a BTreeSet<&'a str>,
     vars: BTreeMap<String, Var>,
     marks: BTreeMap<String, SourcePosition>,
-    findings: &'a mut Vec<SourceDiagnostic>,
+    errors: &'a mut Vec<SourceDiagnostic>,
     warnings: &'a mut Vec<SourceDiagnostic>,
 }
 
 impl HostVarsCollector<'_> {
-    fn put(&mut self, entries: &[Entry], secret: bool) {
+    fn add_entries(&mut self, entries: &[Entry], secret: bool) {
         for entry in entries {
             let value = entry.value.to_json();
             let secret = secret || self.encrypted.contains(&*entry.key_mark.file);
             let var = if secret { secret_variable(value) } else { variable(&entry.key, value) };
             if !secret && is_in_plain_text(&var) {
-                self.warnings.push(plain_secret(entry));
+                self.warnings.push(plain_secret_warning(entry));
             }
             self.vars.insert(entry.key.to_string(), var);
             self.marks.insert(entry.key.to_string(), entry.key_mark.clone());
         }
     }
 
-    fn put_files(&mut self, files: Option<&Vec<InventoryDocument>>) {
+    fn add_files(&mut self, files: Option<&Vec<InventoryDocument>>) {
         for file in files.into_iter().flatten() {
             match file.document.root().expect_map("a variables file") {
                 Ok(entries) => {
                     check_variable_names(entries, self.warnings);
-                    self.put(entries, file.secret);
+                    self.add_entries(entries, file.secret);
                 }
-                Err(finding) => self.findings.push(finding),
+                Err(diagnostic) => self.errors.push(diagnostic),
             }
         }
     }
@@ -77,49 +77,49 @@ impl VariableLayers<'_> {
         self.sources.beside_inventory.iter().chain([&self.sources.beside_playbook])
     }
 
-    pub(super) fn host(
+    pub(super) fn merge_host(
         &self,
         raw: &RawHost,
         groups: BTreeSet<String>,
-        findings: &mut Vec<SourceDiagnostic>,
+        errors: &mut Vec<SourceDiagnostic>,
         warnings: &mut Vec<SourceDiagnostic>,
     ) -> UnvalidatedHost {
-        let mut ordered: Vec<&str> = groups.iter().map(String::as_str).collect();
+        let mut ordered_groups: Vec<&str> = groups.iter().map(String::as_str).collect();
         let priority = |name: &str| self.tree.groups.get(name).map_or(1, |group| group.priority);
-        ordered.sort_by_key(|name| (self.depths.get(name), priority(name), *name));
+        ordered_groups.sort_by_key(|name| (self.depths.get(name), priority(name), *name));
 
         let mut host_vars = HostVarsCollector {
             encrypted: &self.encrypted,
             vars: BTreeMap::new(),
             marks: BTreeMap::new(),
-            findings,
+            errors,
             warnings,
         };
-        for name in std::iter::once(&ALL).chain(&ordered) {
+        for name in std::iter::once(&ALL).chain(&ordered_groups) {
             if let Some(group) = self.tree.groups.get(*name) {
-                host_vars.put(&group.vars, false);
+                host_vars.add_entries(&group.vars, false);
             }
         }
         for files in self.directories() {
-            host_vars.put_files(files.groups.get(ALL));
+            host_vars.add_files(files.groups.get(ALL));
         }
         for files in self.directories() {
-            for name in &ordered {
-                host_vars.put_files(files.groups.get(*name));
+            for name in &ordered_groups {
+                host_vars.add_files(files.groups.get(*name));
             }
         }
-        host_vars.put(&raw.vars, false);
+        host_vars.add_entries(&raw.vars, false);
         for files in self.directories() {
-            host_vars.put_files(files.hosts.get(&raw.name));
+            host_vars.add_files(files.hosts.get(&raw.name));
         }
         let HostVarsCollector { vars: host_vars, mut marks, .. } = host_vars;
 
-        let short = raw.name.split('.').next().unwrap_or_default();
+        let short_name = raw.name.split('.').next().unwrap_or_default();
         let file = self.sources.paths.get(&*raw.mark.file);
         let directory = file.and_then(|file| Path::new(file).parent());
         let magic_vars = BTreeMap::from([
             ("inventory_hostname".to_owned(), Var::Plain(json!(raw.name))),
-            ("inventory_hostname_short".to_owned(), Var::Plain(json!(short))),
+            ("inventory_hostname_short".to_owned(), Var::Plain(json!(short_name))),
             ("group_names".to_owned(), Var::Plain(json!(groups))),
             ("inventory_file".to_owned(), Var::Plain(json!(file))),
             ("inventory_dir".to_owned(), Var::Plain(json!(directory))),
@@ -156,7 +156,7 @@ fn is_in_plain_text(var: &Var) -> bool {
     }
 }
 
-fn plain_secret(entry: &Entry) -> SourceDiagnostic {
+fn plain_secret_warning(entry: &Entry) -> SourceDiagnostic {
     entry
         .key_mark
         .finding(format!("`{}` holds a secret in plain text", entry.key))

@@ -7,11 +7,11 @@ const DEPTH_MAX: usize = 64;
 
 /// Parses `text` as a Python literal: `True`, `12`, `[1, 'a']`, `{'a': 1}`. Anything else is
 /// returned as a string.
-pub(super) fn literal(text: &str, mark: &SourcePosition) -> Value {
-    let mut reader = PythonLiteralParser { rest: text.trim_start(), mark };
-    let value = reader.tuple().filter(|_| {
-        reader.skip_whitespace();
-        reader.rest.is_empty() || reader.rest.starts_with('#')
+pub(super) fn parse_literal(text: &str, mark: &SourcePosition) -> Value {
+    let mut parser = PythonLiteralParser { rest: text.trim_start(), mark };
+    let value = parser.parse_tuple().filter(|_| {
+        parser.skip_whitespace();
+        parser.rest.is_empty() || parser.rest.starts_with('#')
     });
     value.unwrap_or_else(|| Value::String(text.to_owned()))
 }
@@ -27,7 +27,7 @@ impl PythonLiteralParser<'_> {
         self.rest = self.rest.trim_start();
     }
 
-    fn take(&mut self, start: &str) -> bool {
+    fn consume(&mut self, start: &str) -> bool {
         self.skip_whitespace();
         let rest = self.rest.strip_prefix(start);
         self.rest = rest.unwrap_or(self.rest);
@@ -39,17 +39,17 @@ impl PythonLiteralParser<'_> {
     }
 
     /// Parses one value or a comma-separated sequence.
-    fn tuple(&mut self) -> Option<Value> {
-        let first = self.value(0)?;
-        if !self.take(",") {
+    fn parse_tuple(&mut self) -> Option<Value> {
+        let first = self.parse_value(0)?;
+        if !self.consume(",") {
             return Some(first);
         }
         let mut items = vec![self.node(first)];
         self.skip_whitespace();
         while !self.rest.is_empty() && !self.rest.starts_with('#') {
-            let value = self.value(0)?;
+            let value = self.parse_value(0)?;
             items.push(self.node(value));
-            if !self.take(",") {
+            if !self.consume(",") {
                 break;
             }
             self.skip_whitespace();
@@ -57,16 +57,16 @@ impl PythonLiteralParser<'_> {
         Some(Value::Seq(items))
     }
 
-    fn value(&mut self, depth: usize) -> Option<Value> {
+    fn parse_value(&mut self, depth: usize) -> Option<Value> {
         if depth > DEPTH_MAX {
             return None;
         }
         self.skip_whitespace();
-        if self.take("[") {
-            return self.items("]", depth).map(|(items, _)| Value::Seq(items));
+        if self.consume("[") {
+            return self.parse_items("]", depth).map(|(items, _)| Value::Seq(items));
         }
-        if self.take("(") {
-            let (mut items, has_comma) = self.items(")", depth)?;
+        if self.consume("(") {
+            let (mut items, has_comma) = self.parse_items(")", depth)?;
             // Parentheses around a single value do not make a tuple.
             return if items.len() == 1 && !has_comma {
                 items.pop().map(|item| item.value)
@@ -74,35 +74,35 @@ impl PythonLiteralParser<'_> {
                 Some(Value::Seq(items))
             };
         }
-        if self.take("{") {
-            return self.mapping(depth);
+        if self.consume("{") {
+            return self.parse_mapping(depth);
         }
-        self.text().or_else(|| self.word())
+        self.parse_string().or_else(|| self.parse_keyword_or_number())
     }
 
     /// Parses values up to `end`. Also returns whether there was a trailing comma.
-    fn items(&mut self, end: &str, depth: usize) -> Option<(Vec<Node>, bool)> {
+    fn parse_items(&mut self, end: &str, depth: usize) -> Option<(Vec<Node>, bool)> {
         let mut items = Vec::new();
         let mut has_comma = false;
-        while !self.take(end) {
+        while !self.consume(end) {
             if !items.is_empty() && !has_comma {
                 return None;
             }
-            let value = self.value(depth + 1)?;
+            let value = self.parse_value(depth + 1)?;
             items.push(self.node(value));
-            has_comma = self.take(",");
+            has_comma = self.consume(",");
         }
         Some((items, has_comma))
     }
 
     /// Parses a mapping or a set. A set becomes a list.
-    fn mapping(&mut self, depth: usize) -> Option<Value> {
+    fn parse_mapping(&mut self, depth: usize) -> Option<Value> {
         let mut entries: Vec<Entry> = Vec::new();
         let mut items = Vec::new();
-        while !self.take("}") {
-            let key = self.value(depth + 1)?;
-            if self.take(":") {
-                let value = self.value(depth + 1)?;
+        while !self.consume("}") {
+            let key = self.parse_value(depth + 1)?;
+            if self.consume(":") {
+                let value = self.parse_value(depth + 1)?;
                 let value = self.node(value);
                 let key = match key {
                     Value::String(key) => key,
@@ -113,7 +113,7 @@ impl PythonLiteralParser<'_> {
             } else {
                 items.push(self.node(key));
             }
-            if !self.take(",") && !self.rest.starts_with('}') {
+            if !self.consume(",") && !self.rest.starts_with('}') {
                 return None;
             }
         }
@@ -125,7 +125,7 @@ impl PythonLiteralParser<'_> {
     }
 
     /// Parses a quoted string, concatenating adjacent strings.
-    fn text(&mut self) -> Option<Value> {
+    fn parse_string(&mut self) -> Option<Value> {
         let mut text = None;
         loop {
             self.skip_whitespace();
@@ -140,8 +140,8 @@ impl PythonLiteralParser<'_> {
             let part = text.get_or_insert_with(String::new);
             loop {
                 match chars.next()? {
-                    (at, c) if c == quote => {
-                        self.rest = start.get(at + 1..)?;
+                    (offset, c) if c == quote => {
+                        self.rest = start.get(offset + 1..)?;
                         break;
                     }
                     (_, '\\') if !is_raw => match chars.next()?.1 {
@@ -172,15 +172,16 @@ impl PythonLiteralParser<'_> {
     }
 
     /// Parses `True`, `False`, `None`, `...` or a number.
-    fn word(&mut self) -> Option<Value> {
+    fn parse_keyword_or_number(&mut self) -> Option<Value> {
         let is_exponent = |before: &str| before.ends_with(['e', 'E']) && !before.starts_with("0x");
         let mut end = 0;
-        for (at, c) in self.rest.char_indices() {
-            let sign = matches!(c, '+' | '-') && (at == 0 || is_exponent(self.rest.get(..at)?));
+        for (offset, c) in self.rest.char_indices() {
+            let sign =
+                matches!(c, '+' | '-') && (offset == 0 || is_exponent(self.rest.get(..offset)?));
             if !(c.is_ascii_alphanumeric() || matches!(c, '_' | '.') || sign) {
                 break;
             }
-            end = at + c.len_utf8();
+            end = offset + c.len_utf8();
         }
         let (word, rest) = self.rest.split_at(end);
         self.rest = rest;
@@ -197,49 +198,50 @@ impl PythonLiteralParser<'_> {
 /// Parses a Python number. Digits with a leading zero are not a number: `0644` is a string.
 fn number(word: &str) -> Option<Value> {
     let unsigned = word.strip_prefix(['-', '+']).unwrap_or(word);
-    let is_split_well =
+    let has_valid_underscores =
         !unsigned.starts_with('_') && !unsigned.ends_with('_') && !unsigned.contains("__");
-    if !is_split_well || !unsigned.starts_with(|c: char| c.is_ascii_digit() || c == '.') {
+    if !has_valid_underscores || !unsigned.starts_with(|c: char| c.is_ascii_digit() || c == '.') {
         return None;
     }
     let digits = unsigned.replace('_', "");
     let lower = digits.to_ascii_lowercase();
-    let (radix, bare) = match lower.get(..2) {
+    let (radix, unprefixed) = match lower.get(..2) {
         Some("0x") => (16, lower.get(2..)?),
         Some("0o") => (8, lower.get(2..)?),
         Some("0b") => (2, lower.get(2..)?),
         _ => (10, lower.as_str()),
     };
     let negative = word.starts_with('-');
-    if radix != 10 || bare.bytes().all(|byte| byte.is_ascii_digit()) {
-        let leads_with_zero =
-            radix == 10 && bare.starts_with('0') && bare.bytes().any(|byte| byte != b'0');
-        if leads_with_zero || bare.starts_with(['-', '+']) {
+    if radix != 10 || unprefixed.bytes().all(|byte| byte.is_ascii_digit()) {
+        let leads_with_zero = radix == 10
+            && unprefixed.starts_with('0')
+            && unprefixed.bytes().any(|byte| byte != b'0');
+        if leads_with_zero || unprefixed.starts_with(['-', '+']) {
             return None;
         }
         let sign = if negative { "-" } else { "" };
-        return match i64::from_str_radix(&format!("{sign}{bare}"), radix) {
+        return match i64::from_str_radix(&format!("{sign}{unprefixed}"), radix) {
             Ok(number) => Some(Value::Int(number)),
             // An integer that exceeds 64 bits is kept as a string.
-            Err(_) if radix == 10 => Some(Value::String(format!("{sign}{bare}"))),
+            Err(_) if radix == 10 => Some(Value::String(format!("{sign}{unprefixed}"))),
             Err(_) => None,
         };
     }
-    let is_float = bare.bytes().all(|byte| byte.is_ascii_digit() || b".e+-".contains(&byte));
-    let number: f64 = bare.parse().ok().filter(|_| is_float)?;
+    let is_float = unprefixed.bytes().all(|byte| byte.is_ascii_digit() || b".e+-".contains(&byte));
+    let number: f64 = unprefixed.parse().ok().filter(|_| is_float)?;
     Some(Value::Float(if negative { -number } else { number }))
 }
 
 /// Splits a line into words like Python's `shlex`. An unquoted `#` ends the line, even inside a
 /// word.
 pub(super) fn split_words(line: &str) -> Result<Vec<String>, &'static str> {
-    let mut split_words = Vec::new();
+    let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut chars = line.chars();
     while let Some(c) = chars.next() {
         match c {
             '#' => break,
-            c if c.is_whitespace() => split_words.extend(word.take()),
+            c if c.is_whitespace() => words.extend(word.take()),
             '\\' => {
                 let next = chars.next().ok_or("the line ends with a `\\`")?;
                 word.get_or_insert_default().push(next);
@@ -269,8 +271,8 @@ pub(super) fn split_words(line: &str) -> Result<Vec<String>, &'static str> {
             c => word.get_or_insert_default().push(c),
         }
     }
-    split_words.extend(word);
-    Ok(split_words)
+    words.extend(word);
+    Ok(words)
 }
 
 #[cfg(test)]
@@ -311,7 +313,7 @@ mod tests {
             ("99999999999999999999", json!("99999999999999999999")),
         ];
         for (text, expected) in cases {
-            let node = Node { value: literal(text, &mark), mark: mark.clone() };
+            let node = Node { value: parse_literal(text, &mark), mark: mark.clone() };
             assert_eq!(node.to_json(), expected, "{text}");
         }
     }

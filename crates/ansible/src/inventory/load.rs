@@ -22,7 +22,7 @@ use crate::template::LookupContext;
 const YAML_EXTENSIONS: [&str; 3] = ["yml", "yaml", "json"];
 
 /// The suffixes of backups and notes that Ansible skips in an inventory directory.
-const IGNORED: [&str; 12] =
+const IGNORED_SUFFIXES: [&str; 12] =
     [".pyc", ".pyo", ".swp", ".bak", "~", ".rpm", ".md", ".txt", ".rst", ".orig", ".cfg", ".retry"];
 
 /// Subdirectories of an inventory directory that do not contain inventories.
@@ -70,7 +70,8 @@ impl Inventory {
     pub fn read(request: InventoryRequest) -> Result<Self, Vec<SourceDiagnostic>> {
         let InventoryRequest { sources: names, texts, extra, playbook_dir, need, outside } =
             request;
-        let mut reader = InventoryLoader { outside: outside.clone(), ..InventoryLoader::default() };
+        let mut loader =
+            InventoryLoader { lookup_context: outside.clone(), ..InventoryLoader::default() };
         let mut sources = InventorySources {
             extra,
             file: names.join(","),
@@ -82,20 +83,20 @@ impl Inventory {
             let path = Path::new(name);
             if let Some(text) = texts.get(name) {
                 let known = GroupTree::read(&sources.inventory).order;
-                let read = inventory_text(Path::new(""), name, text, &known);
-                sources.inventory.extend(reader.keep(name.clone(), read));
+                let read = parse_inventory_text(Path::new(""), name, text, &known);
+                sources.inventory.extend(loader.record_parse_result(name.clone(), read));
                 continue;
             }
             let built_in = BUILT_IN.iter().find(|(known, _)| known == name && !path.exists());
             if let Some((name, text)) = built_in {
                 sources.built_in = true;
-                sources
-                    .inventory
-                    .extend(reader.keep((*name).to_owned(), yaml::parse_partial(name, text)));
+                sources.inventory.extend(
+                    loader.record_parse_result((*name).to_owned(), yaml::parse_partial(name, text)),
+                );
             } else if name.contains(',') && !path.exists() {
-                sources.inventory.push(host_list(name));
+                sources.inventory.push(parse_host_list(name));
             } else {
-                reader.inventory(path, 0, &mut sources.inventory);
+                loader.load_inventory_path(path, 0, &mut sources.inventory);
                 let directory = if path.is_dir() { Some(path) } else { path.parent() };
                 let directory = directory.map(Path::to_owned).unwrap_or_default();
                 if !directories.contains(&directory) {
@@ -110,33 +111,36 @@ impl Inventory {
         }
         let names = InventoryNames::from_sources(&sources.inventory);
         for directory in &directories {
-            sources.beside_inventory.push(reader.variables(directory, &names));
+            sources.beside_inventory.push(loader.load_vars_directories(directory, &names));
         }
-        let real = |path: &Path| {
+        let canonicalize = |path: &Path| {
             std::fs::canonicalize(if path.as_os_str().is_empty() { Path::new(".") } else { path })
                 .ok()
         };
-        let known: Vec<_> = directories.iter().map(|directory| real(directory)).collect();
-        if let Some(directory) = playbook_dir.filter(|directory| !known.contains(&real(directory)))
+        let known: Vec<_> = directories.iter().map(|directory| canonicalize(directory)).collect();
+        if let Some(directory) =
+            playbook_dir.filter(|directory| !known.contains(&canonicalize(directory)))
         {
-            sources.beside_playbook = reader.variables(&directory, &names);
+            sources.beside_playbook = loader.load_vars_directories(&directory, &names);
         }
-        sources.warnings.append(&mut reader.warnings);
-        if reader.incomplete {
-            return Err(reader.findings);
+        sources.warnings.append(&mut loader.warnings);
+        if loader.incomplete {
+            return Err(loader.errors);
         }
         match Self::resolve_for(&sources, need) {
-            Ok(inventory) if reader.findings.is_empty() => Ok(inventory),
-            Ok(_) => Err(reader.findings),
+            Ok(inventory) if loader.errors.is_empty() => Ok(inventory),
+            Ok(_) => Err(loader.errors),
             // Skip follow-up errors at a position that is already reported, such as a duplicate
             // key.
-            Err(more) => {
-                let position = |finding: &SourceDiagnostic| {
-                    (Arc::clone(&finding.file), finding.line, finding.column)
+            Err(resolve_errors) => {
+                let position = |diagnostic: &SourceDiagnostic| {
+                    (Arc::clone(&diagnostic.file), diagnostic.line, diagnostic.column)
                 };
-                let known: BTreeSet<_> = reader.findings.iter().map(position).collect();
-                let more = more.into_iter().filter(|finding| !known.contains(&position(finding)));
-                Err(reader.findings.into_iter().chain(more).collect())
+                let known: BTreeSet<_> = loader.errors.iter().map(position).collect();
+                let resolve_errors = resolve_errors
+                    .into_iter()
+                    .filter(|diagnostic| !known.contains(&position(diagnostic)));
+                Err(loader.errors.into_iter().chain(resolve_errors).collect())
             }
         }
     }
@@ -150,25 +154,25 @@ impl Inventory {
     /// Like [`Inventory::extra_vars`]; files may be encrypted.
     pub fn extra_vars_with<S: AsRef<str>>(
         arguments: &[S],
-        outside: Option<Arc<dyn LookupContext>>,
+        lookup_context: Option<Arc<dyn LookupContext>>,
     ) -> Result<ExtraVars, Vec<SourceDiagnostic>> {
-        let mut reader = InventoryLoader { outside, ..InventoryLoader::default() };
+        let mut loader = InventoryLoader { lookup_context, ..InventoryLoader::default() };
         let mut vars = ExtraVars::new();
         for argument in arguments {
             let argument = argument.as_ref();
-            let more = match argument.strip_prefix('@') {
-                Some(file) => match reader.yaml_file(Path::new(file)) {
+            let parsed_vars = match argument.strip_prefix('@') {
+                Some(file) => match loader.load_yaml_file(Path::new(file)) {
                     Some(source) => extra::from_document(&source.document),
                     None => continue,
                 },
                 None => extra::parse(argument),
             };
-            match more {
-                Ok(more) => vars.extend(more),
-                Err(findings) => reader.findings.extend(findings),
+            match parsed_vars {
+                Ok(parsed_vars) => vars.extend(parsed_vars),
+                Err(errors) => loader.errors.extend(errors),
             }
         }
-        if reader.findings.is_empty() { Ok(vars) } else { Err(reader.findings) }
+        if loader.errors.is_empty() { Ok(vars) } else { Err(loader.errors) }
     }
 }
 
@@ -176,29 +180,29 @@ impl Inventory {
 pub fn vars_text(
     name: &str,
     bytes: &[u8],
-    outside: Option<&Arc<dyn LookupContext>>,
+    lookup_context: Option<&Arc<dyn LookupContext>>,
 ) -> Result<(String, bool), SourceDiagnostic> {
     let text = yaml::decode(name, bytes)?;
     if !vault::is_encrypted(text.as_bytes()) {
         return Ok((text.into_owned(), false));
     }
-    let opened = match outside {
-        Some(outside) => outside.open_vault(&text),
+    let decrypted = match lookup_context {
+        Some(lookup_context) => lookup_context.open_vault(&text),
         None => Err(vault::VaultError::NoPassword.to_string()),
     };
-    opened
+    decrypted
         .map(|text| (text.expose().to_owned(), true))
-        .map_err(|why| SourcePosition::new(name, 1, 1).finding(why))
+        .map_err(|reason| SourcePosition::new(name, 1, 1).finding(reason))
 }
 
 /// Parses a list such as `web1,web2,` into hosts without groups or variables.
-fn host_list(text: &str) -> InventoryDocument {
+fn parse_host_list(text: &str) -> InventoryDocument {
     let mark = SourcePosition::new(text, 1, 1);
-    let nothing = || Node { value: Value::Null, mark: mark.clone() };
+    let null_node = || Node { value: Value::Null, mark: mark.clone() };
     let entry = |key: &str, value| Entry { key: key.into(), key_mark: mark.clone(), value };
     let map = |entries| Node { value: Value::Map(entries), mark: mark.clone() };
     let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
-    let hosts = map(names.map(|name| entry(name, nothing())).collect());
+    let hosts = map(names.map(|name| entry(name, null_node())).collect());
     let root = map(vec![entry("ungrouped", map(vec![entry("hosts", hosts)]))]);
     InventoryDocument::new(text, Document::from_root(root))
 }
@@ -219,101 +223,113 @@ impl InventoryNames {
 /// Reads files and collects diagnostics.
 #[derive(Default)]
 struct InventoryLoader {
-    findings: Vec<SourceDiagnostic>,
+    errors: Vec<SourceDiagnostic>,
     warnings: Vec<SourceDiagnostic>,
     /// Whether a file could not be read at all, so that the inventory is incomplete.
     incomplete: bool,
-    outside: Option<Arc<dyn LookupContext>>,
+    lookup_context: Option<Arc<dyn LookupContext>>,
 }
 
 impl InventoryLoader {
     /// Reads an inventory file, or all files of a directory recursively, in name order.
-    fn inventory(&mut self, path: &Path, depth: usize, collected: &mut Vec<InventoryDocument>) {
+    fn load_inventory_path(
+        &mut self,
+        path: &Path,
+        depth: usize,
+        collected: &mut Vec<InventoryDocument>,
+    ) {
         if !path.is_dir() {
-            let known =
+            let known_groups =
                 if collected.is_empty() { Vec::new() } else { GroupTree::read(collected).order };
-            collected.extend(self.inventory_file(path, &known));
+            collected.extend(self.load_inventory_file(path, &known_groups));
             return;
         }
-        for entry in self.list(path) {
+        for entry in self.list_directory(path) {
             let name = entry.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let is_ignored = name.starts_with('.')
                 || NOT_INVENTORIES.contains(&name.as_str())
-                || IGNORED.iter().any(|ending| name.ends_with(ending));
+                || IGNORED_SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
             if !is_ignored && depth < DEPTH_MAX {
-                self.inventory(&entry, depth + 1, collected);
+                self.load_inventory_path(&entry, depth + 1, collected);
             }
         }
     }
 
-    fn inventory_file(&mut self, path: &Path, known: &[String]) -> Option<InventoryDocument> {
+    fn load_inventory_file(
+        &mut self,
+        path: &Path,
+        known_groups: &[String],
+    ) -> Option<InventoryDocument> {
         let name = path.display().to_string();
-        let bytes = self.bytes(path)?;
+        let bytes = self.read_bytes(path)?;
         if program::is_program(path, &bytes) {
             let output = program::run_inventory_program(path);
-            return self.keep(
+            return self.record_parse_result(
                 name,
-                output.map_or_else(|why| (None, vec![why]), |tree| (Some(tree), Vec::new())),
+                output.map_or_else(|reason| (None, vec![reason]), |tree| (Some(tree), Vec::new())),
             );
         }
-        let (text, secret) = match vars_text(&name, &bytes, self.outside.as_ref()) {
+        let (text, secret) = match vars_text(&name, &bytes, self.lookup_context.as_ref()) {
             Ok(text) => text,
-            Err(finding) => return self.keep(name, (None, vec![finding])),
+            Err(diagnostic) => return self.record_parse_result(name, (None, vec![diagnostic])),
         };
-        let source = self.keep(name.clone(), inventory_text(path, &name, &text, known))?;
+        let source = self.record_parse_result(
+            name.clone(),
+            parse_inventory_text(path, &name, &text, known_groups),
+        )?;
         Some(InventoryDocument { secret, ..source })
     }
 
-    fn yaml_file(&mut self, path: &Path) -> Option<InventoryDocument> {
+    fn load_yaml_file(&mut self, path: &Path) -> Option<InventoryDocument> {
         let name = path.display().to_string();
-        let bytes = self.bytes(path)?;
-        let (text, secret) = match vars_text(&name, &bytes, self.outside.as_ref()) {
+        let bytes = self.read_bytes(path)?;
+        let (text, secret) = match vars_text(&name, &bytes, self.lookup_context.as_ref()) {
             Ok(text) => text,
-            Err(finding) => return self.keep(name, (None, vec![finding])),
+            Err(diagnostic) => return self.record_parse_result(name, (None, vec![diagnostic])),
         };
-        let source = self.keep(name.clone(), yaml::parse_partial(&name, &text))?;
+        let source = self.record_parse_result(name.clone(), yaml::parse_partial(&name, &text))?;
         Some(InventoryDocument { secret, ..source })
     }
 
-    fn keep(
+    fn record_parse_result(
         &mut self,
         name: String,
-        (document, findings): (Option<Document>, Vec<SourceDiagnostic>),
+        (document, errors): (Option<Document>, Vec<SourceDiagnostic>),
     ) -> Option<InventoryDocument> {
-        self.findings.extend(findings);
+        self.errors.extend(errors);
         self.incomplete |= document.is_none();
         document.map(|document| InventoryDocument::new(name, document))
     }
 
     /// Reads a file up to one byte over the size limit, so that the parser reports an oversized
     /// file.
-    fn bytes(&mut self, path: &Path) -> Option<Vec<u8>> {
+    fn read_bytes(&mut self, path: &Path) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();
         let limit = YAML_BYTES_MAX as u64 + 1;
         match File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes)) {
             Ok(_) => Some(bytes),
             Err(error) => {
-                self.fail(path, &error);
+                self.report_read_error(path, &error);
                 None
             }
         }
     }
 
-    fn fail(&mut self, path: &Path, error: &std::io::Error) {
+    fn report_read_error(&mut self, path: &Path, error: &std::io::Error) {
         self.incomplete = true;
         let mark = SourcePosition::new(path.display().to_string(), 1, 1);
-        let finding = mark.finding(format!("cannot be read: {error}"));
-        self.findings.push(match error.kind() {
-            std::io::ErrorKind::NotFound => finding.hint(
+        let diagnostic = mark.finding(format!("cannot be read: {error}"));
+        self.errors.push(match error.kind() {
+            std::io::ErrorKind::NotFound => diagnostic.hint(
                 "specify an inventory with -i; `-i inventories/lab.yaml` is built in and \
                      needs no file",
             ),
-            _ => finding,
+            _ => diagnostic,
         });
     }
 
     /// Returns the entries of a directory sorted by name, or none if it does not exist.
-    fn list(&mut self, path: &Path) -> Vec<PathBuf> {
+    fn list_directory(&mut self, path: &Path) -> Vec<PathBuf> {
         match std::fs::read_dir(path).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
             Ok(entries) => {
                 let mut paths: Vec<_> = entries.into_iter().map(|entry| entry.path()).collect();
@@ -322,39 +338,39 @@ impl InventoryLoader {
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
             Err(error) => {
-                self.fail(path, &error);
+                self.report_read_error(path, &error);
                 Vec::new()
             }
         }
     }
 
     /// Reads `group_vars` and `host_vars` in a directory.
-    fn variables(&mut self, directory: &Path, names: &InventoryNames) -> VarsFiles {
+    fn load_vars_directories(&mut self, directory: &Path, names: &InventoryNames) -> VarsFiles {
         VarsFiles {
-            groups: self.variables_of(&directory.join("group_vars"), &names.groups, "group"),
-            hosts: self.variables_of(&directory.join("host_vars"), &names.hosts, "host"),
+            groups: self.load_vars_by_name(&directory.join("group_vars"), &names.groups, "group"),
+            hosts: self.load_vars_by_name(&directory.join("host_vars"), &names.hosts, "host"),
         }
     }
 
     /// Reads the variable files for each name: the first existing of `name`, `name.yml`,
     /// `name.yaml` and `name.json`, or all files in the directory `name`.
-    fn variables_of(
+    fn load_vars_by_name(
         &mut self,
         directory: &Path,
         names: &[String],
         kind: &str,
     ) -> BTreeMap<String, Vec<InventoryDocument>> {
         let mut unmatched: BTreeMap<String, PathBuf> = BTreeMap::new();
-        for path in self.list(directory) {
+        for path in self.list_directory(directory) {
             if let Some(name) = path.file_name() {
                 unmatched.insert(name.to_string_lossy().into_owned(), path);
             }
         }
         let mut collected = BTreeMap::new();
         for name in names {
-            let endings = YAML_EXTENSIONS.map(|ending| format!("{name}.{ending}"));
+            let file_names = YAML_EXTENSIONS.map(|extension| format!("{name}.{extension}"));
             let mut paths =
-                std::iter::once(name).chain(&endings).filter_map(|file| unmatched.remove(file));
+                std::iter::once(name).chain(&file_names).filter_map(|file| unmatched.remove(file));
             let Some(path) = paths.next() else { continue };
             for other in paths {
                 let message = format!("is ignored because {} also exists", path.display());
@@ -363,15 +379,15 @@ impl InventoryLoader {
                     .push(mark.finding(message).hint("Ansible also reads only the first match"));
             }
             let mut files = Vec::new();
-            self.vars_files(&path, 0, &mut files);
+            self.collect_vars_files(&path, 0, &mut files);
             collected.insert(
                 name.clone(),
-                files.iter().filter_map(|file| self.yaml_file(file)).collect(),
+                files.iter().filter_map(|file| self.load_yaml_file(file)).collect(),
             );
         }
         for (file, path) in unmatched {
-            let ending = path.extension().and_then(|ending| ending.to_str());
-            if ending.is_some_and(|ending| YAML_EXTENSIONS.contains(&ending))
+            let extension = path.extension().and_then(|extension| extension.to_str());
+            if extension.is_some_and(|extension| YAML_EXTENSIONS.contains(&extension))
                 && !file.starts_with('.')
             {
                 let name = path.file_stem().unwrap_or_default().to_string_lossy();
@@ -384,66 +400,67 @@ impl InventoryLoader {
     }
 
     /// Collects the file itself, or the files of a directory recursively, except backups.
-    fn vars_files(&mut self, path: &Path, depth: usize, collected: &mut Vec<PathBuf>) {
+    fn collect_vars_files(&mut self, path: &Path, depth: usize, collected: &mut Vec<PathBuf>) {
         if !path.is_dir() {
             collected.push(path.to_owned());
             return;
         }
-        for entry in self.list(path) {
+        for entry in self.list_directory(path) {
             let name = entry.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            let ending = entry.extension().and_then(|ending| ending.to_str());
-            let fits = match ending {
+            let extension = entry.extension().and_then(|extension| extension.to_str());
+            let is_candidate = match extension {
                 None => true,
-                Some(ending) => YAML_EXTENSIONS.contains(&ending) && !entry.is_dir(),
+                Some(extension) => YAML_EXTENSIONS.contains(&extension) && !entry.is_dir(),
             };
-            if fits && !name.starts_with('.') && !name.ends_with('~') && depth < DEPTH_MAX {
-                self.vars_files(&entry, depth + 1, collected);
+            if is_candidate && !name.starts_with('.') && !name.ends_with('~') && depth < DEPTH_MAX {
+                self.collect_vars_files(&entry, depth + 1, collected);
             }
         }
     }
 }
 
 /// Parses an inventory as YAML or INI, detecting the format from the content where necessary.
-fn inventory_text(
+fn parse_inventory_text(
     path: &Path,
     name: &str,
     text: &str,
-    known: &[String],
+    known_groups: &[String],
 ) -> (Option<Document>, Vec<SourceDiagnostic>) {
-    let refused = |message: &str, hint: &str| {
+    let unsupported = |message: &str, hint: &str| {
         (None, vec![SourcePosition::new(name, 1, 1).finding(message).hint(hint)])
     };
-    let ending = path.extension().and_then(|ending| ending.to_str());
-    let is_called_yaml = ending
-        .is_some_and(|ending| YAML_EXTENSIONS.contains(&ending.to_ascii_lowercase().as_str()));
-    if ending == Some("toml") {
-        return refused("TOML inventories are not supported", "write it as YAML or INI");
+    let extension = path.extension().and_then(|extension| extension.to_str());
+    let has_yaml_extension = extension.is_some_and(|extension| {
+        YAML_EXTENSIONS.contains(&extension.to_ascii_lowercase().as_str())
+    });
+    if extension == Some("toml") {
+        return unsupported("TOML inventories are not supported", "write it as YAML or INI");
     }
-    let read_ini = || match ini::parse(name, text, known) {
+    let read_ini = || match ini::parse(name, text, known_groups) {
         Ok(document) => (Some(document), Vec::new()),
-        Err(findings) => (None, findings),
+        Err(errors) => (None, errors),
     };
-    if ending.is_some() && !is_called_yaml {
+    if extension.is_some() && !has_yaml_extension {
         return read_ini();
     }
-    let (document, findings) = yaml::parse_partial(name, text);
+    let (document, errors) = yaml::parse_partial(name, text);
     if let Some(document) = &document
         && matches!(document.root().value, Value::Map(_) | Value::Null)
     {
         if document.root().get("plugin").is_some_and(|plugin| plugin.as_str().is_some()) {
-            return refused(
+            return unsupported(
                 "inventory plugin configurations are not supported",
                 "save the output of `ansible-inventory -i FILE --list --export --yaml`, \
                      or use an inventory program",
             );
         }
-        return (Some(document.clone()), findings);
+        return (Some(document.clone()), errors);
     }
-    let (ini, more) = read_ini();
-    if ini.is_some() || !(is_called_yaml || looks_like_yaml(text)) {
-        return (ini, more);
+    let (ini, ini_errors) = read_ini();
+    if ini.is_some() || !(has_yaml_extension || looks_like_yaml(text)) {
+        return (ini, ini_errors);
     }
-    (document, findings)
+    (document, errors)
 }
 
 /// Guesses from the first significant line whether text that is neither valid YAML nor valid INI

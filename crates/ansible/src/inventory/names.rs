@@ -29,13 +29,13 @@ pub(super) fn node_name_problem(name: &str) -> Option<&'static str> {
     if name.chars().any(|c| c.is_ascii_uppercase()) {
         return Some("it must be in lower case");
     }
-    let label_is_good = |label: &str| {
+    let is_valid_label = |label: &str| {
         !label.is_empty()
             && label.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
             && !label.starts_with('-')
             && !label.ends_with('-')
     };
-    if name.split('.').all(label_is_good) {
+    if name.split('.').all(is_valid_label) {
         None
     } else {
         Some("only lower-case letters, digits and `-` between them are allowed (RFC 1123)")

@@ -59,16 +59,16 @@ pub fn select_among<'a>(
     groups: &'a BTreeMap<String, Vec<String>>,
     may_miss: &dyn Fn(&str) -> bool,
 ) -> Result<Vec<&'a str>, PatternError> {
-    let names = HostPatternMatcher { hosts, groups, may_miss };
+    let matcher = HostPatternMatcher { hosts, groups, may_miss };
     let parts = split(pattern);
-    let added = parts.iter().filter(|part| !part.starts_with(['!', '&']));
-    let added = added.map(|part| names.matching(part)).collect::<Result<Vec<_>, _>>()?;
+    let unions = parts.iter().filter(|part| !part.starts_with(['!', '&']));
+    let unions = unions.map(|part| matcher.match_part(part)).collect::<Result<Vec<_>, _>>()?;
     let mut selected =
-        if added.is_empty() && !parts.is_empty() { hosts.to_vec() } else { concat_unique(added) };
-    for (sign, wanted) in [('&', true), ('!', false)] {
+        if unions.is_empty() && !parts.is_empty() { hosts.to_vec() } else { concat_unique(unions) };
+    for (sign, must_match) in [('&', true), ('!', false)] {
         for part in parts.iter().filter_map(|part| part.strip_prefix(sign)) {
-            let other: HashSet<&str> = names.matching(part)?.into_iter().collect();
-            selected.retain(|name| other.contains(name) == wanted);
+            let other: HashSet<&str> = matcher.match_part(part)?.into_iter().collect();
+            selected.retain(|name| other.contains(name) == must_match);
         }
     }
     Ok(selected)
@@ -93,32 +93,33 @@ struct HostPatternMatcher<'a, 'b> {
 }
 
 impl<'a> HostPatternMatcher<'a, '_> {
-    fn matching(&self, part: &str) -> Result<Vec<&'a str>, PatternError> {
-        let syntax =
-            |why: &str| PatternError::Syntax { part: part.to_owned(), why: why.to_owned() };
+    fn match_part(&self, part: &str) -> Result<Vec<&'a str>, PatternError> {
+        let syntax_error =
+            |reason: &str| PatternError::Syntax { part: part.to_owned(), why: reason.to_owned() };
         if part.starts_with('@') {
-            return Err(syntax("files of host names are not supported"));
+            return Err(syntax_error("files of host names are not supported"));
         }
         if let Some(text) = part.strip_prefix('~') {
             // Python's `re.match`: from the start, not necessarily to the end.
-            let regex =
-                Regex::new(&format!("^(?:{text})")).map_err(|error| syntax(&error.to_string()))?;
-            return self.named(part, |name| regex.is_match(name));
+            let regex = Regex::new(&format!("^(?:{text})"))
+                .map_err(|error| syntax_error(&error.to_string()))?;
+            return self.match_names(part, |name| regex.is_match(name));
         }
         if let Some((group, subscript)) = subscript(part) {
-            let hosts = self.matching(group)?;
-            return slice(&hosts, subscript).ok_or_else(|| syntax("the subscript is out of range"));
+            let hosts = self.match_part(group)?;
+            return apply_subscript(&hosts, subscript)
+                .ok_or_else(|| syntax_error("the subscript is out of range"));
         }
         if part.contains(['*', '?', '[']) {
-            let regex = glob(part).ok_or_else(|| syntax("unclosed bracket"))?;
-            return self.named(part, |name| regex.is_match(name));
+            let regex = glob_to_regex(part).ok_or_else(|| syntax_error("unclosed bracket"))?;
+            return self.match_names(part, |name| regex.is_match(name));
         }
-        self.named(part, |name| name == part)
+        self.match_names(part, |name| name == part)
     }
 
     /// Returns the members of all matching groups, and the matching hosts. `all` is always a group,
     /// even if it is not listed.
-    fn named(
+    fn match_names(
         &self,
         part: &str,
         is_wanted: impl Fn(&str) -> bool,
@@ -127,16 +128,17 @@ impl<'a> HostPatternMatcher<'a, '_> {
             return Ok(self.hosts.to_vec());
         }
         let groups = self.groups.iter().filter(|(name, _)| is_wanted(name));
-        let mut found: Vec<Vec<&str>> =
+        let mut matches: Vec<Vec<&str>> =
             groups.map(|(_, hosts)| hosts.iter().map(String::as_str).collect()).collect();
         let named: Vec<&str> = self.hosts.iter().copied().filter(|name| is_wanted(name)).collect();
-        if found.is_empty() && named.is_empty() && !(self.may_miss)(part) {
-            let known = self.hosts.iter().copied().chain(self.groups.keys().map(String::as_str));
-            let near = did_you_mean(part, known).map(str::to_owned);
+        if matches.is_empty() && named.is_empty() && !(self.may_miss)(part) {
+            let known_names =
+                self.hosts.iter().copied().chain(self.groups.keys().map(String::as_str));
+            let near = did_you_mean(part, known_names).map(str::to_owned);
             return Err(PatternError::NoMatch { part: part.to_owned(), near });
         }
-        found.push(named);
-        Ok(concat_unique(found))
+        matches.push(named);
+        Ok(concat_unique(matches))
     }
 }
 
@@ -182,7 +184,7 @@ fn subscript(part: &str) -> Option<(&str, Subscript)> {
     Some((group, subscript))
 }
 
-fn slice<'a>(hosts: &[&'a str], subscript: Subscript) -> Option<Vec<&'a str>> {
+fn apply_subscript<'a>(hosts: &[&'a str], subscript: Subscript) -> Option<Vec<&'a str>> {
     match subscript {
         Subscript::One(index) => {
             let index = if index < 0 {
@@ -200,7 +202,7 @@ fn slice<'a>(hosts: &[&'a str], subscript: Subscript) -> Option<Vec<&'a str>> {
 }
 
 /// Converts a shell glob to a regular expression. Returns `None` if a bracket is unclosed.
-fn glob(pattern: &str) -> Option<Regex> {
+fn glob_to_regex(pattern: &str) -> Option<Regex> {
     let mut regex = String::from("^");
     let mut rest = pattern;
     while let Some(c) = rest.chars().next() {

@@ -10,8 +10,9 @@ use serde_json::{Map, Value as Json};
 
 /// Returns whether the file is a program: it is executable and is a script or an ELF binary.
 pub(super) fn is_program(path: &Path, bytes: &[u8]) -> bool {
-    let may_run = path.metadata().is_ok_and(|facts| facts.permissions().mode() & 0o111 != 0);
-    may_run && (bytes.starts_with(b"#!") || bytes.starts_with(b"\x7fELF"))
+    let is_executable =
+        path.metadata().is_ok_and(|metadata| metadata.permissions().mode() & 0o111 != 0);
+    is_executable && (bytes.starts_with(b"#!") || bytes.starts_with(b"\x7fELF"))
 }
 
 /// Runs the program and parses its output.
@@ -29,7 +30,7 @@ pub(super) fn run_inventory_program(path: &Path) -> Result<Document, SourceDiagn
                 Some(host_vars) => host_vars.remove(&host).unwrap_or(Json::Null),
                 None => Json::Object(run_for_json(path, &["--host", &host], &mark)?),
             };
-            hosts.push(entry(&host, node(&vars, &mark), &mark));
+            hosts.push(entry(&host, json_to_node(&vars, &mark), &mark));
         }
         let children = group.children.iter().map(|name| entry(name, null_node(&mark), &mark));
         let part = |name, entries| {
@@ -37,7 +38,7 @@ pub(super) fn run_inventory_program(path: &Path) -> Result<Document, SourceDiagn
         };
         let parts = vec![
             part("hosts", hosts),
-            entry("vars", node(&group.vars, &mark), &mark),
+            entry("vars", json_to_node(&group.vars, &mark), &mark),
             part("children", children.collect()),
         ];
         entries.push(part(name, parts));
@@ -59,10 +60,13 @@ fn run_for_json(
         .output()
         .map_err(|error| mark.finding(format!("cannot run the inventory program: {error}")))?;
     let stderr = String::from_utf8_lossy(&output.stderr);
-    let last = stderr.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("no error output");
+    let last_stderr_line =
+        stderr.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("no error output");
     let label = format!("{} {}", mark.file, args.join(" "));
     if !output.status.success() {
-        return Err(mark.finding(format!("`{label}` failed, {}: {last}", output.status)));
+        return Err(
+            mark.finding(format!("`{label}` failed, {}: {last_stderr_line}", output.status))
+        );
     }
     if output.stdout.iter().all(u8::is_ascii_whitespace) && args.len() > 1 {
         return Ok(Map::new());
@@ -79,7 +83,7 @@ struct ProgramGroup {
 
 impl ProgramGroup {
     fn read(name: &str, group: &Json, mark: &SourcePosition) -> Result<Self, SourceDiagnostic> {
-        let texts = |label: &str, value: Option<&Json>| match value {
+        let string_list = |label: &str, value: Option<&Json>| match value {
             None | Some(Json::Null) => Ok(Vec::new()),
             Some(Json::Array(items)) => Ok(items
                 .iter()
@@ -89,7 +93,7 @@ impl ProgramGroup {
         };
         let Json::Object(parts) = group else {
             return Ok(Self {
-                hosts: texts("hosts", Some(group))?,
+                hosts: string_list("hosts", Some(group))?,
                 vars: Json::Null,
                 children: Vec::new(),
             });
@@ -105,9 +109,9 @@ impl ProgramGroup {
             });
         }
         Ok(Self {
-            hosts: texts("hosts", parts.get("hosts"))?,
+            hosts: string_list("hosts", parts.get("hosts"))?,
             vars: parts.get("vars").cloned().unwrap_or_default(),
-            children: texts("children", parts.get("children"))?,
+            children: string_list("children", parts.get("children"))?,
         })
     }
 }
@@ -121,7 +125,7 @@ fn null_node(mark: &SourcePosition) -> Node {
 }
 
 /// Converts a JSON value to a YAML node. The JSON parser bounds the depth.
-fn node(json: &Json, mark: &SourcePosition) -> Node {
+fn json_to_node(json: &Json, mark: &SourcePosition) -> Node {
     let value = match json {
         Json::Null => Value::Null,
         Json::Bool(flag) => Value::Bool(*flag),
@@ -130,10 +134,12 @@ fn node(json: &Json, mark: &SourcePosition) -> Node {
             None => number.as_f64().map_or_else(|| Value::String(number.to_string()), Value::Float),
         },
         Json::String(text) => Value::String(text.clone()),
-        Json::Array(items) => Value::Seq(items.iter().map(|item| node(item, mark)).collect()),
-        Json::Object(map) => {
-            Value::Map(map.iter().map(|(key, value)| entry(key, node(value, mark), mark)).collect())
+        Json::Array(items) => {
+            Value::Seq(items.iter().map(|item| json_to_node(item, mark)).collect())
         }
+        Json::Object(map) => Value::Map(
+            map.iter().map(|(key, value)| entry(key, json_to_node(value, mark), mark)).collect(),
+        ),
     };
     Node { value, mark: mark.clone() }
 }

@@ -11,11 +11,12 @@ pub(super) fn expand(text: &str) -> Result<Vec<String>, (String, usize)> {
     let mut rest = text;
     while let Some((before, range)) = rest.split_once('[') {
         let offset = text.len() - range.len() - 1;
-        let bad = |why: &str| (format!("bad range in `{text}`: {why}"), chars_to(text, offset));
-        let (inside, after) = range.split_once(']').ok_or_else(|| bad("`]` is missing"))?;
-        let items = items(inside).map_err(|why| bad(&why))?;
+        let range_error =
+            |reason: &str| (format!("bad range in `{text}`: {reason}"), char_offset(text, offset));
+        let (inside, after) = range.split_once(']').ok_or_else(|| range_error("`]` is missing"))?;
+        let items = items(inside).map_err(|reason| range_error(&reason))?;
         if names.len().saturating_mul(items.len()) > HOSTS_MAX {
-            return Err(bad(&format!("more than {HOSTS_MAX} hosts")));
+            return Err(range_error(&format!("more than {HOSTS_MAX} hosts")));
         }
         names = names
             .iter()
@@ -23,9 +24,9 @@ pub(super) fn expand(text: &str) -> Result<Vec<String>, (String, usize)> {
             .collect();
         rest = after;
     }
-    if let Some(at) = rest.find(']') {
-        let offset = text.len() - rest.len() + at;
-        return Err((format!("bad range in `{text}`: `[` is missing"), chars_to(text, offset)));
+    if let Some(index) = rest.find(']') {
+        let offset = text.len() - rest.len() + index;
+        return Err((format!("bad range in `{text}`: `[` is missing"), char_offset(text, offset)));
     }
     for name in &mut names {
         name.push_str(rest);
@@ -33,7 +34,7 @@ pub(super) fn expand(text: &str) -> Result<Vec<String>, (String, usize)> {
     Ok(names)
 }
 
-fn chars_to(text: &str, offset: usize) -> usize {
+fn char_offset(text: &str, offset: usize) -> usize {
     text.get(..offset).map_or(0, |before| before.chars().count())
 }
 
@@ -61,7 +62,7 @@ fn items(inside: &str) -> Result<Vec<String>, String> {
             }
             Ok((a..=z).step_by(step).map(String::from).collect())
         }
-        (None, None) => numbers(first, last, step),
+        (None, None) => expand_numbers(first, last, step),
         _ => Err(format!("`{first}` and `{last}` are not of the same kind")),
     }
 }
@@ -72,7 +73,7 @@ fn letter(text: &str) -> Option<char> {
     chars.next().is_none().then_some(letter)
 }
 
-fn numbers(first: &str, last: &str, step: usize) -> Result<Vec<String>, String> {
+fn expand_numbers(first: &str, last: &str, step: usize) -> Result<Vec<String>, String> {
     let number = |text: &str| {
         let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
         text.parse::<usize>()

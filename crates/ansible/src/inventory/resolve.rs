@@ -57,43 +57,49 @@ impl Inventory {
         need: ValidationLevel,
     ) -> Result<Self, Vec<SourceDiagnostic>> {
         let mut tree = GroupTree::read(&sources.inventory);
-        let mut findings = std::mem::take(&mut tree.findings);
+        let mut errors = std::mem::take(&mut tree.errors);
         if tree.is_circular {
-            return Err(sort_findings(findings));
+            return Err(sort_diagnostics(errors));
         }
         // Checks that span all hosts and groups are unreliable if one of them failed to parse.
-        let complete = findings.is_empty();
+        let is_tree_complete = errors.is_empty();
         let mut warnings = sources.warnings.clone();
         warnings.append(&mut tree.warnings);
-        let groups = members(&tree);
-        let mut connections = Vec::new();
-        let mut inventory =
-            assemble(sources, &tree, groups, &mut findings, &mut connections, &mut warnings);
-        check::variables(&inventory, &mut warnings);
+        let groups = group_members(&tree);
+        let mut connection_errors = Vec::new();
+        let mut inventory = build_inventory(
+            sources,
+            &tree,
+            groups,
+            &mut errors,
+            &mut connection_errors,
+            &mut warnings,
+        );
+        check::check_names(&inventory, &mut warnings);
         if need >= ValidationLevel::Hosts {
-            findings.append(&mut connections);
+            errors.append(&mut connection_errors);
         }
-        let (mut problems, mut cluster_warnings) = (Vec::new(), Vec::new());
-        check::cluster_settings(&mut inventory, &mut problems, &mut cluster_warnings);
+        let (mut cluster_errors, mut cluster_warnings) = (Vec::new(), Vec::new());
+        check::read_cluster_settings(&mut inventory, &mut cluster_errors, &mut cluster_warnings);
         if need == ValidationLevel::Cluster {
-            findings.append(&mut problems);
+            errors.append(&mut cluster_errors);
             warnings.append(&mut cluster_warnings);
-            check::hosts(&inventory, &mut findings);
-            if complete {
-                check::groups(&inventory, &tree, &mut findings, &mut warnings);
+            check::check_hosts(&inventory, &mut errors);
+            if is_tree_complete {
+                check::check_role_groups(&inventory, &tree, &mut errors, &mut warnings);
             }
         }
-        inventory.warnings = sort_findings(warnings);
-        if findings.is_empty() { Ok(inventory) } else { Err(sort_findings(findings)) }
+        inventory.warnings = sort_diagnostics(warnings);
+        if errors.is_empty() { Ok(inventory) } else { Err(sort_diagnostics(errors)) }
     }
 }
 
-fn sort_findings(findings: Vec<SourceDiagnostic>) -> Vec<SourceDiagnostic> {
-    findings.into_iter().collect::<BTreeSet<_>>().into_iter().collect()
+fn sort_diagnostics(diagnostics: Vec<SourceDiagnostic>) -> Vec<SourceDiagnostic> {
+    diagnostics.into_iter().collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Returns the hosts of every group, in Ansible's order.
-fn members(tree: &GroupTree) -> BTreeMap<String, Vec<String>> {
+fn group_members(tree: &GroupTree) -> BTreeMap<String, Vec<String>> {
     let mut groups: BTreeMap<String, Vec<String>> =
         tree.order.iter().map(|name| (name.clone(), tree.members(name))).collect();
     if !ROLE_GROUPS.iter().flat_map(|(_, names)| names).any(|name| groups.contains_key(*name)) {
@@ -118,12 +124,12 @@ fn depths(tree: &GroupTree) -> BTreeMap<&str, usize> {
     loop {
         let mut changed = false;
         for (name, group) in &tree.groups {
-            let below = depths.get(name.as_str()).copied().unwrap_or_default() + 1;
+            let child_depth = depths.get(name.as_str()).copied().unwrap_or_default() + 1;
             for child in &group.children {
                 if let Some(depth) = depths.get_mut(child.as_str())
-                    && *depth < below
+                    && *depth < child_depth
                 {
-                    *depth = below;
+                    *depth = child_depth;
                     changed = true;
                 }
             }
@@ -134,12 +140,12 @@ fn depths(tree: &GroupTree) -> BTreeMap<&str, usize> {
     }
 }
 
-fn assemble(
+fn build_inventory(
     sources: &InventorySources,
     tree: &GroupTree,
     groups: BTreeMap<String, Vec<String>>,
-    findings: &mut Vec<SourceDiagnostic>,
-    connections: &mut Vec<SourceDiagnostic>,
+    errors: &mut Vec<SourceDiagnostic>,
+    connection_errors: &mut Vec<SourceDiagnostic>,
     warnings: &mut Vec<SourceDiagnostic>,
 ) -> Inventory {
     let mut groups_by_host: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
@@ -149,11 +155,11 @@ fn assemble(
         }
     }
     // Groups in file order, followed by the added role groups.
-    let added = groups.keys().filter(|name| !tree.groups.contains_key(*name));
+    let added_role_groups = groups.keys().filter(|name| !tree.groups.contains_key(*name));
     let ordered: serde_json::Map<String, Json> = tree
         .order
         .iter()
-        .chain(added)
+        .chain(added_role_groups)
         .filter_map(|name| Some((name.clone(), json!(groups.get(name)?))))
         .collect();
     let layers = VariableLayers {
@@ -184,14 +190,16 @@ fn assemble(
     for name in groups.get(ALL).into_iter().flatten() {
         let Some(raw) = raw.remove(name.as_str()) else { continue };
         let member_of = groups_by_host.remove(name.as_str()).unwrap_or_default();
-        drafts.push(layers.host(raw, member_of, findings, warnings));
+        drafts.push(layers.merge_host(raw, member_of, errors, warnings));
     }
     let host_vars: Arc<HostVars> = Arc::new(
         drafts.iter().map(|draft| (draft.name.as_str().into(), draft.vars.clone())).collect(),
     );
     let engine = Engine::new();
-    let hosts =
-        drafts.into_iter().map(|draft| finish(draft, &host_vars, &engine, connections)).collect();
+    let hosts = drafts
+        .into_iter()
+        .map(|draft| resolve_host(draft, &host_vars, &engine, connection_errors))
+        .collect();
     Inventory {
         hosts,
         children: tree
@@ -218,19 +226,19 @@ fn assemble(
     }
 }
 
-fn finish(
+fn resolve_host(
     draft: UnvalidatedHost,
     host_vars: &Arc<HostVars>,
     engine: &Engine,
-    connections: &mut Vec<SourceDiagnostic>,
+    connection_errors: &mut Vec<SourceDiagnostic>,
 ) -> Host {
     let vars = draft.vars.with_hosts(Arc::clone(host_vars));
     let mut reader = ConnectionVarsReader { engine, vars: &vars, problems: Vec::new() };
     let connection = reader.connection(&draft.name);
     let r#become = reader.r#become();
-    for (name, why) in std::mem::take(&mut reader.problems) {
+    for (name, reason) in std::mem::take(&mut reader.problems) {
         let mark = draft.marks.get(name).unwrap_or(&draft.mark);
-        connections.push(mark.finding(format!("`{name}`: {why}")));
+        connection_errors.push(mark.finding(format!("`{name}`: {reason}")));
     }
     let role = roles(&draft.groups).next();
     Host {

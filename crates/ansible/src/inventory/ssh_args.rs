@@ -18,12 +18,13 @@ pub(super) fn read(text: &str, args: &mut SshArgs) -> Result<(), String> {
     let words = shell_words::split(text).map_err(|_| "unclosed quote".to_owned())?;
     let mut words = words.into_iter();
     while let Some(word) = words.next() {
-        let all_v = word.strip_prefix("-v").is_some_and(|rest| rest.chars().all(|c| c == 'v'));
-        if all_v || IGNORED_FLAGS.contains(&word.as_str()) {
+        let is_verbose_flag =
+            word.strip_prefix("-v").is_some_and(|rest| rest.chars().all(|c| c == 'v'));
+        if is_verbose_flag || IGNORED_FLAGS.contains(&word.as_str()) {
             continue;
         }
         let (flag, attached) = match word.char_indices().nth(2) {
-            Some((at, _)) if word.starts_with('-') => word.split_at(at),
+            Some((index, _)) if word.starts_with('-') => word.split_at(index),
             _ => (word.as_str(), ""),
         };
         let mut value = || {
@@ -33,9 +34,9 @@ pub(super) fn read(text: &str, args: &mut SshArgs) -> Result<(), String> {
         let option = match flag {
             "-o" => {
                 let text = value()?;
-                let at = text.find(|c: char| c == '=' || c.is_whitespace());
-                let at = at.ok_or_else(|| format!("`-o {text}` has no value"))?;
-                let (keyword, rest) = text.split_at(at);
+                let index = text.find(|c: char| c == '=' || c.is_whitespace());
+                let index = index.ok_or_else(|| format!("`-o {text}` has no value"))?;
+                let (keyword, rest) = text.split_at(index);
                 let rest = rest.trim_start();
                 let rest = rest.strip_prefix('=').unwrap_or(rest);
                 (keyword.to_ascii_lowercase(), rest.trim().to_owned())
@@ -52,9 +53,9 @@ pub(super) fn read(text: &str, args: &mut SshArgs) -> Result<(), String> {
             "-6" => ("addressfamily".to_owned(), "inet6".to_owned()),
             "-A" => return Err("`-A`: the SSH agent is never forwarded".to_owned()),
             other => {
-                let shown: String = other.chars().take(20).collect();
+                let truncated_flag: String = other.chars().take(20).collect();
                 return Err(format!(
-                    "`{shown}` is not supported; the supported flags are -o, -J, -p, -l, \
+                    "`{truncated_flag}` is not supported; the supported flags are -o, -J, -p, -l, \
                          -i, -F, -4 and -6"
                 ));
             }

@@ -58,7 +58,7 @@ pub(super) struct GroupTree {
     index: BTreeMap<String, usize>,
     /// The pairs of group and direct member host.
     memberships: BTreeSet<(String, String)>,
-    pub(super) findings: Vec<SourceDiagnostic>,
+    pub(super) errors: Vec<SourceDiagnostic>,
     pub(super) warnings: Vec<SourceDiagnostic>,
     /// Whether the groups form a cycle, which makes inheritance impossible.
     pub(super) is_circular: bool,
@@ -76,10 +76,10 @@ impl GroupTree {
             match source.document.root().expect_map("an inventory") {
                 Ok(entries) => {
                     for entry in entries {
-                        tree.group(entry);
+                        tree.read_group(entry);
                     }
                 }
-                Err(finding) => tree.findings.push(finding),
+                Err(diagnostic) => tree.errors.push(diagnostic),
             }
         }
         tree.report_cycles();
@@ -90,7 +90,7 @@ impl GroupTree {
     }
 
     fn record_error(&mut self, result: Result<(), SourceDiagnostic>) {
-        self.findings.extend(result.err());
+        self.errors.extend(result.err());
     }
 
     fn group_mut(&mut self, name: &str) -> &mut RawGroup {
@@ -100,28 +100,28 @@ impl GroupTree {
         self.groups.entry(name.to_owned()).or_default()
     }
 
-    fn group(&mut self, entry: &Entry) {
+    fn read_group(&mut self, entry: &Entry) {
         let name = entry.key.to_string();
         if let Some(problem) = group_name_problem(&name) {
-            let finding =
+            let diagnostic =
                 entry.key_mark.finding(format!("`{name}` is not a valid group name: {problem}"));
-            self.findings.push(finding);
+            self.errors.push(diagnostic);
             return;
         }
         self.group_mut(&name).mark.get_or_insert_with(|| entry.key_mark.clone());
         let parts = match entry.value.expect_map(&format!("the group `{name}`")) {
             Ok(parts) => parts,
-            Err(finding) => {
-                self.findings.push(finding);
+            Err(diagnostic) => {
+                self.errors.push(diagnostic);
                 return;
             }
         };
         for part in parts {
             let result = match &*part.key {
                 "hosts" => self.hosts(&name, &part.value),
-                "vars" => self.group_vars(&name, &part.value),
-                "children" => self.children(&name, &part.value),
-                other => self.unknown_part(part, other),
+                "vars" => self.read_group_vars(&name, &part.value),
+                "children" => self.read_children(&name, &part.value),
+                other => self.report_unknown_key(part, other),
             };
             self.record_error(result);
         }
@@ -129,28 +129,28 @@ impl GroupTree {
 
     /// Reports an unknown group key. Ansible ignores such keys, but a likely misspelling is an
     /// error because it may hide hosts.
-    fn unknown_part(&mut self, part: &Entry, name: &str) -> Result<(), SourceDiagnostic> {
-        let finding = part.key_mark.finding(format!("unknown key `{name}` in a group"));
-        if let Some(near) = did_you_mean(name, ["hosts", "vars", "children"]) {
-            return Err(finding.hint(format!("did you mean `{near}`?")));
+    fn report_unknown_key(&mut self, part: &Entry, name: &str) -> Result<(), SourceDiagnostic> {
+        let diagnostic = part.key_mark.finding(format!("unknown key `{name}` in a group"));
+        if let Some(suggestion) = did_you_mean(name, ["hosts", "vars", "children"]) {
+            return Err(diagnostic.hint(format!("did you mean `{suggestion}`?")));
         }
         self.warnings
-            .push(finding.hint("it is ignored; a group has `hosts`, `vars` and `children`"));
+            .push(diagnostic.hint("it is ignored; a group has `hosts`, `vars` and `children`"));
         Ok(())
     }
 
     fn hosts(&mut self, group: &str, node: &Node) -> Result<(), SourceDiagnostic> {
-        let entries = entries(node, "`hosts`").map_err(|finding| {
-            finding.hint("write each host as a key: `server1:`, its variables below it")
+        let entries = entries(node, "`hosts`").map_err(|diagnostic| {
+            diagnostic.hint("write each host as a key: `server1:`, its variables below it")
         })?;
         for entry in &entries {
-            let result = self.host(group, entry);
+            let result = self.read_host(group, entry);
             self.record_error(result);
         }
         Ok(())
     }
 
-    fn host(&mut self, group: &str, entry: &Entry) -> Result<(), SourceDiagnostic> {
+    fn read_host(&mut self, group: &str, entry: &Entry) -> Result<(), SourceDiagnostic> {
         let (pattern, port) = split_port(&entry.key);
         let names = expand(pattern).map_err(|(message, offset)| {
             let mut mark = entry.key_mark.clone();
@@ -194,7 +194,7 @@ impl GroupTree {
         Ok(())
     }
 
-    fn group_vars(&mut self, group: &str, node: &Node) -> Result<(), SourceDiagnostic> {
+    fn read_group_vars(&mut self, group: &str, node: &Node) -> Result<(), SourceDiagnostic> {
         let entries = node.expect_map("`vars`")?;
         check_variable_names(entries, &mut self.warnings);
         for entry in entries {
@@ -214,18 +214,18 @@ impl GroupTree {
         Ok(())
     }
 
-    fn children(&mut self, parent: &str, node: &Node) -> Result<(), SourceDiagnostic> {
-        let entries = entries(node, "`children`").map_err(|finding| {
-            finding.hint("write each group as a key: `servers:`, its hosts below it")
+    fn read_children(&mut self, parent: &str, node: &Node) -> Result<(), SourceDiagnostic> {
+        let entries = entries(node, "`children`").map_err(|diagnostic| {
+            diagnostic.hint("write each group as a key: `servers:`, its hosts below it")
         })?;
         for entry in &entries {
             let child = entry.key.to_string();
             if matches!(child.as_str(), ALL) {
-                let finding = entry.key_mark.finding("`all` cannot be a child of another group");
-                self.findings.push(finding);
+                let diagnostic = entry.key_mark.finding("`all` cannot be a child of another group");
+                self.errors.push(diagnostic);
                 continue;
             }
-            self.group(entry);
+            self.read_group(entry);
             let children = &mut self.group_mut(parent).children;
             if !children.contains(&child) {
                 children.push(child);
@@ -236,18 +236,19 @@ impl GroupTree {
 
     /// Reports groups that are their own descendants.
     fn report_cycles(&mut self) {
-        let mut findings = Vec::new();
+        let mut cycle_errors = Vec::new();
         for (name, group) in &self.groups {
-            let below: BTreeSet<&str> =
+            let descendants: BTreeSet<&str> =
                 group.children.iter().flat_map(|child| self.descendants(child)).collect();
-            if below.contains(name.as_str())
+            if descendants.contains(name.as_str())
                 && let Some(mark) = &group.mark
             {
-                findings.push(mark.finding(format!("the group `{name}` is its own descendant")));
+                cycle_errors
+                    .push(mark.finding(format!("the group `{name}` is its own descendant")));
             }
         }
-        self.is_circular = !findings.is_empty();
-        self.findings.append(&mut findings);
+        self.is_circular = !cycle_errors.is_empty();
+        self.errors.append(&mut cycle_errors);
     }
 
     /// Makes groups without a parent children of `all`, and sets `ungrouped` to exactly the hosts
@@ -257,13 +258,13 @@ impl GroupTree {
         for group in self.groups.values() {
             has_parent.extend(&group.children);
         }
-        let tops: Vec<String> = self
+        let top_level_groups: Vec<String> = self
             .order
             .iter()
             .filter(|name| *name != ALL && !has_parent.contains(name))
             .cloned()
             .collect();
-        self.group_mut(ALL).children.extend(tops);
+        self.group_mut(ALL).children.extend(top_level_groups);
         let grouped: BTreeSet<&String> = self
             .groups
             .iter()
@@ -299,20 +300,20 @@ impl GroupTree {
     /// Returns the hosts of a group and its descendants in Ansible's order, without duplicates.
     pub(super) fn members(&self, name: &str) -> Vec<String> {
         let mut seen = BTreeSet::new();
-        let below = self.descendants(name);
-        let groups = below.iter().filter_map(|group| self.groups.get(*group));
+        let descendants = self.descendants(name);
+        let groups = descendants.iter().filter_map(|group| self.groups.get(*group));
         groups.flat_map(|group| &group.hosts).filter(|host| seen.insert(*host)).cloned().collect()
     }
 }
 
 /// Returns the entries of a mapping. A bare string is a single key: `hosts: web1`.
-fn entries(node: &Node, what: &str) -> Result<Vec<Entry>, SourceDiagnostic> {
+fn entries(node: &Node, description: &str) -> Result<Vec<Entry>, SourceDiagnostic> {
     match &node.value {
         Value::String(text) => {
             let value = Node { value: Value::Null, mark: node.mark.clone() };
             Ok(vec![Entry { key: text.as_str().into(), key_mark: node.mark.clone(), value }])
         }
-        _ => node.expect_map(what).map(<[Entry]>::to_vec),
+        _ => node.expect_map(description).map(<[Entry]>::to_vec),
     }
 }
 
@@ -335,10 +336,10 @@ fn split_port(key: &str) -> (&str, Option<u16>) {
 }
 
 /// Reports variable names that a template cannot use.
-pub(super) fn check_variable_names(entries: &[Entry], findings: &mut Vec<SourceDiagnostic>) {
+pub(super) fn check_variable_names(entries: &[Entry], diagnostics: &mut Vec<SourceDiagnostic>) {
     for entry in entries {
         if !is_variable_name(&entry.key) {
-            findings.push(
+            diagnostics.push(
                 entry
                     .key_mark
                     .finding(format!("`{}` is not a valid variable name", entry.key))

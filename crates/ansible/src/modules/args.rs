@@ -67,11 +67,11 @@ impl Attributes {
     }
 
     pub(super) fn owner(&self) -> Option<String> {
-        self.owner.as_ref().map(|who| who.0.clone())
+        self.owner.as_ref().map(|account| account.0.clone())
     }
 
     pub(super) fn group(&self) -> Option<String> {
-        self.group.as_ref().map(|who| who.0.clone())
+        self.group.as_ref().map(|account| account.0.clone())
     }
 
     /// Adds a change that sets the attributes of `path`, if any of them differs.
@@ -84,16 +84,16 @@ impl Attributes {
         if let Some(mode) = mode {
             reasons.push(format!("mode is {:04o}, should be {mode:04o}", facts.mode));
         }
-        let differs = |who: &UserOrGroup, name: &str, number: u32| {
-            who.0 != name && who.0.parse::<u32>().ok().is_none_or(|wanted| wanted != number)
+        let differs = |account: &UserOrGroup, name: &str, number: u32| {
+            account.0 != name && account.0.parse::<u32>().ok().is_none_or(|wanted| wanted != number)
         };
         let owner = self.owner.as_ref();
-        let owner = owner.filter(|who| differs(who, &facts.owner, facts.inode.uid));
+        let owner = owner.filter(|account| differs(account, &facts.owner, facts.inode.uid));
         if let Some(UserOrGroup(owner)) = owner {
             reasons.push(format!("owner is {}, should be {owner}", facts.owner));
         }
         let group = self.group.as_ref();
-        let group = group.filter(|who| differs(who, &facts.group, facts.inode.gid));
+        let group = group.filter(|account| differs(account, &facts.group, facts.inode.gid));
         if let Some(UserOrGroup(group)) = group {
             reasons.push(format!("group is {}, should be {group}", facts.group));
         }
@@ -103,8 +103,8 @@ impl Attributes {
         let change = Change::SetAttributes {
             path: path.to_owned(),
             mode,
-            owner: owner.map(|who| who.0.clone()),
-            group: group.map(|who| who.0.clone()),
+            owner: owner.map(|account| account.0.clone()),
+            group: group.map(|account| account.0.clone()),
         };
         plan.change(change, format!("{path}: {}", reasons.join(", ")));
     }

@@ -19,7 +19,7 @@ impl IntoDeserializer<'_, Error> for CoercingDeserializer {
 }
 
 impl CoercingDeserializer {
-    fn text(self) -> Result<String, Error> {
+    fn into_string(self) -> Result<String, Error> {
         match self.0 {
             Json::String(text) => Ok(text),
             Json::Number(number) => Ok(number.to_string()),
@@ -104,7 +104,7 @@ impl<'de> Deserializer<'de> for CoercingDeserializer {
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match self.as_bool() {
-            Some(truth) => visitor.visit_bool(truth),
+            Some(value) => visitor.visit_bool(value),
             None => Err(Error::custom("must be yes or no")),
         }
     }
@@ -131,11 +131,11 @@ impl<'de> Deserializer<'de> for CoercingDeserializer {
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_string(self.text()?)
+        visitor.visit_string(self.into_string()?)
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_string(self.text()?)
+        visitor.visit_string(self.into_string()?)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -191,8 +191,8 @@ impl<'de> Deserializer<'de> for CoercingDeserializer {
         _: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let word: StringDeserializer<Error> = self.text()?.into_deserializer();
-        visitor.visit_enum(word)
+        let variant_name: StringDeserializer<Error> = self.into_string()?.into_deserializer();
+        visitor.visit_enum(variant_name)
     }
 
     forward_to_deserialize_any! {

@@ -38,7 +38,7 @@ impl DiffSide {
         }
     }
 
-    fn lines(&self) -> String {
+    fn display_text(&self) -> String {
         match self {
             Self::Absent => String::new(),
             Self::Text(text) => text.clone(),
@@ -53,12 +53,12 @@ impl Diff {
     pub fn unified(&self) -> String {
         let after = match (&self.before, &self.after) {
             (DiffSide::Secret, DiffSide::Secret) => format!("{MASK} (changed)\n"),
-            _ => self.after.lines(),
+            _ => self.after.display_text(),
         };
-        let before = self.before.lines();
-        let title = |what: &str, side: &DiffSide| match side {
-            DiffSide::Absent => format!("{what}: (absent)"),
-            _ => format!("{what}: {}", self.path),
+        let before = self.before.display_text();
+        let title = |label: &str, side: &DiffSide| match side {
+            DiffSide::Absent => format!("{label}: (absent)"),
+            _ => format!("{label}: {}", self.path),
         };
         TextDiff::from_lines(&before, &after)
             .unified_diff()

@@ -15,14 +15,16 @@ use crate::ini::Dialect;
 pub fn facts(facts: &Facts) -> Map<String, Json> {
     let machine = &facts.machine;
     let mut map = files::facts(facts);
-    for part in [system(facts), hardware(facts), user(facts), network(facts)] {
+    for part in
+        [system_facts(facts), hardware_facts(facts), user_facts(facts), network_facts(facts)]
+    {
         if let Json::Object(part) = part {
             map.extend(part);
         }
     }
     if let Some((program, version)) = &machine.python {
         let parts: Vec<u32> = version.split('.').filter_map(|part| part.parse().ok()).collect();
-        let part = |at: usize| parts.get(at).copied().unwrap_or_default();
+        let part = |index: usize| parts.get(index).copied().unwrap_or_default();
         let version = json!({ "major": part(0), "minor": part(1) });
         let python =
             json!({ "executable": plain_text(program), "version": version, "type": "cpython" });
@@ -34,14 +36,13 @@ pub fn facts(facts: &Facts) -> Map<String, Json> {
     }
     for nic in &machine.nics {
         // Variable names may contain only letters, digits and `_`.
-        let name =
-            sanitize_word(&nic.name).replace(|each: char| !each.is_ascii_alphanumeric(), "_");
+        let name = sanitize_word(&nic.name).replace(|c: char| !c.is_ascii_alphanumeric(), "_");
         map.insert(format!("ansible_{name}"), interface(nic));
     }
     map
 }
 
-fn system(facts: &Facts) -> Json {
+fn system_facts(facts: &Facts) -> Json {
     let machine = &facts.machine;
     let name = file_name_word(&facts.hostname);
     let version = if machine.release.is_empty() { &facts.os_version } else { &machine.release };
@@ -60,7 +61,7 @@ fn system(facts: &Facts) -> Json {
         "ansible_kernel_version": plain_text(&machine.kernel_version),
         "ansible_distribution": distribution(&facts.os_id),
         "ansible_distribution_version": file_name_word(version),
-        "ansible_distribution_major_version": file_name_word(major(&facts.os_version)),
+        "ansible_distribution_major_version": file_name_word(major_version(&facts.os_version)),
         "ansible_distribution_release": file_name_word(&machine.codename),
         "ansible_distribution_minor_version": file_name_word(version.split('.').nth(1).unwrap_or("0")),
         "ansible_distribution_file_variety": os_family(facts),
@@ -78,7 +79,7 @@ fn system(facts: &Facts) -> Json {
     })
 }
 
-fn hardware(facts: &Facts) -> Json {
+fn hardware_facts(facts: &Facts) -> Json {
     let machine = &facts.machine;
     json!({
         "ansible_processor": processors(machine),
@@ -102,7 +103,7 @@ fn hardware(facts: &Facts) -> Json {
     })
 }
 
-fn user(facts: &Facts) -> Json {
+fn user_facts(facts: &Facts) -> Json {
     let machine = &facts.machine;
     json!({
         "ansible_user_id": sanitize_word(&facts.user),
@@ -121,7 +122,7 @@ fn user(facts: &Facts) -> Json {
     })
 }
 
-fn network(facts: &Facts) -> Json {
+fn network_facts(facts: &Facts) -> Json {
     let machine = &facts.machine;
     let addresses: Vec<&str> =
         facts.addresses.iter().map(String::as_str).filter(|text| is_address(text)).collect();
@@ -150,15 +151,15 @@ fn megabytes(bytes: u64) -> u64 {
 
 /// Returns the number, vendor and model of each processor as a flat list.
 fn processors(machine: &MachineFacts) -> Vec<String> {
-    let each = |(number, (vendor, model)): (usize, &(String, String))| {
+    let processor_fields = |(number, (vendor, model)): (usize, &(String, String))| {
         [number.to_string(), plain_text(vendor), plain_text(model)]
     };
-    machine.processors.iter().enumerate().flat_map(each).collect()
+    machine.processors.iter().enumerate().flat_map(processor_fields).collect()
 }
 
 fn environment(machine: &MachineFacts) -> Map<String, Json> {
     let env = machine.env.iter();
-    env.map(|(name, value)| (sanitize_word(name), line(value).into())).collect()
+    env.map(|(name, value)| (sanitize_word(name), strip_control_chars(value).into())).collect()
 }
 
 fn cmdline(machine: &MachineFacts) -> Map<String, Json> {
@@ -183,10 +184,10 @@ fn local(machine: &MachineFacts) -> Map<String, Json> {
     let value = |text: &str| {
         serde_json::from_str(text).unwrap_or_else(|_| {
             let sections = Dialect::LOCAL_FACTS.parse(text).into_iter();
-            let named = sections.filter_map(|section| {
+            let named_sections = sections.filter_map(|section| {
                 Some((section.name?.to_owned(), Json::from_iter(section.entries)))
             });
-            Json::Object(named.collect())
+            Json::Object(named_sections.collect())
         })
     };
     machine.local.iter().map(|(name, text)| (sanitize_word(name), value(text))).collect()
@@ -237,9 +238,9 @@ fn interface(nic: &Nic) -> Json {
     if let Some(first) = ipv4.next() {
         value.insert("ipv4".to_owned(), first);
     }
-    let more: Vec<Json> = ipv4.collect();
-    if !more.is_empty() {
-        value.insert("ipv4_secondaries".to_owned(), more.into());
+    let secondaries: Vec<Json> = ipv4.collect();
+    if !secondaries.is_empty() {
+        value.insert("ipv4_secondaries".to_owned(), secondaries.into());
     }
     let ipv6 = nic.addresses.iter().filter_map(|entry| match entry.address {
         IpAddr::V4(_) => None,
@@ -277,7 +278,7 @@ fn default_v4(facts: &Facts) -> Json {
     ]);
     if let Some((nic, entry)) = default.and_then(|default| find_address(&facts.machine, default)) {
         let name = sanitize_word(&nic.name);
-        let more = json!({
+        let nic_fields = json!({
             "interface": name, "alias": name, "macaddress": sanitize_word(&nic.mac), "mtu": nic.mtu,
             "type": sanitize_word(&nic.kind),
         });
@@ -285,7 +286,7 @@ fn default_v4(facts: &Facts) -> Json {
             IpAddr::V4(address) => v4(address, entry.prefix, entry.broadcast),
             IpAddr::V6(_) => Json::Null,
         };
-        for part in [address, more] {
+        for part in [address, nic_fields] {
             value.extend(part.as_object().cloned().unwrap_or_default());
         }
     }
@@ -362,23 +363,23 @@ fn distribution(id: &str) -> String {
 }
 
 /// Returns the part of a version before the first dot.
-fn major(version: &str) -> &str {
+fn major_version(version: &str) -> &str {
     version.split('.').next().unwrap_or_default()
 }
 
 /// Returns Ansible's OS family name for families with a supported package manager, otherwise the OS
 /// ID.
 fn os_family(facts: &Facts) -> String {
-    let is = |names: &[&str]| {
-        let words = std::iter::once(facts.os_id.as_str()).chain(facts.os_like.split(' '));
-        words.into_iter().any(|sanitize_word| names.contains(&sanitize_word))
+    let is_any_of = |names: &[&str]| {
+        let os_ids = std::iter::once(facts.os_id.as_str()).chain(facts.os_like.split(' '));
+        os_ids.into_iter().any(|os_id| names.contains(&os_id))
     };
     match () {
-        () if is(&["debian", "ubuntu"]) => "Debian".to_owned(),
-        () if is(&["rhel", "fedora", "centos"]) => "RedHat".to_owned(),
-        () if is(&["alpine"]) => "Alpine".to_owned(),
-        () if is(&["arch"]) => "Archlinux".to_owned(),
-        () if is(&["suse", "opensuse"]) => "Suse".to_owned(),
+        () if is_any_of(&["debian", "ubuntu"]) => "Debian".to_owned(),
+        () if is_any_of(&["rhel", "fedora", "centos"]) => "RedHat".to_owned(),
+        () if is_any_of(&["alpine"]) => "Alpine".to_owned(),
+        () if is_any_of(&["arch"]) => "Archlinux".to_owned(),
+        () if is_any_of(&["suse", "opensuse"]) => "Suse".to_owned(),
         () => file_name_word(&facts.os_id),
     }
 }
@@ -400,10 +401,7 @@ fn is_address(text: &str) -> bool {
 
 /// Keeps only letters, digits and `-_.:+@/`, up to 128 characters.
 fn sanitize_word(text: &str) -> String {
-    text.chars()
-        .filter(|each| each.is_ascii_alphanumeric() || "-_.:+@/".contains(*each))
-        .take(128)
-        .collect()
+    text.chars().filter(|c| c.is_ascii_alphanumeric() || "-_.:+@/".contains(*c)).take(128).collect()
 }
 
 /// Like [`sanitize_word`], but safe as part of a file name: playbooks include `{{ ansible_os_family }}.yml`
@@ -414,13 +412,13 @@ fn file_name_word(text: &str) -> String {
 
 /// Removes control characters, braces and `%`, and truncates to 256 characters.
 fn plain_text(text: &str) -> String {
-    text.chars().filter(|each| !each.is_control() && !"{}%".contains(*each)).take(256).collect()
+    text.chars().filter(|c| !c.is_control() && !"{}%".contains(*c)).take(256).collect()
 }
 
 /// Removes control characters and truncates to 16,384 characters. Data from a host is never
 /// rendered as a template, whatever it contains.
-fn line(text: &str) -> String {
-    text.chars().filter(|each| !each.is_control()).take(16 * 1024).collect()
+fn strip_control_chars(text: &str) -> String {
+    text.chars().filter(|c| !c.is_control()).take(16 * 1024).collect()
 }
 
 #[cfg(test)]
@@ -465,6 +463,9 @@ mod tests {
         ] {
             assert_eq!(distribution(id), name);
         }
-        assert_eq!((major("22.04"), major("12"), major("")), ("22", "12", ""));
+        assert_eq!(
+            (major_version("22.04"), major_version("12"), major_version("")),
+            ("22", "12", "")
+        );
     }
 }

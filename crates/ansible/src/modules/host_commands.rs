@@ -61,8 +61,8 @@ pub(super) fn text(bytes: &[u8]) -> String {
 }
 
 /// Returns the command outputs in `change_results`.
-pub(super) fn outputs(done: &[ChangeResult]) -> impl DoubleEndedIterator<Item = &Output> {
-    done.iter().filter_map(|done| match done {
+pub(super) fn outputs(change_results: &[ChangeResult]) -> impl DoubleEndedIterator<Item = &Output> {
+    change_results.iter().filter_map(|change_results| match change_results {
         ChangeResult::Output(output) => Some(output),
         _ => None,
     })
@@ -73,9 +73,9 @@ pub(super) fn outputs(done: &[ChangeResult]) -> impl DoubleEndedIterator<Item = 
 pub(super) fn conclude_self_reported(
     _: &ModuleInput,
     result: &mut Map<String, Json>,
-    done: &[ChangeResult],
+    change_results: &[ChangeResult],
 ) {
-    let Some(output) = outputs(done).next_back() else { return };
+    let Some(output) = outputs(change_results).next_back() else { return };
     let stdout = text(&output.stdout);
     let (before, last) = stdout.rsplit_once('\n').unwrap_or(("", &stdout));
     if matches!(last, "changed" | "unchanged") {

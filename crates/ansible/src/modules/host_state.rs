@@ -11,45 +11,45 @@ use super::types::PlanError;
 /// The observed state of a host: the results of reads.
 #[derive(Clone, Debug, Default)]
 pub struct HostState {
-    seen: HashMap<Read, Result<ReadResult, HostError>>,
+    results: HashMap<Read, Result<ReadResult, HostError>>,
 }
 
 impl HostState {
     /// Records the result of a read.
-    pub fn insert(&mut self, read: Read, answer: Result<ReadResult, HostError>) {
-        self.seen.insert(read, answer);
+    pub fn insert(&mut self, read: Read, result: Result<ReadResult, HostError>) {
+        self.results.insert(read, result);
     }
 
     /// Returns whether `read` has a result.
     pub fn has(&self, read: &Read) -> bool {
-        self.seen.contains_key(read)
+        self.results.contains_key(read)
     }
 
     /// Returns the result of `read` if it succeeded.
     pub fn peek(&self, read: &Read) -> Option<&ReadResult> {
-        self.seen.get(read)?.as_ref().ok()
+        self.results.get(read)?.as_ref().ok()
     }
 
     /// Returns the result of `read`, successful or not, if there is one.
     pub fn answer(&self, read: &Read) -> Option<&Result<ReadResult, HostError>> {
-        self.seen.get(read)
+        self.results.get(read)
     }
 
     /// Returns all reads that have a result, in a deterministic order.
     pub fn reads(&self) -> Vec<Read> {
-        let mut reads: Vec<Read> = self.seen.keys().cloned().collect();
+        let mut reads: Vec<Read> = self.results.keys().cloned().collect();
         reads.sort_by_cached_key(|read| format!("{read:?}"));
         reads
     }
 
     /// Drops the results of the reads for which `stale` returns true.
-    pub fn forget(&mut self, mut stale: impl FnMut(&Read) -> bool) {
-        self.seen.retain(|read, _| !stale(read));
+    pub fn forget(&mut self, mut is_stale: impl FnMut(&Read) -> bool) {
+        self.results.retain(|read, _| !is_stale(read));
     }
 
     /// Returns the result of `read`. A failed read fails the task.
     pub(super) fn get(&self, read: &Read) -> Result<&ReadResult, PlanError> {
-        match self.seen.get(read) {
+        match self.results.get(read) {
             Some(Ok(observed)) => Ok(observed),
             Some(Err(error)) => Err(PlanError::Failed(match &error.hint {
                 Some(hint) => format!("{} ({hint})", error.message),
@@ -60,7 +60,7 @@ impl HostState {
     }
 
     /// Requests, in one batch, all of `reads` that have no result yet.
-    pub(super) fn need(&self, reads: impl Iterator<Item = Read>) -> Result<(), PlanError> {
+    pub(super) fn require_reads(&self, reads: impl Iterator<Item = Read>) -> Result<(), PlanError> {
         let missing: Vec<Read> = reads.filter(|read| !self.has(read)).collect();
         if missing.is_empty() { Ok(()) } else { Err(PlanError::Missing(missing)) }
     }
@@ -78,10 +78,10 @@ impl HostState {
         path: &str,
         hash: bool,
     ) -> Result<(String, Option<&PathFacts>), PlanError> {
-        let found = self.path(path, hash)?;
-        match found.and_then(|facts| facts.real.as_deref()) {
+        let path_facts = self.path(path, hash)?;
+        match path_facts.and_then(|facts| facts.real.as_deref()) {
             Some(real) if real != path => Ok((real.to_owned(), self.path(real, hash)?)),
-            _ => Ok((path.to_owned(), found)),
+            _ => Ok((path.to_owned(), path_facts)),
         }
     }
 

@@ -24,7 +24,7 @@ mod wait_condition;
 
 pub use cluster::labels::plan;
 pub use control::async_status::in_background;
-pub use control::command::script_of;
+pub use control::command::split_script_line;
 pub use control::python::external_module;
 pub use diff::{Diff, DiffSide};
 pub use facts::facts;
@@ -34,7 +34,7 @@ pub use types::{
 };
 
 /// All modules, sorted by name.
-static TABLE: &[&ModuleSpec] = &[
+static BUILT_IN_MODULES: &[&ModuleSpec] = &[
     &control::runner_modules::ADD_HOST,
     &system::alternatives::ALTERNATIVES,
     &packages::apt::APT,
@@ -126,12 +126,12 @@ const COLLECTIONS: &[&str] =
 /// Finds a built-in module by its short name or its fully qualified name (`ansible.builtin.copy`).
 pub fn find(name: &str) -> Option<&'static ModuleSpec> {
     let short = COLLECTIONS.iter().find_map(|prefix| name.strip_prefix(prefix)).unwrap_or(name);
-    TABLE.iter().find(|spec| spec.name == short).copied()
+    BUILT_IN_MODULES.iter().find(|spec| spec.name == short).copied()
 }
 
 /// Returns the sorted names of all modules.
 pub fn names() -> impl Iterator<Item = &'static str> + Clone {
-    TABLE.iter().map(|spec| spec.name)
+    BUILT_IN_MODULES.iter().map(|spec| spec.name)
 }
 
 #[cfg(test)]

@@ -208,8 +208,8 @@ pub enum PlanError {
 }
 
 impl PlanError {
-    pub(super) fn failed(why: impl Into<String>) -> Self {
-        Self::Failed(why.into())
+    pub(super) fn failed(reason: impl Into<String>) -> Self {
+        Self::Failed(reason.into())
     }
 }
 
@@ -282,7 +282,7 @@ impl ModulePlan {
     }
 
     /// Records in the result that the command continues as the background job `id`.
-    pub fn say_started(&mut self, id: &str) {
+    pub fn set_job_started(&mut self, id: &str) {
         self.set_result("ansible_job_id", id);
         self.set_result("started", true);
         self.set_result("finished", false);

@@ -39,14 +39,14 @@ pub struct Wait {
 impl Wait {
     /// Creates a wait on a host that stays reachable.
     pub(super) fn new(
-        what: impl Into<String>,
+        description: impl Into<String>,
         read: Read,
         until: WaitCondition,
         timeout_ms: u64,
         interval_ms: u64,
     ) -> Self {
         Self {
-            what: what.into(),
+            what: description.into(),
             read,
             until,
             delay_ms: 0,
@@ -122,18 +122,18 @@ impl WaitCondition {
             (Self::Answered, _) => Ok(()),
             (Self::Matches { pattern }, ReadResult::File(text)) => {
                 let text = String::from_utf8_lossy(text.as_deref().unwrap_or_default());
-                let found = matches(pattern)?.matches(&text)?;
-                found.then_some(()).ok_or_else(|| "the pattern does not match".to_owned())
+                let is_match = compile_multiline(pattern)?.matches(&text)?;
+                is_match.then_some(()).ok_or_else(|| "the pattern does not match".to_owned())
             }
             (Self::Drained { port, except }, ReadResult::File(table)) => {
                 let table = String::from_utf8_lossy(table.as_deref().unwrap_or_default());
-                match connections(&table, *port, except) {
+                match count_connections(&table, *port, except) {
                     0 => Ok(()),
                     count => Err(format!("there are {count} connections")),
                 }
             }
-            (Self::Rebooted { boot }, ReadResult::File(Some(now))) => {
-                let is_new = String::from_utf8_lossy(now).trim() != boot.as_str();
+            (Self::Rebooted { boot }, ReadResult::File(Some(current_boot))) => {
+                let is_new = String::from_utf8_lossy(current_boot).trim() != boot.as_str();
                 is_new.then_some(()).ok_or_else(|| "the host has not rebooted yet".to_owned())
             }
             (Self::Succeeds, ReadResult::Output(output)) if output.status == 0 => Ok(()),
@@ -141,8 +141,8 @@ impl WaitCondition {
                 let stderr = String::from_utf8_lossy(&output.stderr);
                 Err(format!("the command exits with status {}: {}", output.status, stderr.trim()))
             }
-            (Self::Ready, ReadResult::Ready(answer)) => answer.clone(),
-            (Self::Reachable(wanted), ReadResult::Reachable(is)) if wanted == is => Ok(()),
+            (Self::Ready, ReadResult::Ready(readiness)) => readiness.clone(),
+            (Self::Reachable(wanted), ReadResult::Reachable(actual)) if wanted == actual => Ok(()),
             (Self::Reachable(true), ReadResult::Reachable(_)) => {
                 Err("the port does not accept connections".to_owned())
             }
@@ -159,14 +159,14 @@ impl WaitCondition {
                 rolling::check_can_stop(view.as_deref(), node)
             }
             (Self::CaughtUp { node }, ReadResult::Cluster(view)) => {
-                rolling::caught_up(view.as_deref(), node)
+                rolling::check_caught_up(view.as_deref(), node)
             }
             (_, other) => Err(format!("unexpected response from the host: {other:?}")),
         }
     }
 }
 
-fn matches(pattern: &str) -> Result<Pattern, String> {
+fn compile_multiline(pattern: &str) -> Result<Pattern, String> {
     Pattern::new(pattern, RegexFlags { multi_line: true, ..RegexFlags::default() })
 }
 
@@ -177,14 +177,15 @@ impl WaitCondition {
         let (Self::Matches { pattern }, ReadResult::File(Some(text))) = (self, observed) else {
             return fields;
         };
-        let Ok(pattern) = matches(pattern) else { return fields };
+        let Ok(pattern) = compile_multiline(pattern) else { return fields };
         let text = String::from_utf8_lossy(text);
-        if let Ok(Some(found)) = pattern.search(&text) {
-            let group = |at: usize| found.get(at).map(|group| Json::from(group.as_str()));
+        if let Ok(Some(captures)) = pattern.search(&text) {
+            let group = |index: usize| captures.get(index).map(|group| Json::from(group.as_str()));
             let named = pattern.groups().enumerate();
-            let named = named.filter_map(|(at, name)| Some((name?.to_owned(), group(at).into())));
+            let named =
+                named.filter_map(|(index, name)| Some((name?.to_owned(), group(index).into())));
             fields.insert("match_groupdict".to_owned(), Json::Object(named.collect()));
-            let groups: Vec<Json> = (1..found.len()).map(|at| group(at).into()).collect();
+            let groups: Vec<Json> = (1..captures.len()).map(|index| group(index).into()).collect();
             fields.insert("match_groups".to_owned(), groups.into());
         }
         fields
@@ -193,7 +194,7 @@ impl WaitCondition {
 
 /// Counts the connections to the local `port` in the kernel's `table` (`/proc/net/tcp`), excluding
 /// listening sockets and the addresses in `except`.
-fn connections(table: &str, port: u16, except: &[String]) -> usize {
+fn count_connections(table: &str, port: u16, except: &[String]) -> usize {
     let local = format!(":{port:04X}");
     let is_connection = |line: &&str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -234,8 +235,8 @@ mod tests {
         let table = "  sl  local_address rem_address   st\n\
                      0: 0100007F:1F90 00000000:0000 0A 0\n\
                      1: 0100007F:1F90 0500000A:C000 01 0\n";
-        assert_eq!(connections(table, 8080, &[]), 1);
-        assert_eq!(connections(table, 8080, &["10.0.0.5".into()]), 0);
-        assert_eq!(connections(table, 80, &[]), 0);
+        assert_eq!(count_connections(table, 8080, &[]), 1);
+        assert_eq!(count_connections(table, 8080, &["10.0.0.5".into()]), 0);
+        assert_eq!(count_connections(table, 80, &[]), 0);
     }
 }

@@ -18,7 +18,7 @@ pub fn affects(change: &Change, read: &Read) -> bool {
         | Change::SetTimes { path, .. }
         | Change::Link { path, .. }
         | Change::SetAttributes { path, .. } => touches(path, read, false),
-        Change::MakeDirectory { path, .. } => makes_directory(path, read),
+        Change::MakeDirectory { path, .. } => mkdir_affects(path, read),
         Change::UnpackSnapshot { to, .. } | Change::BumpSnapshot { to, .. } => {
             touches(to, read, false)
         }
@@ -105,30 +105,37 @@ pub fn is_cheap(read: &Read) -> bool {
 
 /// Returns whether `read` observes `path`, one of its ancestors or, with `recursive`, one of its
 /// descendants.
-fn touches(path: &str, read: &Read, below: bool) -> bool {
+fn touches(path: &str, read: &Read, recursive: bool) -> bool {
     match read {
-        Read::Path { path: seen, follow, .. } => {
-            *follow || seen == path || is_parent(seen, path) || (below && is_parent(path, seen))
+        Read::Path { path: read_path, follow, .. } => {
+            *follow
+                || read_path == path
+                || is_ancestor(read_path, path)
+                || (recursive && is_ancestor(path, read_path))
         }
         Read::Glob { pattern } => {
             // The prefix before the first wildcard determines where the glob searches.
-            let plain = pattern.split(['*', '?', '[']).next().unwrap_or_default();
-            path.starts_with(plain) || plain.starts_with(path)
+            let literal_prefix = pattern.split(['*', '?', '[']).next().unwrap_or_default();
+            path.starts_with(literal_prefix) || literal_prefix.starts_with(path)
         }
-        Read::Tree { path: seen, .. } => {
-            seen == path || is_parent(seen, path) || is_parent(path, seen)
+        Read::Tree { path: read_path, .. } => {
+            read_path == path || is_ancestor(read_path, path) || is_ancestor(path, read_path)
         }
-        Read::File { path: seen, .. }
-        | Read::Digest { path: seen, .. }
-        | Read::FilePart { path: seen, .. }
-        | Read::Snapshot { path: seen } => seen == path || (below && is_parent(path, seen)),
-        Read::Directory { path: seen } | Read::Snapshots { dir: seen, .. } => {
-            seen == path || is_parent(seen, path) || (below && is_parent(path, seen))
+        Read::File { path: read_path, .. }
+        | Read::Digest { path: read_path, .. }
+        | Read::FilePart { path: read_path, .. }
+        | Read::Snapshot { path: read_path } => {
+            read_path == path || (recursive && is_ancestor(path, read_path))
+        }
+        Read::Directory { path: read_path } | Read::Snapshots { dir: read_path, .. } => {
+            read_path == path
+                || is_ancestor(read_path, path)
+                || (recursive && is_ancestor(path, read_path))
         }
         // The unit file determines whether the service exists.
         Read::Service { name } => is_unit_of(name, path),
         Read::Disk { data_dir } | Read::K3sDisk { data_dir } => {
-            is_parent(data_dir, path) || (below && is_parent(path, data_dir))
+            is_ancestor(data_dir, path) || (recursive && is_ancestor(path, data_dir))
         }
         Read::Command(_) => true,
         _ => false,
@@ -145,10 +152,12 @@ fn is_unit_of(name: &str, path: &str) -> bool {
         || template.is_some_and(|stem| file.starts_with(stem))
 }
 
-fn makes_directory(path: &str, read: &Read) -> bool {
+fn mkdir_affects(path: &str, read: &Read) -> bool {
     match read {
-        Read::Path { path: seen, follow, .. } => *follow || seen == path || is_parent(seen, path),
-        Read::Directory { path: seen } => seen == path || is_parent(seen, path),
+        Read::Path { path: read_path, follow, .. } => {
+            *follow || read_path == path || is_ancestor(read_path, path)
+        }
+        Read::Directory { path: read_path } => read_path == path || is_ancestor(read_path, path),
         Read::Command(_) => true,
         Read::Glob { .. } | Read::Tree { .. } => touches(path, read, false),
         _ => false,
@@ -156,7 +165,7 @@ fn makes_directory(path: &str, read: &Read) -> bool {
 }
 
 /// Returns whether `path` is under `parent`.
-fn is_parent(parent: &str, path: &str) -> bool {
+fn is_ancestor(parent: &str, path: &str) -> bool {
     path.strip_prefix(parent.trim_end_matches('/')).is_some_and(|rest| rest.starts_with('/'))
 }
 

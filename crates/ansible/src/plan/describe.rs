@@ -6,13 +6,13 @@ use k3sup_rs_cluster::protocol::{Change, FileContent, PackageAction};
 pub fn describe(change: &Change) -> String {
     match change {
         Change::PutFile { path, content, mode, .. } => {
-            let what = match content {
+            let content_summary = match content {
                 FileContent::Bytes(bytes) => format!("{} bytes", bytes.len()),
                 FileContent::Secret(_) => "a secret".to_owned(),
                 FileContent::CopyOf { path, .. } => format!("a copy of {path}"),
                 FileContent::Local { path, size, .. } => format!("{path} ({size} bytes)"),
             };
-            format!("write {what} to {path} (mode {mode:04o})")
+            format!("write {content_summary} to {path} (mode {mode:04o})")
         }
         Change::MakeDirectory { path, mode, .. } => format!("create {path} (mode {mode:04o})"),
         Change::Link { path, target } => format!("link {path} to {target}"),

@@ -94,30 +94,31 @@ pub fn text(
 
 /// Merges a task's arguments with those that a template supplies as a mapping. The caller evaluates
 /// them again, so untrusted ones are tagged `!unsafe`.
-pub fn arguments(
+pub fn merge_arguments(
     engine: &Engine,
     args: &Map<String, Json>,
-    more: Option<&SpannedText>,
+    args_template: Option<&SpannedText>,
     vars: &Vars,
 ) -> Result<Map<String, Json>, TemplateError> {
-    let Some(more) = more else { return Ok(args.clone()) };
-    let refused = |why: &str| TemplateError {
+    let Some(args_template) = args_template else { return Ok(args.clone()) };
+    let invalid = |reason: &str| TemplateError {
         kind: ErrorKind::Other,
         line: None,
-        message: format!("{}: `{}` {why}", more.mark, more.text),
+        message: format!("{}: `{}` {reason}", args_template.mark, args_template.text),
     };
-    let (evaluated, trust) = engine.evaluate_with_trust(&more.text.as_str().into(), vars)?;
-    let Json::Object(mut all) = evaluated.value else {
-        return Err(refused("must evaluate to a mapping of arguments"));
+    let (evaluated, trust) =
+        engine.evaluate_with_trust(&args_template.text.as_str().into(), vars)?;
+    let Json::Object(mut merged) = evaluated.value else {
+        return Err(invalid("must evaluate to a mapping of arguments"));
     };
     if trust == Trust::Untrusted {
-        if all.keys().any(|name| name.contains("{{")) {
-            return Err(refused("evaluates to untrusted data with a template in an argument name"));
+        if merged.keys().any(|name| name.contains("{{")) {
+            return Err(invalid("evaluates to untrusted data with a template in an argument name"));
         }
-        for value in all.values_mut() {
+        for value in merged.values_mut() {
             *value = tagged_unsafe(value.take());
         }
     }
-    all.extend(args.clone());
-    Ok(all)
+    merged.extend(args.clone());
+    Ok(merged)
 }

@@ -24,7 +24,7 @@ pub enum QuorumHazard {
 
 impl QuorumHazard {
     /// Returns the risk of `change` on a host whose node runs as `service`.
-    pub fn of(change: &Change, service: &str) -> Option<Self> {
+    pub fn from_change(change: &Change, service: &str) -> Option<Self> {
         match change {
             Change::Service { name, action: ServiceAction::Stop, .. } if name == service => {
                 Some(Self::Stops)
@@ -46,12 +46,12 @@ impl QuorumHazard {
 /// Checks whether all `hazards`, each paired with a server name, may happen at once. `view` is the
 /// cluster as a live member sees it, or `None` if no member responds, in which case there is no
 /// quorum to lose.
-pub fn check(dangers: &[(&str, QuorumHazard)], view: Option<&ClusterView>) -> Vec<SafetyFinding> {
+pub fn check(hazards: &[(&str, QuorumHazard)], view: Option<&ClusterView>) -> Vec<SafetyFinding> {
     let Some(view) = view else { return Vec::new() };
     let mut findings = Vec::new();
-    let mut stops: Vec<&str> = dangers
+    let mut stops: Vec<&str> = hazards
         .iter()
-        .filter(|(_, danger)| matches!(danger, QuorumHazard::Stops | QuorumHazard::Restarts))
+        .filter(|(_, hazard)| matches!(hazard, QuorumHazard::Stops | QuorumHazard::Restarts))
         .map(|(node, _)| *node)
         .collect();
     stops.sort_unstable();
@@ -62,13 +62,13 @@ pub fn check(dangers: &[(&str, QuorumHazard)], view: Option<&ClusterView>) -> Ve
         // Two voters cannot keep quorum while one restarts, but there is no other way to
         // reconfigure them, and no data is lost.
         [_] if voters <= 2
-            && dangers.iter().all(|(_, danger)| *danger == QuorumHazard::Restarts) => {}
+            && hazards.iter().all(|(_, hazard)| *hazard == QuorumHazard::Restarts) => {}
         [node] => findings.extend(may_stop(view, node).err()),
-        several => findings.extend(several_at_once(view, several)),
+        several => findings.extend(check_simultaneous_stops(view, several)),
     }
-    for (_, danger) in dangers {
-        if let QuorumHazard::Removes { member_id } = danger {
-            findings.extend(removal(view, member_id));
+    for (_, hazard) in hazards {
+        if let QuorumHazard::Removes { member_id } = hazard {
+            findings.extend(check_removal(view, member_id));
         }
     }
     findings
@@ -80,34 +80,34 @@ fn healthy_voters(view: &ClusterView) -> (usize, Vec<&str>) {
     (voters.len(), healthy.map(|member| node_of(&member.name)).collect())
 }
 
-fn several_at_once(view: &ClusterView, nodes: &[&str]) -> Option<SafetyFinding> {
+fn check_simultaneous_stops(view: &ClusterView, nodes: &[&str]) -> Option<SafetyFinding> {
     let (voters, healthy) = healthy_voters(view);
     let stopped: Vec<&str> = nodes.iter().copied().filter(|node| healthy.contains(node)).collect();
-    let left = healthy.len().saturating_sub(stopped.len());
-    if stopped.len() < 2 || left >= quorum(voters) {
+    let remaining = healthy.len().saturating_sub(stopped.len());
+    if stopped.len() < 2 || remaining >= quorum(voters) {
         return None;
     }
     let message = format!(
-        "stopping {} at once would leave {left} of {voters} voters, {} are needed",
+        "stopping {} at once would leave {remaining} of {voters} voters, {} are needed",
         stopped.join(", "),
         quorum(voters)
     );
     Some(SafetyFinding::new(SafetyRule::QuorumRisk, message).hint("set `serial: 1` on the play"))
 }
 
-fn removal(view: &ClusterView, member_id: &str) -> Option<SafetyFinding> {
+fn check_removal(view: &ClusterView, member_id: &str) -> Option<SafetyFinding> {
     let member = view.members.iter().find(|member| member.id == member_id)?;
     if !member.voter {
         return None;
     }
     let (voters, healthy) = healthy_voters(view);
-    let left = healthy.len() - usize::from(member.healthy);
+    let remaining = healthy.len() - usize::from(member.healthy);
     let needed = quorum(voters.saturating_sub(1));
-    if left >= needed {
+    if remaining >= needed {
         return None;
     }
     let message = format!(
-        "removing {} would leave {left} healthy of {} voters, {needed} are needed",
+        "removing {} would leave {remaining} healthy of {} voters, {needed} are needed",
         member.name,
         voters.saturating_sub(1)
     );

@@ -66,7 +66,7 @@ impl PlannedTask {
 
     /// Returns whether the task is reported as changed once its changes are applied. As in Ansible,
     /// a daemon reload does not count, because it runs whenever it is requested.
-    pub fn counts(&self) -> bool {
+    pub fn is_reported_as_changed(&self) -> bool {
         let counts = |change: &Change| !matches!(change, Change::ReloadUnits);
         self.plan.changed.unwrap_or_else(|| self.plan.changes.iter().any(counts))
     }
@@ -79,7 +79,7 @@ pub fn prepare_task(
     environment: &[Json],
     vars: &Vars,
 ) -> Result<ModuleInput, TemplateError> {
-    let args = keywords::arguments(engine, &task.args, task.more_args.as_ref(), vars)?;
+    let args = keywords::merge_arguments(engine, &task.args, task.more_args.as_ref(), vars)?;
     for (name, value) in &args {
         if !task.args.contains_key(name) && unsafe_content(value).is_some() {
             check_untrusted_name(task.module, name)?;
@@ -101,7 +101,8 @@ pub fn prepare(
     let mut input = ModuleInput::default();
     for (key, value) in args {
         let rendered = if spec.expressions.contains(&key.as_str()) {
-            expressions(engine, spec, value, vars).map(|results| (results, Trust::Untrusted))
+            evaluate_expressions(engine, spec, value, vars)
+                .map(|results| (results, Trust::Untrusted))
         } else {
             engine.evaluate_with_trust(value, vars)
         };
@@ -128,8 +129,8 @@ pub fn prepare(
             }
         }
     }
-    for each in environment {
-        match engine.evaluate(each, vars) {
+    for layer in environment {
+        match engine.evaluate(layer, vars) {
             Ok(EvaluatedValue { value: Json::Object(map), secret }) => {
                 if secret {
                     input.secrets.insert("environment".to_owned());
@@ -169,7 +170,7 @@ fn argument_name(
 
 /// Evaluates expression arguments to a list of `{expression, truth}`, or `{expression, value}` for
 /// modules that need the value.
-fn expressions(
+fn evaluate_expressions(
     engine: &Engine,
     spec: &ModuleSpec,
     value: &Json,
@@ -184,11 +185,11 @@ fn expressions(
         results.push(match (unsafe_content(item), spec.name) {
             (Some(data), "debug") => json!({ "expression": "var", "value": data }),
             (None, "debug") => {
-                let evaluated = value_of(engine, &text, vars)?;
+                let evaluated = evaluate_debug_var(engine, &text, vars)?;
                 secret |= evaluated.secret;
                 json!({ "expression": text, "value": evaluated.value })
             }
-            (Some(data), _) => json!({ "expression": text_of(data), "truth": booleans(data)? }),
+            (Some(data), _) => json!({ "expression": text_of(data), "truth": all_true(data)? }),
             (None, _) => json!({ "expression": text, "truth": engine.condition(&text, vars)? }),
         });
     }
@@ -197,10 +198,10 @@ fn expressions(
 
 /// Returns whether untrusted `data` used as conditions is true. Only booleans are accepted, since
 /// they need no evaluation.
-fn booleans(data: &Json) -> Result<bool, TemplateError> {
+fn all_true(data: &Json) -> Result<bool, TemplateError> {
     match data {
         Json::Bool(truth) => Ok(*truth),
-        Json::Array(items) => items.iter().try_fold(true, |all, item| Ok(booleans(item)? && all)),
+        Json::Array(items) => items.iter().try_fold(true, |all, item| Ok(all_true(item)? && all)),
         _ => Err(TemplateError {
             kind: ErrorKind::Other,
             line: None,
@@ -213,7 +214,11 @@ fn booleans(data: &Json) -> Result<bool, TemplateError> {
 }
 
 /// Evaluates an expression. As in Ansible, an undefined variable yields a placeholder message.
-fn value_of(engine: &Engine, text: &str, vars: &Vars) -> Result<EvaluatedValue, TemplateError> {
+fn evaluate_debug_var(
+    engine: &Engine,
+    text: &str,
+    vars: &Vars,
+) -> Result<EvaluatedValue, TemplateError> {
     if text.contains("{{") {
         // A trusted string that names a variable resolves to that variable. Anything else is shown
         // unchanged.
@@ -221,11 +226,11 @@ fn value_of(engine: &Engine, text: &str, vars: &Vars) -> Result<EvaluatedValue, 
             |name: &str| name.chars().all(|c| c.is_alphanumeric() || "_.[]'\"".contains(c));
         let (rendered, trust) = engine.evaluate_with_trust(&text.into(), vars)?;
         let name = rendered.value.as_str().filter(|name| is_name(name) && !rendered.secret);
-        let named = name.and_then(|name| match trust {
-            Trust::Trusted => value_of(engine, name, vars).ok(),
+        let variable_value = name.and_then(|name| match trust {
+            Trust::Trusted => evaluate_debug_var(engine, name, vars).ok(),
             Trust::Untrusted => engine.interpolated(text, vars).ok(),
         });
-        return Ok(named.unwrap_or(rendered));
+        return Ok(variable_value.unwrap_or(rendered));
     }
     let evaluated = engine.evaluate(&Json::String(format!("{{{{ {text} }}}}")), vars);
     match evaluated {

@@ -3,25 +3,27 @@
 use serde_json::{Map, Value as Json};
 
 /// Returns a message for each way in which `provided` violates the options in `spec`.
-pub fn check_arguments(spec: &Json, given: &Json) -> Vec<String> {
+pub fn check_arguments(spec: &Json, provided: &Json) -> Vec<String> {
     let mut errors = Vec::new();
-    if let (Json::Object(options), Json::Object(given)) = (spec, given) {
-        check(options, given, "", &mut errors);
+    if let (Json::Object(options), Json::Object(provided)) = (spec, provided) {
+        check_options(options, provided, "", &mut errors);
     }
     errors
 }
 
-fn check(
+fn check_options(
     options: &Map<String, Json>,
-    given: &Map<String, Json>,
-    at: &str,
+    provided: &Map<String, Json>,
+    prefix: &str,
     errors: &mut Vec<String>,
 ) {
     for (name, option) in options {
-        let path = if at.is_empty() { name.clone() } else { format!("{at}.{name}") };
-        let is = |key: &str| option.get(key) == Some(&Json::Bool(true));
-        match given.get(name).filter(|value| !value.is_null()) {
-            None if is("required") => errors.push(format!("missing required arguments: {path}")),
+        let path = if prefix.is_empty() { name.clone() } else { format!("{prefix}.{name}") };
+        let is_set = |key: &str| option.get(key) == Some(&Json::Bool(true));
+        match provided.get(name).filter(|value| !value.is_null()) {
+            None if is_set("required") => {
+                errors.push(format!("missing required arguments: {path}"));
+            }
             None => {}
             Some(value) => check_value(option, value, &path, errors),
         }
@@ -31,17 +33,17 @@ fn check(
 fn check_value(option: &Json, value: &Json, path: &str, errors: &mut Vec<String>) {
     let text = |key: &str| option.get(key).and_then(Json::as_str);
     let kind = text("type").unwrap_or("str");
-    if !fits(kind, value) {
+    if !is_valid_type(kind, value) {
         errors.push(format!("argument '{path}' is not of type {kind}"));
         return;
     }
     if let Some(Json::Array(choices)) = option.get("choices") {
         let values = if kind == "list" { value.as_array().cloned() } else { None };
         for value in values.unwrap_or_else(|| vec![value.clone()]) {
-            if !choices.iter().any(|choice| plain(choice) == plain(&value)) {
-                let known: Vec<String> = choices.iter().map(plain).collect();
-                let (known, got) = (known.join(", "), plain(&value));
-                errors.push(format!("value of {path} must be one of: {known}, got: {got}"));
+            if !choices.iter().any(|choice| display_value(choice) == display_value(&value)) {
+                let allowed: Vec<String> = choices.iter().map(display_value).collect();
+                let (allowed, got) = (allowed.join(", "), display_value(&value));
+                errors.push(format!("value of {path} must be one of: {allowed}, got: {got}"));
             }
         }
     }
@@ -52,8 +54,10 @@ fn check_value(option: &Json, value: &Json, path: &str, errors: &mut Vec<String>
             for (number, item) in items.iter().enumerate() {
                 let path = format!("{path}[{number}]");
                 match (inner, item) {
-                    (Some(options), Json::Object(item)) => check(options, item, &path, errors),
-                    _ if !fits(element, item) => {
+                    (Some(options), Json::Object(item)) => {
+                        check_options(options, item, &path, errors);
+                    }
+                    _ if !is_valid_type(element, item) => {
                         errors.push(format!("element '{path}' is not of type {element}"));
                     }
                     _ => {}
@@ -62,7 +66,7 @@ fn check_value(option: &Json, value: &Json, path: &str, errors: &mut Vec<String>
         }
         ("dict", Json::Object(map)) => {
             if let Some(options) = inner {
-                check(options, map, path, errors);
+                check_options(options, map, path, errors);
             }
         }
         _ => {}
@@ -70,7 +74,7 @@ fn check_value(option: &Json, value: &Json, path: &str, errors: &mut Vec<String>
 }
 
 /// Returns whether Ansible accepts `value` as the type `kind`.
-fn fits(kind: &str, value: &Json) -> bool {
+fn is_valid_type(kind: &str, value: &Json) -> bool {
     let text = value.as_str().map(str::trim);
     match kind {
         "int" => {
@@ -92,7 +96,7 @@ fn fits(kind: &str, value: &Json) -> bool {
     }
 }
 
-fn plain(value: &Json) -> String {
+fn display_value(value: &Json) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 

@@ -25,7 +25,7 @@ impl TaskParser<'_> {
     /// Parses the file that `import_tasks` names into a block with the import's keywords.
     pub(super) fn import_tasks(&mut self, mut task: Task) -> Option<TaskItem> {
         self.reject_import_loop(&task);
-        let path = text(&task.args, "file");
+        let path = string_arg(&task.args, "file");
         if has_template(&path) {
             // Load the file when it is reached, regardless of tags, because its tasks may have
             // their own.
@@ -39,7 +39,7 @@ impl TaskParser<'_> {
             );
             return Some(TaskItem::Block(Box::new(block)));
         }
-        let items = self.tasks_file(&path, "import", &task.mark)?;
+        let items = self.parse_tasks_file(&path, "import", &task.mark)?;
         Some(TaskItem::Block(Box::new(Block::with_body(task.mark, task.inherited, items))))
     }
 
@@ -47,7 +47,7 @@ impl TaskParser<'_> {
     pub(super) fn reject_import_loop(&mut self, task: &Task) {
         if task.loop_.is_some() || task.register.is_some() {
             let name = task.module.name;
-            self.notes.add(
+            self.diagnostics.add(
                 task.mark
                     .finding(format!("`{name}` does not support loop or register"))
                     .hint(format!("use {} to loop", name.replace("import", "include"))),
@@ -56,64 +56,67 @@ impl TaskParser<'_> {
     }
 
     /// Parses the tasks of the file `path`.
-    fn tasks_file(
+    fn parse_tasks_file(
         &mut self,
         path: &str,
         keyword: &str,
         mark: &SourcePosition,
     ) -> Option<Vec<TaskItem>> {
-        if self.within.len() >= DEPTH_MAX {
+        if self.file_stack.len() >= DEPTH_MAX {
             let message = format!("files import each other more than {DEPTH_MAX} deep");
-            self.notes.add(mark.finding(message));
+            self.diagnostics.add(mark.finding(message));
             return None;
         }
-        match find(self.source, &self.place.searched_for_tasks(), path) {
-            Ok(file) => Some(self.items_of(&file)),
-            Err(why) => {
-                self.notes.add(mark.finding(format!("cannot {keyword} `{path}`: {why}")));
+        match find_file(self.source, &self.location.task_search_paths(), path) {
+            Ok(file) => Some(self.parse_file_items(&file)),
+            Err(reason) => {
+                self.diagnostics.add(mark.finding(format!("cannot {keyword} `{path}`: {reason}")));
                 None
             }
         }
     }
 
     /// Parses the tasks of `file`, which the current file references.
-    pub(super) fn items_of(&mut self, file: &SourceFile) -> Vec<TaskItem> {
-        let (document, findings) = k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);
-        self.notes.findings.extend(findings);
+    pub(super) fn parse_file_items(&mut self, file: &SourceFile) -> Vec<TaskItem> {
+        let (document, diagnostics) = k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);
+        self.diagnostics.diagnostics.extend(diagnostics);
         let Some(document) = document else { return Vec::new() };
-        let here = TaskLocation {
+        let location = TaskLocation {
             directory: file.directory.clone(),
-            role: self.place.role.clone(),
-            from: Some(Arc::clone(&self.place)),
+            role: self.location.role.clone(),
+            from: Some(Arc::clone(&self.location)),
         };
-        let outer = std::mem::replace(&mut self.place, Arc::new(here));
-        self.within.push(file.name.clone());
+        let outer = std::mem::replace(&mut self.location, Arc::new(location));
+        self.file_stack.push(file.name.clone());
         let items = self.items(document.root(), &file.name);
-        self.within.pop();
-        self.place = outer;
+        self.file_stack.pop();
+        self.location = outer;
         items
     }
 
     /// Prepares an `include_tasks` task, which is expanded when it is reached.
     pub(super) fn include_tasks(&mut self, task: &mut Task) {
-        let apply = self.apply(task);
-        let path = text(&task.args, "file");
-        let directories = self.place.searched_for_tasks();
-        let known = !has_template(&path) && !self.is_within(&directories, &path);
+        let apply = self.take_apply_keywords(task);
+        let path = string_arg(&task.args, "file");
+        let directories = self.location.task_search_paths();
+        let is_resolvable = !has_template(&path) && !self.is_being_parsed(&directories, &path);
         let mark = task.mark.clone();
-        let preloaded =
-            self.parse_ahead(task, known, |reader| reader.tasks_file(&path, "include", &mark));
+        let preloaded = self.parse_ahead(task, is_resolvable, |parser| {
+            parser.parse_tasks_file(&path, "include", &mark)
+        });
         task.later = Some(self.dynamic_include_with(IncludeSource::Tasks, preloaded, apply));
     }
 
     /// `include_role`: like [`Self::include_tasks`].
     pub(super) fn include_role(&mut self, task: &mut Task) {
-        let apply = self.apply(task);
-        let wanted = RoleReference::from_args(&task.args);
-        let known = wanted.is_known() && !self.within.contains(&wanted.to_string());
+        let apply = self.take_apply_keywords(task);
+        let reference = RoleReference::from_args(&task.args);
+        let is_resolvable =
+            reference.is_literal() && !self.file_stack.contains(&reference.to_string());
         let mark = task.mark.clone();
-        let preloaded =
-            self.parse_ahead(task, known, |reader| reader.role(&wanted, &mark).map(|it| vec![it]));
+        let preloaded = self.parse_ahead(task, is_resolvable, |parser| {
+            parser.role(&reference, &mark).map(|item| vec![item])
+        });
         task.later = Some(self.dynamic_include_with(IncludeSource::Role, preloaded, apply));
     }
 
@@ -123,44 +126,48 @@ impl TaskParser<'_> {
     fn parse_ahead(
         &mut self,
         task: &Task,
-        known: bool,
+        is_resolvable: bool,
         read: impl FnOnce(&mut Self) -> Option<Vec<TaskItem>>,
     ) -> Option<Result<IncludedTasks, String>> {
-        if !known || self.within.len() >= DEPTH_MAX {
+        if !is_resolvable || self.file_stack.len() >= DEPTH_MAX {
             return None;
         }
-        let certain =
+        let is_always_reached =
             !self.is_conditional && task.inherited.when.is_empty() && task.loop_.is_none();
-        let findings = std::mem::take(&mut self.notes.findings);
-        let outside = std::mem::replace(&mut self.is_conditional, !certain);
-        let opened = self.opened(read);
-        self.is_conditional = outside;
-        let new_findings = std::mem::replace(&mut self.notes.findings, findings);
-        if certain {
-            self.notes.findings.extend(new_findings);
-        } else if !new_findings.is_empty() {
-            return Some(Err(report(&new_findings)));
+        let diagnostics = std::mem::take(&mut self.diagnostics.diagnostics);
+        let was_conditional = std::mem::replace(&mut self.is_conditional, !is_always_reached);
+        let included = self.collect_included(read);
+        self.is_conditional = was_conditional;
+        let new_diagnostics = std::mem::replace(&mut self.diagnostics.diagnostics, diagnostics);
+        if is_always_reached {
+            self.diagnostics.diagnostics.extend(new_diagnostics);
+        } else if !new_diagnostics.is_empty() {
+            return Some(Err(report(&new_diagnostics)));
         }
-        Some(Ok(opened))
+        Some(Ok(included))
     }
 
     /// Calls `read` and returns its items with the handlers and roles that it added.
-    fn opened(&mut self, read: impl FnOnce(&mut Self) -> Option<Vec<TaskItem>>) -> IncludedTasks {
-        let (handlers, roles, done) = (self.handlers.len(), self.roles.len(), self.roles_run.len());
+    fn collect_included(
+        &mut self,
+        read: impl FnOnce(&mut Self) -> Option<Vec<TaskItem>>,
+    ) -> IncludedTasks {
+        let (handlers, roles, roles_run_count) =
+            (self.handlers.len(), self.roles.len(), self.roles_run.len());
         let items = read(self).unwrap_or_default();
         IncludedTasks {
             items,
             handlers: self.handlers.split_off(handlers),
             roles: self.roles.split_off(roles),
-            once: self.roles_run.split_off(done),
+            once: self.roles_run.split_off(roles_run_count),
         }
     }
 
-    fn is_within(&self, directories: &[String], path: &str) -> bool {
-        directories.iter().any(|directory| self.within.contains(&join(directory, path)))
+    fn is_being_parsed(&self, directories: &[String], path: &str) -> bool {
+        directories.iter().any(|directory| self.file_stack.contains(&join(directory, path)))
     }
 
-    pub(super) fn later(
+    pub(super) fn dynamic_include(
         &self,
         from: IncludeSource,
         preloaded: Option<Result<IncludedTasks, String>>,
@@ -180,16 +187,16 @@ impl TaskParser<'_> {
     }
 
     /// Removes `apply` from the arguments and parses it into the keywords for the included tasks.
-    fn apply(&mut self, task: &mut Task) -> Inherited {
+    fn take_apply_keywords(&mut self, task: &mut Task) -> Inherited {
         let mut apply = Inherited::default();
-        let Some(Json::Object(given)) = task.args.remove("apply") else { return apply };
-        for (key, value) in given {
+        let Some(Json::Object(keywords)) = task.args.remove("apply") else { return apply };
+        for (key, value) in keywords {
             let value = node(&value, &task.mark);
             let entry = Entry { key: key.as_str().into(), key_mark: task.mark.clone(), value };
             if keys::INHERITED.contains(&&*key) {
-                self.inherited(&mut apply, &entry);
+                self.parse_inherited_keyword(&mut apply, &entry);
             } else {
-                self.refuse(&entry, "keyword of apply", &key, keys::INHERITED);
+                self.reject_key(&entry, "keyword of apply", &key, keys::INHERITED);
             }
         }
         apply
@@ -201,43 +208,45 @@ impl TaskParser<'_> {
 ///
 /// # Errors
 /// Returns a report of all errors in the included content.
-pub fn open(
+pub fn expand_include(
     source: &dyn PlaybookSource,
     task: &Task,
     args: &Map<String, Json>,
-    done: &[String],
+    roles_run: &[String],
 ) -> Result<IncludedTasks, String> {
-    let Some(later) = &task.later else { return Ok(IncludedTasks::default()) };
-    match &later.ahead {
-        Some(Err(why)) => return Err(why.clone()),
-        Some(Ok(opened)) if opened.once.is_empty() => return Ok(opened.clone()),
+    let Some(include) = &task.later else { return Ok(IncludedTasks::default()) };
+    match &include.ahead {
+        Some(Err(reason)) => return Err(reason.clone()),
+        Some(Ok(included)) if included.once.is_empty() => return Ok(included.clone()),
         _ => {}
     }
     if task.place.chain().count() > INCLUDES_MAX {
         return Err(format!("files include each other more than {INCLUDES_MAX} deep"));
     }
-    let mut reader = TaskParser::new(source, Arc::clone(&task.place));
-    reader.module_defaults.clone_from(&later.module_defaults);
-    reader.collections.clone_from(&later.collections);
-    reader.roles_run = done.to_vec();
+    let mut parser = TaskParser::new(source, Arc::clone(&task.place));
+    parser.module_defaults.clone_from(&include.module_defaults);
+    parser.collections.clone_from(&include.collections);
+    parser.roles_run = roles_run.to_vec();
     // Nested includes are parsed when a host reaches them.
-    reader.is_conditional = true;
-    let opened = reader.opened(|reader| match &later.from {
-        IncludeSource::Tasks => reader.tasks_file(&text(args, "file"), "include", &task.mark),
+    parser.is_conditional = true;
+    let included = parser.collect_included(|parser| match &include.from {
+        IncludeSource::Tasks => {
+            parser.parse_tasks_file(&string_arg(args, "file"), "include", &task.mark)
+        }
         IncludeSource::Role => {
-            reader.role(&RoleReference::from_args(args), &task.mark).map(|item| vec![item])
+            parser.role(&RoleReference::from_args(args), &task.mark).map(|item| vec![item])
         }
         IncludeSource::Module(node) => {
-            let name = text(args, "file");
-            reader.item(&invocation::with_module_name(node, &name)).map(|item| vec![item])
+            let name = string_arg(args, "file");
+            parser.item(&invocation::with_module_name(node, &name)).map(|item| vec![item])
         }
     });
-    let findings = reader.notes.findings;
-    if findings.is_empty() { Ok(opened) } else { Err(report(&findings)) }
+    let diagnostics = parser.diagnostics.diagnostics;
+    if diagnostics.is_empty() { Ok(included) } else { Err(report(&diagnostics)) }
 }
 
 /// Finds the first file named `name` in `directories`, falling back to the built-in playbook files.
-fn find(
+fn find_file(
     source: &dyn PlaybookSource,
     directories: &[String],
     name: &str,
@@ -250,7 +259,7 @@ fn find(
     source.file(name)
 }
 
-fn text(args: &Map<String, Json>, key: &str) -> String {
+fn string_arg(args: &Map<String, Json>, key: &str) -> String {
     args.get(key).and_then(Json::as_str).unwrap_or_default().to_owned()
 }
 
@@ -263,7 +272,7 @@ fn node(value: &Json, mark: &SourcePosition) -> Node {
             Some(value) => Value::Int(value),
             None => Value::Float(number.as_f64().unwrap_or_default()),
         },
-        Json::String(text) => Value::String(text.clone()),
+        Json::String(string_arg) => Value::String(string_arg.clone()),
         Json::Array(items) => Value::Seq(items.iter().map(|item| node(item, mark)).collect()),
         Json::Object(map) => {
             let entry = |(key, value): (&String, &Json)| Entry {

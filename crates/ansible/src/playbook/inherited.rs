@@ -53,7 +53,7 @@ pub struct Inherited {
 }
 
 /// Overrides each listed field with the value from `inner`, if that is set.
-macro_rules! inner_wins {
+macro_rules! override_if_set {
     ($all:ident, $inner:ident, $($field:ident),* $(,)?) => {
         $(if $inner.$field.is_some() {
             $all.$field.clone_from(&$inner.$field);
@@ -63,14 +63,14 @@ macro_rules! inner_wins {
 
 impl Inherited {
     /// Merges `inner` into these keywords. Its values override or extend the outer ones.
-    pub fn under(&self, inner: &Inherited) -> Inherited {
-        let mut all = self.clone();
-        all.when.extend(inner.when.iter().cloned());
-        all.vars.extend(inner.vars.clone());
-        all.environment.extend(inner.environment.iter().cloned());
-        all.tags.extend(inner.tags.iter().cloned());
-        inner_wins!(
-            all,
+    pub fn merged_with(&self, inner: &Inherited) -> Inherited {
+        let mut merged = self.clone();
+        merged.when.extend(inner.when.iter().cloned());
+        merged.vars.extend(inner.vars.clone());
+        merged.environment.extend(inner.environment.iter().cloned());
+        merged.tags.extend(inner.tags.iter().cloned());
+        override_if_set!(
+            merged,
             inner,
             become_,
             become_user,
@@ -90,6 +90,6 @@ impl Inherited {
             throttle,
             any_errors_fatal,
         );
-        all
+        merged
     }
 }

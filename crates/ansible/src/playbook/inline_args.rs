@@ -24,7 +24,7 @@ pub(super) struct InlineArgs {
 
 /// Extracts the `key=value` pairs from `text`. For a `command`, only the known arguments are
 /// extracted.
-pub(super) fn read(text: &str, command: bool) -> Result<InlineArgs, &'static str> {
+pub(super) fn read(text: &str, is_command: bool) -> Result<InlineArgs, &'static str> {
     let mut line = InlineArgs::default();
     let mut from = 0;
     for word in split(text)? {
@@ -33,8 +33,8 @@ pub(super) fn read(text: &str, command: bool) -> Result<InlineArgs, &'static str
             continue;
         };
         let is_name = !key.is_empty()
-            && key.chars().all(|each| each.is_alphanumeric() || matches!(each, '_' | '-' | '.'));
-        if !is_name || (command && !COMMAND_ARGS.contains(&key)) {
+            && key.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '-' | '.'));
+        if !is_name || (is_command && !COMMAND_ARGS.contains(&key)) {
             continue;
         }
         line.args.push((key.to_owned(), unquoted(&unescaped(value))));
@@ -47,7 +47,7 @@ pub(super) fn read(text: &str, command: bool) -> Result<InlineArgs, &'static str
 }
 
 /// Splits a line into its first word and the rest.
-pub(super) fn first(text: &str) -> (String, String) {
+pub(super) fn split_first_word(text: &str) -> (String, String) {
     let text = text.trim();
     match split(text).ok().and_then(|words| words.first().cloned()) {
         Some(word) => {
@@ -65,29 +65,29 @@ fn split(text: &str) -> Result<Vec<Range<usize>>, &'static str> {
     let mut quote = None;
     let mut braces = 0_u32;
     let mut chars = text.char_indices().peekable();
-    while let Some((at, each)) = chars.next() {
+    while let Some((index, c)) = chars.next() {
         let next = chars.peek().map(|(_, next)| *next);
-        match each {
+        match c {
             '\\' if next.is_some() => {
-                start.get_or_insert(at);
+                start.get_or_insert(index);
                 chars.next();
                 continue;
             }
             '{' if quote.is_none() && matches!(next, Some('{' | '%' | '#')) => braces += 1,
             '}' | '%' | '#' if braces > 0 && next == Some('}') => braces -= 1,
             '"' | '\'' if braces == 0 => {
-                if quote == Some(each) {
+                if quote == Some(c) {
                     quote = None;
                 } else if quote.is_none() {
-                    quote = Some(each);
+                    quote = Some(c);
                 }
             }
             _ => {}
         }
-        if each.is_whitespace() && quote.is_none() && braces == 0 {
-            words.extend(start.take().map(|start| start..at));
+        if c.is_whitespace() && quote.is_none() && braces == 0 {
+            words.extend(start.take().map(|start| start..index));
         } else {
-            start.get_or_insert(at);
+            start.get_or_insert(index);
         }
     }
     if quote.is_some() || braces > 0 {
@@ -108,9 +108,9 @@ fn unquoted(text: &str) -> String {
 fn unescaped(text: &str) -> String {
     let mut unescaped = String::with_capacity(text.len());
     let mut chars = text.chars();
-    while let Some(each) = chars.next() {
-        if each != '\\' {
-            unescaped.push(each);
+    while let Some(c) = chars.next() {
+        if c != '\\' {
+            unescaped.push(c);
             continue;
         }
         match chars.next() {

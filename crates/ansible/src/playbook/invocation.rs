@@ -5,7 +5,7 @@ use serde_json::{Map, Value as Json};
 
 use super::task::TaskParser;
 use super::types::{Loop, Task};
-use super::value::{FindingCollector, has_template, is_name};
+use super::value::{DiagnosticCollector, has_template, is_variable_name};
 use super::{inline_args, keys};
 use crate::modules::{self, ModuleSpec};
 
@@ -23,7 +23,7 @@ pub(super) struct ModuleInvocation {
     /// The module name, which may be a template.
     pub(super) name: String,
     pub(super) mark: SourcePosition,
-    pub(super) given: Node,
+    pub(super) args: Node,
     /// Whether the task runs on the control node.
     pub(super) local: bool,
 }
@@ -33,21 +33,21 @@ pub(super) struct ModuleInvocation {
 pub(super) struct ModuleDefaults(Vec<(&'static str, Map<String, Json>)>);
 
 impl ModuleDefaults {
-    pub(super) fn read(notes: &mut FindingCollector, entry: &Entry) -> Self {
-        let mut all = Vec::new();
-        for each in notes.map(&entry.value, "`module_defaults`") {
-            notes.templates(&each.value);
+    pub(super) fn read(diagnostics: &mut DiagnosticCollector, entry: &Entry) -> Self {
+        let mut defaults = Vec::new();
+        for module_entry in diagnostics.map(&entry.value, "`module_defaults`") {
+            diagnostics.check_templates(&module_entry.value);
             // Skip action groups, which cover cloud modules, and modules that are not built in.
             if let (Some(module), Json::Object(args)) =
-                (modules::find(&each.key), each.value.to_json())
+                (modules::find(&module_entry.key), module_entry.value.to_json())
             {
-                all.push((module.name, args));
+                defaults.push((module.name, args));
             }
         }
-        Self(all)
+        Self(defaults)
     }
 
-    fn of(&self, module: &ModuleSpec) -> Option<&Map<String, Json>> {
+    fn for_module(&self, module: &ModuleSpec) -> Option<&Map<String, Json>> {
         self.0.iter().find(|(name, _)| *name == module.name).map(|(_, args)| args)
     }
 }
@@ -59,14 +59,15 @@ impl TaskParser<'_> {
         node: &Node,
         entries: &[Entry],
     ) -> Option<ModuleInvocation> {
-        let uses: Vec<&Entry> = entries.iter().filter(|entry| is_module_key(&entry.key)).collect();
-        match uses.as_slice() {
+        let module_entries: Vec<&Entry> =
+            entries.iter().filter(|entry| is_module_key(&entry.key)).collect();
+        match module_entries.as_slice() {
             [entry] => Some(invocation_of(entry)),
             [] => self.external_invocation(node, entries),
             [first, second, ..] => {
                 let message =
                     format!("two modules in one task: `{}` and `{}`", first.key, second.key);
-                self.notes.add(second.key_mark.finding(message));
+                self.diagnostics.add(second.key_mark.finding(message));
                 None
             }
         }
@@ -78,14 +79,14 @@ impl TaskParser<'_> {
         if let Some(module) = modules::find(name) {
             return Some(module);
         }
-        match self.source.module(name, &self.place) {
+        match self.source.module(name, &self.location) {
             Ok(_) => Some(modules::external_module(name)),
-            Err(why) => {
-                let finding = invocation.mark.finding(format!("unknown module `{name}`"));
-                let near = k3sup_rs_core::yaml::did_you_mean(name, modules::names());
-                self.notes.add(match near {
-                    Some(near) => finding.hint(format!("did you mean `{near}`?")),
-                    None => finding.hint(why),
+            Err(reason) => {
+                let diagnostic = invocation.mark.finding(format!("unknown module `{name}`"));
+                let suggestion = k3sup_rs_core::yaml::did_you_mean(name, modules::names());
+                self.diagnostics.add(match suggestion {
+                    Some(suggestion) => diagnostic.hint(format!("did you mean `{suggestion}`?")),
+                    None => diagnostic.hint(reason),
                 });
                 None
             }
@@ -96,22 +97,24 @@ impl TaskParser<'_> {
     /// otherwise a module or keyword is probably misspelt.
     fn external_invocation(&mut self, node: &Node, entries: &[Entry]) -> Option<ModuleInvocation> {
         let Some(entry) = entries.iter().find(|entry| !is_keyword(&entry.key)) else {
-            self.notes.add(node.finding("the task names no module"));
+            self.diagnostics.add(node.finding("the task names no module"));
             return None;
         };
-        if keys::REFUSED.iter().any(|(name, _)| *name == &*entry.key) {
-            self.refuse(entry, "", &entry.key, &[]);
+        if keys::UNSUPPORTED.iter().any(|(name, _)| *name == &*entry.key) {
+            self.reject_key(entry, "", &entry.key, &[]);
             return None;
         }
-        let known = modules::names().chain(keys::TASK.iter().chain(keys::INHERITED).copied());
-        let near = k3sup_rs_core::yaml::did_you_mean(&entry.key, known.collect::<Vec<_>>());
-        let Err(why) = self.source.module(&entry.key, &self.place) else {
+        let known_names = modules::names().chain(keys::TASK.iter().chain(keys::INHERITED).copied());
+        let suggestion =
+            k3sup_rs_core::yaml::did_you_mean(&entry.key, known_names.collect::<Vec<_>>());
+        let Err(reason) = self.source.module(&entry.key, &self.location) else {
             return Some(invocation_of(entry));
         };
-        let finding = entry.key_mark.finding(format!("unknown module or keyword `{}`", entry.key));
-        self.notes.add(match near {
-            Some(near) => finding.hint(format!("did you mean `{near}`?")),
-            None => finding.hint(why),
+        let diagnostic =
+            entry.key_mark.finding(format!("unknown module or keyword `{}`", entry.key));
+        self.diagnostics.add(match suggestion {
+            Some(suggestion) => diagnostic.hint(format!("did you mean `{suggestion}`?")),
+            None => diagnostic.hint(reason),
         });
         None
     }
@@ -127,33 +130,35 @@ impl TaskParser<'_> {
         self.prefer_python_module(task, invocation, args_entry);
         let spec = task.module;
         // The innermost defaults for the module replace all outer ones.
-        if let Some(defaults) = self.module_defaults.iter().rev().find_map(|it| it.of(spec)) {
+        if let Some(defaults) =
+            self.module_defaults.iter().rev().find_map(|scope| scope.for_module(spec))
+        {
             task.args.extend(defaults.clone());
         }
-        match &invocation.given.value {
-            Value::Map(entries) => self.args_from(task, entries),
+        match &invocation.args.value {
+            Value::Map(entries) => self.add_args(task, entries),
             Value::Null => {}
-            Value::String(text) => self.line(task, invocation, text),
+            Value::String(text) => self.parse_inline_args(task, invocation, text),
             Value::Int(_) if spec.free_form.is_some() => {
-                let text = self.notes.text(&invocation.name, &invocation.given).text;
-                self.free_form(task, invocation, text);
+                let text = self.diagnostics.text(&invocation.name, &invocation.args).text;
+                self.set_free_form_arg(task, invocation, text);
             }
-            _ => self.not_a_mapping(invocation),
+            _ => self.report_not_a_mapping(invocation),
         }
         match args_entry.map(|args_entry| (&args_entry.value.value, args_entry)) {
             Some((Value::String(text), args_entry)) if has_template(text) => {
-                task.more_args = Some(self.notes.text("args", &args_entry.value));
+                task.more_args = Some(self.diagnostics.text("args", &args_entry.value));
             }
             Some((_, args_entry)) => {
-                let entries = self.notes.map(&args_entry.value, "`args`");
-                self.args_from(task, entries);
+                let entries = self.diagnostics.map(&args_entry.value, "`args`");
+                self.add_args(task, entries);
             }
             None => {}
         }
         for key in spec.required.iter().filter(|_| task.more_args.is_none()) {
             let choices: Vec<&str> = key.split('|').collect();
             if !choices.iter().any(|key| task.args.contains_key(*key)) {
-                self.notes.add(invocation.mark.finding(format!(
+                self.diagnostics.add(invocation.mark.finding(format!(
                     "`{}` needs `{}`",
                     invocation.name,
                     choices.join("` or `")
@@ -170,7 +175,7 @@ impl TaskParser<'_> {
         invocation: &ModuleInvocation,
         args_entry: Option<&Entry>,
     ) {
-        let args = [Some(&invocation.given), args_entry.map(|args_entry| &args_entry.value)];
+        let args = [Some(&invocation.args), args_entry.map(|args_entry| &args_entry.value)];
         let entries = args.into_iter().flatten().filter_map(|node| match &node.value {
             Value::Map(entries) => Some(entries),
             _ => None,
@@ -181,7 +186,7 @@ impl TaskParser<'_> {
         if unknown.peek().is_none() || ACTION_PLUGINS.contains(&spec.name) {
             return;
         }
-        let Ok(source) = self.source.module(spec.name, &self.place) else { return };
+        let Ok(source) = self.source.module(spec.name, &self.location) else { return };
         // The module's documentation has a line for each argument.
         let documented = |key: &str| source.lines().any(|line| line.trim() == format!("{key}:"));
         if unknown.all(|entry| documented(&entry.key)) {
@@ -190,7 +195,7 @@ impl TaskParser<'_> {
     }
 
     /// Parses arguments given as a single line.
-    fn line(&mut self, task: &mut Task, invocation: &ModuleInvocation, text: &str) {
+    fn parse_inline_args(&mut self, task: &mut Task, invocation: &ModuleInvocation, text: &str) {
         let command = COMMANDS.contains(&task.module.name);
         let line = match inline_args::read(text, command) {
             Ok(line) => line,
@@ -198,74 +203,74 @@ impl TaskParser<'_> {
             Err(_) if command => {
                 inline_args::InlineArgs { args: Vec::new(), rest: text.to_owned() }
             }
-            Err(why) => return self.notes.add(invocation.given.finding(why)),
+            Err(reason) => return self.diagnostics.add(invocation.args.finding(reason)),
         };
         if line.args.is_empty() {
-            return self.whole_line(task, invocation, text);
+            return self.parse_bare_line(task, invocation, text);
         }
         if !line.rest.is_empty() {
-            self.whole_line(task, invocation, &line.rest);
+            self.parse_bare_line(task, invocation, &line.rest);
         }
-        let mark = &invocation.given.mark;
+        let mark = &invocation.args.mark;
         let entry = |(key, value): (String, String)| Entry {
             key: key.into(),
             key_mark: mark.clone(),
             value: Node { value: Value::String(value), mark: mark.clone() },
         };
         let entries: Vec<Entry> = line.args.into_iter().map(entry).collect();
-        self.args_from(task, &entries);
+        self.add_args(task, &entries);
     }
 
     /// Parses a line without `key=value` pairs: a free-form argument, or a template that supplies
     /// all arguments.
-    fn whole_line(&mut self, task: &mut Task, invocation: &ModuleInvocation, text: &str) {
+    fn parse_bare_line(&mut self, task: &mut Task, invocation: &ModuleInvocation, text: &str) {
         if task.module.free_form.is_some() {
             // Pass a shell script on unchanged.
             let text = if task.module.name == "shell" { text } else { text.trim_end() };
-            self.free_form(task, invocation, text.to_owned());
+            self.set_free_form_arg(task, invocation, text.to_owned());
         } else if has_template(text) {
-            task.more_args = Some(self.notes.text(&invocation.name, &invocation.given));
+            task.more_args = Some(self.diagnostics.text(&invocation.name, &invocation.args));
         } else {
-            self.not_a_mapping(invocation);
+            self.report_not_a_mapping(invocation);
         }
     }
 
-    fn free_form(&mut self, task: &mut Task, invocation: &ModuleInvocation, text: String) {
-        let node = Node { value: Value::String(text.clone()), mark: invocation.given.mark.clone() };
-        self.notes.templates(&node);
+    fn set_free_form_arg(&mut self, task: &mut Task, invocation: &ModuleInvocation, text: String) {
+        let node = Node { value: Value::String(text.clone()), mark: invocation.args.mark.clone() };
+        self.diagnostics.check_templates(&node);
         if let Some(key) = task.module.free_form {
             task.args.insert(key.to_owned(), Json::String(text));
         }
     }
 
-    fn not_a_mapping(&mut self, invocation: &ModuleInvocation) {
-        self.notes.add(invocation.given.finding(format!(
+    fn report_not_a_mapping(&mut self, invocation: &ModuleInvocation) {
+        self.diagnostics.add(invocation.args.finding(format!(
             "the arguments of `{}` must be a mapping, found {}",
             invocation.name,
-            invocation.given.kind()
+            invocation.args.kind()
         )));
     }
 
-    fn args_from(&mut self, task: &mut Task, entries: &[Entry]) {
+    fn add_args(&mut self, task: &mut Task, entries: &[Entry]) {
         let spec = task.module;
         for entry in entries {
-            if spec.any_key && is_name(&entry.key) {
-                self.notes.templates(&entry.value);
+            if spec.any_key && is_variable_name(&entry.key) {
+                self.diagnostics.check_templates(&entry.value);
             } else if spec.any_key && !has_template(&entry.key) {
-                self.notes.add(entry.key_mark.finding(format!(
+                self.diagnostics.add(entry.key_mark.finding(format!(
                     "`{}` is not a valid variable name: use letters, digits and _, and do \
                          not start with a digit",
                     entry.key
                 )));
                 continue;
             } else if !spec.any_key && !spec.keys.contains(&&*entry.key) {
-                let what = format!("argument of {}", spec.name);
-                self.notes.unknown_key(entry, &what, spec.keys.iter().copied());
+                let description = format!("argument of {}", spec.name);
+                self.diagnostics.unknown_key(entry, &description, spec.keys.iter().copied());
                 continue;
             } else if spec.expressions.contains(&&*entry.key) {
-                self.notes.conditions(&entry.value);
+                self.diagnostics.check_conditions(&entry.value);
             } else {
-                self.notes.templates(&entry.value);
+                self.diagnostics.check_templates(&entry.value);
             }
             task.args.insert(entry.key.to_string(), entry.value.to_json());
         }
@@ -274,10 +279,10 @@ impl TaskParser<'_> {
     pub(super) fn loop_(&mut self, entry: &Entry, control: Option<&Node>) -> Loop {
         let with = entry.key.strip_prefix("with_").map(str::to_owned);
         if with.is_none() && !matches!(entry.value.value, Value::Seq(_) | Value::String(_)) {
-            self.notes
+            self.diagnostics
                 .add(entry.value.finding(format!("`{}` must be a list or a template", entry.key)));
         }
-        self.notes.templates(&entry.value);
+        self.diagnostics.check_templates(&entry.value);
         let mut result = Loop {
             items: entry.value.to_json(),
             with,
@@ -289,12 +294,12 @@ impl TaskParser<'_> {
             break_when: Vec::new(),
         };
         let Some(control) = control else { return result };
-        for entry in self.notes.map(control, "`loop_control`") {
+        for entry in self.diagnostics.map(control, "`loop_control`") {
             match &*entry.key {
-                "loop_var" => result.variable = self.notes.name(entry),
-                "index_var" => result.index_variable = Some(self.notes.name(entry)),
+                "loop_var" => result.variable = self.diagnostics.name(entry),
+                "index_var" => result.index_variable = Some(self.diagnostics.name(entry)),
                 "label" => {
-                    self.notes.templates(&entry.value);
+                    self.diagnostics.check_templates(&entry.value);
                     let text = match entry.value.to_json() {
                         Json::String(text) => text,
                         other => other.to_string(),
@@ -302,11 +307,11 @@ impl TaskParser<'_> {
                     let mark = entry.value.mark.clone();
                     result.label = Some(super::SpannedText { text, mark });
                 }
-                "extended" => result.extended = self.notes.flag(entry).known() != Some(false),
+                "extended" => result.extended = self.diagnostics.flag(entry).known() != Some(false),
                 "extended_allitems" => {}
-                "pause" => result.pause = Some(self.notes.count(entry)),
-                "break_when" => result.break_when = self.notes.expressions(entry),
-                key => self.refuse(entry, "keyword of loop_control", key, keys::LOOP_CONTROL),
+                "pause" => result.pause = Some(self.diagnostics.count(entry)),
+                "break_when" => result.break_when = self.diagnostics.expressions(entry),
+                key => self.reject_key(entry, "keyword of loop_control", key, keys::LOOP_CONTROL),
             }
         }
         result
@@ -331,7 +336,7 @@ fn invocation_of(entry: &Entry) -> ModuleInvocation {
         key: entry.key.to_string(),
         name: entry.key.to_string(),
         mark: entry.key_mark.clone(),
-        given: entry.value.clone(),
+        args: entry.value.clone(),
         local: &*entry.key == "local_action",
     };
     if !matches!(&*entry.key, "action" | "local_action") {
@@ -345,19 +350,18 @@ fn invocation_of(entry: &Entry) -> ModuleInvocation {
                 .unwrap_or_default()
                 .clone_into(&mut invocation.name);
             let rest = entries.iter().filter(|entry| &*entry.key != "module").cloned().collect();
-            invocation.given.value = Value::Map(rest);
+            invocation.args.value = Value::Map(rest);
             // The module and its arguments may be given in one line.
-            let (name, line) = inline_args::first(&invocation.name);
+            let (name, line) = inline_args::split_first_word(&invocation.name);
             if !line.is_empty() && entries.len() == 1 {
-                invocation.given.value = Value::String(line);
+                invocation.args.value = Value::String(line);
             }
             invocation.name = name;
         }
         Value::String(text) => {
-            let (name, line) = inline_args::first(text);
+            let (name, line) = inline_args::split_first_word(text);
             invocation.name = name;
-            invocation.given.value =
-                if line.is_empty() { Value::Null } else { Value::String(line) };
+            invocation.args.value = if line.is_empty() { Value::Null } else { Value::String(line) };
         }
         _ => invocation.name = String::new(),
     }
@@ -370,9 +374,9 @@ pub(super) fn with_module_name(node: &Node, name: &str) -> Node {
     let Value::Map(entries) = &mut node.value else { return node };
     for entry in entries.iter_mut().filter(|entry| is_module_key(&entry.key)) {
         let invocation = invocation_of(entry);
-        let local = if invocation.local { "local_action" } else { "action" };
-        let mut given = invocation.given;
-        match &mut given.value {
+        let action_key = if invocation.local { "local_action" } else { "action" };
+        let mut args_node = invocation.args;
+        match &mut args_node.value {
             Value::Map(args) => {
                 let value =
                     Node { value: Value::String(name.to_owned()), mark: invocation.mark.clone() };
@@ -380,10 +384,10 @@ pub(super) fn with_module_name(node: &Node, name: &str) -> Node {
                 args.push(Entry { key: "module".into(), key_mark, value });
             }
             Value::String(line) => *line = format!("{name} {line}"),
-            _ => given.value = Value::String(name.to_owned()),
+            _ => args_node.value = Value::String(name.to_owned()),
         }
-        entry.key = local.into();
-        entry.value = given;
+        entry.key = action_key.into();
+        entry.value = args_node;
     }
     node
 }

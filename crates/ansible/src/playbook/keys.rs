@@ -112,7 +112,7 @@ pub(super) const LOOKUPS: &[&str] = &[
 ];
 
 /// Unsupported Ansible keywords, each with an alternative to suggest.
-pub(super) const REFUSED: &[(&str, &str)] = &[
+pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ("debugger", "use -v and the debug module"),
     ("include", "use import_tasks or include_tasks, as Ansible requires since 2.16"),
 ];
@@ -120,6 +120,6 @@ pub(super) const REFUSED: &[(&str, &str)] = &[
 /// Returns whether a task keyword defines a loop. A lookup from a collection includes the
 /// collection's name.
 pub(super) fn is_loop(key: &str) -> bool {
-    let of_collection = key.strip_prefix("with_").is_some_and(|name| name.contains('.'));
-    key == "loop" || of_collection || LOOKUPS.contains(&key)
+    let is_collection_lookup = key.strip_prefix("with_").is_some_and(|name| name.contains('.'));
+    key == "loop" || is_collection_lookup || LOOKUPS.contains(&key)
 }

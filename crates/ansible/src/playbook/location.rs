@@ -44,7 +44,7 @@ impl TaskLocation {
     pub fn roles(&self) -> Vec<&Arc<PlaybookRole>> {
         let mut roles: Vec<&Arc<PlaybookRole>> = Vec::new();
         for role in self.chain().filter_map(|location| location.role.as_ref()) {
-            if !roles.iter().any(|known| known.path == role.path) {
+            if !roles.iter().any(|existing| existing.path == role.path) {
                 roles.push(role);
             }
         }
@@ -53,29 +53,31 @@ impl TaskLocation {
 
     /// Returns the search directories for a task's files, templates and variables. For each, the
     /// `files`, `templates` or `vars` subdirectory is searched first, then the directory itself.
-    pub fn searched(&self) -> Vec<String> {
+    pub fn search_paths(&self) -> Vec<String> {
         let roles = self.roles().into_iter().map(|role| role.path.clone());
         let last = self.chain().last().unwrap_or(self);
-        let own = [self.directory.clone(), last.directory.clone()];
-        unique(roles.chain(own))
+        let file_directories = [self.directory.clone(), last.directory.clone()];
+        unique(roles.chain(file_directories))
     }
 
     /// Returns the search directories for task files.
-    pub fn searched_for_tasks(&self) -> Vec<String> {
-        let kinds = |role: &PlaybookRole| [format!("{}/tasks", role.path), role.path.clone()];
-        let roles: Vec<String> = self.roles().into_iter().flat_map(|role| kinds(role)).collect();
+    pub fn task_search_paths(&self) -> Vec<String> {
+        let role_directories =
+            |role: &PlaybookRole| [format!("{}/tasks", role.path), role.path.clone()];
+        let roles: Vec<String> =
+            self.roles().into_iter().flat_map(|role| role_directories(role)).collect();
         unique(self.chain().map(|location| location.directory.clone()).chain(roles))
     }
 }
 
 fn unique(paths: impl Iterator<Item = String>) -> Vec<String> {
-    let mut found: Vec<String> = Vec::new();
+    let mut unique_paths: Vec<String> = Vec::new();
     for path in paths.filter(|path| !path.is_empty()) {
-        if !found.contains(&path) {
-            found.push(path);
+        if !unique_paths.contains(&path) {
+            unique_paths.push(path);
         }
     }
-    found
+    unique_paths
 }
 
 /// Joins `name` to `directory`, unless `name` is absolute.

@@ -25,7 +25,7 @@ mod types;
 mod value;
 
 pub use arguments::check_arguments;
-pub use include::open;
+pub use include::expand_include;
 pub use inherited::Inherited;
 pub use location::{PlaybookRole, TaskLocation, VarLayer};
 pub use parse::parse;

@@ -21,26 +21,26 @@ pub fn parse(
     file: &SourceFile,
     source: &dyn PlaybookSource,
 ) -> Result<Playbook, Vec<SourceDiagnostic>> {
-    let mut book = PlaybookParser { source, findings: Vec::new(), depth: 0 };
-    let plays = book.plays(file);
-    if book.findings.is_empty() {
+    let mut parser = PlaybookParser { source, diagnostics: Vec::new(), depth: 0 };
+    let plays = parser.parse_plays(file);
+    if parser.diagnostics.is_empty() {
         Ok(Playbook { file: file.name.clone(), plays })
     } else {
-        Err(book.findings)
+        Err(parser.diagnostics)
     }
 }
 
 /// Parses playbooks and follows their imports.
 struct PlaybookParser<'a> {
     source: &'a dyn PlaybookSource,
-    findings: Vec<SourceDiagnostic>,
+    diagnostics: Vec<SourceDiagnostic>,
     depth: usize,
 }
 
 impl PlaybookParser<'_> {
-    fn plays(&mut self, file: &SourceFile) -> Vec<Play> {
-        let (document, findings) = k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);
-        self.findings.extend(findings);
+    fn parse_plays(&mut self, file: &SourceFile) -> Vec<Play> {
+        let (document, diagnostics) = k3sup_rs_core::yaml::parse_partial(&file.name, &file.text);
+        self.diagnostics.extend(diagnostics);
         let Some(document) = document else { return Vec::new() };
         let root = document.root();
         match &root.value {
@@ -49,15 +49,15 @@ impl PlaybookParser<'_> {
                     directory: file.directory.clone(),
                     ..TaskLocation::default()
                 });
-                items.iter().flat_map(|item| self.entry(item, &location)).collect()
+                items.iter().flat_map(|item| self.parse_entry(item, &location)).collect()
             }
             Value::Null => {
                 let mark = SourcePosition::new(file.name.as_str(), 1, 1);
-                self.findings.push(mark.finding("the playbook is empty"));
+                self.diagnostics.push(mark.finding("the playbook is empty"));
                 Vec::new()
             }
             _ => {
-                self.findings.push(
+                self.diagnostics.push(
                     root.finding(format!("a playbook is a list of plays, found {}", root.kind()))
                         .hint("start with `- name: …` and `hosts: …`"),
                 );
@@ -66,7 +66,7 @@ impl PlaybookParser<'_> {
         }
     }
 
-    fn entry(&mut self, node: &Node, location: &Arc<TaskLocation>) -> Vec<Play> {
+    fn parse_entry(&mut self, node: &Node, location: &Arc<TaskLocation>) -> Vec<Play> {
         let entries = node.as_map().unwrap_or_default();
         let import = entries
             .iter()
@@ -74,9 +74,9 @@ impl PlaybookParser<'_> {
         if let Some(import) = import {
             return self.import(import, entries, location);
         }
-        let mut reader = TaskParser::new(self.source, Arc::clone(location));
-        let play = play(&mut reader, node);
-        self.findings.extend(reader.notes.findings);
+        let mut parser = TaskParser::new(self.source, Arc::clone(location));
+        let play = play(&mut parser, node);
+        self.diagnostics.extend(parser.diagnostics.diagnostics);
         vec![play]
     }
 
@@ -87,42 +87,42 @@ impl PlaybookParser<'_> {
         entries: &[Entry],
         location: &Arc<TaskLocation>,
     ) -> Vec<Play> {
-        let mut reader = TaskParser::new(self.source, Arc::clone(location));
+        let mut parser = TaskParser::new(self.source, Arc::clone(location));
         let mut keywords = Inherited::default();
         for entry in entries.iter().filter(|entry| entry.key != import.key) {
             match &*entry.key {
                 "name" => {}
-                "vars" | "when" | "tags" => reader.inherited(&mut keywords, entry),
+                "vars" | "when" | "tags" => parser.parse_inherited_keyword(&mut keywords, entry),
                 key => {
-                    let known = ["name", "vars", "when", "tags"];
-                    reader.refuse(entry, "keyword of import_playbook", key, &known);
+                    let allowed_keys = ["name", "vars", "when", "tags"];
+                    parser.reject_key(entry, "keyword of import_playbook", key, &allowed_keys);
                 }
             }
         }
-        let name = reader.notes.text("import_playbook", &import.value).text;
+        let name = parser.diagnostics.text("import_playbook", &import.value).text;
         let name = name.replace("{{ playbook_dir }}", ".").replace("{{playbook_dir}}", ".");
-        self.findings.extend(reader.notes.findings);
+        self.diagnostics.extend(parser.diagnostics.diagnostics);
         let file = if has_template(&name) {
             Err("the name of an imported playbook must not be a template".to_owned())
         } else if self.depth >= IMPORT_DEPTH_MAX {
             Err(format!("playbooks import each other more than {IMPORT_DEPTH_MAX} deep"))
         } else {
-            self.find(&name, location).map_err(|why| format!("cannot import `{name}`: {why}"))
+            self.find(&name, location).map_err(|reason| format!("cannot import `{name}`: {reason}"))
         };
         let file = match file {
             Ok(file) => file,
-            Err(why) => {
-                self.findings.push(import.value.finding(why));
+            Err(reason) => {
+                self.diagnostics.push(import.value.finding(reason));
                 return Vec::new();
             }
         };
         self.depth += 1;
-        let mut plays = self.plays(&file);
+        let mut plays = self.parse_plays(&file);
         self.depth -= 1;
         for play in &mut plays {
             play.vars.extend(keywords.vars.clone());
-            let all = Inherited { vars: Map::new(), ..keywords.clone() };
-            play.inherited = all.under(&play.inherited);
+            let import_keywords = Inherited { vars: Map::new(), ..keywords.clone() };
+            play.inherited = import_keywords.merged_with(&play.inherited);
         }
         plays
     }
@@ -130,11 +130,15 @@ impl PlaybookParser<'_> {
     /// Finds a playbook next to the current one or in a collection.
     fn find(&self, name: &str, location: &TaskLocation) -> Result<SourceFile, String> {
         let mut candidates = vec![join(&location.directory, name)];
-        if let [space, collection, book] = name.splitn(3, '.').collect::<Vec<_>>().as_slice() {
-            let inside = format!("ansible_collections/{space}/{collection}/playbooks/{book}");
+        if let [namespace, collection, playbook] =
+            name.splitn(3, '.').collect::<Vec<_>>().as_slice()
+        {
+            let relative_path =
+                format!("ansible_collections/{namespace}/{collection}/playbooks/{playbook}");
             for location in self.source.collections() {
                 candidates.extend(
-                    ["", ".yml", ".yaml"].map(|end| join(&location, &format!("{inside}{end}"))),
+                    ["", ".yml", ".yaml"]
+                        .map(|extension| join(&location, &format!("{relative_path}{extension}"))),
                 );
             }
         }

@@ -10,13 +10,13 @@ use super::keys;
 use super::program::PlayProgram;
 use super::task::TaskParser;
 use super::types::{HostOrder, Play, Setting, SpannedText, VarsPrompt, WaveSize};
-use super::value::{FindingCollector, has_template};
+use super::value::{DiagnosticCollector, has_template};
 
 /// Inheritable keywords that are not allowed on a play.
 const NOT_ALLOWED_ON_PLAYS: [&str; 3] = ["when", "delegate_to", "delegate_facts"];
 
 /// Parses one play.
-pub(super) fn play(reader: &mut TaskParser<'_>, node: &Node) -> Play {
+pub(super) fn play(parser: &mut TaskParser<'_>, node: &Node) -> Play {
     let mut play = Play {
         mark: node.mark.clone(),
         name: String::new(),
@@ -34,32 +34,32 @@ pub(super) fn play(reader: &mut TaskParser<'_>, node: &Node) -> Play {
         sections: Default::default(),
         handlers: Vec::new(),
         roles: Vec::new(),
-        place: Arc::clone(&reader.place),
+        place: Arc::clone(&parser.location),
     };
-    reader.enter_defaults(node);
+    parser.enter_defaults(node);
     if let Some(collections) = node.entry("collections") {
-        reader.collections = reader.notes.names(collections);
+        parser.collections = parser.diagnostics.names(collections);
     }
     // Roles run before tasks, regardless of the key order.
     let roles = node.entry("roles").map(|entry| {
-        let nodes = reader.notes.seq(&entry.value, "`roles`");
-        reader.roles(nodes)
+        let nodes = parser.diagnostics.seq(&entry.value, "`roles`");
+        parser.roles(nodes)
     });
-    for entry in reader.notes.map(node, "a play") {
-        keyword(reader, &mut play, entry);
+    for entry in parser.diagnostics.map(node, "a play") {
+        parse_play_keyword(parser, &mut play, entry);
     }
     if let Some(mut roles) = roles {
         roles.append(&mut play.sections[1]);
         play.sections[1] = roles;
     }
     if play.hosts.text.trim().is_empty() {
-        reader.notes.add(node.finding("the play has no `hosts`"));
+        parser.diagnostics.add(node.finding("the play has no `hosts`"));
     }
-    let mut handlers = std::mem::take(&mut reader.handlers);
+    let mut handlers = std::mem::take(&mut parser.handlers);
     handlers.append(&mut play.handlers);
     play.handlers = handlers;
-    play.roles = std::mem::take(&mut reader.roles);
-    check_notifications(&mut reader.notes, &play);
+    play.roles = std::mem::take(&mut parser.roles);
+    check_notifications(&mut parser.diagnostics, &play);
     if play.name.is_empty() {
         play.name.clone_from(&play.hosts.text);
     }
@@ -68,13 +68,13 @@ pub(super) fn play(reader: &mut TaskParser<'_>, node: &Node) -> Play {
 
 /// Reports notifications that match no handler, which would otherwise be lost silently. Skips the
 /// check if some handlers are known only at run time.
-fn check_notifications(notes: &mut FindingCollector, play: &Play) {
+fn check_notifications(diagnostics: &mut DiagnosticCollector, play: &Play) {
     let program = PlayProgram::ahead(play);
-    let opened = program.tasks().filter_map(|step| step.task.later.as_ref());
+    let included = program.tasks().filter_map(|step| step.task.later.as_ref());
     let mut items = play.handlers.clone();
-    for later in opened {
-        match &later.ahead {
-            Some(Ok(opened)) => items.extend(opened.handlers.iter().cloned()),
+    for include in included {
+        match &include.ahead {
+            Some(Ok(included)) => items.extend(included.handlers.iter().cloned()),
             _ => return,
         }
     }
@@ -88,80 +88,81 @@ fn check_notifications(notes: &mut FindingCollector, play: &Play) {
     }
     for step in program.tasks().chain(handlers.tasks()) {
         let task = &step.task;
-        let missing = |name: &&str| {
-            !has_template(name) && !handlers.tasks().any(|handler| handler.answers(name))
+        let is_missing = |name: &&str| {
+            !has_template(name)
+                && !handlers.tasks().any(|handler| handler.handles_notification(name))
         };
-        for name in task.notify.iter().flat_map(|name| handlers.names_in(name)).filter(missing) {
-            let finding = task.mark.finding(format!("the play has no handler named `{name}`"));
-            notes.add(match k3sup_rs_core::yaml::did_you_mean(name, names()) {
-                Some(near) => finding.hint(format!("did you mean `{near}`?")),
-                None => finding,
+        for name in task.notify.iter().flat_map(|name| handlers.names_in(name)).filter(is_missing) {
+            let diagnostic = task.mark.finding(format!("the play has no handler named `{name}`"));
+            diagnostics.add(match k3sup_rs_core::yaml::did_you_mean(name, names()) {
+                Some(suggestion) => diagnostic.hint(format!("did you mean `{suggestion}`?")),
+                None => diagnostic,
             });
         }
     }
 }
 
-fn keyword(reader: &mut TaskParser<'_>, play: &mut Play, entry: &Entry) {
+fn parse_play_keyword(parser: &mut TaskParser<'_>, play: &mut Play, entry: &Entry) {
     let value = &entry.value;
-    let notes = &mut reader.notes;
+    let diagnostics = &mut parser.diagnostics;
     match &*entry.key {
         "name" if value.is_null() => {}
-        "name" => play.name = notes.text("name", value).text,
+        "name" => play.name = diagnostics.text("name", value).text,
         "hosts" => {
-            let texts = notes.texts(entry);
+            let texts = diagnostics.texts(entry);
             let mark = value.mark.clone();
             let joined = texts.into_iter().map(|text| text.text).collect::<Vec<_>>().join(":");
             play.hosts = SpannedText { text: joined, mark };
         }
-        "serial" => play.serial = serial(notes, entry),
-        "order" => play.order = order(notes, value),
-        "gather_facts" => play.gather_facts = Some(notes.flag(entry)),
-        "force_handlers" => play.force_handlers = notes.flag(entry).known() == Some(true),
-        "max_fail_percentage" => play.max_fail_percentage = percentage(notes, entry),
-        "vars" => play.vars = notes.vars(entry),
-        "vars_files" => play.vars_files = vars_files(notes, entry),
-        "vars_prompt" => play.prompts = prompts(notes, entry),
-        "strategy" => play.free = strategy(notes, value),
-        "pre_tasks" => play.sections[0] = reader.items(value, "pre_tasks"),
-        "tasks" => play.sections[1] = reader.items(value, "tasks"),
-        "post_tasks" => play.sections[2] = reader.items(value, "post_tasks"),
-        "handlers" => play.handlers = reader.items(value, "handlers"),
-        "user" => play.inherited.remote_user = Some(notes.text("user", value)),
+        "serial" => play.serial = parse_serial(diagnostics, entry),
+        "order" => play.order = parse_order(diagnostics, value),
+        "gather_facts" => play.gather_facts = Some(diagnostics.flag(entry)),
+        "force_handlers" => play.force_handlers = diagnostics.flag(entry).known() == Some(true),
+        "max_fail_percentage" => play.max_fail_percentage = parse_percentage(diagnostics, entry),
+        "vars" => play.vars = diagnostics.vars(entry),
+        "vars_files" => play.vars_files = vars_files(diagnostics, entry),
+        "vars_prompt" => play.prompts = prompts(diagnostics, entry),
+        "strategy" => play.free = is_free_strategy(diagnostics, value),
+        "pre_tasks" => play.sections[0] = parser.items(value, "pre_tasks"),
+        "tasks" => play.sections[1] = parser.items(value, "tasks"),
+        "post_tasks" => play.sections[2] = parser.items(value, "post_tasks"),
+        "handlers" => play.handlers = parser.items(value, "handlers"),
+        "user" => play.inherited.remote_user = Some(diagnostics.text("user", value)),
         // These are parsed earlier, or have no effect without Python on the hosts.
         "roles" | "collections" | "gather_subset" | "gather_timeout" | "fact_path" => {}
         key if keys::INHERITED.contains(&key) && !NOT_ALLOWED_ON_PLAYS.contains(&key) => {
-            reader.inherited(&mut play.inherited, entry);
+            parser.parse_inherited_keyword(&mut play.inherited, entry);
         }
         key => {
-            let mut known = [keys::PLAY, keys::INHERITED].concat();
-            known.retain(|key| !NOT_ALLOWED_ON_PLAYS.contains(key));
-            reader.refuse(entry, "keyword of a play", key, &known);
+            let mut allowed_keys = [keys::PLAY, keys::INHERITED].concat();
+            allowed_keys.retain(|key| !NOT_ALLOWED_ON_PLAYS.contains(key));
+            parser.reject_key(entry, "keyword of a play", key, &allowed_keys);
         }
     }
 }
 
 /// Parses `vars_files`. A nested list names alternatives, of which the first existing file is used.
-fn vars_files(notes: &mut FindingCollector, entry: &Entry) -> Vec<Vec<SpannedText>> {
-    let one = std::slice::from_ref(&entry.value);
-    let nodes = entry.value.as_seq().unwrap_or(one);
+fn vars_files(diagnostics: &mut DiagnosticCollector, entry: &Entry) -> Vec<Vec<SpannedText>> {
+    let single = std::slice::from_ref(&entry.value);
+    let nodes = entry.value.as_seq().unwrap_or(single);
     let nodes = nodes.iter().filter(|node| !node.is_null());
     let texts = |node: &Node| match node.as_seq() {
-        Some(nodes) => nodes.iter().map(|node| notes.text("vars_files", node)).collect(),
-        None => vec![notes.text("vars_files", node)],
+        Some(nodes) => nodes.iter().map(|node| diagnostics.text("vars_files", node)).collect(),
+        None => vec![diagnostics.text("vars_files", node)],
     };
     nodes.map(texts).collect()
 }
 
-fn prompts(notes: &mut FindingCollector, entry: &Entry) -> Vec<VarsPrompt> {
+fn prompts(diagnostics: &mut DiagnosticCollector, entry: &Entry) -> Vec<VarsPrompt> {
     let mut prompts = Vec::new();
-    for node in notes.seq(&entry.value, "`vars_prompt`") {
+    for node in diagnostics.seq(&entry.value, "`vars_prompt`") {
         let Some(name) = node.get("name").and_then(Node::as_str) else {
-            notes.add(node.finding("a prompt needs the `name` of its variable"));
+            diagnostics.add(node.finding("a prompt needs the `name` of its variable"));
             continue;
         };
         let text = |key: &str| node.get(key).and_then(Node::as_str).map(str::to_owned);
         let mut flag = |key: &str, default: bool| {
-            let setting = node.entry(key).map(|entry| notes.flag(entry));
+            let setting = node.entry(key).map(|entry| diagnostics.flag(entry));
             setting.and_then(|setting| setting.known()).unwrap_or(default)
         };
         prompts.push(VarsPrompt {
@@ -179,7 +180,7 @@ fn prompts(notes: &mut FindingCollector, entry: &Entry) -> Vec<VarsPrompt> {
 }
 
 /// Parses `strategy` and returns whether hosts proceed independently.
-fn strategy(notes: &mut FindingCollector, value: &Node) -> bool {
+fn is_free_strategy(diagnostics: &mut DiagnosticCollector, value: &Node) -> bool {
     let name = value.as_str().unwrap_or_default().trim_start_matches("ansible.builtin.");
     match name {
         "linear" | "debug" => false,
@@ -187,13 +188,13 @@ fn strategy(notes: &mut FindingCollector, value: &Node) -> bool {
         // Mitogen only speeds up Ansible, so use the equivalent plain strategy.
         name if name.starts_with("mitogen_") => name != "mitogen_linear",
         _ => {
-            notes.add(value.finding("the strategies are `linear`, `free` and `host_pinned`"));
+            diagnostics.add(value.finding("the strategies are `linear`, `free` and `host_pinned`"));
             false
         }
     }
 }
 
-fn order(notes: &mut FindingCollector, value: &Node) -> HostOrder {
+fn parse_order(diagnostics: &mut DiagnosticCollector, value: &Node) -> HostOrder {
     match value.as_str() {
         Some("inventory") => HostOrder::Inventory,
         Some("reverse_inventory") => HostOrder::ReverseInventory,
@@ -202,7 +203,7 @@ fn order(notes: &mut FindingCollector, value: &Node) -> HostOrder {
         Some("shuffle") => HostOrder::Shuffle,
         Some("rolling") => HostOrder::Rolling,
         _ => {
-            notes.add(value.finding(
+            diagnostics.add(value.finding(
                 "`order` must be `inventory`, `reverse_inventory`, `sorted`, \
                      `reverse_sorted`, `shuffle`, or `rolling` for one server at a time",
             ));
@@ -211,36 +212,36 @@ fn order(notes: &mut FindingCollector, value: &Node) -> HostOrder {
     }
 }
 
-fn percentage(notes: &mut FindingCollector, entry: &Entry) -> Option<Setting<f64>> {
+fn parse_percentage(diagnostics: &mut DiagnosticCollector, entry: &Entry) -> Option<Setting<f64>> {
     let percent = match &entry.value.value {
         #[expect(clippy::cast_precision_loss, reason = "only 0 to 100 is accepted below")]
         Value::Int(value) => Some(*value as f64),
         Value::Float(value) => Some(*value),
         Value::String(text) if has_template(text) => {
-            return Some(Setting::Asked(notes.text(&entry.key, &entry.value)));
+            return Some(Setting::Asked(diagnostics.text(&entry.key, &entry.value)));
         }
         Value::String(text) => text.trim().trim_end_matches('%').parse().ok(),
         _ => None,
     };
     let percent = percent.filter(|percent| (0.0..=100.0).contains(percent));
     if percent.is_none() {
-        notes.add(entry.value.finding(format!("`{}` must be 0 to 100", entry.key)));
+        diagnostics.add(entry.value.finding(format!("`{}` must be 0 to 100", entry.key)));
     }
     percent.map(Setting::Is)
 }
 
-fn serial(notes: &mut FindingCollector, entry: &Entry) -> Vec<Setting<WaveSize>> {
-    let one = std::slice::from_ref(&entry.value);
-    let items = entry.value.as_seq().unwrap_or(one);
+fn parse_serial(diagnostics: &mut DiagnosticCollector, entry: &Entry) -> Vec<Setting<WaveSize>> {
+    let single = std::slice::from_ref(&entry.value);
+    let items = entry.value.as_seq().unwrap_or(single);
     let mut sizes = Vec::new();
     for node in items {
         if node.as_str().is_some_and(has_template) {
-            sizes.push(Setting::Asked(notes.text("serial", node)));
+            sizes.push(Setting::Asked(diagnostics.text("serial", node)));
             continue;
         }
         match WaveSize::read(&node.to_json()) {
             Some(size) => sizes.push(Setting::Is(size)),
-            None => notes.add(node.finding(
+            None => diagnostics.add(node.finding(
                 "`serial` must be a number of hosts above 0, a percentage like \"30%\", or a list \
                  of them",
             )),

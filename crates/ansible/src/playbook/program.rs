@@ -90,31 +90,35 @@ impl TaskStep {
 
     /// Returns whether this handler is named `name`, with or without its role prefix.
     pub fn is_called(&self, name: &str) -> bool {
-        let own = &self.task.name;
-        let with =
-            |role: &str| name.strip_prefix(role).is_some_and(|rest| rest == format!(" : {own}"));
-        own == name || self.role().is_some_and(|role| with(&role.name) || with(&role.full_name))
+        let task_name = &self.task.name;
+        let matches_with_role = |role: &str| {
+            name.strip_prefix(role).is_some_and(|rest| rest == format!(" : {task_name}"))
+        };
+        task_name == name
+            || self.role().is_some_and(|role| {
+                matches_with_role(&role.name) || matches_with_role(&role.full_name)
+            })
     }
 
     /// Returns whether this handler runs when `name` is notified.
-    pub fn answers(&self, name: &str) -> bool {
+    pub fn handles_notification(&self, name: &str) -> bool {
         self.is_called(name) || self.task.listen.iter().any(|topic| topic == name)
     }
 }
 
 impl PlayProgram {
     /// Returns the steps of all sections of `play`.
-    pub fn of(play: &Play) -> Self {
-        Self::default().with(play)
+    pub fn from_play(play: &Play) -> Self {
+        Self::default().with_sections(play)
     }
 
     /// Returns all steps that `play` may run, as far as they are known. Included tasks follow their
     /// include.
     pub fn ahead(play: &Play) -> Self {
-        Self { ahead: true, ..Self::default() }.with(play)
+        Self { ahead: true, ..Self::default() }.with_sections(play)
     }
 
-    fn with(mut self, play: &Play) -> Self {
+    fn with_sections(mut self, play: &Play) -> Self {
         for section in &play.sections {
             self.add(section, &play.inherited, &TaskVarLayers::default(), &[]);
             if !section.is_empty() {
@@ -136,7 +140,9 @@ impl PlayProgram {
     /// Returns the handler names in `notified`. It is split at commas unless a handler matches the
     /// whole string.
     pub fn names_in<'a>(&self, notified: &'a str) -> Vec<&'a str> {
-        if !notified.contains(',') || self.tasks().any(|handler| handler.answers(notified)) {
+        if !notified.contains(',')
+            || self.tasks().any(|handler| handler.handles_notification(notified))
+        {
             return vec![notified];
         }
         notified.split(',').map(str::trim).filter(|name| !name.is_empty()).collect()
@@ -152,8 +158,8 @@ impl PlayProgram {
                 ProgramStep::Flush => None,
             })
             .collect();
-        let list = |step: &TaskStep| step.scopes.last().map(|scope| scope.block);
-        let lists = tasks.chunk_by(|(_, one), (_, next)| list(one) == list(next));
+        let block_of = |step: &TaskStep| step.scopes.last().map(|scope| scope.block);
+        let lists = tasks.chunk_by(|(_, one), (_, next)| block_of(one) == block_of(next));
         let mut lists: Vec<_> = lists.collect();
         lists.reverse();
         lists.concat()
@@ -176,9 +182,9 @@ impl PlayProgram {
     /// new block, which hosts must enter.
     pub fn include(
         &mut self,
-        at: usize,
+        index: usize,
         step: &TaskStep,
-        opened: &IncludedTasks,
+        included: &IncludedTasks,
         params: VarLayer,
     ) -> usize {
         let block = self.rescues.len();
@@ -186,15 +192,18 @@ impl PlayProgram {
         let mut scopes = step.scopes.clone();
         scopes.push(BlockScope { block, section: BlockSection::Included });
         let mut layers = step.layers.clone();
-        let Some(later) = &step.task.later else { return block };
+        let Some(include) = &step.task.later else { return block };
         // The include's own variables become parameters of the included tasks.
-        let own = if step.task.inherited.vars.is_empty() { None } else { layers.own.pop() };
-        layers.params.extend(own.filter(|_| !matches!(later.from, IncludeSource::Module(_))));
+        let include_vars =
+            if step.task.inherited.vars.is_empty() { None } else { layers.own.pop() };
+        layers
+            .params
+            .extend(include_vars.filter(|_| !matches!(include.from, IncludeSource::Module(_))));
         layers.params.push(Arc::new(params));
-        let apply = &later.apply;
-        let outer = step.outer_keywords.as_deref().cloned().unwrap_or_default().under(apply);
-        let rest = self.steps.split_off(at.min(self.steps.len()));
-        self.add(&opened.items, &outer, &with(&layers, apply), &scopes);
+        let apply = &include.apply;
+        let outer = step.outer_keywords.as_deref().cloned().unwrap_or_default().merged_with(apply);
+        let rest = self.steps.split_off(index.min(self.steps.len()));
+        self.add(&included.items, &outer, &with(&layers, apply), &scopes);
         self.steps.extend(rest);
         block
     }
@@ -212,7 +221,7 @@ impl PlayProgram {
                 TaskItem::Block(block) => {
                     let number = self.rescues.len();
                     self.rescues.push(!block.rescue.is_empty());
-                    let inherited = outer.under(&block.inherited);
+                    let inherited = outer.merged_with(&block.inherited);
                     let mut layers = with(layers, &block.inherited);
                     if let Some(role) = &block.role {
                         layers.defaults.push(Arc::clone(&role.defaults));
@@ -243,7 +252,7 @@ impl PlayProgram {
         scopes: &[BlockScope],
     ) {
         let step = Arc::new(TaskStep {
-            inherited: outer.under(&task.inherited),
+            inherited: outer.merged_with(&task.inherited),
             layers: with(layers, &task.inherited),
             names: OnceLock::new(),
             task: task.clone(),
@@ -252,12 +261,12 @@ impl PlayProgram {
         });
         self.steps.push(ProgramStep::Task(Arc::clone(&step)));
         if self.ahead
-            && let Some(later) = &task.later
-            && let Some(Ok(opened)) = &later.ahead
+            && let Some(include) = &task.later
+            && let Some(Ok(included)) = &include.ahead
         {
-            let tags = [outer.tags.as_slice(), &later.apply.tags].concat();
+            let tags = [outer.tags.as_slice(), &include.apply.tags].concat();
             let inherited = Inherited { tags, ..step.inherited.clone() };
-            self.add(&opened.items, &inherited, &step.layers, scopes);
+            self.add(&included.items, &inherited, &step.layers, scopes);
         }
     }
 }
@@ -280,7 +289,7 @@ pub struct HostFlow {
     body_failed: BTreeSet<usize>,
     rescue_failed: BTreeSet<usize>,
     always_failed: BTreeSet<usize>,
-    dead: bool,
+    has_failed: bool,
 }
 
 /// The outcome of a task failure.
@@ -305,12 +314,12 @@ impl HostFlow {
 
     /// Returns whether the host has failed permanently.
     pub fn is_dead(&self) -> bool {
-        self.dead
+        self.has_failed
     }
 
     /// Removes the host without running any `always` section, as after a lost connection.
     pub fn leave(&mut self) {
-        self.dead = true;
+        self.has_failed = true;
         self.body_failed.clear();
         self.rescue_failed.clear();
     }
@@ -334,7 +343,7 @@ impl HostFlow {
                 BlockSection::Included => {}
             }
         }
-        self.dead = true;
+        self.has_failed = true;
         FailureOutcome::Nobody
     }
 
@@ -349,7 +358,7 @@ impl HostFlow {
         });
         let scopes = match pending_always {
             Some(start) => step.scopes.get(start..).unwrap_or_default(),
-            None if self.dead => return false,
+            None if self.has_failed => return false,
             None => &step.scopes,
         };
         scopes.iter().all(|scope| match scope.section {

@@ -12,7 +12,7 @@ use super::location::{PlaybookRole, TaskLocation, VarLayer, join};
 use super::role_files::layer;
 use super::task::TaskParser;
 use super::types::{Block, Task, TaskItem};
-use super::value::{has_template, is_name};
+use super::value::{has_template, is_variable_name};
 
 /// A reference to a role and the files to load from it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(super) struct RoleReference {
     /// Whether the role's variables are visible to the whole play.
     public: bool,
     /// Whether to skip argument validation.
-    unchecked: bool,
+    skip_validation: bool,
 }
 
 impl RoleReference {
@@ -44,12 +44,12 @@ impl RoleReference {
             defaults: text("defaults_from"),
             handlers: text("handlers_from"),
             public: flag("public").unwrap_or(false),
-            unchecked: flag("rolespec_validate") == Some(false),
+            skip_validation: flag("rolespec_validate") == Some(false),
         }
     }
 
     /// Returns whether no part of the reference is a template.
-    pub(super) fn is_known(&self) -> bool {
+    pub(super) fn is_literal(&self) -> bool {
         let files = [&self.tasks, &self.vars, &self.defaults, &self.handlers];
         !has_template(&self.name) && !files.into_iter().flatten().any(|name| has_template(name))
     }
@@ -74,36 +74,36 @@ impl TaskParser<'_> {
         match node.as_str() {
             Some(name) => name.trim().clone_into(&mut reference.name),
             None => {
-                for entry in self.notes.map(node, "a role") {
+                for entry in self.diagnostics.map(node, "a role") {
                     self.role_keyword(entry, &mut reference, &mut inherited, &mut params);
                 }
             }
         }
         if reference.name.is_empty() {
-            self.notes.add(node.finding("the role has no name"));
+            self.diagnostics.add(node.finding("the role has no name"));
             return None;
         }
         // The entry's variables are role variables that override those in the role's files.
         let vars = std::mem::take(&mut inherited.vars);
-        let given =
+        let run_key =
             format!("{reference} {params:?} {vars:?} {:?} {:?}", inherited.when, inherited.tags);
-        if self.roles_run.contains(&given) && !self.allows_duplicates(&reference) {
+        if self.roles_run.contains(&run_key) && !self.allows_duplicates(&reference) {
             return None;
         }
-        self.roles_run.push(given);
-        let maybe = self.is_conditional;
+        self.roles_run.push(run_key);
+        let was_conditional = self.is_conditional;
         self.is_conditional |= !inherited.when.is_empty();
         let item = self.role(&reference, &node.mark);
-        self.is_conditional = maybe;
+        self.is_conditional = was_conditional;
         let TaskItem::Block(mut block) = item? else { return None };
         block.inherited = inherited;
         block.params = params;
         if !vars.is_empty()
             && let Some(role) = &block.role
         {
-            let mut all = (*role.vars).clone();
-            all.extend(layer(&vars));
-            let role = PlaybookRole { vars: Arc::new(all), ..(**role).clone() };
+            let mut merged = (*role.vars).clone();
+            merged.extend(layer(&vars));
+            let role = PlaybookRole { vars: Arc::new(merged), ..(**role).clone() };
             block.role = Some(Arc::new(role));
         }
         Some(TaskItem::Block(block))
@@ -117,21 +117,21 @@ impl TaskParser<'_> {
         params: &mut Map<String, Json>,
     ) {
         match &*entry.key {
-            "role" => reference.name = self.notes.text("role", &entry.value).text,
+            "role" => reference.name = self.diagnostics.text("role", &entry.value).text,
             "name" if reference.name.is_empty() => {
-                reference.name = self.notes.text("name", &entry.value).text;
+                reference.name = self.diagnostics.text("name", &entry.value).text;
             }
             // The download source is irrelevant, because the role is already installed.
             "src" if reference.name.is_empty() => {
-                reference.name = self.notes.text("src", &entry.value).text;
+                reference.name = self.diagnostics.text("src", &entry.value).text;
             }
             "name" | "src" | "scm" | "version" => {}
-            key if keys::INHERITED.contains(&key) => self.inherited(inherited, entry),
-            key if is_name(key) => {
-                self.notes.templates(&entry.value);
+            key if keys::INHERITED.contains(&key) => self.parse_inherited_keyword(inherited, entry),
+            key if is_variable_name(key) => {
+                self.diagnostics.check_templates(&entry.value);
                 params.insert(key.to_owned(), entry.value.to_json());
             }
-            _ => self.refuse(entry, "keyword of a role", &entry.key, keys::INHERITED),
+            _ => self.reject_key(entry, "keyword of a role", &entry.key, keys::INHERITED),
         }
     }
 
@@ -150,36 +150,44 @@ impl TaskParser<'_> {
         reference: &RoleReference,
         mark: &SourcePosition,
     ) -> Option<TaskItem> {
-        if !reference.is_known() {
+        if !reference.is_literal() {
             let message = "the name of a role must not be a template here";
-            self.notes.add(mark.finding(message).hint("use include_role for a templated name"));
+            self.diagnostics
+                .add(mark.finding(message).hint("use include_role for a templated name"));
             return None;
         }
         let Some(path) = self.role_path(&reference.name) else {
             let message = format!("there is no role `{}`", reference.name);
             let hint = "roles are searched for in roles/ next to the playbook and in roles_path";
-            self.notes.add(mark.finding(message).hint(hint));
+            self.diagnostics.add(mark.finding(message).hint(hint));
             return None;
         };
-        if self.within.contains(&reference.to_string()) {
-            self.notes
+        if self.file_stack.contains(&reference.to_string()) {
+            self.diagnostics
                 .add(mark.finding(format!("the role `{}` depends on itself", reference.name)));
             return None;
         }
-        self.within.push(reference.to_string());
-        let outer = Arc::clone(&self.place);
-        let block = self.role_at(reference, &path, mark);
-        self.place = outer;
-        self.within.pop();
+        self.file_stack.push(reference.to_string());
+        let outer = Arc::clone(&self.location);
+        let block = self.load_role_from_path(reference, &path, mark);
+        self.location = outer;
+        self.file_stack.pop();
         Some(TaskItem::Block(Box::new(block)))
     }
 
-    fn role_at(&mut self, reference: &RoleReference, path: &str, mark: &SourcePosition) -> Block {
-        let from = |name: &Option<String>| name.clone().unwrap_or_else(|| "main".to_owned());
-        let mut defaults = self.variables(path, "defaults", &from(&reference.defaults), mark);
-        let mut vars = self.variables(path, "vars", "main", mark);
+    fn load_role_from_path(
+        &mut self,
+        reference: &RoleReference,
+        path: &str,
+        mark: &SourcePosition,
+    ) -> Block {
+        let file_or_main =
+            |name: &Option<String>| name.clone().unwrap_or_else(|| "main".to_owned());
+        let mut defaults =
+            self.read_role_vars(path, "defaults", &file_or_main(&reference.defaults), mark);
+        let mut vars = self.read_role_vars(path, "vars", "main", mark);
         if let Some(name) = reference.vars.as_ref().filter(|name| *name != "main") {
-            vars = self.variables(path, "vars", name, mark);
+            vars = self.read_role_vars(path, "vars", name, mark);
         }
         let mut role = PlaybookRole {
             name: path.rsplit('/').next().unwrap_or_default().to_owned(),
@@ -188,45 +196,45 @@ impl TaskParser<'_> {
             defaults: Arc::new(defaults.clone()),
             vars: Arc::new(vars.clone()),
         };
-        let meta = self.meta(path);
-        let outer = Arc::clone(&self.place);
-        self.place = role_location(&outer, &role);
-        let known = self.roles.len();
+        let meta = self.read_role_meta(path);
+        let outer = Arc::clone(&self.location);
+        self.location = role_location(&outer, &role);
+        let first_dependency = self.roles.len();
         let mut body = self.roles(&meta.dependencies);
         // A role sees the variables of its dependencies, but its own take precedence.
-        for needed in self.roles.get(known..).unwrap_or_default() {
-            let below = |own: &mut VarLayer, theirs: &VarLayer| {
-                let mut all = theirs.clone();
-                all.append(own);
-                *own = all;
+        for dependency in self.roles.get(first_dependency..).unwrap_or_default() {
+            let merge_under = |role_layer: &mut VarLayer, dependency_layer: &VarLayer| {
+                let mut merged = dependency_layer.clone();
+                merged.append(role_layer);
+                *role_layer = merged;
             };
-            below(&mut defaults, &needed.defaults);
-            below(&mut vars, &needed.vars);
+            merge_under(&mut defaults, &dependency.defaults);
+            merge_under(&mut vars, &dependency.vars);
         }
         (role.defaults, role.vars) = (Arc::new(defaults), Arc::new(vars));
         if !reference.public {
-            self.roles.truncate(known);
+            self.roles.truncate(first_dependency);
         }
         let role = Arc::new(role);
-        self.place = role_location(&outer, &role);
+        self.location = role_location(&outer, &role);
         if reference.public {
             self.roles.push(Arc::clone(&role));
         }
-        let handlers = self.tasks_of(path, "handlers", reference.handlers.as_deref(), mark);
+        let handlers = self.parse_role_tasks(path, "handlers", reference.handlers.as_deref(), mark);
         if !handlers.is_empty() {
             let block = Block::with_body(mark.clone(), Inherited::default(), handlers);
             let block = Block { role: Some(Arc::clone(&role)), ..block };
             self.handlers.push(TaskItem::Block(Box::new(block)));
         }
-        if !reference.unchecked {
+        if !reference.skip_validation {
             body.extend(self.argument_validation_task(reference, meta.specs.as_ref(), mark));
         }
-        body.extend(self.tasks_of(path, "tasks", reference.tasks.as_deref(), mark));
+        body.extend(self.parse_role_tasks(path, "tasks", reference.tasks.as_deref(), mark));
         Block { role: Some(role), ..Block::with_body(mark.clone(), Inherited::default(), body) }
     }
 
     /// Parses the tasks in a role's file. Only `main` is optional.
-    fn tasks_of(
+    fn parse_role_tasks(
         &mut self,
         path: &str,
         kind: &str,
@@ -235,17 +243,18 @@ impl TaskParser<'_> {
     ) -> Vec<TaskItem> {
         let location = join(path, kind);
         if let Some(file) = self.role_file(&location, name.unwrap_or("main")) {
-            return self.items_of(&file);
+            return self.parse_file_items(&file);
         }
         if let Some(name) = name {
-            self.notes.add(mark.finding(format!("the role has no file `{kind}/{name}`")));
+            self.diagnostics.add(mark.finding(format!("the role has no file `{kind}/{name}`")));
         }
         Vec::new()
     }
 
     /// Returns whether the role sets `allow_duplicates`.
     fn allows_duplicates(&mut self, reference: &RoleReference) -> bool {
-        self.role_path(&reference.name).is_some_and(|path| self.meta(&path).allow_duplicates)
+        self.role_path(&reference.name)
+            .is_some_and(|path| self.read_role_meta(&path).allow_duplicates)
     }
 
     /// Returns a task that validates the role's arguments, if the role has an argument spec.
@@ -259,21 +268,21 @@ impl TaskParser<'_> {
         let entry = entry.trim_end_matches(".yml").trim_end_matches(".yaml");
         let spec = specs?.get(entry)?.to_json();
         let options = spec.get("options").cloned().unwrap_or_else(|| json!({}));
-        let given =
+        let provided =
             |name: &String| (name.clone(), json!(format!("{{{{ {name} | default(omit) }}}}")));
-        let given: Map<String, Json> =
-            options.as_object().into_iter().flat_map(Map::keys).map(given).collect();
-        let about = spec.get("short_description").and_then(Json::as_str);
-        let about = about.map(|text| format!(" - {text}")).unwrap_or_default();
-        let name = format!("Validating arguments against arg spec '{entry}'{about}");
+        let provided: Map<String, Json> =
+            options.as_object().into_iter().flat_map(Map::keys).map(provided).collect();
+        let description = spec.get("short_description").and_then(Json::as_str);
+        let description = description.map(|text| format!(" - {text}")).unwrap_or_default();
+        let name = format!("Validating arguments against arg spec '{entry}'{description}");
         let module = crate::modules::find("validate_argument_spec")?;
         let args = Map::from_iter([
             ("argument_spec".to_owned(), options),
-            ("provided_arguments".to_owned(), Json::Object(given)),
+            ("provided_arguments".to_owned(), Json::Object(provided)),
         ]);
         let tags = vec!["always".to_owned()];
         let inherited = Inherited { tags, ..Inherited::default() };
-        let location = Arc::clone(&self.place);
+        let location = Arc::clone(&self.location);
         Some(TaskItem::Task(Box::new(Task::plain(
             mark.clone(),
             name,

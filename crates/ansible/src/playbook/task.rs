@@ -11,7 +11,7 @@ use super::keys;
 use super::location::{PlaybookRole, TaskLocation};
 use super::source::PlaybookSource;
 use super::types::{Block, IncludeSource, Setting, Task, TaskItem};
-use super::value::{FindingCollector, has_template};
+use super::value::{DiagnosticCollector, has_template};
 
 /// The number of retries when `until` is set and `retries` is not (Ansible's default).
 const RETRIES_DEFAULT: u32 = 3;
@@ -21,12 +21,12 @@ const POLL_SECONDS_DEFAULT: u32 = 15;
 
 /// Parses tasks, collecting diagnostics and tracking the files being read.
 pub(super) struct TaskParser<'a> {
-    pub(super) notes: FindingCollector,
+    pub(super) diagnostics: DiagnosticCollector,
     pub(super) source: &'a dyn PlaybookSource,
     /// The location of the current file.
-    pub(super) place: Arc<TaskLocation>,
+    pub(super) location: Arc<TaskLocation>,
     /// The stack of files and roles being read.
-    pub(super) within: Vec<String>,
+    pub(super) file_stack: Vec<String>,
     /// The default arguments of modules, innermost last.
     pub(super) module_defaults: Vec<ModuleDefaults>,
     /// The collections whose roles can be referenced without a prefix.
@@ -44,10 +44,10 @@ pub(super) struct TaskParser<'a> {
 impl<'a> TaskParser<'a> {
     pub(super) fn new(source: &'a dyn PlaybookSource, location: Arc<TaskLocation>) -> Self {
         Self {
-            notes: FindingCollector::default(),
+            diagnostics: DiagnosticCollector::default(),
             source,
-            place: location,
-            within: Vec::new(),
+            location,
+            file_stack: Vec::new(),
             module_defaults: Vec::new(),
             collections: Vec::new(),
             handlers: Vec::new(),
@@ -58,25 +58,31 @@ impl<'a> TaskParser<'a> {
     }
 
     /// Parses a list of tasks and blocks.
-    pub(super) fn items(&mut self, node: &Node, what: &str) -> Vec<TaskItem> {
-        let nodes = self.notes.seq(node, &format!("`{what}`"));
+    pub(super) fn items(&mut self, node: &Node, keyword: &str) -> Vec<TaskItem> {
+        let nodes = self.diagnostics.seq(node, &format!("`{keyword}`"));
         nodes.iter().filter_map(|node| self.item(node)).collect()
     }
 
     /// Reports an unknown or unsupported key.
-    pub(super) fn refuse(&mut self, entry: &Entry, what: &str, key: &str, known: &[&str]) {
-        if let Some((_, instead)) = keys::REFUSED.iter().find(|(name, _)| *name == key) {
-            self.notes
-                .add(entry.key_mark.finding(format!("`{key}` is not supported")).hint(*instead));
+    pub(super) fn reject_key(
+        &mut self,
+        entry: &Entry,
+        description: &str,
+        key: &str,
+        known_keys: &[&str],
+    ) {
+        if let Some((_, hint)) = keys::UNSUPPORTED.iter().find(|(name, _)| *name == key) {
+            self.diagnostics
+                .add(entry.key_mark.finding(format!("`{key}` is not supported")).hint(*hint));
         } else {
-            self.notes.unknown_key(entry, what, known.iter().copied());
+            self.diagnostics.unknown_key(entry, description, known_keys.iter().copied());
         }
     }
 
     pub(super) fn item(&mut self, node: &Node) -> Option<TaskItem> {
         if node.as_map().is_none() {
             let kind = node.kind();
-            self.notes.add(node.finding(format!("a task must be a mapping, found {kind}")));
+            self.diagnostics.add(node.finding(format!("a task must be a mapping, found {kind}")));
             return None;
         }
         if node.get("block").is_some() {
@@ -91,15 +97,15 @@ impl<'a> TaskParser<'a> {
     }
 
     fn block(&mut self, node: &Node) -> Block {
-        let maybe = self.is_conditional;
+        let was_conditional = self.is_conditional;
         self.is_conditional |= node.get("when").is_some();
         let defaults = self.enter_defaults(node);
         let mut block = Block::with_body(node.mark.clone(), Inherited::default(), Vec::new());
-        for entry in self.notes.map(node, "a block") {
+        for entry in self.diagnostics.map(node, "a block") {
             match &*entry.key {
                 "name" if entry.value.is_null() => {}
                 "name" => {
-                    self.notes.text("name", &entry.value);
+                    self.diagnostics.text("name", &entry.value);
                 }
                 "block" => block.body = self.items(&entry.value, "block"),
                 "rescue" | "always" => {
@@ -107,66 +113,72 @@ impl<'a> TaskParser<'a> {
                     let rescue = &*entry.key == "rescue";
                     *(if rescue { &mut block.rescue } else { &mut block.always }) = items;
                 }
-                "notify" => drop(self.notes.names(entry)),
+                "notify" => drop(self.diagnostics.names(entry)),
                 key if keys::INHERITED.contains(&key) => {
-                    self.inherited(&mut block.inherited, entry);
+                    self.parse_inherited_keyword(&mut block.inherited, entry);
                 }
                 key => {
-                    let known: Vec<_> = [keys::BLOCK, keys::INHERITED].concat();
-                    self.refuse(entry, "keyword of a block", key, &known);
+                    let known_keys: Vec<_> = [keys::BLOCK, keys::INHERITED].concat();
+                    self.reject_key(entry, "keyword of a block", key, &known_keys);
                 }
             }
         }
         self.module_defaults.truncate(defaults);
-        self.is_conditional = maybe;
+        self.is_conditional = was_conditional;
         block
     }
 
     /// Pushes the `module_defaults` of `node` and returns the previous stack length.
     pub(super) fn enter_defaults(&mut self, node: &Node) -> usize {
-        let before = self.module_defaults.len();
+        let previous_len = self.module_defaults.len();
         if let Some(defaults) = node.entry("module_defaults") {
-            let defaults = ModuleDefaults::read(&mut self.notes, defaults);
+            let defaults = ModuleDefaults::read(&mut self.diagnostics, defaults);
             self.module_defaults.push(defaults);
         }
-        before
+        previous_len
     }
 
     fn task(&mut self, node: &Node) -> Option<Task> {
-        let entries = self.notes.map(node, "a task");
-        let used = self.invocation(node, entries)?;
+        let entries = self.diagnostics.map(node, "a task");
+        let invocation = self.invocation(node, entries)?;
         let defaults = self.enter_defaults(node);
-        let task = self.task_of(node, entries, &used);
+        let task = self.build_task(node, entries, &invocation);
         self.module_defaults.truncate(defaults);
         task
     }
 
-    fn task_of(&mut self, node: &Node, entries: &[Entry], used: &ModuleInvocation) -> Option<Task> {
-        let module = self.module(used)?;
+    fn build_task(
+        &mut self,
+        node: &Node,
+        entries: &[Entry],
+        invocation: &ModuleInvocation,
+    ) -> Option<Task> {
+        let module = self.module(invocation)?;
         let mut task = Task::plain(
             node.mark.clone(),
             module.name.to_owned(),
             module,
             Map::new(),
             Inherited::default(),
-            Arc::clone(&self.place),
+            Arc::clone(&self.location),
         );
-        for entry in entries.iter().filter(|entry| *entry.key != *used.key) {
+        for entry in entries.iter().filter(|entry| *entry.key != *invocation.key) {
             self.task_keyword(&mut task, node, entry);
         }
-        if used.local && task.inherited.delegate_to.is_none() {
+        if invocation.local && task.inherited.delegate_to.is_none() {
             let text = "localhost".to_owned();
             task.inherited.delegate_to = Some(super::SpannedText { text, mark: node.mark.clone() });
         }
         if !task.until.is_empty() && task.retries.is_none() {
             task.retries = Some(Setting::Is(RETRIES_DEFAULT));
         }
-        if has_template(&used.name) {
-            task.args.insert("file".to_owned(), used.name.clone().into());
-            task.later = Some(self.later(IncludeSource::Module(Box::new(node.clone())), None));
+        if has_template(&invocation.name) {
+            task.args.insert("file".to_owned(), invocation.name.clone().into());
+            task.later =
+                Some(self.dynamic_include(IncludeSource::Module(Box::new(node.clone())), None));
             return Some(task);
         }
-        self.args(&mut task, used, node.entry("args"));
+        self.args(&mut task, invocation, node.entry("args"));
         match module.name {
             "include_tasks" => self.include_tasks(&mut task),
             "include_role" => self.include_role(&mut task),
@@ -178,74 +190,78 @@ impl<'a> TaskParser<'a> {
     fn task_keyword(&mut self, task: &mut Task, node: &Node, entry: &Entry) {
         match &*entry.key {
             "name" if entry.value.is_null() => {}
-            "name" => task.name = self.notes.text("name", &entry.value).text,
-            "register" => task.register = Some(self.notes.name(entry)),
+            "name" => task.name = self.diagnostics.text("name", &entry.value).text,
+            "register" => task.register = Some(self.diagnostics.name(entry)),
             key if keys::is_loop(key) => {
                 if task.loop_.is_some() {
-                    self.notes.add(entry.key_mark.finding("a task can have only one loop"));
+                    self.diagnostics.add(entry.key_mark.finding("a task can have only one loop"));
                 }
                 task.loop_ = Some(self.loop_(entry, node.get("loop_control")));
             }
             // These are parsed with the module, the loop and `async`. Without a loop,
             // `loop_control` has no effect.
             "loop_control" | "args" | "poll" => {}
-            "notify" => task.notify = self.notes.whole_names(entry),
-            "listen" => task.listen = self.notes.names(entry),
-            "retries" => task.retries = Some(self.notes.count(entry)),
-            "delay" => task.delay = self.notes.count(entry),
-            "until" => task.until = self.notes.expressions(entry),
+            "notify" => task.notify = self.diagnostics.unsplit_names(entry),
+            "listen" => task.listen = self.diagnostics.names(entry),
+            "retries" => task.retries = Some(self.diagnostics.count(entry)),
+            "delay" => task.delay = self.diagnostics.count(entry),
+            "until" => task.until = self.diagnostics.expressions(entry),
             "changed_when" => task.changed_when = self.result_conditions(entry),
             "failed_when" => task.failed_when = self.result_conditions(entry),
             "async" => {
-                let poll = node.entry("poll").map(|poll| self.notes.count(poll));
+                let poll = node.entry("poll").map(|poll| self.diagnostics.count(poll));
                 let poll = poll.unwrap_or(Setting::Is(POLL_SECONDS_DEFAULT));
-                task.background = Some((self.notes.count(entry), poll));
+                task.background = Some((self.diagnostics.count(entry), poll));
             }
-            key if keys::INHERITED.contains(&key) => self.inherited(&mut task.inherited, entry),
+            key if keys::INHERITED.contains(&key) => {
+                self.parse_inherited_keyword(&mut task.inherited, entry);
+            }
             key => {
-                let mut known: Vec<_> = [keys::TASK, keys::INHERITED].concat();
-                known.push("with_items");
-                self.refuse(entry, "keyword of a task", key, &known);
+                let mut known_keys: Vec<_> = [keys::TASK, keys::INHERITED].concat();
+                known_keys.push("with_items");
+                self.reject_key(entry, "keyword of a task", key, &known_keys);
             }
         }
     }
 
     /// Parses conditions on a result. An empty list is the same as no keyword.
     fn result_conditions(&mut self, entry: &Entry) -> Option<Vec<super::SpannedText>> {
-        Some(self.notes.expressions(entry)).filter(|texts| !texts.is_empty())
+        Some(self.diagnostics.expressions(entry)).filter(|texts| !texts.is_empty())
     }
 
     /// Parses a keyword that plays, blocks and tasks share.
-    pub(super) fn inherited(&mut self, into: &mut Inherited, entry: &Entry) {
-        let notes = &mut self.notes;
-        let text = |notes: &mut FindingCollector| Some(notes.text(&entry.key, &entry.value));
+    pub(super) fn parse_inherited_keyword(&mut self, into: &mut Inherited, entry: &Entry) {
+        let diagnostics = &mut self.diagnostics;
+        let text = |diagnostics: &mut DiagnosticCollector| {
+            Some(diagnostics.text(&entry.key, &entry.value))
+        };
         match &*entry.key {
-            "when" => into.when = notes.expressions(entry),
-            "vars" => into.vars = notes.vars(entry),
-            "environment" => into.environment = notes.environment(entry),
-            "tags" => into.tags = notes.names(entry),
-            "become" => into.become_ = Some(notes.flag(entry)),
-            "become_user" => into.become_user = text(notes),
-            "remote_user" => into.remote_user = text(notes),
-            "connection" => into.connection = text(notes),
-            "ignore_errors" => into.ignore_errors = Some(notes.flag(entry)),
-            "ignore_unreachable" => into.ignore_unreachable = Some(notes.flag(entry)),
-            "no_log" => into.no_log = Some(notes.flag(entry)),
-            "check_mode" => into.check_mode = Some(notes.flag(entry)),
-            "diff" => into.diff = Some(notes.flag(entry)),
-            "run_once" => into.run_once = Some(notes.flag(entry)),
-            "delegate_to" => into.delegate_to = text(notes),
-            "delegate_facts" => into.delegate_facts = Some(notes.flag(entry)),
-            "throttle" => into.throttle = Some(notes.count(entry)),
-            "any_errors_fatal" => into.any_errors_fatal = Some(notes.flag(entry)),
-            "port" => into.port = Some(notes.count(entry)),
-            "timeout" => into.timeout = Some(notes.count(entry)),
-            "become_method" if entry.value.as_str().is_some_and(is_method) => {
-                into.become_method = text(notes);
+            "when" => into.when = diagnostics.expressions(entry),
+            "vars" => into.vars = diagnostics.vars(entry),
+            "environment" => into.environment = diagnostics.environment(entry),
+            "tags" => into.tags = diagnostics.names(entry),
+            "become" => into.become_ = Some(diagnostics.flag(entry)),
+            "become_user" => into.become_user = text(diagnostics),
+            "remote_user" => into.remote_user = text(diagnostics),
+            "connection" => into.connection = text(diagnostics),
+            "ignore_errors" => into.ignore_errors = Some(diagnostics.flag(entry)),
+            "ignore_unreachable" => into.ignore_unreachable = Some(diagnostics.flag(entry)),
+            "no_log" => into.no_log = Some(diagnostics.flag(entry)),
+            "check_mode" => into.check_mode = Some(diagnostics.flag(entry)),
+            "diff" => into.diff = Some(diagnostics.flag(entry)),
+            "run_once" => into.run_once = Some(diagnostics.flag(entry)),
+            "delegate_to" => into.delegate_to = text(diagnostics),
+            "delegate_facts" => into.delegate_facts = Some(diagnostics.flag(entry)),
+            "throttle" => into.throttle = Some(diagnostics.count(entry)),
+            "any_errors_fatal" => into.any_errors_fatal = Some(diagnostics.flag(entry)),
+            "port" => into.port = Some(diagnostics.count(entry)),
+            "timeout" => into.timeout = Some(diagnostics.count(entry)),
+            "become_method" if entry.value.as_str().is_some_and(is_become_method) => {
+                into.become_method = text(diagnostics);
             }
             "become_method" => {
-                let what = "become_method must be `sudo` or `doas`";
-                notes.add(entry.value.finding(what));
+                let message = "become_method must be `sudo` or `doas`";
+                diagnostics.add(entry.value.finding(message));
             }
             // `module_defaults` and `collections` are parsed when their scope starts. The rest
             // configure programs that only Ansible runs.
@@ -255,6 +271,6 @@ impl<'a> TaskParser<'a> {
 }
 
 /// Returns whether `text` is a supported become method or a template.
-fn is_method(text: &str) -> bool {
+fn is_become_method(text: &str) -> bool {
     text.contains("{{") || matches!(text.rsplit('.').next(), Some("sudo" | "doas"))
 }

@@ -77,7 +77,7 @@ fn a_play_is_read_with_all_its_keywords() {
     assert_eq!((play.name.as_str(), play.hosts.text.as_str()), ("Servers", "servers:!server1"));
     assert_eq!(play.serial.len(), 2);
     assert_eq!(play.inherited.become_, Some(Setting::Is(true)));
-    let program = PlayProgram::of(play);
+    let program = PlayProgram::from_play(play);
     let tasks: Vec<_> = program.tasks().collect();
     assert_eq!(tasks[0].inherited.when.len(), 2);
     assert_eq!(tasks[0].inherited.become_, Some(Setting::Is(true)));
@@ -147,7 +147,7 @@ fn an_imported_file_is_a_block_with_the_keywords_of_the_import() {
         &[("a.yml", "- debug: {msg: 1}\n  when: y\n- debug: {msg: 2}\n")],
     )
     .unwrap();
-    let program = PlayProgram::of(&playbook.plays[0]);
+    let program = PlayProgram::from_play(&playbook.plays[0]);
     let when: Vec<Vec<&str>> = program
         .tasks()
         .map(|step| step.inherited.when.iter().map(|text| text.text.as_str()).collect())
@@ -201,8 +201,10 @@ fn roles_load_dependencies_handlers_and_variables() {
     assert!(role.defaults.contains_key("port") && role.vars.contains_key("home"));
     let handlers = PlayProgram::handlers(play, &play.handlers);
     let handler = handlers.tasks().next().unwrap();
-    assert!(handler.answers("restart") && handler.answers("web : restart"));
-    assert!(!handler.answers("base : restart"));
+    assert!(
+        handler.handles_notification("restart") && handler.handles_notification("web : restart")
+    );
+    assert!(!handler.handles_notification("base : restart"));
 }
 
 #[test]
@@ -235,7 +237,7 @@ fn legacy_task_syntax_is_supported() {
 ",
     )
     .unwrap();
-    let program = PlayProgram::of(&playbook.plays[0]);
+    let program = PlayProgram::from_play(&playbook.plays[0]);
     let tasks: Vec<_> = program.tasks().map(|step| &step.task).collect();
     assert_eq!((&tasks[0].args["path"], &tasks[0].args["mode"]), (&"/a".into(), &"0700".into()));
     assert_eq!((tasks[1].module.name, &tasks[1].args["state"]), ("file", &"touch".into()));
@@ -249,7 +251,7 @@ fn legacy_task_syntax_is_supported() {
 /// whether the host failed.
 fn walk(text: &str) -> (Vec<String>, bool) {
     let playbook = read(text).unwrap();
-    let program = PlayProgram::of(&playbook.plays[0]);
+    let program = PlayProgram::from_play(&playbook.plays[0]);
     let mut flow = HostFlow::default();
     let mut ran = Vec::new();
     for step in &program.steps {

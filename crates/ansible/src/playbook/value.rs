@@ -9,44 +9,48 @@ use crate::template::{Engine, TemplateError};
 /// Collects diagnostics. After an error, parsing continues with a harmless value, so that the user
 /// sees all errors at once.
 #[derive(Default)]
-pub(super) struct FindingCollector {
-    pub(super) findings: Vec<SourceDiagnostic>,
+pub(super) struct DiagnosticCollector {
+    pub(super) diagnostics: Vec<SourceDiagnostic>,
     engine: Engine,
 }
 
-impl FindingCollector {
-    pub(super) fn add(&mut self, finding: SourceDiagnostic) {
-        self.findings.push(finding);
+impl DiagnosticCollector {
+    pub(super) fn add(&mut self, diagnostic: SourceDiagnostic) {
+        self.diagnostics.push(diagnostic);
     }
 
     /// Reports the strings in `node` that are malformed templates.
-    pub(super) fn templates(&mut self, node: &Node) {
+    pub(super) fn check_templates(&mut self, node: &Node) {
         match &node.value {
-            Value::String(text) => self.template(text, &node.mark),
-            Value::Seq(items) => items.iter().for_each(|item| self.templates(item)),
-            Value::Map(entries) => entries.iter().for_each(|entry| self.templates(&entry.value)),
+            Value::String(text) => self.check_template(text, &node.mark),
+            Value::Seq(items) => items.iter().for_each(|item| self.check_templates(item)),
+            Value::Map(entries) => {
+                for entry in entries {
+                    self.check_templates(&entry.value);
+                }
+            }
             _ => {}
         }
     }
 
     /// Reports the strings in `node` that are malformed conditions.
-    pub(super) fn conditions(&mut self, node: &Node) {
+    pub(super) fn check_conditions(&mut self, node: &Node) {
         match &node.value {
-            Value::String(text) => self.condition(text, &node.mark),
-            Value::Seq(items) => items.iter().for_each(|item| self.conditions(item)),
+            Value::String(text) => self.check_condition(text, &node.mark),
+            Value::Seq(items) => items.iter().for_each(|item| self.check_conditions(item)),
             _ => {}
         }
     }
 
-    fn template(&mut self, text: &str, mark: &SourcePosition) {
+    fn check_template(&mut self, text: &str, mark: &SourcePosition) {
         if let Err(error) = self.engine.check_text(text) {
-            self.add(malformed("template", text, mark, &error));
+            self.add(syntax_diagnostic("template", text, mark, &error));
         }
     }
 
-    fn condition(&mut self, text: &str, mark: &SourcePosition) {
+    fn check_condition(&mut self, text: &str, mark: &SourcePosition) {
         if let Err(error) = self.engine.check_condition(text) {
-            self.add(malformed("condition", text, mark, &error));
+            self.add(syntax_diagnostic("condition", text, mark, &error));
         }
     }
 
@@ -54,31 +58,32 @@ impl FindingCollector {
     pub(super) fn unknown_key<'a>(
         &mut self,
         entry: &Entry,
-        what: &str,
-        known: impl IntoIterator<Item = &'a str> + Clone,
+        description: &str,
+        known_keys: impl IntoIterator<Item = &'a str> + Clone,
     ) {
-        let finding = entry.key_mark.finding(format!("unknown {what} `{}`", entry.key));
-        self.add(match did_you_mean(&entry.key, known.clone()) {
-            Some(near) => finding.hint(format!("did you mean `{near}`?")),
-            None => {
-                finding.hint(format!("known: {}", known.into_iter().collect::<Vec<_>>().join(", ")))
-            }
+        let diagnostic = entry.key_mark.finding(format!("unknown {description} `{}`", entry.key));
+        self.add(match did_you_mean(&entry.key, known_keys.clone()) {
+            Some(suggestion) => diagnostic.hint(format!("did you mean `{suggestion}`?")),
+            None => diagnostic
+                .hint(format!("known: {}", known_keys.into_iter().collect::<Vec<_>>().join(", "))),
         });
     }
 
-    pub(super) fn map<'a>(&mut self, node: &'a Node, what: &str) -> &'a [Entry] {
-        node.expect_map(what).unwrap_or_else(|finding| {
-            self.add(finding);
+    pub(super) fn map<'a>(&mut self, node: &'a Node, description: &str) -> &'a [Entry] {
+        node.expect_map(description).unwrap_or_else(|diagnostic| {
+            self.add(diagnostic);
             &[]
         })
     }
 
-    pub(super) fn seq<'a>(&mut self, node: &'a Node, what: &str) -> &'a [Node] {
+    pub(super) fn seq<'a>(&mut self, node: &'a Node, description: &str) -> &'a [Node] {
         match &node.value {
             Value::Seq(items) => items,
             Value::Null => &[],
             _ => {
-                self.add(node.finding(format!("{what} must be a list, found {}", node.kind())));
+                self.add(
+                    node.finding(format!("{description} must be a list, found {}", node.kind())),
+                );
                 &[]
             }
         }
@@ -127,17 +132,21 @@ impl FindingCollector {
     }
 
     /// Parses a string. Numbers are converted to strings.
-    pub(super) fn text(&mut self, what: &str, node: &Node) -> SpannedText {
-        let text = match &node.value {
-            Value::String(text) => text.clone(),
-            Value::Int(value) => value.to_string(),
-            Value::Float(value) => value.to_string(),
-            _ => {
-                self.add(node.finding(format!("`{what}` must be a string, found {}", node.kind())));
-                String::new()
-            }
-        };
-        self.template(&text, &node.mark);
+    pub(super) fn text(&mut self, description: &str, node: &Node) -> SpannedText {
+        let text =
+            match &node.value {
+                Value::String(text) => text.clone(),
+                Value::Int(value) => value.to_string(),
+                Value::Float(value) => value.to_string(),
+                _ => {
+                    self.add(node.finding(format!(
+                        "`{description}` must be a string, found {}",
+                        node.kind()
+                    )));
+                    String::new()
+                }
+            };
+        self.check_template(&text, &node.mark);
         SpannedText { text, mark: node.mark.clone() }
     }
 
@@ -151,11 +160,11 @@ impl FindingCollector {
     }
 
     /// Parses names that may contain commas.
-    pub(super) fn whole_names(&mut self, entry: &Entry) -> Vec<String> {
+    pub(super) fn unsplit_names(&mut self, entry: &Entry) -> Vec<String> {
         self.texts(entry).into_iter().map(|text| text.text).collect()
     }
 
-    /// Like [`FindingCollector::texts`], but also splits the names at commas.
+    /// Like [`DiagnosticCollector::texts`], but also splits the names at commas.
     pub(super) fn names(&mut self, entry: &Entry) -> Vec<String> {
         self.texts(entry)
             .iter()
@@ -167,18 +176,18 @@ impl FindingCollector {
 
     /// Parses an expression or a list of expressions. Booleans count as expressions.
     pub(super) fn expressions(&mut self, entry: &Entry) -> Vec<SpannedText> {
-        let one = |notes: &mut Self, node: &Node| match &node.value {
+        let parse_one = |collector: &mut Self, node: &Node| match &node.value {
             Value::Bool(value) => SpannedText { text: value.to_string(), mark: node.mark.clone() },
             Value::String(text) => SpannedText { text: text.clone(), mark: node.mark.clone() },
-            _ => notes.text(&entry.key, node),
+            _ => collector.text(&entry.key, node),
         };
         let texts: Vec<SpannedText> = match &entry.value.value {
-            Value::Seq(items) => items.iter().map(|item| one(self, item)).collect(),
+            Value::Seq(items) => items.iter().map(|item| parse_one(self, item)).collect(),
             Value::Null => Vec::new(),
-            _ => vec![one(self, &entry.value)],
+            _ => vec![parse_one(self, &entry.value)],
         };
         for text in &texts {
-            self.condition(&text.text, &text.mark);
+            self.check_condition(&text.text, &text.mark);
         }
         texts
     }
@@ -190,24 +199,24 @@ impl FindingCollector {
             Value::Null => {}
             Value::Seq(maps) => {
                 for map in maps {
-                    self.vars_of(map, &entry.key, &mut vars);
+                    self.collect_vars(map, &entry.key, &mut vars);
                 }
             }
-            _ => self.vars_of(&entry.value, &entry.key, &mut vars),
+            _ => self.collect_vars(&entry.value, &entry.key, &mut vars),
         }
         vars
     }
 
-    fn vars_of(&mut self, node: &Node, what: &str, vars: &mut Map<String, Json>) {
-        for each in self.map(node, &format!("`{what}`")) {
-            if is_name(&each.key) {
-                self.templates(&each.value);
-                vars.insert(each.key.to_string(), each.value.to_json());
+    fn collect_vars(&mut self, node: &Node, description: &str, vars: &mut Map<String, Json>) {
+        for entry in self.map(node, &format!("`{description}`")) {
+            if is_variable_name(&entry.key) {
+                self.check_templates(&entry.value);
+                vars.insert(entry.key.to_string(), entry.value.to_json());
             } else {
-                self.add(each.key_mark.finding(format!(
+                self.add(entry.key_mark.finding(format!(
                     "`{}` is not a valid variable name: use letters, digits and _, and do \
                          not start with a digit",
-                    each.key
+                    entry.key
                 )));
             }
         }
@@ -215,7 +224,7 @@ impl FindingCollector {
 
     /// Parses environments: a mapping, a template that evaluates to one, or a list of these.
     pub(super) fn environment(&mut self, entry: &Entry) -> Vec<Json> {
-        self.templates(&entry.value);
+        self.check_templates(&entry.value);
         match &entry.value.value {
             Value::Null => Vec::new(),
             Value::Seq(items) => items.iter().map(Node::to_json).collect(),
@@ -234,7 +243,7 @@ impl FindingCollector {
     /// Parses a variable name.
     pub(super) fn name(&mut self, entry: &Entry) -> String {
         let text = self.text(&entry.key, &entry.value);
-        if !text.text.is_empty() && !is_name(&text.text) {
+        if !text.text.is_empty() && !is_variable_name(&text.text) {
             self.add(text.mark.finding(format!("`{}` is not a valid variable name", text.text)));
         }
         text.text
@@ -243,15 +252,15 @@ impl FindingCollector {
 
 /// Builds the diagnostic for a malformed template or condition, with the line number if the text
 /// has several lines.
-fn malformed(
-    what: &str,
+fn syntax_diagnostic(
+    description: &str,
     text: &str,
     mark: &SourcePosition,
     error: &TemplateError,
 ) -> SourceDiagnostic {
     let line = error.line.filter(|_| text.trim_end().contains('\n'));
     let line = line.map(|line| format!(" (line {line} of the text)")).unwrap_or_default();
-    mark.finding(format!("bad {what}: {error}{line}"))
+    mark.finding(format!("bad {description}: {error}{line}"))
 }
 
 /// Returns whether `text` contains a template.
@@ -268,8 +277,8 @@ fn flag(text: &str) -> Option<bool> {
     }
 }
 
-pub(super) fn is_name(text: &str) -> bool {
+pub(super) fn is_variable_name(text: &str) -> bool {
     let mut chars = text.chars();
     chars.next().is_some_and(|first| first.is_ascii_alphabetic() || first == '_')
-        && chars.all(|each| each.is_ascii_alphanumeric() || each == '_')
+        && chars.all(|ch| ch.is_ascii_alphanumeric() || ch == '_')
 }

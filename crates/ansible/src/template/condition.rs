@@ -8,7 +8,7 @@ use super::error::{ErrorKind, TemplateError};
 ///
 /// A string that looks like a boolean is rejected: Ansible treats `"false"` as true, which is never
 /// intended.
-pub(super) fn truth(value: &Value) -> Result<bool, TemplateError> {
+pub(super) fn is_truthy(value: &Value) -> Result<bool, TemplateError> {
     match value.kind() {
         ValueKind::Bool | ValueKind::Number | ValueKind::None => Ok(value.is_true()),
         ValueKind::String => {

@@ -11,7 +11,7 @@ use minijinja::value::{Value, ValueKind};
 use minijinja::{AutoEscape, Environment, Error, UndefinedBehavior};
 use serde_json::Value as Json;
 
-use super::condition::truth;
+use super::condition::is_truthy;
 use super::error::{ErrorKind, TemplateError};
 use super::file::{self, TemplateFile};
 use super::header::{self, Syntax};
@@ -65,7 +65,7 @@ impl Default for Engine {
 impl Engine {
     /// Creates an engine whose templates cannot include others.
     pub fn new() -> Self {
-        Self { env: Arc::new(environment()) }
+        Self { env: Arc::new(build_environment()) }
     }
 
     /// Creates an engine that loads included templates with `load`. The loader returns `None` for a
@@ -75,7 +75,7 @@ impl Engine {
     where
         F: Fn(&str) -> Result<Option<String>, String> + Send + Sync + 'static,
     {
-        let mut env = environment();
+        let mut env = build_environment();
         let syntax = env.syntax().clone();
         env.set_loader(move |name| {
             if !is_safe_name(name) {
@@ -84,9 +84,9 @@ impl Engine {
                     format!("the template name {name:?} leaves the directory of templates"),
                 ));
             }
-            let found = load(name)
+            let source = load(name)
                 .map_err(|message| Error::new(minijinja::ErrorKind::InvalidOperation, message))?;
-            Ok(found.map(|text| included(&text, &syntax)))
+            Ok(source.map(|text| rewrite_for_include(&text, &syntax)))
         });
         Self { env: Arc::new(env) }
     }
@@ -103,7 +103,7 @@ impl Engine {
         vars: &Vars,
         mut syntax: Syntax,
     ) -> Result<RenderedText, TemplateError> {
-        let text = header::split(text, &mut syntax)?;
+        let text = header::strip_header(text, &mut syntax)?;
         let mut scope = self.scope(vars);
         if !syntax.is_default() {
             let mut env = Environment::clone(&scope.env);
@@ -114,7 +114,7 @@ impl Engine {
         if let Some(newline) = &syntax.newline {
             text = text.replace('\n', newline);
         }
-        finish(&scope, RenderedText { text, secret: scope.run.is_secret() })
+        finish(&scope, RenderedText { text, secret: scope.state.is_secret() })
     }
 
     /// Renders a file of a playbook or role as Ansible does.
@@ -126,7 +126,7 @@ impl Engine {
     ) -> Result<RenderedText, TemplateError> {
         let scope = self.scope(vars);
         let text = file::render(scope.clone(), file, syntax)?;
-        finish(&scope, RenderedText { text, secret: scope.run.is_secret() })
+        finish(&scope, RenderedText { text, secret: scope.state.is_secret() })
     }
 
     /// Evaluates the templates in `terms` and runs the lookup `name`, which yields the items of a
@@ -148,9 +148,10 @@ impl Engine {
         vars: &Vars,
     ) -> Result<(EvaluatedValue, Trust), TemplateError> {
         let scope = self.scope(vars);
-        let items = scope.with_current("", || lookups::with(&scope, name, terms))?;
-        let evaluated = EvaluatedValue { value: Json::Array(items), secret: scope.run.is_secret() };
-        finish(&scope, (evaluated, scope.run.trust()))
+        let items = scope.with_current("", || lookups::loop_items(&scope, name, terms))?;
+        let evaluated =
+            EvaluatedValue { value: Json::Array(items), secret: scope.state.is_secret() };
+        finish(&scope, (evaluated, scope.state.trust()))
     }
 
     /// Evaluates every template string in `value`. A string that is a single expression (`{{ x }}`)
@@ -169,7 +170,7 @@ impl Engine {
     ) -> Result<(EvaluatedValue, Trust), TemplateError> {
         let scope = self.scope(vars);
         let value = evaluate_json(&scope, value)?;
-        Ok((evaluated(&scope, &value)?, scope.run.trust()))
+        Ok((evaluated(&scope, &value)?, scope.state.trust()))
     }
 
     /// Evaluates the expression that the template `text` produces, such as
@@ -197,7 +198,7 @@ impl Engine {
             }
             None => evaluate_expression(&scope, expression)?,
         };
-        let truth = truth(&value)?;
+        let truth = is_truthy(&value)?;
         finish(&scope, truth)
     }
 
@@ -225,18 +226,18 @@ impl Engine {
         TemplateScope {
             env: Arc::clone(&self.env),
             vars: vars.clone(),
-            run: Arc::new(RenderState::default()),
+            state: Arc::new(RenderState::default()),
         }
     }
 }
 
 /// Rewrites `text` for inclusion. An included template cannot be retried on its own, so the lenient
 /// rewrites are applied up front.
-pub(super) fn included(text: &str, syntax: &SyntaxConfig) -> String {
-    let wanted =
-        NeededRewrites { growing: true, rewrite_passed_value: true, ..NeededRewrites::default() };
+pub(super) fn rewrite_for_include(text: &str, syntax: &SyntaxConfig) -> String {
+    let rewrites =
+        NeededRewrites { mutation: true, passed_undefined: true, ..NeededRewrites::default() };
     let text = rewrite_jinja_syntax(text, syntax).unwrap_or_else(|| text.to_owned());
-    rewrite_lenient(&text, false, wanted, syntax).unwrap_or(text)
+    rewrite_lenient(&text, false, rewrites, syntax).unwrap_or(text)
 }
 
 /// Returns whether `name` lexically stays inside its lookup directory. The caller must check
@@ -252,7 +253,7 @@ pub(super) fn is_template(json: &Json) -> bool {
     match json {
         Json::String(text) => has_template(text),
         Json::Array(items) => items.iter().any(is_template),
-        Json::Object(map) => tagged(map).is_some() || map.values().any(is_template),
+        Json::Object(map) => as_tagged_value(map).is_some() || map.values().any(is_template),
         _ => false,
     }
 }
@@ -265,7 +266,7 @@ enum TaggedValue<'a> {
     Unsafe(&'a Json),
 }
 
-fn tagged(map: &serde_json::Map<String, Json>) -> Option<TaggedValue<'_>> {
+fn as_tagged_value(map: &serde_json::Map<String, Json>) -> Option<TaggedValue<'_>> {
     let (key, value) = map.iter().next().filter(|_| map.len() == 1)?;
     match key.as_str() {
         VAULT_KEY => value.as_str().map(TaggedValue::Vault),
@@ -287,7 +288,7 @@ pub(super) fn evaluate_json(scope: &TemplateScope, json: &Json) -> Result<Value,
             match single_expression(text) {
                 Some(inner) if scope.env.compile_expression(inner).is_ok() => {
                     let value = evaluate_expression(scope, inner)?;
-                    let plain = to_json(&value).map_err(|error| scope.run.explain(&error))?;
+                    let plain = to_json(&value).map_err(|error| scope.state.explain(&error))?;
                     Ok(match plain {
                         // As in Ansible, a string keeps its trailing newline. Other types drop it.
                         Json::String(plain) if text.ends_with('\n') && !plain.ends_with('\n') => {
@@ -310,9 +311,9 @@ pub(super) fn evaluate_json(scope: &TemplateScope, json: &Json) -> Result<Value,
             Ok(Value::from(escaped))
         }
         Json::Object(map) => {
-            match tagged(map) {
+            match as_tagged_value(map) {
                 Some(TaggedValue::Unsafe(value)) => {
-                    scope.run.mark_untrusted();
+                    scope.state.mark_untrusted();
                     return Ok(from_json(value));
                 }
                 Some(TaggedValue::Vault(encrypted)) => {
@@ -363,7 +364,7 @@ pub(super) fn evaluate_expression(
 
 /// Evaluates `expression` with `names` overriding the variables of `scope`. Returns undefined if
 /// any part of it is undefined.
-pub(super) fn attempt(
+pub(super) fn evaluate_or_undefined(
     scope: &TemplateScope,
     expression: &str,
     names: &Value,
@@ -372,7 +373,7 @@ pub(super) fn attempt(
         evaluate_once(scope, text, scope.with_names(names))
     });
     match result {
-        Err(error) if error.kind == ErrorKind::Undefined && scope.run.failure().is_none() => {
+        Err(error) if error.kind == ErrorKind::Undefined && scope.state.failure().is_none() => {
             Ok(Value::UNDEFINED)
         }
         result => result,
@@ -385,14 +386,14 @@ fn retry_with_rewrites<T>(
     scope: &TemplateScope,
     text: &str,
     is_expression: bool,
-    work: impl Fn(&TemplateScope, &str) -> Result<T, TemplateError>,
+    operation: impl Fn(&TemplateScope, &str) -> Result<T, TemplateError>,
 ) -> Result<T, TemplateError> {
     let mut scope = Cow::Borrowed(scope);
-    let mut named = None;
+    let mut undefined_error = None;
     let mut rewritten: Option<(NeededRewrites, String)> = None;
     loop {
-        let error = match work(&scope, rewritten.as_ref().map_or(text, |(_, text)| text)) {
-            Err(error) if scope.run.failure().is_none() => error,
+        let error = match operation(&scope, rewritten.as_ref().map_or(text, |(_, text)| text)) {
+            Err(error) if scope.state.failure().is_none() => error,
             result => return result,
         };
         if let Some(env) = filters::with_missing_plugin(&scope, &error) {
@@ -400,26 +401,30 @@ fn retry_with_rewrites<T>(
             continue;
         }
         let mentions = |phrase: &str| error.message.contains(phrase);
-        let before = rewritten.map(|(wanted, _)| wanted);
-        let mut wanted = before.unwrap_or_default();
-        wanted.times |= mentions("- operator");
-        wanted.growing |= mentions(super::methods::IMMUTABLE);
+        let previous_rewrites = rewritten.map(|(rewrites, _)| rewrites);
+        let mut rewrites = previous_rewrites.unwrap_or_default();
+        rewrites.time_difference |= mentions("- operator");
+        rewrites.mutation |= mentions(super::methods::IMMUTABLE_ERROR_MARKER);
         let is_undefined = error.kind == ErrorKind::Undefined;
-        wanted.rewrite_passed_value |= is_undefined && before.is_some();
+        rewrites.passed_undefined |= is_undefined && previous_rewrites.is_some();
         let is_retryable = is_undefined || mentions("% operator");
-        if before == Some(wanted) || (!is_retryable && wanted == NeededRewrites::default()) {
+        if previous_rewrites == Some(rewrites)
+            || (!is_retryable && rewrites == NeededRewrites::default())
+        {
             // A propagated undefined value has lost its name, so prefer the earlier error.
-            return Err(named.filter(|_| is_undefined && !mentions("`")).unwrap_or(error));
+            return Err(undefined_error
+                .filter(|_| is_undefined && !mentions("`"))
+                .unwrap_or(error));
         }
-        let again =
-            rewrite_lenient(text, is_expression, wanted, scope.env.syntax()).or_else(|| {
-                wanted.rewrite_passed_value = is_undefined;
-                rewrite_lenient(text, is_expression, wanted, scope.env.syntax())
+        let new_text =
+            rewrite_lenient(text, is_expression, rewrites, scope.env.syntax()).or_else(|| {
+                rewrites.passed_undefined = is_undefined;
+                rewrite_lenient(text, is_expression, rewrites, scope.env.syntax())
             });
-        let Some(again) = again else { return Err(error) };
-        named = is_undefined.then_some(error);
-        rewritten = Some((wanted, again));
-        scope.run.clear_undefined_causes();
+        let Some(new_text) = new_text else { return Err(error) };
+        undefined_error = is_undefined.then_some(error);
+        rewritten = Some((rewrites, new_text));
+        scope.state.clear_undefined_causes();
     }
 }
 
@@ -438,12 +443,12 @@ fn evaluate_once(
     context: Value,
 ) -> Result<Value, TemplateError> {
     let expression = &*normalize_newlines(expression);
-    let explain = |error: &Error| scope.run.explain(error);
+    let explain = |error: &Error| scope.state.explain(error);
     let compiled = scope.env.compile_expression(expression).map_err(|error| explain(&error))?;
     let value = scope
         .with_current(expression, || compiled.eval(context))
         .map_err(|error| explain(&error))?;
-    scope.run.failure().map_or(Ok(value), Err)
+    scope.state.failure().map_or(Ok(value), Err)
 }
 
 pub(super) fn render_text(scope: &TemplateScope, text: &str) -> Result<String, TemplateError> {
@@ -459,43 +464,43 @@ thread_local! {
 /// `{% if a %}{{ list }}{% endif %}`.
 fn render_value(scope: &TemplateScope, text: &str) -> Result<Value, TemplateError> {
     let outer = PRINTED_VALUES.take();
-    let rendered = render_once(scope, without_end(text));
-    let shown = PRINTED_VALUES.replace(outer);
-    let rendered = with_ends(text, rendered?);
-    if let [value] = shown.as_slice()
+    let rendered = render_once(scope, strip_final_newline(text));
+    let printed = PRINTED_VALUES.replace(outer);
+    let rendered = restore_trailing_newlines(text, rendered?);
+    if let [value] = printed.as_slice()
         && !matches!(value.kind(), ValueKind::String | ValueKind::None | ValueKind::Undefined)
         && value.to_string() == rendered.strip_suffix('\n').unwrap_or(&rendered)
     {
-        let plain = to_json(value).map_err(|error| scope.run.explain(&error))?;
+        let plain = to_json(value).map_err(|error| scope.state.explain(&error))?;
         return Ok(from_json(&plain));
     }
     Ok(Value::from(rendered))
 }
 
-/// Strips the final newline of `text`, as Jinja does for Ansible. [`with_ends`] restores it after
+/// Strips the final newline of `text`, as Jinja does for Ansible. [`restore_trailing_newlines`] restores it after
 /// rendering.
-pub fn without_end(text: &str) -> &str {
+pub fn strip_final_newline(text: &str) -> &str {
     text.strip_suffix("\r\n").or(text.strip_suffix('\n')).unwrap_or(text)
 }
 
 /// Restores the trailing newlines of `text` that rendering removed, as Ansible does.
-pub fn with_ends(text: &str, mut rendered: String) -> String {
-    let ends = |text: &str| text.len() - text.trim_end_matches('\n').len();
-    let missing = ends(text).saturating_sub(ends(&rendered));
+pub fn restore_trailing_newlines(text: &str, mut rendered: String) -> String {
+    let count_newlines = |text: &str| text.len() - text.trim_end_matches('\n').len();
+    let missing = count_newlines(text).saturating_sub(count_newlines(&rendered));
     rendered.extend(std::iter::repeat_n('\n', missing));
     rendered
 }
 
 fn render_once(scope: &TemplateScope, text: &str) -> Result<String, TemplateError> {
     let text = &*normalize_newlines(text);
-    let explain = |error: &Error| scope.run.explain(error);
-    let other;
+    let explain = |error: &Error| scope.state.explain(error);
+    let rewritten;
     let template = match scope.env.template_from_str(text) {
         Ok(template) => template,
         Err(error) => {
-            other =
+            rewritten =
                 rewrite_jinja_syntax(text, scope.env.syntax()).ok_or_else(|| explain(&error))?;
-            scope.env.template_from_str(&other).map_err(|error| explain(&error))?
+            scope.env.template_from_str(&rewritten).map_err(|error| explain(&error))?
         }
     };
     let mut output = LimitedOutput(Vec::new());
@@ -515,13 +520,13 @@ fn render_once(scope: &TemplateScope, text: &str) -> Result<String, TemplateErro
 
 /// Converts the result of a finished run.
 fn evaluated(scope: &TemplateScope, value: &Value) -> Result<EvaluatedValue, TemplateError> {
-    let value = to_json(value).map_err(|error| scope.run.explain(&error))?;
-    finish(scope, EvaluatedValue { value, secret: scope.run.is_secret() })
+    let value = to_json(value).map_err(|error| scope.state.explain(&error))?;
+    finish(scope, EvaluatedValue { value, secret: scope.state.is_secret() })
 }
 
 /// Returns `result`, unless a failure occurred that the template tried to suppress.
 fn finish<T>(scope: &TemplateScope, result: T) -> Result<T, TemplateError> {
-    scope.run.failure().map_or(Ok(result), Err)
+    scope.state.failure().map_or(Ok(result), Err)
 }
 
 /// A writer that accepts at most [`OUTPUT_BYTES_MAX`] bytes.
@@ -536,8 +541,8 @@ impl LimitedOutput {
 impl io::Write for LimitedOutput {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let remaining = (OUTPUT_BYTES_MAX + 1).saturating_sub(self.0.len());
-        let taken = bytes.get(..remaining).unwrap_or(bytes);
-        self.0.extend_from_slice(taken);
+        let accepted = bytes.get(..remaining).unwrap_or(bytes);
+        self.0.extend_from_slice(accepted);
         if self.is_full() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(bytes.len()) }
     }
 
@@ -546,7 +551,7 @@ impl io::Write for LimitedOutput {
     }
 }
 
-fn environment() -> Environment<'static> {
+fn build_environment() -> Environment<'static> {
     let mut env = Environment::new();
     env.set_undefined_behavior(UndefinedBehavior::Strict);
     env.set_fuel(Some(FUEL));
@@ -562,9 +567,9 @@ fn environment() -> Environment<'static> {
     env.set_unknown_method_callback(methods::call);
     // Ansible prints nothing for `None`.
     env.set_formatter(|out, state, value| {
-        PRINTED_VALUES.with_borrow_mut(|shown| {
-            if shown.len() < 2 && !value.is_none() {
-                shown.push(value.clone());
+        PRINTED_VALUES.with_borrow_mut(|printed| {
+            if printed.len() < 2 && !value.is_none() {
+                printed.push(value.clone());
             }
         });
         if value.is_none() {

@@ -41,7 +41,7 @@ impl TemplateError {
             Jinja::SyntaxError => ErrorKind::Syntax,
             _ => ErrorKind::Other,
         };
-        let what = match error.kind() {
+        let summary = match error.kind() {
             Jinja::OutOfFuel => "the template exceeds its instruction limit".to_owned(),
             kind => kind.to_string(),
         };
@@ -50,9 +50,9 @@ impl TemplateError {
             // A template's own text and names are not secret, but values may be.
             Some(detail) if kind == ErrorKind::Syntax || is_name || !secret => match error.kind() {
                 Jinja::UndefinedError | Jinja::InvalidOperation => detail.to_owned(),
-                _ => format!("{what}: {detail}"),
+                _ => format!("{summary}: {detail}"),
             },
-            _ => what,
+            _ => summary,
         };
         Self { kind, line: error.line(), message }
     }

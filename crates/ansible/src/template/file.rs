@@ -7,7 +7,10 @@ use std::sync::Arc;
 
 use minijinja::Environment;
 
-use super::engine::{included, normalize_newlines, render_text, with_ends, without_end};
+use super::engine::{
+    normalize_newlines, render_text, restore_trailing_newlines, rewrite_for_include,
+    strip_final_newline,
+};
 use super::error::TemplateError;
 use super::filters::dirname;
 use super::header::{self, Syntax};
@@ -32,19 +35,19 @@ pub(super) fn render(
     file: TemplateFile<'_>,
     mut syntax: Syntax,
 ) -> Result<String, TemplateError> {
-    let body = header::split(file.text, &mut syntax)?;
+    let body = header::strip_header(file.text, &mut syntax)?;
     let template_vars = [("template_path", file.name), ("template_fullpath", file.path)];
     let template_vars =
         template_vars.map(|(name, text)| (name.to_owned(), Var::Plain(text.into())));
     scope.vars.push(BTreeMap::from(template_vars));
     let mut env = Environment::clone(&scope.env);
     if !syntax.is_default() {
-        scope.run.default_env.get_or_init(|| Arc::clone(&scope.env));
+        scope.state.default_env.get_or_init(|| Arc::clone(&scope.env));
         env.set_syntax(syntax.config(scope.env.syntax())?);
     }
     set_search_loader(&mut env, scope.clone(), dirname(file.path));
     scope.env = Arc::new(env);
-    let text = with_ends(body, render_text(&scope, without_end(body))?);
+    let text = restore_trailing_newlines(body, render_text(&scope, strip_final_newline(body))?);
     Ok(match &syntax.newline {
         Some(newline) => text.replace('\n', newline),
         None => text,
@@ -53,7 +56,7 @@ pub(super) fn render(
 
 /// Makes `env` load templates from the role, the playbook's directory and `directory`.
 fn set_search_loader(env: &mut Environment<'static>, scope: TemplateScope, directory: String) {
-    let Some(outside) = scope.vars.outside().cloned() else { return };
+    let Some(system) = scope.vars.outside().cloned() else { return };
     let syntax = env.syntax().clone();
     // Two roles may have templates with the same name.
     env.clear_templates();
@@ -61,14 +64,18 @@ fn set_search_loader(env: &mut Environment<'static>, scope: TemplateScope, direc
         if name.split('/').any(|part| part == "..") {
             return Ok(None);
         }
-        let places = search_path(&scope).into_iter().chain([directory.clone()]);
-        let found = places
+        let dirs = search_path(&scope).into_iter().chain([directory.clone()]);
+        let existing_path = dirs
             .flat_map(|dir| [format!("{dir}/templates/{name}"), format!("{dir}/{name}")])
-            .find(|path| outside.look(Path::new(path)).is_some_and(|entry| entry.is_file));
-        let Some(path) = found else {
-            return Ok(scope.env.get_template(name).ok().map(|other| other.source().to_owned()));
+            .find(|path| system.look(Path::new(path)).is_some_and(|entry| entry.is_file));
+        let Some(path) = existing_path else {
+            return Ok(scope
+                .env
+                .get_template(name)
+                .ok()
+                .map(|template| template.source().to_owned()));
         };
         let text = text_of_file(&scope, &path)?;
-        Ok(Some(included(without_end(&normalize_newlines(&text)), &syntax)))
+        Ok(Some(rewrite_for_include(strip_final_newline(&normalize_newlines(&text)), &syntax)))
     });
 }

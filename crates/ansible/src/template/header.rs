@@ -28,11 +28,11 @@ pub struct Syntax {
 impl Syntax {
     /// Sets the Jinja option `name`.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), TemplateError> {
-        let wrong = |what: String| TemplateError::new(ErrorKind::Syntax, what);
+        let syntax_error = |message: String| TemplateError::new(ErrorKind::Syntax, message);
         let flag = || match value {
             "True" | "true" | "1" => Ok(Some(true)),
             "False" | "false" | "0" => Ok(Some(false)),
-            _ => Err(wrong(format!("`{name}` must be True or False, not `{value}`"))),
+            _ => Err(syntax_error(format!("`{name}` must be True or False, not `{value}`"))),
         };
         let text = || Some(value.to_owned());
         match name {
@@ -48,7 +48,7 @@ impl Syntax {
                 self.newline = Some(value.replace("\\r", "\r").replace("\\n", "\n"));
             }
             "keep_trailing_newline" => {}
-            _ => return Err(wrong(format!("`{name}` is not a template option"))),
+            _ => return Err(syntax_error(format!("`{name}` is not a template option"))),
         }
         Ok(())
     }
@@ -84,7 +84,10 @@ impl Syntax {
 }
 
 /// Strips the header line from `text` and applies its options to `syntax`.
-pub(super) fn split<'a>(text: &'a str, syntax: &mut Syntax) -> Result<&'a str, TemplateError> {
+pub(super) fn strip_header<'a>(
+    text: &'a str,
+    syntax: &mut Syntax,
+) -> Result<&'a str, TemplateError> {
     let Some(rest) = text.strip_prefix(HEADER) else { return Ok(text) };
     let (line, body) = rest.split_once('\n').unwrap_or((rest, ""));
     for pair in line.trim().split(',').filter(|pair| !pair.trim().is_empty()) {

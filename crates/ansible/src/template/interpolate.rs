@@ -13,7 +13,7 @@ use super::engine::{evaluate_expression, render_text};
 use super::error::{ErrorKind, TemplateError};
 use super::json::to_json;
 use super::scope::TemplateScope;
-use super::tokens::{TextEdit, apply_edits, pieces};
+use super::tokens::{TextEdit, apply_edits, spanned_tokens};
 use super::trust::Trust;
 use super::vars::Var;
 
@@ -23,47 +23,48 @@ const MARKER: char = '\u{f8ff}';
 /// Evaluates the expression that the template `text` produces.
 pub(super) fn evaluate(scope: &TemplateScope, text: &str) -> Result<Value, TemplateError> {
     let mut expression = ExpressionBuilder { scope: scope.clone(), source: String::new() };
-    if let Some((skeleton, operands)) = split(scope, text) {
+    if let Some((skeleton, operands)) = extract_operands(scope, text) {
         // `{% if %}` only selects among text that the author wrote, whatever its condition reads.
         for (index, part) in render_text(scope, &skeleton)?.split(MARKER).enumerate() {
             let operand = part.parse().ok().and_then(|number: usize| operands.get(number));
             if let Some(operand) = operand.filter(|_| index % 2 == 1) {
-                let (value, trust) = scope.traced(|scope| evaluate_expression(scope, operand))?;
+                let (value, trust) =
+                    scope.with_trust_tracking(|scope| evaluate_expression(scope, operand))?;
                 expression.push(&value, trust, operand)?;
             } else {
                 expression.source.push_str(part);
             }
         }
     } else {
-        let (whole, trust) = scope.traced(|scope| render_text(scope, text))?;
-        expression.push(&Value::from(whole), trust, text)?;
+        let (rendered, trust) = scope.with_trust_tracking(|scope| render_text(scope, text))?;
+        expression.push(&Value::from(rendered), trust, text)?;
     }
     evaluate_expression(&expression.scope, &expression.source)
 }
 
 /// Returns `text` with each `{{ … }}` replaced by a marker, and the replaced expressions. Returns
 /// `None` if `text` has statements other than `if`, which may define names or write output.
-fn split<'a>(scope: &TemplateScope, text: &'a str) -> Option<(String, Vec<&'a str>)> {
+fn extract_operands<'a>(scope: &TemplateScope, text: &'a str) -> Option<(String, Vec<&'a str>)> {
     if text.contains(MARKER) {
         return None;
     }
-    let pieces = pieces(text, false, scope.env.syntax())?;
-    let (mut operands, mut changes) = (Vec::new(), Vec::new());
+    let tokens = spanned_tokens(text, false, scope.env.syntax())?;
+    let (mut operands, mut edits) = (Vec::new(), Vec::new());
     let mut start = 0;
-    for (piece, next) in pieces.iter().zip(pieces.iter().skip(1)) {
-        match (&piece.token, &next.token) {
+    for (token, next) in tokens.iter().zip(tokens.iter().skip(1)) {
+        match (&token.token, &next.token) {
             (Token::BlockStart, Token::Ident("if" | "elif" | "else" | "endif")) => {}
             (Token::BlockStart, _) | (Token::VariableStart, Token::VariableEnd) => return None,
             (Token::VariableStart, _) => start = next.start,
             (_, Token::VariableEnd) => {
                 let marker = format!("'{MARKER}{}{MARKER}'", operands.len());
-                operands.push(text.get(start..piece.end)?);
-                changes.push(TextEdit { start, end: piece.end, text: marker });
+                operands.push(text.get(start..token.end)?);
+                edits.push(TextEdit { start, end: token.end, text: marker });
             }
             _ => {}
         }
     }
-    Some((apply_edits(text, changes).unwrap_or_else(|| text.to_owned()), operands))
+    Some((apply_edits(text, edits).unwrap_or_else(|| text.to_owned()), operands))
 }
 
 /// An expression that is being assembled, and the variables that it is evaluated with.
@@ -87,7 +88,7 @@ impl ExpressionBuilder {
                 ValueKind::String => serde_json::from_str(&text).ok(),
                 _ => to_json(value).ok(),
             };
-            self.push_variable(data.ok_or_else(|| refusal(origin))?);
+            self.push_variable(data.ok_or_else(|| untrusted_text_error(origin))?);
         }
         Ok(())
     }
@@ -100,7 +101,7 @@ impl ExpressionBuilder {
     }
 }
 
-fn refusal(origin: &str) -> TemplateError {
+fn untrusted_text_error(origin: &str) -> TemplateError {
     let message = format!(
         "`{origin}` produces untrusted text, such as a host's output, which is never \
              evaluated as an expression; use the variable without braces, as in `result.stdout \
@@ -111,28 +112,28 @@ fn refusal(origin: &str) -> TemplateError {
 
 /// Returns whether `source` ends inside a string literal.
 fn ends_inside_string(source: &str) -> bool {
-    let mut open = None;
+    let mut open_quote = None;
     let mut chars = source.chars();
-    while let Some(each) = chars.next() {
-        match (open, each) {
+    while let Some(ch) = chars.next() {
+        match (open_quote, ch) {
             (Some(_), '\\') => drop(chars.next()),
-            (Some(quote), _) if quote == each => open = None,
-            (None, '\'' | '"') => open = Some(each),
+            (Some(quote), _) if quote == ch => open_quote = None,
+            (None, '\'' | '"') => open_quote = Some(ch),
             _ => {}
         }
     }
-    open.is_some()
+    open_quote.is_some()
 }
 
 /// Appends `text` as the content of a string literal. Braces are escaped like quotes, because a
 /// template that is written in a lookup's term is rendered.
 fn push_escaped(source: &mut String, text: &str) {
-    for each in text.chars() {
-        if each.is_ascii() && !each.is_ascii_alphanumeric() {
+    for ch in text.chars() {
+        if ch.is_ascii() && !ch.is_ascii_alphanumeric() {
             // Writing to a string cannot fail.
-            let _ = write!(source, "\\u{:04x}", u32::from(each));
+            let _ = write!(source, "\\u{:04x}", u32::from(ch));
         } else {
-            source.push(each);
+            source.push(ch);
         }
     }
 }

@@ -22,10 +22,10 @@ pub(super) fn from_json(json: &Json) -> Value {
 
 /// Builds a mapping from `pairs`, preserving their order.
 pub(super) fn mapping(pairs: Vec<(&str, Value)>) -> Value {
-    let may_be_other = |key: &str| key.parse::<f64>().is_ok() || key.parse::<bool>().is_ok();
-    let is_numbered = pairs.iter().any(|(key, _)| may_be_other(key));
+    let is_number_or_bool = |key: &str| key.parse::<f64>().is_ok() || key.parse::<bool>().is_ok();
+    let has_scalar_keys = pairs.iter().any(|(key, _)| is_number_or_bool(key));
     let map = Value::from_pairs(pairs);
-    if is_numbered { Value::from_object(ScalarKeyMapping(map)) } else { map }
+    if has_scalar_keys { Value::from_object(ScalarKeyMapping(map)) } else { map }
 }
 
 /// A mapping with keys such as `80` or `true`. JSON stores them as strings, but they can also be
@@ -50,7 +50,7 @@ pub(super) fn to_json(value: &Value) -> Result<Json, Error> {
 }
 
 fn convert(value: &Value, depth: usize) -> Result<Json, Error> {
-    let deeper = || {
+    let child_depth = || {
         depth.checked_sub(1).ok_or_else(|| {
             Error::new(ErrorKind::InvalidOperation, "the value is nested too deeply")
         })
@@ -60,7 +60,7 @@ fn convert(value: &Value, depth: usize) -> Result<Json, Error> {
             Err(Error::new(ErrorKind::UndefinedError, "a part of the value is undefined"))
         }
         ValueKind::Seq | ValueKind::Iterable => {
-            let depth = deeper()?;
+            let depth = child_depth()?;
             value
                 .try_iter()?
                 .map(|item| convert(&item, depth))
@@ -68,7 +68,7 @@ fn convert(value: &Value, depth: usize) -> Result<Json, Error> {
                 .map(Json::Array)
         }
         ValueKind::Map => {
-            let depth = deeper()?;
+            let depth = child_depth()?;
             let mut map = serde_json::Map::new();
             for key in value.try_iter()? {
                 let item = value.get_item(&key)?;

@@ -10,7 +10,7 @@ use minijinja::syntax::SyntaxConfig;
 
 use super::mutation_rewrite::{MUTATING_METHODS, make_mutable};
 use super::tokens::{
-    KEYWORDS, SpannedToken, TextEdit, apply_edits, operand_end, operand_start, pieces,
+    KEYWORDS, SpannedToken, TextEdit, apply_edits, operand_end, operand_start, spanned_tokens,
 };
 
 /// The function that evaluates an expression and returns undefined if any part of it is missing.
@@ -23,17 +23,17 @@ pub(super) const PERCENT: &str = "_percent";
 pub(super) const MINUS: &str = "_minus";
 
 /// The function that makes a list or mapping mutable.
-pub(super) const GROWING: &str = "_growing";
+pub(super) const TO_MUTABLE: &str = "_growing";
 
 /// The optional rewrites that a failed template needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct NeededRewrites {
     /// The difference of two times.
-    pub(super) times: bool,
+    pub(super) time_difference: bool,
     /// An undefined value that is passed on without being used.
-    pub(super) rewrite_passed_value: bool,
+    pub(super) passed_undefined: bool,
     /// The mutation of a list or mapping.
-    pub(super) growing: bool,
+    pub(super) mutation: bool,
 }
 
 /// Applies the lenient rewrites to `text`, an expression or a whole template. Returns `None` if
@@ -41,24 +41,26 @@ pub(super) struct NeededRewrites {
 pub(super) fn rewrite_lenient(
     text: &str,
     is_expression: bool,
-    wanted: NeededRewrites,
+    rewrites: NeededRewrites,
     syntax: &SyntaxConfig,
 ) -> Option<String> {
-    let pieces = pieces(text, is_expression, syntax)?;
-    let change = |at| {
-        attempt(text, &pieces, at)
+    let tokens = spanned_tokens(text, is_expression, syntax)?;
+    let edit_at = |index| {
+        rewrite_default_operand(text, &tokens, index)
             .or_else(|| {
-                wanted
-                    .rewrite_passed_value
-                    .then(|| rewrite_passed_value(text, &pieces, at))
+                rewrites
+                    .passed_undefined
+                    .then(|| rewrite_passed_value(text, &tokens, index))
                     .flatten()
             })
-            .or_else(|| wanted.growing.then(|| rewrite_pop(text, &pieces, at)).flatten())
-            .or_else(|| percent(text, &pieces, at))
-            .or_else(|| wanted.times.then(|| minus(text, &pieces, at)).flatten())
+            .or_else(|| rewrites.mutation.then(|| rewrite_pop(text, &tokens, index)).flatten())
+            .or_else(|| rewrite_percent(text, &tokens, index))
+            .or_else(|| {
+                rewrites.time_difference.then(|| rewrite_minus(text, &tokens, index)).flatten()
+            })
     };
-    let rewritten = apply_edits(text, (0..pieces.len()).filter_map(change).collect());
-    if !wanted.growing || is_expression {
+    let rewritten = apply_edits(text, (0..tokens.len()).filter_map(edit_at).collect());
+    if !rewrites.mutation || is_expression {
         return rewritten;
     }
     make_mutable(rewritten.as_deref().unwrap_or(text), syntax).or(rewritten)
@@ -72,28 +74,28 @@ pub(super) fn double_backslashes(text: &str, syntax: &SyntaxConfig) -> Option<St
         return None;
     }
     let mut in_expression = false;
-    let mut changes = Vec::new();
-    for piece in pieces(text, false, syntax)? {
-        match piece.token {
+    let mut edits = Vec::new();
+    for token in spanned_tokens(text, false, syntax)? {
+        match token.token {
             Token::VariableStart => in_expression = true,
             Token::VariableEnd => in_expression = false,
             Token::Str(_) | Token::String(_) if in_expression => {
-                let doubled = text.get(piece.start..piece.end)?.replace('\\', "\\\\");
-                changes.push(TextEdit { start: piece.start, end: piece.end, text: doubled });
+                let doubled = text.get(token.start..token.end)?.replace('\\', "\\\\");
+                edits.push(TextEdit { start: token.start, end: token.end, text: doubled });
             }
             _ => {}
         }
     }
-    apply_edits(text, changes)
+    apply_edits(text, edits)
 }
 
 /// Rewrites the operand of a `default`, `defined` or `undefined` that starts at the token `at`.
-fn attempt(text: &str, pieces: &[SpannedToken<'_>], at: usize) -> Option<TextEdit> {
-    let word = |index: usize| match &pieces.get(index)?.token {
+fn rewrite_default_operand(text: &str, tokens: &[SpannedToken<'_>], at: usize) -> Option<TextEdit> {
+    let word = |index: usize| match &tokens.get(index)?.token {
         Token::Ident(word) => Some(*word),
         _ => None,
     };
-    let accepts_undefined = match &pieces.get(at)?.token {
+    let accepts_undefined = match &tokens.get(at)?.token {
         Token::Pipe => {
             // Also match `ansible.builtin.default`.
             let name = if word(at + 1)? == "ansible" { word(at + 5)? } else { word(at + 1)? };
@@ -109,98 +111,100 @@ fn attempt(text: &str, pieces: &[SpannedToken<'_>], at: usize) -> Option<TextEdi
         return None;
     }
     let last = at.checked_sub(1)?;
-    wrap_in_attempt(text, pieces, operand_start(pieces, last)?, last)
+    wrap_in_attempt(text, tokens, operand_start(tokens, last)?, last)
 }
 
 /// Rewrites an argument or a `set` value after the token `at`, which may be undefined as long as it
 /// is not used.
-fn rewrite_passed_value(text: &str, pieces: &[SpannedToken<'_>], at: usize) -> Option<TextEdit> {
-    let begins = matches!(pieces.get(at)?.token, Token::ParenOpen | Token::Comma | Token::Assign)
-        && matches!(pieces.get(at + 1)?.token, Token::Ident(name) if !KEYWORDS.contains(&name))
-        && matches!(pieces.get(at + 2)?.token, Token::Dot | Token::BracketOpen | Token::Pipe);
-    let last = operand_end(pieces, begins.then_some(at + 1)?)?;
-    let ends =
-        matches!(pieces.get(last + 1)?.token, Token::ParenClose | Token::Comma | Token::BlockEnd);
+fn rewrite_passed_value(text: &str, tokens: &[SpannedToken<'_>], index: usize) -> Option<TextEdit> {
+    let starts_operand = matches!(
+        tokens.get(index)?.token,
+        Token::ParenOpen | Token::Comma | Token::Assign
+    ) && matches!(tokens.get(index + 1)?.token, Token::Ident(name) if !KEYWORDS.contains(&name))
+        && matches!(tokens.get(index + 2)?.token, Token::Dot | Token::BracketOpen | Token::Pipe);
+    let last = operand_end(tokens, starts_operand.then_some(index + 1)?)?;
+    let ends_operand =
+        matches!(tokens.get(last + 1)?.token, Token::ParenClose | Token::Comma | Token::BlockEnd);
     // A call that mutates a list must stay visible to the mutation rewrite.
-    let changes = |piece: &SpannedToken<'_>| matches!(piece.token, Token::Ident(name) if MUTATING_METHODS.contains(&name));
-    (ends && !pieces.get(at..last)?.iter().any(changes))
-        .then(|| wrap_in_attempt(text, pieces, at + 1, last))?
+    let is_mutating = |token: &SpannedToken<'_>| matches!(token.token, Token::Ident(name) if MUTATING_METHODS.contains(&name));
+    (ends_operand && !tokens.get(index..last)?.iter().any(is_mutating))
+        .then(|| wrap_in_attempt(text, tokens, index + 1, last))?
 }
 
 /// Wraps the tokens from `first` to `last` in a call to [`ATTEMPT`].
 fn wrap_in_attempt(
     text: &str,
-    pieces: &[SpannedToken<'_>],
+    tokens: &[SpannedToken<'_>],
     first: usize,
     last: usize,
 ) -> Option<TextEdit> {
-    let (start, end) = (pieces.get(first)?.start, pieces.get(last)?.end);
-    let names = names(pieces.get(first..=last)?);
+    let (start, end) = (tokens.get(first)?.start, tokens.get(last)?.end);
+    let names = names(tokens.get(first..=last)?);
     let names: Vec<String> = names.iter().map(|name| format!("'{name}': {name}")).collect();
     let source = serde_json::to_string(text.get(start..end)?).ok()?;
     Some(TextEdit { start, end, text: format!("{ATTEMPT}({source}, {{{}}})", names.join(", ")) })
 }
 
 /// Rewrites a `'…' % operand` or `name % (a, b)` that starts at the token `at`.
-fn percent(text: &str, pieces: &[SpannedToken<'_>], at: usize) -> Option<TextEdit> {
-    let format = pieces.get(at)?;
+fn rewrite_percent(text: &str, tokens: &[SpannedToken<'_>], index: usize) -> Option<TextEdit> {
+    let format = tokens.get(index)?;
     let has_tuple = || {
-        let opens = matches!(pieces.get(at + 2)?.token, Token::ParenOpen);
-        let after = pieces.get(operand_end(pieces, at + 3)? + 1)?;
-        Some(opens && matches!(after.token, Token::Comma) && operand_start(pieces, at)? == at)
+        let opens = matches!(tokens.get(index + 2)?.token, Token::ParenOpen);
+        let after = tokens.get(operand_end(tokens, index + 3)? + 1)?;
+        Some(opens && matches!(after.token, Token::Comma) && operand_start(tokens, index)? == index)
     };
     let is_text = matches!(format.token, Token::Str(_) | Token::String(_));
-    if !matches!(pieces.get(at + 1)?.token, Token::Mod) || !(is_text || has_tuple()?) {
+    if !matches!(tokens.get(index + 1)?.token, Token::Mod) || !(is_text || has_tuple()?) {
         return None;
     }
-    let last = operand_end(pieces, at + 2)?;
-    let operand = text.get(pieces.get(at + 2)?.start..pieces.get(last)?.end)?;
+    let last = operand_end(tokens, index + 2)?;
+    let operand = text.get(tokens.get(index + 2)?.start..tokens.get(last)?.end)?;
     let format_text = text.get(format.start..format.end)?;
     let text = format!("{PERCENT}({format_text}, {operand})");
-    Some(TextEdit { start: format.start, end: pieces.get(last)?.end, text })
+    Some(TextEdit { start: format.start, end: tokens.get(last)?.end, text })
 }
 
 /// Rewrites `f(…).pop`, where the list has no name. `at` is the index of the dot.
-fn rewrite_pop(text: &str, pieces: &[SpannedToken<'_>], at: usize) -> Option<TextEdit> {
-    let [close, dot, name] = pieces.get(at.checked_sub(1)?..=at + 1)? else { return None };
+fn rewrite_pop(text: &str, tokens: &[SpannedToken<'_>], index: usize) -> Option<TextEdit> {
+    let [close, dot, name] = tokens.get(index.checked_sub(1)?..=index + 1)? else { return None };
     let (Token::ParenClose, Token::Dot, Token::Ident("pop")) =
         (&close.token, &dot.token, &name.token)
     else {
         return None;
     };
-    let (start, end) = (pieces.get(operand_start(pieces, at - 1)?)?.start, close.end);
-    Some(TextEdit { start, end, text: format!("{GROWING}({})", text.get(start..end)?) })
+    let (start, end) = (tokens.get(operand_start(tokens, index - 1)?)?.start, close.end);
+    Some(TextEdit { start, end, text: format!("{TO_MUTABLE}({})", text.get(start..end)?) })
 }
 
 /// Rewrites `operand - operand`. `at` is the index of the minus sign.
-fn minus(text: &str, pieces: &[SpannedToken<'_>], at: usize) -> Option<TextEdit> {
-    if !matches!(pieces.get(at)?.token, Token::Minus) {
+fn rewrite_minus(text: &str, tokens: &[SpannedToken<'_>], index: usize) -> Option<TextEdit> {
+    if !matches!(tokens.get(index)?.token, Token::Minus) {
         return None;
     }
-    let first = operand_start(pieces, at.checked_sub(1)?)?;
-    let last = operand_end(pieces, at + 1)?;
-    let (start, end) = (pieces.get(first)?.start, pieces.get(last)?.end);
-    let left = text.get(start..pieces.get(at - 1)?.end)?;
-    let right = text.get(pieces.get(at + 1)?.start..end)?;
+    let first = operand_start(tokens, index.checked_sub(1)?)?;
+    let last = operand_end(tokens, index + 1)?;
+    let (start, end) = (tokens.get(first)?.start, tokens.get(last)?.end);
+    let left = text.get(start..tokens.get(index - 1)?.end)?;
+    let right = text.get(tokens.get(index + 1)?.start..end)?;
     Some(TextEdit { start, end, text: format!("{MINUS}({left}, {right})") })
 }
 
 /// Returns the variables in `pieces`: identifiers that are not attributes, filters, tests or
 /// argument names.
-fn names<'a>(pieces: &[SpannedToken<'a>]) -> Vec<&'a str> {
-    let mut found = Vec::new();
-    for (at, piece) in pieces.iter().enumerate() {
-        let Token::Ident(name) = piece.token else { continue };
-        let before = at.checked_sub(1).and_then(|at| pieces.get(at)).map(|piece| &piece.token);
-        let after = pieces.get(at + 1).map(|piece| &piece.token);
-        let belongs_to_another =
-            matches!(before, Some(Token::Dot | Token::Pipe | Token::Ident("is")))
-                || matches!(after, Some(Token::Assign));
-        if !belongs_to_another && !KEYWORDS.contains(&name) && !found.contains(&name) {
-            found.push(name);
+fn names<'a>(tokens: &[SpannedToken<'a>]) -> Vec<&'a str> {
+    let mut variables = Vec::new();
+    for (index, token) in tokens.iter().enumerate() {
+        let Token::Ident(name) = token.token else { continue };
+        let before =
+            index.checked_sub(1).and_then(|index| tokens.get(index)).map(|token| &token.token);
+        let after = tokens.get(index + 1).map(|token| &token.token);
+        let is_not_variable = matches!(before, Some(Token::Dot | Token::Pipe | Token::Ident("is")))
+            || matches!(after, Some(Token::Assign));
+        if !is_not_variable && !KEYWORDS.contains(&name) && !variables.contains(&name) {
+            variables.push(name);
         }
     }
-    found
+    variables
 }
 
 #[cfg(test)]
@@ -228,7 +232,7 @@ mod tests {
                 "{text}"
             );
         }
-        let times = NeededRewrites { times: true, ..NeededRewrites::default() };
+        let times = NeededRewrites { time_difference: true, ..NeededRewrites::default() };
         assert_eq!(rewrite_lenient("a.b + 'x'", true, NeededRewrites::default(), &syntax), None);
         assert_eq!(
             rewrite_lenient("((a|f) - b.c(1)).days", true, times, &syntax).as_deref(),

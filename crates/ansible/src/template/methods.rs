@@ -8,7 +8,7 @@ use super::mutation_rewrite::MUTATING_METHODS;
 
 /// The part of an error message by which the engine recognizes an attempt to mutate a value.
 /// `MiniJinja` has no error kind for it.
-pub(super) const IMMUTABLE: &str = "cannot be mutated here";
+pub(super) const IMMUTABLE_ERROR_MARKER: &str = "cannot be mutated here";
 
 /// Calls `method` on one of the engine's built-in values.
 pub(super) fn call(
@@ -36,8 +36,8 @@ pub(super) fn call(
     }
     match value.kind() {
         ValueKind::String => text(value.as_str().unwrap_or_default(), method, args),
-        ValueKind::Map => mapping(value, method, args),
-        ValueKind::Seq | ValueKind::Iterable => list(value, method, args),
+        ValueKind::Map => call_mapping_method(value, method, args),
+        ValueKind::Seq | ValueKind::Iterable => call_list_method(value, method, args),
         _ => Err(Error::from(ErrorKind::UnknownMethod)),
     }
 }
@@ -71,9 +71,9 @@ fn text(text: &str, method: &str, args: &[Value]) -> Result<Value, Error> {
         }
         "center" => {
             let (width, fill) = width(args)?;
-            let missing = width.saturating_sub(length);
-            let left = missing / 2 + (missing & width & 1);
-            Value::from(format!("{}{text}{}", fill.repeat(left), fill.repeat(missing - left)))
+            let padding = width.saturating_sub(length);
+            let left = padding / 2 + (padding & width & 1);
+            Value::from(format!("{}{text}{}", fill.repeat(left), fill.repeat(padding - left)))
         }
         "partition" => {
             let (separator,): (&str,) = from_args(args)?;
@@ -115,9 +115,10 @@ fn text(text: &str, method: &str, args: &[Value]) -> Result<Value, Error> {
         "casefold" => Value::from(text.to_lowercase()),
         "index" => {
             let (part,): (&str,) = from_args(args)?;
-            let at = text.find(part).and_then(|at| text.get(..at));
+            let index = text.find(part).and_then(|index| text.get(..index));
             Value::from(
-                at.ok_or_else(|| invalid(format!("`{part}` is not in the string")))?
+                index
+                    .ok_or_else(|| invalid(format!("`{part}` is not in the string")))?
                     .chars()
                     .count(),
             )
@@ -135,37 +136,37 @@ fn text(text: &str, method: &str, args: &[Value]) -> Result<Value, Error> {
     })
 }
 
-fn mapping(value: &Value, method: &str, args: &[Value]) -> Result<Value, Error> {
+fn call_mapping_method(value: &Value, method: &str, args: &[Value]) -> Result<Value, Error> {
     match method {
         "copy" => Ok(Value::from_pairs(pairs_of(value)?)),
         _ if MUTATING_METHODS.contains(&method) => {
-            Err(invalid(format!("a mapping {IMMUTABLE}; use `| combine(…)`")))
+            Err(invalid(format!("a mapping {IMMUTABLE_ERROR_MARKER}; use `| combine(…)`")))
         }
         "has_key" => {
             let (key,): (&Value,) = from_args(args)?;
-            Ok(Value::from(pairs_of(value)?.iter().any(|(known, _)| known == key)))
+            Ok(Value::from(pairs_of(value)?.iter().any(|(element, _)| element == key)))
         }
         _ => Err(Error::from(ErrorKind::UnknownMethod)),
     }
 }
 
-fn list(value: &Value, method: &str, args: &[Value]) -> Result<Value, Error> {
+fn call_list_method(value: &Value, method: &str, args: &[Value]) -> Result<Value, Error> {
     match method {
         "index" => {
             let (item,): (&Value,) = from_args(args)?;
-            let at = items_of(value)?.iter().position(|known| known == item);
-            at.map(Value::from).ok_or_else(|| {
+            let index = items_of(value)?.iter().position(|element| element == item);
+            index.map(Value::from).ok_or_else(|| {
                 invalid(format!("`{}` is not in the list", text_of(item).unwrap_or_default()))
             })
         }
         "count" => {
             let (item,): (&Value,) = from_args(args)?;
-            Ok(Value::from(items_of(value)?.iter().filter(|known| *known == item).count()))
+            Ok(Value::from(items_of(value)?.iter().filter(|element| *element == item).count()))
         }
         "copy" => items_of(value).map(Value::from),
-        _ if MUTATING_METHODS.contains(&method) => {
-            Err(invalid(format!("a list {IMMUTABLE} with `.{method}()`; use `+ […]` or a filter")))
-        }
+        _ if MUTATING_METHODS.contains(&method) => Err(invalid(format!(
+            "a list {IMMUTABLE_ERROR_MARKER} with `.{method}()`; use `+ […]` or a filter"
+        ))),
         _ => Err(Error::from(ErrorKind::UnknownMethod)),
     }
 }

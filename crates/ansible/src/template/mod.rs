@@ -36,8 +36,8 @@ mod vars;
 mod version;
 
 pub use engine::{
-    Engine, EvaluatedValue, OMIT, OUTPUT_BYTES_MAX, RenderedText, is_safe_name, with_ends,
-    without_end,
+    Engine, EvaluatedValue, OMIT, OUTPUT_BYTES_MAX, RenderedText, is_safe_name,
+    restore_trailing_newlines, strip_final_newline,
 };
 pub use error::{ErrorKind, TemplateError};
 pub use file::TemplateFile;

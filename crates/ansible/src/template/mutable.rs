@@ -20,17 +20,18 @@ pub(super) fn to_mutable(value: &Value) -> Result<Value, Error> {
 }
 
 fn to_mutable_within(value: &Value, levels: usize) -> Result<Value, Error> {
-    let grows = value.downcast_object_ref::<MutableList>().is_some()
+    let is_mutable = value.downcast_object_ref::<MutableList>().is_some()
         || value.downcast_object_ref::<MutableMapping>().is_some();
-    let below = |item: &Value| to_mutable_within(item, levels - 1);
+    let convert_child = |item: &Value| to_mutable_within(item, levels - 1);
     Ok(match value.kind() {
-        _ if grows || levels == 0 || value.is_tuple() => value.clone(),
+        _ if is_mutable || levels == 0 || value.is_tuple() => value.clone(),
         ValueKind::Map if value.len().is_some() => {
-            let pairs = pairs_of(value)?.into_iter().map(|(key, item)| Ok((key, below(&item)?)));
+            let pairs =
+                pairs_of(value)?.into_iter().map(|(key, item)| Ok((key, convert_child(&item)?)));
             Value::from_object(MutableMapping(Mutex::new(pairs.collect::<Result<_, Error>>()?)))
         }
         ValueKind::Seq | ValueKind::Iterable => {
-            let items = items_of(value)?.iter().map(below).collect::<Result<_, _>>()?;
+            let items = items_of(value)?.iter().map(convert_child).collect::<Result<_, _>>()?;
             Value::from_object(MutableList(Mutex::new(items)))
         }
         _ => value.clone(),
@@ -40,9 +41,9 @@ fn to_mutable_within(value: &Value, levels: usize) -> Result<Value, Error> {
 #[derive(Debug)]
 struct MutableList(Mutex<Vec<Value>>);
 
-fn resolve_index(at: i64, length: usize) -> Option<usize> {
-    let from_end = || length.checked_sub(usize::try_from(at.unsigned_abs()).ok()?);
-    usize::try_from(at).ok().or_else(from_end)
+fn resolve_index(index: i64, length: usize) -> Option<usize> {
+    let from_end = || length.checked_sub(usize::try_from(index.unsigned_abs()).ok()?);
+    usize::try_from(index).ok().or_else(from_end)
 }
 
 impl Object for MutableList {
@@ -79,20 +80,21 @@ impl Object for MutableList {
         match method {
             "append" | "extend" => items.extend(added),
             "insert" => {
-                let (at, item): (i64, &Value) = from_args(args)?;
-                items.insert(resolve_index(at, length).unwrap_or(0).min(length), item.clone());
+                let (index, item): (i64, &Value) = from_args(args)?;
+                items.insert(resolve_index(index, length).unwrap_or(0).min(length), item.clone());
             }
             "pop" => {
-                let (at,): (Option<i64>,) = from_args(args)?;
-                let at = resolve_index(at.unwrap_or(-1), length).filter(|at| *at < length);
-                return at
-                    .map(|at| items.remove(at))
+                let (index,): (Option<i64>,) = from_args(args)?;
+                let index =
+                    resolve_index(index.unwrap_or(-1), length).filter(|index| *index < length);
+                return index
+                    .map(|index| items.remove(index))
                     .ok_or_else(|| invalid("the list has no such item"));
             }
             "remove" => {
                 let (item,): (&Value,) = from_args(args)?;
-                let at = items.iter().position(|known| known == item);
-                items.remove(at.ok_or_else(|| invalid("the item is not in the list"))?);
+                let index = items.iter().position(|existing| existing == item);
+                items.remove(index.ok_or_else(|| invalid("the item is not in the list"))?);
             }
             "reverse" => items.reverse(),
             "sort" => items.sort(),
@@ -107,11 +109,11 @@ impl Object for MutableList {
 struct MutableMapping(Mutex<Vec<(Value, Value)>>);
 
 impl MutableMapping {
-    fn put(&self, key: Value, value: &Value) -> Result<(), Error> {
+    fn insert(&self, key: Value, value: &Value) -> Result<(), Error> {
         let value = to_mutable(value)?;
         let mut pairs = self.0.lock();
         let length = pairs.len();
-        match pairs.iter_mut().find(|(known, _)| *known == key) {
+        match pairs.iter_mut().find(|(existing, _)| *existing == key) {
             Some((_, old)) => *old = value,
             None if length < ITEMS_MAX => pairs.push((key, value)),
             None => return Err(invalid("the mapping has too many keys")),
@@ -123,7 +125,7 @@ impl MutableMapping {
 impl Object for MutableMapping {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
         let pairs = self.0.lock();
-        pairs.iter().find(|(known, _)| known == key).map(|(_, value)| value.clone())
+        pairs.iter().find(|(existing, _)| existing == key).map(|(_, value)| value.clone())
     }
 
     fn enumerate(self: &Arc<Self>) -> Enumerator {
@@ -138,13 +140,13 @@ impl Object for MutableMapping {
     ) -> Result<Value, Error> {
         match method {
             "update" => {
-                let (more, named): (Option<&Value>, Kwargs) = from_args(args)?;
+                let (other, named): (Option<&Value>, Kwargs) = from_args(args)?;
                 let names: Vec<String> = named.args().map(str::to_owned).collect();
-                for (key, value) in more.map(pairs_of).transpose()?.unwrap_or_default() {
-                    self.put(key, &value)?;
+                for (key, value) in other.map(pairs_of).transpose()?.unwrap_or_default() {
+                    self.insert(key, &value)?;
                 }
                 for name in names {
-                    self.put(Value::from(name.as_str()), &named.get::<Value>(&name)?)?;
+                    self.insert(Value::from(name.as_str()), &named.get::<Value>(&name)?)?;
                 }
                 Ok(Value::from(()))
             }
@@ -154,14 +156,14 @@ impl Object for MutableMapping {
                     return Ok(old);
                 }
                 let value = to_mutable(&value.unwrap_or_else(|| Value::from(())))?;
-                self.put(key.clone(), &value)?;
+                self.insert(key.clone(), &value)?;
                 Ok(value)
             }
             "pop" => {
                 let (key, default): (&Value, Option<Value>) = from_args(args)?;
                 let mut pairs = self.0.lock();
-                match pairs.iter().position(|(known, _)| known == key) {
-                    Some(at) => Ok(pairs.remove(at).1),
+                match pairs.iter().position(|(existing, _)| existing == key) {
+                    Some(index) => Ok(pairs.remove(index).1),
                     None => default.ok_or_else(|| invalid("the mapping has no such key")),
                 }
             }

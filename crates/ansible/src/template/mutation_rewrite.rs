@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 use minijinja::machinery::Token;
 use minijinja::syntax::SyntaxConfig;
 
-use super::lenient::GROWING;
+use super::lenient::TO_MUTABLE;
 use super::tokens::{
-    KEYWORDS, SpannedToken, TextEdit, apply_edits, closing, operand_start, pieces, rest_of_tag,
+    KEYWORDS, SpannedToken, TextEdit, apply_edits, closing_bracket, operand_start, rest_of_tag,
+    spanned_tokens,
 };
 
 /// The Python methods that mutate a list or mapping.
@@ -28,10 +29,11 @@ pub(super) const MUTATING_METHODS: [&str; 10] = [
 /// Rewrites `text` so that its lists and mappings are mutable. Returns `None` if nothing needs
 /// rewriting.
 pub(super) fn make_mutable(text: &str, syntax: &SyntaxConfig) -> Option<String> {
-    let pieces = pieces(text, false, syntax)?;
-    let names = mutated_names(&pieces);
-    let changes = (0..pieces.len()).filter_map(|at| assigned(text, &pieces, at, &names));
-    let rewritten = apply_edits(text, changes.flatten().collect());
+    let tokens = spanned_tokens(text, false, syntax)?;
+    let names = mutated_names(&tokens);
+    let edits =
+        (0..tokens.len()).filter_map(|index| wrap_assigned_value(text, &tokens, index, &names));
+    let rewritten = apply_edits(text, edits.flatten().collect());
     if names.is_empty() {
         return rewritten;
     }
@@ -39,53 +41,54 @@ pub(super) fn make_mutable(text: &str, syntax: &SyntaxConfig) -> Option<String> 
     // template.
     let (open, close) = syntax.block_delimiters();
     let bindings =
-        names.iter().map(|name| format!("{open} set {name} = {GROWING}({name}) +{close}"));
+        names.iter().map(|name| format!("{open} set {name} = {TO_MUTABLE}({name}) +{close}"));
     Some(bindings.chain([rewritten.unwrap_or_else(|| text.to_owned())]).collect())
 }
 
-fn word<'a>(pieces: &[SpannedToken<'a>], at: usize) -> Option<&'a str> {
-    match pieces.get(at)?.token {
-        Token::Ident(word) => Some(word),
+fn identifier_at<'a>(tokens: &[SpannedToken<'a>], index: usize) -> Option<&'a str> {
+    match tokens.get(index)?.token {
+        Token::Ident(name) => Some(name),
         _ => None,
     }
 }
 
 /// Returns the variables that are mutated, and those that a loop takes a mutated item from.
-fn mutated_names<'a>(pieces: &[SpannedToken<'a>]) -> BTreeSet<&'a str> {
-    let owner = |dot: usize| {
-        let is_call = matches!(pieces.get(dot)?.token, Token::Dot)
-            && MUTATING_METHODS.contains(&word(pieces, dot + 1)?)
-            && matches!(pieces.get(dot + 2)?.token, Token::ParenOpen);
-        word(pieces, operand_start(pieces, is_call.then_some(dot)?.checked_sub(1)?)?)
+fn mutated_names<'a>(tokens: &[SpannedToken<'a>]) -> BTreeSet<&'a str> {
+    let receiver_at = |dot: usize| {
+        let is_call = matches!(tokens.get(dot)?.token, Token::Dot)
+            && MUTATING_METHODS.contains(&identifier_at(tokens, dot + 1)?)
+            && matches!(tokens.get(dot + 2)?.token, Token::ParenOpen);
+        identifier_at(tokens, operand_start(tokens, is_call.then_some(dot)?.checked_sub(1)?)?)
     };
-    let mut names: BTreeSet<&str> = (0..pieces.len()).filter_map(owner).collect();
-    for at in (1..pieces.len()).rev().filter(|at| word(pieces, *at) == Some("in")) {
-        if word(pieces, at - 1).is_some_and(|item| names.contains(item)) {
-            names.extend(word(pieces, at + 1));
+    let mut names: BTreeSet<&str> = (0..tokens.len()).filter_map(receiver_at).collect();
+    for index in (1..tokens.len()).rev().filter(|index| identifier_at(tokens, *index) == Some("in"))
+    {
+        if identifier_at(tokens, index - 1).is_some_and(|item| names.contains(item)) {
+            names.extend(identifier_at(tokens, index + 1));
         }
     }
-    names.retain(|name| !KEYWORDS.contains(name) && !matches!(*name, "loop" | "self" | GROWING));
+    names.retain(|name| !KEYWORDS.contains(name) && !matches!(*name, "loop" | "self" | TO_MUTABLE));
     names
 }
 
 /// Returns the edits that wrap the value assigned by the `=` at `at`, if it is a literal or if
 /// `set` assigns it to one of `names`.
-fn assigned(
+fn wrap_assigned_value(
     text: &str,
-    pieces: &[SpannedToken<'_>],
-    at: usize,
+    tokens: &[SpannedToken<'_>],
+    index: usize,
     names: &BTreeSet<&str>,
 ) -> Option<[TextEdit; 2]> {
-    let sign = pieces.get(at).filter(|piece| matches!(piece.token, Token::Assign))?;
-    let is_named =
-        word(pieces, at.checked_sub(2)?) == Some("set") && names.contains(word(pieces, at - 1)?);
-    let end = match pieces.get(at + 1)?.token {
+    let sign = tokens.get(index).filter(|token| matches!(token.token, Token::Assign))?;
+    let is_mutated_name = identifier_at(tokens, index.checked_sub(2)?) == Some("set")
+        && names.contains(identifier_at(tokens, index - 1)?);
+    let end = match tokens.get(index + 1)?.token {
         Token::Ident("namespace") => return None,
-        _ if is_named => *rest_of_tag(pieces, at).last()?,
-        Token::BracketOpen | Token::BraceOpen => closing(pieces, at + 1)? + 1,
+        _ if is_mutated_name => *rest_of_tag(tokens, index).last()?,
+        Token::BracketOpen | Token::BraceOpen => closing_bracket(tokens, index + 1)? + 1,
         _ => return None,
     };
-    let end = pieces.get(end)?;
+    let end = tokens.get(end)?;
     matches!(end.token, Token::BlockEnd | Token::Comma | Token::ParenClose)
-        .then(|| [sign.replace_with(format!("= {GROWING}(")), end.surround(text, ")", "")])
+        .then(|| [sign.replace_with(format!("= {TO_MUTABLE}(")), end.surround(text, ")", "")])
 }

@@ -44,11 +44,11 @@ fn write(out: &mut String, value: &Json, style: JsonStyle<'_>, level: usize) {
     match value {
         Json::Array(items) if !items.is_empty() => {
             out.push('[');
-            for (at, item) in items.iter().enumerate() {
-                separate(out, at, style, level + 1);
+            for (index, item) in items.iter().enumerate() {
+                write_separator(out, index, style, level + 1);
                 write(out, item, style, level + 1);
             }
-            close(out, ']', style, level);
+            write_closing_bracket(out, ']', style, level);
         }
         Json::Object(map) if !map.is_empty() => {
             out.push('{');
@@ -56,21 +56,21 @@ fn write(out: &mut String, value: &Json, style: JsonStyle<'_>, level: usize) {
             if style.sort_keys {
                 entries.sort_by_key(|(key, _)| *key);
             }
-            for (at, (key, item)) in entries.into_iter().enumerate() {
-                separate(out, at, style, level + 1);
-                string(out, key, style.ascii);
+            for (index, (key, item)) in entries.into_iter().enumerate() {
+                write_separator(out, index, style, level + 1);
+                write_string(out, key, style.ascii);
                 out.push_str(style.separators.map_or(": ", |(_, key)| key));
                 write(out, item, style, level + 1);
             }
-            close(out, '}', style, level);
+            write_closing_bracket(out, '}', style, level);
         }
-        Json::String(text) => string(out, text, style.ascii),
+        Json::String(text) => write_string(out, text, style.ascii),
         other => out.push_str(&other.to_string()),
     }
 }
 
-fn separate(out: &mut String, at: usize, style: JsonStyle<'_>, level: usize) {
-    if at > 0 {
+fn write_separator(out: &mut String, index: usize, style: JsonStyle<'_>, level: usize) {
+    if index > 0 {
         out.push_str(style.separators.map_or(",", |(item, _)| item));
     }
     match style.indent {
@@ -78,12 +78,12 @@ fn separate(out: &mut String, at: usize, style: JsonStyle<'_>, level: usize) {
             out.push('\n');
             out.extend(std::iter::repeat_n(' ', indent * level));
         }
-        None if at > 0 && style.separators.is_none() => out.push(' '),
+        None if index > 0 && style.separators.is_none() => out.push(' '),
         None => {}
     }
 }
 
-fn close(out: &mut String, bracket: char, style: JsonStyle<'_>, level: usize) {
+fn write_closing_bracket(out: &mut String, bracket: char, style: JsonStyle<'_>, level: usize) {
     if let Some(indent) = style.indent {
         out.push('\n');
         out.extend(std::iter::repeat_n(' ', indent * level));
@@ -91,7 +91,7 @@ fn close(out: &mut String, bracket: char, style: JsonStyle<'_>, level: usize) {
     out.push(bracket);
 }
 
-fn string(out: &mut String, text: &str, ascii: bool) {
+fn write_string(out: &mut String, text: &str, ascii: bool) {
     let quoted = Json::from(text).to_string();
     if !ascii {
         out.push_str(&quoted);

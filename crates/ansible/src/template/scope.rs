@@ -16,7 +16,7 @@ use super::engine::{evaluate_json, is_template};
 use super::error::{ErrorKind, TemplateError};
 use super::json::from_json;
 use super::lookup_context::LookupContext;
-use super::tokens::{SpannedToken, pieces};
+use super::tokens::{SpannedToken, spanned_tokens};
 use super::trust::Trust;
 use super::vars::{Var, Vars};
 
@@ -37,7 +37,7 @@ pub(super) struct RenderState {
     rendered: Mutex<HashMap<HostVarKey, Value>>,
     active: Mutex<Vec<HostVarKey>>,
     failure: Mutex<Option<TemplateError>>,
-    undefined: Mutex<Vec<String>>,
+    undefined_causes: Mutex<Vec<String>>,
 }
 
 thread_local! {
@@ -48,24 +48,24 @@ thread_local! {
 }
 
 /// Returns the scope in which the current function or filter is called.
-pub(super) fn current() -> Result<TemplateScope, Error> {
-    ACTIVE_SCOPES.with_borrow(|open| open.last().map(|(scope, _)| scope.clone())).ok_or_else(|| {
-        Error::new(minijinja::ErrorKind::InvalidOperation, "variables are not available here")
-    })
+pub(super) fn current_scope() -> Result<TemplateScope, Error> {
+    ACTIVE_SCOPES.with_borrow(|scopes| scopes.last().map(|(scope, _)| scope.clone())).ok_or_else(
+        || Error::new(minijinja::ErrorKind::InvalidOperation, "variables are not available here"),
+    )
 }
 
 /// Returns the current template's access to the control node.
-pub(super) fn outside() -> Result<Arc<dyn LookupContext>, Error> {
-    current()?.vars.outside().cloned().ok_or_else(|| {
-        let why = "files, commands and the network are not available here";
-        Error::new(minijinja::ErrorKind::InvalidOperation, why)
+pub(super) fn lookup_context() -> Result<Arc<dyn LookupContext>, Error> {
+    current_scope()?.vars.outside().cloned().ok_or_else(|| {
+        let reason = "files, commands and the network are not available here";
+        Error::new(minijinja::ErrorKind::InvalidOperation, reason)
     })
 }
 
 impl RenderState {
     /// Clears the recorded causes of undefined variables before the template is retried.
     pub(super) fn clear_undefined_causes(&self) {
-        self.undefined.lock().clear();
+        self.undefined_causes.lock().clear();
     }
 
     /// Marks the result as secret.
@@ -97,7 +97,7 @@ impl RenderState {
         let mut explained = TemplateError::from_jinja(error, self.is_secret());
         // Filters report an undefined input in their own message.
         if (explained.kind == ErrorKind::Undefined || explained.message.contains("undefined"))
-            && let Some(cause) = self.undefined.lock().first()
+            && let Some(cause) = self.undefined_causes.lock().first()
         {
             explained.message = format!("{} ({cause})", explained.message);
         }
@@ -123,7 +123,7 @@ impl RenderState {
 pub(super) struct TemplateScope {
     pub(super) env: Arc<Environment<'static>>,
     pub(super) vars: Vars,
-    pub(super) run: Arc<RenderState>,
+    pub(super) state: Arc<RenderState>,
 }
 
 /// Prints only names, because values may be secret.
@@ -135,64 +135,64 @@ impl std::fmt::Debug for TemplateScope {
 
 impl TemplateScope {
     /// Runs `work` with this scope as the current one for the functions and filters in `source`.
-    pub(super) fn with_current<T>(&self, source: &str, work: impl FnOnce() -> T) -> T {
-        ACTIVE_SCOPES.with_borrow_mut(|open| open.push((self.clone(), source.to_owned())));
-        let done = work();
+    pub(super) fn with_current<T>(&self, source: &str, operation: impl FnOnce() -> T) -> T {
+        ACTIVE_SCOPES.with_borrow_mut(|scopes| scopes.push((self.clone(), source.to_owned())));
+        let result = operation();
         ACTIVE_SCOPES.with_borrow_mut(Vec::pop);
-        done
+        result
     }
 
     /// Runs `work` with separate render state, to determine the trust of its result alone.
-    pub(super) fn traced<T>(
+    pub(super) fn with_trust_tracking<T>(
         &self,
-        work: impl FnOnce(&Self) -> Result<T, TemplateError>,
+        operation: impl FnOnce(&Self) -> Result<T, TemplateError>,
     ) -> Result<(T, Trust), TemplateError> {
-        let scope = Self { run: Arc::default(), ..self.clone() };
-        let result = work(&scope);
-        if scope.run.is_secret() {
-            self.run.mark_secret();
+        let scope = Self { state: Arc::default(), ..self.clone() };
+        let result = operation(&scope);
+        if scope.state.is_secret() {
+            self.state.mark_secret();
         }
-        if scope.run.trust() == Trust::Untrusted {
-            self.run.mark_untrusted();
+        if scope.state.trust() == Trust::Untrusted {
+            self.state.mark_untrusted();
         }
-        scope.run.failure().map_or(result, Err).map(|value| (value, scope.run.trust()))
+        scope.state.failure().map_or(result, Err).map(|value| (value, scope.state.trust()))
     }
 
     /// Returns whether `text` is a complete string literal, without escapes, in the source being
     /// rendered.
     pub(super) fn is_literal_in_source(text: &str) -> bool {
-        let is_it =
-            |piece: &SpannedToken<'_>| matches!(piece.token, Token::Str(own) if own == text);
-        ACTIVE_SCOPES.with_borrow(|open| {
-            open.last().is_some_and(|(scope, source)| {
-                let has_it = |is_expression| {
-                    pieces(source, is_expression, scope.env.syntax())
-                        .is_some_and(|pieces| pieces.iter().any(is_it))
+        let is_literal = |token: &SpannedToken<'_>| matches!(token.token, Token::Str(literal) if literal == text);
+        ACTIVE_SCOPES.with_borrow(|scopes| {
+            scopes.last().is_some_and(|(scope, source)| {
+                let has_literal = |is_expression| {
+                    spanned_tokens(source, is_expression, scope.env.syntax())
+                        .is_some_and(|tokens| tokens.iter().any(is_literal))
                 };
-                has_it(true) || has_it(false)
+                has_literal(true) || has_literal(false)
             })
         })
     }
 
     /// Decrypts an `ansible-vault` value and marks the result as secret.
     pub(super) fn open_vault(&self, encrypted: &str) -> Result<String, TemplateError> {
-        self.run.mark_secret();
-        let opened = match self.vars.outside() {
-            Some(outside) => outside.open_vault(encrypted),
+        self.state.mark_secret();
+        let decrypted = match self.vars.outside() {
+            Some(context) => context.open_vault(encrypted),
             None => Err(k3sup_rs_core::vault::VaultError::NoPassword.to_string()),
         };
-        let failed =
-            |why| TemplateError::new(ErrorKind::Other, format!("cannot decrypt a value: {why}"));
-        opened.map(|secret| secret.expose().to_owned()).map_err(failed)
+        let decrypt_error = |reason| {
+            TemplateError::new(ErrorKind::Other, format!("cannot decrypt a value: {reason}"))
+        };
+        decrypted.map(|secret| secret.expose().to_owned()).map_err(decrypt_error)
     }
 
     pub(super) fn look_up(&self, name: &str) -> Option<Value> {
         let var = self.vars.get(name);
         if var.is_some_and(Var::is_secret) {
-            self.run.mark_secret();
+            self.state.mark_secret();
         }
         if var.is_some_and(|var| var.trust() == Trust::Untrusted) {
-            self.run.mark_untrusted();
+            self.state.mark_untrusted();
         }
         match (var, name) {
             (Some(Var::Template(json) | Var::Sensitive { value: json, template: true }), _)
@@ -205,7 +205,7 @@ impl TemplateScope {
                 _,
             ) => Some(from_json(json)),
             (Some(Var::Secret(secret)), _) => Some(Value::from(secret.expose())),
-            (Some(Var::Unknown), _) => Some(self.run.fail(TemplateError::new(
+            (Some(Var::Unknown), _) => Some(self.state.fail(TemplateError::new(
                 ErrorKind::NotYetKnown,
                 format!("`{name}` is not known yet"),
             ))),
@@ -222,28 +222,28 @@ impl TemplateScope {
     fn render(&self, name: &str, json: &Json) -> Option<Value> {
         let host: Arc<str> = self.vars.host().unwrap_or_default().into();
         let key = (host, name.to_owned());
-        if let Some(value) = self.run.rendered.lock().get(&key) {
+        if let Some(value) = self.state.rendered.lock().get(&key) {
             return Some(value.clone());
         }
         if let Some(error) = self.enter(&key) {
-            return self.render_by_key(name, json, &error).or_else(|| Some(self.run.fail(error)));
+            return self.render_by_key(name, json, &error).or_else(|| Some(self.state.fail(error)));
         }
-        let usual =
-            self.run.default_env.get().map(|env| Self { env: Arc::clone(env), ..self.clone() });
-        let result = evaluate_json(usual.as_ref().unwrap_or(self), json);
-        self.run.active.lock().pop();
+        let default_scope =
+            self.state.default_env.get().map(|env| Self { env: Arc::clone(env), ..self.clone() });
+        let result = evaluate_json(default_scope.as_ref().unwrap_or(self), json);
+        self.state.active.lock().pop();
         match result {
             Ok(value) => {
-                self.run.rendered.lock().insert(key, value.clone());
+                self.state.rendered.lock().insert(key, value.clone());
                 Some(value)
             }
             Err(error) if error.kind == ErrorKind::Undefined => {
                 let message = format!("in variable `{name}`: {error}");
-                self.run.undefined.lock().push(message.clone());
+                self.state.undefined_causes.lock().push(message.clone());
                 self.render_by_key(name, json, &TemplateError { message, ..error })
             }
-            Err(error) if self.run.failure().is_some() => Some(self.run.fail(error)),
-            Err(error) => Some(self.run.fail(TemplateError {
+            Err(error) if self.state.failure().is_some() => Some(self.state.fail(error)),
+            Err(error) => Some(self.state.fail(TemplateError {
                 message: format!("in variable `{name}`: {error}"),
                 ..error
             })),
@@ -258,19 +258,19 @@ impl TemplateScope {
             .filter(|map| !map.contains_key(k3sup_rs_core::yaml::VAULT_KEY))?
             .clone();
         let (env, vars, run) =
-            (Arc::clone(&self.env), self.vars.clone(), Arc::downgrade(&self.run));
+            (Arc::clone(&self.env), self.vars.clone(), Arc::downgrade(&self.state));
         Some(Value::from_object(LazyMapping {
             name: name.to_owned(),
             map,
             error: error.clone(),
             env,
             vars,
-            run,
+            state: run,
         }))
     }
 
     fn enter(&self, key: &HostVarKey) -> Option<TemplateError> {
-        let mut active = self.run.active.lock();
+        let mut active = self.state.active.lock();
         if let Some(start) = active.iter().position(|other| other == key) {
             let mut names: Vec<_> =
                 active.iter().skip(start).map(|(_, name)| name.as_str()).collect();
@@ -302,7 +302,7 @@ struct LazyMapping {
     env: Arc<Environment<'static>>,
     vars: Vars,
     /// A weak reference, because the render state caches values.
-    run: std::sync::Weak<RenderState>,
+    state: std::sync::Weak<RenderState>,
 }
 
 /// Prints only names, because values may be secret.
@@ -317,13 +317,13 @@ impl Object for LazyMapping {
         let scope = TemplateScope {
             env: Arc::clone(&self.env),
             vars: self.vars.clone(),
-            run: self.run.upgrade()?,
+            state: self.state.upgrade()?,
         };
         scope.render(&format!("{}.{key}", self.name), self.map.get(&key.to_string())?)
     }
 
     fn enumerate(self: &Arc<Self>) -> Enumerator {
-        if let Some(run) = self.run.upgrade() {
+        if let Some(run) = self.state.upgrade() {
             run.fail(self.error.clone());
         }
         Enumerator::Empty
@@ -344,8 +344,8 @@ struct LocalsScope {
 impl Object for LocalsScope {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
         // A local name shadows a variable even if it is undefined.
-        let is_own = self.names.try_iter().ok()?.any(|name| name == *key);
-        if is_own { self.names.get_item(key).ok() } else { self.scope.get_value(key) }
+        let is_local = self.names.try_iter().ok()?.any(|name| name == *key);
+        if is_local { self.names.get_item(key).ok() } else { self.scope.get_value(key) }
     }
 }
 
@@ -363,7 +363,7 @@ impl Object for TemplateScope {
 
     fn enumerate(self: &Arc<Self>) -> Enumerator {
         // Hosts choose the names of their facts.
-        self.run.mark_untrusted();
+        self.state.mark_untrusted();
         Enumerator::Values(self.vars.names().into_iter().map(Value::from).collect())
     }
 }
@@ -380,14 +380,18 @@ impl std::fmt::Debug for HostVarsObject {
 
 impl Object for HostVarsObject {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
-        let TemplateScope { env, vars, run } = &self.0;
-        let vars = vars.of_host(key.as_str()?)?;
-        Some(Value::from_object(TemplateScope { env: Arc::clone(env), vars, run: Arc::clone(run) }))
+        let TemplateScope { env, vars, state: run } = &self.0;
+        let vars = vars.vars_of_host(key.as_str()?)?;
+        Some(Value::from_object(TemplateScope {
+            env: Arc::clone(env),
+            vars,
+            state: Arc::clone(run),
+        }))
     }
 
     fn enumerate(self: &Arc<Self>) -> Enumerator {
         // `add_host` may have taken a name from a host.
-        self.0.run.mark_untrusted();
+        self.0.state.mark_untrusted();
         Enumerator::Values(self.0.vars.host_names().into_iter().map(Value::from).collect())
     }
 }

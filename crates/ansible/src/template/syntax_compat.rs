@@ -4,11 +4,11 @@
 use minijinja::machinery::Token;
 use minijinja::syntax::SyntaxConfig;
 
-use super::tokens::{SpannedToken, TextEdit, apply_edits, pieces, rest_of_tag};
+use super::tokens::{SpannedToken, TextEdit, apply_edits, rest_of_tag, spanned_tokens};
 
 /// Rewrites `text` into syntax that the engine accepts. Returns `None` if nothing changes.
 pub(super) fn rewrite_jinja_syntax(text: &str, syntax: &SyntaxConfig) -> Option<String> {
-    let pieces = pieces(text, false, syntax)?;
+    let pieces = spanned_tokens(text, false, syntax)?;
     let colons = pieces.windows(2).filter_map(|pair| match pair {
         [
             colon @ SpannedToken { token: Token::Colon, .. },

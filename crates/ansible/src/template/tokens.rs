@@ -21,14 +21,14 @@ pub(super) struct TextEdit {
     pub(super) text: String,
 }
 
-pub(super) fn pieces<'a>(
+pub(super) fn spanned_tokens<'a>(
     text: &'a str,
     is_expression: bool,
     syntax: &SyntaxConfig,
 ) -> Option<Vec<SpannedToken<'a>>> {
     tokenize(text, is_expression, syntax.clone())
-        .map(|piece| {
-            let (token, span) = piece.ok()?;
+        .map(|spanned| {
+            let (token, span) = spanned.ok()?;
             Some(SpannedToken {
                 token,
                 start: span.start_offset as usize,
@@ -40,21 +40,21 @@ pub(super) fn pieces<'a>(
 
 /// Applies `changes` to `text`, skipping those that overlap an earlier one. Returns `None` if there
 /// are no changes.
-pub(super) fn apply_edits(text: &str, mut changes: Vec<TextEdit>) -> Option<String> {
-    if changes.is_empty() {
+pub(super) fn apply_edits(text: &str, mut edits: Vec<TextEdit>) -> Option<String> {
+    if edits.is_empty() {
         return None;
     }
     // A change inside another one is applied when the outer expression is evaluated.
-    changes.sort_by_key(|change| (change.start, std::cmp::Reverse(change.end)));
+    edits.sort_by_key(|edit| (edit.start, std::cmp::Reverse(edit.end)));
     let mut out = String::with_capacity(text.len() * 2);
     let mut last = 0;
-    for change in changes {
-        if change.start < last {
+    for edit in edits {
+        if edit.start < last {
             continue;
         }
-        out.push_str(text.get(last..change.start)?);
-        out.push_str(&change.text);
-        last = change.end;
+        out.push_str(text.get(last..edit.start)?);
+        out.push_str(&edit.text);
+        last = edit.end;
     }
     out.push_str(text.get(last..)?);
     Some(out)
@@ -62,40 +62,40 @@ pub(super) fn apply_edits(text: &str, mut changes: Vec<TextEdit>) -> Option<Stri
 
 /// Returns the start of the operand that ends at the token `last`. An operand is a name, a literal
 /// or a bracketed expression, followed by attributes, subscripts, calls and filters.
-pub(super) fn operand_start(pieces: &[SpannedToken<'_>], last: usize) -> Option<usize> {
-    let mut at = last;
+pub(super) fn operand_start(tokens: &[SpannedToken<'_>], last: usize) -> Option<usize> {
+    let mut index = last;
     loop {
-        let closed = matches!(
-            pieces.get(at)?.token,
+        let is_closing_bracket = matches!(
+            tokens.get(index)?.token,
             Token::ParenClose | Token::BracketClose | Token::BraceClose
         );
-        if closed {
-            at = opening(pieces, at)?;
+        if is_closing_bracket {
+            index = opening_bracket(tokens, index)?;
         }
-        let Some(before) = at.checked_sub(1) else { return Some(at) };
+        let Some(before) = index.checked_sub(1) else { return Some(index) };
         let is_attached = |token: &Token<'_>| match token {
             Token::Ident(word) => !KEYWORDS.contains(word),
             Token::ParenClose | Token::BracketClose | Token::Str(_) | Token::String(_) => true,
             _ => false,
         };
-        at = match &pieces.get(before)?.token {
+        index = match &tokens.get(before)?.token {
             Token::Dot | Token::Pipe => before.checked_sub(1)?,
-            token if closed && is_attached(token) => before,
-            _ => return Some(at),
+            token if is_closing_bracket && is_attached(token) => before,
+            _ => return Some(index),
         };
     }
 }
 
 /// Returns the opening bracket that matches the one at `close`.
-fn opening(pieces: &[SpannedToken<'_>], close: usize) -> Option<usize> {
+fn opening_bracket(tokens: &[SpannedToken<'_>], close: usize) -> Option<usize> {
     let mut depth = 0_usize;
-    for at in (0..=close).rev() {
-        match pieces.get(at)?.token {
+    for index in (0..=close).rev() {
+        match tokens.get(index)?.token {
             Token::ParenClose | Token::BracketClose | Token::BraceClose => depth += 1,
             Token::ParenOpen | Token::BracketOpen | Token::BraceOpen => {
                 depth = depth.checked_sub(1)?;
                 if depth == 0 {
-                    return Some(at);
+                    return Some(index);
                 }
             }
             _ => {}
@@ -105,22 +105,22 @@ fn opening(pieces: &[SpannedToken<'_>], close: usize) -> Option<usize> {
 }
 
 /// Returns the end of the operand that starts at the token `first`.
-pub(super) fn operand_end(pieces: &[SpannedToken<'_>], first: usize) -> Option<usize> {
-    let mut at = closing(pieces, first)?;
+pub(super) fn operand_end(tokens: &[SpannedToken<'_>], first: usize) -> Option<usize> {
+    let mut index = closing_bracket(tokens, first)?;
     loop {
-        at = match pieces.get(at + 1).map(|piece| &piece.token) {
-            Some(Token::Dot | Token::Pipe) => at + 2,
-            Some(Token::ParenOpen | Token::BracketOpen) => closing(pieces, at + 1)?,
-            _ => return Some(at),
+        index = match tokens.get(index + 1).map(|spanned| &spanned.token) {
+            Some(Token::Dot | Token::Pipe) => index + 2,
+            Some(Token::ParenOpen | Token::BracketOpen) => closing_bracket(tokens, index + 1)?,
+            _ => return Some(index),
         };
     }
 }
 
 /// Returns the token that closes the bracket at `open`, or `open` itself if it is not a bracket.
-pub(super) fn closing(pieces: &[SpannedToken<'_>], open: usize) -> Option<usize> {
+pub(super) fn closing_bracket(tokens: &[SpannedToken<'_>], open: usize) -> Option<usize> {
     let mut depth = 0_usize;
-    for (at, piece) in pieces.iter().enumerate().skip(open) {
-        match piece.token {
+    for (index, spanned) in tokens.iter().enumerate().skip(open) {
+        match spanned.token {
             Token::ParenOpen | Token::BracketOpen | Token::BraceOpen => depth += 1,
             Token::ParenClose | Token::BracketClose | Token::BraceClose => {
                 depth = depth.checked_sub(1)?;
@@ -128,7 +128,7 @@ pub(super) fn closing(pieces: &[SpannedToken<'_>], open: usize) -> Option<usize>
             _ => {}
         }
         if depth == 0 {
-            return Some(at);
+            return Some(index);
         }
     }
     None
@@ -150,10 +150,10 @@ impl SpannedToken<'_> {
 
 /// Returns the indexes of the tokens outside brackets, from `first` to the end of the tag,
 /// inclusive.
-pub(super) fn rest_of_tag(pieces: &[SpannedToken<'_>], first: usize) -> Vec<usize> {
-    let next = |at: &usize| match pieces.get(*at)?.token {
+pub(super) fn rest_of_tag(tokens: &[SpannedToken<'_>], first: usize) -> Vec<usize> {
+    let next = |index: &usize| match tokens.get(*index)?.token {
         Token::BlockEnd | Token::VariableEnd => None,
-        _ => Some(closing(pieces, *at)? + 1),
+        _ => Some(closing_bracket(tokens, *index)? + 1),
     };
     std::iter::successors(Some(first), next).collect()
 }

@@ -136,17 +136,17 @@ impl Vars {
     }
 
     /// Returns the variables of the host `name` in `hostvars`, sharing these `hostvars`.
-    pub(super) fn of_host(&self, name: &str) -> Option<Self> {
-        let known = self.hosts.as_ref()?.get(name).cloned();
-        let vars = known.or_else(|| self.others.as_ref()?.vars(name))?;
+    pub(super) fn vars_of_host(&self, name: &str) -> Option<Self> {
+        let prebuilt = self.hosts.as_ref()?.get(name).cloned();
+        let vars = prebuilt.or_else(|| self.others.as_ref()?.vars(name))?;
         let outside = vars.outside.or_else(|| self.outside.clone());
         Some(Self { hosts: self.hosts.clone(), others: self.others.clone(), outside, ..vars })
     }
 
     /// Returns the sorted host names in `hostvars`.
     pub(super) fn host_names(&self) -> BTreeSet<&str> {
-        let known = self.hosts.iter().flat_map(|hosts| hosts.keys()).map(AsRef::as_ref);
-        known.chain(self.others.iter().flat_map(|others| others.names())).collect()
+        let prebuilt = self.hosts.iter().flat_map(|hosts| hosts.keys()).map(AsRef::as_ref);
+        prebuilt.chain(self.others.iter().flat_map(|others| others.names())).collect()
     }
 
     /// Gives templates access to the control node.

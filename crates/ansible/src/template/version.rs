@@ -12,23 +12,23 @@ enum VersionPart<'a> {
 /// Compares loose versions: `v1.30.4+k3s2` is split into numbers and runs of letters, which are
 /// compared in order. If one is a prefix of the other, the longer is greater.
 pub(super) fn compare_loose(left: &str, right: &str) -> Ordering {
-    loose(left).cmp(&loose(right))
+    parse_loose(left).cmp(&parse_loose(right))
 }
 
-fn loose(text: &str) -> Vec<VersionPart<'_>> {
+fn parse_loose(text: &str) -> Vec<VersionPart<'_>> {
     let text = text.trim();
     parts(text.strip_prefix(['v', 'V']).unwrap_or(text))
 }
 
 fn parts(text: &str) -> Vec<VersionPart<'_>> {
     text.split(|c: char| !c.is_ascii_alphanumeric())
-        .flat_map(runs)
+        .flat_map(split_runs)
         .map(|run| run.parse().map_or(VersionPart::Letters(run), VersionPart::Number))
         .collect()
 }
 
 /// Splits `k3s1` into `k`, `3`, `s`, `1`.
-fn runs(word: &str) -> impl Iterator<Item = &str> {
+fn split_runs(word: &str) -> impl Iterator<Item = &str> {
     let mut rest = word;
     std::iter::from_fn(move || {
         let is_digit = rest.chars().next()?.is_ascii_digit();
@@ -42,17 +42,17 @@ fn runs(word: &str) -> impl Iterator<Item = &str> {
 /// Compares semantic versions: build metadata is ignored, and a pre-release is less than its
 /// release.
 pub(super) fn compare_semantic(left: &str, right: &str) -> Ordering {
-    let (left_core, left_pre) = semantic(left);
-    let (right_core, right_pre) = semantic(right);
+    let (left_core, left_pre) = parse_semantic(left);
+    let (right_core, right_pre) = parse_semantic(right);
     left_core.cmp(&right_core).then_with(|| match (left_pre, right_pre) {
         (None, None) => Ordering::Equal,
         (None, Some(_)) => Ordering::Greater,
         (Some(_), None) => Ordering::Less,
-        (Some(left), Some(right)) => identifiers(left).cmp(&identifiers(right)),
+        (Some(left), Some(right)) => prerelease_keys(left).cmp(&prerelease_keys(right)),
     })
 }
 
-fn semantic(text: &str) -> (Vec<VersionPart<'_>>, Option<&str>) {
+fn parse_semantic(text: &str) -> (Vec<VersionPart<'_>>, Option<&str>) {
     let text = text.trim();
     let text = text.strip_prefix(['v', 'V']).unwrap_or(text);
     let release = text.split('+').next().unwrap_or(text);
@@ -64,7 +64,7 @@ fn semantic(text: &str) -> (Vec<VersionPart<'_>>, Option<&str>) {
 
 /// Splits a pre-release into sort keys. Numeric identifiers sort before the others (semver.org,
 /// item 11).
-fn identifiers(pre: &str) -> Vec<(bool, u128, &str)> {
+fn prerelease_keys(pre: &str) -> Vec<(bool, u128, &str)> {
     pre.split('.')
         .map(|id| id.parse().map_or((true, 0, id), |number| (false, number, "")))
         .collect()
@@ -73,11 +73,11 @@ fn identifiers(pre: &str) -> Vec<(bool, u128, &str)> {
 /// Compares PEP 440 versions: `1.0.dev1` < `1.0a1` < `1.0rc1` < `1.0` < `1.0.post1`. Trailing zeros
 /// are ignored.
 pub(super) fn compare_python(left: &str, right: &str) -> Ordering {
-    python(left).cmp(&python(right))
+    parse_pep440(left).cmp(&parse_pep440(right))
 }
 
 /// Parses a PEP 440 version into its epoch, its release, and the kind and number of each suffix.
-fn python(text: &str) -> (u128, Vec<u128>, Vec<(i8, u128)>) {
+fn parse_pep440(text: &str) -> (u128, Vec<u128>, Vec<(i8, u128)>) {
     let text = text.trim().to_ascii_lowercase();
     let text = text.strip_prefix('v').unwrap_or(&text);
     let text = text.split('+').next().unwrap_or(text);

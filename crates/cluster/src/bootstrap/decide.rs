@@ -6,7 +6,7 @@ use k3sup_rs_core::quorum::quorum;
 
 use super::{Action, BootstrapPlan, Observation, Step};
 use crate::safety::{SafetyFinding, SafetyRule, node_of};
-use crate::split_brain::are_apart;
+use crate::split_brain::have_disjoint_members;
 use crate::view::{ClusterView, Datastore, DiskView};
 
 /// Decides what each member of the store must do. `servers` lists all members in inventory order.
@@ -21,7 +21,7 @@ pub(super) fn decide_members(
     let checks = [
         check_single_cluster(servers).or_else(|| check_single_store(servers)),
         check_single_ca(servers),
-        dqlite(servers),
+        check_no_dqlite(servers),
     ];
     let refusals: Vec<SafetyFinding> = checks.into_iter().flatten().collect();
     if !refusals.is_empty() {
@@ -36,14 +36,15 @@ pub(super) fn decide_members(
 }
 
 /// Returns the server's data, unless its member was removed or has no cluster ID.
-pub(super) fn data(server: &Observation) -> Option<&DiskView> {
+pub(super) fn member_data(server: &Observation) -> Option<&DiskView> {
     server.disk.as_ref().filter(|disk| !disk.removed && !disk.cluster_id.is_empty())
 }
 
 /// Returns the server's cluster ID, from its running node or else from its disk.
 fn cluster_of(server: &Observation) -> Option<&str> {
     let live = server.view.as_ref().map(|view| view.cluster_id.as_str());
-    live.filter(|id| !id.is_empty()).or_else(|| data(server).map(|disk| disk.cluster_id.as_str()))
+    live.filter(|id| !id.is_empty())
+        .or_else(|| member_data(server).map(|disk| disk.cluster_id.as_str()))
 }
 
 fn cluster_id(servers: &[Observation]) -> Option<String> {
@@ -56,7 +57,7 @@ fn check_single_cluster(servers: &[Observation]) -> Option<SafetyFinding> {
         return None;
     }
     let servers_in =
-        |id: &str| names(servers.iter().filter(|server| cluster_of(server) == Some(id)));
+        |id: &str| join_names(servers.iter().filter(|server| cluster_of(server) == Some(id)));
     let parts: Vec<String> =
         ids.iter().map(|id| format!("{} of cluster {id}", servers_in(id))).collect();
     let message = format!("servers hold data of different clusters: {}", parts.join(", "));
@@ -67,11 +68,12 @@ fn check_single_cluster(servers: &[Observation]) -> Option<SafetyFinding> {
 }
 
 fn check_single_store(servers: &[Observation]) -> Option<SafetyFinding> {
-    let main = best_view(servers)?;
-    let is_apart =
-        |server: &&Observation| server.view.as_ref().is_some_and(|view| are_apart(view, main));
+    let main_view = best_view(servers)?;
+    let is_apart = |server: &&Observation| {
+        server.view.as_ref().is_some_and(|view| have_disjoint_members(view, main_view))
+    };
     let name = &servers.iter().find(is_apart)?.name;
-    let others: Vec<&str> = main.members.iter().map(|member| node_of(&member.name)).collect();
+    let others: Vec<&str> = main_view.members.iter().map(|member| node_of(&member.name)).collect();
     let message = format!("{name} runs a store separate from that of {}", others.join(", "));
     Some(SafetyFinding::new(SafetyRule::TwoClusters, message).hint(format!(
         "nothing was changed; use kubectl on each server to find which one has your data; \
@@ -83,7 +85,7 @@ fn check_single_store(servers: &[Observation]) -> Option<SafetyFinding> {
 pub(super) fn check_single_ca(servers: &[Observation]) -> Option<SafetyFinding> {
     let hash = |server: &Observation| {
         let live = server.view.as_ref().map(|view| view.ca_hash.clone());
-        live.filter(|hash| !hash.is_empty()).or_else(|| data(server)?.ca_hash.clone())
+        live.filter(|hash| !hash.is_empty()).or_else(|| member_data(server)?.ca_hash.clone())
     };
     let hashes: BTreeSet<String> = servers.iter().filter_map(hash).collect();
     if hashes.len() < 2 {
@@ -98,17 +100,17 @@ pub(super) fn check_single_ca(servers: &[Observation]) -> Option<SafetyFinding> 
 
 /// Refuses Dqlite data. K3s used Dqlite before 1.19, and no later release can read it (see the K3s
 /// documentation on embedded etcd).
-pub(super) fn dqlite(servers: &[Observation]) -> Option<SafetyFinding> {
-    let has = |server: &&Observation| {
+pub(super) fn check_no_dqlite(servers: &[Observation]) -> Option<SafetyFinding> {
+    let has_dqlite = |server: &&Observation| {
         server.disk.as_ref().is_some_and(|disk| disk.datastore == Datastore::Dqlite)
     };
-    let with_dqlite: Vec<&Observation> = servers.iter().filter(has).collect();
+    let with_dqlite: Vec<&Observation> = servers.iter().filter(has_dqlite).collect();
     if with_dqlite.is_empty() {
         return None;
     }
     let message = format!(
         "{} has data in Dqlite, which cannot be migrated to etcd and would be lost",
-        names(with_dqlite.into_iter())
+        join_names(with_dqlite.into_iter())
     );
     Some(SafetyFinding::new(SafetyRule::UnsupportedData, message).hint(
         "nothing was changed; export the cluster's objects with kubectl, move server/db \
@@ -122,28 +124,31 @@ fn plan_new_cluster(
     servers: &[Observation],
     trust_absent: bool,
 ) -> Result<BootstrapPlan, Vec<SafetyFinding>> {
-    let absent: Vec<&Observation> = servers.iter().filter(|server| !server.reachable).collect();
-    if !absent.is_empty() && !trust_absent {
+    let unreachable: Vec<&Observation> =
+        servers.iter().filter(|server| !server.reachable).collect();
+    if !unreachable.is_empty() && !trust_absent {
         let message = format!(
             "no reachable server has data, but {} cannot be inspected and may hold the \
                  cluster's data",
-            names(absent.iter().copied())
+            join_names(unreachable.iter().copied())
         );
         return Err(vec![SafetyFinding::new(SafetyRule::MayHaveData, message).hint(
             "make it reachable, or remove it from the inventory if it was never part of \
                  the cluster",
         )]);
     }
-    if let Some(refusal) = removed_from_elsewhere(servers) {
+    if let Some(refusal) = check_removed_from_other_cluster(servers) {
         return Err(vec![refusal]);
     }
-    let founder = servers.iter().find(|server| server.reachable).map(|server| server.name.clone());
+    let initial_server =
+        servers.iter().find(|server| server.reachable).map(|server| server.name.clone());
     let step = |server: &Observation| {
-        let (action, via) = match (server.reachable, founder.as_ref() == Some(&server.name)) {
+        let (action, via) = match (server.reachable, initial_server.as_ref() == Some(&server.name))
+        {
             (false, _) => (Action::Absent, None),
             (true, true) => (Action::Init, None),
-            (true, false) if server.disk.is_some() => (Action::Rejoin, founder.clone()),
-            (true, false) => (Action::Join, founder.clone()),
+            (true, false) if server.disk.is_some() => (Action::Rejoin, initial_server.clone()),
+            (true, false) => (Action::Join, initial_server.clone()),
         };
         Step { server: server.name.clone(), action, via, remove: Vec::new() }
     };
@@ -152,7 +157,7 @@ fn plan_new_cluster(
 
 /// Refuses a server that was removed from a cluster to which none of the servers belongs. That
 /// cluster still exists elsewhere, so the inventory may be wrong.
-fn removed_from_elsewhere(servers: &[Observation]) -> Option<SafetyFinding> {
+fn check_removed_from_other_cluster(servers: &[Observation]) -> Option<SafetyFinding> {
     let removed = |server: &&Observation| server.disk.as_ref().is_some_and(|disk| disk.removed);
     let server = servers.iter().find(removed)?;
     let cluster = server.disk.as_ref().map(|disk| disk.cluster_id.as_str()).unwrap_or_default();
@@ -177,10 +182,10 @@ fn plan_existing_cluster(
     }
     let actions: Vec<(&Observation, Action)> =
         servers.iter().map(|server| (server, action(server, view))).collect();
-    let alive = |wanted: &str| {
+    let live_server_except = |joiner: &str| {
         let is_live = |(server, action): &&(&Observation, Action)| {
             matches!(action, Action::None | Action::Start | Action::Migrate)
-                && server.name != wanted
+                && server.name != joiner
         };
         actions.iter().find(is_live).map(|(server, _)| server.name.clone())
     };
@@ -189,7 +194,7 @@ fn plan_existing_cluster(
         Step {
             server: server.name.clone(),
             action: *action,
-            via: if joins { alive(&server.name) } else { None },
+            via: if joins { live_server_except(&server.name) } else { None },
             remove: if joins { previous_member_ids(server, view) } else { Vec::new() },
         }
     };
@@ -208,7 +213,7 @@ fn action(server: &Observation, view: Option<&ClusterView>) -> Action {
     if !server.reachable {
         return Action::Absent;
     }
-    if data(server).is_some_and(|disk| disk.datastore == Datastore::Sqlite) {
+    if member_data(server).is_some_and(|disk| disk.datastore == Datastore::Sqlite) {
         return Action::Migrate;
     }
     if let (Some(live), Some(_)) = (&server.view, &server.disk) {
@@ -216,7 +221,7 @@ fn action(server: &Observation, view: Option<&ClusterView>) -> Action {
         // node whose disk was removed does not count as a member.
         return if live.ready { Action::None } else { Action::Start };
     }
-    match (&server.disk, data(server)) {
+    match (&server.disk, member_data(server)) {
         (None, _) => Action::Join,
         (Some(_), None) => Action::Rejoin,
         (Some(_), Some(disk)) => {
@@ -232,8 +237,8 @@ fn action(server: &Observation, view: Option<&ClusterView>) -> Action {
 /// through any server; they are listed here so that the plan shows the removal.
 fn previous_member_ids(server: &Observation, view: Option<&ClusterView>) -> Vec<String> {
     let members = view.map(|view| view.members.as_slice()).unwrap_or_default();
-    let own = members.iter().filter(|member| node_of(&member.name) == server.node());
-    own.map(|member| member.id.clone()).collect()
+    let previous_members = members.iter().filter(|member| node_of(&member.name) == server.node());
+    previous_members.map(|member| member.id.clone()).collect()
 }
 
 /// Detects a leaderless cluster that cannot regain its quorum, even if every server with data is
@@ -244,15 +249,16 @@ fn unrecoverable_quorum_loss(servers: &[Observation], view: &ClusterView) -> Opt
     }
     let voters: Vec<_> = view.members.iter().filter(|member| member.voter).collect();
     let is_recoverable = |id: &str| {
-        servers.iter().any(|server| data(server).is_some_and(|disk| disk.member_id == id))
+        servers.iter().any(|server| member_data(server).is_some_and(|disk| disk.member_id == id))
     };
-    let left = voters.iter().filter(|member| member.healthy || is_recoverable(&member.id)).count();
+    let recoverable =
+        voters.iter().filter(|member| member.healthy || is_recoverable(&member.id)).count();
     let needed = quorum(voters.len());
-    if voters.is_empty() || left >= needed {
+    if voters.is_empty() || recoverable >= needed {
         return None;
     }
     let message = format!(
-        "the cluster has {} voters and needs {needed} of them; only {left} can be recovered",
+        "the cluster has {} voters and needs {needed} of them; only {recoverable} can be recovered",
         voters.len()
     );
     Some(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(
@@ -273,9 +279,10 @@ fn warnings(servers: &[Observation]) -> Vec<SafetyFinding> {
             SafetyFinding::new(SafetyRule::EvenServers, message).hint("use 1, 3 or 5 servers"),
         );
     }
-    let absent: Vec<&Observation> = servers.iter().filter(|server| !server.reachable).collect();
-    if !absent.is_empty() {
-        warnings.push(unreachable_warning(absent.into_iter()));
+    let unreachable: Vec<&Observation> =
+        servers.iter().filter(|server| !server.reachable).collect();
+    if !unreachable.is_empty() {
+        warnings.push(unreachable_warning(unreachable.into_iter()));
     }
     let members = best_view(servers).map(|view| view.members.as_slice()).unwrap_or_default();
     for member in members.iter().filter(|member| !member.name.is_empty()) {
@@ -288,12 +295,12 @@ fn warnings(servers: &[Observation]) -> Vec<SafetyFinding> {
 }
 
 pub(super) fn unreachable_warning<'a>(
-    absent: impl Iterator<Item = &'a Observation>,
+    unreachable: impl Iterator<Item = &'a Observation>,
 ) -> SafetyFinding {
-    let message = format!("{} cannot be reached and is left unchanged", names(absent));
+    let message = format!("{} cannot be reached and is left unchanged", join_names(unreachable));
     SafetyFinding::new(SafetyRule::LeftOut, message)
 }
 
-pub(super) fn names<'a>(servers: impl Iterator<Item = &'a Observation>) -> String {
+pub(super) fn join_names<'a>(servers: impl Iterator<Item = &'a Observation>) -> String {
     servers.map(|server| server.name.as_str()).collect::<Vec<_>>().join(", ")
 }

@@ -1,7 +1,9 @@
 //! The bootstrap decision for K3s servers with an external datastore. No server initializes a store
 //! or is a member; each server that is not running is configured and started.
 
-use super::decide::{check_single_ca, data, dqlite, names, unreachable_warning};
+use super::decide::{
+    check_no_dqlite, check_single_ca, join_names, member_data, unreachable_warning,
+};
 use super::{Action, BootstrapPlan, Observation, Step};
 use crate::safety::{SafetyFinding, SafetyRule};
 
@@ -11,7 +13,8 @@ use crate::safety::{SafetyFinding, SafetyRule};
 /// Fails if a server has a local store: K3s would keep using it and ignore the external one, and
 /// there is no migration between the two.
 pub fn decide_external(servers: &[Observation]) -> Result<BootstrapPlan, Vec<SafetyFinding>> {
-    let checks = [check_single_ca(servers), dqlite(servers), check_no_local_store(servers)];
+    let checks =
+        [check_single_ca(servers), check_no_dqlite(servers), check_no_local_store(servers)];
     let refusals: Vec<SafetyFinding> = checks.into_iter().flatten().collect();
     if !refusals.is_empty() {
         return Err(refusals);
@@ -33,14 +36,14 @@ pub fn decide_external(servers: &[Observation]) -> Result<BootstrapPlan, Vec<Saf
 
 fn check_no_local_store(servers: &[Observation]) -> Option<SafetyFinding> {
     let with_data: Vec<&Observation> =
-        servers.iter().filter(|server| data(server).is_some()).collect();
+        servers.iter().filter(|server| member_data(server).is_some()).collect();
     if with_data.is_empty() {
         return None;
     }
     let message = format!(
         "{} has a local store, but `datastore_endpoint` names an external one: K3s would \
              keep using the local store, and there is no migration between them",
-        names(with_data.into_iter())
+        join_names(with_data.into_iter())
     );
     Some(SafetyFinding::new(SafetyRule::TwoDatastores, message).hint(
         "remove `datastore_endpoint` to keep the cluster, or `k3sup-rs reset` the servers \
@@ -55,9 +58,10 @@ fn warnings(servers: &[Observation]) -> Vec<SafetyFinding> {
         let finding = SafetyFinding::new(SafetyRule::SingleServer, message);
         warnings.push(finding.hint("use two or more servers with an external datastore"));
     }
-    let absent: Vec<&Observation> = servers.iter().filter(|server| !server.reachable).collect();
-    if !absent.is_empty() {
-        warnings.push(unreachable_warning(absent.into_iter()));
+    let unreachable: Vec<&Observation> =
+        servers.iter().filter(|server| !server.reachable).collect();
+    if !unreachable.is_empty() {
+        warnings.push(unreachable_warning(unreachable.into_iter()));
     }
     warnings
 }

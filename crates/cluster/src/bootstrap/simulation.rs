@@ -25,14 +25,15 @@ pub(super) struct SimulatedCluster {
     /// The voters (member ID to name) of each cluster, by cluster ID.
     pub(super) members: BTreeMap<String, BTreeMap<String, String>>,
     /// The number of times that a cluster was initialized.
-    pub(super) founded: usize,
+    pub(super) init_count: usize,
     next_id: usize,
 }
 
 impl SimulatedCluster {
     pub(super) fn new(count: usize) -> Self {
-        let up = SimulatedServer { reachable: true, ..SimulatedServer::default() };
-        let servers = (1..=count).map(|n| (format!("server{n}"), up.clone())).collect();
+        let reachable_server = SimulatedServer { reachable: true, ..SimulatedServer::default() };
+        let servers =
+            (1..=count).map(|n| (format!("server{n}"), reachable_server.clone())).collect();
         Self { servers, ..Self::default() }
     }
 
@@ -42,7 +43,7 @@ impl SimulatedCluster {
     }
 
     /// Returns whether the server is running and its disk belongs to a current member.
-    fn live_member(&self, server: &SimulatedServer, cluster: &str) -> bool {
+    fn is_live_member(&self, server: &SimulatedServer, cluster: &str) -> bool {
         let members = self.members.get(cluster);
         server.running
             && server.disk.as_ref().is_some_and(|(id, member)| {
@@ -51,14 +52,14 @@ impl SimulatedCluster {
     }
 
     fn has_quorum(&self, cluster: &str) -> bool {
-        let live = self.servers.values().filter(|s| self.live_member(s, cluster)).count();
+        let live = self.servers.values().filter(|s| self.is_live_member(s, cluster)).count();
         self.members.get(cluster).is_some_and(|members| live >= quorum(members.len()))
     }
 
     pub(super) fn observe(&self) -> Vec<Observation> {
-        let one = |(name, server): (&String, &SimulatedServer)| {
-            let seen = |server: &&SimulatedServer| server.reachable;
-            let disk = Some(server).filter(seen).and_then(|server| server.disk.as_ref());
+        let observe_server = |(name, server): (&String, &SimulatedServer)| {
+            let is_reachable = |server: &&SimulatedServer| server.reachable;
+            let disk = Some(server).filter(is_reachable).and_then(|server| server.disk.as_ref());
             Observation {
                 name: name.clone(),
                 reachable: server.reachable,
@@ -74,7 +75,7 @@ impl SimulatedCluster {
                 ..Observation::default()
             }
         };
-        self.servers.iter().map(one).collect()
+        self.servers.iter().map(observe_server).collect()
     }
 
     fn view(&self, cluster: &str, server: &SimulatedServer) -> ClusterView {
@@ -82,13 +83,13 @@ impl SimulatedCluster {
         let healthy = |id: &String| {
             self.servers.values().any(|s| {
                 s.disk.as_ref().is_some_and(|(_, member)| member == id)
-                    && self.live_member(s, cluster)
+                    && self.is_live_member(s, cluster)
             })
         };
         let members = self.members.get(cluster).into_iter().flatten();
         ClusterView {
             cluster_id: cluster.to_owned(),
-            ready: leader && self.live_member(server, cluster),
+            ready: leader && self.is_live_member(server, cluster),
             leader_id: leader.then(|| "1".to_owned()),
             members: members
                 .map(|(id, name)| MemberView {
@@ -117,7 +118,7 @@ impl SimulatedCluster {
                     data.is_none_or(|(cluster, _)| cluster.is_empty()),
                     "must not initialize over existing data"
                 );
-                self.founded += 1;
+                self.init_count += 1;
                 let (cluster, member) = (self.allocate_id(), self.allocate_id());
                 self.add_member(&step.server, &cluster, member);
                 true
@@ -131,8 +132,8 @@ impl SimulatedCluster {
     /// Simulates an interrupted step: a node that was about to initialize or join has a data
     /// directory but no member.
     pub(super) fn start_and_interrupt(&mut self, step: &Step) {
-        let enters = matches!(step.action, Action::Init | Action::Join | Action::Rejoin);
-        if enters && self.server(&step.server).disk.is_none() {
+        let becomes_member = matches!(step.action, Action::Init | Action::Join | Action::Rejoin);
+        if becomes_member && self.server(&step.server).disk.is_none() {
             self.server(&step.server).disk = Some((String::new(), String::new()));
         }
     }

@@ -2,7 +2,7 @@
 //! members, initialize the cluster and count toward the quorum. API servers have no data, so they
 //! only join and are never rebuilt.
 
-use super::decide::{decide_members, names, unreachable_warning};
+use super::decide::{decide_members, join_names, unreachable_warning};
 use super::{Action, BootstrapPlan, Observation, Step};
 use crate::safety::{SafetyFinding, SafetyRule};
 
@@ -33,8 +33,8 @@ pub fn decide(
         matches!(step.action, Action::None | Action::Start | Action::Migrate | Action::Init)
     };
     let via = plan.steps.iter().find(is_live).map(|step| step.server.clone());
-    let others = || servers.iter().filter(|server| server.storeless);
-    plan.steps.extend(others().map(|server| {
+    let api_servers = || servers.iter().filter(|server| server.storeless);
+    plan.steps.extend(api_servers().map(|server| {
         let action = match &server.view {
             _ if !server.reachable => Action::Absent,
             Some(view) if view.ready => Action::None,
@@ -43,9 +43,9 @@ pub fn decide(
         let via = via.clone().filter(|_| action == Action::Join);
         Step { server: server.name.clone(), action, via, remove: Vec::new() }
     }));
-    let absent: Vec<&Observation> = others().filter(|server| !server.reachable).collect();
-    if !absent.is_empty() {
-        plan.warnings.push(unreachable_warning(absent.into_iter()));
+    let unreachable: Vec<&Observation> = api_servers().filter(|server| !server.reachable).collect();
+    if !unreachable.is_empty() {
+        plan.warnings.push(unreachable_warning(unreachable.into_iter()));
     }
     Ok(plan)
 }
@@ -53,16 +53,16 @@ pub fn decide(
 /// Refuses API-only servers listed before the initial server. Servers start in inventory order, and
 /// an API-only server can join only once a store exists.
 fn check_server_order(servers: &[Observation], plan: &BootstrapPlan) -> Option<SafetyFinding> {
-    let founder = plan.steps.iter().find(|step| step.action == Action::Init)?;
-    let before = servers.iter().take_while(|server| server.name != founder.server);
-    let early: Vec<&Observation> = before.filter(|server| server.storeless).collect();
-    if early.is_empty() {
+    let init_step = plan.steps.iter().find(|step| step.action == Action::Init)?;
+    let before = servers.iter().take_while(|server| server.name != init_step.server);
+    let misordered: Vec<&Observation> = before.filter(|server| server.storeless).collect();
+    if misordered.is_empty() {
         return None;
     }
     let message = format!(
         "{} runs only the API but is listed before {}, which initializes the store",
-        names(early.into_iter()),
-        founder.server
+        join_names(misordered.into_iter()),
+        init_step.server
     );
     let hint = "list the servers that run the store first in the inventory";
     Some(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(hint))

@@ -57,7 +57,7 @@ fn the_first_server_without_its_disk_joins_the_others() {
         format_plan(&run(&mut simulation)),
         "server2: None; server3: None; server1: Join via server2 (replaces a member)"
     );
-    assert_eq!((simulation.founded, simulation.members.len()), (1, 1));
+    assert_eq!((simulation.init_count, simulation.members.len()), (1, 1));
     assert_eq!(simulation.members.values().next().unwrap().len(), 3);
 }
 
@@ -220,7 +220,7 @@ proptest! {
         }
         run(&mut simulation);
         prop_assert!(decide(&simulation.observe(), false).unwrap().is_settled());
-        prop_assert_eq!(simulation.founded, 1);
+        prop_assert_eq!(simulation.init_count, 1);
         prop_assert_eq!(simulation.members.len(), 1);
         prop_assert_eq!(simulation.members.values().next().unwrap().len(), count);
     }

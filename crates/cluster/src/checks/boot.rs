@@ -8,7 +8,7 @@ pub const MEMORY_CONTROL_GROUP: &str = "cgroup_enable=memory cgroup_memory=1";
 
 /// The parameter that disables the memory cgroup. It is either in the file or prepended by the
 /// firmware, in which case later parameters override it.
-const OFF: &str = "cgroup_disable=memory";
+const DISABLE_MEMORY_CGROUP: &str = "cgroup_disable=memory";
 
 /// Candidate paths of the command line; the first that exists is used. In order: Ubuntu 25.10 and
 /// later, Debian 12 and later and other Ubuntu releases, and older systems.
@@ -24,14 +24,15 @@ pub fn is_raspberry_pi(facts: &Facts) -> bool {
 /// firmware reads only one line.
 pub fn with_memory_control_group(text: &str) -> Option<String> {
     let line = text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();
-    let before: Vec<&str> = line.split_whitespace().collect();
-    let mut words: Vec<&str> = before.iter().copied().filter(|word| *word != OFF).collect();
+    let original: Vec<&str> = line.split_whitespace().collect();
+    let mut words: Vec<&str> =
+        original.iter().copied().filter(|word| *word != DISABLE_MEMORY_CGROUP).collect();
     for word in MEMORY_CONTROL_GROUP.split(' ') {
         if !words.contains(&word) {
             words.push(word);
         }
     }
-    (words != before).then(|| format!("{}\n", words.join(" ")))
+    (words != original).then(|| format!("{}\n", words.join(" ")))
 }
 
 #[cfg(test)]

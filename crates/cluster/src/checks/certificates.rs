@@ -2,7 +2,7 @@
 
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
-use super::limits::{CA_DAYS, LEAF_DAYS};
+use super::limits::{CA_EXPIRY_WARNING_DAYS, LEAF_EXPIRY_WARNING_DAYS};
 use crate::view::CertificateView;
 
 const DAY_S: u64 = 86_400;
@@ -10,27 +10,31 @@ const DAY_S: u64 = 86_400;
 /// Returns, for each host, one finding per certificate that expires soon, or else one with the
 /// shortest remaining validity.
 pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
-    let of = |host: &HostObservation| -> Vec<Finding> {
+    let host_findings = |host: &HostObservation| -> Vec<Finding> {
         let found = host_certificates(cluster, host).into_iter();
-        found.map(|found| found.on(&host.name)).collect()
+        found.map(|found| found.for_host(&host.name)).collect()
     };
-    cluster.hosts.iter().flat_map(of).collect()
+    cluster.hosts.iter().flat_map(host_findings).collect()
 }
 
 fn host_certificates(cluster: &ClusterFacts, host: &HostObservation) -> Vec<Finding> {
-    let own = &host.certificates;
-    let certificates = match (&host.view, own.is_empty()) {
+    let on_disk = &host.certificates;
+    let certificates = match (&host.view, on_disk.is_empty()) {
         (Some(view), true) => &view.certificates,
-        _ => own,
+        _ => on_disk,
     };
-    let Some(first) = certificates.iter().map(|one| one.not_after_unix_s).min() else {
+    let Some(earliest_expiry) =
+        certificates.iter().map(|certificate| certificate.not_after_unix_s).min()
+    else {
         return Vec::new();
     };
-    let findings: Vec<Finding> =
-        certificates.iter().filter_map(|one| check_expiry(cluster, host, one)).collect();
+    let findings: Vec<Finding> = certificates
+        .iter()
+        .filter_map(|certificate| check_expiry(cluster, host, certificate))
+        .collect();
     if findings.is_empty() {
-        let days = first.saturating_sub(cluster.now_unix_s) / DAY_S;
-        return vec![Finding::good(Check::Certificates, format!("{days} days"))];
+        let days = earliest_expiry.saturating_sub(cluster.now_unix_s) / DAY_S;
+        return vec![Finding::passed(Check::Certificates, format!("{days} days"))];
     }
     findings
 }
@@ -38,31 +42,31 @@ fn host_certificates(cluster: &ClusterFacts, host: &HostObservation) -> Vec<Find
 fn check_expiry(
     cluster: &ClusterFacts,
     host: &HostObservation,
-    one: &CertificateView,
+    certificate: &CertificateView,
 ) -> Option<Finding> {
-    let is_ca = one.subject == one.issuer || one.file.ends_with("-ca.crt");
-    let left_s = one.not_after_unix_s.checked_sub(cluster.now_unix_s);
+    let is_ca = certificate.subject == certificate.issuer || certificate.file.ends_with("-ca.crt");
+    let remaining_s = certificate.not_after_unix_s.checked_sub(cluster.now_unix_s);
     let action = if is_ca {
         cluster.distribution.profile().renew_ca_hint.to_owned()
     } else {
-        renew(cluster, host)
+        leaf_renewal_advice(cluster, host)
     };
-    let file = format!("{}/{}", host.data_dir, one.file);
-    let Some(days) = left_s.map(|left| left / DAY_S) else {
-        let days_expired = (cluster.now_unix_s - one.not_after_unix_s) / DAY_S;
+    let file = format!("{}/{}", host.data_dir, certificate.file);
+    let Some(days) = remaining_s.map(|remaining| remaining / DAY_S) else {
+        let days_expired = (cluster.now_unix_s - certificate.not_after_unix_s) / DAY_S;
         let message = format!("the certificate {file} expired {days_expired} days ago");
-        return Some(Finding::bad(Check::Certificates, "over", message).action(action));
+        return Some(Finding::failure(Check::Certificates, "over", message).with_action(action));
     };
-    if days >= if is_ca { CA_DAYS } else { LEAF_DAYS } {
+    if days >= if is_ca { CA_EXPIRY_WARNING_DAYS } else { LEAF_EXPIRY_WARNING_DAYS } {
         return None;
     }
     let message = format!("the certificate {file} expires in {days} days");
-    Some(Finding::warning(Check::Certificates, format!("{days} days"), message).action(action))
+    Some(Finding::warning(Check::Certificates, format!("{days} days"), message).with_action(action))
 }
 
 /// Returns the advice for renewing a leaf certificate. Leaves are reissued at startup when fewer
 /// than 120 days remain.
-fn renew(cluster: &ClusterFacts, host: &HostObservation) -> String {
+fn leaf_renewal_advice(cluster: &ClusterFacts, host: &HostObservation) -> String {
     match (host.is_lab(), host.service_name.as_str()) {
         (false, service) if !service.is_empty() => {
             format!(

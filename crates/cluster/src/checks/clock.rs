@@ -15,30 +15,35 @@ pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     let Some(median) = sorted.get(sorted.len().saturating_sub(1) / 2).copied() else {
         return Vec::new();
     };
-    let error = clocks.clone().map(|(_, clock)| clock.error_ms).max().unwrap_or(0);
+    let max_error_ms = clocks.clone().map(|(_, clock)| clock.error_ms).max().unwrap_or(0);
     clocks
-        .map(|(host, clock)| classify_skew(clock.ahead_ms - median, error).on(&host.name))
+        .map(|(host, clock)| {
+            classify_skew(clock.ahead_ms - median, max_error_ms).for_host(&host.name)
+        })
         .collect()
 }
 
-fn classify_skew(off_ms: i64, error_ms: u64) -> Finding {
-    let off = off_ms.unsigned_abs();
+fn classify_skew(offset_ms: i64, error_ms: u64) -> Finding {
+    let skew_ms = offset_ms.unsigned_abs();
     // Do not count the measurement's round-trip uncertainty as skew.
-    let certain_skew_ms = off.saturating_sub(error_ms);
-    let sign = if off_ms < 0 { '-' } else { '+' };
-    let value = format!("{sign}{}.{} s", off / 1000, off % 1000 / 100);
+    let certain_skew_ms = skew_ms.saturating_sub(error_ms);
+    let sign = if offset_ms < 0 { '-' } else { '+' };
+    let value = format!("{sign}{}.{} s", skew_ms / 1000, skew_ms % 1000 / 100);
     if certain_skew_ms <= SKEW_WARNED_MS {
-        return Finding::good(Check::Clock, value);
+        return Finding::passed(Check::Clock, value);
     }
-    let direction = if off_ms < 0 { "behind" } else { "ahead of" };
-    let message =
-        format!("its clock is {}.{} s {direction} the median", off / 1000, off % 1000 / 100);
+    let direction = if offset_ms < 0 { "behind" } else { "ahead of" };
+    let message = format!(
+        "its clock is {}.{} s {direction} the median",
+        skew_ms / 1000,
+        skew_ms % 1000 / 100
+    );
     let action =
         "synchronize it with a time server: `timedatectl set-ntp true`, or `chronyc makestep`";
     if certain_skew_ms <= SKEW_REFUSED_MS {
-        return Finding::warning(Check::Clock, value, message).action(action);
+        return Finding::warning(Check::Clock, value, message).with_action(action);
     }
-    Finding::bad(Check::Clock, value, message).forceable().action(action)
+    Finding::failure(Check::Clock, value, message).forceable().with_action(action)
 }
 
 #[cfg(test)]

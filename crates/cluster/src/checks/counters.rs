@@ -40,13 +40,13 @@ impl Durations {
         }
         let rank = self.count.saturating_mul(99).div_ceil(100);
         let (mut low, mut below) = (0, 0);
-        for (bound, up_to) in &self.buckets {
-            if *up_to >= rank {
-                let inside = up_to.saturating_sub(below).max(1);
+        for (bound, cumulative) in &self.buckets {
+            if *cumulative >= rank {
+                let in_bucket = cumulative.saturating_sub(below).max(1);
                 let part = rank.saturating_sub(below);
-                return Some(low + (bound - low).saturating_mul(part) / inside);
+                return Some(low + (bound - low).saturating_mul(part) / in_bucket);
             }
-            (low, below) = (*bound, *up_to);
+            (low, below) = (*bound, *cumulative);
         }
         // The percentile exceeds the last bound by an unknown amount.
         Some(low)
@@ -55,7 +55,7 @@ impl Durations {
 
 /// Parses the metrics text. Missing metrics default to 0.
 pub fn parse(text: &str) -> Counters {
-    let mut single: BTreeMap<&str, f64> = BTreeMap::new();
+    let mut unlabelled: BTreeMap<&str, f64> = BTreeMap::new();
     let mut counters = Counters::default();
     for line in text.lines().filter(|line| !line.starts_with('#')) {
         let Some((name, value)) = line.rsplit_once(' ') else { continue };
@@ -63,18 +63,18 @@ pub fn parse(text: &str) -> Counters {
         let (family, labels) = name.split_once('{').unwrap_or((name, ""));
         match family {
             "etcd_disk_wal_fsync_duration_seconds_bucket" => {
-                bucket(&mut counters.fsync, labels, value);
+                add_bucket(&mut counters.fsync, labels, value);
             }
             "etcd_disk_backend_commit_duration_seconds_bucket" => {
-                bucket(&mut counters.commit, labels, value);
+                add_bucket(&mut counters.commit, labels, value);
             }
             _ if labels.is_empty() => {
-                single.insert(family, value);
+                unlabelled.insert(family, value);
             }
             _ => {}
         }
     }
-    let get = |name: &str| single.get(name).map_or(0, |value| round_to_u64(*value));
+    let get = |name: &str| unlabelled.get(name).map_or(0, |value| round_to_u64(*value));
     counters.fsync.count = get("etcd_disk_wal_fsync_duration_seconds_count");
     counters.commit.count = get("etcd_disk_backend_commit_duration_seconds_count");
     counters.leader_changes = get("etcd_server_leader_changes_seen_total");
@@ -85,7 +85,7 @@ pub fn parse(text: &str) -> Counters {
     counters
 }
 
-fn bucket(durations: &mut Durations, labels: &str, value: f64) {
+fn add_bucket(durations: &mut Durations, labels: &str, value: f64) {
     let bound = labels.split_once("le=\"").and_then(|(_, rest)| rest.split_once('"'));
     // The last bucket is unbounded: its count is the total count.
     let Some(bound) = bound.and_then(|(bound, _)| bound.parse::<f64>().ok()) else { return };

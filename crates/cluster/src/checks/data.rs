@@ -10,29 +10,31 @@ pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     let inspected = cluster.servers().filter(|host| host.lost.is_none());
     let mut findings: Vec<Finding> =
         inspected.map(|host| check_existing_data(cluster, host)).collect();
-    findings.extend(cluster.safety.iter().filter_map(safety));
-    let has = |check: Check| findings.iter().any(|found| found.check == check);
+    findings.extend(cluster.safety.iter().filter_map(from_safety_finding));
+    let has = |check: Check| findings.iter().any(|finding| finding.check == check);
     if !has(Check::Servers) {
         let count = cluster.servers().count();
-        findings.push(Finding::good(Check::Servers, count.to_string()));
+        findings.push(Finding::passed(Check::Servers, count.to_string()));
     }
     findings.extend(cluster.differences.iter().map(|difference| {
-        Finding::bad(Check::Settings, "different", difference.clone())
-            .action("set it once for the group `servers` in the inventory, not on individual hosts")
+        Finding::failure(Check::Settings, "different", difference.clone()).with_action(
+            "set it once for the group `servers` in the inventory, not on individual hosts",
+        )
     }));
     if cluster.differences.is_empty() {
-        findings.push(Finding::good(Check::Settings, "equal"));
+        findings.push(Finding::passed(Check::Settings, "equal"));
     }
     findings
 }
 
 fn check_existing_data(cluster: &ClusterFacts, host: &HostObservation) -> Finding {
     let Some(disk) = &host.disk else {
-        return Finding::good(Check::Data, "none").on(&host.name);
+        return Finding::passed(Check::Data, "none").for_host(&host.name);
     };
     let value = describe_data(disk);
     let foreign = cluster.ca_hash.as_ref().zip(disk.ca_hash.as_ref());
-    let foreign = foreign.is_some_and(|(known, own)| known != own) && !disk.removed;
+    let foreign =
+        foreign.is_some_and(|(token_hash, disk_hash)| token_hash != disk_hash) && !disk.removed;
     if foreign {
         let message = format!(
             "{} holds data of another cluster ({}), which does not match the token",
@@ -43,9 +45,11 @@ fn check_existing_data(cluster: &ClusterFacts, host: &HostObservation) -> Findin
             cluster.command("reset"),
             host.name
         );
-        return Finding::bad(Check::Data, value, message).action(action).on(&host.name);
+        return Finding::failure(Check::Data, value, message)
+            .with_action(action)
+            .for_host(&host.name);
     }
-    Finding::good(Check::Data, value).on(&host.name)
+    Finding::passed(Check::Data, value).for_host(&host.name)
 }
 
 fn describe_data(disk: &DiskView) -> String {
@@ -61,22 +65,22 @@ fn describe_data(disk: &DiskView) -> String {
 }
 
 /// Converts a bootstrap safety finding. Unreachable hosts are reported by another check.
-fn safety(finding: &SafetyFinding) -> Option<Finding> {
+fn from_safety_finding(finding: &SafetyFinding) -> Option<Finding> {
     let name = finding.rule.name();
-    let found = match finding.rule {
+    let converted = match finding.rule {
         SafetyRule::LeftOut => return None,
         SafetyRule::EvenServers | SafetyRule::SingleServer => {
             Finding::warning(Check::Servers, name, finding.message.clone())
         }
-        SafetyRule::QuorumLost => Finding::bad(Check::Quorum, name, finding.message.clone()),
+        SafetyRule::QuorumLost => Finding::failure(Check::Quorum, name, finding.message.clone()),
         SafetyRule::UnknownMember => {
             Finding::warning(Check::Members, name, finding.message.clone())
         }
-        _ => Finding::bad(Check::Data, name, finding.message.clone()),
+        _ => Finding::failure(Check::Data, name, finding.message.clone()),
     };
     Some(match &finding.hint {
-        Some(hint) => found.action(hint.clone()),
-        None => found,
+        Some(hint) => converted.with_action(hint.clone()),
+        None => converted,
     })
 }
 
@@ -158,7 +162,7 @@ mod tests {
             (SafetyRule::MayHaveData, Some((Check::Data, Severity::Bad))),
             (SafetyRule::LeftOut, None),
         ] {
-            let found = safety(&finding(rule));
+            let found = from_safety_finding(&finding(rule));
             assert_eq!(found.as_ref().map(|found| (found.check, found.severity)), expected);
             assert!(found.is_none_or(|found| found.action.as_deref() == Some("advice")));
         }

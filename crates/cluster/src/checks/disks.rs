@@ -3,10 +3,10 @@
 use super::cluster_facts::{HostObservation, SpaceObservation};
 use super::finding::{Check, Finding};
 use super::limits::{
-    DISK_FULL_PERCENT, DISK_LEFT_BYTES, DISK_LEFT_PERCENT, FSYNC_GOOD_US, FSYNC_REFUSED_US,
+    DISK_AMPLE_BYTES, DISK_FULL_PERCENT, DISK_LOW_PERCENT, FSYNC_GOOD_US, FSYNC_REFUSED_US,
     STORE_HEADROOM_BYTES,
 };
-use super::text::{mib, ms, percent, size};
+use super::text::{format_mib, format_ms, format_size, percent};
 use crate::protocol::DiskSpeed;
 
 /// Runs all checks of this module.
@@ -18,85 +18,89 @@ pub(super) fn check(host: &HostObservation) -> Vec<Finding> {
 
 fn check_space(host: &HostObservation) -> Vec<Finding> {
     let mut findings: Vec<Finding> = Vec::new();
-    let mut last = None;
+    let mut previous_error = None;
     for space in &host.spaces {
-        let Some(found) = shortage(space) else { continue };
+        let Some(finding) = check_path(space) else { continue };
         // Report each file system only once.
-        if space.not_writable.is_none() || space.not_writable != last {
-            findings.push(found);
+        if space.not_writable.is_none() || space.not_writable != previous_error {
+            findings.push(finding);
         }
-        last.clone_from(&space.not_writable);
+        previous_error.clone_from(&space.not_writable);
     }
-    let grows = host.spaces.iter().find(|space| space.grows);
-    if let Some(space) = grows.filter(|_| findings.is_empty()) {
+    let data_space = host.spaces.iter().find(|space| space.grows);
+    if let Some(space) = data_space.filter(|_| findings.is_empty()) {
         findings.push(check_data_growth(host, space));
     }
     findings
 }
 
 /// Returns a finding if the path is not writable or lacks space.
-fn shortage(space: &SpaceObservation) -> Option<Finding> {
+fn check_path(space: &SpaceObservation) -> Option<Finding> {
     let path = &space.path;
-    if let Some(why) = &space.not_writable {
-        let message = format!("{why}; {path} cannot be written");
-        return Some(Finding::bad(Check::Disk, "not writable", message).action(format!(
+    if let Some(reason) = &space.not_writable {
+        let message = format!("{reason}; {path} cannot be written");
+        return Some(Finding::failure(Check::Disk, "not writable", message).with_action(format!(
             "`findmnt -T {path}` shows the file system; remount it, or use `become` to \
                  run as root"
         )));
     }
     (space.free_bytes < space.needed_bytes).then(|| {
-        let free = mib(space.free_bytes);
-        let message = format!("{path} needs {} of space, {free} are free", mib(space.needed_bytes));
-        Finding::bad(Check::Disk, format!("{free} free"), message)
-            .action(format!("free up space: `df -h {path}` and `du -xsh {path}` show the usage"))
+        let free = format_mib(space.free_bytes);
+        let message =
+            format!("{path} needs {} of space, {free} are free", format_mib(space.needed_bytes));
+        Finding::failure(Check::Disk, format!("{free} free"), message).with_action(format!(
+            "free up space: `df -h {path}` and `du -xsh {path}` show the usage"
+        ))
     })
 }
 
 /// Checks the free space where the data directory grows.
 fn check_data_growth(host: &HostObservation, space: &SpaceObservation) -> Finding {
-    let left = percent(space.free_bytes, space.total_bytes);
-    let value = format!("{} free", size(space.free_bytes));
+    let free_percent = percent(space.free_bytes, space.total_bytes);
+    let value = format!("{} free", format_size(space.free_bytes));
     let action = format!(
         "free up space: `du -xh {} | sort -h | tail` shows the largest directories",
         space.path
     );
-    let is_small = space.free_bytes < DISK_LEFT_BYTES;
-    let message = if is_small && left < DISK_FULL_PERCENT && space.free_bytes < STORE_HEADROOM_BYTES
+    let is_small = space.free_bytes < DISK_AMPLE_BYTES;
+    let message = if is_small
+        && free_percent < DISK_FULL_PERCENT
+        && space.free_bytes < STORE_HEADROOM_BYTES
     {
-        let message = format!("the disk under {} is full: {left}% free", space.path);
-        return Finding::bad(Check::Disk, value, message).forceable().action(action);
+        let message = format!("the disk under {} is full: {free_percent}% free", space.path);
+        return Finding::failure(Check::Disk, value, message).forceable().with_action(action);
     } else if host.is_server() && space.free_bytes < STORE_HEADROOM_BYTES {
-        format!("{} may grow to {}", space.path, size(STORE_HEADROOM_BYTES))
-    } else if is_small && left < DISK_LEFT_PERCENT {
-        format!("the disk under {} is filling up: {left}% free", space.path)
+        format!("{} may grow to {}", space.path, format_size(STORE_HEADROOM_BYTES))
+    } else if is_small && free_percent < DISK_LOW_PERCENT {
+        format!("the disk under {} is filling up: {free_percent}% free", space.path)
     } else {
-        return Finding::good(Check::Disk, value);
+        return Finding::passed(Check::Disk, value);
     };
-    Finding::warning(Check::Disk, value, message).action(action)
+    Finding::warning(Check::Disk, value, message).with_action(action)
 }
 
 fn check_speed(host: &HostObservation, speed: &Result<DiskSpeed, String>) -> Finding {
     let speed = match speed {
         Ok(speed) => speed,
-        Err(why) => return Finding::unknown(Check::DiskSpeed, why.clone()),
+        Err(reason) => return Finding::unknown(Check::DiskSpeed, reason.clone()),
     };
-    let value = format!("p99 {}", ms(speed.p99_us));
+    let value = format!("p99 {}", format_ms(speed.p99_us));
     if speed.p99_us <= FSYNC_GOOD_US {
-        return Finding::good(Check::DiskSpeed, value);
+        return Finding::passed(Check::DiskSpeed, value);
     }
     let message = format!(
         "p99 fsync latency is {} (median {}, maximum {}); it should be under {}",
-        ms(speed.p99_us),
-        ms(speed.p50_us),
-        ms(speed.max_us),
-        ms(FSYNC_GOOD_US),
+        format_ms(speed.p99_us),
+        format_ms(speed.p50_us),
+        format_ms(speed.max_us),
+        format_ms(FSYNC_GOOD_US),
     );
     let finding = if speed.p99_us <= FSYNC_REFUSED_US || host.is_lab() {
         Finding::warning(Check::DiskSpeed, value, message)
     } else {
-        Finding::bad(Check::DiskSpeed, value, message).forceable()
+        Finding::failure(Check::DiskSpeed, value, message).forceable()
     };
-    finding.action(format!(
+    finding.with_action(format!(
         "put {} on an SSD with power-loss protection, or on a dedicated disk",
         host.data_dir
     ))
@@ -144,7 +148,8 @@ mod tests {
             read_only("/etc/systemd/system/k3sup.service"),
             space("/usr/local/bin/k3sup-rs", 30 * MIB, MIB),
         ]);
-        let messages: Vec<String> = check(&host).into_iter().map(|found| found.message).collect();
+        let messages: Vec<String> =
+            check(&host).into_iter().map(|finding| finding.message).collect();
         assert_eq!(
             messages,
             [

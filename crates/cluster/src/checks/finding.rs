@@ -130,13 +130,13 @@ impl Finding {
     }
 
     /// Creates a passing finding.
-    pub(super) fn good(check: Check, value: impl Into<String>) -> Self {
+    pub(super) fn passed(check: Check, value: impl Into<String>) -> Self {
         Self::new(check, Severity::Good, value.into(), String::new())
     }
 
     /// Creates a finding for a value that was not measured, with the reason.
-    pub(super) fn unknown(check: Check, why: impl Into<String>) -> Self {
-        Self::new(check, Severity::Unknown, "-".to_owned(), why.into())
+    pub(super) fn unknown(check: Check, reason: impl Into<String>) -> Self {
+        Self::new(check, Severity::Unknown, "-".to_owned(), reason.into())
     }
 
     /// Creates a finding for a problem that should be fixed.
@@ -149,12 +149,16 @@ impl Finding {
     }
 
     /// Creates a finding for a failure.
-    pub(super) fn bad(check: Check, value: impl Into<String>, message: impl Into<String>) -> Self {
+    pub(super) fn failure(
+        check: Check,
+        value: impl Into<String>,
+        message: impl Into<String>,
+    ) -> Self {
         Self::new(check, Severity::Bad, value.into(), message.into())
     }
 
     /// Adds the recommended action.
-    pub(super) fn action(mut self, action: impl Into<String>) -> Self {
+    pub(super) fn with_action(mut self, action: impl Into<String>) -> Self {
         self.action = Some(action.into());
         self
     }
@@ -172,7 +176,7 @@ impl Finding {
     }
 
     /// Sets the host that the finding applies to.
-    pub(super) fn on(mut self, host: &str) -> Self {
+    pub(super) fn for_host(mut self, host: &str) -> Self {
         self.host = Some(host.to_owned());
         self
     }
@@ -203,20 +207,20 @@ impl Finding {
 }
 
 /// Builds the error for a run that these findings stop before it changes anything.
-pub fn refusal(stopping: &[&Finding]) -> Failure {
-    let lines: Vec<String> = stopping.iter().map(|found| found.line()).collect();
-    let mut failure = Failure::new(exit_code(stopping), lines.join("\n"))
+pub fn refusal(blocking: &[&Finding]) -> Failure {
+    let lines: Vec<String> = blocking.iter().map(|finding| finding.line()).collect();
+    let mut failure = Failure::new(exit_code(blocking), lines.join("\n"))
         .hint("nothing was changed on any host; fix this and run the same command again");
-    let mut fixes: Vec<&String> = stopping
+    let mut fixes: Vec<&String> = blocking
         .iter()
-        .filter(|found| found.fixable)
-        .filter_map(|found| found.action.as_ref())
+        .filter(|finding| finding.fixable)
+        .filter_map(|finding| finding.action.as_ref())
         .collect();
     fixes.dedup();
     for fix in fixes {
         failure = failure.hint(fix.clone());
     }
-    if stopping.iter().all(|found| found.forceable) {
+    if blocking.iter().all(|finding| finding.forceable) {
         return failure.hint("use `--force` to continue anyway");
     }
     failure

@@ -11,36 +11,38 @@ pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     let machine =
         |host: &HostObservation| host.facts.as_ref().map(|facts| facts.machine_id.clone());
     let hostname = |host: &HostObservation| host.facts.as_ref().map(|facts| facts.hostname.clone());
-    let mut findings = shared(cluster, &address, |value, others| {
+    let mut findings = find_duplicates(cluster, &address, |value, others| {
         let message = format!("its address {value} is also used by {others}");
-        Finding::bad(Check::Identity, value, message).forceable().action(
+        Finding::failure(Check::Identity, value, message).forceable().with_action(
             "set `node_ip` to each host's own address, or remove one host from the inventory",
         )
     });
-    findings.extend(shared(cluster, &machine, |value, others| {
+    findings.extend(find_duplicates(cluster, &machine, |value, others| {
         let short = value.get(..8).unwrap_or(value);
         let message = format!("its machine id {short}… is also used by {others}: they are clones");
         let action = "`rm /etc/machine-id && systemd-machine-id-setup`, then reboot";
-        Finding::bad(Check::Identity, format!("id {short}"), message).forceable().action(action)
+        Finding::failure(Check::Identity, format!("id {short}"), message)
+            .forceable()
+            .with_action(action)
     }));
-    findings.extend(shared(cluster, &hostname, |value, others| {
+    findings.extend(find_duplicates(cluster, &hostname, |value, others| {
         let message = format!("its host name {value} is also used by {others}");
-        Finding::warning(Check::Identity, value, message).action(
+        Finding::warning(Check::Identity, value, message).with_action(
             "give each host a unique name with `hostnamectl set-hostname`; nodes are \
                  named as in the inventory",
         )
     }));
     for host in cluster.hosts.iter().filter(|host| host.facts.is_some()) {
-        let is_fine = !findings.iter().any(|found| found.host.as_ref() == Some(&host.name));
-        if is_fine {
-            findings.push(Finding::good(Check::Identity, "unique").on(&host.name));
+        let is_unique = !findings.iter().any(|finding| finding.host.as_ref() == Some(&host.name));
+        if is_unique {
+            findings.push(Finding::passed(Check::Identity, "unique").for_host(&host.name));
         }
     }
     findings
 }
 
 /// Returns a finding for each host that shares a value with another host. Empty values are ignored.
-fn shared(
+fn find_duplicates(
     cluster: &ClusterFacts,
     value_of: &dyn Fn(&HostObservation) -> Option<String>,
     make_finding: impl Fn(&str, &str) -> Finding,
@@ -55,7 +57,7 @@ fn shared(
     for (value, names) in owners.iter().filter(|(_, names)| names.len() > 1) {
         for name in names {
             let others: Vec<&str> = names.iter().filter(|other| *other != name).copied().collect();
-            findings.push(make_finding(value, &others.join(", ")).on(name));
+            findings.push(make_finding(value, &others.join(", ")).for_host(name));
         }
     }
     findings

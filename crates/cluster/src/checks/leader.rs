@@ -11,34 +11,34 @@ use super::limits::{
 };
 use super::store::best_view;
 use super::symptoms::{SLOWDOWN_CAUSES, Symptoms};
-use super::text::{ms, time};
+use super::text::{format_duration, format_ms};
 
 /// Checks the disk latency of running members, using their own metrics.
-pub(super) fn disks(cluster: &ClusterFacts) -> Vec<Finding> {
-    let of = |host: &HostObservation| {
+pub(super) fn check_disk_latency(cluster: &ClusterFacts) -> Vec<Finding> {
+    let check_host = |host: &HostObservation| {
         let counters = host.counters.as_ref()?;
-        check_write_latency(host, counters).map(|found| found.on(&host.name))
+        check_write_latency(host, counters).map(|finding| finding.for_host(&host.name))
     };
-    cluster.servers().filter_map(of).collect()
+    cluster.servers().filter_map(check_host).collect()
 }
 
 fn check_write_latency(host: &HostObservation, counters: &Counters) -> Option<Finding> {
     let fsync = counters.fsync.p99_us().filter(|p99| *p99 > FSYNC_GOOD_US);
     let commit = counters.commit.p99_us().filter(|p99| *p99 > COMMIT_GOOD_US);
-    let (what, p99_us, good_us) = match (fsync, commit) {
+    let (subject, p99_us, good_us) = match (fsync, commit) {
         (Some(p99), _) => ("its log", p99, FSYNC_GOOD_US),
         (None, Some(p99)) => ("its applied state", p99, COMMIT_GOOD_US),
         (None, None) => return None,
     };
     let message = format!(
-        "since its node started, the p99 write latency of {what} is {}; it should be under {}",
-        ms(p99_us),
-        ms(good_us)
+        "since its node started, the p99 write latency of {subject} is {}; it should be under {}",
+        format_ms(p99_us),
+        format_ms(good_us)
     );
     let is_bad = fsync.is_some_and(|p99| p99 > FSYNC_REFUSED_US) && !host.is_lab();
     let severity = if is_bad { Severity::Bad } else { Severity::Warning };
-    let found = Finding::warning(Check::DiskSpeed, format!("p99 {}", ms(p99_us)), message);
-    Some(Finding { severity, ..found }.action(format!(
+    let finding = Finding::warning(Check::DiskSpeed, format!("p99 {}", format_ms(p99_us)), message);
+    Some(Finding { severity, ..finding }.with_action(format!(
         "`iostat -x 1` on {} shows other disk activity; put {} on a dedicated SSD",
         host.name, host.data_dir
     )))
@@ -47,13 +47,13 @@ fn check_write_latency(host: &HostObservation, counters: &Counters) -> Option<Fi
 /// Checks that there is a leader and that it is stable.
 pub(super) fn check(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
-    findings.extend(missing(cluster, symptoms));
-    findings.extend(changes(cluster, symptoms));
+    findings.extend(check_leader_present(cluster, symptoms));
+    findings.extend(check_leader_changes(cluster, symptoms));
     findings
 }
 
 /// Detects a healthy majority that has no leader.
-fn missing(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Option<Finding> {
+fn check_leader_present(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Option<Finding> {
     let view = best_view(cluster).filter(|view| view.leader_id.is_none())?;
     let voters = view.members.iter().filter(|member| member.voter);
     let healthy = voters.clone().filter(|member| member.healthy).count();
@@ -62,39 +62,42 @@ fn missing(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Option<Finding> {
     }
     let message =
         format!("there is no leader although a majority responds; {}", causes(cluster, symptoms));
-    Some(Finding::bad(Check::Leader, "none", message).action(logs(cluster)))
+    Some(Finding::failure(Check::Leader, "none", message).with_action(inspect_logs_action(cluster)))
 }
 
-fn changes(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Option<Finding> {
+fn check_leader_changes(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Option<Finding> {
     // The first leader that a member sees does not count as a change.
-    let seen = |host: &HostObservation| {
+    let change_counts = |host: &HostObservation| {
         let counters = host.counters.as_ref().filter(|counters| counters.started_unix_s > 0)?;
-        let up_s = cluster.now_unix_s.saturating_sub(counters.started_unix_s).max(1);
-        Some((counters.leader_changes.saturating_sub(1), up_s))
+        let uptime_s = cluster.now_unix_s.saturating_sub(counters.started_unix_s).max(1);
+        Some((counters.leader_changes.saturating_sub(1), uptime_s))
     };
     // Pick the member with the worst severity; break ties by the number of changes.
-    let seen = cluster.servers().filter_map(seen);
-    let judged = seen.map(|(count, up_s)| (rate(count, up_s), count, up_s));
-    let (severity, count, up_s) = judged.max_by_key(|(severity, count, _)| (*severity, *count))?;
-    let value = format!("{count} changes in {}", time(up_s));
+    let change_counts = cluster.servers().filter_map(change_counts);
+    let rated = change_counts
+        .map(|(count, uptime_s)| (change_rate_severity(count, uptime_s), count, uptime_s));
+    let (severity, count, uptime_s) =
+        rated.max_by_key(|(severity, count, _)| (*severity, *count))?;
+    let value = format!("{count} changes in {}", format_duration(uptime_s));
     if severity == Severity::Good {
-        return Some(Finding::good(Check::Leader, value));
+        return Some(Finding::passed(Check::Leader, value));
     }
     let message = format!(
         "the leader changed {count} times in {}; {}",
-        time(up_s),
+        format_duration(uptime_s),
         causes(cluster, symptoms)
     );
-    let found = Finding::warning(Check::Leader, value, message).action(logs(cluster));
-    Some(Finding { severity, ..found })
+    let finding =
+        Finding::warning(Check::Leader, value, message).with_action(inspect_logs_action(cluster));
+    Some(Finding { severity, ..finding })
 }
 
 /// Returns the severity of `count` leader changes within `up_s` seconds.
-fn rate(count: u64, up_s: u64) -> Severity {
+fn change_rate_severity(count: u64, uptime_s: u64) -> Severity {
     let per_hour = LEADER_CHANGES_WARNED_PER_HOUR;
-    if count >= LEADER_CHANGES_BAD && count * LEADER_WINDOW_S >= LEADER_CHANGES_BAD * up_s {
+    if count >= LEADER_CHANGES_BAD && count * LEADER_WINDOW_S >= LEADER_CHANGES_BAD * uptime_s {
         Severity::Bad
-    } else if count > 2 && count * 3600 > per_hour * up_s {
+    } else if count > 2 && count * 3600 > per_hour * uptime_s {
         Severity::Warning
     } else {
         Severity::Good
@@ -103,16 +106,17 @@ fn rate(count: u64, up_s: u64) -> Severity {
 
 /// Describes the observable reasons for servers to miss heartbeats.
 fn causes(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> String {
-    let of = |host: &HostObservation| {
+    let host_cause = |host: &HostObservation| {
         let cause = symptoms.causes_on(&host.name, SLOWDOWN_CAUSES);
         cause.map(|cause| format!("{}: {cause}", host.name))
     };
-    let mut causes: Vec<String> = cluster.servers().filter_map(of).collect();
+    let mut causes: Vec<String> = cluster.servers().filter_map(host_cause).collect();
     let restarted = |host: &HostObservation| {
         let counters = host.counters.as_ref().filter(|counters| counters.started_unix_s > 0)?;
-        let up_s = cluster.now_unix_s.saturating_sub(counters.started_unix_s);
-        (up_s < LEADER_WINDOW_S)
-            .then(|| format!("{}: its node was started {} ago", host.name, time(up_s)))
+        let uptime_s = cluster.now_unix_s.saturating_sub(counters.started_unix_s);
+        (uptime_s < LEADER_WINDOW_S).then(|| {
+            format!("{}: its node was started {} ago", host.name, format_duration(uptime_s))
+        })
     };
     causes.extend(cluster.servers().filter_map(restarted));
     if causes.is_empty() {
@@ -121,7 +125,7 @@ fn causes(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> String {
     format!("likely because of {}", causes.join("; "))
 }
 
-fn logs(cluster: &ClusterFacts) -> String {
+fn inspect_logs_action(cluster: &ClusterFacts) -> String {
     let service =
         cluster.servers().map(|host| host.service_name.as_str()).find(|name| !name.is_empty());
     format!(
@@ -139,10 +143,10 @@ mod tests {
 
     const NOW: u64 = 1_800_000_000;
 
-    fn server(name: &str, changes: u64, up_s: u64) -> HostObservation {
+    fn server(name: &str, check_leader_changes: u64, uptime_s: u64) -> HostObservation {
         let counters = Counters {
-            leader_changes: changes + 1,
-            started_unix_s: NOW - up_s,
+            leader_changes: check_leader_changes + 1,
+            started_unix_s: NOW - uptime_s,
             ..Counters::default()
         };
         HostObservation {
@@ -159,7 +163,7 @@ mod tests {
 
     #[test]
     fn leader_changes_are_rated_by_uptime() {
-        for (changes, up_s, expected) in [
+        for (check_leader_changes, uptime_s, expected) in [
             (0, 60, Severity::Good),
             (2, 60, Severity::Good),
             (3, 600, Severity::Warning),
@@ -169,9 +173,10 @@ mod tests {
             (6, 5 * 3600, Severity::Warning),
             (100, 100 * 86_400, Severity::Good),
         ] {
-            let found = check(&cluster(vec![server("s1", changes, up_s)]), &Symptoms(&[]));
-            assert_eq!(found.len(), 1);
-            assert_eq!(found[0].severity, expected, "{changes} in {up_s}");
+            let finding =
+                check(&cluster(vec![server("s1", check_leader_changes, uptime_s)]), &Symptoms(&[]));
+            assert_eq!(finding.len(), 1);
+            assert_eq!(finding[0].severity, expected, "{check_leader_changes} in {uptime_s}");
         }
         assert!(check(&cluster(Vec::new()), &Symptoms(&[])).is_empty());
     }
@@ -179,17 +184,17 @@ mod tests {
     #[test]
     fn the_likely_cause_is_named() {
         let hosts = vec![server("s1", 8, 3600), server("s2", 1, 300), server("s3", 0, 3600)];
-        let slow = Finding::warning(Check::DiskSpeed, "", "its disk is slow").on("s3");
-        let fine = Finding::good(Check::Network, "").on("s1");
-        let elsewhere = Finding::bad(Check::Ports, "", "a port is taken").on("s1");
-        let found = check(&cluster(hosts), &Symptoms(&[slow, fine, elsewhere])).remove(0);
+        let slow = Finding::warning(Check::DiskSpeed, "", "its disk is slow").for_host("s3");
+        let fine = Finding::passed(Check::Network, "").for_host("s1");
+        let elsewhere = Finding::failure(Check::Ports, "", "a port is taken").for_host("s1");
+        let finding = check(&cluster(hosts), &Symptoms(&[slow, fine, elsewhere])).remove(0);
         assert_eq!(
-            found.message,
+            finding.message,
             "the leader changed 8 times in 60 min; likely because of s3: its disk is slow; s2: its node \
              was started 5 min ago"
         );
-        let found = check(&cluster(vec![server("s1", 8, 3600)]), &Symptoms(&[])).remove(0);
-        assert!(found.message.contains("no cause is evident now"), "{}", found.message);
+        let finding = check(&cluster(vec![server("s1", 8, 3600)]), &Symptoms(&[])).remove(0);
+        assert!(finding.message.contains("no cause is evident now"), "{}", finding.message);
     }
 
     #[test]
@@ -215,7 +220,7 @@ mod tests {
             let text =
                 format!("{family}_bucket{{le=\"{under}\"}} {count}\n{family}_count {count}\n");
             let host = HostObservation { counters: Some(parse(&text)), ..server("s1", 0, 60) };
-            disks(&cluster(vec![host])).first().map(|found| found.severity)
+            check_disk_latency(&cluster(vec![host])).first().map(|finding| finding.severity)
         };
         let (fsync, commit) =
             ("etcd_disk_wal_fsync_duration_seconds", "etcd_disk_backend_commit_duration_seconds");

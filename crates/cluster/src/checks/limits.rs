@@ -24,21 +24,21 @@ pub(super) const AGENT_MEMORY_BYTES: u64 = 460 * MIB;
 
 /// The available memory below which a host is nearly out of memory, in bytes (the kubelet's default
 /// eviction threshold).
-pub(super) const MEMORY_LEFT_BYTES: u64 = 100 * MIB;
+pub(super) const MEMORY_AVAILABLE_MIN_BYTES: u64 = 100 * MIB;
 
 /// The free space that a server needs for its store to grow to the quota, in bytes (etcd's default
 /// quota).
 pub(super) const STORE_HEADROOM_BYTES: u64 = k3sup_rs_core::limits::QUOTA_BYTES_DEFAULT;
 
 /// The percentage of free space below which a disk is filling up (the kubelet's default threshold).
-pub(super) const DISK_LEFT_PERCENT: u64 = 10;
+pub(super) const DISK_LOW_PERCENT: u64 = 10;
 
 /// The percentage of free space below which a disk is full: K3s's kubelet starts evicting
 /// (`nodefs.available<5%`).
 pub(super) const DISK_FULL_PERCENT: u64 = 5;
 
 /// The free space, in bytes, from which the percentage thresholds no longer apply.
-pub(super) const DISK_LEFT_BYTES: u64 = 20 * 1024 * MIB;
+pub(super) const DISK_AMPLE_BYTES: u64 = 20 * 1024 * MIB;
 
 /// The skew from the median above which a clock is refused, in milliseconds (k0sctl's limit).
 pub(super) const SKEW_REFUSED_MS: u64 = 30_000;
@@ -67,10 +67,10 @@ pub(super) const QUOTA_BAD_PERCENT: u64 = 95;
 
 /// Leaf certificates with fewer days left get a warning. They are normally renewed with 120 days
 /// left, so something is preventing renewal.
-pub(super) const LEAF_DAYS: u64 = 30;
+pub(super) const LEAF_EXPIRY_WARNING_DAYS: u64 = 30;
 
 /// CAs with fewer days left get a warning, because they are not renewed automatically.
-pub(super) const CA_DAYS: u64 = 180;
+pub(super) const CA_EXPIRY_WARNING_DAYS: u64 = 180;
 
 /// The number of leader changes within [`LEADER_WINDOW_S`] that counts as a failure (etcd's alert
 /// `etcdHighNumberOfLeaderChanges`).
@@ -84,7 +84,7 @@ pub(super) const LEADER_CHANGES_WARNED_PER_HOUR: u64 = 1;
 
 /// The age in seconds after which a learner counts as stuck. A learner is normally promoted as soon
 /// as it has caught up.
-pub(super) const LEARNER_AGE_S: u64 = 5 * 60;
+pub(super) const LEARNER_STUCK_AFTER_S: u64 = 5 * 60;
 
 /// The load per CPU above which a host is overloaded, in thousandths.
 pub(super) const LOAD_PER_CPU_MILLI: u64 = 2_000;

@@ -4,9 +4,10 @@ use super::boot::{MEMORY_CONTROL_GROUP, is_raspberry_pi};
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
 use super::limits::{
-    AGENT_MEMORY_BYTES, LOAD_PER_CPU_MILLI, MEMORY_LEFT_BYTES, SERVER_CPUS, SERVER_MEMORY_BYTES,
+    AGENT_MEMORY_BYTES, LOAD_PER_CPU_MILLI, MEMORY_AVAILABLE_MIN_BYTES, SERVER_CPUS,
+    SERVER_MEMORY_BYTES,
 };
-use super::text::size;
+use super::text::format_size;
 use crate::layout::Role;
 use crate::protocol::Facts;
 use crate::rolling::skew::Version;
@@ -18,34 +19,35 @@ const ARCHITECTURES: [&str; 2] = ["x86_64", "aarch64"];
 pub(super) fn check(cluster: &ClusterFacts, host: &HostObservation) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(facts) = &host.facts {
-        findings.push(system(facts));
+        findings.push(check_system(facts));
         if host.role != Some(Role::LoadBalancer) {
-            findings.push(processors(host, facts));
-            findings.push(memory(host, facts));
-            findings.extend(control_groups(cluster, host, facts));
+            findings.push(check_processors(host, facts));
+            findings.push(check_memory(host, facts));
+            findings.extend(check_cgroups(cluster, host, facts));
         }
-        findings.push(route(cluster, facts));
+        findings.push(check_default_route(cluster, facts));
     }
     findings.extend(ports(host));
     findings
 }
 
-fn system(facts: &Facts) -> Finding {
+fn check_system(facts: &Facts) -> Finding {
     let os = format!("{} {}", facts.os_id, facts.os_version);
     let value = format!("{} {}", os.trim(), facts.architecture);
     if facts.service_manager == "none" {
         let message = "neither systemd nor OpenRC is running, so the node cannot be started";
-        return Finding::bad(Check::System, value, message)
-            .action("use a machine that was booted with systemd or OpenRC, not a plain container");
+        return Finding::failure(Check::System, value, message).with_action(
+            "use a machine that was booted with systemd or OpenRC, not a plain container",
+        );
     }
     if !ARCHITECTURES.contains(&facts.architecture.as_str()) {
         let message = format!("the architecture {} is untested", facts.architecture);
         return Finding::warning(Check::System, value, message);
     }
-    Finding::good(Check::System, value)
+    Finding::passed(Check::System, value)
 }
 
-fn processors(host: &HostObservation, facts: &Facts) -> Finding {
+fn check_processors(host: &HostObservation, facts: &Facts) -> Finding {
     let load = host.vitals.map(|vitals| vitals.load_milli);
     let value = match load {
         Some(load) => format!("{}, load {}.{}", facts.cpus, load / 1000, load % 1000 / 100),
@@ -55,14 +57,14 @@ fn processors(host: &HostObservation, facts: &Facts) -> Finding {
         let message =
             format!("a server needs {SERVER_CPUS} CPUs, but this host has {}", facts.cpus);
         return Finding::warning(Check::Processors, value, message)
-            .action("add a CPU to the machine");
+            .with_action("add a CPU to the machine");
     }
     if is_overloaded(host) {
         let message = "the CPUs are overloaded";
         return Finding::warning(Check::Processors, value, message)
-            .action("`top` shows the busy processes; move them, or add CPUs to the machine");
+            .with_action("`top` shows the busy processes; move them, or add CPUs to the machine");
     }
-    Finding::good(Check::Processors, value)
+    Finding::passed(Check::Processors, value)
 }
 
 /// Returns whether the load exceeds what the host's CPUs can handle.
@@ -71,9 +73,9 @@ pub(super) fn is_overloaded(host: &HostObservation) -> bool {
     vitals.load_milli > LOAD_PER_CPU_MILLI * u64::from(facts.cpus.max(1))
 }
 
-fn memory(host: &HostObservation, facts: &Facts) -> Finding {
-    let left = host.vitals.map(|vitals| vitals.memory_available_bytes);
-    let value = size(facts.memory_bytes);
+fn check_memory(host: &HostObservation, facts: &Facts) -> Finding {
+    let available = host.vitals.map(|vitals| vitals.memory_available_bytes);
+    let value = format_size(facts.memory_bytes);
     let (required_bytes, requirement) = match host.role {
         Some(Role::Server) => (SERVER_MEMORY_BYTES, "a server needs 2 GiB"),
         _ => (AGENT_MEMORY_BYTES, "an agent needs 512 MiB"),
@@ -81,35 +83,35 @@ fn memory(host: &HostObservation, facts: &Facts) -> Finding {
     if facts.memory_bytes < required_bytes {
         let message = format!("{requirement} of memory, but this host has {value}");
         return Finding::warning(Check::Memory, value, message)
-            .action("give the machine more memory");
+            .with_action("give the machine more memory");
     }
-    if let Some(left) = left.filter(|left| *left < MEMORY_LEFT_BYTES) {
-        let message = format!("only {} of memory are left", size(left));
-        return Finding::warning(Check::Memory, format!("{} left", size(left)), message)
-            .action("`ps aux --sort -rss | head` shows the largest processes");
+    if let Some(available) = available.filter(|available| *available < MEMORY_AVAILABLE_MIN_BYTES) {
+        let message = format!("only {} of memory are left", format_size(available));
+        return Finding::warning(
+            Check::Memory,
+            format!("{} left", format_size(available)),
+            message,
+        )
+        .with_action("`ps aux --sort -rss | head` shows the largest processes");
     }
-    Finding::good(Check::Memory, value)
+    Finding::passed(Check::Memory, value)
 }
 
 /// Checks the cgroups. Only real K3s runs kubelets, so the built-in node and lab hosts are skipped.
-fn control_groups(
-    cluster: &ClusterFacts,
-    host: &HostObservation,
-    facts: &Facts,
-) -> Option<Finding> {
-    let found = facts.cgroups.filter(|_| cluster.distribution.profile().needs_cgroups)?;
+fn check_cgroups(cluster: &ClusterFacts, host: &HostObservation, facts: &Facts) -> Option<Finding> {
+    let cgroups = facts.cgroups.filter(|_| cluster.distribution.profile().needs_cgroups)?;
     if host.is_lab() {
         return None;
     }
-    let value = format!("v{}", found.version);
-    if !found.memory {
+    let value = format!("v{}", cgroups.version);
+    if !cgroups.memory {
         let message = "the memory cgroup is disabled in the kernel, so K3s will not start";
-        let found = Finding::bad(Check::ControlGroups, "no memory", message);
+        let cgroups = Finding::failure(Check::ControlGroups, "no memory", message);
         return Some(if is_raspberry_pi(facts) {
             let fix = cluster.command("preflight --fix");
-            found.action(format!("{fix} enables it and reboots the machine")).fixable()
+            cgroups.with_action(format!("{fix} enables it and reboots the machine")).fixable()
         } else {
-            found.action(format!(
+            cgroups.with_action(format!(
                 "add `{MEMORY_CONTROL_GROUP}` to the kernel command line, and reboot the \
                      machine"
             ))
@@ -119,49 +121,51 @@ fn control_groups(
     let newest = || cluster.hosts.iter().filter_map(|host| host.k3s_version).max();
     let version = host.k3s_version.or_else(newest);
     let is_old_version = version.is_some() && version < Version::parse("1.34.0");
-    if found.version == 1 && !is_old_version {
+    if cgroups.version == 1 && !is_old_version {
         let message = "it uses cgroup v1, on which Kubernetes 1.35 and later does not start";
-        return Some(Finding::warning(Check::ControlGroups, value, message).action(
+        return Some(Finding::warning(Check::ControlGroups, value, message).with_action(
             "boot it with `systemd.unified_cgroup_hierarchy=1` on the kernel command \
                  line, or use a newer system",
         ));
     }
-    Some(Finding::good(Check::ControlGroups, value))
+    Some(Finding::passed(Check::ControlGroups, value))
 }
 
-fn route(cluster: &ClusterFacts, facts: &Facts) -> Finding {
+fn check_default_route(cluster: &ClusterFacts, facts: &Facts) -> Finding {
     if facts.default_address.is_some() {
         let interface = facts.default_interface.as_deref().unwrap_or("yes");
-        return Finding::good(Check::Route, interface);
+        return Finding::passed(Check::Route, interface);
     }
     let message = "there is no default route";
     let action = "add one, even a dummy: `ip link add dummy0 type dummy && ip link set dummy0 up && ip \
          route add default dev dummy0 metric 1000`";
     if cluster.distribution.profile().needs_default_route {
-        return Finding::bad(Check::Route, "none", message).forceable().action(action);
+        return Finding::failure(Check::Route, "none", message).forceable().with_action(action);
     }
     Finding::warning(Check::Route, "none", message)
-        .action("set `node_ip` for this host if its address is not the right one")
+        .with_action("set `node_ip` for this host if its address is not the right one")
 }
 
 fn ports(host: &HostObservation) -> Vec<Finding> {
     let Some(ports) = &host.ports else { return Vec::new() };
     let mut findings: Vec<Finding> = Vec::new();
-    for seen in ports {
-        let Some(holder) = &seen.taken_by else { continue };
-        let message = format!("port {} is taken by {holder}", seen.port);
+    for observation in ports {
+        let Some(holder) = &observation.taken_by else { continue };
+        let message = format!("port {} is taken by {holder}", observation.port);
         if !findings.iter().any(|finding| finding.message == message) {
-            let value = format!("{} taken", seen.port);
-            let action =
-                format!("stop that process: `ss -ltnp 'sport = :{}'` identifies it", seen.port);
-            findings.push(Finding::bad(Check::Ports, value, message).action(action));
+            let value = format!("{} taken", observation.port);
+            let action = format!(
+                "stop that process: `ss -ltnp 'sport = :{}'` identifies it",
+                observation.port
+            );
+            findings.push(Finding::failure(Check::Ports, value, message).with_action(action));
         }
     }
     if findings.is_empty() {
-        let mut numbers: Vec<u16> = ports.iter().map(|seen| seen.port).collect();
+        let mut numbers: Vec<u16> = ports.iter().map(|observation| observation.port).collect();
         numbers.sort_unstable();
         numbers.dedup();
-        findings.push(Finding::good(Check::Ports, format!("{} free", numbers.len())));
+        findings.push(Finding::passed(Check::Ports, format!("{} free", numbers.len())));
     }
     findings
 }
@@ -257,9 +261,9 @@ mod tests {
 
     #[test]
     fn without_the_memory_control_group_no_kubelet_starts() {
-        let with = |version, memory, model: &str| {
+        let with = |version, check_memory, model: &str| {
             with(|facts| {
-                facts.cgroups = Some(Cgroups { version, memory });
+                facts.cgroups = Some(Cgroups { version, memory: check_memory });
                 model.clone_into(&mut facts.model);
             })
         };
@@ -326,7 +330,7 @@ mod tests {
             let host = HostObservation { k3s_version, ..with(|facts| facts.cgroups = v1) };
             let cluster =
                 ClusterFacts { distribution: Distribution::K3s, ..ClusterFacts::default() };
-            control_groups(&cluster, &host, host.facts.as_ref().unwrap()).unwrap().severity
+            check_cgroups(&cluster, &host, host.facts.as_ref().unwrap()).unwrap().severity
         };
         assert_eq!(severity("v1.21.3+k3s1"), Severity::Good);
         assert_eq!(["v1.34.1+k3s1", "unknown"].map(severity), [Severity::Warning; 2]);

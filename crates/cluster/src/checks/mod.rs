@@ -30,18 +30,18 @@ pub use network::{NetworkTopology, RequiredPort};
 
 /// Returns the problems that prevent a cluster from working, now or later.
 pub fn preflight(cluster: &ClusterFacts) -> Vec<Finding> {
-    let mut findings = common(cluster);
+    let mut findings = common_checks(cluster);
     findings.extend(data::check(cluster));
-    sorted(cluster, findings)
+    sort_findings(cluster, findings)
 }
 
 /// Returns the problems of a running cluster, with their likely causes.
 pub fn doctor(cluster: &ClusterFacts) -> Vec<Finding> {
-    let mut findings = common(cluster);
+    let mut findings = common_checks(cluster);
     findings.extend(data::check(cluster));
     findings.extend(certificates::check(cluster));
     findings.extend(snapshots::check(cluster));
-    findings.extend(leader::disks(cluster));
+    findings.extend(leader::check_disk_latency(cluster));
     // The findings so far may explain the results of the following checks.
     let symptoms = symptoms::Symptoms(&findings);
     let effects = [
@@ -50,29 +50,32 @@ pub fn doctor(cluster: &ClusterFacts) -> Vec<Finding> {
         leader::check(cluster, &symptoms),
     ];
     findings.extend(effects.into_iter().flatten());
-    sorted(cluster, findings)
+    sort_findings(cluster, findings)
 }
 
 /// Runs the checks shared by `preflight` and `doctor`.
-fn common(cluster: &ClusterFacts) -> Vec<Finding> {
+fn common_checks(cluster: &ClusterFacts) -> Vec<Finding> {
     let mut findings = Vec::new();
     for host in &cluster.hosts {
-        if let Some(why) = &host.lost {
-            findings.push(unreachable_finding(cluster, host, why).on(&host.name));
+        if let Some(reason) = &host.lost {
+            findings.push(unreachable_finding(cluster, host, reason).for_host(&host.name));
             continue;
         }
-        let own = [machine::check(cluster, host), disks::check(host), network::check(host)];
-        findings.push(Finding::good(Check::Reach, "yes").on(&host.name));
-        findings.extend(own.into_iter().flatten().map(|found| found.on(&host.name)));
+        let host_findings =
+            [machine::check(cluster, host), disks::check(host), network::check(host)];
+        findings.push(Finding::passed(Check::Reach, "yes").for_host(&host.name));
+        findings.extend(
+            host_findings.into_iter().flatten().map(|finding| finding.for_host(&host.name)),
+        );
     }
     findings.extend(clock::check(cluster));
     findings.extend(identity::check(cluster));
     findings
 }
 
-fn unreachable_finding(cluster: &ClusterFacts, host: &HostObservation, why: &str) -> Finding {
-    Finding::bad(Check::Reach, "no", format!("it cannot be reached: {why}"))
-        .action(unreachable_host_action(cluster, host))
+fn unreachable_finding(cluster: &ClusterFacts, host: &HostObservation, reason: &str) -> Finding {
+    Finding::failure(Check::Reach, "no", format!("it cannot be reached: {reason}"))
+        .with_action(unreachable_host_action(cluster, host))
 }
 
 /// Returns the recommended action for an unreachable host.
@@ -83,11 +86,11 @@ fn unreachable_host_action(cluster: &ClusterFacts, host: &HostObservation) -> St
 }
 
 /// Sorts findings by host in inventory order, with cluster-wide findings first, and then by check.
-fn sorted(cluster: &ClusterFacts, mut findings: Vec<Finding>) -> Vec<Finding> {
-    let host_index = |found: &Finding| {
-        let name = found.host.as_ref()?;
+fn sort_findings(cluster: &ClusterFacts, mut findings: Vec<Finding>) -> Vec<Finding> {
+    let host_index = |finding: &Finding| {
+        let name = finding.host.as_ref()?;
         cluster.hosts.iter().position(|host| host.name == *name)
     };
-    findings.sort_by_key(|found| (host_index(found), found.check));
+    findings.sort_by_key(|finding| (host_index(finding), finding.check));
     findings
 }

@@ -7,7 +7,7 @@ use k3sup_rs_core::limits::{CLIENT_PORT, PEER_PORT};
 use super::cluster_facts::{HostObservation, ProbeObservation};
 use super::finding::{Check, Finding};
 use super::limits::RTT_WARNED_US;
-use super::text::ms;
+use super::text::format_ms;
 use crate::layout::{Distribution, Role};
 use crate::protocol::ProbeOutcome;
 
@@ -32,13 +32,13 @@ pub struct NetworkTopology {
 impl NetworkTopology {
     /// Returns the ports that a host with role `from` must reach on a host with role `to`, whose
     /// supervisor port is `supervisor`. See "Networking" in the K3s requirements.
-    pub fn needs(self, from: Role, to: Role, supervisor: u16) -> Vec<RequiredPort> {
+    pub fn required_ports(self, from: Role, to: Role, supervisor: u16) -> Vec<RequiredPort> {
         let profile = self.distribution.profile();
         let mut ports = Vec::new();
         if to == Role::Server {
             ports.push((supervisor, false));
-            let clients = profile.all_hosts_need_client_port || from == Role::Server;
-            if clients && !self.external {
+            let needs_client_port = profile.all_hosts_need_client_port || from == Role::Server;
+            if needs_client_port && !self.external {
                 ports.push((CLIENT_PORT, false));
             }
             if from == Role::Server && !self.external {
@@ -64,9 +64,9 @@ pub(super) fn check(host: &HostObservation) -> Vec<Finding> {
     if findings.is_empty() {
         let count = host.probes.len();
         let tried = host.probes.iter().filter(|probe| !is_unknown(probe)).count();
-        findings.push(Finding::good(Check::Network, format!("{tried}/{count}")));
+        findings.push(Finding::passed(Check::Network, format!("{tried}/{count}")));
     }
-    findings.extend(round_trips(host));
+    findings.extend(check_round_trip(host));
     findings
 }
 
@@ -79,24 +79,27 @@ fn is_unknown(probe: &ProbeObservation) -> bool {
 fn failed_probe_findings(host: &HostObservation) -> Vec<Finding> {
     let mut failed: BTreeMap<(&str, String), Vec<&ProbeObservation>> = BTreeMap::new();
     for probe in &host.probes {
-        if let Some(how) = failure(probe) {
-            failed.entry((&probe.to, how)).or_default().push(probe);
+        if let Some(reason) = failure_reason(probe) {
+            failed.entry((&probe.to, reason)).or_default().push(probe);
         }
     }
-    let reached = host.probes.iter().filter(|probe| failure(probe).is_none()).count();
+    let reached = host.probes.iter().filter(|probe| failure_reason(probe).is_none()).count();
     let value = format!("{reached}/{}", host.probes.len());
-    let finding = |((to, how), probes): (&(&str, String), &Vec<&ProbeObservation>)| {
+    let finding = |((to, reason), probes): (&(&str, String), &Vec<&ProbeObservation>)| {
         let ports: Vec<String> = probes.iter().map(|probe| port(probe)).collect();
         let address = probes.first().map(|probe| probe.address.as_str()).unwrap_or_default();
-        let message =
-            format!("{} does not reach {to} ({address}) on {}: {how}", host.name, ports.join(", "));
+        let message = format!(
+            "{} does not reach {to} ({address}) on {}: {reason}",
+            host.name,
+            ports.join(", ")
+        );
         let action = format!(
             "open {} for {} in the firewall of {to} and in between (security groups, nftables, ufw, \
              firewalld)",
             ports.join(", "),
             host.node_ip.as_deref().unwrap_or(&host.name),
         );
-        Finding::bad(Check::Network, value.clone(), message).forceable().action(action)
+        Finding::failure(Check::Network, value.clone(), message).forceable().with_action(action)
     };
     failed.iter().map(finding).collect()
 }
@@ -105,7 +108,7 @@ fn port(probe: &ProbeObservation) -> String {
     if probe.udp { format!("{}/udp", probe.port) } else { probe.port.to_string() }
 }
 
-fn failure(probe: &ProbeObservation) -> Option<String> {
+fn failure_reason(probe: &ProbeObservation) -> Option<String> {
     match &probe.reached {
         ProbeOutcome::Yes { .. } => None,
         ProbeOutcome::Refused => Some(
@@ -118,7 +121,7 @@ fn failure(probe: &ProbeObservation) -> Option<String> {
         ),
         ProbeOutcome::TimedOut => Some("no response: packets are being dropped".to_owned()),
         ProbeOutcome::Failed(_) if is_unknown(probe) => None,
-        ProbeOutcome::Failed(why) => Some(why.clone()),
+        ProbeOutcome::Failed(reason) => Some(reason.clone()),
     }
 }
 
@@ -134,21 +137,23 @@ pub(super) fn longest_rtt_us(host: &HostObservation) -> Option<(&str, u64)> {
     shortest.into_iter().max_by_key(|(_, rtt)| *rtt)
 }
 
-fn round_trips(host: &HostObservation) -> Option<Finding> {
+fn check_round_trip(host: &HostObservation) -> Option<Finding> {
     let (to, rtt_us) = longest_rtt_us(host).filter(|_| host.is_server())?;
-    let value = ms(rtt_us);
+    let value = format_ms(rtt_us);
     if rtt_us <= RTT_WARNED_US {
-        return Some(Finding::good(Check::RoundTrip, value));
+        return Some(Finding::passed(Check::RoundTrip, value));
     }
-    let message =
-        format!("a round trip to {to} takes {value}; it should be under {}", ms(RTT_WARNED_US));
+    let message = format!(
+        "a round trip to {to} takes {value}; it should be under {}",
+        format_ms(RTT_WARNED_US)
+    );
     let action = format!(
         "keep the servers in one region; or give all of them `etcd-arg: [heartbeat-interval={}, \
          election-timeout={}]`",
         rtt_us.div_ceil(1000),
         rtt_us.div_ceil(1000) * 10,
     );
-    Some(Finding::warning(Check::RoundTrip, value, message).action(action))
+    Some(Finding::warning(Check::RoundTrip, value, message).with_action(action))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
-use super::symptoms::{OUTAGE_CAUSES, Symptoms, because};
+use super::symptoms::{OUTAGE_CAUSES, Symptoms, cause_suffix};
 use crate::k3s::log::failure_message;
 use crate::layout::Role;
 
@@ -12,22 +12,24 @@ pub(super) fn check(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Vec<Find
         matches!(host.role, Some(Role::Server | Role::Agent)) && host.lost.is_none()
     };
     let hosts = cluster.hosts.iter().filter(has_node);
-    hosts.map(|host| node(cluster, host, symptoms).on(&host.name)).collect()
+    hosts.map(|host| check_node(cluster, host, symptoms).for_host(&host.name)).collect()
 }
 
-fn node(cluster: &ClusterFacts, host: &HostObservation, symptoms: &Symptoms<'_>) -> Finding {
+fn check_node(cluster: &ClusterFacts, host: &HostObservation, symptoms: &Symptoms<'_>) -> Finding {
     match &host.view {
-        Some(view) if view.ready => Finding::good(Check::Node, "ready"),
+        Some(view) if view.ready => Finding::passed(Check::Node, "ready"),
         Some(view) => {
             let reason = view.not_ready_reason.as_deref().unwrap_or("no reason given");
             let cause = symptoms.causes_on(&host.name, OUTAGE_CAUSES);
-            let message = format!("its node is not ready: {reason}{}", because(cause.as_deref()));
-            Finding::bad(Check::Node, "not ready", message)
-                .action(troubleshooting_action(cluster, host))
+            let message =
+                format!("its node is not ready: {reason}{}", cause_suffix(cause.as_deref()));
+            Finding::failure(Check::Node, "not ready", message)
+                .with_action(troubleshooting_action(cluster, host))
         }
         None => {
             let (value, message) = describe_unresponsive(host, symptoms);
-            Finding::bad(Check::Node, value, message).action(troubleshooting_action(cluster, host))
+            Finding::failure(Check::Node, value, message)
+                .with_action(troubleshooting_action(cluster, host))
         }
     }
 }
@@ -39,7 +41,7 @@ pub(super) fn describe_unresponsive(
     symptoms: &Symptoms<'_>,
 ) -> (&'static str, String) {
     let service = host.service.clone().unwrap_or_default();
-    let (value, what) = if service.active {
+    let (value, description) = if service.active {
         ("silent", "its service is running but does not respond")
     } else if service.starting {
         ("starting", "its service is starting and does not respond yet")
@@ -51,12 +53,12 @@ pub(super) fn describe_unresponsive(
         ("absent", "it has no node service")
     };
     let cause = symptoms.causes_on(&host.name, OUTAGE_CAUSES);
-    let logged = if host.logs_full_store() {
+    let log_note = if host.logs_full_store() {
         "; its log says that the store has reached its quota".to_owned()
     } else {
         last_failure(host).map_or_else(String::new, |line| format!("; it last failed with: {line}"))
     };
-    (value, format!("{what}{}{logged}", because(cause.as_deref())))
+    (value, format!("{description}{}{log_note}", cause_suffix(cause.as_deref())))
 }
 
 fn last_failure(host: &HostObservation) -> Option<&str> {
@@ -70,15 +72,15 @@ pub(super) fn troubleshooting_action(cluster: &ClusterFacts, host: &HostObservat
         return super::store::defrag_action(cluster);
     }
     let failure = last_failure(host).filter(|_| host.view.is_none());
-    if let Some(known) = failure.and_then(cluster.distribution.profile().diagnose) {
-        return format!("{}: {}", known.cause, known.remedy);
+    if let Some(diagnosis) = failure.and_then(cluster.distribution.profile().diagnose) {
+        return format!("{}: {}", diagnosis.cause, diagnosis.remedy);
     }
-    let up = cluster.command("up");
+    let up_command = cluster.command("up");
     if host.is_lab() || host.service_name.is_empty() {
-        return format!("to fix: {up}");
+        return format!("to fix: {up_command}");
     }
     format!(
-        "to inspect: `journalctl -u {} -n 50` on {}; to fix: {up}",
+        "to inspect: `journalctl -u {} -n 50` on {}; to fix: {up_command}",
         host.service_name, host.name
     )
 }
@@ -144,8 +146,9 @@ mod tests {
             last_words: Some("one\nerror: cannot bind\nstopping\n".to_owned()),
             ..host()
         };
-        let taken = Finding::bad(Check::Ports, "", "port 2380 is taken by nginx").on("s1");
-        let elsewhere = Finding::bad(Check::Ports, "", "port 1 is taken").on("s2");
+        let taken =
+            Finding::failure(Check::Ports, "", "port 2380 is taken by nginx").for_host("s1");
+        let elsewhere = Finding::failure(Check::Ports, "", "port 1 is taken").for_host("s2");
         let found = found(silent, &[taken, elsewhere]).remove(0);
         assert_eq!(
             found.message,

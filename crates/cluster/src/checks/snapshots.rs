@@ -3,42 +3,44 @@
 use super::cluster_facts::ClusterFacts;
 use super::finding::{Check, Finding};
 use super::store::best_view;
-use super::text::time;
+use super::text::format_duration;
 use crate::snapshots::ServerSnapshotStatus;
 
 /// Evaluates built-in servers by their own reports, and K3s servers by the snapshots found on them.
 pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     let reported = best_view(cluster).into_iter().flat_map(|view| &view.snapshots);
-    let found = cluster.servers().filter_map(|host| host.snapshots.as_ref());
-    reported.chain(found).flat_map(|status| check_server(cluster, status)).collect()
+    let observed = cluster.servers().filter_map(|host| host.snapshots.as_ref());
+    reported.chain(observed).flat_map(|status| check_server(cluster, status)).collect()
 }
 
 fn check_server(cluster: &ClusterFacts, status: &ServerSnapshotStatus) -> Vec<Finding> {
-    let age = |taken: u64| time(cluster.now_unix_s.saturating_sub(taken));
+    let age = |taken_unix_s: u64| format_duration(cluster.now_unix_s.saturating_sub(taken_unix_s));
     let local = status.last_unix_s.map_or_else(|| "none".to_owned(), age);
     let value = match status.uploaded_unix_s {
         Some(uploaded) => format!("{local}, in S3 {}", age(uploaded)),
         None => local,
     };
-    let bad = |warning: String| {
+    let to_failure = |warning: String| {
         let message = warning.trim_start_matches(&format!("{}: ", status.node)).to_owned();
-        Finding::bad(Check::Snapshots, value.clone(), message)
-            .action(cluster.command("snapshot save --all"))
+        Finding::failure(Check::Snapshots, value.clone(), message)
+            .with_action(cluster.command("snapshot save --all"))
     };
     // A failure to list S3 does not prove that a snapshot is missing there.
-    let certain = ServerSnapshotStatus { s3_error: None, ..status.clone() };
-    let mut findings: Vec<Finding> = certain.warnings().into_iter().map(bad).collect();
-    if let Some(why) = &status.s3_error {
-        let message = format!("the snapshots in S3 cannot be listed: {why}");
-        let found = Finding::warning(Check::Snapshots, value.clone(), message);
+    let confirmed_status = ServerSnapshotStatus { s3_error: None, ..status.clone() };
+    let mut findings: Vec<Finding> =
+        confirmed_status.warnings().into_iter().map(to_failure).collect();
+    if let Some(reason) = &status.s3_error {
+        let message = format!("the snapshots in S3 cannot be listed: {reason}");
+        let finding = Finding::warning(Check::Snapshots, value.clone(), message);
         findings.push(
-            found.action("check the server's S3 settings and its connection to the endpoint"),
+            finding
+                .with_action("check the server's S3 settings and its connection to the endpoint"),
         );
     }
     if findings.is_empty() {
-        findings.push(Finding::good(Check::Snapshots, value));
+        findings.push(Finding::passed(Check::Snapshots, value));
     }
-    findings.into_iter().map(|found| found.on(&status.node)).collect()
+    findings.into_iter().map(|finding| finding.for_host(&status.node)).collect()
 }
 
 #[cfg(test)]
@@ -66,7 +68,7 @@ mod tests {
         let cluster =
             ClusterFacts { hosts: vec![server], now_unix_s: 1000, ..ClusterFacts::default() };
         let found = check(&cluster);
-        assert_eq!(found[0], Finding::good(Check::Snapshots, time(60)).on("s1"));
+        assert_eq!(found[0], Finding::passed(Check::Snapshots, format_duration(60)).for_host("s1"));
         assert_eq!((found[1].severity, found[1].host.as_deref()), (Severity::Bad, Some("s2")));
         assert!(found[1].message.starts_with("its newest snapshot is on its own disk only"));
     }

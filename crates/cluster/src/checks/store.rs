@@ -1,13 +1,15 @@
 //! Checks the store: quorum, members, learners, lag, alarms and quota.
 
-use k3sup_rs_core::quorum::{quorum, survives};
+use k3sup_rs_core::quorum::{fault_tolerance, quorum};
 
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding, Severity};
-use super::limits::{LAG_BAD, LAG_WARNED, LEARNER_AGE_S, QUOTA_BAD_PERCENT, QUOTA_WARNED_PERCENT};
+use super::limits::{
+    LAG_BAD, LAG_WARNED, LEARNER_STUCK_AFTER_S, QUOTA_BAD_PERCENT, QUOTA_WARNED_PERCENT,
+};
 use super::nodes::describe_unresponsive;
-use super::symptoms::{SLOWDOWN_CAUSES, Symptoms, because};
-use super::text::{percent, size, time};
+use super::symptoms::{SLOWDOWN_CAUSES, Symptoms, cause_suffix};
+use super::text::{format_duration, format_size, percent};
 use crate::safety::node_of;
 use crate::view::{ClusterView, MemberView};
 
@@ -38,8 +40,8 @@ pub(super) fn best_view(cluster: &ClusterFacts) -> Option<&ClusterView> {
 /// Returns the finding for a cluster in which no server responds.
 fn no_response_finding(cluster: &ClusterFacts) -> Finding {
     if cluster.servers().all(|host| host.disk.is_none() && host.lost.is_none()) {
-        let why = "no server has data: there is no cluster yet";
-        return Finding::unknown(Check::Quorum, why).action(cluster.command("up"));
+        let reason = "no server has data: there is no cluster yet";
+        return Finding::unknown(Check::Quorum, reason).with_action(cluster.command("up"));
     }
     let message = "no server responds: nothing can be read or written";
     let action = if cluster.servers().any(HostObservation::logs_full_store) {
@@ -53,7 +55,7 @@ fn no_response_finding(cluster: &ClusterFacts) -> Finding {
     } else {
         cluster.command("up")
     };
-    Finding::bad(Check::Quorum, "none", message).action(action)
+    Finding::failure(Check::Quorum, "none", message).with_action(action)
 }
 
 /// Returns the recommended action for a full store.
@@ -67,19 +69,21 @@ fn voters(cluster: &ClusterFacts, view: &ClusterView) -> Finding {
     let voters = voters.count();
     let value = format!("{healthy}/{voters}");
     let needed = quorum(voters);
-    let arithmetic = format!("{healthy} of {voters} voters are healthy, {needed} are needed");
-    match survives(voters, healthy) {
-        None => Finding::bad(Check::Quorum, value, format!("the quorum is lost: {arithmetic}"))
-            .action(format!(
-                "start the servers that still have their data: {}; if their disks are \
+    let voter_summary = format!("{healthy} of {voters} voters are healthy, {needed} are needed");
+    match fault_tolerance(voters, healthy) {
+        None => {
+            Finding::failure(Check::Quorum, value, format!("the quorum is lost: {voter_summary}"))
+                .with_action(format!(
+                    "start the servers that still have their data: {}; if their disks are \
                      lost, restore a snapshot",
-                cluster.command("up")
-            )),
-        Some(0) if voters > 1 => {
-            let message = format!("the cluster cannot survive another failure: {arithmetic}");
-            Finding::warning(Check::Quorum, value, message).action(cluster.command("up"))
+                    cluster.command("up")
+                ))
         }
-        Some(_) => Finding::good(Check::Quorum, value),
+        Some(0) if voters > 1 => {
+            let message = format!("the cluster cannot survive another failure: {voter_summary}");
+            Finding::warning(Check::Quorum, value, message).with_action(cluster.command("up"))
+        }
+        Some(_) => Finding::passed(Check::Quorum, value),
     }
 }
 
@@ -94,20 +98,21 @@ fn check_member(
     let mut findings = Vec::new();
     if member.voter {
         findings.push(if member.healthy {
-            Finding::good(Check::Members, "healthy")
+            Finding::passed(Check::Members, "healthy")
         } else {
             member_down_finding(cluster, member, host, symptoms)
         });
     } else {
-        findings.push(learner(cluster, view, member, symptoms));
+        findings.push(check_learner(cluster, view, member, symptoms));
     }
     findings
         .extend(member.lag.filter(|_| member.healthy).map(|lag| check_lag(node, lag, symptoms)));
-    let assign_host = |found: Finding| if host.is_some() { found.on(node) } else { found };
+    let assign_host =
+        |finding: Finding| if host.is_some() { finding.for_host(node) } else { finding };
     findings.into_iter().map(assign_host).collect()
 }
 
-fn name_of(member: &MemberView) -> &str {
+fn display_name(member: &MemberView) -> &str {
     if member.name.is_empty() { &member.id } else { &member.name }
 }
 
@@ -117,7 +122,7 @@ fn member_down_finding(
     host: Option<&HostObservation>,
     symptoms: &Symptoms<'_>,
 ) -> Finding {
-    let name = name_of(member);
+    let name = display_name(member);
     let (cause, action) = match host {
         None => (
             "its host is not in the inventory".to_owned(),
@@ -126,8 +131,8 @@ fn member_down_finding(
                 member.hex_id().unwrap_or("ID")
             ),
         ),
-        Some(host @ HostObservation { lost: Some(why), .. }) => (
-            format!("its host cannot be reached: {why}"),
+        Some(host @ HostObservation { lost: Some(reason), .. }) => (
+            format!("its host cannot be reached: {reason}"),
             super::unreachable_host_action(cluster, host),
         ),
         Some(host) if host.view.is_none() => (
@@ -143,19 +148,19 @@ fn member_down_finding(
         }
     };
     let message = format!("its member {name} is down: {cause}");
-    Finding::bad(Check::Members, "down", message).action(action)
+    Finding::failure(Check::Members, "down", message).with_action(action)
 }
 
-fn learner(
+fn check_learner(
     cluster: &ClusterFacts,
     view: &ClusterView,
     member: &MemberView,
     symptoms: &Symptoms<'_>,
 ) -> Finding {
-    let name = name_of(member);
+    let name = display_name(member);
     let node = node_of(&member.name);
-    let age_s = view.nodes.iter().find(|seen| seen.name == node);
-    let age_s = age_s.map(|seen| cluster.now_unix_s.saturating_sub(seen.created_unix_s));
+    let age_s = view.nodes.iter().find(|node_view| node_view.name == node);
+    let age_s = age_s.map(|node_view| cluster.now_unix_s.saturating_sub(node_view.created_unix_s));
     let action = format!(
         "start its server: {}; or remove the member so that others can join: `etcdctl \
              member remove {}`",
@@ -164,35 +169,36 @@ fn learner(
     );
     if !member.healthy {
         let message = format!("its member {name} is a learner that does not respond: it is stuck");
-        return Finding::bad(Check::Learners, "stuck", message).action(action);
+        return Finding::failure(Check::Learners, "stuck", message).with_action(action);
     }
-    if age_s.is_some_and(|age| age > LEARNER_AGE_S) {
+    if age_s.is_some_and(|age| age > LEARNER_STUCK_AFTER_S) {
         let cause = symptoms.causes_on(node, SLOWDOWN_CAUSES);
         let message = format!(
             "its member {name} is still a learner, {} entries behind, {} after its node \
                  registered{}",
             member.lag.unwrap_or(0),
-            time(age_s.unwrap_or(0)),
-            because(cause.as_deref())
+            format_duration(age_s.unwrap_or(0)),
+            cause_suffix(cause.as_deref())
         );
-        return Finding::bad(Check::Learners, "stuck", message).action(action);
+        return Finding::failure(Check::Learners, "stuck", message).with_action(action);
     }
-    Finding::good(Check::Learners, "catching up")
+    Finding::passed(Check::Learners, "catching up")
 }
 
 fn check_lag(node: &str, lag: u64, symptoms: &Symptoms<'_>) -> Finding {
     let value = lag.to_string();
     if lag < LAG_WARNED {
-        return Finding::good(Check::Lag, value);
+        return Finding::passed(Check::Lag, value);
     }
     let cause = symptoms.causes_on(node, SLOWDOWN_CAUSES);
-    let message = format!("its member is {lag} entries behind{}", because(cause.as_deref()));
-    let found = if lag < LAG_BAD {
+    let message = format!("its member is {lag} entries behind{}", cause_suffix(cause.as_deref()));
+    let finding = if lag < LAG_BAD {
         Finding::warning(Check::Lag, value, message)
     } else {
-        Finding::bad(Check::Lag, value, message)
+        Finding::failure(Check::Lag, value, message)
     };
-    found.action("check again in a minute: a member that was offline catches up automatically")
+    finding
+        .with_action("check again in a minute: a member that was offline catches up automatically")
 }
 
 /// Reports each alarm once, however many servers report it.
@@ -206,53 +212,55 @@ fn alarms(cluster: &ClusterFacts) -> Vec<Finding> {
     alarms.dedup();
     let finding = |alarm: &&str| {
         let message = format!("the alarm {alarm} is active");
-        let found = Finding::bad(Check::Alarms, *alarm, message);
+        let result = Finding::failure(Check::Alarms, *alarm, message);
         if alarm.starts_with("NOSPACE") {
             let sizes = cluster.servers().filter_map(|host| host.counters.as_ref());
             let largest = sizes.max_by_key(|counters| counters.store_bytes);
             let evidence = largest.filter(|counters| counters.quota_bytes > 0).map(|counters| {
                 let (used, quota) = (counters.store_bytes, counters.quota_bytes);
-                format!(": the store uses {} of {}", size(used), size(quota))
+                format!(": the store uses {} of {}", format_size(used), format_size(quota))
             });
-            let message = format!("{}{}", found.message, evidence.unwrap_or_default());
-            let found = Finding { message, ..found };
-            return found.action(defrag_action(cluster));
+            let message = format!("{}{}", result.message, evidence.unwrap_or_default());
+            let result = Finding { message, ..result };
+            return result.with_action(defrag_action(cluster));
         }
-        found.action("replace the named member: its data differs from that of the others")
+        result.with_action("replace the named member: its data differs from that of the others")
     };
-    let mut found: Vec<Finding> = alarms.iter().map(finding).collect();
+    let mut result: Vec<Finding> = alarms.iter().map(finding).collect();
     // A K3s that keeps crashing reports no alarms, but its log has the error.
     if best_view(cluster).is_none() && cluster.servers().any(HostObservation::logs_full_store) {
         let message = "the store has reached its quota and refuses all writes (`database space \
                        exceeded` in the servers' logs)";
-        found.push(Finding::bad(Check::Alarms, "NOSPACE", message).action(defrag_action(cluster)));
+        result.push(
+            Finding::failure(Check::Alarms, "NOSPACE", message).with_action(defrag_action(cluster)),
+        );
     }
-    if found.is_empty() && best_view(cluster).is_some() {
-        return vec![Finding::good(Check::Alarms, "none")];
+    if result.is_empty() && best_view(cluster).is_some() {
+        return vec![Finding::passed(Check::Alarms, "none")];
     }
-    found
+    result
 }
 
 fn quota(cluster: &ClusterFacts, host: &HostObservation) -> Option<Finding> {
     let counters = host.counters.as_ref().filter(|counters| counters.quota_bytes > 0)?;
-    let share = percent(counters.store_bytes, counters.quota_bytes);
-    let value = format!("{share}% of {}", size(counters.quota_bytes));
-    let severity = match share {
+    let used_percent = percent(counters.store_bytes, counters.quota_bytes);
+    let value = format!("{used_percent}% of {}", format_size(counters.quota_bytes));
+    let severity = match used_percent {
         QUOTA_BAD_PERCENT.. => Severity::Bad,
         QUOTA_WARNED_PERCENT.. => Severity::Warning,
-        _ => return Some(Finding::good(Check::Quota, value).on(&host.name)),
+        _ => return Some(Finding::passed(Check::Quota, value).for_host(&host.name)),
     };
     let message = format!(
         "its store uses {} of its {} quota",
-        size(counters.store_bytes),
-        size(counters.quota_bytes)
+        format_size(counters.store_bytes),
+        format_size(counters.quota_bytes)
     );
-    let found = Finding { severity, ..Finding::warning(Check::Quota, value, message) };
+    let finding = Finding { severity, ..Finding::warning(Check::Quota, value, message) };
     let action = format!(
         "{}; or raise `etcd-arg: [quota-backend-bytes=…]` on all servers",
         cluster.command("defrag")
     );
-    Some(found.action(action).on(&host.name))
+    Some(finding.with_action(action).for_host(&host.name))
 }
 
 #[cfg(test)]

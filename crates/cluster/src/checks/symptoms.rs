@@ -24,18 +24,18 @@ impl Symptoms<'_> {
     /// Joins the messages of the problems that `checks` found on `host`. Returns `None` if there
     /// are none.
     pub(super) fn causes_on(&self, host: &str, checks: &[Check]) -> Option<String> {
-        let counts = |found: &&Finding| {
-            found.severity >= Severity::Warning
-                && checks.contains(&found.check)
-                && found.host.as_deref() == Some(host)
+        let is_cause = |finding: &&Finding| {
+            finding.severity >= Severity::Warning
+                && checks.contains(&finding.check)
+                && finding.host.as_deref() == Some(host)
         };
         let texts: Vec<&str> =
-            self.0.iter().filter(counts).map(|found| found.message.as_str()).collect();
+            self.0.iter().filter(is_cause).map(|finding| finding.message.as_str()).collect();
         (!texts.is_empty()).then(|| texts.join("; "))
     }
 }
 
 /// Returns `; likely because …`, or an empty string if no cause is known.
-pub(super) fn because(cause: Option<&str>) -> String {
+pub(super) fn cause_suffix(cause: Option<&str>) -> String {
     cause.map_or_else(String::new, |cause| format!("; likely because {cause}"))
 }

@@ -3,7 +3,7 @@
 use super::limits::MIB;
 
 /// Formats microseconds as milliseconds with one decimal (`0.4 ms`), or two below 100 µs.
-pub(super) fn ms(us: u64) -> String {
+pub(super) fn format_ms(us: u64) -> String {
     if us < 100 {
         return format!("0.{:02} ms", us / 10);
     }
@@ -11,18 +11,22 @@ pub(super) fn ms(us: u64) -> String {
 }
 
 /// Formats bytes as GiB with one decimal, or as MiB below 1 GiB.
-pub(super) fn size(bytes: u64) -> String {
+pub(super) fn format_size(bytes: u64) -> String {
     const GIB: u64 = 1024 * MIB;
-    if bytes < GIB { mib(bytes) } else { format!("{}.{} GiB", bytes / GIB, bytes % GIB * 10 / GIB) }
+    if bytes < GIB {
+        format_mib(bytes)
+    } else {
+        format!("{}.{} GiB", bytes / GIB, bytes % GIB * 10 / GIB)
+    }
 }
 
 /// Formats bytes as MiB.
-pub(super) fn mib(bytes: u64) -> String {
+pub(super) fn format_mib(bytes: u64) -> String {
     format!("{} MiB", bytes / MIB)
 }
 
 /// Formats seconds in the largest suitable unit: `40 s`, `12 min`, `5 h`, `9 days`.
-pub(super) fn time(seconds: u64) -> String {
+pub(super) fn format_duration(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),
         120..7200 => format!("{} min", seconds / 60),
@@ -32,9 +36,9 @@ pub(super) fn time(seconds: u64) -> String {
 }
 
 /// Returns `part` as a percentage of `whole`, or 100 if `whole` is zero.
-pub(super) fn percent(part: u64, whole: u64) -> u64 {
+pub(super) fn percent(part: u64, total: u64) -> u64 {
     let share = u128::from(part) * 100;
-    share.checked_div(u128::from(whole)).map_or(100, |share| u64::try_from(share).unwrap_or(100))
+    share.checked_div(u128::from(total)).map_or(100, |share| u64::try_from(share).unwrap_or(100))
 }
 
 #[cfg(test)]
@@ -43,10 +47,10 @@ mod tests {
 
     #[test]
     fn numbers_read_well() {
-        assert_eq!([40, 400, 12_345].map(ms), ["0.04 ms", "0.4 ms", "12.3 ms"]);
-        assert_eq!([8 * MIB, 1536 * MIB].map(size), ["8 MiB", "1.5 GiB"]);
+        assert_eq!([40, 400, 12_345].map(format_ms), ["0.04 ms", "0.4 ms", "12.3 ms"]);
+        assert_eq!([8 * MIB, 1536 * MIB].map(format_size), ["8 MiB", "1.5 GiB"]);
         assert_eq!(
-            [9, 119, 120, 7200, 200_000].map(time),
+            [9, 119, 120, 7200, 200_000].map(format_duration),
             ["9 s", "119 s", "2 min", "2 h", "2 days"]
         );
         assert_eq!((percent(1, 4), percent(1, 0)), (25, 100));

@@ -275,24 +275,27 @@ pub fn diagnose(log: &str) -> Option<Diagnosis> {
         return Some(STORE_FULL);
     }
     let log_contains = |text: &&str| lines.iter().any(|line| line.contains(*text));
-    KNOWN_FAILURES.iter().find(|(texts, _)| texts.iter().any(log_contains)).map(|(_, found)| *found)
+    KNOWN_FAILURES
+        .iter()
+        .find(|(texts, _)| texts.iter().any(log_contains))
+        .map(|(_, diagnosis)| *diagnosis)
 }
 
 /// Returns the log lines worth showing: those that name a cause, and the `last` final ones.
-pub fn log_excerpt(log: &str, last: usize) -> String {
+pub fn log_excerpt(log: &str, tail_lines: usize) -> String {
     let lines = relevant_lines(log);
-    let tail = lines.len().saturating_sub(last);
+    let tail = lines.len().saturating_sub(tail_lines);
     let is_cause = |line: &&str| names_cause(line);
-    let mut kept: Vec<&str> = Vec::new();
+    let mut excerpt: Vec<&str> = Vec::new();
     for line in
         lines.iter().take(tail).copied().filter(is_cause).chain(lines.iter().skip(tail).copied())
     {
         // A unit in a restart loop repeats the same line.
-        if kept.last() != Some(&line) {
-            kept.push(line);
+        if excerpt.last() != Some(&line) {
+            excerpt.push(line);
         }
     }
-    kept.join("\n")
+    excerpt.join("\n")
 }
 
 #[cfg(test)]

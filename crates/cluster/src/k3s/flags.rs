@@ -191,7 +191,7 @@ const COMMON_COMPONENT: &str = "servicelb";
 
 /// Returns the settings that implement a `server_role` (K3s: "Managing Server Roles"), or `None`
 /// for an unknown role.
-pub fn of_server_role(role: &str) -> Option<&'static [&'static str]> {
+pub fn settings_for_server_role(role: &str) -> Option<&'static [&'static str]> {
     match role {
         "all" => Some(&[]),
         "etcd" => Some(&["disable-apiserver", "disable-controller-manager", "disable-scheduler"]),
@@ -201,7 +201,7 @@ pub fn of_server_role(role: &str) -> Option<&'static [&'static str]> {
 }
 
 /// Returns the components that a server with this `config` runs.
-pub fn duties(config: &Map<String, Json>) -> ServerComponents {
+pub fn server_components(config: &Map<String, Json>) -> ServerComponents {
     let is_set = |key: &str| match config.get(key) {
         Some(Json::String(text)) => text.eq_ignore_ascii_case("true"),
         value => value == Some(&Json::Bool(true)),
@@ -216,8 +216,8 @@ pub fn check(role: Role, config: &Map<String, Json>) -> Vec<String> {
 
 fn check_key(role: Role, key: &str) -> Option<String> {
     let name = key.strip_suffix('+').unwrap_or(key);
-    if let Some((_, instead)) = MANAGED_SETTINGS.iter().find(|(own, _)| *own == name) {
-        return Some(format!("`{name}` cannot be set in `config`: {instead}"));
+    if let Some((_, hint)) = MANAGED_SETTINGS.iter().find(|(managed, _)| *managed == name) {
+        return Some(format!("`{name}` cannot be set in `config`: {hint}"));
     }
     // Server settings are omitted from an agent's file, so that one `config` works for all hosts.
     let misplaced = role == Role::Server && AGENT.contains(&name);
@@ -227,29 +227,31 @@ fn check_key(role: Role, key: &str) -> Option<String> {
 /// Returns a warning if `name` is not a K3s setting that this program knows, with the closest known name.
 pub fn unknown_setting_warning(name: &str) -> Option<String> {
     let known = || NODE.iter().chain(SERVER).chain(AGENT).copied();
-    if known().chain(MANAGED_SETTINGS.iter().map(|(own, _)| *own)).any(|known| known == name) {
+    if known()
+        .chain(MANAGED_SETTINGS.iter().map(|(managed, _)| *managed))
+        .any(|known| known == name)
+    {
         return None;
     }
     let suggestion = k3sup_rs_core::yaml::did_you_mean(name, known())
-        .map(|near| format!(": did you mean `{near}`?"))
+        .map(|closest| format!(": did you mean `{closest}`?"))
         .unwrap_or_default();
     Some(format!("`{name}` is not a K3s setting that this k3sup-rs knows{suggestion}"))
 }
 
 /// Returns the settings of `config` that apply to a node with `role`. An agent fails to start with
 /// a server setting.
-pub fn of_role(role: Role, config: &Map<String, Json>) -> Map<String, Json> {
-    let for_others: &[&str] = if role == Role::Agent { SERVER } else { AGENT };
-    let kept = config
-        .iter()
-        .filter(|(key, _)| !for_others.contains(&key.strip_suffix('+').unwrap_or(key)));
-    kept.map(|(key, value)| (key.clone(), value.clone())).collect()
+pub fn settings_for_role(role: Role, config: &Map<String, Json>) -> Map<String, Json> {
+    let excluded: &[&str] = if role == Role::Agent { SERVER } else { AGENT };
+    let applicable =
+        config.iter().filter(|(key, _)| !excluded.contains(&key.strip_suffix('+').unwrap_or(key)));
+    applicable.map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
 /// Returns one message for each setting that must be equal on all servers but differs, listing the
 /// servers and their values.
 pub fn differences(servers: &[(&str, &Map<String, Json>)]) -> Vec<String> {
-    let differs = |what: &str, value: &dyn Fn(&Map<String, Json>) -> String| {
+    let differs = |setting: &str, value: &dyn Fn(&Map<String, Json>) -> String| {
         let mut by_value: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for (name, config) in servers {
             by_value.entry(value(config)).or_default().push(name);
@@ -261,7 +263,7 @@ pub fn differences(servers: &[(&str, &Map<String, Json>)]) -> Vec<String> {
             .iter()
             .map(|(value, names)| format!("{value} on {}", names.join(", ")))
             .collect();
-        Some(format!("`{what}` must be equal on all servers: {}", parts.join("; ")))
+        Some(format!("`{setting}` must be equal on all servers: {}", parts.join("; ")))
     };
     let component = differs(&format!("disable: {COMMON_COMPONENT}"), &|config| {
         let disabled = list_items(setting_value(config, "disable"));
@@ -364,10 +366,10 @@ mod tests {
     #[test]
     fn agent_gets_only_agent_settings() {
         let config = map(json!({ "node-label": ["a=b"], "tls-san": ["x"], "etcd-arg+": ["y"] }));
-        assert_eq!(of_role(Role::Agent, &config), map(json!({ "node-label": ["a=b"] })));
+        assert_eq!(settings_for_role(Role::Agent, &config), map(json!({ "node-label": ["a=b"] })));
         let profiled = map(json!({ "enable-pprof": true, "airgap-extra-registry": ["r"] }));
-        assert_eq!(of_role(Role::Agent, &profiled), profiled);
-        assert_eq!(of_role(Role::Server, &config), config);
+        assert_eq!(settings_for_role(Role::Agent, &profiled), profiled);
+        assert_eq!(settings_for_role(Role::Server, &config), config);
     }
 
     #[test]
@@ -390,12 +392,12 @@ mod tests {
         for (role, store, api) in
             [("all", true, true), ("etcd", true, false), ("control-plane", false, true)]
         {
-            let keys = of_server_role(role).unwrap().iter();
+            let keys = settings_for_server_role(role).unwrap().iter();
             let config = keys.map(|key| ((*key).to_owned(), Json::Bool(true))).collect();
             assert_eq!(check(Role::Server, &config), Vec::<String>::new());
-            assert_eq!(duties(&config), ServerComponents { store, api }, "{role}");
+            assert_eq!(server_components(&config), ServerComponents { store, api }, "{role}");
         }
-        assert_eq!(of_server_role("master"), None);
+        assert_eq!(settings_for_server_role("master"), None);
     }
 
     #[test]

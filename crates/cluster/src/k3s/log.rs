@@ -28,8 +28,8 @@ pub fn relevant_lines(log: &str) -> Vec<&str> {
     let is_kept = |index: usize, line: &str| {
         index >= tail || Some(index) == quota || line.contains(START) || names_cause(line)
     };
-    let kept = lines.into_iter().enumerate().filter(|(index, line)| is_kept(*index, line));
-    kept.map(|(_, line)| line).collect()
+    let relevant = lines.into_iter().enumerate().filter(|(index, line)| is_kept(*index, line));
+    relevant.map(|(_, line)| line).collect()
 }
 
 /// Returns whether etcd refused writes for lack of space, and its alarm was not cleared since.
@@ -43,7 +43,7 @@ pub fn failure_message(log: &str) -> Option<&str> {
     let last = lines.iter().rposition(|line| is_fatal(line))?;
     // The first fatal line of a start is the cause; later ones follow from it.
     let start = lines.iter().take(last).rposition(|line| line.contains(START)).unwrap_or(last);
-    lines.into_iter().skip(start).find(|line| is_fatal(line)).map(message)
+    lines.into_iter().skip(start).find(|line| is_fatal(line)).map(strip_journal_prefix)
 }
 
 /// Returns whether a line must be shown, however long ago it was logged.
@@ -61,7 +61,7 @@ fn reports_full_store(line: &str) -> Option<bool> {
 }
 
 /// Returns a line without the journal's prefix, `TIME HOST k3s[PID]: `.
-fn message(line: &str) -> &str {
+fn strip_journal_prefix(line: &str) -> &str {
     let is_prefix = |head: &str| {
         head.split(' ').count() <= 5 && head.ends_with(|last: char| last.is_ascii_digit())
     };
@@ -69,10 +69,10 @@ fn message(line: &str) -> &str {
 }
 
 fn is_fatal(line: &str) -> bool {
-    let text = message(line);
-    let beginnings = ["panic: ", "fatal error: ", "Error: ", "error: "];
+    let text = strip_journal_prefix(line);
+    let prefixes = ["panic: ", "fatal error: ", "Error: ", "error: "];
     // Newer versions log the cause as an error and shut down gracefully (`pkg/signals/signals.go`).
-    let parts = [
+    let markers = [
         "level=fatal",
         "level=panic",
         "\"level\":\"fatal\"",
@@ -81,14 +81,14 @@ fn is_fatal(line: &str) -> bool {
     ];
     // Kubernetes' own fatal lines begin with `F`, month and day.
     let date = text.strip_prefix('F').and_then(|rest| rest.get(..4));
-    beginnings.iter().any(|beginning| text.starts_with(beginning))
-        || parts.iter().any(|part| text.contains(part))
+    prefixes.iter().any(|prefix| text.starts_with(prefix))
+        || markers.iter().any(|marker| text.contains(marker))
         || date.is_some_and(|date| date.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 /// Returns whether a line is blank or part of a Go stack trace.
 fn is_stack_trace(line: &str) -> bool {
-    let text = message(line);
+    let text = strip_journal_prefix(line);
     let first_word = text.split(' ').next().unwrap_or_default();
     let is_plain = !first_word.contains('"');
     let is_location = first_word.contains(".go:") || first_word.contains(".s:");

@@ -6,7 +6,7 @@ use k3sup_rs_core::secret::Secret;
 use sha2::{Digest, Sha256};
 
 /// The number of hash digits that K3s shows.
-const DIGITS: usize = 12;
+const SHORT_HASH_DIGITS: usize = 12;
 
 /// The lengths of a bootstrap token's two parts, as in `abcdef.0123456789abcdef`.
 const BOOTSTRAP_PARTS: (usize, usize) = (6, 16);
@@ -16,7 +16,7 @@ const BOOTSTRAP_PARTS: (usize, usize) = (6, 16);
 /// (`pkg/cluster/encrypt.go`, `storageKey`), and in snapshot annotations.
 pub fn short_hash(password: &Secret) -> String {
     let mut hash = hex::encode(Sha256::digest(password.expose().as_bytes()));
-    hash.truncate(DIGITS);
+    hash.truncate(SHORT_HASH_DIGITS);
     hash
 }
 
@@ -29,12 +29,15 @@ pub fn check_new(token: &Token) -> Result<(), &'static str> {
     if token.user == k3sup_rs_core::pki::token::AGENT_USER {
         return Err("it is a token for agents alone");
     }
-    let part = |text: &str, length| {
-        let fits = |letter: u8| letter.is_ascii_lowercase() || letter.is_ascii_digit();
-        text.len() == length && text.bytes().all(fits)
+    let is_bootstrap_part = |text: &str, length| {
+        let is_allowed = |letter: u8| letter.is_ascii_lowercase() || letter.is_ascii_digit();
+        text.len() == length && text.bytes().all(is_allowed)
     };
     match token.password.expose().split_once('.') {
-        Some((id, secret)) if part(id, BOOTSTRAP_PARTS.0) && part(secret, BOOTSTRAP_PARTS.1) => {
+        Some((id, secret))
+            if is_bootstrap_part(id, BOOTSTRAP_PARTS.0)
+                && is_bootstrap_part(secret, BOOTSTRAP_PARTS.1) =>
+        {
             Err("it has the form of a bootstrap token, and K3s would treat it as one")
         }
         _ => Ok(()),

@@ -4,7 +4,7 @@
 #[cfg(test)]
 mod tests;
 
-use k3sup_rs_core::quorum::{quorum, survives};
+use k3sup_rs_core::quorum::{fault_tolerance, quorum};
 
 use super::safety::{SafetyFinding, SafetyRule, node_of};
 use super::view::{ClusterView, MemberView};
@@ -31,23 +31,23 @@ pub struct RemovalImpact {
 /// Fails if the removal would lose quorum, or there is no quorum. The finding gives the voter
 /// counts and an alternative.
 pub fn removal_impact(view: &ClusterView, node: &str) -> Result<RemovalImpact, SafetyFinding> {
-    let own: Vec<&MemberView> =
+    let node_members: Vec<&MemberView> =
         view.members.iter().filter(|member| node_of(&member.name) == node).collect();
     let voters: Vec<&MemberView> = view.members.iter().filter(|member| member.voter).collect();
     let remaining_voters = || voters.iter().filter(|member| node_of(&member.name) != node);
-    let left = remaining_voters().count();
-    let up = remaining_voters().filter(|member| member.healthy).count();
-    let leaving = RemovalImpact {
-        member: own.first().map(|member| member.name.clone()),
-        healthy: own.iter().any(|member| member.healthy),
-        node: view.nodes.iter().any(|seen| seen.name == node),
-        voters_left: left,
-        survives: survives(left, up).unwrap_or(0),
+    let remaining = remaining_voters().count();
+    let healthy_count = remaining_voters().filter(|member| member.healthy).count();
+    let impact = RemovalImpact {
+        member: node_members.first().map(|member| member.name.clone()),
+        healthy: node_members.iter().any(|member| member.healthy),
+        node: view.nodes.iter().any(|node_view| node_view.name == node),
+        voters_left: remaining,
+        survives: fault_tolerance(remaining, healthy_count).unwrap_or(0),
     };
-    if !own.iter().any(|member| member.voter) {
-        return Ok(leaving);
+    if !node_members.iter().any(|member| member.voter) {
+        return Ok(impact);
     }
-    if left == 0 {
+    if remaining == 0 {
         let message = format!("{node} is the only server: the cluster would end");
         return Err(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(
             "`k3sup-rs reset` removes a cluster; to move it to another host, add that \
@@ -56,7 +56,7 @@ pub fn removal_impact(view: &ClusterView, node: &str) -> Result<RemovalImpact, S
     }
     if view.leader_id.is_none() {
         let message = format!(
-            "the cluster has no leader: {up} of {} voters other than {node} respond, so \
+            "the cluster has no leader: {healthy_count} of {} voters other than {node} respond, so \
                  the membership cannot change",
             voters.len()
         );
@@ -65,14 +65,14 @@ pub fn removal_impact(view: &ClusterView, node: &str) -> Result<RemovalImpact, S
                  `k3sup-rs recover`",
         ));
     }
-    let needed = quorum(left);
-    if up < needed {
+    let needed = quorum(remaining);
+    if healthy_count < needed {
         let down: Vec<&str> = remaining_voters()
             .filter(|member| !member.healthy)
             .map(|member| node_of(&member.name))
             .collect();
         let message = format!(
-            "without {node}, {up} of {left} voters are left and {needed} are needed: {} is down",
+            "without {node}, {healthy_count} of {remaining} voters are left and {needed} are needed: {} is down",
             down.join(", ")
         );
         return Err(SafetyFinding::new(SafetyRule::QuorumRisk, message).hint(format!(
@@ -80,11 +80,11 @@ pub fn removal_impact(view: &ClusterView, node: &str) -> Result<RemovalImpact, S
             down.join(", ")
         )));
     }
-    Ok(leaving)
+    Ok(impact)
 }
 
 /// Returns whether the new host's member should be added before the old one is removed. If the old
 /// one is healthy, this order never reduces the number of voters.
-pub const fn adds_first(leaving: &RemovalImpact) -> bool {
-    leaving.member.is_some() && leaving.healthy
+pub const fn should_add_before_removing(impact: &RemovalImpact) -> bool {
+    impact.member.is_some() && impact.healthy
 }

@@ -40,7 +40,7 @@ fn with_one_of_three_down_only_that_server_can_be_removed() {
     );
     let leaving = removal_impact(&view(&[true, true, true]), "server2").unwrap();
     assert_eq!(leaving.member.as_deref(), Some("server2-0123abcd"));
-    assert!(adds_first(&leaving));
+    assert!(should_add_before_removing(&leaving));
 }
 
 #[test]

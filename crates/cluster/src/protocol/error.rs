@@ -28,19 +28,21 @@ impl HostError {
     }
 
     /// Wraps an I/O `error` from the operation `what` (for example `write`) on `path`.
-    pub fn io(what: &str, path: impl std::fmt::Display, error: &io::Error) -> Self {
-        let (kind, reason, hint) = explain(error);
+    pub fn io(operation: &str, path: impl std::fmt::Display, error: &io::Error) -> Self {
+        let (kind, reason, hint) = classify_io_error(error);
         let reason = reason.map_or_else(|| error.to_string(), str::to_owned);
         Self {
             kind,
-            message: format!("cannot {what} {path}: {reason}"),
+            message: format!("cannot {operation} {path}: {reason}"),
             hint: hint.map(str::to_owned),
         }
     }
 }
 
 /// Returns the kind, reason and hint for an operating system error.
-fn explain(error: &io::Error) -> (HostErrorKind, Option<&'static str>, Option<&'static str>) {
+fn classify_io_error(
+    error: &io::Error,
+) -> (HostErrorKind, Option<&'static str>, Option<&'static str>) {
     match error.kind() {
         io::ErrorKind::NotFound => (HostErrorKind::NotFound, Some("it does not exist"), None),
         io::ErrorKind::PermissionDenied => (

@@ -19,7 +19,7 @@ const SOURCES: [&[u8]; 14] = [
 ];
 
 /// The 128-bit FNV-1a hash of those sources. It is embedded in every binary that uses it.
-pub static MARK: [u8; 16] = {
+pub static PROTOCOL_FINGERPRINT: [u8; 16] = {
     let mut hash: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
     let mut sources = SOURCES.as_slice();
     while let [source, others @ ..] = sources {
@@ -33,8 +33,8 @@ pub static MARK: [u8; 16] = {
     hash.to_le_bytes()
 };
 
-/// Returns whether `binary` contains this program's [`MARK`].
-pub fn is_marked(binary: &[u8]) -> bool {
-    let pattern = MARK.map(|byte| format!("\\x{byte:02x}")).concat();
+/// Returns whether `binary` contains this program's [`PROTOCOL_FINGERPRINT`].
+pub fn has_protocol_fingerprint(binary: &[u8]) -> bool {
+    let pattern = PROTOCOL_FINGERPRINT.map(|byte| format!("\\x{byte:02x}")).concat();
     regex::bytes::Regex::new(&format!("(?-u){pattern}")).is_ok_and(|mark| mark.is_match(binary))
 }

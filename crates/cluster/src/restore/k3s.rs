@@ -20,21 +20,21 @@ pub fn cluster_of_k3s(
     fence: Option<&Fence>,
     restored: Option<&Fence>,
 ) -> String {
-    let Some(known) = fence.or(restored) else {
+    let Some(record) = fence.or(restored) else {
         return disk.restore_id.clone().unwrap_or_else(|| disk.cluster_id.clone());
     };
     let name = &disk.member_name;
     // A store whose member has no name yet was not created by a restore.
-    if name.is_empty() || known.past.contains(name) {
+    if name.is_empty() || record.past.contains(name) {
         return PRE_RESTORE_CLUSTER.to_owned();
     }
     // The server was reset, or joined the one that was. An unfinished reset counts as the old
     // cluster.
-    let is_first = known.first == server;
+    let is_first = record.first == server;
     match &disk.restore_id {
         Some(id) => id.clone(),
         None if is_first && fence.is_some() => PRE_RESTORE_CLUSTER.to_owned(),
-        None => known.restore_id.clone(),
+        None => record.restore_id.clone(),
     }
 }
 

@@ -154,45 +154,54 @@ pub enum RestoreBlocker {
 
 /// Returns the work left by an interrupted run or by a server that came back after the restore.
 /// `now` is used to build an ID if the operation has none yet.
-pub fn unfinished(seen: &[RestoreServerState], now: &str) -> Option<RestoreIntent> {
-    let own = |fence: &&Fence| fence.operation != FenceOperation::Superseded;
-    let fences = seen.iter().filter_map(|host| host.fence.as_ref());
+pub fn find_unfinished_intent(
+    states: &[RestoreServerState],
+    timestamp: &str,
+) -> Option<RestoreIntent> {
+    let is_operator_fence = |fence: &&Fence| fence.operation != FenceOperation::Superseded;
+    let fences = states.iter().filter_map(|host| host.fence.as_ref());
     if let Some(fence) = fences
-        .filter(own)
+        .filter(is_operator_fence)
         .max_by_key(|fence| (fence.since_unix_s, fence.operation == FenceOperation::Rollback))
     {
-        let undone = (!fence.cluster.is_empty()).then(|| fence.cluster.clone());
+        let rolled_back_cluster = (!fence.cluster.is_empty()).then(|| fence.cluster.clone());
         return Some(RestoreIntent {
             id: fence.restore_id.clone(),
             operation: fence.operation,
             first: fence.first.clone(),
-            cluster: undone,
+            cluster: rolled_back_cluster,
             servers: fence.servers.clone(),
         });
     }
-    rejoin_superseded_servers(seen, now)
+    rejoin_superseded_servers(states, timestamp)
 }
 
 /// Plans the rejoin of servers whose data belongs to a superseded cluster.
-fn rejoin_superseded_servers(seen: &[RestoreServerState], now: &str) -> Option<RestoreIntent> {
-    let old: Vec<&str> = seen
+fn rejoin_superseded_servers(
+    states: &[RestoreServerState],
+    timestamp: &str,
+) -> Option<RestoreIntent> {
+    let superseded_ids: Vec<&str> = states
         .iter()
         .filter_map(|host| host.disk.as_ref())
         .flat_map(|disk| disk.supersedes.iter().map(String::as_str))
         .collect();
-    let current_server = seen.iter().find(|host| {
-        host.fence.is_none() && host.ready && host.cluster().is_some_and(|id| !old.contains(&id))
+    let current_server = states.iter().find(|host| {
+        host.fence.is_none()
+            && host.ready
+            && host.cluster().is_some_and(|id| !superseded_ids.contains(&id))
     })?;
-    let is_late = |host: &&RestoreServerState| {
+    let needs_rejoin = |host: &&RestoreServerState| {
         let superseded = host.fence.is_some();
-        superseded || host.cluster().is_some_and(|id| old.contains(&id))
+        superseded || host.cluster().is_some_and(|id| superseded_ids.contains(&id))
     };
-    let servers: Vec<String> = seen.iter().filter(is_late).map(|host| host.name.clone()).collect();
+    let servers: Vec<String> =
+        states.iter().filter(needs_rejoin).map(|host| host.name.clone()).collect();
     if servers.is_empty() {
         return None;
     }
     Some(RestoreIntent {
-        id: format!("{now}-late"),
+        id: format!("{timestamp}-late"),
         operation: FenceOperation::Restore,
         first: current_server.name.clone(),
         cluster: current_server.cluster().map(str::to_owned),
@@ -201,14 +210,14 @@ fn rejoin_superseded_servers(seen: &[RestoreServerState], now: &str) -> Option<R
 }
 
 /// Returns the rollback of a complete or partial restore.
-pub fn undo(intent: RestoreIntent, seen: &[RestoreServerState]) -> RestoreIntent {
+pub fn rollback_intent(intent: RestoreIntent, states: &[RestoreServerState]) -> RestoreIntent {
     let cluster =
-        intent.cluster.or_else(|| steps::created_cluster(&intent.id, &intent.first, seen));
+        intent.cluster.or_else(|| steps::created_cluster(&intent.id, &intent.first, states));
     RestoreIntent { operation: FenceOperation::Rollback, cluster, ..intent }
 }
 
 /// Builds the fence for an intent.
-pub fn fence_of(intent: &RestoreIntent, stage: FenceStage, before: &Fence) -> Fence {
+pub fn fence_of(intent: &RestoreIntent, stage: FenceStage, previous: &Fence) -> Fence {
     let cluster =
         if intent.operation == FenceOperation::Rollback { intent.cluster.clone() } else { None };
     Fence {
@@ -218,6 +227,6 @@ pub fn fence_of(intent: &RestoreIntent, stage: FenceStage, before: &Fence) -> Fe
         first: intent.first.clone(),
         servers: intent.servers.clone(),
         cluster: cluster.unwrap_or_default(),
-        ..before.clone()
+        ..previous.clone()
     }
 }

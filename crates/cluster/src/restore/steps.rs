@@ -12,12 +12,12 @@ use crate::fence::{Fence, FenceOperation};
 /// Fails if a participating server is unreachable or fenced by another run.
 pub fn next(
     intent: &RestoreIntent,
-    seen: &[RestoreServerState],
+    states: &[RestoreServerState],
 ) -> Result<Vec<RestoreStep>, RestoreBlocker> {
     let hosts: Vec<&RestoreServerState> = intent
         .servers
         .iter()
-        .filter_map(|name| seen.iter().find(|host| host.name == *name))
+        .filter_map(|name| states.iter().find(|host| host.name == *name))
         .collect();
     let unreachable: Vec<String> =
         hosts.iter().filter(|host| !host.reachable).map(|host| host.name.clone()).collect();
@@ -35,7 +35,7 @@ pub fn next(
     }
     Ok(match intent.operation {
         FenceOperation::Rollback => rollback_steps(intent, &hosts),
-        _ => restore_steps(intent, &hosts, seen),
+        _ => restore_steps(intent, &hosts, states),
     })
 }
 
@@ -43,29 +43,29 @@ pub fn next(
 /// Each affects a different server and is independent of the others, so a run may be interrupted
 /// after any subset.
 pub fn next_batch(steps: &[RestoreStep]) -> &[RestoreStep] {
-    steps.chunk_by(|one, next| discriminant(one) == discriminant(next)).next().unwrap_or_default()
+    steps.chunk_by(|step, next| discriminant(step) == discriminant(next)).next().unwrap_or_default()
 }
 
 /// Returns the cluster that this restore created, if it exists.
 pub(super) fn created_cluster(
     id: &str,
     first: &str,
-    seen: &[RestoreServerState],
+    states: &[RestoreServerState],
 ) -> Option<String> {
-    let disk = seen.iter().find(|host| host.name == first)?.disk.as_ref()?;
+    let disk = states.iter().find(|host| host.name == first)?.disk.as_ref()?;
     (disk.restore_id.as_deref() == Some(id)).then(|| disk.cluster_id.clone())
 }
 
-fn is_ours(intent: &RestoreIntent, fence: &Fence) -> bool {
+fn belongs_to_intent(intent: &RestoreIntent, fence: &Fence) -> bool {
     fence.restore_id == intent.id && fence.operation == intent.operation
 }
 
 fn is_closed(intent: &RestoreIntent, host: &RestoreServerState) -> bool {
-    host.fence.as_ref().is_some_and(|fence| is_ours(intent, fence) && fence.is_closed())
+    host.fence.as_ref().is_some_and(|fence| belongs_to_intent(intent, fence) && fence.is_closed())
 }
 
 fn is_open(intent: &RestoreIntent, host: &RestoreServerState) -> bool {
-    host.fence.as_ref().is_some_and(|fence| is_ours(intent, fence) && fence.is_open())
+    host.fence.as_ref().is_some_and(|fence| belongs_to_intent(intent, fence) && fence.is_open())
 }
 
 /// Returns whether the join step still has to run, even if all nodes are running: a node that was
@@ -73,25 +73,25 @@ fn is_open(intent: &RestoreIntent, host: &RestoreServerState) -> bool {
 fn needs_join(intent: &RestoreIntent, hosts: &[&RestoreServerState]) -> bool {
     let first = hosts.iter().find(|host| host.name == intent.first);
     let fence = first.and_then(|first| first.fence.as_ref());
-    fence.is_some_and(|fence| is_ours(intent, fence) && !fence.joined)
+    fence.is_some_and(|fence| belongs_to_intent(intent, fence) && !fence.joined)
 }
 
 fn restore_steps(
     intent: &RestoreIntent,
     hosts: &[&RestoreServerState],
-    seen: &[RestoreServerState],
+    states: &[RestoreServerState],
 ) -> Vec<RestoreStep> {
     let target =
-        intent.cluster.clone().or_else(|| created_cluster(&intent.id, &intent.first, seen));
+        intent.cluster.clone().or_else(|| created_cluster(&intent.id, &intent.first, states));
     let is_in_target =
         |host: &RestoreServerState| target.is_some() && host.cluster() == target.as_deref();
     // A server must not run if it has another cluster's data, or if the new cluster does not exist
     // yet.
-    let foreign = |host: &&&RestoreServerState| match &target {
+    let must_stop = |host: &&&RestoreServerState| match &target {
         None => true,
         Some(_) => !is_in_target(host) && host.cluster().is_some(),
     };
-    let mut steps = fence_and_stop(intent, hosts.iter().filter(foreign).copied());
+    let mut steps = fence_and_stop(intent, hosts.iter().filter(must_stop).copied());
     if target.is_none() {
         steps.push(RestoreStep::Reset(intent.first.clone()));
     }
@@ -109,7 +109,7 @@ fn restore_steps(
         }
     }
     for host in others() {
-        let may_start = (host.fence.is_none() && !foreign(&host)) || is_open(intent, host);
+        let may_start = (host.fence.is_none() && !must_stop(&host)) || is_open(intent, host);
         if !may_start || (host.cluster().is_some() && !is_in_target(host)) {
             steps.push(RestoreStep::Open(host.name.clone()));
         }
@@ -118,35 +118,36 @@ fn restore_steps(
     if !steps.is_empty() || !hosts.iter().all(is_up) || needs_join(intent, hosts) {
         steps.push(RestoreStep::Join);
     }
-    finish(&mut steps, hosts);
+    push_finish_steps(&mut steps, hosts);
     steps
 }
 
 fn rollback_steps(intent: &RestoreIntent, hosts: &[&RestoreServerState]) -> Vec<RestoreStep> {
-    let undone = |host: &&&RestoreServerState| {
+    let needs_rollback = |host: &&&RestoreServerState| {
         host.aside || (intent.cluster.is_some() && host.cluster() == intent.cluster.as_deref())
     };
-    let any = hosts.iter().any(|host| undone(&host));
+    let any_needs_rollback = hosts.iter().any(|host| needs_rollback(&host));
     let mut steps = Vec::new();
-    if any {
+    if any_needs_rollback {
         steps = fence_and_stop(intent, hosts.iter().copied());
-        for host in hosts.iter().filter(undone) {
+        for host in hosts.iter().filter(needs_rollback) {
             steps.push(RestoreStep::BringBack(host.name.clone()));
         }
     }
     for host in hosts {
-        if any || host.fence.as_ref().is_some_and(|fence| !fence.is_open()) {
+        if any_needs_rollback || host.fence.as_ref().is_some_and(|fence| !fence.is_open()) {
             steps.push(RestoreStep::Open(host.name.clone()));
         }
     }
     // Hosts that were empty before are empty again, so there is nothing to start on them.
-    let has_data =
-        |host: &&RestoreServerState| host.aside || host.cluster().is_some() && !undone(&host);
-    let all_up = !any && hosts.iter().all(|host| host.running && host.ready);
+    let has_data = |host: &&RestoreServerState| {
+        host.aside || host.cluster().is_some() && !needs_rollback(&host)
+    };
+    let all_up = !any_needs_rollback && hosts.iter().all(|host| host.running && host.ready);
     if hosts.iter().any(has_data) && (!all_up || needs_join(intent, hosts)) {
         steps.push(RestoreStep::Join);
     }
-    finish(&mut steps, hosts);
+    push_finish_steps(&mut steps, hosts);
     steps
 }
 
@@ -155,16 +156,16 @@ fn fence_and_stop<'a>(
     intent: &RestoreIntent,
     hosts: impl Iterator<Item = &'a RestoreServerState> + Clone,
 ) -> Vec<RestoreStep> {
-    let open = hosts.clone().filter(|host| !is_closed(intent, host));
+    let unfenced = hosts.clone().filter(|host| !is_closed(intent, host));
     let mut steps: Vec<RestoreStep> =
-        open.map(|host| RestoreStep::Fence(host.name.clone())).collect();
+        unfenced.map(|host| RestoreStep::Fence(host.name.clone())).collect();
     // A node that is running behind a closed fence has not been stopped yet.
     steps
         .extend(hosts.filter(|host| host.running).map(|host| RestoreStep::Stop(host.name.clone())));
     steps
 }
 
-fn finish(steps: &mut Vec<RestoreStep>, hosts: &[&RestoreServerState]) {
+fn push_finish_steps(steps: &mut Vec<RestoreStep>, hosts: &[&RestoreServerState]) {
     let fenced = |host: &&&RestoreServerState| {
         host.fence.is_some()
             || steps

@@ -203,9 +203,10 @@ fn drive(
 ) {
     for cut in cuts.iter().chain([&InterruptedRun::none()]) {
         // A run after a crash resumes from the hosts' state, or else repeats the request.
-        let mut intent = unfinished(&model.observe(), "9").unwrap_or_else(|| first.clone());
+        let mut intent =
+            find_unfinished_intent(&model.observe(), "9").unwrap_or_else(|| first.clone());
         if first.operation == FenceOperation::Rollback {
-            intent = undo(intent, &model.observe());
+            intent = rollback_intent(intent, &model.observe());
         }
         cut.run(model, &intent, |model| model.check(before));
         let names: Vec<String> = model.servers.keys().cloned().collect();
@@ -271,7 +272,7 @@ proptest! {
         let mut model = before.clone();
         let restore = intent(FenceOperation::Restore, data.len(), 0);
         done.run(&mut model, &restore, |_| {});
-        let back = undo(restore, &model.observe());
+        let back = rollback_intent(restore, &model.observe());
         // The rollback marker must be on the hosts before anything is undone.
         drive(&mut model, &before, &back, &cuts);
         prop_assert_eq!(next(&back, &model.observe()), Ok(Vec::new()));
@@ -337,7 +338,7 @@ fn server_that_missed_the_restore_rejoins() {
         restore_id: "5-superseded".into(),
         ..Fence::default()
     });
-    let intent = unfinished(&seen, "9").unwrap();
+    let intent = find_unfinished_intent(&seen, "9").unwrap();
     assert_eq!(intent.servers, ["s2"]);
     let steps = next(&intent, &seen).unwrap();
     let s2 = || "s2".to_owned();

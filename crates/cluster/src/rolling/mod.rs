@@ -22,7 +22,7 @@ pub const LAG_ENTRIES_MAX: u64 = 1_000;
 pub fn order(view: Option<&ClusterView>, servers: &mut [String]) {
     let key = |server: &String| {
         let member = view.and_then(|view| member_of(view, server));
-        let leads = member.is_some_and(|member| view.is_some_and(|view| leads(view, member)));
+        let leads = member.is_some_and(|member| view.is_some_and(|view| is_leader(view, member)));
         (leads, member.is_some_and(|member| member.healthy))
     };
     servers.sort_by_cached_key(key);
@@ -33,7 +33,7 @@ pub fn order(view: Option<&ClusterView>, servers: &mut [String]) {
 ///
 /// # Errors
 /// Fails if a stop would lose quorum. The finding gives the voter counts and an alternative.
-pub fn feasible(view: Option<&ClusterView>, servers: &[String]) -> Result<(), SafetyFinding> {
+pub fn check_feasible(view: Option<&ClusterView>, servers: &[String]) -> Result<(), SafetyFinding> {
     let Some(view) = view.filter(|view| !view.members.is_empty()) else { return Ok(()) };
     if view.leader_id.is_none() {
         let message = "the cluster has no leader that a quorum follows";
@@ -42,20 +42,21 @@ pub fn feasible(view: Option<&ClusterView>, servers: &[String]) -> Result<(), Sa
         return Err(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(hint));
     }
     let voters: Vec<&MemberView> = view.members.iter().filter(|member| member.voter).collect();
-    let ours = |member: &MemberView| servers.iter().any(|name| name == node_of(&member.name));
-    let up = voters.iter().filter(|member| member.healthy || ours(member)).count();
-    let stops = voters.iter().find(|member| member.healthy && ours(member));
-    let Some(first) = stops.filter(|_| voters.len() > 1) else { return Ok(()) };
+    let is_selected =
+        |member: &MemberView| servers.iter().any(|name| name == node_of(&member.name));
+    let available = voters.iter().filter(|member| member.healthy || is_selected(member)).count();
+    let first_to_stop = voters.iter().find(|member| member.healthy && is_selected(member));
+    let Some(first) = first_to_stop.filter(|_| voters.len() > 1) else { return Ok(()) };
     let needed = needed_without_one(voters.len());
-    if up > needed {
+    if available > needed {
         return Ok(());
     }
-    let down = voters.iter().filter(|member| !member.healthy && !ours(member));
+    let down = voters.iter().filter(|member| !member.healthy && !is_selected(member));
     let down: Vec<&str> = down.map(|member| node_of(&member.name)).collect();
     let message = format!(
         "stopping {} would leave {} of {} voters, {needed} are needed: {} is down",
         node_of(&first.name),
-        up.saturating_sub(1),
+        available.saturating_sub(1),
         voters.len(),
         down.join(", ")
     );
@@ -78,15 +79,15 @@ pub fn check_can_stop(view: Option<&ClusterView>, node: &str) -> Result<(), Stri
     }
     let others =
         || view.members.iter().filter(|member| member.voter && node_of(&member.name) != node);
-    let missing: Vec<String> = others().filter_map(|member| check_voter(member).err()).collect();
-    let good = others().count() - missing.len();
+    let problems: Vec<String> = others().filter_map(|member| check_voter(member).err()).collect();
+    let available = others().count() - problems.len();
     let needed = needed_without_one(voters);
-    if good >= needed {
+    if available >= needed {
         return Ok(());
     }
     Err(format!(
-        "without {node}, {good} of {voters} voters are left and {needed} are needed: {}",
-        missing.join(", ")
+        "without {node}, {available} of {voters} voters are left and {needed} are needed: {}",
+        problems.join(", ")
     ))
 }
 
@@ -95,7 +96,7 @@ pub fn check_can_stop(view: Option<&ClusterView>, node: &str) -> Result<(), Stri
 ///
 /// # Errors
 /// Returns the unmet condition.
-pub fn caught_up(view: Option<&ClusterView>, node: &str) -> Result<(), String> {
+pub fn check_caught_up(view: Option<&ClusterView>, node: &str) -> Result<(), String> {
     let view = view.ok_or("the node does not answer")?;
     if !view.ready {
         let reason = view.not_ready_reason.as_deref().unwrap_or("no reason given");
@@ -114,19 +115,20 @@ pub fn caught_up(view: Option<&ClusterView>, node: &str) -> Result<(), String> {
 
 /// Returns whether the roles of `node` mark it as a K3s server that is not a store member.
 fn runs_api_alone(view: &ClusterView, node: &str) -> bool {
-    let own = view.nodes.iter().find(|seen| seen.name == node);
-    let has = |role: &str| own.is_some_and(|own| own.roles.iter().any(|own| own == role));
-    has("control-plane") && !has("etcd")
+    let entry = view.nodes.iter().find(|candidate| candidate.name == node);
+    let has_role =
+        |role: &str| entry.is_some_and(|entry| entry.roles.iter().any(|entry| entry == role));
+    has_role("control-plane") && !has_role("etcd")
 }
 
 /// Returns whether `node` is the leader and another healthy voter can take over.
 pub fn should_transfer_leadership(view: Option<&ClusterView>, node: &str) -> bool {
     let Some(view) = view else { return false };
-    let others = view
+    let has_successor = view
         .members
         .iter()
         .any(|member| member.voter && member.healthy && node_of(&member.name) != node);
-    others && member_of(view, node).is_some_and(|member| leads(view, member))
+    has_successor && member_of(view, node).is_some_and(|member| is_leader(view, member))
 }
 
 /// Checks that there is a leader and no learner.
@@ -159,11 +161,11 @@ fn needed_without_one(voters: usize) -> usize {
     if voters == 2 { 1 } else { quorum(voters) }
 }
 
-fn leads(view: &ClusterView, member: &MemberView) -> bool {
+fn is_leader(view: &ClusterView, member: &MemberView) -> bool {
     view.leader_id.as_deref() == Some(member.id.as_str())
 }
 
 fn member_of<'a>(view: &'a ClusterView, node: &str) -> Option<&'a MemberView> {
-    let own = view.members.iter().filter(|member| node_of(&member.name) == node);
-    own.max_by_key(|member| (member.voter, member.healthy))
+    let node_members = view.members.iter().filter(|member| node_of(&member.name) == node);
+    node_members.max_by_key(|member| (member.voter, member.healthy))
 }

@@ -6,7 +6,7 @@ pub use super::version::{Version, is_newer};
 use crate::safety::{SafetyFinding, SafetyRule};
 
 /// The maximum number of minor versions that a kubelet may be behind the API servers.
-const KUBELET_MINORS: i64 = 3;
+const KUBELET_SKEW_MINORS_MAX: i64 = 3;
 
 /// The kind of datastore, as far as it affects version rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,18 +35,18 @@ pub struct NodeVersion {
 /// A `NodeVersion` with its versions parsed.
 struct ParsedNodeVersion<'a> {
     source: &'a NodeVersion,
-    now: Option<Version>,
-    to: Option<Version>,
+    current: Option<Version>,
+    target: Option<Version>,
 }
 
 impl ParsedNodeVersion<'_> {
-    fn changes(&self) -> bool {
-        self.to.is_some() && self.to != self.now
+    fn is_changing(&self) -> bool {
+        self.target.is_some() && self.target != self.current
     }
 
     /// Returns the version that the node runs after the change.
     fn final_version(&self) -> Option<Version> {
-        self.to.or(self.now)
+        self.target.or(self.current)
     }
 }
 
@@ -64,30 +64,34 @@ pub fn check_version_skew(
     let read = |text: &Option<String>| text.as_deref().and_then(Version::parse);
     let steps: Vec<ParsedNodeVersion<'_>> = nodes
         .iter()
-        .map(|source| ParsedNodeVersion { source, now: read(&source.now), to: read(&source.to) })
+        .map(|source| ParsedNodeVersion {
+            source,
+            current: read(&source.now),
+            target: read(&source.to),
+        })
         .collect();
-    let gate = SkewChecker { store, steps: &steps };
-    for step in steps.iter().filter(|step| step.changes()) {
-        let Some(to) = step.to else { continue };
-        gate.check_downgrade(step, to)?;
+    let checker = SkewChecker { store, steps: &steps };
+    for step in steps.iter().filter(|step| step.is_changing()) {
+        let Some(to) = step.target else { continue };
+        checker.check_downgrade(step, to)?;
         if step.source.is_server {
-            gate.check_minor_skew(step, to)?;
-            gate.check_etcd_upgrade(step, to)?;
+            checker.check_minor_skew(step, to)?;
+            checker.check_etcd_upgrade(step, to)?;
         } else {
-            gate.check_agent(step, to)?;
+            checker.check_agent(step, to)?;
         }
     }
-    gate.check_kubelet_skew()
+    checker.check_kubelet_skew()
 }
 
 /// Returns the reason that K3s `to` cannot use the etcd data of K3s `from`, or `None` if there is
 /// no known incompatibility.
 pub fn store_refusal(from: &str, to: &str) -> Option<String> {
-    let (has, wants) = (Version::parse(from)?.etcd(), Version::parse(to)?.etcd());
-    (wants.minor < has.minor).then(|| {
+    let (from_etcd, to_etcd) = (Version::parse(from)?.etcd(), Version::parse(to)?.etcd());
+    (to_etcd.minor < from_etcd.minor).then(|| {
         format!(
             "{from} has etcd 3.{}, and etcd 3.{} in {to} does not start on its data",
-            has.minor, wants.minor
+            from_etcd.minor, to_etcd.minor
         )
     })
 }
@@ -95,7 +99,7 @@ pub fn store_refusal(from: &str, to: &str) -> Option<String> {
 /// Returns the reason that K3s `to` is too old to take over the data of K3s `from`, or `None` if
 /// there is no known incompatibility.
 pub fn takeover_refusal(from: &str, to: &str) -> Option<String> {
-    let is_older = Version::parse(to)?.line() < Version::parse(from)?.line();
+    let is_older = Version::parse(to)?.major_minor() < Version::parse(from)?.major_minor();
     store_refusal(from, to)
         .or_else(|| is_older.then(|| format!("{to} is older and may be unable to read it")))
 }
@@ -117,32 +121,39 @@ impl SkewChecker<'_> {
         to: Version,
     ) -> Result<(), SafetyFinding> {
         let is_server = step.source.is_server;
-        let oldest = || self.servers().filter_map(|server| server.now).min();
+        let oldest = || self.servers().filter_map(|server| server.current).min();
         // A new server must not be older than the oldest existing one. Agents are checked
         // separately.
-        let Some(now) = step.now.or_else(|| oldest().filter(|_| is_server)) else { return Ok(()) };
+        let Some(current) = step.current.or_else(|| oldest().filter(|_| is_server)) else {
+            return Ok(());
+        };
         let is_older = |from: Version| {
             let has_etcd = self.store == SkewDatastore::Etcd && is_server;
-            to.line() < from.line() || (has_etcd && to.etcd().minor < from.etcd().minor)
+            to.major_minor() < from.major_minor()
+                || (has_etcd && to.etcd().minor < from.etcd().minor)
         };
-        if !is_older(now) {
+        if !is_older(current) {
             return Ok(());
         }
-        let who = self.describe_versions(|other| match (step.now, other.now) {
-            (Some(_), Some(from)) => other.to == step.to && is_older(from),
+        let affected = self.describe_versions(|other| match (step.current, other.current) {
+            (Some(_), Some(from)) => other.target == step.target && is_older(from),
             (None, Some(from)) => other.source.is_server && is_older(from),
             _ => false,
         });
         let to = step.source.to.as_deref().unwrap_or_default();
         let etcd =
-            store_refusal(&now.to_string(), to).filter(|_| self.store == SkewDatastore::Etcd);
-        let why = etcd.map(|why| format!(" ({why})")).unwrap_or_default();
-        let stay = match self.store {
+            store_refusal(&current.to_string(), to).filter(|_| self.store == SkewDatastore::Etcd);
+        let reason = etcd.map(|reason| format!(" ({reason})")).unwrap_or_default();
+        let pin_version_hint = match self.store {
             SkewDatastore::Own => "",
             _ => "name the version that runs, or a newer one (`k3s_version`); ",
         };
-        Err(finding(format!("{who}, and {to} is older: downgrades are not supported{why}"))
-            .hint(format!("{stay}to downgrade, restore a snapshot that the older version took")))
+        Err(skew_finding(format!(
+            "{affected}, and {to} is older: downgrades are not supported{reason}"
+        ))
+        .hint(format!(
+            "{pin_version_hint}to downgrade, restore a snapshot that the older version took"
+        )))
     }
 
     /// Checks that API servers stay within one minor version of each other, even during the rolling
@@ -153,14 +164,17 @@ impl SkewChecker<'_> {
         to: Version,
     ) -> Result<(), SafetyFinding> {
         let is_far = |from: Version| from.minors_to(to).is_none_or(|minors| minors > 1);
-        let behind =
-            self.servers().filter_map(|server| server.now).filter(|now| is_far(*now)).min();
+        let behind = self
+            .servers()
+            .filter_map(|server| server.current)
+            .filter(|current| is_far(*current))
+            .min();
         let Some(lowest) = behind else { return Ok(()) };
-        let who =
-            self.describe_versions(|other| other.source.is_server && other.now.is_some_and(is_far));
+        let affected = self
+            .describe_versions(|other| other.source.is_server && other.current.is_some_and(is_far));
         let to = step.source.to.as_deref().unwrap_or_default();
-        let message = format!("{who}, and {to} is more than one minor ahead");
-        Err(finding(message).hint(self.intermediate_version_hint(lowest)))
+        let message = format!("{affected}, and {to} is more than one minor ahead");
+        Err(skew_finding(message).hint(self.intermediate_version_hint(lowest)))
     }
 
     /// Checks that all servers run an etcd patch release from which the next minor version can
@@ -173,39 +187,48 @@ impl SkewChecker<'_> {
         if self.store != SkewDatastore::Etcd {
             return Ok(());
         }
-        let is_early = |from: Version| {
-            let has = from.etcd();
-            has.minor < to.etcd().minor && !has.is_upgradable
+        let needs_intermediate = |from: Version| {
+            let from_etcd = from.etcd();
+            from_etcd.minor < to.etcd().minor && !from_etcd.is_upgradable
         };
-        let early =
-            self.servers().filter_map(|server| server.now).filter(|now| is_early(*now)).min();
-        let Some(lowest) = early else { return Ok(()) };
-        let who = self
-            .describe_versions(|other| other.source.is_server && other.now.is_some_and(is_early));
+        let oldest_affected = self
+            .servers()
+            .filter_map(|server| server.current)
+            .filter(|current| needs_intermediate(*current))
+            .min();
+        let Some(lowest) = oldest_affected else { return Ok(()) };
+        let affected = self.describe_versions(|other| {
+            other.source.is_server && other.current.is_some_and(needs_intermediate)
+        });
         let message = format!(
-            "{who}, and {} has etcd 3.{}, which cannot safely upgrade from their etcd \
+            "{affected}, and {} has etcd 3.{}, which cannot safely upgrade from their etcd \
                  3.{}: removed members may reappear and break the quorum",
             step.source.to.as_deref().unwrap_or_default(),
             to.etcd().minor,
             lowest.etcd().minor,
         );
-        Err(finding(message).hint(self.intermediate_version_hint(lowest)))
+        Err(skew_finding(message).hint(self.intermediate_version_hint(lowest)))
     }
 
     /// Checks that an agent is not newer than the servers.
     fn check_agent(&self, step: &ParsedNodeVersion<'_>, to: Version) -> Result<(), SafetyFinding> {
-        let is_newer = |server: &ParsedNodeVersion<'_>| {
-            server.final_version().is_some_and(|then| then.line() < to.line())
+        let is_older_than_agent = |server: &ParsedNodeVersion<'_>| {
+            server
+                .final_version()
+                .is_some_and(|final_version| final_version.major_minor() < to.major_minor())
         };
-        let Some(server) = self.servers().find(|server| is_newer(server)) else { return Ok(()) };
-        let has =
+        let Some(server) = self.servers().find(|server| is_older_than_agent(server)) else {
+            return Ok(());
+        };
+        let server_version =
             server.source.to.as_ref().or(server.source.now.as_ref()).map_or("", String::as_str);
         let (agent, to) = (&step.source.node, step.source.to.as_deref().unwrap_or_default());
         let message = format!(
-            "{agent} would get {to}, and {} has {has}: agents must not be newer than servers",
+            "{agent} would get {to}, and {} has {server_version}: agents must not be newer than servers",
             server.source.node
         );
-        Err(finding(message).hint(format!("upgrade the servers first, or give {agent} {has}")))
+        Err(skew_finding(message)
+            .hint(format!("upgrade the servers first, or give {agent} {server_version}")))
     }
 
     /// Checks that no kubelet ends up too far behind the servers.
@@ -213,32 +236,35 @@ impl SkewChecker<'_> {
         if self.store == SkewDatastore::Own {
             return Ok(());
         }
-        let moving = self.servers().filter(|server| server.changes());
-        let Some(newest) = moving.max_by_key(|server| server.to) else { return Ok(()) };
-        let is_left = |agent: &ParsedNodeVersion<'_>| {
-            let minors =
-                agent.final_version().zip(newest.to).and_then(|(then, to)| then.minors_to(to));
-            !agent.source.is_server && minors.is_some_and(|minors| minors > KUBELET_MINORS)
+        let upgrading = self.servers().filter(|server| server.is_changing());
+        let Some(newest) = upgrading.max_by_key(|server| server.target) else { return Ok(()) };
+        let is_too_old = |agent: &ParsedNodeVersion<'_>| {
+            let minors = agent
+                .final_version()
+                .zip(newest.target)
+                .and_then(|(final_version, to)| final_version.minors_to(to));
+            !agent.source.is_server && minors.is_some_and(|minors| minors > KUBELET_SKEW_MINORS_MAX)
         };
-        if !self.steps.iter().any(is_left) {
+        if !self.steps.iter().any(is_too_old) {
             return Ok(());
         }
         let to = newest.source.to.as_deref().unwrap_or_default();
-        let now = newest.source.now.as_deref().unwrap_or(to);
+        let current = newest.source.now.as_deref().unwrap_or(to);
         let message = format!(
-            "{}, and servers with {to} would be more than {KUBELET_MINORS} minors ahead",
-            self.describe_versions(is_left)
+            "{}, and servers with {to} would be more than {KUBELET_SKEW_MINORS_MAX} minors ahead",
+            self.describe_versions(is_too_old)
         );
-        Err(finding(message).hint(format!("upgrade the agents first: `--limit agents --to {now}`")))
+        Err(skew_finding(message)
+            .hint(format!("upgrade the agents first: `--limit agents --to {current}`")))
     }
 
     /// Formats the current versions, as in "server1, server2 run v1.30.4+k3s1; server3 runs
     /// v1.31.0+k3s1".
-    fn describe_versions(&self, which: impl Fn(&ParsedNodeVersion<'_>) -> bool) -> String {
+    fn describe_versions(&self, include: impl Fn(&ParsedNodeVersion<'_>) -> bool) -> String {
         let mut groups: Vec<(&str, Vec<&str>)> = Vec::new();
-        for step in self.steps.iter().filter(|step| which(step)) {
+        for step in self.steps.iter().filter(|step| include(step)) {
             let version = step.source.now.as_deref().unwrap_or_default();
-            match groups.iter_mut().find(|(known, _)| *known == version) {
+            match groups.iter_mut().find(|(group_version, _)| *group_version == version) {
                 Some((_, nodes)) => nodes.push(&step.source.node),
                 None => groups.push((version, vec![&step.source.node])),
             }
@@ -251,15 +277,15 @@ impl SkewChecker<'_> {
     }
 
     /// Returns a hint that names the intermediate version to upgrade to from `now`.
-    fn intermediate_version_hint(&self, now: Version) -> String {
-        let (major, minor) = now.line();
-        match (self.store, now.intermediate_release()) {
+    fn intermediate_version_hint(&self, current: Version) -> String {
+        let (major, minor) = current.major_minor();
+        match (self.store, current.intermediate_release()) {
             (SkewDatastore::Own, _) => {
                 format!("upgrade to {major}.{} first, then to the next", minor + 1)
             }
-            (SkewDatastore::Etcd, Some(bridge)) => {
+            (SkewDatastore::Etcd, Some(intermediate)) => {
                 format!(
-                    "upgrade to {bridge} first: `k3sup-rs upgrade --to {bridge}`, then continue"
+                    "upgrade to {intermediate} first: `k3sup-rs upgrade --to {intermediate}`, then continue"
                 )
             }
             _ => {
@@ -273,7 +299,7 @@ impl SkewChecker<'_> {
     }
 }
 
-fn finding(message: String) -> SafetyFinding {
+fn skew_finding(message: String) -> SafetyFinding {
     SafetyFinding::new(SafetyRule::VersionSkew, message)
 }
 
@@ -292,8 +318,8 @@ mod tests {
 
     /// Returns the message and the hint of the refusal.
     fn refused(store: SkewDatastore, nodes: &[NodeVersion]) -> (String, String) {
-        let finding = check_version_skew(store, nodes).unwrap_err();
-        (finding.message, finding.hint.unwrap())
+        let skew_finding = check_version_skew(store, nodes).unwrap_err();
+        (skew_finding.message, skew_finding.hint.unwrap())
     }
 
     #[test]
@@ -325,7 +351,7 @@ mod tests {
             ("v1.36.3+k3s1", "own build", ok),
         ] {
             let judged = check_version_skew(SkewDatastore::Etcd, &[server("server1", now, to)]);
-            let hint = judged.err().and_then(|finding| finding.hint).unwrap_or_default();
+            let hint = judged.err().and_then(|skew_finding| skew_finding.hint).unwrap_or_default();
             let is_right =
                 if expected.is_empty() { hint.is_empty() } else { hint.contains(expected) };
             assert!(is_right, "{now} -> {to}: {hint:?} instead of {expected:?}");
@@ -340,9 +366,9 @@ mod tests {
             server("server2", "v1.33.5+k3s1", to),
             server("server3", "v1.33.7+k3s3", to),
         ];
-        let (why, next) = refused(SkewDatastore::Etcd, &nodes);
+        let (reason, next) = refused(SkewDatastore::Etcd, &nodes);
         assert_eq!(
-            why,
+            reason,
             "server1, server2 run v1.33.5+k3s1, and v1.34.9+k3s1 has etcd 3.6, which \
                  cannot safely upgrade from their etcd 3.5: removed members may reappear and \
                  break the quorum"
@@ -356,10 +382,10 @@ mod tests {
             Ok(()),
             "an external datastore has no such etcd"
         );
-        let (why, _) =
+        let (reason, _) =
             refused(SkewDatastore::Etcd, &[server("server1", "v1.33.11+k3s1", "v1.33.10+k3s1")]);
         assert_eq!(
-            why,
+            reason,
             "server1 runs v1.33.11+k3s1, and v1.33.10+k3s1 is older: downgrades are not \
                  supported (v1.33.11+k3s1 has etcd 3.6, and etcd 3.5 in v1.33.10+k3s1 does not \
                  start on its data)"
@@ -390,15 +416,20 @@ mod tests {
             check_version_skew(SkewDatastore::Etcd, &with(server("server2", "", "v1.34.9+k3s1"))),
             Ok(())
         );
-        let (why, _) = refused(SkewDatastore::Etcd, &with(server("server2", "", "v1.33.10+k3s1")));
-        assert!(why.starts_with("server1 runs v1.34.9+k3s1, and v1.33.10+k3s1 is older"), "{why}");
+        let (reason, _) =
+            refused(SkewDatastore::Etcd, &with(server("server2", "", "v1.33.10+k3s1")));
+        assert!(
+            reason.starts_with("server1 runs v1.34.9+k3s1, and v1.33.10+k3s1 is older"),
+            "{reason}"
+        );
         assert_eq!(
             check_version_skew(SkewDatastore::Etcd, &with(agent("agent1", "", "v1.33.10+k3s1"))),
             Ok(())
         );
-        let (why, next) = refused(SkewDatastore::Etcd, &with(agent("agent1", "", "v1.35.6+k3s1")));
+        let (reason, next) =
+            refused(SkewDatastore::Etcd, &with(agent("agent1", "", "v1.35.6+k3s1")));
         assert_eq!(
-            why,
+            reason,
             "agent1 would get v1.35.6+k3s1, and server1 has v1.34.9+k3s1: agents must not \
                  be newer than servers"
         );
@@ -419,10 +450,10 @@ mod tests {
             Ok(()),
             "the agent is upgraded too"
         );
-        let (why, next) = refused(SkewDatastore::Etcd, &with("v1.32.5+k3s1", ""));
+        let (reason, next) = refused(SkewDatastore::Etcd, &with("v1.32.5+k3s1", ""));
         assert!(
-            why.starts_with("agent1 runs v1.32.5+k3s1, and servers with v1.36.3+k3s1"),
-            "{why}"
+            reason.starts_with("agent1 runs v1.32.5+k3s1, and servers with v1.36.3+k3s1"),
+            "{reason}"
         );
         assert!(next.ends_with("`--limit agents --to v1.35.6+k3s1`"), "{next}");
     }

@@ -52,8 +52,8 @@ fn a_server_that_runs_the_api_alone_has_no_member_to_wait_for() {
         ..NodeView::default()
     };
     three.nodes = vec![node("api1", &["control-plane"]), node("lost", &["control-plane", "etcd"])];
-    assert_eq!(caught_up(Some(&three), "api1"), Ok(()));
-    assert!(caught_up(Some(&three), "lost").unwrap_err().contains("no member"));
+    assert_eq!(check_caught_up(Some(&three), "api1"), Ok(()));
+    assert!(check_caught_up(Some(&three), "lost").unwrap_err().contains("no member"));
     assert_eq!(check_can_stop(Some(&three), "api1"), Ok(()), "no voter is stopped");
 }
 
@@ -87,35 +87,45 @@ fn a_server_stops_only_when_the_others_are_enough() {
 #[test]
 fn a_server_is_back_when_it_votes_and_has_caught_up() {
     let mut seen = view(&[true, true, true]);
-    assert_eq!(caught_up(Some(&seen), "server2"), Ok(()));
-    assert_eq!(caught_up(None, "server2").unwrap_err(), "the node does not answer");
+    assert_eq!(check_caught_up(Some(&seen), "server2"), Ok(()));
+    assert_eq!(check_caught_up(None, "server2").unwrap_err(), "the node does not answer");
     seen.members[1].lag = Some(5_000);
-    assert_eq!(caught_up(Some(&seen), "server2").unwrap_err(), "server2 is 5000 entries behind");
+    assert_eq!(
+        check_caught_up(Some(&seen), "server2").unwrap_err(),
+        "server2 is 5000 entries behind"
+    );
     seen.members[1].voter = false;
-    assert_eq!(caught_up(Some(&seen), "server2").unwrap_err(), "server2 does not vote yet");
+    assert_eq!(check_caught_up(Some(&seen), "server2").unwrap_err(), "server2 does not vote yet");
     seen.members.remove(1);
     let missing = "no member of the cluster belongs to server2";
-    assert_eq!(caught_up(Some(&seen), "server2").unwrap_err(), missing);
+    assert_eq!(check_caught_up(Some(&seen), "server2").unwrap_err(), missing);
     seen.ready = false;
     seen.not_ready_reason = Some("it starts".to_owned());
-    assert_eq!(caught_up(Some(&seen), "server2").unwrap_err(), "server2 is not ready: it starts");
+    assert_eq!(
+        check_caught_up(Some(&seen), "server2").unwrap_err(),
+        "server2 is not ready: it starts"
+    );
 }
 
 #[test]
 fn infeasible_change_is_refused_up_front() {
     let two_of_three = view(&[true, true, false]);
-    let finding = feasible(Some(&two_of_three), &names(2)).unwrap_err();
+    let finding = check_feasible(Some(&two_of_three), &names(2)).unwrap_err();
     assert_eq!(
         finding.to_string(),
         "quorum-risk: stopping server1 would leave 1 of 3 voters, 2 are needed: server3 is down"
     );
-    assert_eq!(feasible(Some(&two_of_three), &names(3)), Ok(()), "server3 is started first");
+    assert_eq!(check_feasible(Some(&two_of_three), &names(3)), Ok(()), "server3 is started first");
     let only_it = vec!["server3".to_owned()];
-    assert_eq!(feasible(Some(&two_of_three), &only_it), Ok(()), "no healthy server is stopped");
-    let lost = feasible(Some(&view(&[true, false, false])), &names(3)).unwrap_err();
+    assert_eq!(
+        check_feasible(Some(&two_of_three), &only_it),
+        Ok(()),
+        "no healthy server is stopped"
+    );
+    let lost = check_feasible(Some(&view(&[true, false, false])), &names(3)).unwrap_err();
     assert_eq!(lost.rule, SafetyRule::QuorumLost);
-    assert_eq!(feasible(Some(&view(&[true])), &names(1)), Ok(()));
-    assert_eq!(feasible(None, &names(3)), Ok(()));
+    assert_eq!(check_feasible(Some(&view(&[true])), &names(1)), Ok(()));
+    assert_eq!(check_feasible(None, &names(3)), Ok(()));
 }
 
 #[test]
@@ -170,7 +180,7 @@ proptest! {
         for (run, prefix) in prefixes.iter().enumerate() {
             let last = run + 1 == prefixes.len();
             let mut left = names(count);
-            if feasible(Some(&sim.view), &left).is_err() {
+            if check_feasible(Some(&sim.view), &left).is_err() {
                 prop_assert!(sim.view.leader_id.is_none());
                 return Ok(());
             }
@@ -195,7 +205,7 @@ proptest! {
                 // The executor finishes a restart even if its caller is gone.
                 sim.set(&node, true);
                 if sim.view.leader_id.is_some() {
-                    prop_assert_eq!(caught_up(Some(&sim.view), &node), Ok(()));
+                    prop_assert_eq!(check_caught_up(Some(&sim.view), &node), Ok(()));
                 }
                 left.remove(0);
             }

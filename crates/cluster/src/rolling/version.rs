@@ -19,7 +19,7 @@ impl Version {
     }
 
     /// Returns the major and minor version.
-    pub(super) const fn line(self) -> (u64, u64) {
+    pub(super) const fn major_minor(self) -> (u64, u64) {
         (self.0, self.1)
     }
 
@@ -31,7 +31,7 @@ impl Version {
 
     /// Returns the etcd version embedded in this K3s release.
     pub(super) fn etcd(self) -> EtcdVersion {
-        let older = ETCD.iter().take_while(|(since, _)| *since <= self);
+        let older = ETCD_BY_K3S_RELEASE.iter().take_while(|(since, _)| *since <= self);
         older.last().map_or(EtcdVersion { minor: 0, is_upgradable: true }, |(_, etcd)| *etcd)
     }
 
@@ -39,11 +39,18 @@ impl Version {
     /// to the next etcd minor version.
     pub(super) fn intermediate_release(self) -> Option<Self> {
         let etcd = self.etcd();
-        let near = |line: (u64, u64)| line <= (self.0, self.1 + 1);
-        let fits = |(since, other): &&(Self, EtcdVersion)| {
-            *since > self && near(since.line()) && other.minor == etcd.minor && other.is_upgradable
+        let is_within_one_minor = |line: (u64, u64)| line <= (self.0, self.1 + 1);
+        let is_candidate = |(since, other): &&(Self, EtcdVersion)| {
+            *since > self
+                && is_within_one_minor(since.major_minor())
+                && other.minor == etcd.minor
+                && other.is_upgradable
         };
-        ETCD.iter().rfind(fits).map(|(since, _)| *since).filter(|_| !etcd.is_upgradable)
+        ETCD_BY_K3S_RELEASE
+            .iter()
+            .rfind(is_candidate)
+            .map(|(since, _)| *since)
+            .filter(|_| !etcd.is_upgradable)
     }
 }
 
@@ -73,7 +80,7 @@ const fn since(minor: u64, patch: u64, etcd: u64, is_upgradable: bool) -> (Versi
 
 /// The first K3s release with each etcd version, according to the tables in the K3s release notes
 /// and later changes.
-const ETCD: [(Version, EtcdVersion); 14] = [
+const ETCD_BY_K3S_RELEASE: [(Version, EtcdVersion); 14] = [
     since(0, 0, 4, true),
     since(22, 0, 5, false),
     since(32, 11, 5, true),

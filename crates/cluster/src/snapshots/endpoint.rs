@@ -3,7 +3,7 @@
 use serde_json::{Map, Value as Json};
 
 /// Splits an endpoint into its optional scheme and the rest.
-fn split(endpoint: &str) -> (Option<&str>, &str) {
+fn split_scheme(endpoint: &str) -> (Option<&str>, &str) {
     let endpoint = endpoint.trim();
     let (scheme, address) = match endpoint.split_once("://") {
         Some((scheme, address)) => (Some(scheme), address),
@@ -14,7 +14,7 @@ fn split(endpoint: &str) -> (Option<&str>, &str) {
 
 /// Returns whether an endpoint's URL has the `http` scheme.
 pub fn is_plain_http(endpoint: &str) -> bool {
-    split(endpoint).0.is_some_and(|scheme| scheme.eq_ignore_ascii_case("http"))
+    split_scheme(endpoint).0.is_some_and(|scheme| scheme.eq_ignore_ascii_case("http"))
 }
 
 /// Returns an endpoint in the form that K3s accepts: host and port.
@@ -22,10 +22,10 @@ pub fn is_plain_http(endpoint: &str) -> bool {
 /// # Errors
 /// Fails if the endpoint is empty, has a non-HTTP scheme, or contains more than a host and port.
 pub fn host_and_port(endpoint: &str) -> Result<&str, String> {
-    let (scheme, address) = split(endpoint);
-    let is_web =
+    let (scheme, address) = split_scheme(endpoint);
+    let is_http =
         |scheme: &str| ["http", "https"].iter().any(|web| scheme.eq_ignore_ascii_case(web));
-    if address.is_empty() || !scheme.is_none_or(is_web) || address.contains(['/', '@', '?', '#']) {
+    if address.is_empty() || !scheme.is_none_or(is_http) || address.contains(['/', '@', '?', '#']) {
         return Err(
             "the S3 endpoint must be a host and a port, such as minio.example.org:9000".to_owned()
         );

@@ -8,7 +8,7 @@ mod retention;
 pub mod schedule;
 mod status;
 
-pub use name::{SAFETY_BASE, SnapshotName, check_base, check_file_name, is_safety};
+pub use name::{SAFETY_BASE, SnapshotName, check_base, check_file_name, is_safety_snapshot};
 pub use retention::expired;
 use serde::{Deserialize, Serialize};
 pub use status::ServerSnapshotStatus;

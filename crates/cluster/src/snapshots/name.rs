@@ -7,7 +7,7 @@ pub const SAFETY_BASE: &str = "before-restore";
 
 /// Returns whether `name` is a pre-restore safety snapshot. These are never selected as the latest
 /// snapshot.
-pub fn is_safety(name: &str) -> bool {
+pub fn is_safety_snapshot(name: &str) -> bool {
     name.strip_prefix(SAFETY_BASE).is_some_and(|rest| rest.starts_with('-'))
 }
 
@@ -39,8 +39,8 @@ impl SnapshotName {
     pub fn parse(name: &str) -> Option<Self> {
         let (bare, compressed) = name.strip_suffix(ZIP).map_or((name, false), |bare| (bare, true));
         let (stem, time) = bare.rsplit_once('-')?;
-        let digits = !time.is_empty() && time.bytes().all(|digit| digit.is_ascii_digit());
-        let unix_s = time.parse().ok().filter(|_| digits)?;
+        let is_numeric = !time.is_empty() && time.bytes().all(|digit| digit.is_ascii_digit());
+        let unix_s = time.parse().ok().filter(|_| is_numeric)?;
         (!stem.is_empty()).then(|| Self { stem: stem.to_owned(), unix_s, compressed })
     }
 
@@ -79,8 +79,8 @@ pub fn check_base(base: &str) -> Result<(), &'static str> {
 /// # Errors
 /// Returns the problem as a phrase to print after the name.
 pub fn check_file_name(name: &str) -> Result<(), &'static str> {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.+:@".contains(&byte);
-    if name.is_empty() || name.len() > 255 || !name.bytes().all(plain) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.+:@".contains(&byte);
+    if name.is_empty() || name.len() > 255 || !name.bytes().all(is_allowed) {
         return Err("may hold letters, digits and -_.+:@ only");
     }
     if name.starts_with('.') || name.starts_with('-') {

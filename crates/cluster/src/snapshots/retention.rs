@@ -15,13 +15,13 @@ pub fn expired<'a>(
         return Vec::new();
     }
     let parsed = names.into_iter().filter_map(|name| Some((SnapshotName::parse(name)?, name)));
-    let mut own: Vec<(u64, &str)> = parsed
+    let mut matching: Vec<(u64, &str)> = parsed
         .filter(|(parsed, _)| parsed.is_of(base, node))
         .map(|(parsed, name)| (parsed.unix_s, name))
         .collect();
-    own.sort_unstable();
-    own.truncate(own.len().saturating_sub(keep));
-    own.into_iter().map(|(_, name)| name.to_owned()).collect()
+    matching.sort_unstable();
+    matching.truncate(matching.len().saturating_sub(keep));
+    matching.into_iter().map(|(_, name)| name.to_owned()).collect()
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ const DESCRIPTORS: [&str; 7] =
 #[derive(Clone, Debug)]
 pub struct Schedule {
     text: String,
-    times: Recurrence,
+    recurrence: Recurrence,
     /// The time zone, if it differs from the server's.
     zone: Option<Tz>,
 }
@@ -42,33 +42,33 @@ impl Schedule {
     /// # Errors
     /// Fails if `text` is not a valid schedule.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let wrong = |why: &dyn fmt::Display| format!("`{text}` is not a schedule: {why}");
+        let invalid = |reason: &dyn fmt::Display| format!("`{text}` is not a schedule: {reason}");
         let (zone, rest) = split_zone(text);
         let zone = match zone.map(str::parse::<Tz>) {
             None => None,
             Some(Ok(zone)) => Some(zone),
-            Some(Err(_)) => return Err(wrong(&"there is no such time zone")),
+            Some(Err(_)) => return Err(invalid(&"there is no such time zone")),
         };
         let times = if let Some(span) = rest.strip_prefix("@every ") {
-            let span = duration(span.trim()).map_err(|why| wrong(&why))?;
+            let span = parse_duration(span.trim()).map_err(|reason| invalid(&reason))?;
             let span = span.max(Duration::from_secs(1));
-            Recurrence::Every(TimeDelta::from_std(span).map_err(|why| wrong(&why))?)
+            Recurrence::Every(TimeDelta::from_std(span).map_err(|reason| invalid(&reason))?)
         } else {
             let fields = rest.split_whitespace().count();
             if fields != 5 && !rest.starts_with('@') {
-                return Err(wrong(&format_args!("cron has five fields, this has {fields}")));
+                return Err(invalid(&format_args!("cron has five fields, this has {fields}")));
             }
             let rest = without_empty_parts(rest);
             // `5/20` means every 20 minutes starting at minute 5, as in K3s.
             let parser = CronParser::builder().sloppy_ranges(true).build();
-            Recurrence::Cron(Box::new(parser.parse(&rest).map_err(|error| wrong(&error))?))
+            Recurrence::Cron(Box::new(parser.parse(&rest).map_err(|error| invalid(&error))?))
         };
-        Ok(Self { text: text.trim().to_owned(), times, zone })
+        Ok(Self { text: text.trim().to_owned(), recurrence: times, zone })
     }
 
     /// Returns the first scheduled time after `now`, if there is one.
     pub fn next<Z: TimeZone>(&self, now: &DateTime<Z>) -> Option<DateTime<Z>> {
-        let cron = match &self.times {
+        let cron = match &self.recurrence {
             Recurrence::Every(span) => return now.clone().checked_add_signed(*span),
             Recurrence::Cron(cron) => cron,
         };
@@ -92,7 +92,7 @@ impl fmt::Display for Schedule {
 ///
 /// # Errors
 /// Fails if the duration is invalid or zero.
-pub fn duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let spaced = text.replace('h', "h ").replace('m', "m ").replace("m s", "ms");
     let parsed = humantime::parse_duration(&spaced).ok().filter(|span| !span.is_zero());
     parsed.ok_or_else(|| format!("`{text}` is not a duration such as 5m0s"))
@@ -104,8 +104,9 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 /// Fails if K3s would take no snapshots. The message gives the reason and a replacement.
 pub fn check_k3s_schedule(text: &str) -> Result<(), String> {
     let (_, rest) = split_zone(text);
-    check_robfig_schedule(rest)
-        .map_err(|why| format!("K3s would take no snapshots with the schedule `{text}`: {why}"))?;
+    check_robfig_schedule(rest).map_err(|reason| {
+        format!("K3s would take no snapshots with the schedule `{text}`: {reason}")
+    })?;
     Schedule::parse(text).map(drop)
 }
 
@@ -114,20 +115,22 @@ pub fn check_k3s_schedule(text: &str) -> Result<(), String> {
 /// # Errors
 /// Fails if the API server would reject it. The message gives the reason and a replacement.
 pub fn check_cron_job_schedule(text: &str) -> Result<(), String> {
-    let refused = |why: String| format!("Kubernetes refuses the schedule `{text}`: {why}");
+    let rejection = |reason: String| format!("Kubernetes refuses the schedule `{text}`: {reason}");
     let (zone, rest) = split_zone(text);
     if zone.is_some() {
-        return Err(refused(format!("a CronJob schedule cannot have a time zone; write `{rest}`")));
+        return Err(rejection(format!(
+            "a CronJob schedule cannot have a time zone; write `{rest}`"
+        )));
     }
-    check_robfig_schedule(rest).map_err(refused)?;
+    check_robfig_schedule(rest).map_err(rejection)?;
     Schedule::parse(text).map(drop)
 }
 
 /// Splits a schedule into its time zone prefix and the rest.
 fn split_zone(text: &str) -> (Option<&str>, &str) {
     let text = text.trim();
-    let behind = ZONES.iter().find_map(|zone| text.strip_prefix(zone));
-    match behind.map(|rest| rest.split_once(char::is_whitespace).unwrap_or((rest, ""))) {
+    let after_prefix = ZONES.iter().find_map(|zone| text.strip_prefix(zone));
+    match after_prefix.map(|rest| rest.split_once(char::is_whitespace).unwrap_or((rest, ""))) {
         Some((zone, rest)) => (Some(zone), rest.trim_start()),
         None => (None, text),
     }
@@ -144,10 +147,10 @@ fn without_empty_parts(text: &str) -> String {
 /// A cron field: its smallest and largest values, and the names of its values.
 struct CronField {
     name: &'static str,
-    from: u32,
-    to: u32,
+    min: u32,
+    max: u32,
     /// An alias for the smallest value.
-    also: Option<u32>,
+    min_alias: Option<u32>,
     names: &'static [&'static str],
 }
 
@@ -155,18 +158,18 @@ const MONTHS: &[&str] =
     &["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 const DAYS: &[&str] = &["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 const FIELDS: [CronField; 5] = [
-    CronField { name: "minute", from: 0, to: 59, also: None, names: &[] },
-    CronField { name: "hour", from: 0, to: 23, also: None, names: &[] },
-    CronField { name: "day of the month", from: 1, to: 31, also: None, names: &[] },
-    CronField { name: "month", from: 1, to: 12, also: None, names: MONTHS },
-    CronField { name: "day of the week", from: 0, to: 6, also: Some(7), names: DAYS },
+    CronField { name: "minute", min: 0, max: 59, min_alias: None, names: &[] },
+    CronField { name: "hour", min: 0, max: 23, min_alias: None, names: &[] },
+    CronField { name: "day of the month", min: 1, max: 31, min_alias: None, names: &[] },
+    CronField { name: "month", min: 1, max: 12, min_alias: None, names: MONTHS },
+    CronField { name: "day of the week", min: 0, max: 6, min_alias: Some(7), names: DAYS },
 ];
 
 /// Checks that robfig/cron's standard parser accepts a schedule.
 fn check_robfig_schedule(text: &str) -> Result<(), String> {
     if text.starts_with('@') {
-        let known = DESCRIPTORS.contains(&text) || text.starts_with("@every ");
-        return if known {
+        let is_supported = DESCRIPTORS.contains(&text) || text.starts_with("@every ");
+        return if is_supported {
             Ok(())
         } else {
             Err(format!("the supported descriptors are {}", DESCRIPTORS.join(", ")))
@@ -176,14 +179,14 @@ fn check_robfig_schedule(text: &str) -> Result<(), String> {
     if written.len() != FIELDS.len() {
         return Err(format!("cron has five fields, this has {}", written.len()));
     }
-    let mut why = None;
+    let mut reason = None;
     let mut corrected = Vec::new();
     for (field, written) in FIELDS.iter().zip(written) {
-        let (field_why, instead) = field.check(written)?;
-        corrected.push(if field_why.is_some() { instead } else { written.to_owned() });
-        why = why.or(field_why);
+        let (field_reason, replacement) = field.check(written)?;
+        corrected.push(if field_reason.is_some() { replacement } else { written.to_owned() });
+        reason = reason.or(field_reason);
     }
-    why.map_or(Ok(()), |why| Err(format!("{why}; write `{}`", corrected.join(" "))))
+    reason.map_or(Ok(()), |reason| Err(format!("{reason}; write `{}`", corrected.join(" "))))
 }
 
 /// An inclusive range of values with a step.
@@ -198,7 +201,7 @@ impl CronField {
     /// Returns the reason that robfig/cron rejects the field, if any, and an equivalent field that
     /// it accepts.
     fn check(&self, written: &str) -> Result<(Option<String>, String), String> {
-        let mut why = None;
+        let mut reason = None;
         let mut values = BTreeSet::new();
         for part in written.split(',').filter(|part| !part.is_empty()) {
             let range = self.range(part).ok_or_else(|| {
@@ -208,28 +211,29 @@ impl CronField {
                     self.name
                 )
             })?;
-            if range.first.max(range.last) > self.to {
-                why = why.or_else(|| Some("Sunday must be 0, not 7".to_owned()));
+            if range.first.max(range.last) > self.max {
+                reason = reason.or_else(|| Some("Sunday must be 0, not 7".to_owned()));
             } else if range.first > range.last {
-                why = why.or_else(|| Some(format!("the range `{part}` ends before it starts")));
+                reason =
+                    reason.or_else(|| Some(format!("the range `{part}` ends before it starts")));
             }
             values.extend(self.expand(range));
         }
-        Ok((why, ranges(&values)))
+        Ok((reason, format_ranges(&values)))
     }
 
     /// Parses `*`, a value or a range, each with an optional step.
     fn range(&self, part: &str) -> Option<CronRange> {
         let (range, step) = match part.split_once('/') {
-            Some((range, step)) => (range, Some(number(step).filter(|step| *step > 0)?)),
+            Some((range, step)) => (range, Some(parse_number(step).filter(|step| *step > 0)?)),
             None => (part, None),
         };
         let (first, last) = match range.split_once('-') {
-            _ if range == "*" || range == "?" => (self.from, self.to),
+            _ if range == "*" || range == "?" => (self.min, self.max),
             Some((first, last)) => (self.value(first)?, self.value(last)?),
             None => {
                 let value = self.value(range)?;
-                (value, if step.is_some() { self.to.max(value) } else { value })
+                (value, if step.is_some() { self.max.max(value) } else { value })
             }
         };
         Some(CronRange { first, last, step: step.unwrap_or(1) })
@@ -238,43 +242,43 @@ impl CronField {
     fn value(&self, text: &str) -> Option<u32> {
         let named = self.names.iter().position(|name| name.eq_ignore_ascii_case(text));
         if let Some(index) = named {
-            return u32::try_from(index).ok().map(|index| index + self.from);
+            return u32::try_from(index).ok().map(|index| index + self.min);
         }
         let is_known =
-            |value: &u32| (self.from..=self.to).contains(value) || self.also == Some(*value);
-        number(text).filter(is_known)
+            |value: &u32| (self.min..=self.max).contains(value) || self.min_alias == Some(*value);
+        parse_number(text).filter(is_known)
     }
 
     /// Expands a range, which may wrap around, into the field's values.
     fn expand(&self, CronRange { first, last, step }: CronRange) -> Vec<u32> {
-        let count = self.to - self.from + 1;
+        let count = self.max - self.min + 1;
         let end = if first > last { last + count } else { last };
         let steps = usize::try_from(step).unwrap_or(1);
-        let inside = |value: u32| (value - self.from) % count + self.from;
-        (first..=end).step_by(steps).map(inside).collect()
+        let wrap = |value: u32| (value - self.min) % count + self.min;
+        (first..=end).step_by(steps).map(wrap).collect()
     }
 }
 
 /// Parses a number that consists only of digits.
-fn number(text: &str) -> Option<u32> {
+fn parse_number(text: &str) -> Option<u32> {
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     text.parse().ok().filter(|_| digits)
 }
 
 /// Formats values as a list of ranges. Never emits `*`, which has a different meaning when combined
 /// with a day of the month.
-fn ranges(values: &BTreeSet<u32>) -> String {
-    let mut found: Vec<(u32, u32)> = Vec::new();
+fn format_ranges(values: &BTreeSet<u32>) -> String {
+    let mut spans: Vec<(u32, u32)> = Vec::new();
     for &value in values {
-        match found.last_mut() {
+        match spans.last_mut() {
             Some((_, last)) if *last + 1 == value => *last = value,
-            _ => found.push((value, value)),
+            _ => spans.push((value, value)),
         }
     }
-    let word = |(first, last): &(u32, u32)| {
+    let format_span = |(first, last): &(u32, u32)| {
         if first == last { first.to_string() } else { format!("{first}-{last}") }
     };
-    found.iter().map(word).collect::<Vec<_>>().join(",")
+    spans.iter().map(format_span).collect::<Vec<_>>().join(",")
 }
 
 #[cfg(test)]
@@ -292,11 +296,11 @@ mod tests {
     #[test]
     fn times_are_written_as_go_writes_them() {
         for (text, seconds) in [("5m0s", 300), ("90s", 90), ("1h30m", 5400), ("1h", 3600)] {
-            assert_eq!(duration(text), Ok(Duration::from_secs(seconds)), "{text}");
+            assert_eq!(parse_duration(text), Ok(Duration::from_secs(seconds)), "{text}");
         }
-        assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
+        assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
         for bad in ["", "0s", "x", "-5s", "5"] {
-            assert!(duration(bad).is_err(), "{bad}");
+            assert!(parse_duration(bad).is_err(), "{bad}");
         }
     }
 
@@ -351,8 +355,8 @@ mod tests {
             ("0 22-3 * * *", "0 0-3,22-23 * * *"),
             ("0 22-3/2 * * *", "0 0,2,22 * * *"),
         ] {
-            let why = check_k3s_schedule(bad).unwrap_err();
-            assert!(why.ends_with(&format!("; write `{corrected}`")), "{bad}: {why}");
+            let reason = check_k3s_schedule(bad).unwrap_err();
+            assert!(reason.ends_with(&format!("; write `{corrected}`")), "{bad}: {reason}");
             assert_eq!(check_k3s_schedule(corrected), Ok(()), "{corrected}");
             assert!(check_cron_job_schedule(bad).is_err(), "{bad}");
         }

@@ -37,18 +37,18 @@ impl ServerSnapshotStatus {
             let last = self.last.as_deref().unwrap_or("none");
             warnings.push(format!("{}: a snapshot is overdue (last good one: {last})", self.node));
         }
-        if let Some(why) = &self.not_in_s3 {
+        if let Some(reason) = &self.not_in_s3 {
             let last = self.uploaded_unix_s.map_or("none", |_| "an older one");
             warnings.push(format!(
-                "{}: its newest snapshot is on its own disk only, S3 has {last}: {why}",
+                "{}: its newest snapshot is on its own disk only, S3 has {last}: {reason}",
                 self.node
             ));
         }
         if let Some(problem) = self.problem.as_ref().filter(|_| self.problem != self.not_in_s3) {
             warnings.push(format!("{}: the last snapshot failed: {problem}", self.node));
         }
-        if let Some(why) = &self.s3_error {
-            warnings.push(format!("{}: the snapshots in S3 cannot be listed: {why}", self.node));
+        if let Some(reason) = &self.s3_error {
+            warnings.push(format!("{}: the snapshots in S3 cannot be listed: {reason}", self.node));
         }
         warnings
     }
@@ -60,11 +60,11 @@ mod tests {
 
     #[test]
     fn failed_upload_is_reported_once() {
-        let why = Some("S3 refuses".to_owned());
+        let reason = Some("S3 refuses".to_owned());
         let status = ServerSnapshotStatus {
             node: "s1".to_owned(),
-            problem: why.clone(),
-            not_in_s3: why,
+            problem: reason.clone(),
+            not_in_s3: reason,
             ..ServerSnapshotStatus::default()
         };
         assert_eq!(

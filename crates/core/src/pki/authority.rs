@@ -110,7 +110,7 @@ impl Authority {
         let mut params = CertificateParams::default();
         params.distinguished_name = subject(&leaf.common_name, leaf.organization.as_deref());
         params.subject_alt_names =
-            leaf.sans.iter().map(|name| san(name)).collect::<Result<_, _>>()?;
+            leaf.sans.iter().map(|name| parse_san(name)).collect::<Result<_, _>>()?;
         params.not_before = now - BACKDATE;
         params.not_after = now + Duration::days(LEAF_DAYS);
         params.is_ca = IsCa::ExplicitNoCa;
@@ -150,7 +150,7 @@ pub(super) fn authority(name: &str) -> Result<CertificateParams, PkiError> {
 
 /// Generates a private key and returns it with its public key as PEM, for
 /// [`Authority::issue_for_public_key`].
-pub fn fresh_key() -> Result<(Secret, String), PkiError> {
+pub fn generate_key() -> Result<(Secret, String), PkiError> {
     let key = KeyPair::generate()?;
     Ok((Secret::new(key.serialize_pem()), key.public_key_pem()))
 }
@@ -161,7 +161,7 @@ pub fn public_key(key: &Secret) -> Result<String, PkiError> {
 }
 
 /// Parses an IP address or a host name as a subject alternative name.
-fn san(name: &str) -> Result<SanType, PkiError> {
+fn parse_san(name: &str) -> Result<SanType, PkiError> {
     Ok(match name.parse::<IpAddr>() {
         Ok(address) => SanType::IpAddress(address),
         Err(_) => SanType::DnsName(name.try_into()?),

@@ -14,7 +14,7 @@ pub(crate) const DIRECTORY_MODE: u32 = 0o700;
 
 /// Creates `path` and any missing parents with mode 0700. The mode of an existing `path` is
 /// tightened; existing parents are left unchanged.
-pub fn private_directory(path: &Path) -> io::Result<()> {
+pub fn create_private_directory(path: &Path) -> io::Result<()> {
     let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.is_dir();
     let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
     with_path(path, DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path))?;
@@ -33,12 +33,12 @@ pub fn private_directory(path: &Path) -> io::Result<()> {
 /// possible, for example because another user owns the file: a key that others can read must not be
 /// used.
 pub fn restrict_permissions(path: &Path, mode: u32) -> io::Result<()> {
-    let found = with_path(path, fs::metadata(path))?.mode() & 0o777;
-    let for_others = found & !mode & 0o077;
-    if for_others == 0 {
+    let current_mode = with_path(path, fs::metadata(path))?.mode() & 0o777;
+    let excess_bits = current_mode & !mode & 0o077;
+    if excess_bits == 0 {
         return Ok(());
     }
-    with_path(path, fs::set_permissions(path, Permissions::from_mode(found & mode)))
+    with_path(path, fs::set_permissions(path, Permissions::from_mode(current_mode & mode)))
 }
 
 /// Writes a file atomically: temporary file with `mode` in the same directory, fsync, rename, fsync
@@ -74,13 +74,13 @@ pub fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 }
 
 fn is_up_to_date(path: &Path, content: &[u8], mode: u32) -> bool {
-    let same = |found: &fs::Metadata| {
-        found.is_file()
-            && found.len() == content.len() as u64
-            && found.permissions().mode() & 0o7777 == mode
+    let metadata_matches = |existing: &fs::Metadata| {
+        existing.is_file()
+            && existing.len() == content.len() as u64
+            && existing.permissions().mode() & 0o7777 == mode
     };
-    fs::symlink_metadata(path).is_ok_and(|found| same(&found))
-        && fs::read(path).is_ok_and(|found| found == content)
+    fs::symlink_metadata(path).is_ok_and(|existing| metadata_matches(&existing))
+        && fs::read(path).is_ok_and(|existing| existing == content)
 }
 
 /// Calls [`write()`] with mode 0600.

@@ -39,21 +39,21 @@ impl TlsDirectory {
     }
 
     /// Stores the upcoming CAs: the given ones, or newly generated ones.
-    pub fn prepare_next(&self, given: Option<&Authorities>) -> Result<(), TlsDirectoryError> {
+    pub fn prepare_next(&self, provided: Option<&Authorities>) -> Result<(), TlsDirectoryError> {
         let staging = self.subtree("next.tmp");
-        remove(staging.root())?;
-        match given {
+        remove_dir_if_exists(staging.root())?;
+        match provided {
             Some(authorities) => staging.write_authorities(authorities)?,
             None => staging.create_authorities().map(drop)?,
         }
         fs::rename(staging.root(), self.subtree("next").root())?;
-        Ok(sync(self.root())?)
+        Ok(sync_dir(self.root())?)
     }
 
     /// Makes the upcoming CAs the signing CAs.
     pub fn exchange(&self, current: &Authorities) -> Result<(), TlsDirectoryError> {
         let staging = self.subtree("previous.tmp");
-        remove(staging.root())?;
+        remove_dir_if_exists(staging.root())?;
         staging.prepare()?;
         let pairs =
             [(SERVER_CA, &current.server), (CLIENT_CA, &current.client), (PEER_CA, &current.peer)];
@@ -62,7 +62,7 @@ impl TlsDirectory {
             files::write_private(&staging.certificate_path(name), pem)?;
         }
         fs::rename(staging.root(), self.subtree("previous").root())?;
-        sync(self.root())?;
+        sync_dir(self.root())?;
         self.finish_exchange().map(drop)
     }
 
@@ -73,17 +73,17 @@ impl TlsDirectory {
         }
         let Some(next) = self.next()? else { return Ok(false) };
         self.write_authorities(&next)?;
-        remove(self.subtree("next").root())?;
+        remove_dir_if_exists(self.subtree("next").root())?;
         Ok(true)
     }
 
     /// Deletes the previous CAs.
     pub fn forget_previous(&self) -> io::Result<()> {
-        let gone = self.subtree("previous.gone");
-        remove(gone.root())?;
-        fs::rename(self.subtree("previous").root(), gone.root())?;
-        sync(self.root())?;
-        remove(gone.root())
+        let discarded = self.subtree("previous.gone");
+        remove_dir_if_exists(discarded.root())?;
+        fs::rename(self.subtree("previous").root(), discarded.root())?;
+        sync_dir(self.root())?;
+        remove_dir_if_exists(discarded.root())
     }
 
     /// Returns the CAs that this server trusts while `current` are the signing CAs.
@@ -107,19 +107,19 @@ impl TlsDirectory {
     }
 
     fn subtree(&self, name: &str) -> Self {
-        Self::at(self.root().join(name))
+        Self::from_root(self.root().join(name))
     }
 }
 
 /// Removes a directory recursively. A missing directory is not an error.
-fn remove(path: &Path) -> io::Result<()> {
+fn remove_dir_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
 }
 
-fn sync(path: &Path) -> io::Result<()> {
+fn sync_dir(path: &Path) -> io::Result<()> {
     fs::File::open(path)?.sync_all()
 }
 

@@ -55,18 +55,18 @@ fn is_root(certificate: &str) -> bool {
 /// Parses a private key. K3s writes keys in SEC 1 format, which ring cannot read.
 fn read_key(pem: &Secret) -> Result<KeyPair, PkiError> {
     match SecretKey::from_sec1_pem(pem.expose()) {
-        Ok(key) => Ok(KeyPair::from_pem(&key.to_pkcs8_pem(LineEnding::LF).map_err(unreadable)?)?),
+        Ok(key) => Ok(KeyPair::from_pem(&key.to_pkcs8_pem(LineEnding::LF).map_err(invalid_key)?)?),
         Err(_) => Ok(KeyPair::from_pem(pem.expose())?),
     }
 }
 
 /// Encodes a key in SEC 1 format, as K3s does.
 fn to_sec1_pem(key: &KeyPair) -> Result<Secret, PkiError> {
-    let key = SecretKey::from_pkcs8_der(key.serialized_der()).map_err(unreadable)?;
-    Ok(Secret::new(key.to_sec1_pem(LineEnding::LF).map_err(unreadable)?.as_str()))
+    let key = SecretKey::from_pkcs8_der(key.serialized_der()).map_err(invalid_key)?;
+    Ok(Secret::new(key.to_sec1_pem(LineEnding::LF).map_err(invalid_key)?.as_str()))
 }
 
-fn unreadable(error: impl std::fmt::Display) -> PkiError {
+fn invalid_key(error: impl std::fmt::Display) -> PkiError {
     PkiError::Read(format!("invalid private key: {error}"))
 }
 

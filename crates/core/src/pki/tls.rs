@@ -36,12 +36,12 @@ pub struct ReloadableCert(ArcSwap<CertifiedKey>);
 impl ReloadableCert {
     /// Creates a resolver that presents `pair`.
     pub fn new(pair: &KeyPairPem) -> Result<Arc<Self>, PkiError> {
-        Ok(Arc::new(Self(ArcSwap::from_pointee(certified(pair)?))))
+        Ok(Arc::new(Self(ArcSwap::from_pointee(certified_key(pair)?))))
     }
 
     /// Presents `pair` on all new connections.
     pub fn replace(&self, pair: &KeyPairPem) -> Result<(), PkiError> {
-        self.0.store(Arc::new(certified(pair)?));
+        self.0.store(Arc::new(certified_key(pair)?));
         Ok(())
     }
 }
@@ -193,7 +193,7 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-fn certified(pair: &KeyPairPem) -> Result<CertifiedKey, PkiError> {
+fn certified_key(pair: &KeyPairPem) -> Result<CertifiedKey, PkiError> {
     let key = PrivateKeyDer::from_pem_slice(pair.key.expose().as_bytes())
         .map_err(|error| PkiError::Read(format!("private key: {error}")))?;
     Ok(CertifiedKey::from_der(certificates(&pair.certificate)?, key, &provider())?)
@@ -201,12 +201,12 @@ fn certified(pair: &KeyPairPem) -> Result<CertifiedKey, PkiError> {
 
 /// Parses all certificates in a PEM string. Fails if there are none.
 pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, PkiError> {
-    let found = CertificateDer::pem_slice_iter(pem.as_bytes())
+    let parsed = CertificateDer::pem_slice_iter(pem.as_bytes())
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| PkiError::Read(error.to_string()))?;
-    if found.is_empty() {
+    if parsed.is_empty() {
         Err(PkiError::Read("no certificate in it".to_owned()))
     } else {
-        Ok(found)
+        Ok(parsed)
     }
 }

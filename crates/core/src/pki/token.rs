@@ -86,7 +86,7 @@ impl Token {
             return Err(TokenError::HashLength);
         }
         let (user, password) = credentials.split_once(':').ok_or(TokenError::Format)?;
-        if user.is_empty() || password.is_empty() || has_blank(password) {
+        if user.is_empty() || password.is_empty() || has_whitespace_or_control(password) {
             return Err(TokenError::Format);
         }
         Ok(Self {
@@ -97,7 +97,7 @@ impl Token {
     }
 
     fn parse_short(text: &str) -> Result<Self, TokenError> {
-        if has_blank(text) || text.contains("::") {
+        if has_whitespace_or_control(text) || text.contains("::") {
             return Err(TokenError::Format);
         }
         // `user:password` is accepted by K3s as well; the user does not matter without a hash.
@@ -124,9 +124,9 @@ impl Token {
     /// Checks that the token matches one of the CAs in `pem`. During a rollover there are two.
     pub fn check_any_ca(&self, pem: &str) -> Result<(), TokenError> {
         let mut result = self.check_ca(pem);
-        for one in split(pem) {
+        for certificate in split(pem) {
             if result.is_err() {
-                result = self.check_ca(one);
+                result = self.check_ca(certificate);
             }
         }
         result
@@ -153,17 +153,18 @@ pub fn ca_hash(ca_pem: &str) -> String {
 /// Splits a PEM string into certificates. Each keeps its line ending, which is part of the CA hash.
 pub fn split(pem: &str) -> Vec<&str> {
     const END: &str = "-----END CERTIFICATE-----";
-    let (mut found, mut rest) = (Vec::new(), pem);
-    while let Some(at) = rest.find(END) {
-        let (_, behind) = rest.split_at(at + END.len());
-        let line_end = behind.len() - behind.strip_prefix('\r').unwrap_or(behind).len();
-        let after = behind.split_at(line_end).1;
+    let (mut certificates, mut rest) = (Vec::new(), pem);
+    while let Some(index) = rest.find(END) {
+        let (_, after_marker) = rest.split_at(index + END.len());
+        let line_end =
+            after_marker.len() - after_marker.strip_prefix('\r').unwrap_or(after_marker).len();
+        let after = after_marker.split_at(line_end).1;
         let line_end = line_end + usize::from(after.starts_with('\n'));
-        let (one, left) = rest.split_at(at + END.len() + line_end);
-        found.push(one);
-        rest = left;
+        let (certificate, remainder) = rest.split_at(index + END.len() + line_end);
+        certificates.push(certificate);
+        rest = remainder;
     }
-    found
+    certificates
 }
 
 /// Generates a password of 128 random bits, in hex.
@@ -173,6 +174,6 @@ pub fn generate_password() -> Result<Secret, TokenError> {
     Ok(Secret::new(hex::encode(bytes.as_slice())))
 }
 
-fn has_blank(text: &str) -> bool {
+fn has_whitespace_or_control(text: &str) -> bool {
     text.chars().any(|letter| letter.is_whitespace() || letter.is_control())
 }

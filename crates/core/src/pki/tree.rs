@@ -37,8 +37,8 @@ pub fn member_name_for(id: MemberId) -> String {
 }
 
 /// Returns the member ID that a peer certificate proves.
-pub fn member_id_of(facts: &CertificateInfo) -> Option<MemberId> {
-    facts.sans.iter().find_map(|name| {
+pub fn member_id_of(info: &CertificateInfo) -> Option<MemberId> {
+    info.sans.iter().find_map(|name| {
         let digits = name.strip_suffix(MEMBER_DOMAIN)?;
         MemberId::from_str_radix(digits, 16).ok().filter(|id| *id != 0)
     })
@@ -126,7 +126,7 @@ impl TlsDirectory {
     }
 
     /// Returns a tree whose files are directly in `root`.
-    pub(super) fn at(root: PathBuf) -> Self {
+    pub(super) fn from_root(root: PathBuf) -> Self {
         Self { root }
     }
 
@@ -153,22 +153,23 @@ impl TlsDirectory {
     /// Creates the directories with mode 0700, and tightens the mode of existing ones.
     pub fn prepare(&self) -> io::Result<()> {
         if let Some(server) = self.root.parent() {
-            files::private_directory(server)?;
+            files::create_private_directory(server)?;
         }
-        files::private_directory(&self.root)?;
-        files::private_directory(&self.root.join("etcd"))
+        files::create_private_directory(&self.root)?;
+        files::create_private_directory(&self.root.join("etcd"))
     }
 
     /// Reads the CAs from disk. Returns `None` if there are none at all.
     pub fn authorities(&self) -> Result<Option<Authorities>, TlsDirectoryError> {
-        let found = [SERVER_CA, CLIENT_CA, PEER_CA]
+        let present = [SERVER_CA, CLIENT_CA, PEER_CA]
             .map(|name| self.certificate_path(name).exists() || self.key_path(name).exists());
-        if !found.contains(&true) {
+        if !present.contains(&true) {
             return Ok(None);
         }
         let read = |name| {
-            let pair =
-                self.read(name)?.ok_or_else(|| TlsDirectoryError::Missing(self.key_path(name)))?;
+            let pair = self
+                .read_pair(name)?
+                .ok_or_else(|| TlsDirectoryError::Missing(self.key_path(name)))?;
             Authority::from_pem(pair).map_err(|source| TlsDirectoryError::Content {
                 path: self.certificate_path(name),
                 source,
@@ -195,9 +196,9 @@ impl TlsDirectory {
     /// Writes CAs, either newly generated or received from the cluster being joined.
     pub fn write_authorities(&self, authorities: &Authorities) -> Result<(), TlsDirectoryError> {
         self.prepare()?;
-        self.write(CLIENT_CA, authorities.client.pair())?;
-        self.write(PEER_CA, authorities.peer.pair())?;
-        self.write(SERVER_CA, authorities.server.pair())
+        self.write_pair(CLIENT_CA, authorities.client.pair())?;
+        self.write_pair(PEER_CA, authorities.peer.pair())?;
+        self.write_pair(SERVER_CA, authorities.server.pair())
     }
 
     /// Returns the leaves of `owner`. A leaf on disk is reused unless it is about to expire, was
@@ -223,7 +224,7 @@ impl TlsDirectory {
         &self,
         authorities: &Authorities,
         owner: &LeafIdentity,
-        all: bool,
+        force: bool,
     ) -> Result<LeafCertificates, TlsDirectoryError> {
         self.prepare()?;
         let mut peer_sans = owner.peer_addresses.clone();
@@ -241,10 +242,10 @@ impl TlsDirectory {
         let supervisor =
             leaf(&supervisor_name, Some(SERVER_GROUP), &[], CertificatePurpose::Client);
         let leaves = LeafCertificates {
-            serving: self.ensure(SERVING, &authorities.server, &serving, all)?,
-            peer: self.ensure(PEER, &authorities.peer, &peer, all)?,
-            admin: self.ensure(ADMIN, &authorities.client, &admin, all)?,
-            supervisor: self.ensure(SUPERVISOR, &authorities.client, &supervisor, all)?,
+            serving: self.load_or_issue(SERVING, &authorities.server, &serving, force)?,
+            peer: self.load_or_issue(PEER, &authorities.peer, &peer, force)?,
+            admin: self.load_or_issue(ADMIN, &authorities.client, &admin, force)?,
+            supervisor: self.load_or_issue(SUPERVISOR, &authorities.client, &supervisor, force)?,
         };
         self.link_etcd_names()?;
         Ok(leaves)
@@ -256,18 +257,18 @@ impl TlsDirectory {
         names
             .iter()
             .filter_map(|name| {
-                let facts = self.facts(name)?;
+                let info = self.certificate_info(name)?;
                 Some(CertificateView {
                     file: format!("server/tls/{name}.crt"),
-                    subject: facts.common_name,
-                    issuer: facts.issuer,
-                    not_after_unix_s: facts.not_after_unix_s,
+                    subject: info.common_name,
+                    issuer: info.issuer,
+                    not_after_unix_s: info.not_after_unix_s,
                 })
             })
             .collect()
     }
 
-    fn ensure(
+    fn load_or_issue(
         &self,
         name: &str,
         authority: &Authority,
@@ -275,13 +276,13 @@ impl TlsDirectory {
         force: bool,
     ) -> Result<KeyPairPem, TlsDirectoryError> {
         if !force
-            && let Some(pair) = self.read(name)?
+            && let Some(pair) = self.read_pair(name)?
             && is_reusable(&pair, authority, leaf)
         {
             return Ok(pair);
         }
         let pair = authority.issue(leaf)?;
-        self.write(name, &pair)?;
+        self.write_pair(name, &pair)?;
         Ok(pair)
     }
 
@@ -301,12 +302,12 @@ impl TlsDirectory {
         Ok(())
     }
 
-    fn facts(&self, name: &str) -> Option<CertificateInfo> {
+    fn certificate_info(&self, name: &str) -> Option<CertificateInfo> {
         let pem = std::fs::read_to_string(self.certificate_path(name)).ok()?;
         CertificateInfo::from_pem(&pem).ok()
     }
 
-    fn read(&self, name: &str) -> Result<Option<KeyPairPem>, TlsDirectoryError> {
+    fn read_pair(&self, name: &str) -> Result<Option<KeyPairPem>, TlsDirectoryError> {
         let certificate = files::read_private(&self.certificate_path(name))?;
         let key = files::read_private(&self.key_path(name))?;
         Ok(certificate
@@ -316,7 +317,7 @@ impl TlsDirectory {
 
     /// Writes the key first, so that an interrupted write never leaves a certificate without its
     /// key.
-    fn write(&self, name: &str, pair: &KeyPairPem) -> Result<(), TlsDirectoryError> {
+    fn write_pair(&self, name: &str, pair: &KeyPairPem) -> Result<(), TlsDirectoryError> {
         files::write_private(&self.key_path(name), pair.key.expose().as_bytes())?;
         files::write_private(&self.certificate_path(name), pair.certificate.as_bytes())?;
         Ok(())
@@ -334,7 +335,7 @@ impl TlsDirectory {
 /// Returns whether a pair on disk matches `leaf`, was issued by `authority` and is not about to
 /// expire.
 fn is_reusable(pair: &KeyPairPem, authority: &Authority, leaf: &LeafSpec) -> bool {
-    let (Ok(facts), Ok(issuer)) = (
+    let (Ok(info), Ok(issuer)) = (
         CertificateInfo::from_pem(&pair.certificate),
         CertificateInfo::from_pem(authority.certificate()),
     ) else {
@@ -342,11 +343,11 @@ fn is_reusable(pair: &KeyPairPem, authority: &Authority, leaf: &LeafSpec) -> boo
     };
     let mut sans = leaf.sans.clone();
     sans.sort();
-    facts.issuer == issuer.common_name
-        && facts.common_name == leaf.common_name
-        && facts.organization == leaf.organization.clone().unwrap_or_default()
-        && facts.sans == sans
-        && facts.days_left(unix_now()) >= RENEW_DAYS
+    info.issuer == issuer.common_name
+        && info.common_name == leaf.common_name
+        && info.organization == leaf.organization.clone().unwrap_or_default()
+        && info.sans == sans
+        && info.days_left(unix_now()) >= RENEW_DAYS
         && super::authority::public_key(&pair.key)
             .is_ok_and(|key| has_public_key(&pair.certificate, &key))
 }

@@ -35,7 +35,7 @@ pub struct TrustRoots {
 /// pinned.
 #[derive(Debug)]
 struct ServerTrust {
-    signed: Arc<WebPkiServerVerifier>,
+    ca_verifier: Arc<WebPkiServerVerifier>,
     pinned: Vec<CertificateDer<'static>>,
 }
 
@@ -45,7 +45,7 @@ struct ClientTrust(Arc<dyn ClientCertVerifier>);
 impl TrustRoots {
     /// Trusts certificates signed by any of the CAs in `pem`.
     pub fn new(pem: &str) -> Result<Arc<Self>, PkiError> {
-        let (servers, clients) = verifiers(roots(pem)?, certificates(pem)?)?;
+        let (servers, clients) = build_verifiers(roots(pem)?, certificates(pem)?)?;
         Ok(Arc::new(Self {
             servers: ArcSwap::from_pointee(servers),
             clients: ArcSwap::from_pointee(clients),
@@ -54,10 +54,10 @@ impl TrustRoots {
 
     /// Trusts certificates signed by any CA in the system trust store.
     pub fn from_system_store() -> Result<Arc<Self>, PkiError> {
-        let found = rustls_native_certs::load_native_certs().certs;
+        let system_certs = rustls_native_certs::load_native_certs().certs;
         let mut store = RootCertStore::empty();
-        store.add_parsable_certificates(found.clone());
-        let (servers, clients) = verifiers(store, found)?;
+        store.add_parsable_certificates(system_certs.clone());
+        let (servers, clients) = build_verifiers(store, system_certs)?;
         Ok(Arc::new(Self {
             servers: ArcSwap::from_pointee(servers),
             clients: ArcSwap::from_pointee(clients),
@@ -66,22 +66,22 @@ impl TrustRoots {
 
     /// Replaces the trusted CAs with those in `pem`.
     pub fn replace(&self, pem: &str) -> Result<(), PkiError> {
-        let (servers, clients) = verifiers(roots(pem)?, certificates(pem)?)?;
+        let (servers, clients) = build_verifiers(roots(pem)?, certificates(pem)?)?;
         self.servers.store(Arc::new(servers));
         self.clients.store(Arc::new(clients));
         Ok(())
     }
 }
 
-fn verifiers(
+fn build_verifiers(
     roots: RootCertStore,
     pinned: Vec<CertificateDer<'static>>,
 ) -> Result<(ServerTrust, ClientTrust), PkiError> {
     let roots = Arc::new(roots);
-    let signed =
+    let ca_verifier =
         WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), provider()).build()?;
     let clients = WebPkiClientVerifier::builder_with_provider(roots, provider()).build()?;
-    Ok((ServerTrust { signed, pinned }, ClientTrust(clients)))
+    Ok((ServerTrust { ca_verifier, pinned }, ClientTrust(clients)))
 }
 
 /// Verifies clients against the current roots.
@@ -147,20 +147,20 @@ impl ServerCertVerifier for ReloadableServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let servers = self.0.servers.load();
-        let signed = servers.signed.verify_server_cert(
+        let result = servers.ca_verifier.verify_server_cert(
             end_entity,
             intermediates,
             server_name,
             ocsp_response,
             now,
         );
-        match signed {
+        match result {
             Err(Error::InvalidCertificate(CertificateError::Other(_)))
                 if servers.pinned.contains(end_entity) =>
             {
                 check_pinned(end_entity, server_name, now)
             }
-            signed => signed,
+            result => result,
         }
     }
 
@@ -170,7 +170,7 @@ impl ServerCertVerifier for ReloadableServerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.servers.load().signed.verify_tls12_signature(message, certificate, signed)
+        self.0.servers.load().ca_verifier.verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -179,11 +179,11 @@ impl ServerCertVerifier for ReloadableServerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.servers.load().signed.verify_tls13_signature(message, certificate, signed)
+        self.0.servers.load().ca_verifier.verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.servers.load().signed.supported_verify_schemes()
+        self.0.servers.load().ca_verifier.supported_verify_schemes()
     }
 }
 
@@ -194,8 +194,8 @@ fn check_pinned(
     server_name: &ServerName<'_>,
     now: UnixTime,
 ) -> Result<ServerCertVerified, Error> {
-    let bad = |_| Error::InvalidCertificate(CertificateError::BadEncoding);
-    let (_, parsed) = X509Certificate::from_der(certificate).map_err(bad)?;
+    let bad_encoding = |_| Error::InvalidCertificate(CertificateError::BadEncoding);
+    let (_, parsed) = X509Certificate::from_der(certificate).map_err(bad_encoding)?;
     let seconds = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     let now = ASN1Time::from_timestamp(seconds).map_err(|_| {
         Error::General("the system time is out of range for certificates".to_owned())

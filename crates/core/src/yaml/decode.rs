@@ -21,7 +21,7 @@ impl Node {
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, SourceDiagnostic> {
         serde_path_to_error::deserialize(self.to_serde_yaml()).map_err(|error| {
             let message = error.inner().to_string();
-            self.explain(error.path(), &message)
+            self.to_diagnostic(error.path(), &message)
         })
     }
 
@@ -43,30 +43,31 @@ impl Node {
         }
     }
 
-    fn explain(&self, path: &Path, message: &str) -> SourceDiagnostic {
-        let (node, key) = self.follow(path);
-        if let Some((field, expected)) = unknown_field(message) {
+    fn to_diagnostic(&self, path: &Path, message: &str) -> SourceDiagnostic {
+        let (node, key) = self.follow_path(path);
+        if let Some((field, expected)) = parse_unknown_field(message) {
             // The path ends at the unknown key itself or at the mapping that holds it.
             let entry = key.filter(|entry| &*entry.key == field).or_else(|| node.entry(field));
             let mark = entry.map_or(&node.mark, |entry| &entry.key_mark);
-            let finding = mark.finding(format!("unknown key `{field}`"));
+            let diagnostic = mark.finding(format!("unknown key `{field}`"));
             return match did_you_mean(field, expected.iter().copied()) {
-                Some(near) => finding.hint(format!("did you mean `{near}`?")),
-                None if expected.is_empty() => finding.hint("no keys are allowed here"),
-                None => finding.hint(format!("known keys: {}", expected.join(", "))),
+                Some(suggestion) => diagnostic.hint(format!("did you mean `{suggestion}`?")),
+                None if expected.is_empty() => diagnostic.hint("no keys are allowed here"),
+                None => diagnostic.hint(format!("known keys: {}", expected.join(", "))),
             };
         }
         if let Some(field) = message.strip_prefix("missing field ") {
             return node.finding(format!("the key {field} is missing"));
         }
         let subject = key.map(|entry| format!("`{}`: ", entry.key)).unwrap_or_default();
-        let found = node.kind();
-        match without_value(message) {
+        let actual_kind = node.kind();
+        match parse_type_mismatch(message) {
             Some(("invalid type", expected)) => {
-                let finding = node.finding(format!("{subject}expected {expected}, found {found}"));
+                let diagnostic =
+                    node.finding(format!("{subject}expected {expected}, found {actual_kind}"));
                 let number_for_text = expected.contains("string")
                     && matches!(node.value, Value::Bool(_) | Value::Int(_) | Value::Float(_));
-                if number_for_text { finding.hint("write it in quotes") } else { finding }
+                if number_for_text { diagnostic.hint("write it in quotes") } else { diagnostic }
             }
             Some((_, expected)) => {
                 node.finding(format!("{subject}expected {expected}, the value does not fit"))
@@ -77,7 +78,7 @@ impl Node {
 
     /// Follows `path` as far as possible. Returns the node reached and the last mapping entry on
     /// the way.
-    fn follow(&self, path: &Path) -> (&Node, Option<&Entry>) {
+    fn follow_path(&self, path: &Path) -> (&Node, Option<&Entry>) {
         let mut node = self;
         let mut last = None;
         for segment in path {
@@ -101,17 +102,17 @@ impl Node {
 }
 
 /// Parses serde's "unknown field `x`, expected one of `a`, `b`".
-fn unknown_field(message: &str) -> Option<(&str, Vec<&str>)> {
+fn parse_unknown_field(message: &str) -> Option<(&str, Vec<&str>)> {
     let mut quoted = message.strip_prefix("unknown field ")?.split('`').skip(1).step_by(2);
     Some((quoted.next()?, quoted.collect()))
 }
 
 /// Parses serde's "invalid type: string "text", expected a number", dropping the value.
-fn without_value(message: &str) -> Option<(&str, &str)> {
-    let (what, rest) = message.split_once(": ")?;
-    if !matches!(what, "invalid type" | "invalid value") {
+fn parse_type_mismatch(message: &str) -> Option<(&str, &str)> {
+    let (error_kind, rest) = message.split_once(": ")?;
+    if !matches!(error_kind, "invalid type" | "invalid value") {
         return None;
     }
     let (_, expected) = rest.rsplit_once(", expected ")?;
-    Some((what, expected))
+    Some((error_kind, expected))
 }

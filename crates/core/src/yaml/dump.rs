@@ -44,11 +44,15 @@ impl Default for YamlDumpOptions {
 /// Serializes `value` as a YAML document.
 pub fn dump(value: &Json, options: YamlDumpOptions) -> Result<String, String> {
     let mut bytes = Vec::new();
-    write(value, options, &mut bytes).map_err(|error| error.to_string())?;
+    emit_document(value, options, &mut bytes).map_err(|error| error.to_string())?;
     String::from_utf8(bytes).map_err(|error| error.to_string())
 }
 
-fn write(value: &Json, options: YamlDumpOptions, bytes: &mut Vec<u8>) -> libyaml_safer::Result<()> {
+fn emit_document(
+    value: &Json,
+    options: YamlDumpOptions,
+    bytes: &mut Vec<u8>,
+) -> libyaml_safer::Result<()> {
     let mut emitter = Emitter::new();
     emitter.set_output_string(bytes);
     emitter.set_indent(options.indent);
@@ -56,14 +60,14 @@ fn write(value: &Json, options: YamlDumpOptions, bytes: &mut Vec<u8>) -> libyaml
     emitter.set_unicode(options.unicode);
     emitter.emit(Event::stream_start(Encoding::Utf8))?;
     emitter.emit(Event::document_start(None, &[], !options.explicit_start))?;
-    node(&mut emitter, value, options)?;
+    emit_node(&mut emitter, value, options)?;
     emitter.emit(Event::document_end(!options.explicit_end))?;
     emitter.emit(Event::stream_end())?;
     emitter.flush()
 }
 
 /// Emits a value recursively. The caller must bound its depth.
-fn node(
+fn emit_node(
     emitter: &mut Emitter<'_>,
     value: &Json,
     options: YamlDumpOptions,
@@ -74,7 +78,7 @@ fn node(
             let style = if flow { SequenceStyle::Flow } else { SequenceStyle::Block };
             emitter.emit(Event::sequence_start(None, None, true, style))?;
             for item in items {
-                node(emitter, item, options)?;
+                emit_node(emitter, item, options)?;
             }
             emitter.emit(Event::sequence_end())
         }
@@ -88,19 +92,19 @@ fn node(
             }
             for (key, item) in entries {
                 text(emitter, key)?;
-                node(emitter, item, options)?;
+                emit_node(emitter, item, options)?;
             }
             emitter.emit(Event::mapping_end())
         }
         Json::String(string) => text(emitter, string),
-        Json::Null => scalar(emitter, "null"),
-        Json::Bool(flag) => scalar(emitter, if *flag { "true" } else { "false" }),
+        Json::Null => emit_scalar(emitter, "null"),
+        Json::Bool(flag) => emit_scalar(emitter, if *flag { "true" } else { "false" }),
         Json::Number(number) => {
             let mut number = number.to_string();
             if !number.contains('.') {
                 number = number.replacen('e', ".0e", 1);
             }
-            scalar(emitter, &number)
+            emit_scalar(emitter, &number)
         }
     }
 }
@@ -109,7 +113,7 @@ fn is_plain_scalar(value: &Json) -> bool {
     !matches!(value, Json::Array(_) | Json::Object(_))
 }
 
-fn scalar(emitter: &mut Emitter<'_>, text: &str) -> libyaml_safer::Result<()> {
+fn emit_scalar(emitter: &mut Emitter<'_>, text: &str) -> libyaml_safer::Result<()> {
     emitter.emit(Event::scalar(None, None, text, true, false, ScalarStyle::Any))
 }
 

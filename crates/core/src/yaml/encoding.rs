@@ -10,21 +10,21 @@ use super::finding::{SourceDiagnostic, SourcePosition};
 /// cannot be known.
 pub fn decode<'a>(file_name: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, SourceDiagnostic> {
     match bytes {
-        [0xef, 0xbb, 0xbf, rest @ ..] => utf8(file_name, rest),
-        [0xff, 0xfe, rest @ ..] => utf16(file_name, rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(file_name, rest, u16::from_be_bytes),
-        _ => utf8(file_name, bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] => decode_utf8(file_name, rest),
+        [0xff, 0xfe, rest @ ..] => decode_utf16(file_name, rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => decode_utf16(file_name, rest, u16::from_be_bytes),
+        _ => decode_utf8(file_name, bytes),
     }
 }
 
-fn utf16<'a>(
+fn decode_utf16<'a>(
     file: &str,
     bytes: &[u8],
-    unit: fn([u8; 2]) -> u16,
+    decode_unit: fn([u8; 2]) -> u16,
 ) -> Result<Cow<'a, str>, SourceDiagnostic> {
     let (pairs, rest) = bytes.as_chunks();
     let text: Result<String, _> =
-        char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect();
+        char::decode_utf16(pairs.iter().map(|pair| decode_unit(*pair))).collect();
     match text {
         Ok(text) if rest.is_empty() => Ok(Cow::Owned(text)),
         _ => {
@@ -33,7 +33,7 @@ fn utf16<'a>(
     }
 }
 
-fn utf8<'a>(file_name: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, SourceDiagnostic> {
+fn decode_utf8<'a>(file_name: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, SourceDiagnostic> {
     if let Ok(text) = std::str::from_utf8(bytes) {
         return Ok(Cow::Borrowed(text));
     }
@@ -42,10 +42,10 @@ fn utf8<'a>(file_name: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, SourceDiag
         match std::str::from_utf8(line) {
             Ok(line) => text.push_str(line),
             Err(error) => {
-                let good = line.get(..error.valid_up_to()).unwrap_or_default();
-                let good = std::str::from_utf8(good).unwrap_or_default();
-                if !is_in_comment(good) {
-                    let column = good.chars().count() + 1;
+                let valid_prefix = line.get(..error.valid_up_to()).unwrap_or_default();
+                let valid_prefix = std::str::from_utf8(valid_prefix).unwrap_or_default();
+                if !is_in_comment(valid_prefix) {
+                    let column = valid_prefix.chars().count() + 1;
                     return Err(SourcePosition::new(file_name, index + 1, column)
                         .finding("not UTF-8 text")
                         .hint("save the file as UTF-8"));
@@ -71,8 +71,9 @@ mod tests {
     fn byte_order_marks_and_utf16_are_decoded() {
         let text = "web: {hosts: {ü: }}\n";
         let units: Vec<u16> = text.encode_utf16().collect();
-        let little: Vec<u8> = units.iter().flat_map(|unit| unit.to_le_bytes()).collect();
-        let big: Vec<u8> = units.iter().flat_map(|unit| unit.to_be_bytes()).collect();
+        let little: Vec<u8> =
+            units.iter().flat_map(|decode_unit| decode_unit.to_le_bytes()).collect();
+        let big: Vec<u8> = units.iter().flat_map(|decode_unit| decode_unit.to_be_bytes()).collect();
         for bytes in [
             text.as_bytes().to_vec(),
             [b"\xef\xbb\xbf", text.as_bytes()].concat(),

@@ -94,15 +94,15 @@ impl SourceDiagnostic {
 }
 
 /// Formats the findings one per line, sorted by file and line, each with its hint in parentheses.
-pub fn report(findings: &[SourceDiagnostic]) -> String {
-    let mut sorted: Vec<_> = findings.iter().collect();
+pub fn report(diagnostics: &[SourceDiagnostic]) -> String {
+    let mut sorted: Vec<_> = diagnostics.iter().collect();
     sorted.sort();
     sorted.dedup();
     let lines: Vec<_> = sorted
         .into_iter()
-        .map(|finding| match &finding.hint {
-            Some(hint) => format!("{finding} ({hint})"),
-            None => finding.to_string(),
+        .map(|diagnostic| match &diagnostic.hint {
+            Some(hint) => format!("{diagnostic} ({hint})"),
+            None => diagnostic.to_string(),
         })
         .collect();
     lines.join("\n")

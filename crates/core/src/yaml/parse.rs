@@ -44,7 +44,7 @@ impl Document {
 /// Parses `bytes`, the content of `file_name` (used only in findings). Invalid encodings are
 /// rejected.
 pub fn parse_bytes(file_name: &str, bytes: &[u8]) -> Result<Document, Vec<SourceDiagnostic>> {
-    parse(file_name, &decode(file_name, bytes).map_err(|finding| vec![finding])?)
+    parse(file_name, &decode(file_name, bytes).map_err(|diagnostic| vec![diagnostic])?)
 }
 
 /// Like [`parse_bytes`], for callers that continue in order to find more errors; see
@@ -55,7 +55,7 @@ pub fn parse_bytes_partial(
 ) -> (Option<Document>, Vec<SourceDiagnostic>) {
     match decode(file_name, bytes) {
         Ok(text) => parse_partial(file_name, &text),
-        Err(finding) => (None, vec![finding]),
+        Err(diagnostic) => (None, vec![diagnostic]),
     }
 }
 
@@ -65,8 +65,8 @@ pub fn parse_bytes_partial(
 /// parse.
 pub fn parse(file_name: &str, text: &str) -> Result<Document, Vec<SourceDiagnostic>> {
     match parse_partial(file_name, text) {
-        (Some(document), findings) if findings.is_empty() => Ok(document),
-        (_, findings) => Err(findings),
+        (Some(document), diagnostics) if diagnostics.is_empty() => Ok(document),
+        (_, diagnostics) => Err(diagnostics),
     }
 }
 
@@ -87,21 +87,21 @@ pub fn parse_partial(file_name: &str, text: &str) -> (Option<Document>, Vec<Sour
     let mut builder = Builder { file, ..Builder::default() };
     for event in Parser::new_from_str(text) {
         let step = match event {
-            Ok((event, span)) => builder.event(event, span),
-            Err(error) => Err(syntax_finding(&builder.file, &error)),
+            Ok((event, span)) => builder.handle_event(event, span),
+            Err(error) => Err(syntax_diagnostic(&builder.file, &error)),
         };
-        if let Err(finding) = step {
-            builder.findings.push(finding);
-            return (None, builder.findings);
+        if let Err(diagnostic) = step {
+            builder.diagnostics.push(diagnostic);
+            return (None, builder.diagnostics);
         }
     }
     let root = builder.root.unwrap_or(Node { value: Value::Null, mark: start });
-    (Some(Document { root }), builder.findings)
+    (Some(Document { root }), builder.diagnostics)
 }
 
-fn syntax_finding(file: &Arc<str>, error: &saphyr_parser::ScanError) -> SourceDiagnostic {
-    let at = error.marker();
-    SourcePosition { file: Arc::clone(file), line: at.line().max(1), column: at.col() + 1 }
+fn syntax_diagnostic(file: &Arc<str>, error: &saphyr_parser::ScanError) -> SourceDiagnostic {
+    let marker = error.marker();
+    SourcePosition { file: Arc::clone(file), line: marker.line().max(1), column: marker.col() + 1 }
         .finding(error.info().to_owned())
 }
 
@@ -135,10 +135,10 @@ struct Builder {
     file: Arc<str>,
     stack: Vec<Frame>,
     anchors: HashMap<usize, Node>,
-    copied: usize,
+    copied_weight: usize,
     root: Option<Node>,
     documents: usize,
-    findings: Vec<SourceDiagnostic>,
+    diagnostics: Vec<SourceDiagnostic>,
 }
 
 impl Builder {
@@ -150,7 +150,7 @@ impl Builder {
         }
     }
 
-    fn event(&mut self, event: Event<'_>, span: Span) -> Result<(), SourceDiagnostic> {
+    fn handle_event(&mut self, event: Event<'_>, span: Span) -> Result<(), SourceDiagnostic> {
         let mark = self.mark(&span);
         match event {
             Event::DocumentStart(_) => {
@@ -162,7 +162,7 @@ impl Builder {
             Event::Scalar(text, style, anchor, tag) => {
                 let plain = style == ScalarStyle::Plain;
                 if self.awaits_key() {
-                    return self.key(&text, plain, mark);
+                    return self.handle_key(&text, plain, mark);
                 }
                 let value = scalar_value(&text, plain, tag.as_deref(), &mark)?;
                 self.complete(Node { value, mark }, anchor)?;
@@ -177,7 +177,7 @@ impl Builder {
                 self.push(Frame { mark, anchor, is_unsafe, kind })?;
             }
             Event::SequenceEnd | Event::MappingEnd => self.pop()?,
-            Event::Alias(id) => self.alias(id, &mark)?,
+            Event::Alias(id) => self.expand_alias(id, &mark)?,
             Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentEnd => {}
         }
         Ok(())
@@ -190,7 +190,7 @@ impl Builder {
         }
     }
 
-    fn key(
+    fn handle_key(
         &mut self,
         text: &str,
         plain: bool,
@@ -203,7 +203,7 @@ impl Builder {
         if !(plain && text == MERGE_KEY)
             && let Some(first_line) = map.seen.insert(Arc::clone(&key), mark.line)
         {
-            self.findings.push(
+            self.diagnostics.push(
                 mark.finding(format!("{DUPLICATE_KEY} `{text}`, first given on line {first_line}")),
             );
         }
@@ -242,7 +242,7 @@ impl Builder {
     /// Attaches a finished node to its parent.
     fn complete(&mut self, node: Node, anchor: usize) -> Result<(), SourceDiagnostic> {
         if anchor > 0 {
-            self.charge(&node)?;
+            self.count_copy(&node)?;
             self.anchors.insert(anchor, node.clone());
         }
         match self.stack.last_mut().map(|frame| &mut frame.kind) {
@@ -259,7 +259,7 @@ impl Builder {
         Ok(())
     }
 
-    fn alias(&mut self, id: usize, mark: &SourcePosition) -> Result<(), SourceDiagnostic> {
+    fn expand_alias(&mut self, id: usize, mark: &SourcePosition) -> Result<(), SourceDiagnostic> {
         if self.awaits_key() {
             return Err(mark.finding("an alias can not be a key"));
         }
@@ -268,7 +268,7 @@ impl Builder {
         };
         // The copy keeps the original's positions, because that is where the user has to edit it.
         let node = node.clone();
-        self.charge(&node)?;
+        self.count_copy(&node)?;
         if self.stack.len() + depth(&node) > DEPTH_MAX {
             return Err(mark.finding(format!("nested deeper than {DEPTH_MAX} levels")));
         }
@@ -276,9 +276,9 @@ impl Builder {
     }
 
     /// Counts a copy of `node` against the limit for anchors and aliases.
-    fn charge(&mut self, node: &Node) -> Result<(), SourceDiagnostic> {
-        self.copied += weight(node);
-        if self.copied > COPY_WEIGHT_MAX {
+    fn count_copy(&mut self, node: &Node) -> Result<(), SourceDiagnostic> {
+        self.copied_weight += weight(node);
+        if self.copied_weight > COPY_WEIGHT_MAX {
             return Err(node.finding("anchors and aliases repeat too much"));
         }
         Ok(())
@@ -345,13 +345,13 @@ fn merge(map: MapFrame) -> Result<Vec<Entry>, SourceDiagnostic> {
         _ => vec![node],
     });
     for source in sources {
-        let Value::Map(new) = source.value else {
+        let Value::Map(source_entries) = source.value else {
             return Err(source.finding(format!(
                 "`<<` takes a mapping or a list of mappings, found {}",
                 source.kind()
             )));
         };
-        for entry in new {
+        for entry in source_entries {
             if seen.insert(Arc::clone(&entry.key), entry.key_mark.line).is_none() {
                 entries.push(entry);
             }

@@ -14,7 +14,7 @@ use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_core::digest::Sha256;
 
 use super::inspect::hash_file;
-use super::{failed, make_private_directory, replace_private, unix_ms};
+use super::{io_error, make_private_directory, replace_private, unix_ms};
 
 /// The minimum file size for caching. Hashing a smaller file is faster than writing a cache entry.
 const BYTES_MIN: u64 = 4 * 1024 * 1024;
@@ -54,40 +54,42 @@ impl HashCache {
     }
 
     fn hash_at(&self, path: &Path, now_unix_ms: u64) -> HostResult<String> {
-        let metadata = fs::metadata(path).map_err(failed("read", path))?;
-        if let Some(known) = self.cached(path, &metadata) {
-            return Ok(known);
+        let metadata = fs::metadata(path).map_err(io_error("read", path))?;
+        if let Some(cached_hash) = self.cached(path, &metadata) {
+            return Ok(cached_hash);
         }
         let sha256 = hash_file(path)?;
-        let changed = Duration::from_secs(metadata.ctime().unsigned_abs());
-        if changed + AGE_MIN < Duration::from_millis(now_unix_ms) {
-            self.remember(path, &metadata, &sha256);
+        let ctime = Duration::from_secs(metadata.ctime().unsigned_abs());
+        if ctime + AGE_MIN < Duration::from_millis(now_unix_ms) {
+            self.store(path, &metadata, &sha256);
         }
         Ok(sha256)
     }
 
     /// Caches the hash of the file at `path`, which has the given `metadata`.
-    pub(super) fn remember(&self, path: &Path, metadata: &Metadata, sha256: &str) {
-        let Some((directory, (note, stamp))) =
+    pub(super) fn store(&self, path: &Path, metadata: &Metadata, sha256: &str) {
+        let Some((directory, (entry_path, stamp))) =
             self.directory.as_ref().zip(self.entry_for(path, metadata))
         else {
             return;
         };
-        let stored = make_private_directory(directory)
-            .and_then(|()| replace_private(&note, format!("{stamp}{sha256}").as_bytes()));
-        if let Err(error) = stored {
+        let result = make_private_directory(directory)
+            .and_then(|()| replace_private(&entry_path, format!("{stamp}{sha256}").as_bytes()));
+        if let Err(error) = result {
             tracing::debug!(%error, "cannot cache a file hash");
         }
     }
 
     /// Returns the cached hash of `path`, if the entry still matches `metadata`.
     pub fn cached(&self, path: &Path, metadata: &Metadata) -> Option<String> {
-        let is_same = |own: Metadata| (own.dev(), own.ino()) == (metadata.dev(), metadata.ino());
+        let is_same = |executor_metadata: Metadata| {
+            (executor_metadata.dev(), executor_metadata.ino()) == (metadata.dev(), metadata.ino())
+        };
         if self.executor_sha256.is_some() && fs::metadata("/proc/self/exe").is_ok_and(is_same) {
             return self.executor_sha256.clone();
         }
-        let (note, stamp) = self.entry_for(path, metadata)?;
-        let text = fs::read_to_string(note).ok()?;
+        let (entry_path, stamp) = self.entry_for(path, metadata)?;
+        let text = fs::read_to_string(entry_path).ok()?;
         let sha256 = text.strip_prefix(&stamp)?;
         hex::decode(sha256).is_ok_and(|bytes| bytes.len() == 32).then(|| sha256.to_owned())
     }
@@ -95,17 +97,20 @@ impl HashCache {
     /// Returns the path and expected prefix of the cache entry for a program or archive. Other
     /// files are not cached: a memory-mapped database can change without its timestamps changing.
     fn entry_for(&self, path: &Path, metadata: &Metadata) -> Option<(PathBuf, String)> {
-        let is_archive = path.extension().is_some_and(|end| ARCHIVES.iter().any(|it| end == *it));
+        let is_archive = path
+            .extension()
+            .is_some_and(|extension| ARCHIVES.iter().any(|candidate| extension == *candidate));
         if metadata.len() < BYTES_MIN || (metadata.mode() & 0o111 == 0 && !is_archive) {
             return None;
         }
-        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
         let name = hex::encode(Sha256::digest(path.canonicalize().ok()?.as_os_str().as_bytes()));
-        let note = self.directory.as_ref()?.join(format!("k3sup-rs-hash-{}", name.get(..16)?));
+        let entry_path =
+            self.directory.as_ref()?.join(format!("k3sup-rs-hash-{}", name.get(..16)?));
         let identity = (metadata.dev(), metadata.ino(), metadata.len());
         let times =
             (metadata.mtime(), metadata.mtime_nsec(), metadata.ctime(), metadata.ctime_nsec());
-        Some((note, format!("{} {identity:?} {times:?} ", boot.trim_end())))
+        Some((entry_path, format!("{} {identity:?} {times:?} ", boot_id.trim_end())))
     }
 }
 
@@ -125,7 +130,7 @@ mod tests {
         (path, file)
     }
 
-    fn known(hashes: &HashCache, path: &Path) -> Option<String> {
+    fn cached_hash(hashes: &HashCache, path: &Path) -> Option<String> {
         hashes.cached(path, &fs::metadata(path).unwrap())
     }
 
@@ -135,7 +140,7 @@ mod tests {
         let hashes = HashCache::in_directory(Some(dir.path().join("notes")));
         let (path, program) = file(dir.path(), BYTES_MIN, 0o755);
         let before = hashes.hash_at(&path, LATER).unwrap();
-        assert_eq!(known(&hashes, &path), Some(hash_file(&path).unwrap()));
+        assert_eq!(cached_hash(&hashes, &path), Some(hash_file(&path).unwrap()));
 
         let metadata = program.metadata().unwrap();
         let changed = |metadata: &Metadata| (metadata.ctime(), metadata.ctime_nsec());
@@ -143,7 +148,7 @@ mod tests {
             program.write_all_at(b"x", 7).unwrap();
             program.set_modified(metadata.modified().unwrap()).unwrap();
         }
-        assert_eq!(known(&hashes, &path), None);
+        assert_eq!(cached_hash(&hashes, &path), None);
         assert_ne!(hashes.hash_at(&path, LATER).unwrap(), before);
     }
 
@@ -154,7 +159,7 @@ mod tests {
         let archive = dir.path().join("images.tar.zst");
         fs::rename(file(dir.path(), BYTES_MIN, 0o644).0, &archive).unwrap();
         let sha256 = hashes.hash_at(&archive, LATER).unwrap();
-        assert_eq!(known(&hashes, &archive), Some(sha256));
+        assert_eq!(cached_hash(&hashes, &archive), Some(sha256));
     }
 
     #[test]
@@ -163,9 +168,9 @@ mod tests {
         let hashes = HashCache::in_directory(Some(dir.path().to_owned()));
         let (path, program) = file(dir.path(), BYTES_MIN, 0o755);
         let right = hashes.hash_at(&path, LATER).unwrap();
-        let (note, stamp) = hashes.entry_for(&path, &program.metadata().unwrap()).unwrap();
+        let (entry_path, stamp) = hashes.entry_for(&path, &program.metadata().unwrap()).unwrap();
         for damaged in [String::new(), stamp.clone(), format!("{stamp}{}", &right[2..])] {
-            fs::write(&note, damaged).unwrap();
+            fs::write(&entry_path, damaged).unwrap();
             assert_eq!(hashes.hash_at(&path, LATER).unwrap(), right);
         }
     }
@@ -180,7 +185,7 @@ mod tests {
         {
             let (path, _) = file(dir.path(), bytes, mode);
             assert_eq!(hashes.hash_at(&path, when).unwrap(), hash_file(&path).unwrap());
-            assert_eq!(known(&hashes, &path), None, "{}", path.display());
+            assert_eq!(cached_hash(&hashes, &path), None, "{}", path.display());
         }
     }
 }

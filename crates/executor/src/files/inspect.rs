@@ -13,7 +13,7 @@ use k3sup_rs_cluster::protocol::{
 use k3sup_rs_core::digest::Sha256;
 use rustix::fs::{Access, AtFlags, CWD, OFlags};
 
-use super::{HashCache, MODE_BITS, absolute, failed, lstat};
+use super::{HashCache, MODE_BITS, absolute, io_error, lstat};
 use crate::users;
 
 /// The maximum number of entries in a recursive listing.
@@ -47,11 +47,11 @@ pub(crate) fn stat_with_cache(
         }
         _ => None,
     };
-    let (target, real) = match kind {
+    let (target, real_path) = match kind {
         PathKind::Link => {
-            let target = fs::read_link(path).map_err(failed("read link", path))?;
-            let real = fs::canonicalize(path).ok();
-            (Some(target), real)
+            let target = fs::read_link(path).map_err(io_error("read link", path))?;
+            let real_path = fs::canonicalize(path).ok();
+            (Some(target), real_path)
         }
         _ => (None, None),
     };
@@ -64,7 +64,7 @@ pub(crate) fn stat_with_cache(
         size: metadata.len(),
         sha256,
         target: target.map(text),
-        real: real.map(text),
+        real: real_path.map(text),
         inode: inode(path, &metadata),
     }))
 }
@@ -75,7 +75,7 @@ fn ignore_permission_error(error: HostError) -> HostResult<Option<String>> {
 
 fn inode(path: &Path, metadata: &fs::Metadata) -> Inode {
     let ns = |seconds: i64, rest: i64| seconds.saturating_mul(1_000_000_000).saturating_add(rest);
-    let may = |access, bit: u8| {
+    let permission_bit = |access, bit: u8| {
         let allowed = rustix::fs::accessat(CWD, path, access, AtFlags::EACCESS).is_ok();
         if allowed { bit } else { 0 }
     };
@@ -89,7 +89,9 @@ fn inode(path: &Path, metadata: &fs::Metadata) -> Inode {
         accessed_ns: ns(metadata.atime(), metadata.atime_nsec()),
         modified_ns: ns(metadata.mtime(), metadata.mtime_nsec()),
         changed_ns: ns(metadata.ctime(), metadata.ctime_nsec()),
-        allowed: may(Access::READ_OK, 4) | may(Access::WRITE_OK, 2) | may(Access::EXEC_OK, 1),
+        allowed: permission_bit(Access::READ_OK, 4)
+            | permission_bit(Access::WRITE_OK, 2)
+            | permission_bit(Access::EXEC_OK, 1),
     }
 }
 
@@ -101,8 +103,8 @@ pub(crate) fn tree(
     follow: bool,
     hash: bool,
 ) -> HostResult<Option<Vec<(String, PathFacts)>>> {
-    let Some(top) = stat(root, true, hash)? else { return Ok(None) };
-    let mut entries = vec![(root.to_owned(), top)];
+    let Some(root_facts) = stat(root, true, hash)? else { return Ok(None) };
+    let mut entries = vec![(root.to_owned(), root_facts)];
     walk_directory(root, depth, follow, hash, &mut entries)?;
     Ok(Some(entries))
 }
@@ -115,14 +117,14 @@ fn walk_directory(
     entries: &mut Vec<(String, PathFacts)>,
 ) -> HostResult<()> {
     let Some(depth) = depth.checked_sub(1) else { return Ok(()) };
-    let names = match names(directory) {
+    let entry_names = match list_names(directory) {
         // Treat an unreadable directory, or a path that is not a directory, as empty.
         Err(error) if matches!(error.kind, HostErrorKind::Permission | HostErrorKind::Other) => {
             None
         }
-        names => names?,
+        entry_names => entry_names?,
     };
-    for name in names.unwrap_or_default() {
+    for name in entry_names.unwrap_or_default() {
         if entries.len() >= TREE_ENTRIES_MAX {
             let message = format!("there are more than {TREE_ENTRIES_MAX} files in {directory}");
             return Err(HostError::new(HostErrorKind::TooLarge, message));
@@ -143,7 +145,7 @@ fn walk_directory(
 /// Returns the sorted paths that match `pattern`.
 pub(crate) fn glob(pattern: &str) -> HostResult<Vec<String>> {
     absolute(pattern)?;
-    let bad = |error: ::glob::PatternError| {
+    let invalid_pattern = |error: ::glob::PatternError| {
         HostError::other(format!("invalid pattern {pattern}: {error}"))
     };
     // As in Python and the shell, `*` does not match a leading dot.
@@ -152,9 +154,9 @@ pub(crate) fn glob(pattern: &str) -> HostResult<Vec<String>> {
         require_literal_separator: true,
         case_sensitive: true,
     };
-    let found = ::glob::glob_with(pattern, options).map_err(bad)?;
+    let matches = ::glob::glob_with(pattern, options).map_err(invalid_pattern)?;
     let mut paths: Vec<String> =
-        found.flatten().map(|path| path.to_string_lossy().into_owned()).collect();
+        matches.flatten().map(|path| path.to_string_lossy().into_owned()).collect();
     // Also match a dangling symlink, or a name that contains literal brackets.
     if paths.is_empty() && lstat(Path::new(pattern))?.is_some() {
         paths.push(pattern.to_owned());
@@ -173,7 +175,7 @@ pub(crate) fn digest(path: &str, algorithm: &str) -> HostResult<String> {
     };
     let mut chunk = vec![0; 256 * 1024];
     loop {
-        let length = file.read(&mut chunk).map_err(failed("read", path))?;
+        let length = file.read(&mut chunk).map_err(io_error("read", path))?;
         let Some(bytes @ [_, ..]) = chunk.get(..length) else { break };
         hasher.update(bytes);
     }
@@ -211,7 +213,7 @@ impl Digester {
 
 fn stat_following_links(path: &Path) -> HostResult<Option<fs::Metadata>> {
     match fs::metadata(path) {
-        Ok(found) => Ok(Some(found)),
+        Ok(metadata) => Ok(Some(metadata)),
         Err(error)
             if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) =>
         {
@@ -230,11 +232,11 @@ fn open(path: &Path) -> io::Result<File> {
 
 /// Returns the hex-encoded SHA-256 of a file's content.
 pub(crate) fn hash_file(path: &Path) -> HostResult<String> {
-    open(path).and_then(Sha256::of_all).map(hex::encode).map_err(failed("read", path))
+    open(path).and_then(Sha256::of_all).map(hex::encode).map_err(io_error("read", path))
 }
 
 /// Reads a regular file. Returns `None` if it does not exist.
-pub(crate) fn content(path: &str, bytes_max: u64) -> HostResult<Option<Bytes>> {
+pub(crate) fn read_file(path: &str, bytes_max: u64) -> HostResult<Option<Bytes>> {
     let path = absolute(path)?;
     let file = match open(path) {
         Ok(file) => file,
@@ -245,13 +247,15 @@ pub(crate) fn content(path: &str, bytes_max: u64) -> HostResult<Option<Bytes>> {
         }
         Err(error) => return Err(HostError::io("read", path.display(), &error)),
     };
-    if !file.metadata().map_err(failed("stat", path))?.is_file() {
+    if !file.metadata().map_err(io_error("stat", path))?.is_file() {
         return Err(HostError::other(format!("{} is not a regular file", path.display())));
     }
     // Read one extra byte to detect an oversized file, even one that reports a length of 0 (as in
     // `/proc`).
     let mut bytes = Vec::new();
-    file.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes).map_err(failed("read", path))?;
+    file.take(bytes_max.saturating_add(1))
+        .read_to_end(&mut bytes)
+        .map_err(io_error("read", path))?;
     if u64::try_from(bytes.len()).unwrap_or(u64::MAX) > bytes_max {
         let message = format!("{} is longer than {bytes_max} bytes", path.display());
         return Err(HostError::new(HostErrorKind::TooLarge, message));
@@ -268,46 +272,46 @@ pub(crate) fn part(path: &str, offset: u64, bytes_max: u32) -> HostResult<Option
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(HostError::io("read", path.display(), &error)),
     };
-    if !file.metadata().map_err(failed("stat", path))?.is_file() {
+    if !file.metadata().map_err(io_error("stat", path))?.is_file() {
         return Err(HostError::other(format!("{} is not a regular file", path.display())));
     }
     let mut file = file;
-    file.seek(io::SeekFrom::Start(offset)).map_err(failed("read", path))?;
+    file.seek(io::SeekFrom::Start(offset)).map_err(io_error("read", path))?;
     let mut bytes = Vec::new();
-    file.take(u64::from(bytes_max)).read_to_end(&mut bytes).map_err(failed("read", path))?;
+    file.take(u64::from(bytes_max)).read_to_end(&mut bytes).map_err(io_error("read", path))?;
     Ok(Some(Bytes::from(bytes)))
 }
 
 /// Returns the sorted names in a directory, or `None` if it does not exist.
-pub(crate) fn names(path: &str) -> HostResult<Option<Vec<String>>> {
+pub(crate) fn list_names(path: &str) -> HostResult<Option<Vec<String>>> {
     let path = absolute(path)?;
     let entries = match fs::read_dir(path) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(HostError::io("list", path.display(), &error)),
     };
-    let mut names = Vec::new();
+    let mut entry_names = Vec::new();
     for entry in entries {
-        let entry = entry.map_err(failed("list", path))?;
-        names.push(entry.file_name().to_string_lossy().into_owned());
+        let entry = entry.map_err(io_error("list", path))?;
+        entry_names.push(entry.file_name().to_string_lossy().into_owned());
     }
-    names.sort();
-    Ok(Some(names))
+    entry_names.sort();
+    Ok(Some(entry_names))
 }
 
 /// Returns the free space of the file system that contains `path`, or would contain it once
 /// created.
-pub(crate) fn space(path: &str) -> HostResult<ReadResult> {
+pub(crate) fn free_space(path: &str) -> HostResult<ReadResult> {
     let path = absolute(path)?;
-    let existing = path.ancestors().find(|part| part.exists()).unwrap_or(Path::new("/"));
+    let existing = path.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(Path::new("/"));
     let stats = rustix::fs::statvfs(existing)
         .map_err(|error| HostError::io("stat", existing.display(), &error.into()))?;
     let access = rustix::fs::access(existing, rustix::fs::Access::WRITE_OK);
     let writable = access.map_err(|error| match error {
         rustix::io::Errno::ROFS => format!("{} is on a read-only file system", existing.display()),
         other => {
-            let why = std::io::Error::from(other);
-            format!("{} is not writable by this user: {why}", existing.display())
+            let reason = std::io::Error::from(other);
+            format!("{} is not writable by this user: {reason}", existing.display())
         }
     });
     Ok(ReadResult::Space {

@@ -21,7 +21,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 pub use hashes::HashCache;
 pub(crate) use inspect::{
-    Digester, content, digest, glob, hash_file, names, part, space, stat, stat_with_cache, tree,
+    Digester, digest, free_space, glob, hash_file, list_names, part, read_file, stat,
+    stat_with_cache, tree,
 };
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{HostError, HostErrorKind};
@@ -44,7 +45,7 @@ pub(crate) struct Owner {
 
 impl Owner {
     /// Resolves user and group names to numeric IDs.
-    pub(crate) async fn find(user: Option<&str>, group: Option<&str>) -> HostResult<Self> {
+    pub(crate) async fn resolve(user: Option<&str>, group: Option<&str>) -> HostResult<Self> {
         let user = match user {
             Some(name) => Some(users::user_id(name).await?),
             None => None,
@@ -76,24 +77,24 @@ impl Owner {
 
 /// Returns `path` if it is absolute and contains neither `..` nor NUL.
 pub fn absolute(path: &str) -> HostResult<&Path> {
-    let parts = Path::new(path);
-    let is_valid = parts.is_absolute()
+    let parsed = Path::new(path);
+    let is_valid = parsed.is_absolute()
         && !path.contains('\0')
-        && !parts.components().any(|part| part == Component::ParentDir);
+        && !parsed.components().any(|part| part == Component::ParentDir);
     if is_valid {
-        return Ok(parts);
+        return Ok(parsed);
     }
     Err(HostError::other(format!("{path:?} is not an absolute path without `..`")))
 }
 
 /// Returns this host's time in milliseconds since the Unix epoch.
 pub fn unix_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn failed<'a>(what: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> HostError + 'a {
-    move |error| HostError::io(what, path.display(), &error)
+fn io_error<'a>(operation: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> HostError + 'a {
+    move |error| HostError::io(operation, path.display(), &error)
 }
 
 /// Returns the metadata of `path` without following symlinks, or `None` if it does not exist.
@@ -117,11 +118,11 @@ fn parent(path: &Path) -> HostResult<&Path> {
 
 /// Syncs `directory` so that its entries survive a power failure.
 fn sync_directory(directory: &Path) -> HostResult<()> {
-    let file = File::open(directory).map_err(failed("open", directory))?;
+    let file = File::open(directory).map_err(io_error("open", directory))?;
     match file.sync_all() {
         // Some file systems do not support syncing directories.
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
-        other => other.map_err(failed("sync", directory)),
+        other => other.map_err(io_error("sync", directory)),
     }
 }
 
@@ -141,17 +142,17 @@ fn create_private(path: &Path) -> io::Result<File> {
 /// Atomically creates `path` with `content` and mode 0600. Fails if the file already exists.
 pub(crate) fn create_new(path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary = temporary_beside(path).map_err(io::Error::other)?;
-    let made = write_private(&temporary, content).and_then(|()| fs::hard_link(&temporary, path));
+    let result = write_private(&temporary, content).and_then(|()| fs::hard_link(&temporary, path));
     // The temporary name is no longer needed, whether or not linking succeeded.
     let _ = fs::remove_file(&temporary);
-    made
+    result
 }
 
 /// Replaces `path` with a file that has `content` and mode 0600.
 pub fn replace_private(path: &Path, content: &[u8]) -> HostResult<()> {
     let temporary = temporary_beside(path)?;
-    let made = write_private(&temporary, content).and_then(|()| fs::rename(&temporary, path));
-    made.map_err(|error| {
+    let result = write_private(&temporary, content).and_then(|()| fs::rename(&temporary, path));
+    result.map_err(|error| {
         // Clean up the temporary file, which may never have been created.
         let _ = fs::remove_file(&temporary);
         HostError::io("write", path.display(), &error)
@@ -170,7 +171,7 @@ pub fn make_private_directory(path: &Path) -> HostResult<()> {
         .recursive(true)
         .mode(0o700)
         .create(path)
-        .map_err(failed("create directory", path))
+        .map_err(io_error("create directory", path))
 }
 
 /// Creates a directory, or corrects its mode and owner. As in Ansible's `file` module, missing
@@ -230,7 +231,7 @@ pub(crate) fn set_attributes(path: &str, mode: Option<u32>, owner: Owner) -> Hos
 /// Sets the owner and then the mode, because the kernel clears the setuid and setgid bits when the
 /// owner changes.
 fn apply_mode_and_owner(path: &Path, mode: Option<u32>, owner: Owner) -> HostResult<()> {
-    let metadata = fs::symlink_metadata(path).map_err(failed("stat", path))?;
+    let metadata = fs::symlink_metadata(path).map_err(io_error("stat", path))?;
     let owner = owner.differing_from(&metadata);
     if !owner.is_empty() {
         let (user, group) = owner.ids();
@@ -241,7 +242,7 @@ fn apply_mode_and_owner(path: &Path, mode: Option<u32>, owner: Owner) -> HostRes
         && (metadata.mode() & MODE_BITS != mode & MODE_BITS || !owner.is_empty())
     {
         fs::set_permissions(path, fs::Permissions::from_mode(mode & MODE_BITS))
-            .map_err(failed("set the mode of", path))?;
+            .map_err(io_error("set the mode of", path))?;
     }
     Ok(())
 }
@@ -255,7 +256,7 @@ pub(crate) fn link(path: &str, target: &str) -> HostResult<()> {
         return Err(HostError::other(message).hint("move or remove it first"));
     }
     let temporary = temporary_beside(path)?;
-    std::os::unix::fs::symlink(target, &temporary).map_err(failed("create link", path))?;
+    std::os::unix::fs::symlink(target, &temporary).map_err(io_error("create link", path))?;
     fs::rename(&temporary, path).map_err(|error| {
         // Clean up the temporary link.
         let _ = fs::remove_file(&temporary);
@@ -271,7 +272,7 @@ pub(crate) fn hard_link(path: &str, target: &str) -> HostResult<()> {
         return Err(HostError::other(format!("{} is a directory", path.display())));
     }
     let temporary = temporary_beside(path)?;
-    fs::hard_link(target, &temporary).map_err(failed("create link", path))?;
+    fs::hard_link(target, &temporary).map_err(io_error("create link", path))?;
     fs::rename(&temporary, path).map_err(|error| {
         // Clean up the temporary link.
         let _ = fs::remove_file(&temporary);
@@ -310,8 +311,8 @@ pub(crate) fn remove(path: &str) -> HostResult<()> {
         return Err(HostError::other(message));
     }
     let Some(metadata) = lstat(path)? else { return Ok(()) };
-    let removed = if metadata.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
-    match removed {
+    let result = if metadata.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+    match result {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(HostError::io("remove", path.display(), &error))
         }
@@ -322,26 +323,26 @@ pub(crate) fn remove(path: &str) -> HostResult<()> {
 /// Renames a path within a file system. Never replaces an existing `to`.
 pub fn rename(from: &str, to: &str) -> HostResult<()> {
     let (from, to) = (absolute(from)?, absolute(to)?);
-    let taken = || {
+    let already_exists = || {
         HostError::other(format!("cannot move {}: {} already exists", from.display(), to.display()))
     };
     match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
         Ok(()) => {}
-        Err(rustix::io::Errno::EXIST) => return Err(taken()),
+        Err(rustix::io::Errno::EXIST) => return Err(already_exists()),
         // The file system does not support the flag.
         Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) => {
             if lstat(to)?.is_some() {
-                return Err(taken());
+                return Err(already_exists());
             }
-            fs::rename(from, to).map_err(failed("move", from))?;
+            fs::rename(from, to).map_err(io_error("move", from))?;
         }
         Err(error) => {
-            let moved = HostError::io("move", from.display(), &error.into());
+            let move_error = HostError::io("move", from.display(), &error.into());
             let to_parent = parent(to)?;
-            if moved.kind == HostErrorKind::NotFound && !to_parent.exists() {
+            if move_error.kind == HostErrorKind::NotFound && !to_parent.exists() {
                 return Err(HostError::io("move into", to_parent.display(), &error.into()));
             }
-            return Err(moved);
+            return Err(move_error);
         }
     }
     sync_directory(parent(from)?)?;

@@ -14,7 +14,7 @@ use time::macros::format_description;
 
 use super::upload::{PART_SUFFIX, PartialFile};
 use super::{
-    HashCache, MODE_BITS, Owner, absolute, create_private, failed, lstat, parent, sync_directory,
+    HashCache, MODE_BITS, Owner, absolute, create_private, io_error, lstat, parent, sync_directory,
     temporary_beside,
 };
 use crate::commands;
@@ -35,8 +35,8 @@ pub(crate) async fn put(
     let Change::PutFile { path, content, mode, owner, group, backup, validate } = change else {
         return Err(HostError::other("expected a `PutFile` change"));
     };
-    let owner = Owner::find(owner.as_deref(), group.as_deref()).await?;
-    let shown = path.clone();
+    let owner = Owner::resolve(owner.as_deref(), group.as_deref()).await?;
+    let destination = path.clone();
     let sha256 = match &content {
         FileContent::CopyOf { sha256, .. } if validate.is_empty() => Some(sha256.to_lowercase()),
         _ => None,
@@ -47,22 +47,22 @@ pub(crate) async fn put(
         move || write(&path, &content, partial, &hashes, mode, owner)
     })
     .await?;
-    check(&validate, &temporary.path, &shown).await?;
+    run_validator(&validate, &temporary.path, &destination).await?;
     let is_new = temporary.is_new;
     let hashes = hashes.clone();
     let backup_path = blocking(move || {
         let path = absolute(&path)?;
         let backup_path = move_into_place(temporary, path, backup)?;
         // With whole-second timestamps, a change by the next task could go undetected.
-        let found = lstat(path)?.filter(|found| found.ctime_nsec() != 0);
-        if let Some((sha256, found)) = sha256.zip(found) {
-            hashes.remember(path, &found, &sha256);
+        let metadata = lstat(path)?.filter(|metadata| metadata.ctime_nsec() != 0);
+        if let Some((sha256, metadata)) = sha256.zip(metadata) {
+            hashes.store(path, &metadata, &sha256);
         }
         Ok(backup_path)
     })
     .await?;
     if is_new && Path::new(SELINUX).exists() {
-        label(shown).await;
+        label(destination).await;
     }
     Ok(backup_path.map_or(ChangeResult::Ok, |path| ChangeResult::Kept(path.display().to_string())))
 }
@@ -78,7 +78,7 @@ async fn label(path: String) {
 }
 
 /// Runs the `validate` command on the temporary file that will replace `path`.
-async fn check(validate: &[String], temporary: &Path, path: &str) -> HostResult<()> {
+async fn run_validator(validate: &[String], temporary: &Path, path: &str) -> HostResult<()> {
     if validate.is_empty() {
         return Ok(());
     }
@@ -93,9 +93,9 @@ async fn check(validate: &[String], temporary: &Path, path: &str) -> HostResult<
         [&output.stderr, &output.stdout].map(|text| String::from_utf8_lossy(text));
     let validator_output =
         validator_output.map(|text| text.trim().replace(&*name, path)).join("\n");
-    let why = if output.timed_out { "timed out" } else { validator_output.trim() };
+    let reason = if output.timed_out { "timed out" } else { validator_output.trim() };
     let command = validate.join(" ").replace("%s", path);
-    Err(HostError::other(format!("`{command}` rejected the new content of {path}: {why}"))
+    Err(HostError::other(format!("`{command}` rejected the new content of {path}: {reason}"))
         .hint("the old file is still in place"))
 }
 
@@ -104,12 +104,12 @@ struct TemporaryFile {
     path: PathBuf,
     /// Whether the destination does not exist yet.
     is_new: bool,
-    placed: bool,
+    is_persisted: bool,
 }
 
 impl Drop for TemporaryFile {
     fn drop(&mut self) {
-        if !self.placed {
+        if !self.is_persisted {
             // The write failure has already been reported, so ignore a failure to clean up.
             let _ = fs::remove_file(&self.path);
         }
@@ -126,8 +126,8 @@ fn write(
     owner: Owner,
 ) -> HostResult<TemporaryFile> {
     let path = absolute(path)?;
-    let before = lstat(path)?;
-    if before.as_ref().is_some_and(fs::Metadata::is_dir) {
+    let old_metadata = lstat(path)?;
+    if old_metadata.as_ref().is_some_and(fs::Metadata::is_dir) {
         return Err(HostError::other(format!("{} is a directory, not a file", path.display())));
     }
     let directory = parent(path)?;
@@ -142,20 +142,20 @@ fn write(
             take_upload(absolute(from)?, sha256, partial, name)?
         }
         _ => {
-            let mut file = create_private(&name).map_err(failed("write", path))?;
-            let temporary = TemporaryFile { path: name, placed: false, is_new: false };
-            fill(&mut file, content, hashes, path)?;
+            let mut file = create_private(&name).map_err(io_error("write", path))?;
+            let temporary = TemporaryFile { path: name, is_persisted: false, is_new: false };
+            write_content(&mut file, content, hashes, path)?;
             (file, temporary)
         }
     };
-    temporary.is_new = before.is_none();
-    set_owner(&file, before.as_ref(), owner, path)?;
-    if before.is_some_and(|before| before.is_file()) {
+    temporary.is_new = old_metadata.is_none();
+    set_owner(&file, old_metadata.as_ref(), owner, path)?;
+    if old_metadata.is_some_and(|old_metadata| old_metadata.is_file()) {
         copy_selinux_label(&file, path);
     }
     file.set_permissions(fs::Permissions::from_mode(mode & MODE_BITS))
-        .map_err(failed("set the mode of", path))?;
-    file.sync_all().map_err(failed("write", path))?;
+        .map_err(io_error("set the mode of", path))?;
+    file.sync_all().map_err(io_error("write", path))?;
     Ok(temporary)
 }
 
@@ -172,10 +172,10 @@ fn take_upload(
     partial: Option<PartialFile>,
     name: PathBuf,
 ) -> HostResult<(File, TemporaryFile)> {
-    fs::rename(from, &name).map_err(failed("take", from))?;
-    let temporary = TemporaryFile { path: name, placed: false, is_new: false };
-    let found = fs::symlink_metadata(&temporary.path).map_err(failed("take", from))?;
-    let Some((hasher, file)) = partial.and_then(|partial| partial.finish(&found)) else {
+    fs::rename(from, &name).map_err(io_error("take", from))?;
+    let temporary = TemporaryFile { path: name, is_persisted: false, is_new: false };
+    let metadata = fs::symlink_metadata(&temporary.path).map_err(io_error("take", from))?;
+    let Some((hasher, file)) = partial.and_then(|partial| partial.finish(&metadata)) else {
         let message = format!("{} is not the file that was uploaded", from.display());
         return Err(HostError::other(message).hint("run again to restart the upload"));
     };
@@ -189,18 +189,23 @@ fn move_into_place(
     path: &Path,
     backup: bool,
 ) -> HostResult<Option<PathBuf>> {
-    let needs_backup = backup && lstat(path)?.is_some_and(|before| before.is_file());
+    let needs_backup = backup && lstat(path)?.is_some_and(|old_metadata| old_metadata.is_file());
     let backup_path = needs_backup.then(|| make_backup(path)).transpose()?;
-    fs::rename(&temporary.path, path).map_err(failed("write", path))?;
-    temporary.placed = true;
+    fs::rename(&temporary.path, path).map_err(io_error("write", path))?;
+    temporary.is_persisted = true;
     sync_directory(parent(path)?).map(|()| backup_path)
 }
 
-fn fill(file: &mut File, content: &FileContent, hashes: &HashCache, path: &Path) -> HostResult<()> {
+fn write_content(
+    file: &mut File,
+    content: &FileContent,
+    hashes: &HashCache,
+    path: &Path,
+) -> HostResult<()> {
     match content {
-        FileContent::Bytes(bytes) => file.write_all(bytes).map_err(failed("write", path)),
+        FileContent::Bytes(bytes) => file.write_all(bytes).map_err(io_error("write", path)),
         FileContent::Secret(text) => {
-            file.write_all(text.0.expose().as_bytes()).map_err(failed("write", path))
+            file.write_all(text.0.expose().as_bytes()).map_err(io_error("write", path))
         }
         FileContent::Local { path: from, .. } => {
             Err(HostError::other(format!("{from} is on the control node and was not uploaded")))
@@ -218,14 +223,15 @@ fn copy(
     hashes: &HashCache,
     path: &Path,
 ) -> HostResult<()> {
-    let mut source = File::open(from).map_err(failed("copy from", from))?;
-    let is_known = |source: &File| {
-        let known = source.metadata().ok().and_then(|found| hashes.cached(from, &found));
-        known.is_some_and(|known| known.eq_ignore_ascii_case(sha256))
+    let mut source = File::open(from).map_err(io_error("copy from", from))?;
+    let has_cached_hash = |source: &File| {
+        let cached_hash =
+            source.metadata().ok().and_then(|metadata| hashes.cached(from, &metadata));
+        cached_hash.is_some_and(|cached_hash| cached_hash.eq_ignore_ascii_case(sha256))
     };
-    if is_known(&source) {
-        io::copy(&mut source, to).map_err(failed("write", path))?;
-        if is_known(&source) {
+    if has_cached_hash(&source) {
+        io::copy(&mut source, to).map_err(io_error("write", path))?;
+        if has_cached_hash(&source) {
             return Ok(());
         }
         return Err(HostError::other(format!(
@@ -235,23 +241,23 @@ fn copy(
         .hint("run again"));
     }
     let mut hasher = Sha256::default();
-    each_chunk(&mut source, from, |bytes| {
+    for_each_chunk(&mut source, from, |bytes| {
         hasher.update(bytes);
-        to.write_all(bytes).map_err(failed("write", path))
+        to.write_all(bytes).map_err(io_error("write", path))
     })?;
     verify_checksum(hasher, sha256, from)
 }
 
-fn each_chunk(
+fn for_each_chunk(
     source: &mut File,
     from: &Path,
-    mut with: impl FnMut(&[u8]) -> HostResult<()>,
+    mut on_chunk: impl FnMut(&[u8]) -> HostResult<()>,
 ) -> HostResult<()> {
     let mut chunk = vec![0; 256 * 1024];
     loop {
-        let length = source.read(&mut chunk).map_err(failed("copy from", from))?;
+        let length = source.read(&mut chunk).map_err(io_error("copy from", from))?;
         let Some(bytes @ [_, ..]) = chunk.get(..length) else { return Ok(()) };
-        with(bytes)?;
+        on_chunk(bytes)?;
     }
 }
 
@@ -270,20 +276,20 @@ fn verify_checksum(hasher: Sha256, sha256: &str, from: &Path) -> HostResult<()> 
 /// Sets the requested owner, falling back to the owner of the file being replaced.
 fn set_owner(
     file: &File,
-    before: Option<&fs::Metadata>,
+    old_metadata: Option<&fs::Metadata>,
     requested: Owner,
     path: &Path,
 ) -> HostResult<()> {
-    let wanted = Owner {
-        user: requested.user.or(before.map(fs::Metadata::uid)),
-        group: requested.group.or(before.map(fs::Metadata::gid)),
+    let new_owner = Owner {
+        user: requested.user.or(old_metadata.map(fs::Metadata::uid)),
+        group: requested.group.or(old_metadata.map(fs::Metadata::gid)),
     };
-    let current = file.metadata().map_err(failed("stat", path))?;
-    let wanted = wanted.differing_from(&current);
-    if wanted.is_empty() {
+    let current = file.metadata().map_err(io_error("stat", path))?;
+    let new_owner = new_owner.differing_from(&current);
+    if new_owner.is_empty() {
         return Ok(());
     }
-    let (user, group) = wanted.ids();
+    let (user, group) = new_owner.ids();
     rustix::fs::fchown(file, user, group)
         .map_err(|error| HostError::io("set the owner of", path.display(), &error.into()))
 }
@@ -311,7 +317,7 @@ fn make_backup(path: &Path) -> HostResult<PathBuf> {
         let backup_path = path.with_file_name(format!("{name}.{date}{suffix}~"));
         match fs::hard_link(path, &backup_path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            other => return other.map(|()| backup_path).map_err(failed("back up", path)),
+            other => return other.map(|()| backup_path).map_err(io_error("back up", path)),
         }
     }
     Err(HostError::other(format!("too many backups of {} already exist", path.display())))

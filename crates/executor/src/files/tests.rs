@@ -25,7 +25,7 @@ fn mode(path: &Path) -> u32 {
 }
 
 fn names_in(path: &Path) -> Vec<String> {
-    names(&text(path)).unwrap().unwrap()
+    list_names(&text(path)).unwrap().unwrap()
 }
 
 /// Writes a file without a prior partial upload.
@@ -374,7 +374,7 @@ fn stat_reports_kind_mode_hash_and_target() {
     assert_eq!((found.kind, found.target.as_deref()), (PathKind::Link, Some("file")));
     assert_eq!(stat(&text(&link_path), true, false).unwrap().unwrap().kind, PathKind::File);
     assert_eq!(stat(&text(&file.join("below")), false, false).unwrap(), None);
-    assert_eq!(names("/no/such/dir").unwrap(), None);
+    assert_eq!(list_names("/no/such/dir").unwrap(), None);
 }
 
 #[test]
@@ -382,13 +382,13 @@ fn reading_stops_at_the_limit() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("file");
     fs::write(&file, "12345").unwrap();
-    assert_eq!(content(&text(&file), 5).unwrap().unwrap(), "12345");
-    assert_eq!(content(&text(&file), 4).unwrap_err().kind, HostErrorKind::TooLarge);
-    assert_eq!(content("/dev/zero", 4).unwrap_err().kind, HostErrorKind::Other);
-    assert_eq!(content(&text(&dir.path().join("none")), 4).unwrap(), None);
+    assert_eq!(read_file(&text(&file), 5).unwrap().unwrap(), "12345");
+    assert_eq!(read_file(&text(&file), 4).unwrap_err().kind, HostErrorKind::TooLarge);
+    assert_eq!(read_file("/dev/zero", 4).unwrap_err().kind, HostErrorKind::Other);
+    assert_eq!(read_file(&text(&dir.path().join("none")), 4).unwrap(), None);
     let below = dir.path().join("not/yet/there");
     assert!(matches!(
-        space(&text(&below)).unwrap(),
+        free_space(&text(&below)).unwrap(),
         k3sup_rs_cluster::protocol::ReadResult::Space { total_bytes: 1.., .. }
     ));
 }

@@ -12,7 +12,7 @@ use k3sup_rs_core::digest::Sha256;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::task::JoinHandle;
 
-use super::{absolute, create_private, failed};
+use super::{absolute, create_private, io_error};
 use crate::serve::blocking;
 
 /// The suffix added to the destination path to name a partial file.
@@ -28,21 +28,21 @@ pub(crate) struct PartialFile {
     length: u64,
     hasher: Sha256,
     /// A background sync of the data received so far, which keeps the final sync short.
-    syncing: Option<JoinHandle<()>>,
+    sync_task: Option<JoinHandle<()>>,
 }
 
 impl PartialFile {
     /// Returns the partial file `path`, ready for appending at `offset`: a new file if `offset` is
     /// 0, otherwise `before`.
     pub(crate) async fn open_at(
-        before: Option<Self>,
+        previous: Option<Self>,
         path: String,
         offset: u64,
     ) -> HostResult<Self> {
         if offset == 0 {
             return blocking(move || Self::create(&path)).await;
         }
-        match before {
+        match previous {
             Some(partial) if partial.path == Path::new(&path) && partial.length == offset => {
                 Ok(partial)
             }
@@ -56,8 +56,8 @@ impl PartialFile {
     fn create(path: &str) -> HostResult<Self> {
         super::remove(path)?;
         let path = absolute(path)?.to_owned();
-        let file = create_private(&path).map_err(failed("write", &path))?;
-        Ok(Self { path, file, length: 0, hasher: Sha256::default(), syncing: None })
+        let file = create_private(&path).map_err(io_error("write", &path))?;
+        Ok(Self { path, file, length: 0, hasher: Sha256::default(), sync_task: None })
     }
 
     /// Returns whether `destination` is the path that this file is being uploaded for.
@@ -65,8 +65,8 @@ impl PartialFile {
         self.path.to_str().and_then(|path| path.strip_suffix(PART_SUFFIX)) == Some(destination)
     }
 
-    fn add(&mut self, bytes: &[u8]) -> HostResult<()> {
-        self.file.write_all(bytes).map_err(failed("write", &self.path))?;
+    fn append(&mut self, bytes: &[u8]) -> HostResult<()> {
+        self.file.write_all(bytes).map_err(io_error("write", &self.path))?;
         self.hasher.update(bytes);
         self.length += bytes.len() as u64;
         Ok(())
@@ -74,20 +74,22 @@ impl PartialFile {
 
     /// Starts syncing the file to disk in the background, unless a sync is already in progress.
     fn start_sync(&mut self) {
-        if self.syncing.as_ref().is_some_and(|under_way| !under_way.is_finished()) {
+        if self.sync_task.as_ref().is_some_and(|sync_task| !sync_task.is_finished()) {
             return;
         }
         let Ok(file) = self.file.try_clone() else { return };
         // A failure here recurs, and is reported, when the file is moved into place.
-        self.syncing = Some(tokio::task::spawn_blocking(move || drop(file.sync_data())));
+        self.sync_task = Some(tokio::task::spawn_blocking(move || drop(file.sync_data())));
     }
 
     /// Returns the hash of the written data and the open file, provided that `metadata` describes
     /// this same file and it has no other hard link.
     pub(super) fn finish(self, metadata: &Metadata) -> Option<(Sha256, File)> {
-        let own = self.file.metadata().ok()?;
-        let same = own.dev() == metadata.dev() && own.ino() == metadata.ino() && own.nlink() == 1;
-        (same && own.len() == self.length).then_some((self.hasher, self.file))
+        let file_metadata = self.file.metadata().ok()?;
+        let is_same_file = file_metadata.dev() == metadata.dev()
+            && file_metadata.ino() == metadata.ino()
+            && file_metadata.nlink() == 1;
+        (is_same_file && file_metadata.len() == self.length).then_some((self.hasher, self.file))
     }
 }
 
@@ -98,30 +100,30 @@ pub(crate) async fn receive<R: AsyncRead + Unpin>(
     input: &mut R,
     length: u32,
 ) -> HostResult<PartialFile> {
-    let mut left = usize::try_from(length).unwrap_or(usize::MAX);
+    let mut remaining = usize::try_from(length).unwrap_or(usize::MAX);
     let mut state = opened;
-    let mut spare = Vec::new();
-    let mut writing: Option<JoinHandle<(HostResult<PartialFile>, Vec<u8>)>> = None;
+    let mut spare_buffer = Vec::new();
+    let mut write_task: Option<JoinHandle<(HostResult<PartialFile>, Vec<u8>)>> = None;
     loop {
-        let mut chunk = std::mem::take(&mut spare);
-        chunk.resize(left.min(CHUNK_BYTES), 0);
+        let mut chunk = std::mem::take(&mut spare_buffer);
+        chunk.resize(remaining.min(CHUNK_BYTES), 0);
         let read = input.read_exact(&mut chunk).await;
-        if let Some(writing) = writing.take() {
-            (state, spare) = flatten_join_result(writing.await);
+        if let Some(write_task) = write_task.take() {
+            (state, spare_buffer) = flatten_join_result(write_task.await);
         }
         read.map_err(|error| HostError::io("receive", "a part of a file", &error))?;
-        left -= chunk.len();
-        writing = Some(tokio::task::spawn_blocking(move || {
-            let added = state.and_then(|mut partial| partial.add(&chunk).map(|()| partial));
-            (added, chunk)
+        remaining -= chunk.len();
+        write_task = Some(tokio::task::spawn_blocking(move || {
+            let result = state.and_then(|mut partial| partial.append(&chunk).map(|()| partial));
+            (result, chunk)
         }));
         state = Err(HostError::other("a part is being written"));
-        if left == 0 {
+        if remaining == 0 {
             break;
         }
     }
-    if let Some(writing) = writing {
-        (state, _) = flatten_join_result(writing.await);
+    if let Some(write_task) = write_task {
+        (state, _) = flatten_join_result(write_task.await);
     }
     state.map(|mut partial| {
         partial.start_sync();
@@ -130,9 +132,9 @@ pub(crate) async fn receive<R: AsyncRead + Unpin>(
 }
 
 fn flatten_join_result<E: std::fmt::Display>(
-    ended: Result<(HostResult<PartialFile>, Vec<u8>), E>,
+    join_result: Result<(HostResult<PartialFile>, Vec<u8>), E>,
 ) -> (HostResult<PartialFile>, Vec<u8>) {
-    ended.unwrap_or_else(|error| {
+    join_result.unwrap_or_else(|error| {
         (Err(HostError::other(format!("the executor failed: {error}"))), Vec::new())
     })
 }

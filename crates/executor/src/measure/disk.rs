@@ -21,19 +21,23 @@ const BLOCK_BYTES: usize = 2300;
 
 /// Measures the file system that contains `directory`, or would contain it once created. Blocks the
 /// thread.
-pub(super) fn speed(directory: &str, writes_max: u32, timeout_ms: u64) -> HostResult<DiskSpeed> {
+pub(super) fn measure_speed(
+    directory: &str,
+    writes_max: u32,
+    timeout_ms: u64,
+) -> HostResult<DiskSpeed> {
     let path = absolute(directory)?;
     let existing = path.ancestors().find(|part| part.is_dir()).unwrap_or(Path::new("/"));
-    let failed = |what: &'static str| {
-        move |error: std::io::Error| HostError::io(what, existing.display(), &error)
+    let io_error = |operation: &'static str| {
+        move |error: std::io::Error| HostError::io(operation, existing.display(), &error)
     };
     // Use a named file, because some file systems do not sync unnamed files.
     let file = tempfile::Builder::new().prefix(".k3sup-rs-speed-").tempfile_in(existing);
-    let file = file.map_err(failed("write into"))?;
+    let file = file.map_err(io_error("write into"))?;
     let times = times(file.as_file(), writes_max, Duration::from_millis(timeout_ms));
-    let times = times.map_err(failed("write into"))?;
-    file.close().map_err(failed("remove a file in"))?;
-    Ok(summary(times))
+    let times = times.map_err(io_error("write into"))?;
+    file.close().map_err(io_error("remove a file in"))?;
+    Ok(summarize(times))
 }
 
 fn times(mut file: &File, writes_max: u32, timeout: Duration) -> std::io::Result<Vec<Duration>> {
@@ -46,31 +50,31 @@ fn times(mut file: &File, writes_max: u32, timeout: Duration) -> std::io::Result
     }
     file.sync_all()?;
     let block = [0x5a; BLOCK_BYTES];
-    let end = Instant::now() + timeout;
+    let deadline = Instant::now() + timeout;
     let mut times = Vec::new();
     for _ in 0..writes_max {
         let started_at = Instant::now();
         file.write_all(&block)?;
         file.sync_data()?;
         times.push(started_at.elapsed());
-        if Instant::now() >= end {
+        if Instant::now() >= deadline {
             break;
         }
     }
     Ok(times)
 }
 
-fn summary(mut times: Vec<Duration>) -> DiskSpeed {
+fn summarize(mut times: Vec<Duration>) -> DiskSpeed {
     times.sort_unstable();
-    let at = |percent: usize| {
+    let percentile = |percent: usize| {
         let rank = (times.len() * percent).div_ceil(100).saturating_sub(1);
         times.get(rank).map_or(0, |time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX))
     };
     DiskSpeed {
         writes: u32::try_from(times.len()).unwrap_or(u32::MAX),
-        p50_us: at(50),
-        p99_us: at(99),
-        max_us: at(100),
+        p50_us: percentile(50),
+        p99_us: percentile(99),
+        max_us: percentile(100),
     }
 }
 
@@ -81,16 +85,16 @@ mod tests {
     #[test]
     fn percentiles_are_of_the_nearest_rank() {
         let times = (1..=200).map(Duration::from_micros).rev().collect();
-        let speed = DiskSpeed { writes: 200, p50_us: 100, p99_us: 198, max_us: 200 };
-        assert_eq!(summary(times), speed);
-        assert_eq!(summary(Vec::new()), DiskSpeed::default());
+        let measure_speed = DiskSpeed { writes: 200, p50_us: 100, p99_us: 198, max_us: 200 };
+        assert_eq!(summarize(times), measure_speed);
+        assert_eq!(summarize(Vec::new()), DiskSpeed::default());
     }
 
     #[test]
     fn missing_directory_is_measured_at_its_ancestor_and_cleaned_up() {
         let dir = tempfile::tempdir().unwrap();
         let wanted = dir.path().join("not/there/yet");
-        let speed = speed(wanted.to_str().unwrap(), 20, 60_000).unwrap();
+        let speed = measure_speed(wanted.to_str().unwrap(), 20, 60_000).unwrap();
         assert_eq!(speed.writes, 20);
         assert!(speed.p50_us <= speed.p99_us && speed.p99_us <= speed.max_us);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
@@ -99,6 +103,6 @@ mod tests {
     #[test]
     fn at_least_one_write_is_measured() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(speed(dir.path().to_str().unwrap(), 20, 0).unwrap().writes, 1);
+        assert_eq!(measure_speed(dir.path().to_str().unwrap(), 20, 0).unwrap().writes, 1);
     }
 }

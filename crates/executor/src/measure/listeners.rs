@@ -27,28 +27,28 @@ impl ProbeListeners {
     /// Replaces the open listeners with `wanted`. Returns one result for each, in order.
     pub(super) async fn open(
         &self,
-        wanted: &[ProbeEndpoint],
+        endpoints: &[ProbeEndpoint],
         greeting: &str,
         for_ms: u64,
     ) -> Vec<ListenOutcome> {
         self.close().await;
         let greeting: Arc<str> = greeting.into();
         let mut listener_tasks = JoinSet::new();
-        let mut opened = Vec::new();
-        for endpoint in wanted {
-            opened.push(match open(endpoint, &greeting, &mut listener_tasks).await {
+        let mut outcomes = Vec::new();
+        for endpoint in endpoints {
+            outcomes.push(match open(endpoint, &greeting, &mut listener_tasks).await {
                 Ok(()) => ListenOutcome::Open,
                 Err(error) if error.kind() == ErrorKind::AddrInUse => ListenOutcome::Taken,
                 Err(error) => ListenOutcome::Failed(error.to_string()),
             });
         }
-        let time = Duration::from_millis(for_ms).min(LIFETIME_MAX);
+        let lifetime = Duration::from_millis(for_ms).min(LIFETIME_MAX);
         let expiry_task = tokio::spawn(async move {
-            tokio::time::sleep(time).await;
+            tokio::time::sleep(lifetime).await;
             drop(listener_tasks);
         });
         *self.0.lock() = Some(expiry_task);
-        opened
+        outcomes
     }
 
     /// Closes all listeners. The ports are free when this returns.
@@ -67,13 +67,13 @@ async fn open(
     greeting: &Arc<str>,
     listener_tasks: &mut JoinSet<()>,
 ) -> std::io::Result<()> {
-    let at = socket_address(endpoint)?;
+    let address = socket_address(endpoint)?;
     let greeting = Arc::clone(greeting);
     if endpoint.udp {
-        let socket = UdpSocket::bind(at).await?;
+        let socket = UdpSocket::bind(address).await?;
         listener_tasks.spawn(echo(socket, greeting));
     } else {
-        let listener = TcpListener::bind(at).await?;
+        let listener = TcpListener::bind(address).await?;
         listener_tasks.spawn(greet_all(listener, greeting));
     }
     Ok(())

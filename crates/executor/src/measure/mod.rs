@@ -15,19 +15,19 @@ use crate::{Host, NodeAdmin};
 
 /// Performs one measurement on `host`.
 pub(crate) async fn measure(
-    what: MeasureRequest,
+    request: MeasureRequest,
     host: &Host,
     node: &dyn NodeAdmin,
 ) -> HostResult<MeasureResult> {
     let listeners = &host.listeners;
-    Ok(match what {
+    Ok(match request {
         MeasureRequest::Vitals => MeasureResult::Vitals(blocking(|| Ok(vitals::read())).await?),
         MeasureRequest::DiskSpeed { directory, writes_max, timeout_ms } => {
-            let work = move || disk::speed(&directory, writes_max, timeout_ms);
-            MeasureResult::DiskSpeed(blocking(work).await?)
+            let measure_disk = move || disk::measure_speed(&directory, writes_max, timeout_ms);
+            MeasureResult::DiskSpeed(blocking(measure_disk).await?)
         }
-        MeasureRequest::Listen { doors: wanted, greeting, for_ms } => {
-            MeasureResult::Listening(listeners.open(&wanted, &greeting, for_ms).await)
+        MeasureRequest::Listen { doors: endpoints, greeting, for_ms } => {
+            MeasureResult::Listening(listeners.open(&endpoints, &greeting, for_ms).await)
         }
         MeasureRequest::StopListening => {
             listeners.close().await;
@@ -40,6 +40,6 @@ pub(crate) async fn measure(
         | MeasureRequest::Metrics(_)
         | MeasureRequest::Store(_)
         | MeasureRequest::NodeLog { .. }
-        | MeasureRequest::K3sSnapshots(_) => node.measure(host, what).await?,
+        | MeasureRequest::K3sSnapshots(_) => node.measure(host, request).await?,
     })
 }

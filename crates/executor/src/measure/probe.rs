@@ -25,20 +25,20 @@ pub(super) async fn probe(
     greeting: Option<&str>,
     timeout_ms: u64,
 ) -> ProbeOutcome {
-    let at = match socket_address(endpoint) {
-        Ok(at) => at,
+    let address = match socket_address(endpoint) {
+        Ok(address) => address,
         Err(error) => return ProbeOutcome::Failed(error.to_string()),
     };
     let limit = Duration::from_millis(timeout_ms);
-    let work = async {
+    let attempt = async {
         if endpoint.udp {
-            probe_udp(at, greeting.unwrap_or_default()).await
+            probe_udp(address, greeting.unwrap_or_default()).await
         } else {
-            probe_tcp(at, greeting).await
+            probe_tcp(address, greeting).await
         }
     };
-    match timeout(limit, work).await {
-        Ok(Ok(reached)) => reached,
+    match timeout(limit, attempt).await {
+        Ok(Ok(outcome)) => outcome,
         Ok(Err(error)) => classify_error(&error),
         Err(_) => ProbeOutcome::TimedOut,
     }
@@ -52,12 +52,12 @@ fn classify_error(error: &std::io::Error) -> ProbeOutcome {
     }
 }
 
-async fn probe_tcp(at: SocketAddr, greeting: Option<&str>) -> std::io::Result<ProbeOutcome> {
-    let mut best = u64::MAX;
+async fn probe_tcp(address: SocketAddr, greeting: Option<&str>) -> std::io::Result<ProbeOutcome> {
+    let mut best_rtt_us = u64::MAX;
     for _ in 0..TRIES {
         let started_at = Instant::now();
-        let mut stream = TcpStream::connect(at).await?;
-        best = best.min(micros(started_at));
+        let mut stream = TcpStream::connect(address).await?;
+        best_rtt_us = best_rtt_us.min(micros(started_at));
         let Some(expected) = greeting else { continue };
         let mut received = vec![0; expected.len()];
         let read = stream.read_exact(&mut received).await;
@@ -65,17 +65,17 @@ async fn probe_tcp(at: SocketAddr, greeting: Option<&str>) -> std::io::Result<Pr
             return Ok(ProbeOutcome::Stranger);
         }
     }
-    Ok(ProbeOutcome::Yes { rtt_us: best })
+    Ok(ProbeOutcome::Yes { rtt_us: best_rtt_us })
 }
 
-async fn probe_udp(at: SocketAddr, greeting: &str) -> std::io::Result<ProbeOutcome> {
-    let any = if at.is_ipv4() {
+async fn probe_udp(address: SocketAddr, greeting: &str) -> std::io::Result<ProbeOutcome> {
+    let bind_address = if address.is_ipv4() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED)
     } else {
         IpAddr::V6(Ipv6Addr::UNSPECIFIED)
     };
-    let socket = UdpSocket::bind((any, 0)).await?;
-    socket.connect(at).await?;
+    let socket = UdpSocket::bind((bind_address, 0)).await?;
+    socket.connect(address).await?;
     let mut received = vec![0; 512];
     // The caller's timeout ends this loop.
     loop {
@@ -83,8 +83,12 @@ async fn probe_udp(at: SocketAddr, greeting: &str) -> std::io::Result<ProbeOutco
         socket.send(greeting.as_bytes()).await?;
         if let Ok(length) = timeout(DATAGRAM_TIMEOUT, socket.recv(&mut received)).await {
             let rtt_us = micros(started_at);
-            let is_ours = received.get(..length?) == Some(greeting.as_bytes());
-            return Ok(if is_ours { ProbeOutcome::Yes { rtt_us } } else { ProbeOutcome::Stranger });
+            let matches_greeting = received.get(..length?) == Some(greeting.as_bytes());
+            return Ok(if matches_greeting {
+                ProbeOutcome::Yes { rtt_us }
+            } else {
+                ProbeOutcome::Stranger
+            });
         }
     }
 }
@@ -122,8 +126,8 @@ mod tests {
             let target = endpoint(free_port(udp), udp);
             let wanted = std::slice::from_ref(&target);
             assert_eq!(listeners.open(wanted, "hello s1", 60_000).await, [ListenOutcome::Open]);
-            let reached = probe(&target, Some("hello s1"), LIMIT_MS).await;
-            assert!(matches!(reached, ProbeOutcome::Yes { .. }), "{reached:?}");
+            let outcome = probe(&target, Some("hello s1"), LIMIT_MS).await;
+            assert!(matches!(outcome, ProbeOutcome::Yes { .. }), "{outcome:?}");
             // Another session finds the port in use.
             assert_eq!(
                 ProbeListeners::default().open(wanted, "x", 60_000).await,
@@ -143,8 +147,8 @@ mod tests {
         listeners.open(std::slice::from_ref(&target), "hello s1", 60_000).await;
         assert_eq!(probe(&target, Some("hello s2"), LIMIT_MS).await, ProbeOutcome::Stranger);
         // Without an expected greeting, any listener counts as reached.
-        let reached = probe(&target, None, LIMIT_MS).await;
-        assert!(matches!(reached, ProbeOutcome::Yes { .. }), "{reached:?}");
+        let outcome = probe(&target, None, LIMIT_MS).await;
+        assert!(matches!(outcome, ProbeOutcome::Yes { .. }), "{outcome:?}");
     }
 
     #[tokio::test]

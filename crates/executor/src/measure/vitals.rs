@@ -16,20 +16,20 @@ fn parse(vitals: Vitals, load: &str, memory: &str, uptime: &str) -> Vitals {
     let available = memory.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
     let kib = available.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
     Vitals {
-        load_milli: milli(load.split_whitespace().next().unwrap_or_default()),
+        load_milli: parse_thousandths(load.split_whitespace().next().unwrap_or_default()),
         memory_available_bytes: kib.unwrap_or(0).saturating_mul(1024),
-        uptime_s: milli(uptime.split_whitespace().next().unwrap_or_default()) / 1000,
+        uptime_s: parse_thousandths(uptime.split_whitespace().next().unwrap_or_default()) / 1000,
         ..vitals
     }
 }
 
 /// Parses a decimal number with up to three places into thousandths. Returns 0 if it is invalid.
-fn milli(number: &str) -> u64 {
-    let (whole, part) = number.split_once('.').unwrap_or((number, ""));
-    let part = format!("{part:0<3}");
+fn parse_thousandths(number: &str) -> u64 {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let fraction = format!("{fraction:0<3}");
     let parse = |digits: &str| digits.parse::<u64>().ok();
-    let value = parse(whole).zip(part.get(..3).and_then(parse));
-    value.map_or(0, |(whole, part)| whole.saturating_mul(1000).saturating_add(part))
+    let value = parse(whole).zip(fraction.get(..3).and_then(parse));
+    value.map_or(0, |(whole, fraction)| whole.saturating_mul(1000).saturating_add(fraction))
 }
 
 #[cfg(test)]

@@ -18,16 +18,16 @@ pub(super) async fn facts(root: &Path, name: &str) -> HostResult<ServiceFacts> {
     Ok(response.service.unwrap_or_default())
 }
 
-pub(super) async fn act(
+pub(super) async fn apply_action(
     root: &Path,
     name: &str,
     action: ServiceAction,
     timeout_ms: u64,
 ) -> HostResult<()> {
-    let what = action.verb();
+    let action_name = action.verb();
     let name = name.to_owned();
     let log = root.join(format!("var/log/{name}.log"));
-    let message = |reason: &str| format!("cannot {what} service {name}: {reason}");
+    let message = |reason: &str| format!("cannot {action_name} service {name}: {reason}");
     let request = match action {
         ServiceAction::Start => Request::Start { name: name.clone() },
         ServiceAction::Stop => Request::Stop { name: name.clone() },

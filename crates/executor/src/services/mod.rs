@@ -65,7 +65,7 @@ impl ServiceManager {
 
     /// Performs `action` and waits for it to finish. A start waits until the service reports that
     /// it is ready.
-    pub(crate) async fn act(
+    pub(crate) async fn apply_action(
         &self,
         name: &str,
         action: ServiceAction,
@@ -73,9 +73,9 @@ impl ServiceManager {
     ) -> HostResult<()> {
         check_name(name)?;
         match self {
-            Self::Systemd => systemd::act(name, action, timeout_ms).await,
-            Self::OpenRc => openrc::act(name, action, timeout_ms).await,
-            Self::Lab(root) => lab::act(root, name, action, timeout_ms).await,
+            Self::Systemd => systemd::apply_action(name, action, timeout_ms).await,
+            Self::OpenRc => openrc::apply_action(name, action, timeout_ms).await,
+            Self::Lab(root) => lab::apply_action(root, name, action, timeout_ms).await,
             Self::None => Err(HostError::new(
                 HostErrorKind::Service,
                 format!("cannot {} service {name}: no service manager is running", action.verb()),
@@ -133,9 +133,9 @@ fn check_action_result(
     output: &Output,
     log_hint: &str,
 ) -> HostResult<()> {
-    let what = action.verb();
+    let action_name = action.verb();
     if output.timed_out {
-        let message = format!("cannot {what} service {name}: timed out");
+        let message = format!("cannot {action_name} service {name}: timed out");
         return Err(HostError::new(HostErrorKind::Timeout, message).hint(log_hint));
     }
     if output.status == 0 {
@@ -143,7 +143,7 @@ fn check_action_result(
     }
     let stderr = String::from_utf8_lossy(&output.stderr);
     let stderr = stderr.trim().lines().next().unwrap_or("no reason given");
-    let message = format!("cannot {what} service {name}: {stderr}");
+    let message = format!("cannot {action_name} service {name}: {stderr}");
     Err(HostError::new(HostErrorKind::Service, message).hint(log_hint))
 }
 
@@ -156,21 +156,21 @@ async fn tail(path: &Path, lines: u32) -> HostResult<String> {
 /// Returns the last lines of a file, reading no more of its end than fits in a response.
 fn last_lines(path: &Path, lines: u32) -> HostResult<String> {
     use std::io::{Read as _, Seek as _, SeekFrom};
-    let failed = |error: &std::io::Error| HostError::io("read", path.display(), error);
+    let read_error = |error: &std::io::Error| HostError::io("read", path.display(), error);
     let mut file = match std::fs::File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(String::new()),
-        Err(error) => return Err(failed(&error)),
+        Err(error) => return Err(read_error(&error)),
     };
-    let length = file.metadata().map_err(|error| failed(&error))?.len();
+    let length = file.metadata().map_err(|error| read_error(&error))?.len();
     let limit = u64::try_from(k3sup_rs_core::limits::OUTPUT_BYTES_MAX).unwrap_or(u64::MAX);
-    file.seek(SeekFrom::Start(length.saturating_sub(limit))).map_err(|error| failed(&error))?;
+    file.seek(SeekFrom::Start(length.saturating_sub(limit))).map_err(|error| read_error(&error))?;
     let mut bytes = Vec::new();
-    file.take(limit).read_to_end(&mut bytes).map_err(|error| failed(&error))?;
+    file.take(limit).read_to_end(&mut bytes).map_err(|error| read_error(&error))?;
     let text = String::from_utf8_lossy(&bytes);
-    let all: Vec<&str> = text.lines().collect();
-    let wanted = usize::try_from(lines).unwrap_or(usize::MAX);
-    Ok(all.get(all.len().saturating_sub(wanted)..).unwrap_or_default().join("\n"))
+    let all_lines: Vec<&str> = text.lines().collect();
+    let line_count = usize::try_from(lines).unwrap_or(usize::MAX);
+    Ok(all_lines.get(all_lines.len().saturating_sub(line_count)..).unwrap_or_default().join("\n"))
 }
 
 #[cfg(test)]
@@ -199,7 +199,8 @@ mod tests {
 
     #[tokio::test]
     async fn without_a_manager_a_start_is_refused() {
-        let error = ServiceManager::None.act("x", ServiceAction::Start, 1).await.unwrap_err();
+        let error =
+            ServiceManager::None.apply_action("x", ServiceAction::Start, 1).await.unwrap_err();
         assert_eq!(error.kind, HostErrorKind::Service);
     }
 }

@@ -29,7 +29,11 @@ pub(super) async fn facts(name: &str) -> HostResult<ServiceFacts> {
     })
 }
 
-pub(super) async fn act(name: &str, action: ServiceAction, timeout_ms: u64) -> HostResult<()> {
+pub(super) async fn apply_action(
+    name: &str,
+    action: ServiceAction,
+    timeout_ms: u64,
+) -> HostResult<()> {
     let argv: &[&str] = match action {
         // These flags make both commands idempotent.
         ServiceAction::Start => &["rc-service", "--nocolor", "--ifstopped", name, "start"],

@@ -31,22 +31,24 @@ const FILES_MAX: usize = 20_000;
 /// Returns a fingerprint that changes whenever a file at or below `roots` changes, following
 /// symlinks. Returns `None` if it cannot be computed. Blocks the thread.
 pub(super) fn fingerprint(roots: &[impl AsRef<Path>]) -> Option<String> {
-    let mut left: Vec<PathBuf> = roots.iter().map(|root| root.as_ref().to_owned()).collect();
+    let mut pending: Vec<PathBuf> = roots.iter().map(|root| root.as_ref().to_owned()).collect();
     let (mut seen, mut hasher) = (HashSet::new(), DefaultHasher::new());
-    while let Some(path) = left.pop() {
+    while let Some(path) = pending.pop() {
         // A removed file shows up in its directory's timestamp. Links into `/proc` and `/dev`
         // resolve to something different each time.
-        let Ok(file) = fs::metadata(&path) else { continue };
-        if (file.len() == 0 && !file.is_dir()) || !seen.insert((file.dev(), file.ino())) {
+        let Ok(metadata) = fs::metadata(&path) else { continue };
+        if (metadata.len() == 0 && !metadata.is_dir())
+            || !seen.insert((metadata.dev(), metadata.ino()))
+        {
             continue;
         }
-        (&path, file.len(), file.ctime(), file.ctime_nsec()).hash(&mut hasher);
+        (&path, metadata.len(), metadata.ctime(), metadata.ctime_nsec()).hash(&mut hasher);
         if seen.len() > FILES_MAX {
             return None;
         }
-        if file.is_dir() {
+        if metadata.is_dir() {
             for entry in fs::read_dir(path).ok()? {
-                left.push(entry.ok()?.path());
+                pending.push(entry.ok()?.path());
             }
         }
     }

@@ -33,7 +33,7 @@ const KINDS: &[&str] = &[
 ];
 
 /// Returns the unit name for `name`, which is a service unless it has another type's suffix.
-fn unit_of(name: &str) -> String {
+fn unit_name(name: &str) -> String {
     match name.rsplit_once('.') {
         Some((_, kind)) if KINDS.contains(&kind) => name.to_owned(),
         _ => format!("{name}.service"),
@@ -41,7 +41,7 @@ fn unit_of(name: &str) -> String {
 }
 
 pub(super) async fn facts(name: &str) -> HostResult<ServiceFacts> {
-    let unit = unit_of(name);
+    let unit = unit_name(name);
     let properties = format!("--property={PROPERTIES}");
     let output = query(&["systemctl", "show", "--no-pager", &properties, "--", &unit]).await?;
     if output.status != 0 {
@@ -56,8 +56,8 @@ pub(super) async fn facts(name: &str) -> HostResult<ServiceFacts> {
 
 /// Converts seconds such as `12.34` to milliseconds. The kernel prints two decimal places.
 fn seconds_to_ms(text: &str) -> Option<u64> {
-    let (whole, part) = text.split_once('.')?;
-    Some(whole.parse::<u64>().ok()? * 1000 + part.parse::<u64>().ok()? * 10)
+    let (whole, hundredths) = text.split_once('.')?;
+    Some(whole.parse::<u64>().ok()? * 1000 + hundredths.parse::<u64>().ok()? * 10)
 }
 
 /// Parses the output of `systemctl show`. `boot_unix_ms` is the boot time in milliseconds since the
@@ -67,7 +67,8 @@ fn parse(text: &str, boot_unix_ms: u64) -> ServiceFacts {
         text.lines().filter_map(|line| line.split_once('=')).collect();
     let value = |name: &str| values.get(name).copied().unwrap_or_default();
     let active = matches!(value("ActiveState"), "active" | "reloading");
-    let entered = value("ActiveEnterTimestampMonotonic").parse::<u64>().ok().filter(|us| *us > 0);
+    let active_since_us =
+        value("ActiveEnterTimestampMonotonic").parse::<u64>().ok().filter(|us| *us > 0);
     ServiceFacts {
         exists: !matches!(value("LoadState"), "" | "not-found"),
         active,
@@ -75,12 +76,16 @@ fn parse(text: &str, boot_unix_ms: u64) -> ServiceFacts {
         failed: value("ActiveState") == "failed",
         enabled: matches!(value("UnitFileState"), "enabled" | "static"),
         pid: value("MainPID").parse().ok().filter(|pid| *pid != 0),
-        active_since_unix_ms: entered.filter(|_| active).map(|us| boot_unix_ms + us / 1000),
+        active_since_unix_ms: active_since_us.filter(|_| active).map(|us| boot_unix_ms + us / 1000),
     }
 }
 
-pub(super) async fn act(name: &str, action: ServiceAction, timeout_ms: u64) -> HostResult<()> {
-    let unit = unit_of(name);
+pub(super) async fn apply_action(
+    name: &str,
+    action: ServiceAction,
+    timeout_ms: u64,
+) -> HostResult<()> {
+    let unit = unit_name(name);
     let log_hint = format!("run `journalctl -u {name}` on the host to see its log");
     if matches!(action, ServiceAction::Enable | ServiceAction::Disable) {
         // These actions only change files, so a single reload afterwards covers both them and a new
@@ -89,8 +94,8 @@ pub(super) async fn act(name: &str, action: ServiceAction, timeout_ms: u64) -> H
         check_action_result(name, action, &run(&argv, timeout_ms).await?, &log_hint)?;
         return reload().await;
     }
-    let state = ["systemctl", "show", "--property=NeedDaemonReload,LoadState", "--", &unit];
-    if is_stale(&String::from_utf8_lossy(&query(&state).await?.stdout)) {
+    let show_argv = ["systemctl", "show", "--property=NeedDaemonReload,LoadState", "--", &unit];
+    if is_stale(&String::from_utf8_lossy(&query(&show_argv).await?.stdout)) {
         reload().await?;
     }
     let output =
@@ -102,7 +107,7 @@ pub(super) async fn act(name: &str, action: ServiceAction, timeout_ms: u64) -> H
 /// reload would start with its old definition. A failed unit whose file was removed and restored
 /// cannot be loaded (`EBUSY`) until a full reload.
 fn is_stale(text: &str) -> bool {
-    let is = |line: &str| {
+    let needs_reload = |line: &str| {
         matches!(
             line,
             "NeedDaemonReload=yes"
@@ -111,26 +116,28 @@ fn is_stale(text: &str) -> bool {
                 | "LoadState=bad-setting"
         )
     };
-    text.lines().any(is)
+    text.lines().any(needs_reload)
 }
 
-async fn sources() -> Option<String> {
+async fn sources_fingerprint() -> Option<String> {
     tokio::task::spawn_blocking(|| fingerprint(&SOURCES)).await.ok()?
 }
 
 pub(super) async fn reload_if_changed() -> HostResult<()> {
     match std::fs::read_to_string(FINGERPRINT_FILE) {
-        Ok(last) if sources().await.as_ref() == Some(&last) => Ok(()),
+        Ok(last_fingerprint) if sources_fingerprint().await.as_ref() == Some(&last_fingerprint) => {
+            Ok(())
+        }
         _ => reload().await,
     }
 }
 
 async fn reload() -> HostResult<()> {
-    let read = sources().await;
+    let current_fingerprint = sources_fingerprint().await;
     let output = query(&["systemctl", "daemon-reload"]).await?;
     if output.status == 0 {
         // If this write fails, the next run simply reloads again.
-        let _ = std::fs::write(FINGERPRINT_FILE, read.unwrap_or_default());
+        let _ = std::fs::write(FINGERPRINT_FILE, current_fingerprint.unwrap_or_default());
         return Ok(());
     }
     let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
@@ -139,7 +146,7 @@ async fn reload() -> HostResult<()> {
 }
 
 pub(super) async fn log(name: &str, lines: u32) -> HostResult<String> {
-    let (unit, lines) = (format!("--unit={}", unit_of(name)), format!("--lines={lines}"));
+    let (unit, lines) = (format!("--unit={}", unit_name(name)), format!("--lines={lines}"));
     // Newest first, so that the limit on a command's output cuts off the oldest lines.
     let argv =
         ["journalctl", "--no-pager", "--quiet", "--reverse", "--output=short-iso", &unit, &lines];
@@ -153,9 +160,9 @@ mod tests {
 
     #[test]
     fn a_timer_or_a_mount_is_a_unit_of_its_own_kind() {
-        assert_eq!(unit_of("k3s"), "k3s.service");
-        assert_eq!(unit_of("getty@tty1.5"), "getty@tty1.5.service");
-        assert_eq!(unit_of("fstrim.timer"), "fstrim.timer");
+        assert_eq!(unit_name("k3s"), "k3s.service");
+        assert_eq!(unit_name("getty@tty1.5"), "getty@tty1.5.service");
+        assert_eq!(unit_name("fstrim.timer"), "fstrim.timer");
     }
 
     #[test]

@@ -57,18 +57,18 @@ async fn request(
     // fallback reports that.
     let endpoint = ApiServerClient::from_kubeconfig(&node.kubeconfig)
         .filter(|_| Path::new(&node.binary).exists());
-    let direct = match endpoint {
+    let direct_response = match endpoint {
         Some(endpoint) => endpoint.send(method.clone(), path, body).await?,
         None => None,
     };
-    let text = match direct {
+    let text = match direct_response {
         Some(text) => text,
-        None => through_kubectl(node, &method, path, body).await?,
+        None => request_with_kubectl(node, &method, path, body).await?,
     };
     serde_json::from_str(&text).map_err(|error| format!("invalid response to {path}: {error}"))
 }
 
-async fn through_kubectl(
+async fn request_with_kubectl(
     node: &K3sNode,
     method: &Method,
     path: &str,
@@ -94,11 +94,12 @@ impl ApiServerClient {
     fn from_kubeconfig(kubeconfig: &str) -> Option<Self> {
         let text = std::fs::read_to_string(kubeconfig).ok()?;
         let config = k3sup_rs_core::yaml::parse(kubeconfig, &text).ok()?.root().to_json();
-        let only = |list: &str, key: &str| match config.get(list)?.as_array()?.as_slice() {
+        let single_entry = |list: &str, key: &str| match config.get(list)?.as_array()?.as_slice() {
             [entry] => entry.get(key),
             _ => None,
         };
-        let (cluster, user) = (only("clusters", "cluster")?, only("users", "user")?);
+        let (cluster, user) =
+            (single_entry("clusters", "cluster")?, single_entry("users", "user")?);
         let pem = |section: &Json, key: &str| {
             if let Some(data) = section.get(format!("{key}-data")) {
                 return String::from_utf8(STANDARD.decode(data.as_str()?).ok()?).ok();

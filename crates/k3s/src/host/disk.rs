@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use k3sup_rs_cluster::fence::{K3S_MARK, K3sMark};
+use k3sup_rs_cluster::fence::{K3S_RESET_MARKER_PATH, K3sMark};
 use k3sup_rs_cluster::protocol::HostError;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::view::{Datastore, DiskView};
@@ -58,16 +58,16 @@ pub fn disk(data_dir: &str) -> HostResult<Option<DiskView>> {
 /// never did. K3s rewrites the kubelet's kubeconfig just before each start
 /// (`pkg/agent/config/config.go`).
 pub(super) fn kubelet_start(data_dir: &str) -> Option<u64> {
-    let written = fs::metadata(Path::new(data_dir).join("agent/kubelet.kubeconfig")).ok()?;
-    let since = written.modified().ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
-    Some(since.as_secs())
+    let metadata = fs::metadata(Path::new(data_dir).join("agent/kubelet.kubeconfig")).ok()?;
+    let since_epoch = metadata.modified().ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
+    Some(since_epoch.as_secs())
 }
 
 /// Returns the ID of the restore that last reset the store, if k3sup-rs performed one. An
 /// unreadable marker counts as missing, so the store is reset again.
 fn read_restore_id(data_dir: &str) -> Option<String> {
-    let text = fs::read(Path::new(data_dir).join(K3S_MARK)).ok()?;
-    serde_json::from_slice::<K3sMark>(&text).ok().map(|read_restore_id| read_restore_id.restore_id)
+    let text = fs::read(Path::new(data_dir).join(K3S_RESET_MARKER_PATH)).ok()?;
+    serde_json::from_slice::<K3sMark>(&text).ok().map(|marker| marker.restore_id)
 }
 
 /// Returns the hash of the cluster's CA as it appears in a K3s token (`pkg/clientaccess/token.go`):
@@ -75,9 +75,9 @@ fn read_restore_id(data_dir: &str) -> Option<String> {
 pub(super) fn ca_hash(data_dir: &str) -> Option<String> {
     let paths = ["server/tls/server-ca.crt", "agent/server-ca.crt"];
     let text = paths.iter().find_map(|path| fs::read(Path::new(data_dir).join(path)).ok())?;
-    let shown = String::from_utf8_lossy(&text);
-    if shown.matches("-----BEGIN CERTIFICATE-----").count() < 2 {
-        return Some(token::ca_hash(&shown));
+    let pem = String::from_utf8_lossy(&text);
+    if pem.matches("-----BEGIN CERTIFICATE-----").count() < 2 {
+        return Some(token::ca_hash(&pem));
     }
     let blocks: Vec<Pem> = Pem::iter_from_buffer(&text).collect::<Result<_, _>>().ok()?;
     let is_root = |block: &&Pem| {

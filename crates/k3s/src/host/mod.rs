@@ -53,15 +53,15 @@ pub async fn view(node: &K3sNode) -> HostResult<Option<Box<ClusterView>>> {
 }
 
 /// Waits until the host's node is ready. On timeout, returns the reason that it is not ready.
-pub async fn ready(node: &K3sNode, timeout_ms: u64) -> Result<(), String> {
-    let end = Instant::now() + Duration::from_millis(timeout_ms);
+pub async fn wait_until_ready(node: &K3sNode, timeout_ms: u64) -> Result<(), String> {
+    let deadline = Instant::now() + Duration::from_millis(timeout_ms);
     loop {
         let reason = match fetch_view(node).await {
             Ok(view) if view.ready => return Ok(()),
             Ok(view) => view.not_ready_reason.unwrap_or_else(|| "no reason given".into()),
             Err(reason) => reason,
         };
-        if Instant::now() + POLL_INTERVAL > end {
+        if Instant::now() + POLL_INTERVAL > deadline {
             return Err(reason);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -69,34 +69,37 @@ pub async fn ready(node: &K3sNode, timeout_ms: u64) -> Result<(), String> {
 }
 
 /// Applies [`k3sup_rs_cluster::protocol::Change::HandOverK3s`].
-pub async fn hand_over(node: &K3sNode) -> HostResult<()> {
-    store::hand_over(&node.data_dir).await.map_err(|why| {
-        HostError::other(format!("cannot transfer leadership to another server: {why}"))
+pub async fn transfer_leadership(node: &K3sNode) -> HostResult<()> {
+    store::transfer_leadership(&node.data_dir).await.map_err(|reason| {
+        HostError::other(format!("cannot transfer leadership to another server: {reason}"))
     })
 }
 
 /// Handles [`k3sup_rs_cluster::protocol::Read::K3sLogEnd`]. Blocks the thread.
 pub fn log_end(data_dir: &str) -> HostResult<Option<LogEnd>> {
-    let failed = |error: std::io::Error| HostError::io("read the log of", data_dir, &error);
-    wal::log_end(std::path::Path::new(data_dir)).map_err(failed)
+    let to_host_error = |error: std::io::Error| HostError::io("read the log of", data_dir, &error);
+    wal::log_end(std::path::Path::new(data_dir)).map_err(to_host_error)
 }
 
 /// Handles [`k3sup_rs_cluster::protocol::Read::K3sStoreHash`].
 pub async fn store_hash(data_dir: &str, revision: i64) -> HostResult<(i64, u32)> {
-    let failed = |why: String| HostError::other(format!("cannot get the store hash: {why}"));
-    store::hash(data_dir, revision).await.map_err(failed)
+    let to_host_error =
+        |reason: String| HostError::other(format!("cannot get the store hash: {reason}"));
+    store::hash(data_dir, revision).await.map_err(to_host_error)
 }
 
 async fn fetch_view(node: &K3sNode) -> Result<ClusterView, String> {
     let nodes = if node.is_server {
         all_nodes(node).await
     } else {
-        api_get(node, &format!("/api/v1/nodes/{}", node.name)).await.map(|own| vec![own])
+        api_get(node, &format!("/api/v1/nodes/{}", node.name))
+            .await
+            .map(|node_object| vec![node_object])
     };
     // An etcd-only server starts before any API server exists.
     let no_api = nodes.is_err() && !node.duties.api;
     let nodes = if no_api { Vec::new() } else { nodes? };
-    let mut seen = view::K3sResponses {
+    let mut responses = view::K3sResponses {
         nodes,
         ca_hash: disk::ca_hash(&node.data_dir),
         no_api,
@@ -107,14 +110,14 @@ async fn fetch_view(node: &K3sNode) -> Result<ClusterView, String> {
         // K3s releases before 2022 deny this endpoint to administrators, so fall back to the store.
         // Node annotations are no alternative: they also list members that existed only in a
         // snapshot.
-        seen.members = match api_get(node, "/db/info").await {
+        responses.members = match api_get(node, "/db/info").await {
             Ok(info) => Some(info),
             Err(_) => store::members(&node.data_dir).await.ok(),
         };
-        let members = view::members(&seen);
-        seen.health = store::health(&node.data_dir, &members).await;
+        let members = view::members(&responses);
+        responses.health = store::health(&node.data_dir, &members).await;
     }
-    Ok(view::view(node, &seen))
+    Ok(view::view(node, &responses))
 }
 
 /// The time at which this executor last stopped or restarted a K3s service, in seconds since the
@@ -133,7 +136,7 @@ pub fn record_service_action(name: &str, action: ServiceAction) {
 /// units of older installers, a restart returns before it is visible on disk.
 fn kubelet_start(data_dir: &str) -> Option<u64> {
     disk::kubelet_start(data_dir)
-        .map(|written| written.max(LAST_STOP_UNIX_S.load(Ordering::Relaxed)))
+        .map(|written_unix_s| written_unix_s.max(LAST_STOP_UNIX_S.load(Ordering::Relaxed)))
 }
 
 /// Returns whether `unix_s` is within the last [`REPORT_INTERVAL`] by the host's clock. Returns
@@ -145,15 +148,16 @@ fn is_recent(unix_s: u64) -> bool {
 
 async fn all_nodes(node: &K3sNode) -> Result<Vec<Json>, String> {
     let mut nodes = Vec::new();
-    let mut after = String::new();
+    let mut continue_param = String::new();
     loop {
-        let mut page = api_get(node, &format!("/api/v1/nodes?limit={PAGE_SIZE}{after}")).await?;
+        let mut page =
+            api_get(node, &format!("/api/v1/nodes?limit={PAGE_SIZE}{continue_param}")).await?;
         if let Some(items) = page.get_mut("items").and_then(Json::as_array_mut) {
             nodes.append(items);
         }
         match page.pointer("/metadata/continue").and_then(Json::as_str) {
             // The token is URL-safe base64, so it needs no escaping.
-            Some(token) if !token.is_empty() => after = format!("&continue={token}"),
+            Some(token) if !token.is_empty() => continue_param = format!("&continue={token}"),
             _ => return Ok(nodes),
         }
     }
@@ -173,14 +177,14 @@ async fn kubectl_with_input(
     args: &[&str],
     stdin: Option<bytes::Bytes>,
 ) -> Result<String, String> {
-    for needed in [&node.binary, &node.kubeconfig] {
-        if !std::path::Path::new(needed).exists() {
-            return Err(format!("{needed} does not exist"));
+    for required_file in [&node.binary, &node.kubeconfig] {
+        if !std::path::Path::new(required_file).exists() {
+            return Err(format!("{required_file} does not exist"));
         }
     }
     // Without `--cache-dir`, kubectl leaves its discovery cache in the home directory, even after a
     // single call.
-    let first = [
+    let base_argv = [
         &node.binary,
         "kubectl",
         "--kubeconfig",
@@ -188,7 +192,7 @@ async fn kubectl_with_input(
         "--request-timeout=10s",
         "--cache-dir=/dev/null",
     ];
-    let argv = first.iter().chain(args).map(ToString::to_string).collect();
+    let argv = base_argv.iter().chain(args).map(ToString::to_string).collect();
     let spec =
         CommandSpec { argv, stdin, timeout_ms: REQUEST_TIMEOUT_MS, ..CommandSpec::default() };
     let output = commands::run(&spec).await.map_err(|error| error.message)?;
@@ -214,56 +218,60 @@ async fn kubectl_with_retry(node: &K3sNode, args: &[&str]) -> Result<(), String>
 /// Removes the named member and its node. K3s removes a member when its node is deleted. A missing
 /// member or node is not an error.
 pub async fn remove(node: &K3sNode, member: &str) -> HostResult<()> {
-    let failed = |why: String| HostError::other(format!("cannot remove member {member}: {why}"));
-    let nodes = all_nodes(node).await.map_err(failed)?;
-    let Some(name) = view::owner(member, &nodes) else {
+    let to_host_error =
+        |reason: String| HostError::other(format!("cannot remove member {member}: {reason}"));
+    let nodes = all_nodes(node).await.map_err(to_host_error)?;
+    let Some(name) = view::owning_node(member, &nodes) else {
         // Deleting the node that used to own this member would remove that node's current member.
-        return remove_from_store(node, member).await.map_err(failed);
+        return remove_from_store(node, member).await.map_err(to_host_error);
     };
     // A K3s finalizer holds the node until its member is removed.
     let delete = ["delete", "node", name, "--ignore-not-found", "--wait=false"];
-    kubectl_with_retry(node, &delete).await.map_err(failed)?;
+    kubectl_with_retry(node, &delete).await.map_err(to_host_error)?;
     // Newer K3s releases delete this secret with the node. A reinstalled node has a different
     // password.
     let secret = format!("{name}.node-password.k3s");
-    let forget = ["-n", "kube-system", "delete", "secret", &secret, "--ignore-not-found"];
-    kubectl_with_retry(node, &forget).await.map_err(failed)?;
-    let gone =
+    let delete_secret = ["-n", "kube-system", "delete", "secret", &secret, "--ignore-not-found"];
+    kubectl_with_retry(node, &delete_secret).await.map_err(to_host_error)?;
+    let removal =
         poll_until(REMOVAL_TIME, || async { Ok(find_member_id(node, member).await?.is_none()) });
-    if !gone.await.map_err(failed)? {
-        remove_from_store(node, member).await.map_err(failed)?;
+    if !removal.await.map_err(to_host_error)? {
+        remove_from_store(node, member).await.map_err(to_host_error)?;
     }
     // Wait for the deletion: a node that rejoined earlier would be deleted while running.
-    let is_named =
-        |found: &Json| found.pointer("/metadata/name").and_then(Json::as_str) == Some(name);
-    let gone =
+    let is_named = |node_object: &Json| {
+        node_object.pointer("/metadata/name").and_then(Json::as_str) == Some(name)
+    };
+    let removal =
         poll_until(REMOVAL_TIME, || async { Ok(!all_nodes(node).await?.iter().any(is_named)) });
-    if gone.await.map_err(failed)? {
+    if removal.await.map_err(to_host_error)? {
         return Ok(());
     }
-    Err(failed(format!("node {name} is still being deleted"))
+    Err(to_host_error(format!("node {name} is still being deleted"))
         .hint("`kubectl describe node` shows the finalizer that blocks the deletion"))
 }
 
 /// Removes a member directly from the store, if it exists.
 async fn remove_from_store(node: &K3sNode, member: &str) -> Result<(), String> {
-    let Some(number) = find_member_id(node, member).await? else { return Ok(()) };
-    let by_hand =
+    let Some(member_id) = find_member_id(node, member).await? else { return Ok(()) };
+    let manual_hint =
         "you can also run `etcdctl member remove` with the certificates in server/tls/etcd";
-    store::remove(&node.data_dir, number).await.map_err(|why| format!("{why}; {by_hand}"))
+    store::remove(&node.data_dir, member_id)
+        .await
+        .map_err(|reason| format!("{reason}; {manual_hint}"))
 }
 
 /// Polls `condition` until it returns `true` or `time` elapses, and returns the last result. Errors
 /// count as `false`, except on the last attempt.
-async fn poll_until<F>(time: Duration, condition: impl Fn() -> F) -> Result<bool, String>
+async fn poll_until<F>(timeout: Duration, condition: impl Fn() -> F) -> Result<bool, String>
 where
     F: Future<Output = Result<bool, String>>,
 {
-    let end = Instant::now() + time;
+    let deadline = Instant::now() + timeout;
     loop {
         match condition().await {
             Ok(true) => return Ok(true),
-            answer if Instant::now() > end => return answer,
+            result if Instant::now() > deadline => return result,
             _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
@@ -276,11 +284,11 @@ async fn find_member_id(node: &K3sNode, member: &str) -> Result<Option<u64>, Str
         return store::member_id(&node.data_dir, member).await;
     };
     let members = info.get("members").and_then(Json::as_array);
-    let found = members
+    let member_entry = members
         .into_iter()
         .flatten()
         .find(|entry| entry.get("name").and_then(Json::as_str) == Some(member));
-    Ok(found.and_then(|entry| entry.get("ID").and_then(Json::as_u64)))
+    Ok(member_entry.and_then(|entry| entry.get("ID").and_then(Json::as_u64)))
 }
 
 #[cfg(test)]

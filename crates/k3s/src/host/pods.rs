@@ -44,10 +44,11 @@ pub async fn sandbox_failures(server: &K3sNode) -> Option<Vec<String>> {
         return Some(Vec::new());
     }
     let events = api::get(server, SANDBOX_EVENTS).await.ok()?;
-    let failed: BTreeSet<&str> =
-        items(&events).map(|event| text(event, "/involvedObject/uid")).collect();
-    let stuck = waiting.into_iter().filter(|pod| failed.contains(text(pod, "/metadata/uid")));
-    let nodes: BTreeSet<&str> = stuck.map(|pod| text(pod, "/spec/nodeName")).collect();
+    let failed_uids: BTreeSet<&str> =
+        items(&events).map(|event| string_at(event, "/involvedObject/uid")).collect();
+    let stuck =
+        waiting.into_iter().filter(|pod| failed_uids.contains(string_at(pod, "/metadata/uid")));
+    let nodes: BTreeSet<&str> = stuck.map(|pod| string_at(pod, "/spec/nodeName")).collect();
     Some(nodes.into_iter().map(str::to_owned).collect())
 }
 
@@ -71,14 +72,14 @@ async fn probe_node(server: &K3sNode, target: &str, timeout: Duration) -> PodPro
     let name = format!("k3sup-rs-probe-{target}");
     let path = format!("{NAMESPACE}/pods/{name}");
     let result = match create(server, &manifest(&name, target, timeout), &path, deadline).await {
-        Ok(uid) => watch(server, &path, &uid, deadline).await,
+        Ok(uid) => wait_for_sandbox(server, &path, &uid, deadline).await,
         Err(result) => result,
     };
     // Delete the pod even if its creation failed, in case only the response was lost.
-    let mut deleted = Ok(());
+    let mut delete_result = Ok(());
     for _ in 0..DELETE_ATTEMPTS {
-        deleted = api::delete(server, &path).await;
-        if deleted.is_ok() {
+        delete_result = api::delete(server, &path).await;
+        if delete_result.is_ok() {
             break;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -86,7 +87,7 @@ async fn probe_node(server: &K3sNode, target: &str, timeout: Duration) -> PodPro
     // Events expire by themselves, so a failure does not matter.
     let events = format!("{NAMESPACE}/events?fieldSelector=involvedObject.name%3D{name}");
     let _ = api::delete(server, &events).await;
-    match (result, deleted) {
+    match (result, delete_result) {
         (PodProbe::Started, Err(error)) => {
             PodProbe::Inconclusive(format!("cannot delete the pod kube-system/{name}: {error}"))
         }
@@ -139,19 +140,20 @@ async fn create(
 ) -> Result<String, PodProbe> {
     loop {
         let error = match api::create(server, &format!("{NAMESPACE}/pods"), pod).await {
-            Ok(created) => return Ok(text(&created, "/metadata/uid").to_owned()),
+            Ok(created) => return Ok(string_at(&created, "/metadata/uid").to_owned()),
             Err(error) => error,
         };
         // A new cluster admits no pods until its controller manager has created the default service
         // account.
         let lacks_account = error.contains("error looking up service account");
-        let is_denied = ["Forbidden", "Invalid"].iter().any(|it| api::has_reason(&error, it))
-            || error.contains("webhook");
-        let is_late = Instant::now() >= deadline;
-        if lacks_account && is_late {
+        let is_denied =
+            ["Forbidden", "Invalid"].iter().any(|reason| api::has_reason(&error, reason))
+                || error.contains("webhook");
+        let is_past_deadline = Instant::now() >= deadline;
+        if lacks_account && is_past_deadline {
             return Err(PodProbe::Failed(error));
         }
-        if !lacks_account && (is_denied || is_late) {
+        if !lacks_account && (is_denied || is_past_deadline) {
             return Err(PodProbe::Inconclusive(error));
         }
         if api::has_reason(&error, "AlreadyExists") {
@@ -164,17 +166,17 @@ async fn create(
 
 /// Waits for the pod's sandbox. A failure counts only at the deadline, because the kubelet retries,
 /// and on a new node the first attempts fail until the network is set up.
-async fn watch(server: &K3sNode, path: &str, uid: &str, deadline: Instant) -> PodProbe {
+async fn wait_for_sandbox(server: &K3sNode, path: &str, uid: &str, deadline: Instant) -> PodProbe {
     loop {
-        let is_late = Instant::now() >= deadline;
+        let is_past_deadline = Instant::now() >= deadline;
         match api::get(server, path).await {
             Ok(pod) if has_sandbox(&pod) => return PodProbe::Started,
             // The kubelet did not admit the pod, for example because the node is full.
-            Ok(pod) if text(&pod, "/status/phase") == "Failed" => {
-                return PodProbe::Inconclusive(text(&pod, "/status/message").to_owned());
+            Ok(pod) if string_at(&pod, "/status/phase") == "Failed" => {
+                return PodProbe::Inconclusive(string_at(&pod, "/status/message").to_owned());
             }
-            Ok(_) if is_late => return PodProbe::Failed(last_warning(server, uid).await),
-            Err(error) if is_late || api::has_reason(&error, "NotFound") => {
+            Ok(_) if is_past_deadline => return PodProbe::Failed(last_warning(server, uid).await),
+            Err(error) if is_past_deadline || api::has_reason(&error, "NotFound") => {
                 return PodProbe::Inconclusive(error);
             }
             _ => tokio::time::sleep(POLL_INTERVAL).await,
@@ -186,9 +188,9 @@ async fn watch(server: &K3sNode, path: &str, uid: &str, deadline: Instant) -> Po
 async fn last_warning(server: &K3sNode, uid: &str) -> String {
     let path = format!("{NAMESPACE}/events?fieldSelector=involvedObject.uid%3D{uid}");
     let events = api::get(server, &path).await.unwrap_or_default();
-    let warnings = items(&events).filter(|event| text(event, "/type") == "Warning");
-    match warnings.max_by_key(|event| text(event, "/lastTimestamp")) {
-        Some(event) => format!("{}: {}", text(event, "/reason"), text(event, "/message")),
+    let warnings = items(&events).filter(|event| string_at(event, "/type") == "Warning");
+    match warnings.max_by_key(|event| string_at(event, "/lastTimestamp")) {
+        Some(event) => format!("{}: {}", string_at(event, "/reason"), string_at(event, "/message")),
         None => {
             "the pod sandbox did not start in time, and the kubelet reports no error".to_owned()
         }
@@ -201,7 +203,7 @@ fn has_sandbox(pod: &Json) -> bool {
     let mut containers = lists.iter().filter_map(|list| pod.pointer(list)?.as_array()).flatten();
     containers.any(|container| {
         container.pointer("/state/running").is_some()
-            || IMAGE_REASONS.contains(&text(container, "/state/waiting/reason"))
+            || IMAGE_REASONS.contains(&string_at(container, "/state/waiting/reason"))
     })
 }
 
@@ -209,6 +211,6 @@ fn items(list: &Json) -> impl Iterator<Item = &Json> {
     list.get("items").and_then(Json::as_array).into_iter().flatten()
 }
 
-fn text<'a>(value: &'a Json, path: &str) -> &'a str {
+fn string_at<'a>(value: &'a Json, path: &str) -> &'a str {
     value.pointer(path).and_then(Json::as_str).unwrap_or_default()
 }

@@ -10,7 +10,10 @@ use k3sup_rs_executor::installed_k3s::HostFiles;
 
 /// Returns the installation of `node` with all effective settings: flags, environment,
 /// configuration file and all drop-ins. Blocks the thread.
-pub(super) fn effective(lab_root: Option<&Path>, node: &K3sNode) -> HostResult<K3sInstallation> {
+pub(super) fn effective_installation(
+    lab_root: Option<&Path>,
+    node: &K3sNode,
+) -> HostResult<K3sInstallation> {
     let root = lab_root.map(|root| root.to_string_lossy().into_owned()).unwrap_or_default();
     let mut servers = find(&WithOwnDropIns, root.trim_end_matches('/'), &node.name);
     servers.retain(|installed| installed.is_server);
@@ -56,7 +59,7 @@ mod tests {
             std::fs::write(path, text).unwrap();
         }
         let node = Layout::new(Distribution::K3s, Role::Server, None).k3s_node(Role::Server, "s1");
-        let installed = effective(Some(root.path()), &node).unwrap();
+        let installed = effective_installation(Some(root.path()), &node).unwrap();
         assert_eq!(installed.setting("https-listen-port"), Some("7443"));
         assert_eq!(installed.setting("etcd-s3-access-key"), Some("id"));
         assert!(installed.is_on("etcd-s3"));

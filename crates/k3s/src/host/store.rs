@@ -25,7 +25,7 @@ const BOOTSTRAP: &str = "/bootstrap/";
 const BOOTSTRAP_END: &str = "/bootstrap0";
 
 /// The client URL of the local member.
-const LOCAL: &str = "https://127.0.0.1:2379";
+const LOCAL_ENDPOINT: &str = "https://127.0.0.1:2379";
 
 /// Returns the files of the client certificate that K3s's API server uses for etcd.
 pub fn tls_files(data_dir: &str) -> TlsFiles {
@@ -42,12 +42,12 @@ fn client(data_dir: &str, endpoint: &str) -> Result<Client, String> {
 /// running yet), only checks that the port is reachable.
 pub(super) async fn health(data_dir: &str, members: &[Member]) -> BTreeMap<String, MemberStatus> {
     let checks =
-        members.iter().map(|member| health_of(data_dir.to_owned(), member.clone()).boxed());
+        members.iter().map(|member| member_health(data_dir.to_owned(), member.clone()).boxed());
     let pending: Vec<_> = checks.collect();
     futures::future::join_all(pending).await.into_iter().collect()
 }
 
-async fn health_of(data_dir: String, member: Member) -> (String, MemberStatus) {
+async fn member_health(data_dir: String, member: Member) -> (String, MemberStatus) {
     let endpoint = member.client_urls.first().map_or("", String::as_str);
     let health = match client(&data_dir, endpoint) {
         Ok(client) => match status(client).await {
@@ -72,12 +72,12 @@ async fn is_reachable(endpoint: &str) -> bool {
     let address = endpoint.split("://").nth(1).unwrap_or_default().trim_end_matches('/');
     let Some((host, port)) = address.rsplit_once(':') else { return false };
     let Ok(port) = port.parse() else { return false };
-    ports::reaches(host.trim_matches(['[', ']']), port, 2_000).await
+    ports::is_reachable(host.trim_matches(['[', ']']), port, 2_000).await
 }
 
 /// Lists the members from the store itself, in the format of K3s's `/db/info`.
 pub(super) async fn members(data_dir: &str) -> Result<Json, String> {
-    let mut cluster = client(data_dir, LOCAL)?.cluster;
+    let mut cluster = client(data_dir, LOCAL_ENDPOINT)?.cluster;
     let list = cluster.member_list(MemberListRequest { linearizable: false });
     let timed_out = |_| "the request to the store timed out".to_owned();
     let response = tokio::time::timeout(TIMEOUT, list).await.map_err(timed_out)?;
@@ -96,7 +96,7 @@ pub(super) async fn members(data_dir: &str) -> Result<Json, String> {
 
 /// Returns the hash of all keys at `revision`, or at the latest revision if `revision` is 0.
 pub(super) async fn hash(data_dir: &str, revision: i64) -> Result<(i64, u32), String> {
-    match client(data_dir, LOCAL)?.hash_at(revision).await {
+    match client(data_dir, LOCAL_ENDPOINT)?.hash_at(revision).await {
         Some(response) => response.map_err(|status| status.message().to_owned()),
         None => Err("the request to the store timed out".to_owned()),
     }
@@ -104,7 +104,7 @@ pub(super) async fn hash(data_dir: &str, revision: i64) -> Result<(i64, u32), St
 
 /// Returns the keys of K3s's bootstrap data in the store, without the [`BOOTSTRAP`] prefix.
 pub(super) async fn bootstrap_keys(data_dir: &str) -> Result<Vec<String>, String> {
-    let mut kv = client(data_dir, LOCAL)?.kv;
+    let mut kv = client(data_dir, LOCAL_ENDPOINT)?.kv;
     let request = RangeRequest {
         key: BOOTSTRAP.into(),
         range_end: BOOTSTRAP_END.into(),
@@ -120,7 +120,7 @@ pub(super) async fn bootstrap_keys(data_dir: &str) -> Result<Vec<String>, String
 
 /// Returns the ID of the member named `name`.
 pub(super) async fn member_id(data_dir: &str, name: &str) -> Result<Option<u64>, String> {
-    let mut cluster = client(data_dir, LOCAL)?.cluster;
+    let mut cluster = client(data_dir, LOCAL_ENDPOINT)?.cluster;
     let request = MemberListRequest { linearizable: true };
     let response = tokio::time::timeout(TIMEOUT, cluster.member_list(request))
         .await
@@ -132,7 +132,7 @@ pub(super) async fn member_id(data_dir: &str, name: &str) -> Result<Option<u64>,
 
 /// Removes the member with this ID.
 pub(super) async fn remove(data_dir: &str, id: u64) -> Result<(), String> {
-    let mut cluster = client(data_dir, LOCAL)?.cluster;
+    let mut cluster = client(data_dir, LOCAL_ENDPOINT)?.cluster;
     tokio::time::timeout(TIMEOUT, cluster.member_remove(MemberRemoveRequest { id }))
         .await
         .map_err(|_| "the request to the store timed out".to_owned())?
@@ -141,8 +141,8 @@ pub(super) async fn remove(data_dir: &str, id: u64) -> Result<(), String> {
 }
 
 /// Transfers leadership to another voter if the local member is the leader.
-pub(super) async fn hand_over(data_dir: &str) -> Result<(), String> {
-    let client = client(data_dir, LOCAL)?;
+pub(super) async fn transfer_leadership(data_dir: &str) -> Result<(), String> {
+    let client = client(data_dir, LOCAL_ENDPOINT)?;
     let (mut cluster, mut maintenance) = (client.cluster.clone(), client.maintenance.clone());
     let local_status = status(client).await?;
     let id = local_status.header.map(|header| header.member_id).unwrap_or_default();
@@ -157,8 +157,8 @@ pub(super) async fn hand_over(data_dir: &str) -> Result<(), String> {
     // If a member is down, the store rejects the transfer or it never completes, so try the next
     // member.
     for transfer_target in members.iter().filter(|member| member.id != id && !member.is_learner) {
-        let moved = maintenance.move_leader(MoveLeaderRequest { target_id: transfer_target.id });
-        match tokio::time::timeout(TIMEOUT, moved).await {
+        let transfer = maintenance.move_leader(MoveLeaderRequest { target_id: transfer_target.id });
+        match tokio::time::timeout(TIMEOUT, transfer).await {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(status)) => status.message().clone_into(&mut last_error),
             Err(_) => "the request to the store timed out".clone_into(&mut last_error),

@@ -37,16 +37,16 @@ pub async fn hash(data_dir: &str) -> HostResult<String> {
     if !exists("server/db/etcd/member") || !exists("server/tls/etcd/client.crt") {
         return Ok(short_hash(&stored_password(data_dir)?));
     }
-    let failed =
-        |why| HostError::other(format!("cannot read the token hash from the store: {why}"));
-    let keys = store::bootstrap_keys(data_dir).await.map_err(failed)?;
+    let to_host_error =
+        |reason| HostError::other(format!("cannot read the token hash from the store: {reason}"));
+    let keys = store::bootstrap_keys(data_dir).await.map_err(to_host_error)?;
     match keys.as_slice() {
         [key] => Ok(key.clone()),
         [] => Err(HostError::other("the store has no K3s bootstrap data")),
-        several => {
-            let several = several.join(", ");
+        token_keys => {
+            let token_keys = token_keys.join(", ");
             Err(HostError::other(format!(
-                "the store has bootstrap data for multiple tokens: {several}"
+                "the store has bootstrap data for multiple tokens: {token_keys}"
             ))
             .hint(
                 "remove the obsolete token's /bootstrap/… key with etcdctl, then run \
@@ -57,43 +57,54 @@ pub async fn hash(data_dir: &str) -> HostResult<String> {
 }
 
 /// Applies [`k3sup_rs_cluster::protocol::Change::RotateK3sToken`].
-pub async fn rotate(data_dir: &str, supervisor: &str, new: &Secret) -> HostResult<()> {
-    put(data_dir, supervisor, new).await?;
+pub async fn rotate(data_dir: &str, supervisor: &str, new_token: &Secret) -> HostResult<()> {
+    send_rotation_request(data_dir, supervisor, new_token).await?;
     tokio::time::sleep(PROPAGATION_DELAY).await;
-    if hash(data_dir).await? == short_hash(new) {
+    if hash(data_dir).await? == short_hash(new_token) {
         return Ok(());
     }
     Err(HostError::other("K3s accepted the new token, but the store was not updated")
         .hint("restart K3s on this server, then run the command again"))
 }
 
-async fn put(data_dir: &str, supervisor: &str, new: &Secret) -> HostResult<()> {
-    let failed = |why: String| HostError::other(format!("K3s did not accept the new token: {why}"));
+async fn send_rotation_request(
+    data_dir: &str,
+    supervisor: &str,
+    new_token: &Secret,
+) -> HostResult<()> {
+    let to_host_error =
+        |reason: String| HostError::other(format!("K3s did not accept the new token: {reason}"));
     let ca = Path::new(data_dir).join("server/tls/server-ca.crt");
     let ca = std::fs::read_to_string(&ca)
         .map_err(|error| HostError::io("read", ca.display(), &error))?;
-    let config = tls::client(&ca, None, &[]).map_err(|error| failed(chain(&error)))?;
-    let body = Zeroizing::new(serde_json::json!({ "newToken": new.expose() }).to_string());
+    let config = tls::client(&ca, None, &[]).map_err(|error| to_host_error(chain(&error)))?;
+    let body = Zeroizing::new(serde_json::json!({ "newToken": new_token.expose() }).to_string());
     let authorization = basic(SERVER_USER, &stored_password(data_dir)?);
     let connector = Connector::tls(config, TIMEOUT);
     let result =
         connector.ask(supervisor, "PUT", PATH, Some(&authorization), body.as_bytes()).await;
-    let response = result.map_err(|error| failed(format!("{supervisor}: {}", chain(&error))))?;
+    let response =
+        result.map_err(|error| to_host_error(format!("{supervisor}: {}", chain(&error))))?;
     match response.status {
         200 => Ok(()),
         // K3s authenticates with the token that it was started with, but a rotation writes the
         // token file first.
-        401 | 403 => Err(failed("the server rejects the token stored on its own disk".to_owned())
-            .hint(
-                "an earlier attempt was interrupted: restart K3s on this server, then run the \
+        401 | 403 => {
+            Err(to_host_error("the server rejects the token stored on its own disk".to_owned())
+                .hint(
+                    "an earlier attempt was interrupted: restart K3s on this server, then run the \
                  command again",
-            )),
-        404 => Err(failed("the running K3s does not support token rotation".to_owned()).hint(
-            "the running K3s may be older than the installed binary; `k3sup-rs restart` \
+                ))
+        }
+        404 => Err(to_host_error("the running K3s does not support token rotation".to_owned())
+            .hint(
+                "the running K3s may be older than the installed binary; `k3sup-rs restart` \
                  starts the newer one",
-        )),
-        status => Err(failed(format!("status {status}: {}", error_message(&response.text())))
-            .hint("restart K3s on this server, then run the command again")),
+            )),
+        status => {
+            Err(to_host_error(format!("status {status}: {}", error_message(&response.text())))
+                .hint("restart K3s on this server, then run the command again"))
+        }
     }
 }
 

@@ -20,7 +20,7 @@ const MEMBER_ANNOTATION: &str = "etcd.k3s.cattle.io/node-name";
 const ADDRESS_ANNOTATION: &str = "etcd.k3s.cattle.io/node-address";
 
 /// The placeholder for a leader that exists but whose name is unknown.
-const SOME_LEADER: &str = "unknown";
+const UNKNOWN_LEADER: &str = "unknown";
 
 /// The responses from which the cluster view is built.
 #[derive(Debug, Default)]
@@ -75,8 +75,8 @@ pub(super) struct MemberStatus {
 
 impl MemberStatus {
     /// Returns the health of a member for which only reachability is known.
-    pub(super) fn reachable(answers: bool) -> Self {
-        Self { responds: answers, ..Self::default() }
+    pub(super) fn reachable(is_reachable: bool) -> Self {
+        Self { responds: is_reachable, ..Self::default() }
     }
 
     pub(super) fn from_status(status: &StatusResponse) -> Self {
@@ -96,26 +96,27 @@ impl MemberStatus {
 }
 
 /// Returns the members that the server reports, falling back to the nodes' annotations.
-pub(super) fn members(seen: &K3sResponses) -> Vec<Member> {
+pub(super) fn members(responses: &K3sResponses) -> Vec<Member> {
     let reported =
-        seen.members.as_ref().and_then(|info| info.get("members")).and_then(Json::as_array);
+        responses.members.as_ref().and_then(|info| info.get("members")).and_then(Json::as_array);
     if let Some(reported) = reported {
-        return reported.iter().map(|entry| member(entry, &seen.nodes)).collect();
+        return reported.iter().map(|entry| member(entry, &responses.nodes)).collect();
     }
-    seen.nodes.iter().filter_map(member_from_annotations).collect()
+    responses.nodes.iter().filter_map(member_from_annotations).collect()
 }
 
 /// Returns the node that owns the member `id`. Uses the nodes' annotations, and falls back to the
 /// member's name unless an annotation contradicts it.
-pub(super) fn owner<'a>(id: &'a str, nodes: &'a [Json]) -> Option<&'a str> {
+pub(super) fn owning_node<'a>(id: &'a str, nodes: &'a [Json]) -> Option<&'a str> {
     let name = |node: &'a Json| text(node, "/metadata/name");
-    let of =
+    let annotated_member =
         |node: &'a Json| node.pointer("/metadata/annotations")?.get(MEMBER_ANNOTATION)?.as_str();
-    if let Some(node) = nodes.iter().find(|node| of(node) == Some(id)) {
+    if let Some(node) = nodes.iter().find(|node| annotated_member(node) == Some(id)) {
         return Some(name(node));
     }
-    let is_other = nodes.iter().any(|node| name(node) == node_of(id) && of(node).is_some());
-    (!is_other).then(|| node_of(id))
+    let has_other_member =
+        nodes.iter().any(|node| name(node) == node_of(id) && annotated_member(node).is_some());
+    (!has_other_member).then(|| node_of(id))
 }
 
 /// Returns the member name `<node>-<8 hex>` for `node`, with the suffix of `id`.
@@ -132,7 +133,8 @@ fn member(entry: &Json, nodes: &[Json]) -> Member {
     let id = text(entry, "/name");
     Member {
         id: id.to_owned(),
-        name: owner(id, nodes).map_or_else(|| id.to_owned(), |node| member_name_for(id, node)),
+        name: owning_node(id, nodes)
+            .map_or_else(|| id.to_owned(), |node| member_name_for(id, node)),
         peer_urls: texts("peerURLs"),
         client_urls: texts("clientURLs"),
         is_learner: entry.get("isLearner").and_then(Json::as_bool).unwrap_or(false),
@@ -156,30 +158,30 @@ fn member_from_annotations(node: &Json) -> Option<Member> {
 }
 
 /// Builds the cluster view as `node` sees it.
-pub(super) fn view(node: &K3sNode, seen: &K3sResponses) -> ClusterView {
+pub(super) fn view(node: &K3sNode, responses: &K3sResponses) -> ClusterView {
     let name = node.name.as_str();
-    let members = members(seen);
-    let own = seen.nodes.iter().find(|node| text(node, "/metadata/name") == name);
-    let own_member = own.and_then(member_from_annotations).map(|member| member.id);
-    let own_member = own_member.or_else(|| {
-        let found = members.iter().find(|member| node_of(&member.name) == name);
-        found.map(|member| member.id.clone())
+    let members = members(responses);
+    let local_node = responses.nodes.iter().find(|node| text(node, "/metadata/name") == name);
+    let local_member = local_node.and_then(member_from_annotations).map(|member| member.id);
+    let local_member = local_member.or_else(|| {
+        let member_entry = members.iter().find(|member| node_of(&member.name) == name);
+        member_entry.map(|member| member.id.clone())
     });
-    let reason = match (node.has_kubelet, own) {
-        _ if seen.no_api => etcd_only_not_ready(seen, own_member.as_deref()),
+    let reason = match (node.has_kubelet, local_node) {
+        _ if responses.no_api => etcd_only_not_ready_reason(responses, local_member.as_deref()),
         (true, None) => Some(format!("the cluster has no node {name}")),
-        (true, Some(own)) => {
-            not_ready(own).or_else(|| stale_status_reason(own, seen.kubelet_start?))
-        }
+        (true, Some(local_node)) => not_ready_reason(local_node)
+            .or_else(|| stale_status_reason(local_node, responses.kubelet_start?)),
         (false, _) => None,
     };
-    let learns = |member: &&Member| Some(&member.id) == own_member.as_ref() && member.is_learner;
-    let learner = members.iter().find(learns);
+    let is_local_learner =
+        |member: &&Member| Some(&member.id) == local_member.as_ref() && member.is_learner;
+    let learner = members.iter().find(is_local_learner);
     let reason = reason.or_else(|| learner.map(|_| "its etcd member does not vote yet".to_owned()));
-    let highest = seen.health.values().map(|health| health.index).max().unwrap_or(0);
+    let highest_index = responses.health.values().map(|health| health.index).max().unwrap_or(0);
     let view = |member: &Member| {
-        let health = seen.health.get(&member.id).cloned().unwrap_or_default();
-        let number = member.etcd_id.or(Some(health.id).filter(|id| *id != 0));
+        let health = responses.health.get(&member.id).cloned().unwrap_or_default();
+        let etcd_id = member.etcd_id.or(Some(health.id).filter(|id| *id != 0));
         MemberView {
             id: member.id.clone(),
             name: member.name.clone(),
@@ -187,34 +189,38 @@ pub(super) fn view(node: &K3sNode, seen: &K3sResponses) -> ClusterView {
             client_urls: member.client_urls.clone(),
             voter: !member.is_learner,
             healthy: health.responds,
-            lag: (health.index > 0).then(|| highest.saturating_sub(health.applied)),
+            lag: (health.index > 0).then(|| highest_index.saturating_sub(health.applied)),
             db_bytes: health.db_bytes,
             version: health.version,
-            etcd_id: number.map(|number| format!("{number:x}")),
+            etcd_id: etcd_id.map(|etcd_id| format!("{etcd_id:x}")),
         }
     };
-    let ca_hash = seen.ca_hash.clone().unwrap_or_default();
+    let ca_hash = responses.ca_hash.clone().unwrap_or_default();
     ClusterView {
         cluster_id: ca_hash.chars().take(16).collect(),
-        member_id: own_member.unwrap_or_default(),
+        member_id: local_member.unwrap_or_default(),
         node_name: name.to_owned(),
         ready: reason.is_none(),
         not_ready_reason: reason,
-        term: seen.health.values().map(|health| health.term).max().unwrap_or(0),
-        revision: seen.health.values().map(|health| health.revision).max().unwrap_or(0),
+        term: responses.health.values().map(|health| health.term).max().unwrap_or(0),
+        revision: responses.health.values().map(|health| health.revision).max().unwrap_or(0),
         // The API server would not have responded without a quorum.
-        leader_id: leader(seen).or_else(|| (!seen.no_api).then(|| SOME_LEADER.to_owned())),
+        leader_id: leader(responses)
+            .or_else(|| (!responses.no_api).then(|| UNKNOWN_LEADER.to_owned())),
         ca_hash,
         members: members.iter().map(view).collect(),
-        nodes: seen.nodes.iter().map(node_view).collect(),
-        alarms: alarms(seen),
+        nodes: responses.nodes.iter().map(node_view).collect(),
+        alarms: alarms(responses),
         ..ClusterView::default()
     }
 }
 
 /// Returns why the local member of an etcd-only server is not serving, or `None` if it is.
-fn etcd_only_not_ready(seen: &K3sResponses, own: Option<&str>) -> Option<String> {
-    let health = own.and_then(|own| seen.health.get(own));
+fn etcd_only_not_ready_reason(
+    responses: &K3sResponses,
+    local_member: Option<&str>,
+) -> Option<String> {
+    let health = local_member.and_then(|local_member| responses.health.get(local_member));
     match health {
         None => Some("it has no etcd member yet".to_owned()),
         Some(health) if !health.responds => Some("its etcd member does not respond".to_owned()),
@@ -224,12 +230,12 @@ fn etcd_only_not_ready(seen: &K3sResponses, own: Option<&str>) -> Option<String>
 
 /// Returns the deduplicated alarms of all members. etcd formats them as
 /// `memberID:<number> alarm:NOSPACE`.
-fn alarms(seen: &K3sResponses) -> Vec<String> {
-    let reported = seen.health.values().flat_map(|health| &health.errors);
+fn alarms(responses: &K3sResponses) -> Vec<String> {
+    let reported = responses.health.values().flat_map(|health| &health.errors);
     let alarm = |text: &String| {
         let word = |key: &str| text.split_whitespace().find_map(|word| word.strip_prefix(key));
         let id = word("memberID:").and_then(|id| id.parse::<u64>().ok()).unwrap_or(0);
-        let name = seen.health.iter().find(|(_, health)| health.id == id && id != 0);
+        let name = responses.health.iter().find(|(_, health)| health.id == id && id != 0);
         let id = name.map_or_else(|| format!("{id:x}"), |(name, _)| name.clone());
         Some(format!("{} on member {id}", word("alarm:")?))
     };
@@ -237,14 +243,15 @@ fn alarms(seen: &K3sResponses) -> Vec<String> {
     alarms.into_iter().collect()
 }
 
-fn leader(seen: &K3sResponses) -> Option<String> {
-    let leader = seen.health.values().map(|health| health.leader).find(|leader| *leader != 0)?;
-    let found = seen.health.iter().find(|(_, health)| health.id == leader)?;
-    Some(found.0.clone())
+fn leader(responses: &K3sResponses) -> Option<String> {
+    let leader =
+        responses.health.values().map(|health| health.leader).find(|leader| *leader != 0)?;
+    let leader_entry = responses.health.iter().find(|(_, health)| health.id == leader)?;
+    Some(leader_entry.0.clone())
 }
 
 /// Returns why a node is not ready, or `None` if it is `Ready` and its member, if any, is a voter.
-fn not_ready(node: &Json) -> Option<String> {
+fn not_ready_reason(node: &Json) -> Option<String> {
     match condition(node, "Ready") {
         Some(("True", _)) => {}
         Some((_, message)) if !message.is_empty() => return Some(message.to_owned()),
@@ -268,14 +275,14 @@ fn stale_status_reason(node: &Json, start: u64) -> Option<String> {
 fn heartbeat(node: &Json) -> u64 {
     let conditions = node.pointer("/status/conditions").and_then(Json::as_array);
     let ready = conditions.into_iter().flatten().find(|entry| text(entry, "/type") == "Ready");
-    ready.map_or(0, |entry| unix(text(entry, "/lastHeartbeatTime")))
+    ready.map_or(0, |entry| parse_unix_s(text(entry, "/lastHeartbeatTime")))
 }
 
 /// Returns the status and message of a node's condition.
 fn condition<'a>(node: &'a Json, kind: &str) -> Option<(&'a str, &'a str)> {
     let conditions = node.pointer("/status/conditions")?.as_array()?;
-    let found = conditions.iter().find(|condition| text(condition, "/type") == kind)?;
-    Some((text(found, "/status"), text(found, "/message")))
+    let matching = conditions.iter().find(|condition| text(condition, "/type") == kind)?;
+    Some((text(matching, "/status"), text(matching, "/message")))
 }
 
 fn node_view(node: &Json) -> NodeView {
@@ -295,7 +302,7 @@ fn node_view(node: &Json) -> NodeView {
         ready: condition(node, "Ready").is_some_and(|(status, _)| status == "True"),
         version: text(node, "/status/nodeInfo/kubeletVersion").to_owned(),
         internal_ip: internal.map(|entry| text(entry, "/address")).unwrap_or_default().to_owned(),
-        created_unix_s: unix(text(node, "/metadata/creationTimestamp")),
+        created_unix_s: parse_unix_s(text(node, "/metadata/creationTimestamp")),
         heartbeat_unix_s: heartbeat(node),
         os_image: text(node, "/status/nodeInfo/osImage").to_owned(),
         kernel: text(node, "/status/nodeInfo/kernelVersion").to_owned(),
@@ -309,7 +316,7 @@ fn taint(entry: &Json) -> String {
     if value.is_empty() { format!("{key}:{effect}") } else { format!("{key}={value}:{effect}") }
 }
 
-fn unix(text: &str) -> u64 {
+fn parse_unix_s(text: &str) -> u64 {
     let time = OffsetDateTime::parse(text, &Rfc3339).ok();
     time.and_then(|time| u64::try_from(time.unix_timestamp()).ok()).unwrap_or(0)
 }
@@ -354,7 +361,7 @@ mod tests {
         })
     }
 
-    fn seen(nodes: Vec<Json>, members: Option<Json>) -> K3sResponses {
+    fn responses(nodes: Vec<Json>, members: Option<Json>) -> K3sResponses {
         K3sResponses { nodes, members, ca_hash: Some("ab".repeat(32)), ..K3sResponses::default() }
     }
 
@@ -371,7 +378,7 @@ mod tests {
             (vec![node("s1", "Unknown", Some("True"))], None, Some("kubelet says so")),
             (vec![node("s2", "True", None)], None, Some("has no node s1")),
         ] {
-            let view = view(&local_node(), &seen(nodes, members));
+            let view = view(&local_node(), &responses(nodes, members));
             match expected {
                 None => assert!(view.ready, "{view:?}"),
                 Some(why) => {
@@ -387,7 +394,7 @@ mod tests {
         host["metadata"]["annotations"][MEMBER_ANNOTATION] = json!("ip-10-0-0-1-0123abcd");
         let info = json!({ "members": [{ "name": "ip-10-0-0-1-0123abcd" }, { "name": "s2-4567cdef" },
             { "name": "s1-89abcdef" }] });
-        let view = view(&local_node(), &seen(vec![host.clone()], Some(info)));
+        let view = view(&local_node(), &responses(vec![host.clone()], Some(info)));
         let names: Vec<_> = view.members.iter().map(|member| member.name.as_str()).collect();
         assert_eq!(names, ["s1-0123abcd", "s2-4567cdef", "s1-89abcdef"]);
         assert_eq!(
@@ -395,17 +402,17 @@ mod tests {
             ("ip-10-0-0-1-0123abcd", "ip-10-0-0-1-0123abcd")
         );
         let nodes = [host];
-        assert_eq!(owner("ip-10-0-0-1-0123abcd", &nodes), Some("s1"));
-        assert_eq!(owner("s2-4567cdef", &nodes), Some("s2"), "its node may be gone");
-        assert_eq!(owner("s1-89abcdef", &nodes), None, "the node s1 has another member");
+        assert_eq!(owning_node("ip-10-0-0-1-0123abcd", &nodes), Some("s1"));
+        assert_eq!(owning_node("s2-4567cdef", &nodes), Some("s2"), "its node may be gone");
+        assert_eq!(owning_node("s1-89abcdef", &nodes), None, "the node s1 has another member");
     }
 
     #[test]
     fn status_older_than_the_kubelet_is_ignored() {
-        let reported = unix("2026-01-01T00:00:10Z");
+        let reported = parse_unix_s("2026-01-01T00:00:10Z");
         let ready = |kubelet_start| {
             let nodes = vec![node("s1", "True", None)];
-            view(&local_node(), &K3sResponses { kubelet_start, ..seen(nodes, None) }).ready
+            view(&local_node(), &K3sResponses { kubelet_start, ..responses(nodes, None) }).ready
         };
         assert!(
             ready(None) && ready(Some(reported)),
@@ -419,18 +426,18 @@ mod tests {
         let local_node = K3sNode { has_kubelet: false, ..local_node() };
         let info =
             |learner| json!({ "members": [{ "name": "s1-0123abcd", "isLearner": learner }] });
-        let ready = |info| view(&local_node, &seen(Vec::new(), Some(info))).ready;
+        let ready = |info| view(&local_node, &responses(Vec::new(), Some(info))).ready;
         assert!(ready(info(false)) && !ready(info(true)));
     }
 
     #[test]
     fn etcd_only_server_is_ready_without_an_api() {
         let info = json!({ "members": [{ "name": "s1-0123abcd", "clientURLs": [] }] });
-        let mut seen = K3sResponses { no_api: true, ..seen(Vec::new(), Some(info)) };
-        assert!(!view(&local_node(), &seen).ready, "its member does not respond yet");
+        let mut responses = K3sResponses { no_api: true, ..responses(Vec::new(), Some(info)) };
+        assert!(!view(&local_node(), &responses).ready, "its member does not respond yet");
         let leads = MemberStatus { responds: true, id: 7, leader: 7, ..MemberStatus::default() };
-        seen.health.insert("s1-0123abcd".to_owned(), leads);
-        let view = view(&local_node(), &seen);
+        responses.health.insert("s1-0123abcd".to_owned(), leads);
+        let view = view(&local_node(), &responses);
         assert!(view.ready, "{view:?}");
         assert_eq!(view.leader_id.as_deref(), Some("s1-0123abcd"));
     }
@@ -439,7 +446,7 @@ mod tests {
     fn view_includes_node_and_member_details() {
         let info = json!({ "members": [{ "ID": 7, "name": "s1-0123abcd", "peerURLs": ["https://10.0.0.1:2380"],
             "clientURLs": ["https://10.0.0.1:2379"] }] });
-        let mut seen = seen(vec![node("s1", "True", None)], Some(info));
+        let mut seen = responses(vec![node("s1", "True", None)], Some(info));
         let health = MemberStatus {
             responds: true,
             id: 7,
@@ -472,7 +479,7 @@ mod tests {
 
     #[test]
     fn alarms_are_deduplicated_and_name_the_member() {
-        let mut seen = seen(vec![node("s1", "True", None)], None);
+        let mut seen = responses(vec![node("s1", "True", None)], None);
         let errors =
             vec!["memberID:7 alarm:NOSPACE ".to_owned(), "etcdserver: no leader".to_owned()];
         let health = MemberStatus { responds: true, id: 7, errors, ..MemberStatus::default() };
@@ -483,7 +490,7 @@ mod tests {
 
     #[test]
     fn members_fall_back_to_node_annotations() {
-        let members = members(&seen(vec![node("s1", "True", Some("False")), json!({})], None));
+        let members = members(&responses(vec![node("s1", "True", Some("False")), json!({})], None));
         assert_eq!(members.len(), 1);
         assert_eq!(members[0].client_urls, ["https://10.0.0.1:2379"]);
         assert!(members[0].is_learner);

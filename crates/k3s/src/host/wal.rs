@@ -64,7 +64,7 @@ pub(super) fn log_end(data_dir: &Path) -> io::Result<Option<LogEnd>> {
     let Some(segments) = segments(&data_dir.join(SEGMENTS))? else { return Ok(None) };
     let mut positions = SegmentEnd::default();
     for segment in segments.iter().rev() {
-        let segment_end = read(File::open(segment)?)?;
+        let segment_end = read_segment(File::open(segment)?)?;
         positions.entry = segment_end.entry;
         positions.snapshot = positions.snapshot.max(segment_end.snapshot);
         if positions.entry.is_some() {
@@ -95,12 +95,12 @@ fn segments(dir: &Path) -> io::Result<Option<Vec<PathBuf>>> {
     Ok((!segments.is_empty()).then_some(segments))
 }
 
-fn read(file: File) -> io::Result<SegmentEnd> {
-    let mut left = file.metadata()?.len();
+fn read_segment(file: File) -> io::Result<SegmentEnd> {
+    let mut remaining = file.metadata()?.len();
     let mut file = BufReader::new(file);
     let mut positions = SegmentEnd::default();
     let mut crc = 0;
-    while let Some(record) = next(&mut file, &mut left)? {
+    while let Some(record) = read_record(&mut file, &mut remaining)? {
         if record.kind == CRC {
             crc = record.crc;
             continue;
@@ -125,8 +125,8 @@ fn read(file: File) -> io::Result<SegmentEnd> {
 }
 
 /// Reads the next record. Returns `None` at the end of the segment or at a truncated record.
-fn next(file: &mut impl Read, left: &mut u64) -> io::Result<Option<Record>> {
-    let Some(rest) = left.checked_sub(8) else { return Ok(None) };
+fn read_record(file: &mut impl Read, remaining: &mut u64) -> io::Result<Option<Record>> {
+    let Some(rest) = remaining.checked_sub(8) else { return Ok(None) };
     let mut head = [0; 8];
     file.read_exact(&mut head)?;
     let head = u64::from_le_bytes(head);
@@ -137,7 +137,7 @@ fn next(file: &mut impl Read, left: &mut u64) -> io::Result<Option<Record>> {
     if length == 0 || length + padding > rest.min(RECORD_BYTES_MAX) {
         return Ok(None);
     }
-    *left = rest - length - padding;
+    *remaining = rest - length - padding;
     let mut bytes = vec![0; usize::try_from(length + padding).unwrap_or(0)];
     file.read_exact(&mut bytes)?;
     let record = bytes.get(..usize::try_from(length).unwrap_or(0)).unwrap_or_default();

@@ -94,14 +94,15 @@ fn settings_search(layout: &Layout) -> Read {
 fn installed_settings(run: &dyn RunState, host: &str, layout: &Layout) -> Vec<String> {
     let installations =
         run.host(host).and_then(|host| host.facts).into_iter().flat_map(|facts| &facts.k3s);
-    let own = installations.filter(|installed| installed.service == layout.service);
-    let mut settings: Vec<String> = own
+    let service_installations =
+        installations.filter(|installed| installed.service == layout.service);
+    let mut settings: Vec<String> = service_installations
         .filter_map(|installed| installed.settings.get("kubelet-arg"))
         .flatten()
         .cloned()
         .collect();
-    if let Some(ReadResult::Output(found)) = run.observed(host, &settings_search(layout)) {
-        settings.push(String::from_utf8_lossy(&found.stdout).into_owned());
+    if let Some(ReadResult::Output(output)) = run.observed(host, &settings_search(layout)) {
+        settings.push(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     settings
 }

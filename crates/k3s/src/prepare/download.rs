@@ -58,7 +58,7 @@ pub(super) enum DownloadError {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "`map_err` passes the error by value")]
-fn failed(url: &str, reason: impl ToString) -> DownloadError {
+fn http_error(url: &str, reason: impl ToString) -> DownloadError {
     DownloadError::Http { url: url.to_owned(), reason: reason.to_string() }
 }
 
@@ -74,18 +74,18 @@ impl ReleaseDownloader {
     pub(super) fn new() -> Result<Self, DownloadError> {
         let (roots, errors) = k3sup_rs_http::system_roots();
         if roots.is_empty() {
-            let mut why = "the control node has no trusted root certificates".to_owned();
+            let mut reason = "the control node has no trusted root certificates".to_owned();
             for error in errors {
-                let _ = write!(why, "; {error}");
+                let _ = write!(reason, "; {error}");
             }
-            return Err(DownloadError::Setup(why));
+            return Err(DownloadError::Setup(reason));
         }
         let base = etcetera::choose_base_strategy()
             .map_err(|error| DownloadError::Setup(format!("no home directory: {error}")))?;
-        Self::with(roots, base.cache_dir().join("k3sup-rs/k3s"))
+        Self::with_roots(roots, base.cache_dir().join("k3sup-rs/k3s"))
     }
 
-    fn with(roots: RootCertStore, cache: PathBuf) -> Result<Self, DownloadError> {
+    fn with_roots(roots: RootCertStore, cache: PathBuf) -> Result<Self, DownloadError> {
         let tls = k3sup_rs_http::tls_builder(roots)
             .map_err(|error| DownloadError::Setup(error.to_string()))?
             .with_no_client_auth();
@@ -99,10 +99,10 @@ impl ReleaseDownloader {
     }
 
     /// Resolves a channel to a version, which is the last path segment of its redirect target.
-    pub(super) async fn channel(&self, url: &str) -> Result<String, DownloadError> {
+    pub(super) async fn resolve_channel(&self, url: &str) -> Result<String, DownloadError> {
         let response = self.request(url).await?;
         let location = location(&response).ok_or_else(|| {
-            failed(
+            http_error(
                 url,
                 format!("the channel does not redirect to a release ({})", response.status()),
             )
@@ -111,12 +111,12 @@ impl ReleaseDownloader {
         if version.starts_with('v') && is_safe_version(&version) {
             return Ok(version);
         }
-        Err(failed(url, format!("the channel redirects to {location}, which is not a version")))
+        Err(http_error(url, format!("the channel redirects to {location}, which is not a version")))
     }
 
     /// Returns the path of a release file, downloading it unless it is cached. With `check`,
     /// nothing is downloaded, and `None` means that a real run would download it.
-    pub(super) async fn release(
+    pub(super) async fn fetch_release_file(
         &self,
         version: &str,
         file: &str,
@@ -137,31 +137,31 @@ impl ReleaseDownloader {
             return Ok(None);
         }
         let expected = self.checksum(sums_url, file).await?;
-        let at = |path: &Path| {
+        let io_error = |path: &Path| {
             let path = path.to_owned();
             move |source| DownloadError::Io { path, source }
         };
-        std::fs::create_dir_all(&dir).map_err(at(&dir))?;
-        let mut part = tempfile::Builder::new().tempfile_in(&dir).map_err(at(&dir))?;
-        let found = self.fetch(url, part.as_file_mut(), &path).await?;
+        std::fs::create_dir_all(&dir).map_err(io_error(&dir))?;
+        let mut temp_file = tempfile::Builder::new().tempfile_in(&dir).map_err(io_error(&dir))?;
+        let found = self.fetch(url, temp_file.as_file_mut(), &path).await?;
         if !found.eq_ignore_ascii_case(&expected) {
             return Err(DownloadError::Checksum { url: url.to_owned(), found, expected });
         }
-        part.as_file().sync_all().map_err(at(&path))?;
-        part.persist(&path).map_err(|error| at(&path)(error.error))?;
+        temp_file.as_file().sync_all().map_err(io_error(&path))?;
+        temp_file.persist(&path).map_err(|error| io_error(&path)(error.error))?;
         Ok(Some(path))
     }
 
     /// Returns the SHA-256 of `file` from a list in `sha256sum` format.
     async fn checksum(&self, url: &str, file: &str) -> Result<String, DownloadError> {
-        let mut response = self.follow(url).await?;
+        let mut response = self.follow_redirects(url).await?;
         let read = async {
             let mut bytes = Vec::new();
             while let Some(chunk) =
-                response.chunk().await.map_err(|error| failed(url, root_cause(&error)))?
+                response.chunk().await.map_err(|error| http_error(url, root_cause(&error)))?
             {
                 if bytes.len() + chunk.len() > SUMS_BYTES_MAX {
-                    return Err(failed(url, "length limit exceeded"));
+                    return Err(http_error(url, "length limit exceeded"));
                 }
                 bytes.extend_from_slice(&chunk);
             }
@@ -169,15 +169,15 @@ impl ReleaseDownloader {
         };
         let bytes = timeout(STEP_TIMEOUT, read)
             .await
-            .map_err(|_| failed(url, "the request timed out"))??;
+            .map_err(|_| http_error(url, "the request timed out"))??;
         let text = String::from_utf8_lossy(&bytes);
-        let of_file = |line: &str| {
+        let checksum_in_line = |line: &str| {
             let (sum, name) = line.split_once(char::is_whitespace)?;
             (name.trim().trim_start_matches('*') == file).then(|| sum.to_owned())
         };
         text.lines()
-            .find_map(of_file)
-            .ok_or_else(|| failed(url, format!("the checksum list has no entry for {file}")))
+            .find_map(checksum_in_line)
+            .ok_or_else(|| http_error(url, format!("the checksum list has no entry for {file}")))
     }
 
     /// Downloads `url` into `file` and returns its SHA-256.
@@ -187,49 +187,49 @@ impl ReleaseDownloader {
         file: &mut std::fs::File,
         path: &Path,
     ) -> Result<String, DownloadError> {
-        let mut response = self.follow(url).await?;
+        let mut response = self.follow_redirects(url).await?;
         let mut hasher = Sha256::default();
         loop {
             let chunk = timeout(STEP_TIMEOUT, response.chunk()).await;
-            let chunk = chunk.map_err(|_| failed(url, "the download stalled"))?;
-            let Some(bytes) = chunk.map_err(|error| failed(url, root_cause(&error)))? else {
+            let chunk = chunk.map_err(|_| http_error(url, "the download stalled"))?;
+            let Some(bytes) = chunk.map_err(|error| http_error(url, root_cause(&error)))? else {
                 return Ok(hex::encode(hasher.finalize()));
             };
             hasher.update(&bytes);
-            let written = file.write_all(&bytes);
-            written.map_err(|source| DownloadError::Io { path: path.to_owned(), source })?;
+            let result = file.write_all(&bytes);
+            result.map_err(|source| DownloadError::Io { path: path.to_owned(), source })?;
         }
     }
 
     /// Requests `url` and follows redirects.
-    async fn follow(&self, url: &str) -> Result<Response, DownloadError> {
-        let mut at = url.to_owned();
+    async fn follow_redirects(&self, url: &str) -> Result<Response, DownloadError> {
+        let mut current_url = url.to_owned();
         for _ in 0..=REDIRECTS_MAX {
-            let response = self.request(&at).await?;
+            let response = self.request(&current_url).await?;
             match location(&response) {
-                Some(next) => at = next,
+                Some(next) => current_url = next,
                 None if response.status() == StatusCode::OK => return Ok(response),
                 None => {
-                    return Err(failed(
-                        &at,
+                    return Err(http_error(
+                        &current_url,
                         format!("the server responded with {}", response.status()),
                     ));
                 }
             }
         }
-        Err(failed(url, "too many redirects"))
+        Err(http_error(url, "too many redirects"))
     }
 
     /// Sends one request. Every redirect target passes through here, so none can use plain HTTP.
     async fn request(&self, url: &str) -> Result<Response, DownloadError> {
-        let uri: Uri = url.parse().map_err(|error| failed(url, error))?;
+        let uri: Uri = url.parse().map_err(|error| http_error(url, error))?;
         if uri.scheme_str() != Some("https") || uri.host().is_none() {
-            return Err(failed(url, "only https:// URLs are supported"));
+            return Err(http_error(url, "only https:// URLs are supported"));
         }
         timeout(STEP_TIMEOUT, self.client.get(url).send())
             .await
-            .map_err(|_| failed(url, "the request timed out"))?
-            .map_err(|error| failed(url, root_cause(&error)))
+            .map_err(|_| http_error(url, "the request timed out"))?
+            .map_err(|error| http_error(url, root_cause(&error)))
     }
 }
 

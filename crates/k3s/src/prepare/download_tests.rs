@@ -53,14 +53,14 @@ impl Server {
         let mut roots = RootCertStore::empty();
         roots.add(certificate).unwrap();
         let dir = tempfile::tempdir().unwrap();
-        let downloads = ReleaseDownloader::with(roots, dir.path().join("cache")).unwrap();
+        let downloads = ReleaseDownloader::with_roots(roots, dir.path().join("cache")).unwrap();
         Self { base, request_count, downloads, dir }
     }
 
     async fn release(&self, check: bool) -> Result<Option<PathBuf>, DownloadError> {
         let url = format!("{}/v1.36.3%2Bk3s1/k3s", self.base);
         let sums = format!("{}/v1.36.3%2Bk3s1/sha256sum-amd64.txt", self.base);
-        self.downloads.release("v1.36.3+k3s1", "k3s", &url, &sums, check).await
+        self.downloads.fetch_release_file("v1.36.3+k3s1", "k3s", &url, &sums, check).await
     }
 }
 
@@ -139,12 +139,12 @@ async fn checksum_mismatch_discards_the_download() {
 async fn channel_resolves_to_a_version() {
     let server = Server::new(|base| release_of(base, b"", b"")).await;
     let of = |name: &str| format!("{}/{name}", server.base);
-    assert_eq!(server.downloads.channel(&of("stable")).await.unwrap(), "v1.36.3+k3s1");
+    assert_eq!(server.downloads.resolve_channel(&of("stable")).await.unwrap(), "v1.36.3+k3s1");
     for (name, expected) in [("nowhere", "404"), ("evil", "not a version")] {
-        let error = server.downloads.channel(&of(name)).await.unwrap_err().to_string();
+        let error = server.downloads.resolve_channel(&of(name)).await.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
-    let error = server.downloads.follow(&of("round")).await.unwrap_err().to_string();
+    let error = server.downloads.follow_redirects(&of("round")).await.unwrap_err().to_string();
     assert!(error.contains("too many redirects"), "{error}");
 }
 
@@ -152,8 +152,9 @@ async fn channel_resolves_to_a_version() {
 async fn untrusted_certificates_and_plain_http_are_rejected() {
     let server = Server::new(|base| release_of(base, b"", b"")).await;
     let stranger =
-        ReleaseDownloader::with(RootCertStore::empty(), server.dir.path().to_owned()).unwrap();
-    assert!(stranger.channel(&format!("{}/stable", server.base)).await.is_err());
-    let error = server.downloads.channel("http://127.0.0.1:1/stable").await.unwrap_err();
+        ReleaseDownloader::with_roots(RootCertStore::empty(), server.dir.path().to_owned())
+            .unwrap();
+    assert!(stranger.resolve_channel(&format!("{}/stable", server.base)).await.is_err());
+    let error = server.downloads.resolve_channel("http://127.0.0.1:1/stable").await.unwrap_err();
     assert!(error.to_string().contains("only https"), "{error}");
 }

@@ -15,7 +15,7 @@ pub(super) const HEADER_BYTES: usize = 20;
 /// Returns why a program that starts with `header` cannot run on `architecture` (as `uname -m`
 /// names it). Returns `None` if it can, or if it is not an ELF file, because a script runs
 /// anywhere.
-pub(super) fn mismatch(header: &[u8], architecture: &str) -> Option<String> {
+pub(super) fn architecture_mismatch(header: &[u8], architecture: &str) -> Option<String> {
     let [0x7f, b'E', b'L', b'F', _, order, ..] = header else { return None };
     let bytes: [u8; 2] = header.get(18..20)?.try_into().ok()?;
     let number = if *order == 2 { u16::from_be_bytes(bytes) } else { u16::from_le_bytes(bytes) };
@@ -46,15 +46,15 @@ mod tests {
 
     #[test]
     fn a_program_for_another_machine_is_found() {
-        assert_eq!(mismatch(&header(0x3e, false), "x86_64"), None);
-        assert_eq!(mismatch(&header(0xb7, false), "aarch64"), None);
-        assert_eq!(mismatch(&header(0x16, true), "s390x"), None);
+        assert_eq!(architecture_mismatch(&header(0x3e, false), "x86_64"), None);
+        assert_eq!(architecture_mismatch(&header(0xb7, false), "aarch64"), None);
+        assert_eq!(architecture_mismatch(&header(0x16, true), "s390x"), None);
         assert_eq!(
-            mismatch(&header(0xb7, false), "x86_64").unwrap(),
+            architecture_mismatch(&header(0xb7, false), "x86_64").unwrap(),
             "it is built for aarch64, but the host is x86_64"
         );
-        assert!(mismatch(&header(0xf3, false), "x86_64").unwrap().contains("0xf3"));
-        assert_eq!(mismatch(b"#!/usr/bin/env python3\n", "x86_64"), None);
-        assert_eq!(mismatch(b"", "x86_64"), None);
+        assert!(architecture_mismatch(&header(0xf3, false), "x86_64").unwrap().contains("0xf3"));
+        assert_eq!(architecture_mismatch(b"#!/usr/bin/env python3\n", "x86_64"), None);
+        assert_eq!(architecture_mismatch(b"", "x86_64"), None);
     }
 }

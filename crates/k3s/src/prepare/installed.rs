@@ -41,13 +41,13 @@ pub(super) fn vars(adopted: Option<&K3sInstallation>) -> BTreeMap<String, Var> {
         .filter(|(name, _)| !IGNORED_SETTINGS.contains(&name.as_str()))
         .map(|(name, values)| (name.clone(), values.clone()))
         .collect();
-    let secret = settings.keys().any(is_secret);
+    let has_secret = settings.keys().any(is_secret);
     let file = |(path, text): &(String, String)| json!({ "file": path, "text": text });
     let mut command = file(&adopted.command);
     if let Some(command) = command.as_object_mut() {
         command.insert("flags".to_owned(), json!(adopted.flags));
     }
-    let flags_secret =
+    let has_secret_flag =
         adopted.flags.iter().any(|name| is_secret(name) || name == "datastore-endpoint");
     let has_agent_token =
         adopted.setting("agent-token").or(adopted.setting("agent-token-file")).is_some();
@@ -55,8 +55,8 @@ pub(super) fn vars(adopted: Option<&K3sInstallation>) -> BTreeMap<String, Var> {
         ("k3s_has_agent_token".to_owned(), Var::Plain(has_agent_token.into())),
         ("k3s_kept".to_owned(), Var::Plain(true.into())),
         ("k3s_server_url".to_owned(), Var::data(json!(adopted.setting("server")), false)),
-        ("k3s_settings".to_owned(), Var::data(json!(settings), secret)),
-        ("k3s_command".to_owned(), Var::data(command, flags_secret)),
+        ("k3s_settings".to_owned(), Var::data(json!(settings), has_secret)),
+        ("k3s_command".to_owned(), Var::data(command, has_secret_flag)),
         ("k3s_environment".to_owned(), Var::data(file(&adopted.environment), true)),
     ])
 }

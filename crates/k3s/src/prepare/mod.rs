@@ -20,7 +20,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_distribution::{HostPreparation, Preparation, RunState};
 use serde_json::{Map, Value as Json, json};
 use source::{K3sSourceResolver, SourceSettings};
-pub use source::{PinnedK3s, k3s_named, k3s_newest};
+pub use source::{PinnedK3s, pinned_k3s, resolve_k3s_channel};
 pub use supervisor::k3s_supervisor;
 use versions::VersionChoice;
 pub use versions::planned_versions;
@@ -73,7 +73,7 @@ impl<'a> ReleasePlanner<'a> {
     /// Returns an error if `config` has forbidden settings or no K3s binary is available.
     pub(crate) async fn prepare_k3s(&mut self, installs: bool) -> Result<Preparation, Failure> {
         let hosts = self.k3s_hosts()?;
-        check(&hosts)?;
+        validate_settings(&hosts)?;
         let new_settings: BTreeSet<&String> =
             hosts.iter().flat_map(|host| &host.new_settings).collect();
         for warning in new_settings.iter().filter_map(|name| flags::unknown_setting_warning(name)) {
@@ -96,7 +96,7 @@ impl<'a> ReleasePlanner<'a> {
         };
         let mut choices = choices.into_iter();
         for host in hosts {
-            let mut config = flags::of_role(host.role, &host.config);
+            let mut config = flags::settings_for_role(host.role, &host.config);
             endpoint::normalize_s3_endpoint(&mut config);
             let config = Json::Object(config);
             let mut vars =
@@ -150,24 +150,28 @@ impl<'a> ReleasePlanner<'a> {
             else {
                 continue;
             };
-            let bad =
-                |why: String| Failure::new(ExitCode::BadInput, format!("{}: {why}", host.name));
-            let (config, secret) = value(engine, &vars, "config | default({})").map_err(bad)?;
+            let bad_input = |reason: String| {
+                Failure::new(ExitCode::BadInput, format!("{}: {reason}", host.name))
+            };
+            let (config, secret) =
+                value(engine, &vars, "config | default({})").map_err(bad_input)?;
             let Json::Object(mut config) = config else {
-                return Err(bad("`config` must be a mapping of K3s's settings".to_owned()));
+                return Err(bad_input("`config` must be a mapping of K3s's settings".to_owned()));
             };
             if role == Role::Server {
                 let server_role = configured_role(engine, &vars);
-                let own = flags::of_server_role(&server_role).ok_or_else(|| {
-                    bad(format!(
-                        "`server_role` must be `all`, `etcd` or `control-plane`, found \
+                let role_settings =
+                    flags::settings_for_server_role(&server_role).ok_or_else(|| {
+                        bad_input(format!(
+                            "`server_role` must be `all`, `etcd` or `control-plane`, found \
                              `{server_role}`"
-                    ))
-                })?;
-                config.extend(own.iter().map(|key| ((*key).to_owned(), Json::Bool(true))));
+                        ))
+                    })?;
+                config
+                    .extend(role_settings.iter().map(|key| ((*key).to_owned(), Json::Bool(true))));
             }
             let (endpoint, _) =
-                value(engine, &vars, "datastore_endpoint | default('')").map_err(bad)?;
+                value(engine, &vars, "datastore_endpoint | default('')").map_err(bad_input)?;
             let installed = external_installation(K3S, role, facts);
             let endpoint = match endpoint.as_str() {
                 Some(eval_var) if !eval_var.is_empty() => eval_var,
@@ -193,8 +197,8 @@ impl<'a> ReleasePlanner<'a> {
                     &eval_var,
                     &["datastore_cafile", "datastore_certfile", "datastore_keyfile"],
                 )
-                .map_err(bad)?,
-                source_settings: SourceSettings::from_vars(eval_var).map_err(bad)?,
+                .map_err(bad_input)?,
+                source_settings: SourceSettings::from_vars(eval_var).map_err(bad_input)?,
             });
         }
         Ok(hosts)
@@ -206,7 +210,7 @@ impl<'a> ReleasePlanner<'a> {
 /// Only these are checked against the binary, so a run that changes nothing does not start it.
 fn new_settings(role: Role, config: &Map<String, Json>, facts: &Facts) -> Vec<String> {
     let installed = facts.k3s.iter().find(|installed| installed.role() == role);
-    flags::of_role(role, config)
+    flags::settings_for_role(role, config)
         .keys()
         .map(|key| key.strip_suffix('+').unwrap_or(key).to_owned())
         .filter(|name| installed.is_none_or(|installed| !installed.settings.contains_key(name)))
@@ -224,34 +228,35 @@ fn differences(hosts: &[K3sHostSettings]) -> Vec<String> {
     let servers = || hosts.iter().filter(|host| host.role == Role::Server);
     let configs: Vec<(&str, &Map<String, Json>)> =
         servers().map(|host| (host.name.as_str(), &host.config)).collect();
-    let mut found = flags::differences(&configs);
+    let mut messages = flags::differences(&configs);
     let mut endpoints: Vec<&str> = servers().map(|host| host.endpoint.as_str()).collect();
     endpoints.dedup();
     if endpoints.len() > 1 {
         // Do not print the value, because it may contain a password.
-        found.push("`datastore_endpoint` must be equal on all servers".to_owned());
+        messages.push("`datastore_endpoint` must be equal on all servers".to_owned());
     }
-    found
+    messages
 }
 
-fn refused(findings: &[String]) -> Failure {
-    Failure::new(ExitCode::BadInput, findings.join("\n"))
+fn invalid_settings_failure(problems: &[String]) -> Failure {
+    Failure::new(ExitCode::BadInput, problems.join("\n"))
         .hint("nothing was changed; `config` is documented in docs/guide/k3s.md")
 }
 
 /// Validates each host's settings and reports all problems at once.
-fn check(hosts: &[K3sHostSettings]) -> Result<(), Failure> {
-    let mut findings: Vec<String> = Vec::new();
+fn validate_settings(hosts: &[K3sHostSettings]) -> Result<(), Failure> {
+    let mut problems: Vec<String> = Vec::new();
     for host in hosts {
-        let own = flags::check(host.role, &host.config);
-        findings.extend(own.into_iter().map(|finding| format!("{}: {finding}", host.name)));
+        let host_problems = flags::check(host.role, &host.config);
+        problems
+            .extend(host_problems.into_iter().map(|problem| format!("{}: {problem}", host.name)));
     }
     let servers = || hosts.iter().filter(|host| host.role == Role::Server);
     let mut endpoints: Vec<&str> = servers().map(|host| host.endpoint.as_str()).collect();
     endpoints.sort_unstable();
     endpoints.dedup();
-    findings.extend(endpoints.iter().filter_map(|endpoint| endpoint_problem(endpoint)));
-    if findings.is_empty() { Ok(()) } else { Err(refused(&findings)) }
+    problems.extend(endpoints.iter().filter_map(|endpoint| endpoint_problem(endpoint)));
+    if problems.is_empty() { Ok(()) } else { Err(invalid_settings_failure(&problems)) }
 }
 
 /// Returns the problem with a datastore address, if any. K3s expects `<scheme>://<authority>`.
@@ -305,13 +310,13 @@ mod tests {
             assert!(different.contains(expected), "{expected}: {different}");
         }
         assert!(!different.contains("hunter2"));
-        let failure = check(&hosts).unwrap_err();
+        let failure = validate_settings(&hosts).unwrap_err();
         assert_eq!(failure.code, ExitCode::BadInput);
         for expected in ["s1: `cluster-init` cannot be set", "must be like postgres://"] {
             assert!(failure.message.contains(expected), "{expected}: {}", failure.message);
         }
         assert!(!failure.message.contains("hunter2"));
         let alike = [host("s1", &json!({}), ""), host("s2", &json!({}), "")];
-        assert!(check(&alike).is_ok() && differences(&alike).is_empty());
+        assert!(validate_settings(&alike).is_ok() && differences(&alike).is_empty());
     }
 }

@@ -32,7 +32,7 @@ pub(super) struct SourceSettings {
     images: Json,
     version: Option<String>,
     channel: Option<String>,
-    on_hosts: bool,
+    downloads_on_hosts: bool,
     artifact_url: Option<String>,
     channel_url: Option<String>,
 }
@@ -45,7 +45,7 @@ impl SourceSettings {
             Json::String(text) if !text.is_empty() => Ok(Some(text)),
             _ => Err(format!("`{name}` must be a string")),
         };
-        let on_hosts = match text("k3s_download")?.as_deref() {
+        let downloads_on_hosts = match text("k3s_download")?.as_deref() {
             None | Some("control") => false,
             Some("hosts") => true,
             Some(_) => return Err("`k3s_download` must be `control` or `hosts`".to_owned()),
@@ -56,7 +56,7 @@ impl SourceSettings {
             images: lookup("k3s_airgap_images")?,
             version: text("k3s_version")?,
             channel: text("k3s_channel")?,
-            on_hosts,
+            downloads_on_hosts,
             artifact_url: text("k3s_artifact_url")?,
             channel_url: text("k3s_channel_url")?,
         };
@@ -70,7 +70,7 @@ impl SourceSettings {
                     .to_owned(),
             );
         }
-        if settings.on_hosts && settings.version.is_none() {
+        if settings.downloads_on_hosts && settings.version.is_none() {
             return Err("`k3s_download: hosts` needs `k3s_version`".to_owned());
         }
         Ok(settings)
@@ -110,8 +110,8 @@ fn release(architecture: &str) -> Result<ReleaseArchitecture, String> {
 
 /// Resolves K3s sources for hosts, caching lookups that several hosts share.
 pub(super) struct K3sSourceResolver {
-    downloads: Option<ReleaseDownloader>,
-    check: bool,
+    downloader: Option<ReleaseDownloader>,
+    is_check_mode: bool,
     channels: BTreeMap<String, String>,
     /// The versions detected in files on the control node.
     files: BTreeMap<PathBuf, Option<String>>,
@@ -120,7 +120,12 @@ pub(super) struct K3sSourceResolver {
 impl K3sSourceResolver {
     /// Creates a resolver. In check mode, no binary is downloaded.
     pub(super) fn new(check: bool) -> Self {
-        Self { downloads: None, check, channels: BTreeMap::new(), files: BTreeMap::new() }
+        Self {
+            downloader: None,
+            is_check_mode: check,
+            channels: BTreeMap::new(),
+            files: BTreeMap::new(),
+        }
     }
 
     /// Returns the K3s that `settings` pins for a host of `architecture`.
@@ -129,16 +134,17 @@ impl K3sSourceResolver {
         settings: &SourceSettings,
         architecture: &str,
     ) -> Result<PinnedK3s, Failure> {
-        let bad = |why: String| Failure::new(ExitCode::BadInput, why);
-        let file = format!("k3s{}", release(architecture).map_err(bad)?.suffix);
-        let local = local(settings, architecture, &file).map_err(bad)?;
+        let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
+        let file = format!("k3s{}", release(architecture).map_err(bad_input)?.suffix);
+        let local = local(settings, architecture, &file).map_err(bad_input)?;
         Ok(match (local, &settings.version) {
             (None, None) => PinnedK3s::Nothing,
             (None, Some(version)) => PinnedK3s::Release(version.clone()),
             (Some(_), Some(version)) => PinnedK3s::File(Some(version.clone())),
             (Some(path), None) => {
-                let detect_version =
-                    |path: &PathBuf| k3sup_rs_core::version::of_k3s(&std::fs::read(path).ok()?);
+                let detect_version = |path: &PathBuf| {
+                    k3sup_rs_core::version::k3s_binary_version(&std::fs::read(path).ok()?)
+                };
                 PinnedK3s::File(self.files.entry(path).or_insert_with_key(detect_version).clone())
             }
         })
@@ -151,9 +157,9 @@ impl K3sSourceResolver {
         architecture: &str,
         choice: &VersionChoice,
     ) -> Result<Json, Failure> {
-        let bad = |why: String| Failure::new(ExitCode::BadInput, why);
-        let release = release(architecture).map_err(bad)?;
-        let mut source = json!({ "binary": "", "images": images(settings, &release).map_err(bad)?,
+        let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
+        let release = release(architecture).map_err(bad_input)?;
+        let mut source = json!({ "binary": "", "images": images(settings, &release).map_err(bad_input)?,
             "url": "", "sums_url": "", "file": "", "version": choice.version() });
         let file = format!("k3s{}", release.suffix);
         let mut set = |key: &str, value: Json| {
@@ -167,9 +173,9 @@ impl K3sSourceResolver {
             VersionChoice::Release(version) => Some(version),
         };
         let Some(version) = version else {
-            let path = local(settings, architecture, &file).map_err(bad)?.unwrap_or_default();
-            check_architecture(&path, architecture).map_err(|why| {
-                bad(format!("{}: {why}", path.display())).hint(
+            let path = local(settings, architecture, &file).map_err(bad_input)?.unwrap_or_default();
+            check_architecture(&path, architecture).map_err(|reason| {
+                bad_input(format!("{}: {reason}", path.display())).hint(
                     "specify a binary for each architecture: `k3s_binary: {x86_64: …, \
                          aarch64: …}`",
                 )
@@ -181,16 +187,16 @@ impl K3sSourceResolver {
         let folder = format!("{base}/{}", version.replace('+', "%2B"));
         let url = format!("{folder}/{file}");
         let sums_url = format!("{folder}/sha256sum-{}.txt", release.name);
-        if settings.on_hosts {
+        if settings.downloads_on_hosts {
             set("url", url.into());
             set("sums_url", sums_url.into());
             set("file", file.into());
             return Ok(source);
         }
-        let check = self.check;
-        let downloads = self.downloads().map_err(failed)?;
-        let path = downloads.release(version, &file, &url, &sums_url, check).await;
-        let path = path.map_err(failed)?;
+        let check = self.is_check_mode;
+        let downloader = self.downloader().map_err(download_failure)?;
+        let path = downloader.fetch_release_file(version, &file, &url, &sums_url, check).await;
+        let path = path.map_err(download_failure)?;
         set(
             "binary",
             path.map(|path| path.to_string_lossy().into_owned()).unwrap_or_default().into(),
@@ -199,7 +205,7 @@ impl K3sSourceResolver {
     }
 
     /// Returns the version that the channel in `settings` currently resolves to.
-    pub(super) async fn version_of(
+    pub(super) async fn channel_version(
         &mut self,
         settings: &SourceSettings,
     ) -> Result<String, Failure> {
@@ -208,17 +214,22 @@ impl K3sSourceResolver {
         if let Some(version) = self.channels.get(&url) {
             return Ok(version.clone());
         }
-        let version = self.downloads().map_err(failed)?.channel(&url).await.map_err(failed)?;
+        let version = self
+            .downloader()
+            .map_err(download_failure)?
+            .resolve_channel(&url)
+            .await
+            .map_err(download_failure)?;
         self.channels.insert(url, version.clone());
         Ok(version)
     }
 
-    fn downloads(&mut self) -> Result<&ReleaseDownloader, DownloadError> {
-        let downloads = match self.downloads.take() {
-            Some(downloads) => downloads,
+    fn downloader(&mut self) -> Result<&ReleaseDownloader, DownloadError> {
+        let downloader = match self.downloader.take() {
+            Some(downloader) => downloader,
             None => ReleaseDownloader::new()?,
         };
-        Ok(self.downloads.insert(downloads))
+        Ok(self.downloader.insert(downloader))
     }
 }
 
@@ -227,12 +238,12 @@ impl K3sSourceResolver {
 ///
 /// # Errors
 /// Returns an error if the variables are invalid or a file does not exist.
-pub fn k3s_named(
+pub fn pinned_k3s(
     lookup: impl Fn(&str) -> Result<Json, String>,
     architecture: &str,
 ) -> Result<PinnedK3s, Failure> {
-    let settings =
-        SourceSettings::from_vars(lookup).map_err(|why| Failure::new(ExitCode::BadInput, why))?;
+    let settings = SourceSettings::from_vars(lookup)
+        .map_err(|reason| Failure::new(ExitCode::BadInput, reason))?;
     K3sSourceResolver::new(true).pinned(&settings, architecture)
 }
 
@@ -240,14 +251,16 @@ pub fn k3s_named(
 ///
 /// # Errors
 /// Returns an error if the variables are invalid or the channel cannot be resolved.
-pub async fn k3s_newest(lookup: impl Fn(&str) -> Result<Json, String>) -> Result<String, Failure> {
-    let settings =
-        SourceSettings::from_vars(lookup).map_err(|why| Failure::new(ExitCode::BadInput, why))?;
-    K3sSourceResolver::new(true).version_of(&settings).await
+pub async fn resolve_k3s_channel(
+    lookup: impl Fn(&str) -> Result<Json, String>,
+) -> Result<String, Failure> {
+    let settings = SourceSettings::from_vars(lookup)
+        .map_err(|reason| Failure::new(ExitCode::BadInput, reason))?;
+    K3sSourceResolver::new(true).channel_version(&settings).await
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "`map_err` passes the error by value")]
-fn failed(error: DownloadError) -> Failure {
+fn download_failure(error: DownloadError) -> Failure {
     Failure::new(ExitCode::Error, format!("cannot get K3s: {}", chain(&error))).hint(
         "without internet access, set `k3s_binary` or `k3s_bin_dir` (and \
              `k3s_airgap_images`): see docs/guide/k3s.md",
@@ -261,14 +274,14 @@ fn local(
     file: &str,
 ) -> Result<Option<PathBuf>, String> {
     let path = match (&settings.binary, &settings.bin_dir) {
-        (Json::String(path), _) => expanded(path),
-        (Json::Object(by), _) => {
-            let Some(Json::String(path)) = by_architecture(by, architecture) else {
+        (Json::String(path), _) => expand_path(path),
+        (Json::Object(per_architecture), _) => {
+            let Some(Json::String(path)) = by_architecture(per_architecture, architecture) else {
                 return Err(format!("`k3s_binary` has no entry for {architecture}"));
             };
-            expanded(path)
+            expand_path(path)
         }
-        (Json::Null, Some(dir)) => expanded(dir).join(file),
+        (Json::Null, Some(dir)) => expand_path(dir).join(file),
         (Json::Null, None) => return Ok(None),
         _ => return Err("`k3s_binary` must be a path, or paths by architecture".to_owned()),
     };
@@ -278,21 +291,26 @@ fn local(
     Err(format!("{} does not exist (the K3s binary for {architecture})", path.display()))
 }
 
-fn by_architecture<'a>(by: &'a serde_json::Map<String, Json>, name: &str) -> Option<&'a Json> {
-    by.get(name).or_else(|| by.get(release(name).ok()?.name))
+fn by_architecture<'a>(
+    per_architecture: &'a serde_json::Map<String, Json>,
+    name: &str,
+) -> Option<&'a Json> {
+    per_architecture.get(name).or_else(|| per_architecture.get(release(name).ok()?.name))
 }
 
 /// Returns the image archives: those that are listed, or else the one in the binary directory.
 fn images(settings: &SourceSettings, release: &ReleaseArchitecture) -> Result<Vec<String>, String> {
     let listed = match &settings.images {
-        Json::Object(by) => by_architecture(by, release.name).unwrap_or(&Json::Null),
+        Json::Object(per_architecture) => {
+            by_architecture(per_architecture, release.name).unwrap_or(&Json::Null)
+        }
         other => other,
     };
     let mut paths: Vec<PathBuf> = match listed {
         Json::Null => Vec::new(),
-        Json::String(path) => vec![expanded(path)],
+        Json::String(path) => vec![expand_path(path)],
         Json::Array(items) => {
-            let texts = items.iter().map(|item| item.as_str().map(expanded));
+            let texts = items.iter().map(|item| item.as_str().map(expand_path));
             texts.collect::<Option<_>>().ok_or("`k3s_airgap_images` must be paths")?
         }
         _ => return Err("`k3s_airgap_images` must be paths, or paths by architecture".to_owned()),
@@ -300,8 +318,8 @@ fn images(settings: &SourceSettings, release: &ReleaseArchitecture) -> Result<Ve
     if let (Json::Null, Some(dir)) = (&settings.images, &settings.bin_dir) {
         let name = format!("k3s-airgap-images-{}.tar", release.name);
         let endings = [".zst", ".gz", ""];
-        let found = endings.map(|ending| expanded(dir).join(format!("{name}{ending}")));
-        paths.extend(found.into_iter().find(|path| path.is_file()));
+        let candidates = endings.map(|ending| expand_path(dir).join(format!("{name}{ending}")));
+        paths.extend(candidates.into_iter().find(|path| path.is_file()));
     }
     if let Some(missing) = paths.iter().find(|path| !path.is_file()) {
         return Err(format!("{} does not exist (`k3s_airgap_images`)", missing.display()));
@@ -315,12 +333,12 @@ pub(super) fn files(
     lookup: &impl Fn(&str) -> Result<Json, String>,
     names: &[&str],
 ) -> Result<Json, String> {
-    let mut found = serde_json::Map::new();
+    let mut paths = serde_json::Map::new();
     for name in names {
         let path = match lookup(name)? {
             Json::Null => String::new(),
             Json::String(path) => {
-                let path = expanded(&path);
+                let path = expand_path(&path);
                 if !path.is_file() {
                     return Err(format!("{} does not exist (`{name}`)", path.display()));
                 }
@@ -328,13 +346,13 @@ pub(super) fn files(
             }
             _ => return Err(format!("`{name}` must be a path")),
         };
-        found.insert((*name).to_owned(), path.into());
+        paths.insert((*name).to_owned(), path.into());
     }
-    Ok(Json::Object(found))
+    Ok(Json::Object(paths))
 }
 
 /// Makes a path absolute, expanding `~/` to the current user's home directory.
-fn expanded(path: &str) -> PathBuf {
+fn expand_path(path: &str) -> PathBuf {
     let path = match (path.strip_prefix("~/"), etcetera::home_dir()) {
         (Some(rest), Ok(home)) => home.join(rest),
         _ => PathBuf::from(path),
@@ -348,7 +366,7 @@ fn check_architecture(path: &Path, architecture: &str) -> Result<(), String> {
     let read = std::fs::File::open(path)
         .and_then(|file| file.take(elf::HEADER_BYTES as u64).read_to_end(&mut header));
     read.map_err(|error| error.to_string())?;
-    elf::mismatch(&header, architecture).map_or(Ok(()), Err)
+    elf::architecture_mismatch(&header, architecture).map_or(Ok(()), Err)
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use super::{K3sHostSettings, ReleasePlanner};
 use crate::K3sReads;
 
 /// The timeout for `k3s --version`, in milliseconds.
-const VERSION_MS: u64 = 30_000;
+const VERSION_TIMEOUT_MS: u64 = 30_000;
 
 /// The action to take on a host's K3s.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,19 +59,19 @@ impl ObservedVersions {
 
     /// Chooses the action for this host. `shared` is the version of the other servers. Returns
     /// `None` if nothing determines the version.
-    fn choose(&self, named: PinnedK3s, shared: Option<&str>) -> Option<VersionChoice> {
-        let wanted = match named {
+    fn choose(&self, pinned: PinnedK3s, servers_version: Option<&str>) -> Option<VersionChoice> {
+        let target_version = match pinned {
             // A file is compared by content, because a custom build may keep the same version
             // string.
             PinnedK3s::File(version) => return Some(VersionChoice::File(version)),
             PinnedK3s::Release(version) => version,
-            PinnedK3s::Nothing => self.current().or(shared)?.to_owned(),
+            PinnedK3s::Nothing => self.current().or(servers_version)?.to_owned(),
         };
-        let is_installed = self.program.as_ref() == Some(&wanted);
+        let is_installed = self.program.as_ref() == Some(&target_version);
         Some(if is_installed {
-            VersionChoice::Keep(Some(wanted))
+            VersionChoice::Keep(Some(target_version))
         } else {
-            VersionChoice::Release(wanted)
+            VersionChoice::Release(target_version)
         })
     }
 }
@@ -79,7 +79,7 @@ impl ObservedVersions {
 /// Returns the read that queries the version of the binary that `layout` names.
 fn version_read(layout: &Layout) -> Read {
     let argv = vec![layout.binary.clone(), "--version".to_owned()];
-    Read::Command(CommandSpec { argv, timeout_ms: VERSION_MS, ..CommandSpec::default() })
+    Read::Command(CommandSpec { argv, timeout_ms: VERSION_TIMEOUT_MS, ..CommandSpec::default() })
 }
 
 /// Returns the cluster's datastore type, and each node's current version and the version that `up`
@@ -109,29 +109,31 @@ impl ReleasePlanner<'_> {
         sources: &mut K3sSourceResolver,
     ) -> Result<Vec<VersionChoice>, Failure> {
         self.read_versions().await;
-        let found: Vec<ObservedVersions> =
+        let observed: Vec<ObservedVersions> =
             hosts.iter().map(|host| self.observed_versions(&host.name)).collect();
-        let servers = hosts.iter().zip(&found).filter(|(host, _)| host.role == Role::Server);
+        let servers = hosts.iter().zip(&observed).filter(|(host, _)| host.role == Role::Server);
         // During a partial upgrade, a new node gets the oldest version, which is compatible with
         // all servers.
-        let shared = servers
-            .filter_map(|(_, found)| found.current())
+        let servers_version = servers
+            .filter_map(|(_, observed)| observed.current())
             .min_by_key(|text| Version::parse(text));
         let mut choices = Vec::new();
-        for (host, found) in hosts.iter().zip(&found) {
+        for (host, observed) in hosts.iter().zip(&observed) {
             if self.run.host(&host.name).is_some_and(|host| host.is_read_only) {
-                choices.push(VersionChoice::Keep(found.current().map(str::to_owned)));
+                choices.push(VersionChoice::Keep(observed.current().map(str::to_owned)));
                 continue;
             }
-            if found.is_member && found.program.is_some() && self.keeps_k3s(&host.name) {
-                choices.push(VersionChoice::Keep(found.program.clone()));
+            if observed.is_member && observed.program.is_some() && self.keeps_k3s(&host.name) {
+                choices.push(VersionChoice::Keep(observed.program.clone()));
                 continue;
             }
-            let named = sources.pinned(&host.source_settings, &host.architecture)?;
-            let choice = match found.choose(named, shared) {
+            let pinned = sources.pinned(&host.source_settings, &host.architecture)?;
+            let choice = match observed.choose(pinned, servers_version) {
                 Some(choice) => choice,
                 None if self.has_k3s_data() => return Err(unknown_version_failure()),
-                None => VersionChoice::Release(sources.version_of(&host.source_settings).await?),
+                None => {
+                    VersionChoice::Release(sources.channel_version(&host.source_settings).await?)
+                }
             };
             choices.push(choice);
         }
@@ -166,11 +168,11 @@ impl ReleasePlanner<'_> {
             return self.run.refuse_run(finding);
         }
         for node in &versions {
-            if let (Some(now), Some(to)) = (&node.now, &node.to)
-                && is_newer(now, to)
+            if let (Some(current), Some(target)) = (&node.now, &node.to)
+                && is_newer(current, target)
             {
                 self.run.warn(format!(
-                    "{}: K3s goes back from {now} to {to}, as the inventory specifies",
+                    "{}: K3s goes back from {current} to {target}, as the inventory specifies",
                     node.node
                 ));
             }
@@ -191,8 +193,9 @@ impl ReleasePlanner<'_> {
             to: choice.version().map(str::to_owned),
         });
         let nodes = self.run.cluster_view().map(|view| view.nodes.as_slice()).unwrap_or_default();
-        let is_other = |name: &str| !hosts.iter().any(|host| self.node_name(&host.name) == name);
-        let others = nodes.iter().filter(|node| node.ready && is_other(&node.name));
+        let is_outside_run =
+            |name: &str| !hosts.iter().any(|host| self.node_name(&host.name) == name);
+        let others = nodes.iter().filter(|node| node.ready && is_outside_run(&node.name));
         let others = others.map(|node| NodeVersion {
             node: node.name.clone(),
             is_server: node.roles.iter().any(|role| role == "control-plane" || role == "etcd"),
@@ -211,7 +214,7 @@ impl ReleasePlanner<'_> {
         let reads = self.run.hosts().into_iter().map(state_reads).collect();
         self.run.read_hosts(reads).await;
         let version_reads = |host: RunHost<'_>| {
-            let layout = host.layout.filter(|_| self.running(host.name).is_none());
+            let layout = host.layout.filter(|_| self.running_version(host.name).is_none());
             layout.map(version_read).into_iter().collect()
         };
         let reads = self.run.hosts().into_iter().map(version_reads).collect();
@@ -224,15 +227,15 @@ impl ReleasePlanner<'_> {
     }
 
     /// Returns the node of the host `name`. An adopted node may have another name than its host.
-    fn node_of(&self, name: &str) -> Option<&NodeView> {
+    fn node_for_host(&self, name: &str) -> Option<&NodeView> {
         let node_name = self.node_name(name);
         self.run.cluster_view()?.nodes.iter().find(|node| node.name == node_name)
     }
 
     /// Returns the version of the node on the host `name` if it is ready, which proves that this
     /// binary is running.
-    fn running(&self, name: &str) -> Option<&str> {
-        let node = self.node_of(name)?;
+    fn running_version(&self, name: &str) -> Option<&str> {
+        let node = self.node_for_host(name)?;
         Some(node.version.as_str()).filter(|version| node.ready && !version.is_empty())
     }
 
@@ -248,12 +251,14 @@ impl ReleasePlanner<'_> {
         let observed =
             host.layout.and_then(|layout| self.run.observed(name, &version_read(layout)));
         let binary_version = match observed {
-            Some(ReadResult::Output(output)) => k3sup_rs_core::version::of_k3s(&output.stdout),
+            Some(ReadResult::Output(output)) => {
+                k3sup_rs_core::version::k3s_binary_version(&output.stdout)
+            }
             _ => None,
         };
-        let node = self.node_of(name);
+        let node = self.node_for_host(name);
         ObservedVersions {
-            program: self.running(name).map(str::to_owned).or(binary_version),
+            program: self.running_version(name).map(str::to_owned).or(binary_version),
             node: node.map(|node| node.version.clone()).filter(|version| !version.is_empty()),
             // An agent has no data that shows its membership, and no server can confirm it while
             // all are down.
@@ -278,9 +283,9 @@ impl ReleasePlanner<'_> {
     fn k3s_store(&self, external: bool) -> SkewDatastore {
         let mut disks =
             self.run.hosts().into_iter().filter_map(|host| self.k3s_disk(host)).peekable();
-        let is_other =
+        let is_non_etcd =
             disks.peek().is_some() && disks.all(|disk| disk.datastore != Datastore::Etcd);
-        if external || is_other { SkewDatastore::Other } else { SkewDatastore::Etcd }
+        if external || is_non_etcd { SkewDatastore::Other } else { SkewDatastore::Etcd }
     }
 }
 
@@ -300,7 +305,7 @@ mod tests {
 
     #[test]
     fn running_nodes_keep_their_version_and_new_nodes_match() {
-        let found = |program: &str, node: &str| {
+        let observed = |program: &str, node: &str| {
             let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
             ObservedVersions {
                 program: text(program),
@@ -310,28 +315,36 @@ mod tests {
         };
         let stays = |version: &str| Some(VersionChoice::Keep(Some(version.to_owned())));
         let comes = |version: &str| Some(VersionChoice::Release(version.to_owned()));
-        let named = |version: &str| PinnedK3s::Release(version.to_owned());
-        for (found, named, expected) in [
-            (found("v1.34.1+k3s1", "v1.34.1+k3s1"), PinnedK3s::Nothing, stays("v1.34.1+k3s1")),
+        let pinned = |version: &str| PinnedK3s::Release(version.to_owned());
+        for (observed, pinned, expected) in [
+            (observed("v1.34.1+k3s1", "v1.34.1+k3s1"), PinnedK3s::Nothing, stays("v1.34.1+k3s1")),
             // The upgrade is half done, so the binary's version wins.
-            (found("v1.35.6+k3s1", "v1.34.1+k3s1"), PinnedK3s::Nothing, stays("v1.35.6+k3s1")),
+            (observed("v1.35.6+k3s1", "v1.34.1+k3s1"), PinnedK3s::Nothing, stays("v1.35.6+k3s1")),
             // The host was reinstalled.
-            (found("", "v1.34.1+k3s1"), PinnedK3s::Nothing, comes("v1.34.1+k3s1")),
-            (found("", ""), PinnedK3s::Nothing, comes("v1.33.5+k3s1")),
+            (observed("", "v1.34.1+k3s1"), PinnedK3s::Nothing, comes("v1.34.1+k3s1")),
+            (observed("", ""), PinnedK3s::Nothing, comes("v1.33.5+k3s1")),
             // A binary left over from another cluster is ignored.
-            (found("v1.28.4+k3s1", ""), PinnedK3s::Nothing, comes("v1.33.5+k3s1")),
-            (found("v1.33.5+k3s1", ""), PinnedK3s::Nothing, stays("v1.33.5+k3s1")),
-            (found("v1.34.1+k3s1", "v1.34.1+k3s1"), named("v1.35.6+k3s1"), comes("v1.35.6+k3s1")),
-            (found("v1.34.1+k3s1", "v1.34.1+k3s1"), named("v1.34.1+k3s1"), stays("v1.34.1+k3s1")),
+            (observed("v1.28.4+k3s1", ""), PinnedK3s::Nothing, comes("v1.33.5+k3s1")),
+            (observed("v1.33.5+k3s1", ""), PinnedK3s::Nothing, stays("v1.33.5+k3s1")),
+            (
+                observed("v1.34.1+k3s1", "v1.34.1+k3s1"),
+                pinned("v1.35.6+k3s1"),
+                comes("v1.35.6+k3s1"),
+            ),
+            (
+                observed("v1.34.1+k3s1", "v1.34.1+k3s1"),
+                pinned("v1.34.1+k3s1"),
+                stays("v1.34.1+k3s1"),
+            ),
         ] {
             assert_eq!(
-                found.choose(named.clone(), Some("v1.33.5+k3s1")),
+                observed.choose(pinned.clone(), Some("v1.33.5+k3s1")),
                 expected,
-                "{found:?} {named:?}"
+                "{observed:?} {pinned:?}"
             );
         }
-        assert_eq!(found("", "").choose(PinnedK3s::Nothing, None), None, "a new cluster");
-        let file = found("v1.34.1+k3s1", "v1.34.1+k3s1").choose(PinnedK3s::File(None), None);
+        assert_eq!(observed("", "").choose(PinnedK3s::Nothing, None), None, "a new cluster");
+        let file = observed("v1.34.1+k3s1", "v1.34.1+k3s1").choose(PinnedK3s::File(None), None);
         assert_eq!(file, Some(VersionChoice::File(None)));
     }
 }

@@ -22,7 +22,7 @@ use tokio::sync::Mutex;
 
 use self::service::Service;
 use super::LabError;
-use super::paths::{HostPaths, private_dir};
+use super::paths::{HostPaths, create_private_dir};
 
 /// The supervisor of one host.
 pub(super) struct Supervisor {
@@ -103,7 +103,7 @@ impl Supervisor {
                 (name, result)
             }
             Request::Disable { name } => {
-                let result = remove_if_exists(&self.paths.wants(&name));
+                let result = remove_if_exists(&self.paths.wants_link(&name));
                 (name, result.map_err(|error| error.to_string()))
             }
             Request::Reload => return Response::default(),
@@ -113,28 +113,28 @@ impl Supervisor {
     }
 
     fn enable(&self, name: &str) -> Result<(), LabError> {
-        let link = self.paths.wants(name);
+        let link = self.paths.wants_link(name);
         if let Some(dir) = link.parent() {
-            private_dir(dir)?;
+            create_private_dir(dir)?;
         }
         remove_if_exists(&link)?;
         std::os::unix::fs::symlink(self.paths.unit(name), &link).map_err(LabError::io(&link))
     }
 
     async fn facts(&self, name: &str) -> ServiceFacts {
-        let known = self.services.lock().await.get(name).cloned();
-        let running = known.map(|service| service.facts()).unwrap_or_default();
+        let service_handle = self.services.lock().await.get(name).cloned();
+        let runtime_facts = service_handle.map(|service| service.facts()).unwrap_or_default();
         ServiceFacts {
             exists: self.paths.unit(name).exists(),
-            enabled: self.paths.wants(name).is_symlink(),
-            ..running
+            enabled: self.paths.wants_link(name).is_symlink(),
+            ..runtime_facts
         }
     }
 
     async fn service(&self, name: &str) -> Arc<Service> {
         let mut services = self.services.lock().await;
-        let make = || Arc::new(Service::new(name, self.paths.clone()));
-        Arc::clone(services.entry(name.to_owned()).or_insert_with(make))
+        let new_service = || Arc::new(Service::new(name, self.paths.clone()));
+        Arc::clone(services.entry(name.to_owned()).or_insert_with(new_service))
     }
 
     /// Stops all services gracefully.

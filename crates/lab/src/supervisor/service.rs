@@ -43,34 +43,34 @@ struct SupervisedState {
 
 /// The handle of a service. Its task runs until the handle is dropped.
 pub(super) struct Service {
-    wanted: watch::Sender<bool>,
+    should_run: watch::Sender<bool>,
     state: watch::Receiver<SupervisedState>,
 }
 
 impl Service {
     pub(super) fn new(name: &str, paths: HostPaths) -> Self {
-        let (wanted, wanted_receiver) = watch::channel(false);
+        let (should_run, should_run_receiver) = watch::channel(false);
         let (state_sender, state) = watch::channel(SupervisedState::default());
         let task = ServiceTask {
             name: name.to_owned(),
             paths,
-            wanted: wanted_receiver,
+            should_run: should_run_receiver,
             state: state_sender,
         };
         tokio::spawn(task.run());
-        Self { wanted, state }
+        Self { should_run, state }
     }
 
     /// Requests that the service run, without waiting.
     pub(super) fn request_start(&self) {
-        self.wanted.send_replace(true);
+        self.should_run.send_replace(true);
     }
 
     /// Requests that the service run, and waits until it is ready or one start has failed.
     pub(super) async fn start(&self) -> Result<(), String> {
         let mut state = self.state.clone();
         let failures = state.borrow_and_update().failures;
-        self.wanted.send_replace(true);
+        self.should_run.send_replace(true);
         let settled = state
             .wait_for(|state| state.phase == ServicePhase::Active || state.failures > failures)
             .await
@@ -80,7 +80,7 @@ impl Service {
 
     /// Requests that the service stop, and waits until it has exited.
     pub(super) async fn stop(&self) {
-        self.wanted.send_replace(false);
+        self.should_run.send_replace(false);
         let mut state = self.state.clone();
         // An error means that the task has ended, and its process with it.
         let _ = state
@@ -94,12 +94,12 @@ impl Service {
             return Err("the service is not running".to_owned());
         };
         let unit = unit::read(path).map_err(|error| error.to_string())?;
-        let mut words = unit.reload.iter().map(|word| word.replace("$MAINPID", &pid.to_string()));
-        let Some(program) = words.next() else {
+        let mut argv = unit.reload.iter().map(|word| word.replace("$MAINPID", &pid.to_string()));
+        let Some(program) = argv.next() else {
             return Err(format!("{} has no ExecReload=", path.display()));
         };
         let mut command = Command::new(&program);
-        command.args(words).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        command.args(argv).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         match command.status().await {
             Ok(status) if status.success() => Ok(()),
             Ok(status) => Err(format!("{program} failed: {status}")),
@@ -124,7 +124,7 @@ impl Service {
 struct ServiceTask {
     name: String,
     paths: HostPaths,
-    wanted: watch::Receiver<bool>,
+    should_run: watch::Receiver<bool>,
     state: watch::Sender<SupervisedState>,
 }
 
@@ -133,26 +133,29 @@ enum RunOutcome {
     /// The process was stopped on request.
     Stopped,
     /// The process exited by itself or could not be started.
-    Exited { reason: String, again: Option<Duration> },
+    Exited { reason: String, restart_delay: Option<Duration> },
 }
 
 impl ServiceTask {
     async fn run(mut self) {
-        while self.wanted.wait_for(|wanted| *wanted).await.is_ok() {
+        while self.should_run.wait_for(|should_run| *should_run).await.is_ok() {
             match self.run_once().await {
                 RunOutcome::Stopped => {
                     self.update_state(|state| state.phase = ServicePhase::Inactive);
                 }
-                RunOutcome::Exited { reason, again: Some(delay) } => {
+                RunOutcome::Exited { reason, restart_delay: Some(delay) } => {
                     self.record_failure(ServicePhase::Waiting, reason);
                     // A stop request cuts the restart delay short.
-                    if tokio::time::timeout(delay, stop_requested(&mut self.wanted)).await.is_ok() {
+                    if tokio::time::timeout(delay, stop_requested(&mut self.should_run))
+                        .await
+                        .is_ok()
+                    {
                         self.update_state(|state| state.phase = ServicePhase::Inactive);
                     }
                 }
-                RunOutcome::Exited { reason, again: None } => {
+                RunOutcome::Exited { reason, restart_delay: None } => {
                     self.record_failure(ServicePhase::Failed, reason);
-                    if self.wanted.changed().await.is_err() {
+                    if self.should_run.changed().await.is_err() {
                         return;
                     }
                 }
@@ -183,13 +186,13 @@ impl ServiceTask {
     /// Runs the process once, from start to exit.
     async fn run_once(&mut self) -> RunOutcome {
         let start_failure =
-            |error: LabError| RunOutcome::Exited { reason: error.to_string(), again: None };
+            |error: LabError| RunOutcome::Exited { reason: error.to_string(), restart_delay: None };
         let unit = match unit::read(&self.paths.unit(&self.name)) {
             Ok(unit) => unit,
             Err(error) => return start_failure(error),
         };
         let (mut child, notify) = match self.spawn(&unit) {
-            Ok(started) => started,
+            Ok(spawned) => spawned,
             Err(error) => return start_failure(error),
         };
         let pid = child.id();
@@ -198,13 +201,13 @@ impl ServiceTask {
             state.pid = pid;
             state.active_since_unix_ms = (!unit.notify).then(now_unix_ms);
         });
-        let end = self.watch(&mut child, &notify, &unit).await;
+        let outcome = self.watch(&mut child, &notify, &unit).await;
         // Kill anything left in the process group, as systemd does with a cgroup.
         if let Some(pid) = pid {
             kill_group(pid);
         }
         let _ = std::fs::remove_file(self.paths.service_pid_file(&self.name));
-        end
+        outcome
     }
 
     fn spawn(&self, unit: &Unit) -> Result<(Child, UnixDatagram), LabError> {
@@ -219,7 +222,7 @@ impl ServiceTask {
             .mode(0o600)
             .open(&log_path)
             .map_err(LabError::io(&log_path))?;
-        let errors = log.try_clone().map_err(LabError::io(&log_path))?;
+        let stderr_log = log.try_clone().map_err(LabError::io(&log_path))?;
         let (program, arguments) =
             unit.argv.split_first().ok_or_else(|| LabError::host(&self.name, "no command"))?;
         let root = &self.paths.root;
@@ -234,7 +237,7 @@ impl ServiceTask {
             .current_dir(unit.working_directory.as_ref().map_or(root.as_path(), |dir| dir.as_ref()))
             .stdin(Stdio::null())
             .stdout(log)
-            .stderr(errors)
+            .stderr(stderr_log)
             .process_group(0)
             .spawn()
             .map_err(LabError::io(program.as_ref()))?;
@@ -251,7 +254,7 @@ impl ServiceTask {
             let received = tokio::select! {
                 status = child.wait() => return exit_outcome(status, unit),
                 received = notify.recv(&mut message) => received,
-                () = stop_requested(&mut self.wanted) => {
+                () = stop_requested(&mut self.should_run) => {
                     terminate(child, unit.stop_timeout).await;
                     return RunOutcome::Stopped;
                 }
@@ -268,8 +271,8 @@ impl ServiceTask {
 }
 
 /// Completes when a stop is requested or the supervisor shuts down.
-async fn stop_requested(wanted: &mut watch::Receiver<bool>) {
-    let _ = wanted.wait_for(|wanted| !wanted).await;
+async fn stop_requested(should_run: &mut watch::Receiver<bool>) {
+    let _ = should_run.wait_for(|should_run| !should_run).await;
 }
 
 fn exit_outcome(status: std::io::Result<ExitStatus>, unit: &Unit) -> RunOutcome {
@@ -277,12 +280,12 @@ fn exit_outcome(status: std::io::Result<ExitStatus>, unit: &Unit) -> RunOutcome 
         Ok(status) => (format!("{} ended: {status}", unit.argv.join(" ")), status.success()),
         Err(error) => (format!("{}: {error}", unit.argv.join(" ")), false),
     };
-    let again = match unit.restart {
+    let should_restart = match unit.restart {
         RestartPolicy::Always => true,
         RestartPolicy::OnFailure => !success,
         RestartPolicy::No => false,
     };
-    RunOutcome::Exited { reason, again: again.then_some(unit.restart_delay) }
+    RunOutcome::Exited { reason, restart_delay: should_restart.then_some(unit.restart_delay) }
 }
 
 /// Sends SIGTERM, followed by SIGKILL if the process is still running after `limit`.
@@ -297,6 +300,6 @@ async fn terminate(child: &mut Child, limit: Duration) {
 }
 
 fn now_unix_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }

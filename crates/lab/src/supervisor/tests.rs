@@ -8,8 +8,8 @@ use super::*;
 /// Creates a host directory with one service that runs `script`, and starts its supervisor.
 async fn host(script: &str, more: &str) -> (tempfile::TempDir, Arc<Supervisor>) {
     let dir = tempfile::tempdir().unwrap();
-    let paths = HostPaths::of_root(dir.path());
-    paths.make().unwrap();
+    let paths = HostPaths::from_root(dir.path());
+    paths.create_dirs().unwrap();
     let unit = format!("[Service]\nExecStart=/bin/sh -c '{script}'\n{more}\n");
     std::fs::write(paths.unit("node"), unit).unwrap();
     let supervisor = Supervisor::new(paths);

@@ -27,14 +27,14 @@ impl RevisionHistory {
     /// Records the current revision, and returns the newest one that is at least `period` old.
     fn record(&mut self, now: Instant, revision: Revision, period: Duration) -> Option<Revision> {
         self.0.push_back((now, revision));
-        let mut due = None;
+        let mut target = None;
         while let Some((recorded_at, revision)) = self.0.front()
             && now.duration_since(*recorded_at) >= period
         {
-            due = Some(*revision);
+            target = Some(*revision);
             self.0.pop_front();
         }
-        due
+        target
     }
 }
 
@@ -53,21 +53,21 @@ pub(crate) async fn run_auto_compaction(
     consensus: Arc<dyn Consensus>,
 ) {
     let mut history = RevisionHistory::default();
-    let mut compacted = 0;
+    let mut last_compacted = 0;
     loop {
         tokio::time::sleep(check_interval(retention)).await;
         let revision = state.revision();
         let target = match retention {
-            Retention::Revisions(kept) => Some(revision - kept),
+            Retention::Revisions(retained_count) => Some(revision - retained_count),
             Retention::Period(period) => history.record(Instant::now(), revision, period),
         };
         let is_leader = consensus.status().borrow().is_leader();
-        let Some(target) = target.filter(|target| *target > compacted && is_leader) else {
+        let Some(target) = target.filter(|target| *target > last_compacted && is_leader) else {
             continue;
         };
         match consensus.propose(Command::Compact { revision: target }).await {
             Ok(_) => {
-                compacted = target;
+                last_compacted = target;
                 tracing::info!(revision = target, "completed auto compaction");
             }
             Err(error) => tracing::warn!(%error, revision = target, "failed auto compaction"),

@@ -134,10 +134,11 @@ impl Config {
         let name = values.text("name").to_owned();
         let urls = |flag: &str| {
             let texts = values.list(flag);
-            let urls = MemberUrl::parse_all(&texts).map_err(|why| values.bad(flag, why))?;
+            let urls = MemberUrl::parse_all(&texts)
+                .map_err(|reason| values.invalid_value(flag, reason))?;
             for url in &urls {
                 if flag.starts_with("listen-") {
-                    url.bind().map_err(|why| values.bad(flag, why))?;
+                    url.bind().map_err(|reason| values.invalid_value(flag, reason))?;
                 }
             }
             Ok::<_, Failure>(urls)
@@ -163,8 +164,8 @@ impl Config {
                 "new" => false,
                 "existing" => true,
                 other => {
-                    let why = format!("expected `new` or `existing`, found `{other}`");
-                    return Err(values.bad("initial-cluster-state", why));
+                    let reason = format!("expected `new` or `existing`, found `{other}`");
+                    return Err(values.invalid_value("initial-cluster-state", reason));
                 }
             },
             cluster_token: values.text("initial-cluster-token").to_owned(),
@@ -172,7 +173,7 @@ impl Config {
             retention: retention(values)?,
             login: login(values)?,
             auth_token: AuthToken::parse(values.text("auth-token"))
-                .map_err(|why| values.bad("auth-token", why))?,
+                .map_err(|reason| values.invalid_value("auth-token", reason))?,
             access: HttpAccess {
                 cors: values.list("cors").into_iter().collect(),
                 host_whitelist: values.list("host-whitelist").into_iter().collect(),
@@ -189,7 +190,10 @@ impl Config {
 
     fn check(&self, values: &FlagValues) -> Result<(), Failure> {
         if self.listen_clients.is_empty() || self.listen_peers.is_empty() {
-            return Err(Failure::new(ExitCode::BadInput, "--listen-client-urls and --listen-peer-urls must each name at least one URL"));
+            return Err(Failure::new(
+                ExitCode::BadInput,
+                "--listen-client-urls and --listen-peer-urls must each name at least one URL",
+            ));
         }
         let schemes = [
             ("listen-client-urls", &self.listen_clients, &self.client_security),
@@ -198,17 +202,16 @@ impl Config {
         ];
         for (flag, urls, security) in schemes {
             if let Some(url) = urls.iter().find(|url| url.tls && !security.is_set()) {
-                let why = format!("{} is https, but there is no certificate for it", url.text);
-                return Err(values.bad(flag, why));
+                let reason = format!("{} is https, but there is no certificate for it", url.text);
+                return Err(values.invalid_value(flag, reason));
             }
         }
         let tls = self.listen_peers.iter().any(|url| url.tls);
         if self.listen_peers.iter().any(|url| url.tls != tls) {
-            return Err(
-                values.bad("listen-peer-urls", "mixing http and https URLs is not supported")
-            );
+            return Err(values
+                .invalid_value("listen-peer-urls", "mixing http and https URLs is not supported"));
         }
-        self.etcd.check().map_err(|why| Failure::new(ExitCode::BadInput, why))
+        self.etcd.check().map_err(|reason| Failure::new(ExitCode::BadInput, reason))
     }
 
     /// Returns whether peer connections use TLS.
@@ -232,32 +235,32 @@ fn initial(
     for part in values.list(flag) {
         let (name, url) = part
             .split_once('=')
-            .ok_or_else(|| values.bad(flag, format!("`{part}` is not name=URL")))?;
-        let url = MemberUrl::parse(url).map_err(|why| values.bad(flag, why))?;
-        let taken = members.values().any(|urls| urls.contains(&url.text));
-        if taken {
-            return Err(values.bad(flag, format!("{} is listed twice", url.text)));
+            .ok_or_else(|| values.invalid_value(flag, format!("`{part}` is not name=URL")))?;
+        let url = MemberUrl::parse(url).map_err(|reason| values.invalid_value(flag, reason))?;
+        let is_duplicate = members.values().any(|urls| urls.contains(&url.text));
+        if is_duplicate {
+            return Err(values.invalid_value(flag, format!("{} is listed twice", url.text)));
         }
         members.entry(name.to_owned()).or_default().push(url.text);
     }
     for urls in members.values_mut() {
         urls.sort();
     }
-    let Some(own) = members.get(name) else {
-        let why =
+    let Some(local_urls) = members.get(name) else {
+        let reason =
             format!("couldn't find local name \"{name}\" in the initial cluster configuration");
-        return Err(values.bad(flag, why));
+        return Err(values.invalid_value(flag, reason));
     };
     // etcd treats different names of one host as equal; here the URLs must match exactly.
-    if own != peer_urls {
-        let why = format!(
+    if local_urls != peer_urls {
+        let reason = format!(
             "has {name}={} but --initial-advertise-peer-urls={}",
-            own.join(","),
+            local_urls.join(","),
             peer_urls.join(",")
         );
-        let failure = values.bad(flag, why);
+        let failure = values.invalid_value(flag, reason);
         return Err(if peer_urls == [PEER_URL] {
-            failure.hint(format!("add --initial-advertise-peer-urls={}", own.join(",")))
+            failure.hint(format!("add --initial-advertise-peer-urls={}", local_urls.join(",")))
         } else {
             failure
         });
@@ -268,11 +271,11 @@ fn initial(
 fn timing_and_limits(values: &FlagValues) -> Result<EtcdArgs, Failure> {
     let millis = |flag: &str| values.number(flag).map(Duration::from_millis);
     let interval = "watch-progress-notify-interval";
-    let progress_notify_interval =
-        duration::parse(values.text(interval)).map_err(|why| values.bad(interval, why))?;
+    let progress_notify_interval = duration::parse(values.text(interval))
+        .map_err(|reason| values.invalid_value(interval, reason))?;
     let snapshot_count = values.number("snapshot-count")?;
     if snapshot_count == 0 {
-        return Err(values.bad("snapshot-count", "must be above 0"));
+        return Err(values.invalid_value("snapshot-count", "must be above 0"));
     }
     Ok(EtcdArgs {
         heartbeat_interval: millis("heartbeat-interval")?,
@@ -291,14 +294,19 @@ fn limits(values: &FlagValues) -> Result<Limits, Failure> {
         if !values.is_given(flag) {
             return Ok(());
         }
-        set(&mut limits, values.number(flag)?).map_err(|why| values.bad(flag, why))
+        set(&mut limits, values.number(flag)?).map_err(|reason| values.invalid_value(flag, reason))
     };
     set("max-txn-ops", Limits::set_txn_ops)?;
     set("max-request-bytes", Limits::set_request_bytes)?;
     set("max-concurrent-streams", Limits::set_streams)?;
-    let span = |flag: &str| duration::parse(values.text(flag)).map_err(|why| values.bad(flag, why));
-    limits.set_keepalive(span("grpc-keepalive-interval")?, span("grpc-keepalive-timeout")?);
-    limits.set_ping_interval(span("grpc-keepalive-min-time")?);
+    let parse_duration = |flag: &str| {
+        duration::parse(values.text(flag)).map_err(|reason| values.invalid_value(flag, reason))
+    };
+    limits.set_keepalive(
+        parse_duration("grpc-keepalive-interval")?,
+        parse_duration("grpc-keepalive-timeout")?,
+    );
+    limits.set_ping_interval(parse_duration("grpc-keepalive-min-time")?);
     Ok(limits)
 }
 
@@ -309,18 +317,19 @@ fn quota(values: &FlagValues) -> Result<u64, Failure> {
     match text.parse::<i64>() {
         Ok(0) => Ok(QUOTA_BYTES_DEFAULT),
         Ok(bytes) => Ok(u64::try_from(bytes).unwrap_or(u64::MAX)),
-        Err(_) => Err(values.bad(flag, format!("`{text}` is not a number"))),
+        Err(_) => Err(values.invalid_value(flag, format!("`{text}` is not a number"))),
     }
 }
 
 fn login(values: &FlagValues) -> Result<LoginSettings, Failure> {
     let cost = values.number("bcrypt-cost")?;
     let bcrypt_cost = u32::try_from(cost).ok().filter(|cost| (4..=31).contains(cost));
-    let bcrypt_cost = bcrypt_cost
-        .ok_or_else(|| values.bad("bcrypt-cost", format!("{cost} is not between 4 and 31")))?;
+    let bcrypt_cost = bcrypt_cost.ok_or_else(|| {
+        values.invalid_value("bcrypt-cost", format!("{cost} is not between 4 and 31"))
+    })?;
     let seconds = values.number("auth-token-ttl")?;
     if seconds == 0 {
-        return Err(values.bad("auth-token-ttl", "must be above 0"));
+        return Err(values.invalid_value("auth-token-ttl", "must be above 0"));
     }
     let by_certificate = values.flag("client-cert-auth")?;
     Ok(LoginSettings { token_ttl: Duration::from_secs(seconds), bcrypt_cost, by_certificate })
@@ -334,20 +343,24 @@ fn retention(values: &FlagValues) -> Result<Option<Retention>, Failure> {
         "revision" => match number {
             Ok(0) => Ok(None),
             Ok(revisions) if revisions > 0 => Ok(Some(Retention::Revisions(revisions))),
-            _ => Err(values.bad(flag, format!("`{text}` is not a number of revisions"))),
+            _ => Err(values.invalid_value(flag, format!("`{text}` is not a number of revisions"))),
         },
         "periodic" => {
             let period = match number {
                 // As in etcd, a bare number means hours.
                 Ok(hours) => u64::try_from(hours)
                     .map(|hours| Duration::from_secs(hours.saturating_mul(3600)))
-                    .map_err(|_| values.bad(flag, "must not be negative"))?,
-                Err(_) => duration::parse(text).map_err(|why| values.bad(flag, why))?,
+                    .map_err(|_| values.invalid_value(flag, "must not be negative"))?,
+                Err(_) => {
+                    duration::parse(text).map_err(|reason| values.invalid_value(flag, reason))?
+                }
             };
             Ok(Some(period).filter(|period| !period.is_zero()).map(Retention::Period))
         }
-        other => Err(values
-            .bad("auto-compaction-mode", format!("`{other}` is not `periodic` or `revision`"))),
+        other => Err(values.invalid_value(
+            "auto-compaction-mode",
+            format!("`{other}` is not `periodic` or `revision`"),
+        )),
     }
 }
 
@@ -356,8 +369,8 @@ fn security(values: &FlagValues, prefix: &str) -> Result<EtcdTlsSettings, Failur
     let flag = |name: &str| values.flag(&format!("{prefix}{name}"));
     let (cert, key) = (path("cert-file"), path("key-file"));
     if cert.is_some() != key.is_some() {
-        let why = "KeyFile and CertFile must both be present";
-        return Err(values.bad(&format!("{prefix}cert-file"), why));
+        let reason = "KeyFile and CertFile must both be present";
+        return Err(values.invalid_value(&format!("{prefix}cert-file"), reason));
     }
     let settings = EtcdTlsSettings {
         client_cert: path("client-cert-file").or_else(|| cert.clone()),
@@ -375,8 +388,8 @@ fn security(values: &FlagValues, prefix: &str) -> Result<EtcdTlsSettings, Failur
         versions: versions(values)?,
     };
     if settings.client_cert_auth && settings.trusted_ca.is_none() {
-        let why = format!("needs --{prefix}trusted-ca-file");
-        return Err(values.bad(&format!("{prefix}client-cert-auth"), why));
+        let reason = format!("needs --{prefix}trusted-ca-file");
+        return Err(values.invalid_value(&format!("{prefix}client-cert-auth"), reason));
     }
     Ok(settings)
 }
@@ -387,7 +400,7 @@ fn versions(values: &FlagValues) -> Result<EtcdTlsVersions, Failure> {
         ("" | "TLS1.2", "" | "TLS1.3") => Ok(EtcdTlsVersions::Both),
         ("" | "TLS1.2", "TLS1.2") => Ok(EtcdTlsVersions::Tls12),
         ("TLS1.3", "" | "TLS1.3") => Ok(EtcdTlsVersions::Tls13),
-        _ => Err(values.bad(
+        _ => Err(values.invalid_value(
             "tls-min-version",
             format!("`{min}` to `{max}` is not a valid range within TLS1.2 to TLS1.3"),
         )),
@@ -400,13 +413,15 @@ fn log(values: &FlagValues) -> Result<LogConfig, Failure> {
         "info" => "info",
         "warn" => "warn",
         "error" | "panic" | "dpanic" | "fatal" => "error",
-        other => return Err(values.bad("log-level", format!("`{other}` is not a level"))),
+        other => return Err(values.invalid_value("log-level", format!("`{other}` is not a level"))),
     };
     let json = match values.text("log-format") {
         "json" => true,
         "console" => false,
         other => {
-            return Err(values.bad("log-format", format!("`{other}` is not `json` or `console`")));
+            return Err(
+                values.invalid_value("log-format", format!("`{other}` is not `json` or `console`"))
+            );
         }
     };
     Ok(LogConfig { level, json, outputs: values.list("log-outputs") })

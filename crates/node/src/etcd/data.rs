@@ -65,7 +65,7 @@ impl DataDir {
     }
 
     /// Returns the directory of the log, snapshots and checkpoint.
-    pub(crate) fn member(&self) -> PathBuf {
+    pub(crate) fn member_dir(&self) -> PathBuf {
         self.0.join("member")
     }
 
@@ -74,17 +74,18 @@ impl DataDir {
         self.0.join("fixtures").join(side)
     }
 
-    fn identity(&self) -> PathBuf {
-        self.member().join(IDENTITY)
+    fn identity_path(&self) -> PathBuf {
+        self.member_dir().join(IDENTITY)
     }
 
     /// Reads the member's identity. Returns `None` if there is no data.
     ///
     /// # Errors
     /// Fails if the data belongs to another program or cannot be read.
-    pub(crate) fn read(&self) -> Result<Option<EtcdMemberIdentity>, Failure> {
-        let path = self.identity();
-        let bad = |why: String| Failure::new(ExitCode::Error, format!("{}: {why}", path.display()));
+    pub(crate) fn read_identity(&self) -> Result<Option<EtcdMemberIdentity>, Failure> {
+        let path = self.identity_path();
+        let file_failure =
+            |reason: String| Failure::new(ExitCode::Error, format!("{}: {reason}", path.display()));
         let text = match std::fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return if self.has_upstream_etcd_data() {
@@ -93,12 +94,12 @@ impl DataDir {
                     Ok(None)
                 };
             }
-            other => other.map_err(|error| bad(error.to_string()))?,
+            other => other.map_err(|error| file_failure(error.to_string()))?,
         };
         let identity: EtcdMemberIdentity =
-            serde_json::from_slice(&text).map_err(|error| bad(error.to_string()))?;
+            serde_json::from_slice(&text).map_err(|error| file_failure(error.to_string()))?;
         if identity.format > FORMAT {
-            return Err(bad(format!(
+            return Err(file_failure(format!(
                 "has format {}, this version reads up to {FORMAT}",
                 identity.format
             )));
@@ -107,12 +108,12 @@ impl DataDir {
     }
 
     /// Writes the member's identity.
-    pub(crate) fn write(&self, identity: &EtcdMemberIdentity) -> io::Result<()> {
-        files::private_directory(&self.member())?;
-        Self::write_into(&self.member(), identity)
+    pub(crate) fn write_identity(&self, identity: &EtcdMemberIdentity) -> io::Result<()> {
+        files::create_private_directory(&self.member_dir())?;
+        Self::write_into(&self.member_dir(), identity)
     }
 
-    /// Writes an identity into a directory that will become [`Self::member`].
+    /// Writes an identity into a directory that will become [`Self::member_dir`].
     pub(crate) fn write_into(member: &Path, identity: &EtcdMemberIdentity) -> io::Result<()> {
         let text = serde_json::to_vec_pretty(identity).map_err(io::Error::other)?;
         files::write_private(&member.join(IDENTITY), &text)
@@ -120,7 +121,7 @@ impl DataDir {
 
     /// Returns whether the directory contains data written by upstream etcd.
     fn has_upstream_etcd_data(&self) -> bool {
-        self.member().join("snap/db").exists()
+        self.member_dir().join("snap/db").exists()
     }
 
     fn foreign_data_error(&self) -> Failure {

@@ -5,7 +5,7 @@ use k3sup_rs_store::store::types::{ClusterId, MemberId};
 use sha1::{Digest, Sha1};
 
 /// Returns the ID of a member of a new cluster.
-pub(crate) fn member(peer_urls: &[String], cluster_token: &str) -> MemberId {
+pub(crate) fn member_id(peer_urls: &[String], cluster_token: &str) -> MemberId {
     let mut sorted = peer_urls.to_vec();
     sorted.sort();
     let mut hash = Sha1::new();
@@ -17,7 +17,7 @@ pub(crate) fn member(peer_urls: &[String], cluster_token: &str) -> MemberId {
 }
 
 /// Returns the ID of a new cluster.
-pub(crate) fn cluster(members: &[MemberId]) -> ClusterId {
+pub(crate) fn cluster_id(members: &[MemberId]) -> ClusterId {
     let mut sorted = members.to_vec();
     sorted.sort_unstable();
     let mut hash = Sha1::new();
@@ -29,8 +29,5 @@ pub(crate) fn cluster(members: &[MemberId]) -> ClusterId {
 
 /// Returns the first eight bytes of the hash as a big-endian integer.
 fn id_from_hash(hash: Sha1) -> u64 {
-    hash.finalize()
-        .iter()
-        .take(8)
-        .fold(0, |id_from_hash, byte| id_from_hash << 8 | u64::from(*byte))
+    hash.finalize().iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte))
 }

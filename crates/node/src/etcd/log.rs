@@ -18,12 +18,14 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
 use super::config::LogConfig;
+#[doc(hidden)]
+pub use crate::compat::etcd_log::*;
 
 /// Initializes logging for this process.
 ///
 /// # Errors
 /// Fails if a log file cannot be opened or logging is already initialized.
-pub fn set_up(config: &LogConfig) -> Result<(), Failure> {
+pub fn init_logging(config: &LogConfig) -> Result<(), Failure> {
     let level = config.level;
     // The name of each of our crates starts with this prefix.
     let filter = EnvFilter::new(format!("warn,openraft=error,k3sup_rs={level}"));
@@ -36,13 +38,13 @@ pub fn set_up(config: &LogConfig) -> Result<(), Failure> {
 
 /// Returns a writer that writes to all outputs.
 fn writer(outputs: &[String]) -> Result<BoxMakeWriter, Failure> {
-    let mut writers = outputs.iter().map(|output| one_writer(output));
-    let none = || Failure::new(ExitCode::BadInput, "--log-outputs: give an output");
-    let first = writers.next().ok_or_else(none)??;
-    writers.try_fold(first, |all, next| Ok(BoxMakeWriter::new(all.and(next?))))
+    let mut writers = outputs.iter().map(|output| writer_for_output(output));
+    let no_output_error = || Failure::new(ExitCode::BadInput, "--log-outputs: give an output");
+    let first = writers.next().ok_or_else(no_output_error)??;
+    writers.try_fold(first, |combined, next| Ok(BoxMakeWriter::new(combined.and(next?))))
 }
 
-fn one_writer(output: &str) -> Result<BoxMakeWriter, Failure> {
+fn writer_for_output(output: &str) -> Result<BoxMakeWriter, Failure> {
     match output {
         "stdout" => Ok(BoxMakeWriter::new(std::io::stdout)),
         "default" | "stderr" | "systemd/journal" => Ok(BoxMakeWriter::new(std::io::stderr)),

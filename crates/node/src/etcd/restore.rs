@@ -50,14 +50,14 @@ impl EtcdRestoreOptions {
             changes.push(Command::Compact { revision: loaded.state.revision() });
         }
         let data = DataDir::new(&config.data_dir);
-        let part = config.data_dir.join(STAGING_DIR);
+        let staging = config.data_dir.join(STAGING_DIR);
         let write = || {
-            files::private_directory(&config.data_dir)?;
+            files::create_private_directory(&config.data_dir)?;
             let members = &identity.initial;
-            let (cluster, own) = (identity.cluster, identity.member);
-            let revision = reset::write(&loaded, &part, cluster, members, own, changes)?;
-            DataDir::write_into(&part, &identity.clone().restored())?;
-            std::fs::rename(&part, data.member())?;
+            let (cluster, member_id) = (identity.cluster, identity.member);
+            let revision = reset::write(&loaded, &staging, cluster, members, member_id, changes)?;
+            DataDir::write_into(&staging, &identity.clone().restored())?;
+            std::fs::rename(&staging, data.member_dir())?;
             sync_dir(&config.data_dir)?;
             Ok::<_, std::io::Error>(revision)
         };
@@ -68,11 +68,11 @@ impl EtcdRestoreOptions {
 /// Checks that the directory is empty. Leftovers of an interrupted restore are allowed and are
 /// removed.
 fn check_empty(dir: &Path) -> Result<(), Failure> {
-    let is_part = |entry: std::io::Result<std::fs::DirEntry>| {
+    let is_staging_dir = |entry: std::io::Result<std::fs::DirEntry>| {
         entry.is_ok_and(|entry| entry.file_name() == STAGING_DIR)
     };
     let is_empty = match std::fs::read_dir(dir) {
-        Ok(mut entries) => entries.all(is_part),
+        Ok(mut entries) => entries.all(is_staging_dir),
         Err(error) => error.kind() == std::io::ErrorKind::NotFound,
     };
     if is_empty {

@@ -46,13 +46,13 @@ struct CertificateFiles {
 impl CertificateFiles {
     fn open(cert: &Path, key: &Path) -> Result<Self, Failure> {
         let pair = read_pair(cert, key)?;
-        let resolver = ReloadableCert::new(&pair).map_err(|error| unusable(cert, &error))?;
+        let resolver = ReloadableCert::new(&pair).map_err(|error| pki_failure(cert, &error))?;
         Ok(Self { cert: cert.to_owned(), key: key.to_owned(), resolver })
     }
 
     fn reload(&self) -> Result<(), Failure> {
         let pair = read_pair(&self.cert, &self.key)?;
-        self.resolver.replace(&pair).map_err(|error| unusable(&self.cert, &error))
+        self.resolver.replace(&pair).map_err(|error| pki_failure(&self.cert, &error))
     }
 }
 
@@ -77,9 +77,9 @@ impl LoadedTls {
             _ => None,
         };
         let roots = match &security.trusted_ca {
-            Some(path) => {
-                Some(TrustRoots::new(&read(path)?).map_err(|error| unusable(path, &error))?)
-            }
+            Some(path) => Some(
+                TrustRoots::new(&read_file(path)?).map_err(|error| pki_failure(path, &error))?,
+            ),
             None => None,
         };
         Ok(Some(Self { security: security.clone(), server_cert, client_cert, roots }))
@@ -100,8 +100,8 @@ impl LoadedTls {
             None => TrustRoots::from_system_store()
                 .and_then(|roots| tls::client_with_roots(roots, Some(resolver), &[])),
         };
-        let client = client.map_err(|error| unusable(&self.server_cert.cert, &error))?;
-        Ok(PeerTls { server: self.server_config(&[])?, client, identify: self.identify() })
+        let client = client.map_err(|error| pki_failure(&self.server_cert.cert, &error))?;
+        Ok(PeerTls { server: self.server_config(&[])?, client, identify: self.common_name_check() })
     }
 
     fn server_config(&self, alpn: &[&[u8]]) -> Result<Arc<ServerConfig>, Failure> {
@@ -112,11 +112,11 @@ impl LoadedTls {
         };
         let client_trust = self.roots.clone().map(|roots| (roots, ClientAuth::Required));
         tls::server_with_versions(versions, self.server_cert.resolver.clone(), client_trust, alpn)
-            .map_err(|error| unusable(&self.server_cert.cert, &error))
+            .map_err(|error| pki_failure(&self.server_cert.cert, &error))
     }
 
     /// Returns the check of a peer certificate's common name, if names are restricted.
-    fn identify(&self) -> Option<Identify> {
+    fn common_name_check(&self) -> Option<Identify> {
         let allowed = self.security.allowed_cn.clone();
         if allowed.is_empty() {
             return None;
@@ -129,17 +129,17 @@ impl LoadedTls {
 
     /// Reloads changed files until the future is dropped.
     pub(crate) async fn watch(self) {
-        let mut seen = self.modification_times();
+        let mut loaded_times = self.modification_times();
         loop {
             tokio::time::sleep(RELOAD_INTERVAL).await;
-            let now = self.modification_times();
-            if now == seen {
+            let current_times = self.modification_times();
+            if current_times == loaded_times {
                 continue;
             }
             match self.reload() {
                 Ok(()) => {
                     tracing::info!("certificates changed and were reloaded");
-                    seen = now;
+                    loaded_times = current_times;
                 }
                 // The files may be only partly written.
                 Err(failure) => {
@@ -156,7 +156,7 @@ impl LoadedTls {
         self.server_cert.reload()?;
         self.client_cert.as_ref().map_or(Ok(()), CertificateFiles::reload)?;
         if let (Some(roots), Some(path)) = (&self.roots, &self.security.trusted_ca) {
-            roots.replace(&read(path)?).map_err(|error| unusable(path, &error))?;
+            roots.replace(&read_file(path)?).map_err(|error| pki_failure(path, &error))?;
         }
         Ok(())
     }
@@ -165,7 +165,7 @@ impl LoadedTls {
     fn modification_times(&self) -> Vec<Option<std::time::SystemTime>> {
         let pairs = std::iter::once(&self.server_cert).chain(&self.client_cert);
         let paths = pairs.flat_map(|pair| [&pair.cert, &pair.key]).chain(&self.security.trusted_ca);
-        paths.map(|path| fs::metadata(path).and_then(|found| found.modified()).ok()).collect()
+        paths.map(|path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok()).collect()
     }
 }
 
@@ -193,23 +193,23 @@ fn generate_certificate(
         let pair = ca.issue(&leaf)?;
         Ok((pair.certificate + ca.certificate(), pair.key))
     });
-    let (certificate, secret) = generated.map_err(|error| unusable(&cert, &error))?;
-    let written = files::private_directory(directory)
+    let (certificate, secret) = generated.map_err(|error| pki_failure(&cert, &error))?;
+    let result = files::create_private_directory(directory)
         .and_then(|()| files::write_private(&cert, certificate.as_bytes()))
         .and_then(|()| files::write_private(&key, secret.expose().as_bytes()));
-    written.map_err(|error| Failure::new(ExitCode::Error, error.to_string()))?;
+    result.map_err(|error| Failure::new(ExitCode::Error, error.to_string()))?;
     Ok((cert, key))
 }
 
-fn read(path: &Path) -> Result<String, Failure> {
+fn read_file(path: &Path) -> Result<String, Failure> {
     fs::read_to_string(path)
         .map_err(|error| Failure::new(ExitCode::BadInput, format!("{}: {error}", path.display())))
 }
 
 fn read_pair(cert: &Path, key: &Path) -> Result<KeyPairPem, Failure> {
-    Ok(KeyPairPem { certificate: read(cert)?, key: Secret::new(read(key)?) })
+    Ok(KeyPairPem { certificate: read_file(cert)?, key: Secret::new(read_file(key)?) })
 }
 
-fn unusable(path: &Path, error: &PkiError) -> Failure {
+fn pki_failure(path: &Path, error: &PkiError) -> Failure {
     Failure::new(ExitCode::BadInput, format!("{}: {error}", path.display()))
 }

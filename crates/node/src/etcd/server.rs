@@ -65,7 +65,8 @@ impl Server {
     async fn start_inner(config: Config) -> Result<Self, Failure> {
         let tokens = config.auth_token.open()?;
         let data = DataDir::new(&config.data_dir);
-        files::private_directory(&config.data_dir).map_err(|error| startup_failure(&error))?;
+        files::create_private_directory(&config.data_dir)
+            .map_err(|error| startup_failure(&error))?;
         let addresses = [&config.listen_peers, &config.listen_clients, &config.listen_metrics];
         let addresses: Result<Vec<_>, _> =
             addresses.into_iter().flatten().map(MemberUrl::bind).collect();
@@ -80,20 +81,20 @@ impl Server {
             &config.listen_peers,
             &data.generated_certs_dir("peer"),
         )?;
-        let peering = match &peers {
+        let peer_tls = match &peers {
             Some(peers) if config.peers_speak_tls() => Some(peers.peer_tls()?),
             _ => None,
         };
         let client_tls = clients.as_ref().map(LoadedTls::server).transpose()?;
 
-        let identity = resolve_identity(&config, &data, peering.as_ref()).await?;
+        let identity = resolve_identity(&config, &data, peer_tls.as_ref()).await?;
         if config.force_new_cluster {
             force_new_cluster(&config, &data, &identity)
                 .map_err(|error| startup_failure(&error))?;
         }
         let state = Arc::new(State::new());
         let metrics = Arc::new(Metrics::new().map_err(|error| startup_failure(&error))?);
-        let options = options(&config, &data, &identity, peering)?;
+        let options = options(&config, &data, &identity, peer_tls)?;
         let observers = disk::observers(&metrics, options.member.id);
         let options = RaftOptions {
             observers: observers.map_err(|error| startup_failure(&error))?,
@@ -107,7 +108,7 @@ impl Server {
                 .map_err(|error| startup_failure(&error))?;
         }
         let disk = Arc::new(StoreDisk {
-            dir: data.member(),
+            dir: data.member_dir(),
             cluster: identity.cluster,
             state: Arc::clone(&state),
             checkpoint: raft.checkpoint(),
@@ -143,10 +144,11 @@ impl Server {
             let status = self.consensus.status().borrow().clone();
             // A pending voter serves nothing yet. A permanent learner serves the requests that
             // learners support.
-            let is_settled = !status.voters_to_be.contains(&status.id);
-            let own = self.state.member(self.identity.member);
-            let is_published = own.is_some_and(|own| own.client_urls == self.config.client_urls);
-            if status.leader.is_some() && is_settled && is_published {
+            let has_final_role = !status.voters_to_be.contains(&status.id);
+            let local_member = self.state.member(self.identity.member);
+            let is_published = local_member
+                .is_some_and(|local_member| local_member.client_urls == self.config.client_urls);
+            if status.leader.is_some() && has_final_role && is_published {
                 break;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -192,19 +194,21 @@ impl Server {
         let status = self.consensus.status().borrow().clone();
         if status.removed {
             let identity = EtcdMemberIdentity { removed: true, ..self.identity.clone() };
-            self.data.write(&identity).map_err(|error| startup_failure(&error))?;
-            return Err(removed());
+            self.data.write_identity(&identity).map_err(|error| startup_failure(&error))?;
+            return Err(removed_failure());
         }
         match status.failed {
-            Some(why) => Err(Failure::new(ExitCode::Error, format!("this member stopped: {why}"))),
+            Some(reason) => {
+                Err(Failure::new(ExitCode::Error, format!("this member stopped: {reason}")))
+            }
             None => Ok(()),
         }
     }
 
-    fn spawn_until_stopped(&self, work: impl Future<Output = ()> + Send + 'static) {
+    fn spawn_until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) {
         let stop = self.stop.clone();
         self.tasks.spawn(async move {
-            stop.run_until_cancelled(work).await;
+            stop.run_until_cancelled(task).await;
         });
     }
 
@@ -258,8 +262,8 @@ async fn resolve_identity(
     data: &DataDir,
     tls: Option<&PeerTls>,
 ) -> Result<EtcdMemberIdentity, Failure> {
-    if let Some(identity) = data.read()? {
-        return if identity.removed { Err(removed()) } else { Ok(identity) };
+    if let Some(identity) = data.read_identity()? {
+        return if identity.removed { Err(removed_failure()) } else { Ok(identity) };
     }
     let identity = if config.joins {
         join(config, tls).await?
@@ -268,7 +272,7 @@ async fn resolve_identity(
         check_not_bootstrapped(config, identity.member, tls).await?;
         identity
     };
-    data.write(&identity).map_err(|error| startup_failure(&error))?;
+    data.write_identity(&identity).map_err(|error| startup_failure(&error))?;
     Ok(identity)
 }
 
@@ -276,15 +280,15 @@ async fn resolve_identity(
 /// which is the same on all members.
 pub(super) fn new_cluster_identity(config: &Config) -> EtcdMemberIdentity {
     let record = |(name, urls): (&String, &Vec<String>)| MemberRecord {
-        id: ids::member(urls, &config.cluster_token),
+        id: ids::member_id(urls, &config.cluster_token),
         name: name.clone(),
         peer_urls: urls.clone(),
         client_urls: Vec::new(),
     };
     let initial: Vec<MemberRecord> = config.initial.iter().map(record).collect();
     let members: Vec<MemberId> = initial.iter().map(|member| member.id).collect();
-    let member = ids::member(&config.peer_urls, &config.cluster_token);
-    EtcdMemberIdentity::new(ids::cluster(&members), member, initial)
+    let member = ids::member_id(&config.peer_urls, &config.cluster_token);
+    EtcdMemberIdentity::new(ids::cluster_id(&members), member, initial)
 }
 
 /// Prevents a member that lost its data from bootstrapping its cluster a second time.
@@ -294,8 +298,8 @@ async fn check_not_bootstrapped(
     tls: Option<&PeerTls>,
 ) -> Result<(), Failure> {
     for info in query_peers(&other_peer_urls(config), tls).await {
-        let own = info.members.iter().find(|known| known.id == member);
-        if own.is_some_and(|own| !own.client_urls.is_empty()) {
+        let local_member = info.members.iter().find(|record| record.id == member);
+        if local_member.is_some_and(|local_member| !local_member.client_urls.is_empty()) {
             return Err(Failure::new(
                 ExitCode::Refused,
                 format!("member {member:x} has already been bootstrapped"),
@@ -312,12 +316,12 @@ async fn check_not_bootstrapped(
 /// Returns the identity of a member that was added to a cluster, by looking up its URLs at its
 /// peers.
 async fn join(config: &Config, tls: Option<&PeerTls>) -> Result<EtcdMemberIdentity, Failure> {
-    let others = other_peer_urls(config);
-    if others.is_empty() {
+    let other_peers = other_peer_urls(config);
+    if other_peers.is_empty() {
         return Err(bad_input("--initial-cluster lists no other member to join".to_owned()));
     }
     for _ in 0..JOIN_ROUNDS {
-        let responses = query_peers(&others, tls).await;
+        let responses = query_peers(&other_peers, tls).await;
         let Some(info) = responses.choose(&mut rand::rng()) else {
             tracing::warn!("no peer responds yet");
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -325,7 +329,7 @@ async fn join(config: &Config, tls: Option<&PeerTls>) -> Result<EtcdMemberIdenti
         };
         return match_identity(config, info);
     }
-    let urls: Vec<&str> = others.iter().map(|url| url.text.as_str()).collect();
+    let urls: Vec<&str> = other_peers.iter().map(|url| url.text.as_str()).collect();
     Err(Failure::new(
         ExitCode::Error,
         format!("could not retrieve cluster information from the given URLs: {}", urls.join(", ")),
@@ -334,8 +338,9 @@ async fn join(config: &Config, tls: Option<&PeerTls>) -> Result<EtcdMemberIdenti
 
 /// Finds this member in the member list that a peer reported.
 fn match_identity(config: &Config, info: &ClusterInfo) -> Result<EtcdMemberIdentity, Failure> {
-    let refuse =
-        |why: String| Failure::new(ExitCode::Refused, format!("error validating peerURLs: {why}"));
+    let refuse = |reason: String| {
+        Failure::new(ExitCode::Refused, format!("error validating peerURLs: {reason}"))
+    };
     if info.members.len() != config.initial.len() {
         return Err(refuse(format!(
             "member count is unequal: the cluster has {}, --initial-cluster {}",
@@ -358,14 +363,15 @@ fn match_identity(config: &Config, info: &ClusterInfo) -> Result<EtcdMemberIdent
             urls.join(",")
         )));
     }
-    let own = find(&config.peer_urls).ok_or_else(|| refuse("unmatched own URLs".to_owned()))?;
-    if !own.client_urls.is_empty() {
+    let local_member =
+        find(&config.peer_urls).ok_or_else(|| refuse("unmatched own URLs".to_owned()))?;
+    if !local_member.client_urls.is_empty() {
         return Err(Failure::new(
             ExitCode::Refused,
-            format!("member {:x} has already been bootstrapped", own.id),
+            format!("member {:x} has already been bootstrapped", local_member.id),
         ));
     }
-    Ok(EtcdMemberIdentity::new(info.cluster, own.id, Vec::new()))
+    Ok(EtcdMemberIdentity::new(info.cluster, local_member.id, Vec::new()))
 }
 
 /// Returns the peer URLs of the other members.
@@ -393,7 +399,7 @@ fn options(
         cluster: identity.cluster,
         supersedes: Vec::new(),
         member: record(config, identity.member),
-        dir: data.member(),
+        dir: data.member_dir(),
         listen: listen.map_err(bad_input)?,
         tls,
         timing: Timing {
@@ -422,28 +428,28 @@ fn force_new_cluster(
     identity: &EtcdMemberIdentity,
 ) -> io::Result<()> {
     let cluster: ClusterId = identity.cluster;
-    let loaded = reset::load(ResetSource::Data(&data.member(), cluster))?;
+    let loaded = reset::load(ResetSource::Data(&data.member_dir(), cluster))?;
     let staging = config.data_dir.join(STAGING_DIR);
     remove_dir_all(&staging)?;
-    let own = [record(config, identity.member)];
-    reset::write(&loaded, &staging, cluster, &own, identity.member, Vec::new())?;
-    let text = std::fs::read(data.member().join("identity.json"))?;
+    let members = [record(config, identity.member)];
+    reset::write(&loaded, &staging, cluster, &members, identity.member, Vec::new())?;
+    let text = std::fs::read(data.member_dir().join("identity.json"))?;
     files::write_private(&staging.join("identity.json"), &text)?;
     let backup = config.data_dir.join(format!("member.before-{}", unix_now()));
-    std::fs::rename(data.member(), &backup)?;
-    std::fs::rename(&staging, data.member())?;
+    std::fs::rename(data.member_dir(), &backup)?;
+    std::fs::rename(&staging, data.member_dir())?;
     tracing::warn!(kept = %backup.display(), "forced a new cluster with only this member");
     Ok(())
 }
 
-fn removed() -> Failure {
+fn removed_failure() -> Failure {
     Failure::new(ExitCode::Error, "the member has been permanently removed from the cluster").hint(
         "to let it join again: etcdctl member add, and start it with another or an empty --data-dir",
     )
 }
 
-fn bad_input(why: String) -> Failure {
-    Failure::new(ExitCode::BadInput, why)
+fn bad_input(reason: String) -> Failure {
+    Failure::new(ExitCode::BadInput, reason)
 }
 
 /// Converts a startup error and its causes into a `Failure`.

@@ -36,7 +36,7 @@ pub struct SourcedFlagValue {
 /// The values that were set, by flag.
 #[derive(Clone, Debug, Default)]
 pub struct FlagValues {
-    given: BTreeMap<&'static str, SourcedFlagValue>,
+    values: BTreeMap<&'static str, SourcedFlagValue>,
     /// Warnings for the user who started the member.
     pub warnings: Vec<String>,
 }
@@ -45,22 +45,22 @@ impl FlagValues {
     /// Returns the value of a flag, or etcd's default if it is unset.
     pub fn text(&self, name: &str) -> &str {
         let default = || find(name).map_or("", |flag| flag.default);
-        self.given.get(name).map_or_else(default, |given| given.text.as_str())
+        self.values.get(name).map_or_else(default, |value| value.text.as_str())
     }
 
     /// Returns whether the flag was set.
     pub fn is_given(&self, name: &str) -> bool {
-        self.given.contains_key(name)
+        self.values.contains_key(name)
     }
 
     /// Creates an error about a flag's value, including its source.
-    pub fn bad(&self, name: &str, why: impl fmt::Display) -> Failure {
-        let location = match self.given.get(name).map(|given| &given.origin) {
+    pub fn invalid_value(&self, name: &str, reason: impl fmt::Display) -> Failure {
+        let location = match self.values.get(name).map(|value| &value.origin) {
             Some(FlagOrigin::Variable(variable)) => format!("{variable}: "),
             Some(FlagOrigin::File(location)) => format!("{location}: "),
             _ => String::new(),
         };
-        Failure::new(ExitCode::BadInput, format!("{location}--{name}: {why}"))
+        Failure::new(ExitCode::BadInput, format!("{location}--{name}: {reason}"))
     }
 
     /// Returns a boolean flag.
@@ -68,8 +68,9 @@ impl FlagValues {
     /// # Errors
     /// Fails if the value is not a boolean.
     pub fn flag(&self, name: &str) -> Result<bool, Failure> {
-        boolean(self.text(name))
-            .ok_or_else(|| self.bad(name, format!("`{}` is not a boolean", self.text(name))))
+        parse_bool(self.text(name)).ok_or_else(|| {
+            self.invalid_value(name, format!("`{}` is not a boolean", self.text(name)))
+        })
     }
 
     /// Returns a numeric flag.
@@ -78,7 +79,7 @@ impl FlagValues {
     /// Fails if the value is not a number.
     pub fn number(&self, name: &str) -> Result<u64, Failure> {
         let text = self.text(name);
-        text.parse().map_err(|_| self.bad(name, format!("`{text}` is not a number")))
+        text.parse().map_err(|_| self.invalid_value(name, format!("`{text}` is not a number")))
     }
 
     /// Returns the items of a comma-separated flag.
@@ -93,19 +94,20 @@ impl FlagValues {
     }
 
     fn put(&mut self, flag: &'static EtcdFlag, text: String, origin: FlagOrigin) {
-        self.given.insert(flag.name, SourcedFlagValue { text, origin });
+        self.values.insert(flag.name, SourcedFlagValue { text, origin });
     }
 
     /// Rejects unsupported flags, and warns about those that have no effect.
     fn check_support(mut self) -> Result<Self, Failure> {
-        for (name, given) in &self.given {
+        for (name, value) in &self.values {
             let Some(flag) = find(name) else { continue };
-            let is_default = given.text == flag.default
-                || boolean(&given.text).is_some_and(|given| boolean(flag.default) == Some(given));
+            let is_default = value.text == flag.default
+                || parse_bool(&value.text)
+                    .is_some_and(|value| parse_bool(flag.default) == Some(value));
             match flag.used {
-                EtcdFlagSupport::Refused if !is_default && !given.text.is_empty() => {
-                    let why = format!("`{}` is not supported. {}", given.text, flag.help);
-                    return Err(self.bad(name, why));
+                EtcdFlagSupport::Refused if !is_default && !value.text.is_empty() => {
+                    let reason = format!("`{}` is not supported. {}", value.text, flag.help);
+                    return Err(self.invalid_value(name, reason));
                 }
                 EtcdFlagSupport::Idle if !is_default => {
                     self.warnings.push(format!("--{name} has no effect: {}", flag.help));
@@ -118,7 +120,7 @@ impl FlagValues {
 }
 
 /// Parses a boolean as Go does.
-fn boolean(text: &str) -> Option<bool> {
+fn parse_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
@@ -135,10 +137,10 @@ pub fn gather(
     arguments: &[String],
     variables: impl Iterator<Item = (String, String)>,
 ) -> Result<FlagValues, Failure> {
-    let line = command_line(arguments)?;
+    let command_line_values = command_line(arguments)?;
     let variables: BTreeMap<String, String> =
         variables.filter(|(name, _)| name.starts_with("ETCD_")).collect();
-    let file = line.path("config-file").or_else(|| {
+    let file = command_line_values.path("config-file").or_else(|| {
         variables.get("ETCD_CONFIG_FILE").filter(|path| !path.is_empty()).map(PathBuf::from)
     });
     if let Some(file) = file {
@@ -147,17 +149,17 @@ pub fn gather(
     let mut values = FlagValues::default();
     for (variable, text) in variables {
         let flag = FLAGS.iter().find(|flag| flag.variable() == variable);
-        let earlier = || {
+        let experimental_alias = || {
             let plain = variable.replacen("ETCD_EXPERIMENTAL_", "ETCD_", 1);
             FLAGS.iter().find(move |flag| flag.variable() == plain)
         };
-        match flag.or_else(earlier) {
+        match flag.or_else(experimental_alias) {
             Some(flag) => values.put(flag, text, FlagOrigin::Variable(variable)),
             None => values.warnings.push(format!("unrecognized environment variable {variable}")),
         }
     }
-    values.given.extend(line.given);
-    values.warnings.extend(line.warnings);
+    values.values.extend(command_line_values.values);
+    values.warnings.extend(command_line_values.warnings);
     values.check_support()
 }
 
@@ -185,7 +187,7 @@ fn command_line(arguments: &[String]) -> Result<FlagValues, Failure> {
                 }
                 continue;
             }
-            return Err(unknown(name));
+            return Err(unknown_flag(name));
         };
         let text = match (value, flag.kind) {
             (Some(value), _) => value,
@@ -201,11 +203,11 @@ fn command_line(arguments: &[String]) -> Result<FlagValues, Failure> {
     Ok(values)
 }
 
-fn unknown(name: &str) -> Failure {
+fn unknown_flag(name: &str) -> Failure {
     let message = format!("flag provided but not defined: -{name}");
     let failure = Failure::new(ExitCode::BadInput, message);
     match yaml::did_you_mean(name, FLAGS.iter().map(|flag| flag.name)) {
-        Some(near) => failure.hint(format!("did you mean --{near}?")),
+        Some(suggestion) => failure.hint(format!("did you mean --{suggestion}?")),
         None => failure,
     }
 }
@@ -223,11 +225,12 @@ const DURATIONS: [&str; 4] = [
 ];
 
 fn from_file(path: &Path) -> Result<FlagValues, Failure> {
-    let bad = |message: String| Failure::new(ExitCode::BadInput, message);
-    let bytes = std::fs::read(path).map_err(|error| bad(format!("{}: {error}", path.display())))?;
+    let bad_input = |message: String| Failure::new(ExitCode::BadInput, message);
+    let bytes =
+        std::fs::read(path).map_err(|error| bad_input(format!("{}: {error}", path.display())))?;
     let document = yaml::parse_bytes(&path.display().to_string(), &bytes)
-        .map_err(|findings| bad(yaml::report(&findings)))?;
-    let to_failure = |finding: yaml::SourceDiagnostic| bad(yaml::report(&[finding]));
+        .map_err(|diagnostics| bad_input(yaml::report(&diagnostics)))?;
+    let to_failure = |diagnostic: yaml::SourceDiagnostic| bad_input(yaml::report(&[diagnostic]));
     let mut values = FlagValues::default();
     for entry in document.root().expect_map("the configuration").map_err(to_failure)? {
         if let Some((_, prefix)) = SECTIONS.iter().find(|(section, _)| *section == &*entry.key) {
@@ -254,8 +257,9 @@ fn set_from_file(
     node: &Node,
 ) -> Result<(), yaml::SourceDiagnostic> {
     let Some(flag) = find(name) else {
-        let near = yaml::did_you_mean(name, FLAGS.iter().map(|flag| flag.name));
-        let hint = near.map_or_else(String::new, |near| format!("; did you mean `{near}`?"));
+        let suggestion = yaml::did_you_mean(name, FLAGS.iter().map(|flag| flag.name));
+        let hint = suggestion
+            .map_or_else(String::new, |suggestion| format!("; did you mean `{suggestion}`?"));
         let warning = format!("{}: unknown key `{name}` has no effect{hint}", node.mark);
         values.warnings.push(warning);
         return Ok(());

@@ -22,9 +22,9 @@ fn config(arguments: &[&str]) -> Result<Config, String> {
 #[test]
 fn ids_match_etcd() {
     // The IDs of an etcd started without flags.
-    let member = ids::member(&["http://localhost:2380".to_owned()], "etcd-cluster");
+    let member = ids::member_id(&["http://localhost:2380".to_owned()], "etcd-cluster");
     assert_eq!(member, 0x8e9e_05c5_2164_694d);
-    assert_eq!(ids::cluster(&[member]), 0xcdf8_1819_4e3a_8c32);
+    assert_eq!(ids::cluster_id(&[member]), 0xcdf8_1819_4e3a_8c32);
 }
 
 #[test]

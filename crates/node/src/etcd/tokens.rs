@@ -33,22 +33,23 @@ pub enum AuthToken {
 impl AuthToken {
     /// Parses the flag's value. Errors start with etcd's message.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let bad = |why: String| format!("auth: invalid auth options: {why}");
+        let invalid_options = |reason: String| format!("auth: invalid auth options: {reason}");
         let mut parts = text.split(',');
         let kind = parts.next().unwrap_or_default();
         let mut options = BTreeMap::new();
         for part in parts {
             let pair = part.split_once('=').filter(|(_, value)| !value.contains('='));
-            let (name, value) = pair.ok_or_else(|| bad(format!("`{part}` is not name=value")))?;
+            let (name, value) =
+                pair.ok_or_else(|| invalid_options(format!("`{part}` is not name=value")))?;
             if options.insert(name, value).is_some() {
-                return Err(bad(format!("`{name}` is given twice")));
+                return Err(invalid_options(format!("`{name}` is given twice")));
             }
         }
         match kind {
             "simple" => Ok(Self::Simple),
-            "jwt" => jwt(&options).map_err(bad),
+            "jwt" => jwt(&options).map_err(invalid_options),
             "" => Ok(Self::Nothing),
-            other => Err(bad(format!("`{other}` is not `simple` or `jwt`"))),
+            other => Err(invalid_options(format!("`{other}` is not `simple` or `jwt`"))),
         }
     }
 
@@ -64,7 +65,7 @@ impl AuthToken {
         }
         let jwt = Jwt::open(options)
             .map_err(|error| Failure::new(ExitCode::BadInput, format!("--auth-token: {error}")))?;
-        if jwt.only_checks() {
+        if jwt.is_verify_only() {
             tracing::info!(
                 "tokens are only verified: without priv-key, users cannot log in on this member"
             );
@@ -74,12 +75,12 @@ impl AuthToken {
 }
 
 fn jwt(options: &BTreeMap<&str, &str>) -> Result<AuthToken, String> {
-    let given = |name: &str| options.get(name).copied().filter(|value| !value.is_empty());
+    let option = |name: &str| options.get(name).copied().filter(|value| !value.is_empty());
     let names = || Method::names().collect::<Vec<_>>().join(", ");
-    let method = match given("sign-method") {
+    let method = match option("sign-method") {
         None => {
-            let why = "auth: invalid auth signature method: give sign-method=";
-            return Err(format!("{why}{}", names()));
+            let reason = "auth: invalid auth signature method: give sign-method=";
+            return Err(format!("{reason}{}", names()));
         }
         Some(name @ ("EdDSA" | "none")) => {
             return Err(format!("unsupported signing method: {name}: use one of {}", names()));
@@ -88,11 +89,11 @@ fn jwt(options: &BTreeMap<&str, &str>) -> Result<AuthToken, String> {
             format!("auth: invalid auth signature method: `{name}` is not one of {}", names())
         })?,
     };
-    let ttl = given("ttl").map_or(Ok(TTL_DEFAULT), duration::parse)?;
+    let ttl = option("ttl").map_or(Ok(TTL_DEFAULT), duration::parse)?;
     if ttl.is_zero() {
         return Err("ttl must be above 0: every token would expire immediately".to_owned());
     }
-    let path = |name: &str| given(name).map(PathBuf::from);
+    let path = |name: &str| option(name).map(PathBuf::from);
     let unknown = options.keys().filter(|name| !OPTIONS.contains(name));
     let unknown = unknown.map(ToString::to_string).collect();
     let options = JwtOptions { method, public: path("pub-key"), private: path("priv-key"), ttl };

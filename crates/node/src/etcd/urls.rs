@@ -38,13 +38,13 @@ impl MemberUrl {
         if !path.is_empty() {
             return Err(format!("URL must not contain a path: {text}"));
         }
-        let form = || format!("URL address does not have the form \"host:port\": {text}");
-        let (host, port) = address.rsplit_once(':').ok_or_else(form)?;
+        let format_error = || format!("URL address does not have the form \"host:port\": {text}");
+        let (host, port) = address.rsplit_once(':').ok_or_else(format_error)?;
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         if bare.is_empty() || (bare == host && host.contains(':')) {
-            return Err(form());
+            return Err(format_error());
         }
-        let port = port.parse().map_err(|_| form())?;
+        let port = port.parse().map_err(|_| format_error())?;
         Ok(Self { text: format!("{scheme}://{address}"), tls, host: bare.to_owned(), port })
     }
 

@@ -16,30 +16,31 @@ pub(super) async fn sync_agent_token(
     context: &ServerContext,
     config: &ServerConfig,
 ) -> Result<(), String> {
-    let wanted = config.agent_token.as_ref().map(token_password);
-    let last = context.keys.agent_token().map_err(|error| error.to_string())?;
-    if last != wanted {
-        replace(context, wanted.as_ref()).await?;
+    let configured_token = config.agent_token.as_ref().map(token_password);
+    let previous_token = context.keys.agent_token().map_err(|error| error.to_string())?;
+    if previous_token != configured_token {
+        replace(context, configured_token.as_ref()).await?;
     }
-    context.keys.store_agent_token(wanted.as_ref()).map_err(|error| error.to_string())
+    context.keys.store_agent_token(configured_token.as_ref()).map_err(|error| error.to_string())
 }
 
-async fn replace(context: &ServerContext, wanted: Option<&Secret>) -> Result<(), String> {
+async fn replace(context: &ServerContext, configured_token: Option<&Secret>) -> Result<(), String> {
     context.consensus.read_barrier().await.map_err(|error| error.to_string())?;
     let current =
         context.records.settings().ok_or("the cluster has not written its settings yet")?;
-    let same = match (&current.agent_secret, wanted) {
+    let is_unchanged = match (&current.agent_secret, configured_token) {
         (Some(hash), Some(secret)) => secrets::matches(hash, secret),
         (None, None) => true,
         _ => false,
     };
-    if same {
+    if is_unchanged {
         return Ok(());
     }
-    let agent_secret = wanted.map(secrets::hash).transpose().map_err(|error| error.to_string())?;
+    let agent_secret =
+        configured_token.map(secrets::hash).transpose().map_err(|error| error.to_string())?;
     let settings = ClusterSettingsRecord { agent_secret, ..current.clone() };
-    let replaced = context.records.replace_settings(&settings, &current).await;
-    replaced.map_err(|error| error.to_string())?;
+    let result = context.records.replace_settings(&settings, &current).await;
+    result.map_err(|error| error.to_string())?;
     tracing::warn!("the agent token was replaced");
     Ok(())
 }

@@ -56,7 +56,7 @@ pub enum StartRefusal {
 
 /// Decides how to start. As in K3s, existing data overrides `cluster-init`, `server` and `token`,
 /// except when rejoining after a removal.
-pub fn decide(
+pub fn decide_start_mode(
     identity: Option<NodeMemberIdentity>,
     removed: bool,
     config: &ServerConfig,
@@ -86,7 +86,7 @@ pub fn decide(
 }
 
 /// Returns whether the member still has to initialize its new cluster.
-pub fn initializes(identity: &NodeMemberIdentity) -> bool {
+pub fn needs_initialization(identity: &NodeMemberIdentity) -> bool {
     identity.phase == MemberPhase::Bootstrapping
 }
 
@@ -130,7 +130,7 @@ mod tests {
             &[("server", "https://x:1"), ("cluster-init", "true")],
             &[("token", FULL)],
         ] {
-            let start = decide(Some(on_disk.clone()), false, &config(given));
+            let start = decide_start_mode(Some(on_disk.clone()), false, &config(given));
             assert_eq!(start, Ok(ServerStartMode::Resume(on_disk.clone())), "{given:?}");
         }
     }
@@ -150,17 +150,17 @@ mod tests {
             (&[server, ("cluster-init", "true")], Err(StartRefusal::Both)),
         ];
         for (given, expected) in cases {
-            assert_eq!(&decide(None, false, &config(given)), expected, "{given:?}");
+            assert_eq!(&decide_start_mode(None, false, &config(given)), expected, "{given:?}");
         }
     }
 
     #[test]
     fn removed_member_rejoins_or_reports_the_tombstone() {
-        let refused = decide(Some(identity()), true, &config(&[])).unwrap_err();
+        let refused = decide_start_mode(Some(identity()), true, &config(&[])).unwrap_err();
         assert!(refused.to_string().contains("tombstone file has been detected but --server"));
         assert!(refused.to_string().contains("${datadir}/server/db"));
         let given = [("server", "https://x:1"), ("token", FULL)];
-        let start = decide(Some(identity()), true, &config(&given));
+        let start = decide_start_mode(Some(identity()), true, &config(&given));
         assert_eq!(start, Ok(ServerStartMode::Rejoin(Token::parse(FULL).unwrap())));
     }
 }

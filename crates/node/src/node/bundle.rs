@@ -48,7 +48,7 @@ pub fn write(
 ) -> io::Result<()> {
     link(Path::new("token"), &data.path().join("server/node-token"))?;
     files::write_private(&data.tree().ca_bundle_path(), ca_bundle.as_bytes())?;
-    files::private_directory(&data.credentials())?;
+    files::create_private_directory(&data.credentials())?;
     files::write_private(
         &data.credentials().join("etcdctl.env"),
         etcdctl_env(config, data).as_bytes(),
@@ -56,7 +56,7 @@ pub fn write(
     if let Some(parent) = config.bundle_path.parent()
         && !parent.exists()
     {
-        files::private_directory(parent)?;
+        files::create_private_directory(parent)?;
     }
     files::write(
         &config.bundle_path,
@@ -113,10 +113,10 @@ fn kubeconfig(config: &ServerConfig, ca: &str, leaves: &LeafCertificates) -> Str
 }
 
 /// Creates a symbolic link to `target`, replacing any existing file.
-fn link(target: &Path, at: &Path) -> io::Result<()> {
-    if std::fs::read_link(at).is_ok_and(|found| found == target) {
+fn link(target: &Path, link_path: &Path) -> io::Result<()> {
+    if std::fs::read_link(link_path).is_ok_and(|current_target| current_target == target) {
         return Ok(());
     }
-    remove_file(at)?;
-    symlink(target, at)
+    remove_file(link_path)?;
+    symlink(target, link_path)
 }

@@ -18,6 +18,8 @@ use super::keys::CaRolloverStatus;
 use super::snapshots::api::SnapshotRequest;
 use super::supervisor::rotation::{CaRolloverStage, CaStep, TokenRotate};
 use super::wire::WireSecret;
+#[doc(hidden)]
+pub use crate::compat::node_client::*;
 
 /// The timeout for one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -90,8 +92,12 @@ pub async fn metrics(data_dir: &Path, authority: &str) -> Result<Option<String>,
 }
 
 /// Waits until the local node is ready. After `timeout`, returns the reason that it is not.
-pub async fn ready(data_dir: &Path, supervisor: &str, timeout: Duration) -> Result<(), String> {
-    let end = Instant::now() + timeout;
+pub async fn wait_until_ready(
+    data_dir: &Path,
+    supervisor: &str,
+    timeout: Duration,
+) -> Result<(), String> {
+    let deadline = Instant::now() + timeout;
     loop {
         let reason = match cluster_view(data_dir, supervisor).await {
             Ok(Some(view)) if view.ready => return Ok(()),
@@ -99,7 +105,7 @@ pub async fn ready(data_dir: &Path, supervisor: &str, timeout: Duration) -> Resu
             Ok(None) => format!("nothing answers at {supervisor}"),
             Err(error) => error.to_string(),
         };
-        if Instant::now() + POLL_INTERVAL > end {
+        if Instant::now() + POLL_INTERVAL > deadline {
             return Err(reason);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -118,7 +124,7 @@ pub async fn remove_member(
 
 /// Transfers leadership to another voter if the local server is the leader. A server version
 /// without this endpoint is not an error, because it transfers leadership when it stops.
-pub async fn hand_over(data_dir: &Path, supervisor: &str) -> Result<(), ClientError> {
+pub async fn transfer_leadership(data_dir: &Path, supervisor: &str) -> Result<(), ClientError> {
     match post(data_dir, supervisor, "/v1-k3sup/leader-hand-over", &serde_json::json!({})).await {
         Err(ClientError::Refused { status: 404, .. }) => Ok(()),
         other => other,
@@ -150,8 +156,8 @@ pub async fn snapshot(
 
 /// Reissues all certificates of the local node.
 pub async fn rotate_certificates(data_dir: &Path, supervisor: &str) -> Result<(), ClientError> {
-    let nothing = serde_json::json!({});
-    post(data_dir, supervisor, "/v1-k3sup/certificate-rotate", &nothing).await
+    let empty_body = serde_json::json!({});
+    post(data_dir, supervisor, "/v1-k3sup/certificate-rotate", &empty_body).await
 }
 
 /// Makes `token` the cluster token and invalidates the old one.
@@ -173,8 +179,8 @@ pub async fn roll_ca(
 ) -> Result<CaRolloverStatus, ClientError> {
     let body = serde_json::to_value(CaStep { stage }).map_err(io::Error::other)?;
     let response = send("POST", data_dir, supervisor, "/v1-k3sup/ca", &body).await?;
-    let failed = |source| ClientError::Http { supervisor: supervisor.to_owned(), source };
-    response.json().map_err(failed)
+    let to_client_error = |source| ClientError::Http { supervisor: supervisor.to_owned(), source };
+    response.json().map_err(to_client_error)
 }
 
 /// Reads the trusted server CAs. A data directory from an older version has a single CA instead of

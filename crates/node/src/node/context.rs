@@ -89,8 +89,8 @@ impl ServerContext {
     }
 
     /// Adds the snapshot manager.
-    pub fn with_snapshots(self, keeper: Arc<SnapshotManager>) -> Self {
-        Self { snapshots: Some(keeper), ..self }
+    pub fn with_snapshots(self, manager: Arc<SnapshotManager>) -> Self {
+        Self { snapshots: Some(manager), ..self }
     }
 
     /// Records a heartbeat from a node.
@@ -115,9 +115,9 @@ impl ServerContext {
     /// Merges the heartbeats recorded by all servers, including this one before its restart, so
     /// that agents do not appear dead until their next heartbeat.
     pub fn load_heartbeats(&self) {
-        let known = self.records.heartbeats();
+        let recorded = self.records.heartbeats();
         let mut last_seen = self.last_seen.lock();
-        for (name, time) in known {
+        for (name, time) in recorded {
             let latest = last_seen.entry(name).or_insert(time);
             *latest = time.max(*latest);
         }
@@ -128,8 +128,8 @@ impl ServerContext {
     pub fn node_of_member(&self, id: u64, member_name: &str) -> String {
         let hex = format!("{id:x}");
         let nodes = self.records.nodes();
-        let found = nodes.into_iter().find(|(_, node)| node.member_id == hex);
-        found.map_or_else(
+        let matching_node = nodes.into_iter().find(|(_, node)| node.member_id == hex);
+        matching_node.map_or_else(
             || member_name.rsplit_once('-').map_or(member_name, |(node, _)| node).to_owned(),
             |(name, _)| name,
         )

@@ -42,29 +42,29 @@ impl Disk for StoreDisk {
     fn snapshot(&self) -> BoxFuture<'_, io::Result<File>> {
         let (dir, cluster, state) = (self.dir.clone(), self.cluster, Arc::clone(&self.state));
         Box::pin(async move {
-            let taken = tokio::task::spawn_blocking(move || {
+            let task = tokio::task::spawn_blocking(move || {
                 // Use a temporary directory, so that the file is removed on every exit path.
                 let directory = tempfile::Builder::new().prefix(".snapshot-").tempdir_in(dir)?;
                 let path = directory.path().join("snapshot");
                 database::write(create_private_file(&path)?, cluster, &state.dump())?;
                 File::open(&path)
             });
-            taken.await.map_err(io::Error::other)?
+            task.await.map_err(io::Error::other)?
         })
     }
 }
 
 /// Returns the observers that feed the disk histograms and count peer traffic.
 pub(crate) fn observers(metrics: &Metrics, member: MemberId) -> prometheus::Result<Observers> {
-    let into = |histogram: &prometheus::Histogram| -> Option<Observer> {
+    let observer_for = |histogram: &prometheus::Histogram| -> Option<Observer> {
         let histogram = histogram.clone();
-        Some(Arc::new(move |took: Duration| histogram.observe(took.as_secs_f64())))
+        Some(Arc::new(move |elapsed: Duration| histogram.observe(elapsed.as_secs_f64())))
     };
     Ok(Observers {
-        wal_sync: into(&metrics.wal_fsync_seconds),
-        checkpoint: into(&metrics.backend_commit_seconds),
-        snapshot: into(&metrics.snapshot_save_seconds),
-        traffic: Some(Arc::new(metrics.of_member(member)?)),
+        wal_sync: observer_for(&metrics.wal_fsync_seconds),
+        checkpoint: observer_for(&metrics.backend_commit_seconds),
+        snapshot: observer_for(&metrics.snapshot_save_seconds),
+        traffic: Some(Arc::new(metrics.register_member(member)?)),
     })
 }
 

@@ -145,16 +145,16 @@ pub(crate) async fn fake_server(directory: &Path) -> FakeServer {
         checkpoint: CheckpointHandle::default(),
     });
     let (data, config) = (DataDir::new(directory), SnapshotConfig::default());
-    let keeper =
+    let manager =
         SnapshotManager::new(&name, identity.cluster_id, Arc::clone(&disk.state), &data, config);
     let bundle = directory.join("k3sup.yaml").display().to_string();
-    let given = [("node-name", "server1"), ("node-ip", "127.0.0.1"), ("write-kubeconfig", &bundle)];
+    let flags = [("node-name", "server1"), ("node-ip", "127.0.0.1"), ("write-kubeconfig", &bundle)];
     let values =
-        ConfigValues::from_command_line(given.map(|(name, text)| (name, vec![text])).to_vec());
+        ConfigValues::from_command_line(flags.map(|(name, text)| (name, vec![text])).to_vec());
     let config = ServerConfig::from_values(&values, &directory.join("config.yaml")).unwrap();
     let keys = ServerKeys::open(config, DataDir::new(directory), authorities, owner).unwrap();
     let context = ServerContext::new(identity, name, consensus, disk, Arc::new(keys)).unwrap();
-    let mut context = context.with_snapshots(Arc::new(keeper));
+    let mut context = context.with_snapshots(Arc::new(manager));
     context.critical = vec![("etcd-arg=heartbeat-interval".into(), "100".into())];
     let settings = ClusterSettingsRecord {
         server_secret: secrets::hash(&secret).unwrap(),

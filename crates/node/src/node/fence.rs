@@ -4,20 +4,22 @@
 
 use std::io;
 
-use k3sup_rs_cluster::fence::{FENCE, Fence, FenceOperation, FenceStage};
+use k3sup_rs_cluster::fence::{FENCE_PATH, Fence, FenceOperation, FenceStage};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::pki::files;
 use k3sup_rs_store::store::types::ClusterId;
 
 use super::identity::DataDir;
 use super::records::unix_now;
+#[doc(hidden)]
+pub use crate::compat::node_fence::*;
 
 /// Reads the fence, if there is one.
 ///
 /// # Errors
 /// Fails if the file is unreadable, in which case the fence counts as closed.
 pub fn read(data: &DataDir) -> io::Result<Option<Fence>> {
-    let path = data.path().join(FENCE);
+    let path = data.path().join(FENCE_PATH);
     let Some(text) = files::read_private(&path)? else { return Ok(None) };
     serde_json::from_str(&text).map(Some).map_err(|error| {
         io::Error::new(io::ErrorKind::InvalidData, format!("{}: {error}", path.display()))
@@ -26,14 +28,14 @@ pub fn read(data: &DataDir) -> io::Result<Option<Fence>> {
 
 /// Writes the fence durably.
 pub fn write(data: &DataDir, fence: &Fence) -> io::Result<()> {
-    files::private_directory(&data.path().join("server"))?;
+    files::create_private_directory(&data.path().join("server"))?;
     let text = serde_json::to_vec_pretty(fence).map_err(io::Error::other)?;
-    files::write_private(&data.path().join(FENCE), &text)
+    files::write_private(&data.path().join(FENCE_PATH), &text)
 }
 
 /// Refuses to start if the fence is closed.
 pub fn check(data: &DataDir) -> Result<(), Failure> {
-    let path = data.path().join(FENCE);
+    let path = data.path().join(FENCE_PATH);
     let fence = read(data).map_err(|error| {
         Failure::new(
             ExitCode::Refused,
@@ -66,7 +68,7 @@ fn time(unix_s: u64) -> String {
 }
 
 /// Fences this server because the cluster `by` has superseded its own.
-pub fn superseded(data: &DataDir, by: ClusterId) -> io::Result<()> {
+pub fn mark_superseded(data: &DataDir, superseding_cluster: ClusterId) -> io::Result<()> {
     let since_unix_s = unix_now();
     write(
         data,
@@ -76,7 +78,7 @@ pub fn superseded(data: &DataDir, by: ClusterId) -> io::Result<()> {
             stage: FenceStage::Closed,
             reason: format!(
                 "its cluster was restored or reset while it was offline, and is now \
-                     cluster {by:x}; its data is outdated"
+                     cluster {superseding_cluster:x}; its data is outdated"
             ),
             since_unix_s,
             by: "the node itself".to_owned(),

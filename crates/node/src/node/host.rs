@@ -11,10 +11,12 @@ use tracing_subscriber::EnvFilter;
 
 use super::config::NodeConfig;
 use super::wire::NodeInfo;
+#[doc(hidden)]
+pub use crate::compat::node_host::*;
 
 /// Returns the binary's version, as shown for nodes.
 pub fn version() -> String {
-    format!("v{}", k3sup_rs_core::version::own())
+    format!("v{}", k3sup_rs_core::version::current_version())
 }
 
 /// Makes new files private, and disables core dumps so that secrets are not written to disk.
@@ -27,7 +29,7 @@ pub fn harden() {
 /// Returns freed memory to the system promptly, and disables the 2 MiB transparent huge pages that
 /// some kernels use by default. On a fresh server, 36 MB of an 89 MB heap was the unused remainder
 /// of such pages.
-pub fn spare_memory() {
+pub fn reduce_memory_usage() {
     k3sup_rs_allocator::shorten_purge_delay();
     // This fails on a kernel without huge pages, where there is nothing to disable.
     #[cfg(target_os = "linux")]
@@ -35,7 +37,7 @@ pub fn spare_memory() {
 }
 
 /// Returns the information that the node sends when it registers.
-pub fn about(config: &NodeConfig) -> NodeInfo {
+pub fn node_info(config: &NodeConfig) -> NodeInfo {
     NodeInfo {
         name: config.name.clone(),
         version: version(),
@@ -56,8 +58,8 @@ fn os_image(path: &Path) -> String {
 /// Fails if another process listens on one of `addresses`, and names that process.
 pub fn check_ports(addresses: &[SocketAddr]) -> Result<(), Failure> {
     for address in addresses {
-        let found = k3sup_rs_executor::ports::listener(&address.ip().to_string(), address.port());
-        let Ok(Some(listener)) = found else { continue };
+        let lookup = k3sup_rs_executor::ports::listener(&address.ip().to_string(), address.port());
+        let Ok(Some(listener)) = lookup else { continue };
         let holder = match (listener.process, listener.pid) {
             (Some(process), Some(pid)) => format!("{process} (pid {pid})"),
             (None, Some(pid)) => format!("pid {pid}"),
@@ -79,7 +81,7 @@ pub fn notify(states: &[sd_notify::NotifyState<'_>]) {
 
 /// Notifies the service manager that the node is ready, and releases the memory that only startup
 /// needed. The calling thread only waits for shutdown afterwards.
-pub fn ready() {
+pub fn notify_ready() {
     notify(&[sd_notify::NotifyState::Ready]);
     k3sup_rs_allocator::release_unused();
 }
@@ -93,14 +95,14 @@ pub struct StopSignals {
 impl StopSignals {
     /// Installs the handlers, so that these signals no longer terminate the process directly.
     pub fn new() -> Result<Self, Failure> {
-        let take = |kind| {
+        let install = |kind| {
             signal(kind).map_err(|error| {
                 Failure::new(ExitCode::Error, format!("cannot install signal handlers: {error}"))
             })
         };
         Ok(Self {
-            terminate: take(SignalKind::terminate())?,
-            interrupt: take(SignalKind::interrupt())?,
+            terminate: install(SignalKind::terminate())?,
+            interrupt: install(SignalKind::interrupt())?,
         })
     }
 
@@ -123,11 +125,11 @@ pub async fn stop_signal() {
 
 /// Initializes logging to a file, or to standard error for the service manager. `RUST_LOG` gives
 /// finer control than `debug`.
-pub fn log(debug: bool, file: Option<&Path>) -> Result<(), Failure> {
+pub fn init_logging(debug: bool, file: Option<&Path>) -> Result<(), Failure> {
     let level = if debug { "info,k3sup_rs=debug" } else { "warn,openraft=error,k3sup_rs=info" };
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(level));
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_target(false);
-    let set = match file {
+    let init_result = match file {
         None => builder.with_writer(std::io::stderr).with_ansi(false).try_init(),
         Some(path) => {
             let opened = std::fs::OpenOptions::new().create(true).append(true).open(path);
@@ -139,7 +141,7 @@ pub fn log(debug: bool, file: Option<&Path>) -> Result<(), Failure> {
         }
     };
     // Another part of the program already initialized logging; keep that setup.
-    if let Err(error) = set {
+    if let Err(error) = init_result {
         tracing::debug!(%error, "logging was already initialized");
     }
     Ok(())
@@ -150,14 +152,14 @@ pub fn log(debug: bool, file: Option<&Path>) -> Result<(), Failure> {
 pub fn node_password(path: &Path) -> Result<k3sup_rs_core::secret::Secret, Failure> {
     use k3sup_rs_core::pki::files;
     use k3sup_rs_core::pki::token::generate_password;
-    let failed = |what: String| Failure::new(ExitCode::Error, what);
-    if let Some(text) = files::read_private(path).map_err(|error| failed(error.to_string()))?
+    let to_failure = |message: String| Failure::new(ExitCode::Error, message);
+    if let Some(text) = files::read_private(path).map_err(|error| to_failure(error.to_string()))?
         && !text.trim().is_empty()
     {
         return Ok(text.trim().into());
     }
-    let password = generate_password().map_err(|error| failed(error.to_string()))?;
+    let password = generate_password().map_err(|error| to_failure(error.to_string()))?;
     files::write_private(path, password.expose().as_bytes())
-        .map_err(|error| failed(error.to_string()))?;
+        .map_err(|error| to_failure(error.to_string()))?;
     Ok(password)
 }

@@ -92,7 +92,7 @@ impl Connector {
         authorization: Option<&HeaderValue>,
         body: &[u8],
     ) -> Result<SupervisorResponse, HttpError> {
-        let work = async {
+        let round_trip = async {
             let stream = TcpStream::connect(authority).await.map_err(HttpError::Connect)?;
             // Otherwise the request waits 40 ms for the acknowledgement of the last handshake
             // message.
@@ -108,7 +108,7 @@ impl Connector {
                 }
             }
         };
-        tokio::time::timeout(self.timeout, work)
+        tokio::time::timeout(self.timeout, round_trip)
             .await
             .map_err(|_| HttpError::Timeout(self.timeout))?
     }
@@ -159,12 +159,13 @@ async fn exchange<S>(
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let broken = |error: hyper::Error| HttpError::Broken(k3sup_rs_core::error::chain(&error));
+    let to_http_error =
+        |error: hyper::Error| HttpError::Broken(k3sup_rs_core::error::chain(&error));
     let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(to_http_error)?;
     let driver = tokio::spawn(connection);
-    let answer = async {
-        let response = sender.send_request(request).await.map_err(broken)?;
+    let result = async {
+        let response = sender.send_request(request).await.map_err(to_http_error)?;
         let status = response.status().as_u16();
         let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
             .collect()
@@ -172,9 +173,9 @@ where
             .map_err(|error| HttpError::Broken(error.to_string()))?;
         Ok(SupervisorResponse { status, body: body.to_bytes() })
     };
-    let answer = answer.await;
+    let result = result.await;
     driver.abort();
-    answer
+    result
 }
 
 /// Returns the host of `host:port` as a TLS server name.

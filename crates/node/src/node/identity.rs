@@ -124,51 +124,51 @@ impl DataDir {
         self.0.join("server/db")
     }
 
-    fn identity(&self) -> PathBuf {
+    fn identity_path(&self) -> PathBuf {
         self.store().join("identity.json")
     }
 
-    fn tombstone(&self) -> PathBuf {
+    fn tombstone_path(&self) -> PathBuf {
         self.store().join("tombstone")
     }
 
     /// Reads the identity, if there is one.
     pub fn read_identity(&self) -> io::Result<Option<NodeMemberIdentity>> {
-        let path = self.identity();
+        let path = self.identity_path();
         let text = match std::fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             other => other.map_err(|error| with_path(&path, &error))?,
         };
-        let bad = |why: String| {
-            io::Error::new(io::ErrorKind::InvalidData, format!("{}: {why}", path.display()))
+        let invalid_data = |reason: String| {
+            io::Error::new(io::ErrorKind::InvalidData, format!("{}: {reason}", path.display()))
         };
         let IdentityFormat { format } =
-            serde_json::from_slice(&text).map_err(|error| bad(error.to_string()))?;
+            serde_json::from_slice(&text).map_err(|error| invalid_data(error.to_string()))?;
         if format > FORMAT {
-            return Err(bad(format!(
+            return Err(invalid_data(format!(
                 "has format {format}, this version reads up to {FORMAT}: run the version that wrote it, or a \
                  newer one"
             )));
         }
-        serde_json::from_slice(&text).map(Some).map_err(|error| bad(error.to_string()))
+        serde_json::from_slice(&text).map(Some).map_err(|error| invalid_data(error.to_string()))
     }
 
     /// Writes the identity, and K3s's `name` file next to it.
     pub fn write_identity(&self, identity: &NodeMemberIdentity) -> io::Result<()> {
-        files::private_directory(&self.store())?;
+        files::create_private_directory(&self.store())?;
         files::write_private(&self.store().join("name"), identity.member_name.as_bytes())?;
         let text = serde_json::to_vec_pretty(identity).map_err(io::Error::other)?;
-        files::write_private(&self.identity(), &text)
+        files::write_private(&self.identity_path(), &text)
     }
 
     /// Returns whether the member was removed from its cluster.
     pub fn is_removed(&self) -> bool {
-        self.tombstone().exists()
+        self.tombstone_path().exists()
     }
 
     /// Records that the member was removed from its cluster.
     pub fn write_tombstone(&self) -> io::Result<()> {
-        files::write_private(&self.tombstone(), b"")
+        files::write_private(&self.tombstone_path(), b"")
     }
 
     /// Moves the store to `server/db/etcd-backup-<unix seconds>` and returns that path.
@@ -235,12 +235,12 @@ pub(crate) mod hex_number {
     use serde::{Deserialize, Deserializer, Serializer};
 
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde gives a reference")]
-    pub(crate) fn serialize<S: Serializer>(number: &u64, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&format!("{number:x}"))
+    pub(crate) fn serialize<S: Serializer>(number: &u64, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&format!("{number:x}"))
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
-        let text = String::deserialize(from)?;
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+        let text = String::deserialize(deserializer)?;
         u64::from_str_radix(&text, 16).map_err(D::Error::custom)
     }
 }
@@ -250,12 +250,17 @@ pub(crate) mod hex_numbers {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    pub(crate) fn serialize<S: Serializer>(numbers: &[u64], to: S) -> Result<S::Ok, S::Error> {
-        to.collect_seq(numbers.iter().map(|number| format!("{number:x}")))
+    pub(crate) fn serialize<S: Serializer>(
+        numbers: &[u64],
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(numbers.iter().map(|number| format!("{number:x}")))
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u64>, D::Error> {
-        let texts = Vec::<String>::deserialize(from)?;
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Vec<u64>, D::Error> {
+        let texts = Vec::<String>::deserialize(deserializer)?;
         let numbers = texts.iter().map(|text| u64::from_str_radix(text, 16));
         numbers.collect::<Result<_, _>>().map_err(D::Error::custom)
     }
@@ -319,9 +324,9 @@ mod tests {
                 r#"{{"format":{format},"cluster_id":"ab","member_id":"cd","member_name":"s1-00000001","phase":"member","new":1}}"#
             )
         };
-        std::fs::write(data.identity(), text(1)).unwrap();
+        std::fs::write(data.identity_path(), text(1)).unwrap();
         assert_eq!(data.read_identity().unwrap().unwrap().cluster_id, 0xab);
-        std::fs::write(data.identity(), text(2)).unwrap();
+        std::fs::write(data.identity_path(), text(2)).unwrap();
         let error = data.read_identity().unwrap_err().to_string();
         assert!(error.contains("has format 2, this version reads up to 1"), "{error}");
     }
@@ -331,7 +336,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let data = DataDir::new(directory.path());
         std::fs::create_dir_all(data.store()).unwrap();
-        std::fs::write(data.identity(), "{").unwrap();
+        std::fs::write(data.identity_path(), "{").unwrap();
         assert!(data.view().unwrap_err().to_string().contains("identity.json"));
     }
 }

@@ -114,13 +114,13 @@ pub async fn join(
                     .map_err(|source| JoinError::Answer { server: server.clone(), source })?;
                 return save_join_result(data, token, candidate, answer);
             }
-            JoinOutcome::Again(message) => {
+            JoinOutcome::Retry(message) => {
                 tracing::info!(
                     "Waiting for other members to finish joining etcd cluster: {message}"
                 );
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            JoinOutcome::Gone(message) => {
+            JoinOutcome::MemberRemoved(message) => {
                 tracing::info!("{message}; joining with a new member ID");
                 remove_candidate(data)?;
                 candidate = load_or_create_candidate(config, data, token)?;
@@ -132,22 +132,22 @@ pub async fn join(
 
 enum JoinOutcome {
     Joined(SupervisorResponse),
-    Again(String),
-    Gone(String),
+    Retry(String),
+    MemberRemoved(String),
     Refused(String),
 }
 
 fn classify_response(response: Result<SupervisorResponse, HttpError>) -> JoinOutcome {
     match response {
         Ok(answer) if answer.status == 200 => JoinOutcome::Joined(answer),
-        Ok(answer) if answer.status == 410 => JoinOutcome::Gone(answer.text()),
-        Ok(answer) if answer.status >= 500 => JoinOutcome::Again(answer.text()),
+        Ok(answer) if answer.status == 410 => JoinOutcome::MemberRemoved(answer.text()),
+        Ok(answer) if answer.status >= 500 => JoinOutcome::Retry(answer.text()),
         Ok(answer) => JoinOutcome::Refused(answer.text()),
         // The name is not in the certificate, so retrying cannot help.
         Err(HttpError::Tls(error)) => JoinOutcome::Refused(format!(
             "TLS: {error}; is the name or address in --server also in --tls-san of the servers?"
         )),
-        Err(error) => JoinOutcome::Again(error.to_string()),
+        Err(error) => JoinOutcome::Retry(error.to_string()),
     }
 }
 
@@ -158,7 +158,7 @@ fn body(
 ) -> Result<Secret, JoinError> {
     let request = JoinRequest {
         protocol: PROTOCOL,
-        about: host::about(&config.node),
+        about: host::node_info(&config.node),
         password: WireSecret(password.clone()),
         member_id: candidate.member_id,
         member_name: candidate.member_name.clone(),
@@ -187,18 +187,18 @@ fn load_or_create_candidate(
     token: &Token,
 ) -> Result<JoinCandidate, JoinError> {
     let path = candidate_path(data);
-    let known = files::read_private(&path)?
+    let saved = files::read_private(&path)?
         .and_then(|text| serde_json::from_str::<JoinCandidate>(&text).ok())
-        .filter(|known| known.ca_hash == token.ca_hash)
-        .filter(|known| known.member_name == member_name(&config.node.name, known.member_id));
-    if let Some(known) = known {
-        return Ok(known);
+        .filter(|saved| saved.ca_hash == token.ca_hash)
+        .filter(|saved| saved.member_name == member_name(&config.node.name, saved.member_id));
+    if let Some(saved) = saved {
+        return Ok(saved);
     }
     let member_id = random_id()?;
     let member_name = member_name(&config.node.name, member_id);
     let candidate = JoinCandidate { ca_hash: token.ca_hash.clone(), member_id, member_name };
     if let Some(directory) = path.parent() {
-        files::private_directory(directory)?;
+        files::create_private_directory(directory)?;
     }
     let text = serde_json::to_vec(&candidate).map_err(io::Error::other)?;
     files::write_private(&path, &text)?;
@@ -215,23 +215,23 @@ fn save_join_result(
     data: &DataDir,
     token: &Token,
     candidate: JoinCandidate,
-    answer: JoinResponse,
+    response: JoinResponse,
 ) -> Result<(NodeMemberIdentity, Authorities), JoinError> {
-    let authorities = Authorities::try_from(answer.authorities)?;
+    let authorities = Authorities::try_from(response.authorities)?;
     token.check_ca(authorities.server.certificate()).map_err(TrustError::from)?;
     data.tree().write_authorities(&authorities)?;
     let identity = NodeMemberIdentity {
-        cluster_id: answer.cluster_id,
+        cluster_id: response.cluster_id,
         member_id: candidate.member_id,
         member_name: candidate.member_name,
         phase: MemberPhase::Joining,
-        supersedes: answer.supersedes,
+        supersedes: response.supersedes,
         restore_id: None,
     };
     files::write_private(&data.token(), format!("{}\n", token.text().expose()).as_bytes())?;
     data.write_identity(&identity)?;
     remove_candidate(data)?;
-    tracing::info!("Starting etcd to join cluster with members [{}]", answer.members.join(" "));
+    tracing::info!("Starting etcd to join cluster with members [{}]", response.members.join(" "));
     Ok((identity, authorities))
 }
 

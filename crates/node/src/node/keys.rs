@@ -23,7 +23,7 @@ use super::identity::DataDir;
 use super::join::token_password;
 
 /// The interval at which certificate expiry is checked.
-const INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// An error from replacing certificates.
 #[derive(Debug, thiserror::Error)]
@@ -66,7 +66,7 @@ pub struct ServerKeys {
     presented: PresentedCertificates,
     trusted: ServerTrustRoots,
     /// Serializes changes.
-    changing: Mutex<()>,
+    change_lock: Mutex<()>,
 }
 
 impl ServerKeys {
@@ -102,7 +102,7 @@ impl ServerKeys {
             config,
             data,
             owner,
-            changing: Mutex::new(()),
+            change_lock: Mutex::new(()),
         };
         keys.write_client_files(&leaves)?;
         Ok(keys)
@@ -128,31 +128,31 @@ impl ServerKeys {
         &self,
         auth: tls::ClientAuth,
     ) -> Result<Arc<rustls::ServerConfig>, PkiError> {
-        let (shown, roots) =
+        let (certificate, roots) =
             (Arc::clone(&self.presented.serving), Arc::clone(&self.trusted.client));
-        tls::server_with_roots(shown, roots, auth, &tls::ALPN_HTTP)
+        tls::server_with_roots(certificate, roots, auth, &tls::ALPN_HTTP)
     }
 
     /// Returns the TLS client configuration for other servers' supervisors.
     pub(super) fn client_tls(&self) -> Result<Arc<rustls::ClientConfig>, PkiError> {
-        let shown = Some(Arc::clone(&self.presented.supervisor));
-        tls::client_with_roots(Arc::clone(&self.trusted.server), shown, &[])
+        let certificate = Some(Arc::clone(&self.presented.supervisor));
+        tls::client_with_roots(Arc::clone(&self.trusted.server), certificate, &[])
     }
 
     /// Returns the TLS server and client configurations for connections between members.
     pub(super) fn peer_tls(
         &self,
     ) -> Result<(Arc<rustls::ServerConfig>, Arc<rustls::ClientConfig>), PkiError> {
-        let (shown, roots) = (&self.presented.peer, &self.trusted.peer);
+        let (certificate, roots) = (&self.presented.peer, &self.trusted.peer);
         let auth = tls::ClientAuth::Required;
-        let server = tls::server_with_roots(Arc::clone(shown), Arc::clone(roots), auth, &[])?;
-        Ok((server, tls::client_with_roots(Arc::clone(roots), Some(Arc::clone(shown)), &[])?))
+        let server = tls::server_with_roots(Arc::clone(certificate), Arc::clone(roots), auth, &[])?;
+        Ok((server, tls::client_with_roots(Arc::clone(roots), Some(Arc::clone(certificate)), &[])?))
     }
 
     /// Renews certificates as needed, checking once a day until the future is dropped.
     pub(super) async fn run_renewal(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            tokio::time::sleep(RENEWAL_CHECK_INTERVAL).await;
             let keys = Arc::clone(&self);
             match tokio::task::spawn_blocking(move || keys.renew()).await {
                 Ok(Ok(())) => {}
@@ -166,7 +166,7 @@ impl ServerKeys {
 
     /// Reissues the certificates that expire soon, and leaves the others unchanged.
     fn renew(&self) -> Result<(), KeysError> {
-        let _changing = self.changing.lock();
+        let _guard = self.change_lock.lock();
         let leaves = self.tree().leaves(&self.authorities(), &self.owner)?;
         self.install_leaves(&leaves)
     }
@@ -174,14 +174,14 @@ impl ServerKeys {
     /// Reissues all certificates. The old ones remain valid until they expire; only a new CA
     /// invalidates them.
     pub(super) fn rotate(&self) -> Result<(), KeysError> {
-        let _changing = self.changing.lock();
+        let _guard = self.change_lock.lock();
         let leaves = self.tree().new_leaves(&self.authorities(), &self.owner)?;
         self.install_leaves(&leaves)
     }
 
     /// Writes the token file with this secret, unless it is already up to date.
     pub(super) fn store_token(&self, password: &Secret) -> Result<(), KeysError> {
-        let _changing = self.changing.lock();
+        let _guard = self.change_lock.lock();
         let ca = self.authorities();
         Ok(bundle::write_token(&self.data, ca.server.certificate(), password)?)
     }
@@ -203,7 +203,7 @@ impl ServerKeys {
 
     /// Stores the agent token.
     pub(super) fn store_agent_token(&self, password: Option<&Secret>) -> Result<(), KeysError> {
-        let _changing = self.changing.lock();
+        let _guard = self.change_lock.lock();
         self.write_agent_token(password)
     }
 
@@ -214,11 +214,11 @@ impl ServerKeys {
 
     /// Additionally trusts the upcoming CAs: the given ones, or newly generated ones. Existing
     /// upcoming CAs are left unchanged.
-    pub(super) fn trust_next(&self, given: Option<&Authorities>) -> Result<(), KeysError> {
-        let _changing = self.changing.lock();
+    pub(super) fn trust_next(&self, next_cas: Option<&Authorities>) -> Result<(), KeysError> {
+        let _guard = self.change_lock.lock();
         let tree = self.tree();
         if tree.next()?.is_none() {
-            tree.prepare_next(given)?;
+            tree.prepare_next(next_cas)?;
         }
         self.reload_trust()?;
         let leaves = tree.leaves(&self.authorities(), &self.owner)?;
@@ -227,7 +227,7 @@ impl ServerKeys {
 
     /// Switches signing to the upcoming CAs, and presents certificates issued by them.
     pub(super) fn sign_with_next(&self) -> Result<(), KeysError> {
-        let _changing = self.changing.lock();
+        let _guard = self.change_lock.lock();
         let tree = self.tree();
         tree.exchange(&self.authorities())?;
         if let Some(authorities) = tree.authorities()? {
@@ -240,15 +240,15 @@ impl ServerKeys {
             let ca = authorities.server.certificate();
             bundle::write_token(&self.data, ca, &token_password(&Secret::new(text)))?;
         }
-        if let Some(own) = self.agent_token()? {
-            self.write_agent_token(Some(&own))?;
+        if let Some(agent_token) = self.agent_token()? {
+            self.write_agent_token(Some(&agent_token))?;
         }
         self.install_leaves(&leaves)
     }
 
     /// Stops trusting the previous CAs.
     pub(super) fn forget_previous(&self) -> Result<(), KeysError> {
-        let _changing = self.changing.lock();
+        let _guard = self.change_lock.lock();
         let tree = self.tree();
         tree.forget_previous()?;
         self.reload_trust()?;

@@ -32,7 +32,8 @@ pub mod http;
 pub mod identity;
 pub mod join;
 pub(crate) mod keys;
-pub use k3sup_rs_executor::ports;
+#[doc(hidden)]
+pub use crate::compat::ports;
 pub mod records;
 pub mod reset;
 pub mod secrets;

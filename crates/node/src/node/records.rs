@@ -49,7 +49,10 @@ pub struct ClusterSettingsRecord {
 
 impl ClusterSettingsRecord {
     /// Returns the settings of a new cluster whose first server has this configuration and secret.
-    pub(crate) fn first(config: &ServerConfig, secret: &Secret) -> Result<Self, TokenError> {
+    pub(crate) fn for_new_cluster(
+        config: &ServerConfig,
+        secret: &Secret,
+    ) -> Result<Self, TokenError> {
         let agent = config.agent_token.as_ref().map(|token| secrets::hash(&token_password(token)));
         Ok(Self {
             server_secret: secrets::hash(secret)?,
@@ -160,11 +163,11 @@ impl SystemRecords {
 
     /// Returns all nodes by name.
     pub fn nodes(&self) -> BTreeMap<String, NodeRecord> {
-        let found = self.state.system_prefix(NODES);
-        let named = |(key, value): (String, Bytes)| {
+        let entries = self.state.system_prefix(NODES);
+        let decode_entry = |(key, value): (String, Bytes)| {
             Some((key.strip_prefix(NODES)?.to_owned(), decode(&value)?))
         };
-        found.into_iter().filter_map(named).collect()
+        entries.into_iter().filter_map(decode_entry).collect()
     }
 
     /// Writes a node if its record still equals `expected`.
@@ -191,8 +194,8 @@ impl SystemRecords {
         let mut latest = BTreeMap::new();
         for (_, value) in self.state.system_prefix(HEARTBEATS) {
             for (name, time) in decode::<BTreeMap<String, u64>>(&value).unwrap_or_default() {
-                let known = latest.entry(name).or_insert(0);
-                *known = time.max(*known);
+                let newest = latest.entry(name).or_insert(0);
+                *newest = time.max(*newest);
             }
         }
         latest

@@ -26,6 +26,8 @@ use super::join::{member_name, random_id, token_password};
 use super::records::{ClusterSettingsRecord, NodeRecord, SETTINGS, unix_now};
 use super::snapshots::load::load;
 use super::{bundle, fence, secrets};
+#[doc(hidden)]
+pub use crate::compat::node_reset::*;
 
 /// The directory of complete data that is not yet in place.
 const STAGED: &str = "etcd-reset";
@@ -58,13 +60,17 @@ pub fn run(config: &ServerConfig) -> Result<(), Failure> {
         ));
     }
     let data = DataDir::new(&config.node.data_dir);
-    files::private_directory(&data.db()).map_err(|error| to_failure(&error))?;
+    files::create_private_directory(&data.db()).map_err(|error| to_failure(&error))?;
     let fence = fence::read(&data).map_err(|error| to_failure(&error))?;
     let stamp = fence.as_ref().map(|fence| fence.stamp().to_owned());
     let reset = ClusterReset {
         config,
         restore_id: fence.as_ref().map(|fence| fence.restore_id.clone()),
-        supersedes: fence.iter().flat_map(|fence| &fence.supersedes).filter_map(hex).collect(),
+        supersedes: fence
+            .iter()
+            .flat_map(|fence| &fence.supersedes)
+            .filter_map(parse_cluster_id)
+            .collect(),
         stamp: stamp.unwrap_or_else(|| unix_now().to_string()),
         data,
     };
@@ -79,12 +85,12 @@ pub fn finish(data: &DataDir) -> io::Result<bool> {
     if !staged.exists() {
         return Ok(false);
     }
-    put_in_place(data, &stamp.unwrap_or_else(|| unix_now().to_string()))?;
+    activate_staged_data(data, &stamp.unwrap_or_else(|| unix_now().to_string()))?;
     Ok(true)
 }
 
 /// Removes K3s's reset marker, once the node has started normally.
-pub fn forget_flag(data: &DataDir) -> io::Result<()> {
+pub fn remove_reset_flag(data: &DataDir) -> io::Result<()> {
     remove_file(&data.db().join(FLAG))
 }
 
@@ -104,11 +110,11 @@ impl ClusterReset<'_> {
         let path = self.config.cluster_reset_restore_path.as_deref();
         // If the same restore is repeated, only its remaining steps run.
         let resumed = finish(&self.data).map_err(|error| to_failure(&error))?;
-        let before = self.data.read_identity().map_err(|error| to_failure(&error))?;
-        let same = before.as_ref().is_some_and(|identity| {
+        let previous_identity = self.data.read_identity().map_err(|error| to_failure(&error))?;
+        let is_same_restore = previous_identity.as_ref().is_some_and(|identity| {
             identity.restore_id.is_some() && identity.restore_id == self.restore_id
         });
-        if !(same || resumed && self.restore_id.is_none()) {
+        if !(is_same_restore || resumed && self.restore_id.is_none()) {
             if path.is_none() && flag.exists() {
                 return Err(Failure::new(
                     ExitCode::Error,
@@ -120,9 +126,9 @@ impl ClusterReset<'_> {
                     ),
                 ));
             }
-            self.stage(path, before.as_ref())?;
+            self.stage(path, previous_identity.as_ref())?;
             self.back_up_certificates().map_err(|error| to_failure(&error))?;
-            put_in_place(&self.data, &self.stamp).map_err(|error| to_failure(&error))?;
+            activate_staged_data(&self.data, &self.stamp).map_err(|error| to_failure(&error))?;
         }
         files::write_private(&flag, b"").map_err(|error| to_failure(&error))?;
         tracing::info!("{DONE}");
@@ -133,11 +139,11 @@ impl ClusterReset<'_> {
     fn stage(
         &self,
         path: Option<&Path>,
-        before: Option<&NodeMemberIdentity>,
+        previous: Option<&NodeMemberIdentity>,
     ) -> Result<(), Failure> {
         let part = self.data.db().join(PART);
         remove_dir_all(&part).map_err(|error| to_failure(&error))?;
-        let loaded = self.load(path, before)?;
+        let loaded = self.load(path, previous)?;
         let settings: Option<ClusterSettingsRecord> =
             loaded.state.system(SETTINGS).and_then(|json| parse(&json));
         let secret = self.check_token(settings.as_ref())?;
@@ -147,7 +153,7 @@ impl ClusterReset<'_> {
             member_id,
             member_name: member_name(&self.config.node.name, member_id),
             phase: MemberPhase::Joining,
-            supersedes: self.superseded(&loaded, before),
+            supersedes: self.superseded(&loaded, previous),
             restore_id: self.restore_id.clone(),
         };
         let member = MemberRecord {
@@ -159,15 +165,15 @@ impl ClusterReset<'_> {
         let mut changes = changes(&loaded, &identity).map_err(|error| to_failure(&error))?;
         if settings.is_none() {
             // A snapshot from etcd has no cluster settings, so create them as for a new cluster.
-            let settings = ClusterSettingsRecord::first(self.config, &secret)
+            let settings = ClusterSettingsRecord::for_new_cluster(self.config, &secret)
                 .map_err(|error| to_failure(&error))?;
             let value = serde_json::to_vec(&settings).map_err(|error| to_failure(&error))?;
             let (key, value) = (SETTINGS.to_owned(), Some(value.into()));
             changes.push(Command::SystemPut { key, value, expect: None });
         }
         let write = || {
-            let (cluster, own) = (identity.cluster_id, [member.clone()]);
-            let revision = reset::write(&loaded, &part, cluster, &own, member_id, changes)?;
+            let (cluster, members) = (identity.cluster_id, [member.clone()]);
+            let revision = reset::write(&loaded, &part, cluster, &members, member_id, changes)?;
             let staged = StagedDir(&part);
             staged.write_identity(&identity)?;
             sync_tree(&part)?;
@@ -176,12 +182,12 @@ impl ClusterReset<'_> {
             Ok::<_, io::Error>(revision)
         };
         let revision = write().map_err(|error| to_failure(&error))?;
-        let before = match loaded.cluster {
+        let previous = match loaded.cluster {
             0 => "the data from etcd".to_owned(),
             cluster => format!("cluster {cluster:x}"),
         };
         tracing::info!(
-            "{before} at revision {revision} becomes cluster {:x} with member {}",
+            "{previous} at revision {revision} becomes cluster {:x} with member {}",
             identity.cluster_id,
             identity.member_name
         );
@@ -194,14 +200,14 @@ impl ClusterReset<'_> {
     fn load(
         &self,
         path: Option<&Path>,
-        before: Option<&NodeMemberIdentity>,
+        previous_identity: Option<&NodeMemberIdentity>,
     ) -> Result<LoadedState, Failure> {
         if let Some(path) = path {
-            let found = fs::metadata(path).map_err(|_| {
+            let metadata = fs::metadata(path).map_err(|_| {
                 let message = format!("etcd: snapshot path does not exist: {}", path.display());
                 Failure::new(ExitCode::BadInput, message)
             })?;
-            if !found.is_file() {
+            if !metadata.is_file() {
                 let message = format!(
                     "etcd: snapshot path must be a file, not a directory: {}",
                     path.display()
@@ -210,7 +216,7 @@ impl ClusterReset<'_> {
             }
             return load(path, HashCheck::IfThere);
         }
-        let Some(identity) = before else {
+        let Some(identity) = previous_identity else {
             return Err(Failure::new(
                 ExitCode::BadInput,
                 format!("there is nothing to reset: {} has no data", self.data.db().display()),
@@ -224,15 +230,16 @@ impl ClusterReset<'_> {
     /// Returns the secret, which must match the one that the state was written with. Also creates
     /// the CAs and token of a server without data.
     fn check_token(&self, settings: Option<&ClusterSettingsRecord>) -> Result<Secret, Failure> {
-        let known = files::read_private(&self.data.token()).map_err(|error| to_failure(&error))?;
-        let given = self.config.node.token.as_ref().map(token_password);
-        let known = known.map(|text| token_password(&Secret::new(text.trim())));
+        let stored_token =
+            files::read_private(&self.data.token()).map_err(|error| to_failure(&error))?;
+        let configured_token = self.config.node.token.as_ref().map(token_password);
+        let stored_token = stored_token.map(|text| token_password(&Secret::new(text.trim())));
         let matches_snapshot = |secret: &Secret| {
             settings.is_none_or(|settings| secrets::matches(&settings.server_secret, secret))
         };
         // Also try the token on disk, because the configured one may predate or postdate a
         // rotation.
-        let secrets = || given.iter().chain(&known);
+        let secrets = || configured_token.iter().chain(&stored_token);
         if secrets().next().is_none() {
             return Err(Failure::new(
                 ExitCode::BadInput,
@@ -268,14 +275,14 @@ impl ClusterReset<'_> {
     fn superseded(
         &self,
         loaded: &LoadedState,
-        before: Option<&NodeMemberIdentity>,
+        previous_identity: Option<&NodeMemberIdentity>,
     ) -> Vec<ClusterId> {
         let recorded = loaded.state.system(SUPERSEDES);
         let recorded: Vec<String> = recorded.and_then(|json| parse(&json)).unwrap_or_default();
         let mut all: Vec<ClusterId> = self.supersedes.clone();
-        all.extend(recorded.iter().filter_map(hex));
-        all.extend(before.iter().flat_map(|identity| identity.supersedes.clone()));
-        all.extend(before.map(|identity| identity.cluster_id));
+        all.extend(recorded.iter().filter_map(parse_cluster_id));
+        all.extend(previous_identity.iter().flat_map(|identity| identity.supersedes.clone()));
+        all.extend(previous_identity.map(|identity| identity.cluster_id));
         // An etcd database does not record its cluster ID.
         all.extend(Some(loaded.cluster).filter(|cluster| *cluster != 0));
         all.sort_unstable();
@@ -285,15 +292,18 @@ impl ClusterReset<'_> {
 
     /// Backs up the certificates, as K3s does.
     fn back_up_certificates(&self) -> io::Result<()> {
-        let to = self.data.path().join(format!("server/tls-{}", self.stamp));
-        if to.exists() {
+        let backup_dir = self.data.path().join(format!("server/tls-{}", self.stamp));
+        if backup_dir.exists() {
             return Ok(());
         }
-        tracing::info!("Cluster reset: backing up certificates directory to {}", to.display());
-        let part = to.with_extension("part");
+        tracing::info!(
+            "Cluster reset: backing up certificates directory to {}",
+            backup_dir.display()
+        );
+        let part = backup_dir.with_extension("part");
         remove_dir_all(&part)?;
         copy_tree(self.data.tree().root(), &part)?;
-        fs::rename(&part, &to)
+        fs::rename(&part, &backup_dir)
     }
 }
 
@@ -330,13 +340,13 @@ fn changes(loaded: &LoadedState, identity: &NodeMemberIdentity) -> io::Result<Ve
 }
 
 /// Moves the old data aside and the staged data into place.
-fn put_in_place(data: &DataDir, stamp: &str) -> io::Result<()> {
+fn activate_staged_data(data: &DataDir, stamp: &str) -> io::Result<()> {
     let old = data.store();
     if old.exists() {
-        let to = unused_path(data.db().join(backup_dir_name(stamp)));
-        fs::rename(&old, &to)?;
+        let backup_dir = unused_path(data.db().join(backup_dir_name(stamp)));
+        fs::rename(&old, &backup_dir)?;
         sync_dir(&data.db())?;
-        tracing::info!("Pre-restore etcd database moved to {}", to.display());
+        tracing::info!("Pre-restore etcd database moved to {}", backup_dir.display());
     }
     fs::rename(data.db().join(STAGED), &old)?;
     sync_dir(&data.db())
@@ -352,7 +362,7 @@ fn unused_path(path: PathBuf) -> PathBuf {
 }
 
 #[expect(clippy::ptr_arg, reason = "it is passed to iterator adapters over `&String`")]
-fn hex(text: &String) -> Option<ClusterId> {
+fn parse_cluster_id(text: &String) -> Option<ClusterId> {
     ClusterId::from_str_radix(text, 16).ok()
 }
 
@@ -373,7 +383,7 @@ fn sync_tree(path: &Path) -> io::Result<()> {
 }
 
 fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
-    files::private_directory(to)?;
+    files::create_private_directory(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let target = to.join(entry.file_name());

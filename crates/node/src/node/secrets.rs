@@ -73,7 +73,7 @@ pub struct AuthThrottle {
 
 impl AuthThrottle {
     /// Records a wrong secret from `source`, and returns the delay for the response.
-    pub fn failed(&self, source: IpAddr, now: Instant) -> Duration {
+    pub fn record_failure(&self, source: IpAddr, now: Instant) -> Duration {
         let mut failures = self.failures.lock();
         failures.retain(|_, (_, last)| now.saturating_duration_since(*last) < FORGET_AFTER);
         if failures.len() >= SOURCES_MAX
@@ -90,7 +90,7 @@ impl AuthThrottle {
     }
 
     /// Clears the failures of `source` after a correct secret.
-    pub fn succeeded(&self, source: IpAddr) {
+    pub fn record_success(&self, source: IpAddr) {
         self.failures.lock().remove(&source);
     }
 }
@@ -118,11 +118,12 @@ mod tests {
         let guard = AuthThrottle::default();
         let (mallory, ada) = ("10.0.0.1".parse().unwrap(), "10.0.0.2".parse().unwrap());
         let now = Instant::now();
-        let delays: Vec<_> = (0..8).map(|_| guard.failed(mallory, now).as_millis()).collect();
+        let delays: Vec<_> =
+            (0..8).map(|_| guard.record_failure(mallory, now).as_millis()).collect();
         assert_eq!(delays, [200, 400, 800, 1600, 3200, 6400, 10_000, 10_000]);
-        assert_eq!(guard.failed(ada, now), DELAY_FIRST);
-        guard.succeeded(mallory);
-        assert_eq!(guard.failed(mallory, now), DELAY_FIRST);
-        assert_eq!(guard.failed(mallory, now + FORGET_AFTER), DELAY_FIRST);
+        assert_eq!(guard.record_failure(ada, now), DELAY_FIRST);
+        guard.record_success(mallory);
+        assert_eq!(guard.record_failure(mallory, now), DELAY_FIRST);
+        assert_eq!(guard.record_failure(mallory, now + FORGET_AFTER), DELAY_FIRST);
     }
 }

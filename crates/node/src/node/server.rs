@@ -68,7 +68,7 @@ impl Server {
 
     async fn start_inner(config: ServerConfig) -> Result<Self, Failure> {
         let data = DataDir::new(&config.node.data_dir);
-        prepare(&data).map_err(|error| startup_failure(&error))?;
+        create_dirs(&data).map_err(|error| startup_failure(&error))?;
         fence::check(&data)?;
         if reset::finish(&data).map_err(|error| startup_failure(&error))? {
             tracing::info!("completed an interrupted reset");
@@ -98,11 +98,11 @@ impl Server {
         };
         let raft = RaftNode::start(options, Arc::clone(&state));
         let raft = raft.await.map_err(|error| match error {
-            StartError::Superseded { by } => self::superseded(&data, by),
+            StartError::Superseded { by } => self::fence_as_superseded(&data, by),
             error => startup_failure(&error),
         })?;
         let raft = Arc::new(raft);
-        if boot::initializes(&identity) {
+        if boot::needs_initialization(&identity) {
             raft.initialize().await.map_err(|error| startup_failure(&error))?;
         }
         let disk = Arc::new(StoreDisk {
@@ -113,20 +113,22 @@ impl Server {
         });
         let consensus: Arc<dyn Consensus> = raft;
         let name = config.node.name.clone();
-        let keeper = keeper(&config, &data, &identity, &disk.state);
-        let snapshot_metrics = SnapshotMetrics::new(Arc::clone(&keeper));
+        let snapshot_manager = create_snapshot_manager(&config, &data, &identity, &disk.state);
+        let snapshot_metrics = SnapshotMetrics::new(Arc::clone(&snapshot_manager));
         snapshot_metrics
             .and_then(|snapshot_metrics| metrics.register(snapshot_metrics))
             .map_err(|error| startup_failure(&error))?;
-        let scheduled = schedule::run_schedule(Arc::clone(&keeper), Arc::clone(&consensus));
+        let scheduled =
+            schedule::run_schedule(Arc::clone(&snapshot_manager), Arc::clone(&consensus));
         let context = ServerContext::new(identity, name, consensus, disk, Arc::clone(&keys));
-        let mut context = context.map_err(|error| startup_failure(&error))?.with_snapshots(keeper);
+        let mut context =
+            context.map_err(|error| startup_failure(&error))?.with_snapshots(snapshot_manager);
         context.critical = config.critical();
         let context = Arc::new(context);
         let server =
             Self { context, data, stop: CancellationToken::new(), tasks: TaskTracker::new() };
         server.start_listeners(&config, metrics).await?;
-        let settings = server.settings(&config)?;
+        let settings = server.initial_settings(&config)?;
         let stop = server.stop.clone();
         server.tasks.spawn(async move { stop.run_until_cancelled(keys.run_renewal()).await });
         let stop = server.stop.clone();
@@ -173,13 +175,13 @@ impl Server {
         if self.context.identity.phase != MemberPhase::Member {
             self.data.write_identity(&identity).map_err(|error| startup_failure(&error))?;
         }
-        reset::forget_flag(&self.data).map_err(|error| startup_failure(&error))?;
+        reset::remove_reset_flag(&self.data).map_err(|error| startup_failure(&error))?;
         Ok(())
     }
 
     /// Waits until the member's consensus stops permanently, and returns the reason. A removed
     /// member writes its tombstone and waits to be restarted.
-    pub async fn ended(&self) -> Failure {
+    pub async fn wait_for_failure(&self) -> Failure {
         let mut status = self.context.consensus.status();
         let mut tombstone_written = false;
         loop {
@@ -240,10 +242,12 @@ impl Server {
 
     fn check_failed(&self) -> Result<(), Failure> {
         if let Some(by) = self.context.consensus.status().borrow().superseded {
-            return Err(superseded(&self.data, by));
+            return Err(fence_as_superseded(&self.data, by));
         }
         match self.context.consensus.status().borrow().failed.clone() {
-            Some(why) => Err(Failure::new(ExitCode::Error, format!("this member stopped: {why}"))),
+            Some(reason) => {
+                Err(Failure::new(ExitCode::Error, format!("this member stopped: {reason}")))
+            }
             None => Ok(()),
         }
     }
@@ -254,11 +258,11 @@ impl Server {
         config: &ServerConfig,
         metrics: Arc<Metrics>,
     ) -> Result<(), Failure> {
-        let serving = |auth| self.context.keys.server_tls(auth);
+        let tls_config = |auth| self.context.keys.server_tls(auth);
         let optional =
-            serving(tls::ClientAuth::Optional).map_err(|error| startup_failure(&error))?;
+            tls_config(tls::ClientAuth::Optional).map_err(|error| startup_failure(&error))?;
         let required =
-            serving(tls::ClientAuth::Required).map_err(|error| startup_failure(&error))?;
+            tls_config(tls::ClientAuth::Required).map_err(|error| startup_failure(&error))?;
 
         let listeners = bind(&supervisor_addresses(config)).await?;
         let context = Arc::clone(&self.context);
@@ -285,21 +289,24 @@ impl Server {
     }
 
     /// Returns the settings for a new cluster, or `None` if the cluster already exists.
-    fn settings(&self, config: &ServerConfig) -> Result<Option<ClusterSettingsRecord>, Failure> {
-        if !boot::initializes(&self.context.identity) {
+    fn initial_settings(
+        &self,
+        config: &ServerConfig,
+    ) -> Result<Option<ClusterSettingsRecord>, Failure> {
+        if !boot::needs_initialization(&self.context.identity) {
             return Ok(None);
         }
         let token =
             files::read_private(&self.data.token()).map_err(|error| startup_failure(&error))?;
         let token =
             Token::parse(&token.unwrap_or_default()).map_err(|error| startup_failure(&error))?;
-        let settings = ClusterSettingsRecord::first(config, &token.password);
+        let settings = ClusterSettingsRecord::for_new_cluster(config, &token.password);
         settings.map(Some).map_err(|error| startup_failure(&error))
     }
 }
 
 /// Creates this server's snapshot manager.
-fn keeper(
+fn create_snapshot_manager(
     config: &ServerConfig,
     data: &DataDir,
     identity: &NodeMemberIdentity,
@@ -316,7 +323,7 @@ async fn resolve_identity(
     password: &Secret,
 ) -> Result<ResolvedIdentity, Failure> {
     let identity = data.read_identity().map_err(|error| startup_failure(&error))?;
-    let start = boot::decide(identity, data.is_removed(), config)
+    let start = boot::decide_start_mode(identity, data.is_removed(), config)
         .map_err(|error| Failure::new(ExitCode::BadInput, error.to_string()))?;
     match start {
         ServerStartMode::Resume(identity) => {
@@ -381,10 +388,11 @@ fn bootstrap(
         Some(authorities) => authorities,
         None => tree.create_authorities().map_err(|error| startup_failure(&error))?,
     };
-    let known = files::read_private(&data.token()).map_err(|error| startup_failure(&error))?;
-    let password = match (&config.node.token, known) {
+    let stored_token =
+        files::read_private(&data.token()).map_err(|error| startup_failure(&error))?;
+    let password = match (&config.node.token, stored_token) {
         (Some(token), _) => token_password(token),
-        (None, Some(known)) => token_password(&Secret::new(known)),
+        (None, Some(stored_token)) => token_password(&Secret::new(stored_token)),
         (None, None) => generate_password().map_err(|error| startup_failure(&error))?,
     };
     let ca = authorities.server.certificate();
@@ -407,10 +415,10 @@ fn bootstrap(
     Ok(ResolvedIdentity { identity, authorities })
 }
 
-fn prepare(data: &DataDir) -> std::io::Result<()> {
-    files::private_directory(data.path())?;
+fn create_dirs(data: &DataDir) -> std::io::Result<()> {
+    files::create_private_directory(data.path())?;
     data.tree().prepare()?;
-    files::private_directory(&data.path().join("server/db"))
+    files::create_private_directory(&data.path().join("server/db"))
 }
 
 fn raft_options(
@@ -436,9 +444,9 @@ fn raft_options(
             server,
             client,
             identify: Some(Arc::new(|der| {
-                let facts = CertificateInfo::from_der(der).ok()?;
-                let id = member_id_of(&facts);
-                id.map(|id| PeerClaim { id: Some(id), name: Some(facts.common_name) })
+                let info = CertificateInfo::from_der(der).ok()?;
+                let id = member_id_of(&info);
+                id.map(|id| PeerClaim { id: Some(id), name: Some(info.common_name) })
             })),
         }),
         timing: Timing {
@@ -468,7 +476,7 @@ async fn bind(addresses: &[SocketAddr]) -> Result<Vec<TcpListener>, Failure> {
     let mut listeners = Vec::new();
     for address in addresses {
         let listener = TcpListener::bind(address).await.map_err(|error| {
-            let holder = k3sup_rs_executor::ports::holder(*address);
+            let holder = k3sup_rs_executor::ports::describe_port_owner(*address);
             Failure::new(ExitCode::Error, format!("cannot listen on {address}: {error}{holder}"))
         })?;
         listeners.push(listener);
@@ -478,9 +486,9 @@ async fn bind(addresses: &[SocketAddr]) -> Result<Vec<TcpListener>, Failure> {
 
 /// Fences this server because another cluster has superseded its own, and returns the error to exit
 /// with.
-fn superseded(data: &DataDir, by: ClusterId) -> Failure {
+fn fence_as_superseded(data: &DataDir, by: ClusterId) -> Failure {
     tracing::error!("this server's cluster was restored as cluster {by:x}: it fences itself");
-    let fenced = fence::superseded(data, by).map_err(|error| startup_failure(&error));
+    let fenced = fence::mark_superseded(data, by).map_err(|error| startup_failure(&error));
     match fenced.and_then(|()| fence::check(data)) {
         Err(failure) => failure,
         Ok(()) => Failure::new(ExitCode::Refused, format!("superseded by cluster {by:x}")),

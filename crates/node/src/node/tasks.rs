@@ -33,28 +33,29 @@ pub async fn run_background_tasks(
     password: Secret,
     stop: CancellationToken,
 ) {
-    let work = async {
-        until_done("settings", || write_initial_settings(&context, settings.as_ref())).await;
-        until_done("the agent token", || agent_token::sync_agent_token(&context, &config)).await;
-        until_done("registration", || register(&context, &config, &password)).await;
-        heartbeats(&context).await;
+    let startup_and_heartbeats = async {
+        retry_until_ok("settings", || write_initial_settings(&context, settings.as_ref())).await;
+        retry_until_ok("the agent token", || agent_token::sync_agent_token(&context, &config))
+            .await;
+        retry_until_ok("registration", || register(&context, &config, &password)).await;
+        run_heartbeats(&context).await;
     };
     tokio::select! {
-        () = work => {}
+        () = startup_and_heartbeats => {}
         () = trim(&context.state) => {}
         () = stop.cancelled() => {}
     }
 }
 
 /// Retries a write until it succeeds, logging only every twentieth failure.
-async fn until_done<F>(what: &str, mut work: impl FnMut() -> F)
+async fn retry_until_ok<F>(description: &str, mut attempt: impl FnMut() -> F)
 where
     F: Future<Output = Result<(), String>>,
 {
     let mut tries = 0_u32;
-    while let Err(error) = work().await {
+    while let Err(error) = attempt().await {
         if tries.is_multiple_of(20) {
-            tracing::info!("{what} is not written yet: {error}");
+            tracing::info!("{description} is not written yet: {error}");
         }
         tries = tries.wrapping_add(1);
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -92,25 +93,25 @@ async fn register(
         Some(node) => node.password,
         None => secrets::hash(password).map_err(|error| error.to_string())?,
     };
-    let about = host::about(&config.node);
+    let info = host::node_info(&config.node);
     let node = NodeRecord {
         member_id: format!("{id:x}"),
         supervisor_url: config.supervisor_url(),
         password,
-        version: about.version,
-        internal_ip: about.internal_ip,
+        version: info.version,
+        internal_ip: info.internal_ip,
         created_unix_s: existing.as_ref().map_or_else(unix_now, |node| node.created_unix_s),
-        os_image: about.os_image,
-        kernel: about.kernel,
-        labels: about.labels,
-        taints: about.taints,
+        os_image: info.os_image,
+        kernel: info.kernel,
+        labels: info.labels,
+        taints: info.taints,
     };
     // Write the first heartbeat before the record, so that a visible node is always ready. The
     // write replaces this server's pre-restart heartbeats, so merge those first.
     context.load_heartbeats();
     let last_seen = context.collect_heartbeats();
-    let beat = context.records.put_heartbeats(&context.node_name, &last_seen).await;
-    beat.map_err(|error| error.to_string())?;
+    let result = context.records.put_heartbeats(&context.node_name, &last_seen).await;
+    result.map_err(|error| error.to_string())?;
     if existing.as_ref() == Some(&node) {
         return Ok(());
     }
@@ -129,7 +130,7 @@ async fn trim(state: &State) {
     }
 }
 
-async fn heartbeats(context: &ServerContext) {
+async fn run_heartbeats(context: &ServerContext) {
     loop {
         tokio::time::sleep(HEARTBEAT_INTERVAL).await;
         let last_seen = context.collect_heartbeats();

@@ -233,7 +233,7 @@ async fn agent(cluster: &LoopbackCluster) -> Agent {
     let config = AgentConfig::from_values(&values, false).unwrap();
     let agent = tokio::time::timeout(TEST_TIMEOUT, Agent::start(config)).await.unwrap().unwrap();
     let health = format!("{}:{AGENT_HEALTH_PORT}", cluster.address(4));
-    client::ready(cluster.data(4).path(), &health, TEST_TIMEOUT).await.unwrap();
+    client::wait_until_ready(cluster.data(4).path(), &health, TEST_TIMEOUT).await.unwrap();
     agent
 }
 
@@ -244,7 +244,7 @@ async fn removed_server_reports_it_and_rejoins_with_a_new_id() {
     let two = Arc::new(cluster.joined(2).await);
     let removed = two.context().identity.member_id;
     let watched = Arc::clone(&two);
-    let ended: JoinHandle<Failure> = tokio::spawn(async move { watched.ended().await });
+    let ended: JoinHandle<Failure> = tokio::spawn(async move { watched.wait_for_failure().await });
     one.context().consensus.member_remove(removed).await.unwrap();
     until(|| async { cluster.data(2).is_removed() }).await;
     assert_eq!(

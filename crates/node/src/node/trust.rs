@@ -78,11 +78,11 @@ pub async fn establish(authority: &str, token: &Token) -> Result<TrustedCluster,
     // The hash is over the bytes as they are in the file.
     let ca = String::from_utf8_lossy(&response.body).into_owned();
     token.check_ca(&ca)?;
-    trusting(ca)
+    trust_saved_ca(ca)
 }
 
 /// Trusts a CA that was previously verified and saved.
-pub fn trusting(ca: String) -> Result<TrustedCluster, TrustError> {
+pub fn trust_saved_ca(ca: String) -> Result<TrustedCluster, TrustError> {
     let config = tls::client(&ca, None, &[])?;
     Ok(TrustedCluster { ca, connector: Connector::tls(Arc::clone(&config), TIMEOUT), config })
 }

@@ -54,7 +54,7 @@ pub fn own_status(context: &ServerContext) -> MemberStatusReport {
         applied_index: status.applied_index,
         db_bytes: context.disk.size().unwrap_or(0).max(context.state.size_bytes().total),
         version: version(),
-        snapshots: context.snapshots.as_ref().map(|keeper| keeper.snapshot_status()),
+        snapshots: context.snapshots.as_ref().map(|manager| manager.snapshot_status()),
     }
 }
 
@@ -69,11 +69,11 @@ async fn collect_statuses(context: &ServerContext) -> (Vec<MemberView>, Vec<Serv
     let records = context.state.members();
     let statuses =
         join_all(records.iter().map(|record| fetch_member_status(context, record))).await;
-    let furthest = statuses.iter().flatten().map(|member| member.applied_index).max();
+    let max_applied_index = statuses.iter().flatten().map(|member| member.applied_index).max();
     let snapshots =
-        statuses.iter().flatten().filter_map(|own_status| own_status.snapshots.clone()).collect();
+        statuses.iter().flatten().filter_map(|report| report.snapshots.clone()).collect();
     let view = |(record, answer): (MemberRecord, Option<MemberStatusReport>)| {
-        member(&status, &record, answer, furthest)
+        member(&status, &record, answer, max_applied_index)
     };
     (records.into_iter().zip(statuses).map(view).collect(), snapshots)
 }
@@ -87,22 +87,22 @@ async fn fetch_member_status(
     }
     let node = context.records.node(&context.node_of_member(record.id, &record.name))?;
     let authority = node.supervisor_url.strip_prefix("https://")?;
-    let answer = context.peers.ask(authority, "GET", "/v1-k3sup/self", None, b"").await.ok()?;
-    let answer: MemberStatusReport = answer.json().ok()?;
-    (answer.member_id == record.id).then_some(answer)
+    let report = context.peers.ask(authority, "GET", "/v1-k3sup/self", None, b"").await.ok()?;
+    let report: MemberStatusReport = report.json().ok()?;
+    (report.member_id == record.id).then_some(report)
 }
 
 fn member(
     status: &RaftStatus,
     record: &MemberRecord,
     answer: Option<MemberStatusReport>,
-    furthest: Option<u64>,
+    max_applied_index: Option<u64>,
 ) -> MemberView {
     // Prefer the leader's match index. Otherwise compare the member's reported index with the most
     // advanced one.
     let lag_by_report = answer
         .as_ref()
-        .and_then(|own_status| Some(furthest?.saturating_sub(own_status.applied_index)));
+        .and_then(|report| Some(max_applied_index?.saturating_sub(report.applied_index)));
     let matched = status.matched.get(&record.id);
     let lag = matched.map(|index| status.last_log_index.saturating_sub(*index)).or(lag_by_report);
     MemberView {
@@ -113,8 +113,8 @@ fn member(
         voter: status.voters.contains(&record.id),
         healthy: answer.is_some(),
         lag,
-        db_bytes: answer.as_ref().map(|own_status| own_status.db_bytes),
-        version: answer.map(|own_status| own_status.version),
+        db_bytes: answer.as_ref().map(|report| report.db_bytes),
+        version: answer.map(|report| report.version),
         etcd_id: None,
     }
 }

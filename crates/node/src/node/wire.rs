@@ -128,7 +128,7 @@ impl From<&Authorities> for WireAuthorities {
 impl TryFrom<WireAuthorities> for Authorities {
     type Error = k3sup_rs_core::pki::PkiError;
 
-    fn try_from(sent: WireAuthorities) -> Result<Self, Self::Error> {
+    fn try_from(wire: WireAuthorities) -> Result<Self, Self::Error> {
         let authority = |pair: WireKeyPair| {
             k3sup_rs_core::pki::Authority::from_pem(KeyPairPem {
                 certificate: pair.certificate,
@@ -136,9 +136,9 @@ impl TryFrom<WireAuthorities> for Authorities {
             })
         };
         Ok(Self {
-            server: authority(sent.server)?,
-            client: authority(sent.client)?,
-            peer: authority(sent.peer)?,
+            server: authority(wire.server)?,
+            client: authority(wire.client)?,
+            peer: authority(wire.peer)?,
         })
     }
 }

@@ -49,16 +49,18 @@ struct InspectedHost {
 
 /// Inspects the given hosts, queries a server for the remaining nodes, and inspects those too.
 pub(super) async fn discover(
-    given: Vec<ConnectionVars>,
+    initial_connections: Vec<ConnectionVars>,
     login: &LoginOptions,
     bin_dir: Option<&Path>,
 ) -> Result<RunningCluster, Failure> {
-    let Some(base_connection) = given.first().cloned() else {
+    let Some(base_connection) = initial_connections.first().cloned() else {
         return Err(Failure::new(ExitCode::BadInput, "no host was given"));
     };
     let inspector = HostInspector { login, bin_dir };
     let mut inspected = Vec::new();
-    for result in join_all(given.into_iter().map(|connection| inspector.inspect(connection))).await
+    for result in
+        join_all(initial_connections.into_iter().map(|connection| inspector.inspect(connection)))
+            .await
     {
         inspected.push(result?);
     }
@@ -81,8 +83,8 @@ pub(super) async fn discover(
         match result {
             Ok(host) if host.is_node(name) => inspected.push(host),
             Ok(host) => {
-                let why = format!("its address belongs to node {}", host.installed.node_name);
-                unseen.push((name.clone(), why));
+                let reason = format!("its address belongs to node {}", host.installed.node_name);
+                unseen.push((name.clone(), reason));
             }
             Err(failure) => unseen.push((name.clone(), first_line(&failure))),
         }
@@ -131,7 +133,7 @@ impl InspectedHost {
         }
     }
 
-    async fn file(&mut self, path: String) -> Result<String, String> {
+    async fn read_file(&mut self, path: String) -> Result<String, String> {
         let read = Read::File { path: path.clone(), bytes_max: FILE_BYTES_MAX };
         match self.read(read).await? {
             ReadResult::File(Some(text)) => Ok(String::from_utf8_lossy(&text).trim().to_owned()),
@@ -139,7 +141,7 @@ impl InspectedHost {
         }
     }
 
-    async fn view(&mut self) -> Result<ClusterView, String> {
+    async fn read_cluster_view(&mut self) -> Result<ClusterView, String> {
         let node = self.layout().k3s_node(Role::Server, &self.installed.node_name);
         // A small, busy server can be slow to respond.
         for _ in 0..QUERY_ATTEMPTS_MAX {
@@ -160,16 +162,16 @@ async fn query_cluster(
     let mut reasons = Vec::new();
     for host in inspected.iter_mut().filter(|host| host.installed.is_server) {
         let token_file = format!("{}/server/token", host.layout().data_dir);
-        let answer = match host.view().await {
-            Ok(view) => host.file(token_file).await.map(|token| (view, Secret::new(token))),
-            Err(why) => Err(why),
+        let result = match host.read_cluster_view().await {
+            Ok(view) => host.read_file(token_file).await.map(|token| (view, Secret::new(token))),
+            Err(reason) => Err(reason),
         };
-        match answer {
+        match result {
             Ok((view, token)) => {
                 let external = host.installed.setting("datastore-endpoint").is_some();
                 return Ok((view, token, external));
             }
-            Err(why) => reasons.push(format!("{}: {why}", host.installed.node_name)),
+            Err(reason) => reasons.push(format!("{}: {reason}", host.installed.node_name)),
         }
     }
     let message = format!("cannot read the cluster state from any server\n{}", reasons.join("\n"));
@@ -224,18 +226,19 @@ impl HostInspector<'_> {
         let host = if address.contains(':') { "host".to_owned() } else { address.clone() };
         let text = json!({ "all": { "hosts": { (host.as_str()): connection } } }).to_string();
         let inventory = parse_inventory(&address, &text)?;
-        let reach = InventoryConnector::new(&inventory, self.login, false, Arc::new(|_, _| {}))
+        let connector = InventoryConnector::new(&inventory, self.login, false, Arc::new(|_, _| {}))
             .with_binaries(self.bin_dir);
-        let failed = |why: String| Failure::new(ExitCode::HostFailed, format!("{address}: {why}"));
-        let mut session = connect(&reach, &host, None).await?;
-        let mut facts = server::facts(session.as_mut()).await.map_err(failed)?;
+        let host_failure =
+            |reason: String| Failure::new(ExitCode::HostFailed, format!("{address}: {reason}"));
+        let mut session = connect(&connector, &host, None).await?;
+        let mut facts = server::facts(session.as_mut()).await.map_err(host_failure)?;
         if !facts.is_root && facts.lab_root.is_none() {
-            session = connect(&reach, &host, Some("root")).await?;
-            facts = server::facts(session.as_mut()).await.map_err(failed)?;
+            session = connect(&connector, &host, Some("root")).await?;
+            facts = server::facts(session.as_mut()).await.map_err(host_failure)?;
             connection.insert("ansible_become".to_owned(), true.into());
         }
         let Some(installed) = facts.k3s.first().cloned() else {
-            let failure = failed("no K3s service found in systemd or OpenRC".to_owned());
+            let failure = host_failure("no K3s service found in systemd or OpenRC".to_owned());
             return Err(failure.hint("install K3s with `k3sup-rs up`; see docs/guide/k3s.md"));
         };
         // If the host has two services, use the one that a playbook run would select.
@@ -253,11 +256,11 @@ impl HostInspector<'_> {
     ) -> Result<InspectedHost, Failure> {
         let mut reasons = Vec::new();
         for agent in agents {
-            let state =
+            let state_path =
                 format!("{}/agent/etc/k3s-agent-load-balancer.json", agent.layout().data_dir);
-            let text = agent.file(state).await.unwrap_or_default();
-            let known: Json = serde_json::from_str(&text).unwrap_or_default();
-            let listed = known.get("ServerAddresses").and_then(Json::as_array);
+            let text = agent.read_file(state_path).await.unwrap_or_default();
+            let balancer_state: Json = serde_json::from_str(&text).unwrap_or_default();
+            let listed = balancer_state.get("ServerAddresses").and_then(Json::as_array);
             let listed = listed.into_iter().flatten().filter_map(Json::as_str);
             let url = agent.installed.setting("server").unwrap_or_default();
             for endpoint in listed.chain([url.trim_start_matches("https://")]) {
@@ -280,11 +283,11 @@ impl HostInspector<'_> {
 }
 
 async fn connect(
-    reach: &InventoryConnector,
+    connector: &InventoryConnector,
     host: &str,
     user: Option<&str>,
 ) -> Result<Box<dyn Session>, Failure> {
-    reach.session(host, user).await.map_err(|error| {
+    connector.session(host, user).await.map_err(|error| {
         let failure = Failure::new(ExitCode::Unreachable, error.to_string());
         match error {
             // The host is reachable; only privilege escalation failed.

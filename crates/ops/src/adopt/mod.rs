@@ -59,10 +59,10 @@ pub async fn adopt(context: &Context, request: &AdoptRequest) -> Result<AdoptOut
         let failure = Failure::new(ExitCode::Refused, format!("{file} already exists"));
         return Err(failure.hint("choose another file with `-o`, or add `--overwrite`"));
     }
-    let given: Result<Vec<_>, Failure> =
+    let connections: Result<Vec<_>, Failure> =
         request.hosts.iter().map(|host| request.connection(host)).collect();
     let login = context.login()?;
-    let cluster = discover(given?, &login, context.options.bin_dir.as_deref()).await?;
+    let cluster = discover(connections?, &login, context.options.bin_dir.as_deref()).await?;
 
     let adopted = adopted::inventory(&request.cluster_name(path), &cluster.nodes, is_secret);
     let text = render_inventory(&adopted)?;
@@ -103,14 +103,15 @@ impl AdoptRequest {
         let stem = file.file_stem().map(|stem| stem.to_string_lossy().to_lowercase());
         let stem =
             stem.map(|stem| stem.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-"));
-        let named = stem.map(|stem| stem.trim_matches('-').to_owned());
-        let named = named.filter(|name| !["", "inventory", "hosts"].contains(&name.as_str()));
-        self.name.clone().or(named).unwrap_or_else(|| "default".to_owned())
+        let derived_name = stem.map(|stem| stem.trim_matches('-').to_owned());
+        let derived_name =
+            derived_name.filter(|name| !["", "inventory", "hosts"].contains(&name.as_str()));
+        self.name.clone().or(derived_name).unwrap_or_else(|| "default".to_owned())
     }
 }
 
-fn bad_input(why: impl Into<String>) -> Failure {
-    Failure::new(ExitCode::BadInput, why)
+fn bad_input(reason: impl Into<String>) -> Failure {
+    Failure::new(ExitCode::BadInput, reason)
 }
 
 /// A running cluster, for commands that work without an inventory file.
@@ -150,7 +151,7 @@ fn is_secret(name: &str) -> bool {
 fn render_inventory(adopted: &AdoptedInventory) -> Result<String, Failure> {
     // These values come from the hosts, so they must not be evaluated as templates.
     let inventory = with_templates_disabled(adopted.inventory.clone());
-    let body = yaml::to_text(&inventory).map_err(|why| Failure::new(ExitCode::Error, why))?;
+    let body = yaml::to_text(&inventory).map_err(|reason| Failure::new(ExitCode::Error, reason))?;
     Ok(format!(
         "# What `k3sup-rs adopt` found. What is not in here stays as it is on the hosts; what is changed here is\n\
          # changed there by `k3sup-rs up`, one server after another.\n{body}"
@@ -159,20 +160,20 @@ fn render_inventory(adopted: &AdoptedInventory) -> Result<String, Failure> {
 
 /// Parses the inventory in the same way as every other command.
 fn parse_inventory(file: &str, text: &str) -> Result<Inventory, Failure> {
-    let wrong = |findings: Vec<yaml::SourceDiagnostic>| {
+    let invalid_inventory = |diagnostics: Vec<yaml::SourceDiagnostic>| {
         Failure::new(
             ExitCode::Error,
-            format!("the generated inventory is invalid:\n{}", yaml::report(&findings)),
+            format!("the generated inventory is invalid:\n{}", yaml::report(&diagnostics)),
         )
     };
-    let document = yaml::parse(file, text).map_err(wrong)?;
+    let document = yaml::parse(file, text).map_err(invalid_inventory)?;
     let source = InventoryDocument::new(file, document);
     let sources = InventorySources {
         inventory: vec![source],
         file: file.to_owned(),
         ..InventorySources::default()
     };
-    Inventory::resolve(&sources).map_err(wrong)
+    Inventory::resolve(&sources).map_err(invalid_inventory)
 }
 
 /// Stores the token where `up` looks for it, and returns the path.
@@ -194,11 +195,11 @@ fn store_token(cluster: &str, token: &Secret) -> Result<PathBuf, Failure> {
 }
 
 fn write(path: &Path, text: &str, overwrite: bool) -> Result<(), Failure> {
-    let failed = |error| cluster_state::io_failure(path, &error);
+    let to_failure = |error| cluster_state::io_failure(path, &error);
     let mut options = std::fs::OpenOptions::new();
     options.write(true).create(true).truncate(true).create_new(!overwrite);
-    let mut file = options.open(path).map_err(failed)?;
-    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(failed)
+    let mut file = options.open(path).map_err(to_failure)?;
+    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(to_failure)
 }
 
 #[cfg(test)]

@@ -38,8 +38,8 @@ pub(super) fn preconditions(
         return Ok(Vec::new());
     }
     let names = absent.join(", ");
-    let refusal = |why: &str| {
-        let message = format!("{why}: no answer from {names}\n{}", problems.join("\n"));
+    let refusal = |reason: &str| {
+        let message = format!("{reason}: no answer from {names}\n{}", problems.join("\n"));
         Failure::new(ExitCode::Refused, message.trim_end())
     };
     if absent.len() * 2 >= voters.len() {

@@ -46,11 +46,11 @@ pub struct MemberReport {
 pub(super) async fn find(
     context: &Context,
     inventory: &Inventory,
-    reach: &InventoryConnector,
+    connector: &InventoryConnector,
     retry_ms: u64,
 ) -> Result<(Vec<Member>, Vec<String>), Failure> {
     let (mut servers, mut problems) = (Vec::new(), Vec::new());
-    for opened in join_all(inventory.servers().map(|host| open(inventory, reach, host))).await {
+    for opened in join_all(inventory.servers().map(|host| open(inventory, connector, host))).await {
         match opened {
             Ok(server) => servers.extend(server),
             Err(problem) => problems.push(problem),
@@ -61,16 +61,16 @@ pub(super) async fn find(
         let endpoint = distribution.store_endpoint(server, retry_ms);
         status(server, endpoint).await
     };
-    let mut answers = join_all(servers.iter_mut().map(|server| read_status(server, 0))).await;
+    let mut results = join_all(servers.iter_mut().map(|server| read_status(server, 0))).await;
     // Waiting is worthwhile only if the store may be full, since K3s then crashes again and again.
-    let may_be_full = answers.iter().flatten().all(|status| status.is_full);
-    if may_be_full && answers.iter().any(Result::is_err) {
+    let may_be_full = results.iter().flatten().all(|status| status.is_full);
+    if may_be_full && results.iter().any(Result::is_err) {
         context.warning(&format!("waiting up to {} s for etcd to come up", retry_ms / 1000));
-        answers = join_all(servers.iter_mut().map(|server| read_status(server, retry_ms))).await;
+        results = join_all(servers.iter_mut().map(|server| read_status(server, retry_ms))).await;
     }
     let mut members = Vec::new();
-    for (server, answer) in servers.into_iter().zip(answers) {
-        match answer {
+    for (server, result) in servers.into_iter().zip(results) {
+        match result {
             Ok(status) if status.is_learner => {
                 problems.push(format!("{}: skipped, because it is a learner", server.name));
             }
@@ -97,10 +97,10 @@ pub(super) async fn find(
 /// Connects to a server whose service runs; `None` if it has no etcd member.
 async fn open(
     inventory: &Inventory,
-    reach: &InventoryConnector,
+    connector: &InventoryConnector,
     host: &Host,
 ) -> Result<Option<ServerSession>, String> {
-    let mut server = ServerSession::open(inventory, reach, host).await?;
+    let mut server = ServerSession::open(inventory, connector, host).await?;
     let disk = server.read(server.location.disk_read()).await?;
     if !matches!(disk, ReadResult::Disk(Some(disk)) if disk.datastore == Datastore::Etcd) {
         return Ok(None);
@@ -117,7 +117,7 @@ async fn status(
 ) -> Result<StoreStatus, String> {
     match server.measure(MeasureRequest::Store(endpoint)).await? {
         MeasureResult::Store(status) => Ok(status),
-        _ => Err(server.unexpected()),
+        _ => Err(server.unexpected_response()),
     }
 }
 
@@ -132,13 +132,13 @@ impl Member {
     /// state.
     pub(super) async fn apply(
         &mut self,
-        work: &mut ActiveOperation,
-        what: &str,
+        operation: &mut ActiveOperation,
+        step_name: &str,
         step: StoreMaintenance,
     ) -> Result<(), Failure> {
         let change = Change::MaintainStore { endpoint: self.endpoint.clone(), step };
         let result = self.server.change(change).await;
-        work.record_step(&self.server.name, what, result.clone().map(|()| None));
+        operation.record_step(&self.server.name, step_name, result.clone().map(|()| None));
         result.map_err(host_failed)?;
         self.refresh().await
     }
@@ -156,7 +156,7 @@ impl Member {
         let path = format!("{}/{database_dir}", self.endpoint.data_dir);
         match self.server.read(Read::Space { path }).await.map_err(host_failed)? {
             ReadResult::Space { free_bytes, .. } => Ok(free_bytes),
-            _ => Err(host_failed(self.server.unexpected())),
+            _ => Err(host_failed(self.server.unexpected_response())),
         }
     }
 

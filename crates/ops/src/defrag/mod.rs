@@ -63,17 +63,17 @@ pub struct Defrag<'a> {
     problems: Vec<String>,
     was_full: bool,
     /// Keeps the connections of the members' sessions open.
-    _reach: InventoryConnector,
+    _connector: InventoryConnector,
 }
 
 impl<'a> Defrag<'a> {
     /// Inspects the members and checks that defragmenting is safe. Changes nothing.
     pub async fn prepare(context: &'a Context, request: DefragRequest) -> Result<Self, Failure> {
         let inventory = context.inventory()?;
-        let reach = context.connector(&inventory)?;
+        let connector = context.connector(&inventory)?;
         let timeout_ms = u64::try_from(request.timeout.as_millis()).unwrap_or(u64::MAX);
         let (mut members, mut problems) =
-            members::find(context, &inventory, &reach, timeout_ms).await?;
+            members::find(context, &inventory, &connector, timeout_ms).await?;
         let statuses: Vec<_> = members.iter().map(|member| &member.status).collect();
         problems.extend(checks::preconditions(&statuses, &problems, request.force)?);
         for problem in &problems {
@@ -85,7 +85,7 @@ impl<'a> Defrag<'a> {
         Ok(Self {
             context,
             inventory,
-            _reach: reach,
+            _connector: connector,
             distribution,
             timeout_ms,
             members,
@@ -113,56 +113,56 @@ impl<'a> Defrag<'a> {
             Err(Failure::new(ExitCode::WouldChange, ""))
         } else {
             self.context.confirm("Drop the store's history and defragment its members?")?;
-            let work = ActiveOperation::start(self.context, "defrag", &self.inventory)?;
-            self.run_locked(work).await
+            let operation = ActiveOperation::start(self.context, "defrag", &self.inventory)?;
+            self.run_locked(operation).await
         };
         let alarm_cleared = self.was_full && result.is_ok();
         Ok(DefragOutcome { report: DefragReport { alarm_cleared, ..self.report() }, result })
     }
 
-    async fn run_locked(&mut self, mut work: ActiveOperation) -> Result<(), Failure> {
+    async fn run_locked(&mut self, mut operation: ActiveOperation) -> Result<(), Failure> {
         let result = async {
             for Member { server, .. } in &mut self.members {
                 let root = server.lab_root.as_deref().unwrap_or_default();
-                work.lock(&server.name, server.session.as_mut(), root).await?;
+                operation.lock(&server.name, server.session.as_mut(), root).await?;
             }
-            self.compact(&mut work).await?;
-            self.defragment(&mut work).await?;
-            self.clear_alarm(&mut work).await
+            self.compact(&mut operation).await?;
+            self.defragment(&mut operation).await?;
+            self.clear_alarm(&mut operation).await
         };
         let result = result.await;
         for Member { server, .. } in &mut self.members {
             let root = server.lab_root.as_deref().unwrap_or_default();
-            work.unlock(server.session.as_mut(), root).await;
+            operation.unlock(server.session.as_mut(), root).await;
         }
-        work.end(result)
+        operation.end(result)
     }
 
     /// Compacts, and waits for every member: space that is not yet free would survive defragmenting.
-    async fn compact(&mut self, work: &mut ActiveOperation) -> Result<(), Failure> {
+    async fn compact(&mut self, operation: &mut ActiveOperation) -> Result<(), Failure> {
         let revisions = self.members.iter().map(|member| member.status.revision);
         let revision = revisions.max().unwrap_or_default();
         for member in &mut self.members {
-            member.apply(work, "compact", StoreMaintenance::Compact { revision }).await?;
+            member.apply(operation, "compact", StoreMaintenance::Compact { revision }).await?;
         }
         self.progress(&format!("compacted to revision {revision}"))
     }
 
-    async fn defragment(&mut self, work: &mut ActiveOperation) -> Result<(), Failure> {
+    async fn defragment(&mut self, operation: &mut ActiveOperation) -> Result<(), Failure> {
         // The size of each new database is known only after the compaction.
         for member in &mut self.members {
             let free_bytes = member.free_bytes(self.distribution.database_dir).await?;
             checks::check_free_space(&member.server.name, &member.status, free_bytes)?;
         }
-        for done in 0..self.members.len() {
-            let waiting = self.members.get_mut(done..).unwrap_or_default();
+        for index in 0..self.members.len() {
+            let waiting = self.members.get_mut(index..).unwrap_or_default();
             // The leader may have changed since the last step.
             for member in waiting.iter_mut() {
                 member.refresh().await?;
             }
             waiting.sort_by_key(|member| member.status.is_leader);
             let Some(member) = waiting.first_mut() else { break };
-            member.apply(work, "defragment", StoreMaintenance::Defragment).await?;
+            member.apply(operation, "defragment", StoreMaintenance::Defragment).await?;
             let (before, after) = (bytes(member.initial_bytes), bytes(member.status.size_bytes));
             let text = format!("{}: defragmented from {before} to {after}", member.server.name);
             self.progress(&text)?;
@@ -170,7 +170,7 @@ impl<'a> Defrag<'a> {
         Ok(())
     }
 
-    async fn clear_alarm(&mut self, work: &mut ActiveOperation) -> Result<(), Failure> {
+    async fn clear_alarm(&mut self, operation: &mut ActiveOperation) -> Result<(), Failure> {
         // The alarm may also have been raised meanwhile.
         self.was_full |= self.members.iter().any(|member| member.status.is_full);
         for member in &self.members {
@@ -181,15 +181,16 @@ impl<'a> Defrag<'a> {
             }
         }
         let Some(member) = self.members.last_mut().filter(|_| self.was_full) else { return Ok(()) };
-        let cleared = member.apply(work, "clear the alarm", StoreMaintenance::ClearAlarms).await;
+        let cleared =
+            member.apply(operation, "clear the alarm", StoreMaintenance::ClearAlarms).await;
         cleared.map_err(|failure| checks::explain_failed_write(failure, self.distribution))?;
         self.progress("the NOSPACE alarm is cleared: the store accepts writes again")?;
         // A K3s that was crash-looping needs one more restart, which its service manager performs.
         let (context, timeout_ms) = (self.context, self.timeout_ms);
         let waits = self.members.iter_mut().map(|Member { server, .. }| async move {
             let ready = server.read(server.location.ready_read(timeout_ms)).await;
-            if let Ok(ReadResult::Ready(Err(why))) = ready {
-                context.warning(&format!("warning: {} is not ready yet: {why}", server.name));
+            if let Ok(ReadResult::Ready(Err(reason))) = ready {
+                context.warning(&format!("warning: {} is not ready yet: {reason}", server.name));
             }
         });
         join_all(waits).await;

@@ -21,7 +21,7 @@ pub(crate) trait Inspect {
     async fn add_snapshot_status(
         &self,
         inventory: &Inventory,
-        reach: &InventoryConnector,
+        connector: &InventoryConnector,
         view: &mut ClusterView,
     );
 }

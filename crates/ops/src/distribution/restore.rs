@@ -25,7 +25,7 @@ pub(crate) trait RestoreChecks {
         &self,
         job: &RestoreJob<'_>,
         servers: &mut RestoreServers<'_>,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
         first: &str,
         is_recovery: bool,
     ) -> Result<(), Failure>;
@@ -38,7 +38,7 @@ pub(crate) trait RestoreChecks {
         &self,
         job: &RestoreJob<'_>,
         servers: &mut RestoreServers<'_>,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
         snapshot: &SnapshotView,
     ) -> Result<(), Failure>;
 
@@ -47,7 +47,7 @@ pub(crate) trait RestoreChecks {
         &self,
         job: &RestoreJob<'_>,
         servers: &mut RestoreServers<'_>,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
     ) -> Result<(), Failure>;
 
     /// Explains what happens if the server `name`, which is left out, comes back.
@@ -67,14 +67,14 @@ pub(crate) trait RestoreState {
     fn adopted_node_name(&self, server: &RestoreServer) -> Option<String>;
 
     /// Fills in which cluster the data on disk belongs to, if the disk does not record it.
-    fn identify_cluster(&self, server: &RestoreServer, seen: &mut RestoreServerState);
+    fn identify_cluster(&self, server: &RestoreServer, state: &mut RestoreServerState);
 
     /// Records in a new `fence` what later steps need to know about the cluster that is replaced.
     async fn record_old_cluster(
         &self,
         servers: &mut RestoreServers<'_>,
         intent: &RestoreIntent,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
         fence: &mut Fence,
     );
 
@@ -94,8 +94,8 @@ pub(crate) trait RestoreState {
     /// control node, which is the inventory's if `is_in_inventory`.
     fn current_token(
         &self,
-        on_servers: Option<Token>,
-        known: Option<Token>,
+        server_token: Option<Token>,
+        known_token: Option<Token>,
         is_in_inventory: bool,
     ) -> Option<Token>;
 
@@ -111,7 +111,7 @@ pub(crate) trait RestoreSteps {
         &self,
         execution: &Execution<'_>,
         servers: &mut RestoreServers<'_>,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
         has_snapshot: bool,
     ) -> Result<(), Failure>;
 
@@ -127,7 +127,7 @@ pub(crate) trait RestoreSteps {
         &self,
         execution: &Execution<'_>,
         servers: &mut RestoreServers<'_>,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
         name: &str,
     ) -> Result<(), Failure>;
 
@@ -139,7 +139,7 @@ pub(crate) trait RestoreSteps {
         &self,
         execution: &Execution<'_>,
         server: &mut RestoreServer,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
     ) -> Result<(), Failure>;
 
     /// Lets the node on `server` start again. Servers join the restored cluster at `first_url`.

@@ -36,6 +36,6 @@ pub(crate) trait Upgrade {
         &self,
         context: &Context,
         inventory: &Inventory,
-        reach: &InventoryConnector,
+        connector: &InventoryConnector,
     ) -> Result<(), Failure>;
 }

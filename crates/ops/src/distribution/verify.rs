@@ -20,7 +20,7 @@ pub(crate) trait Verify {
         &self,
         inventory: &Inventory,
         view: &ClusterView,
-        reach: &InventoryConnector,
+        connector: &InventoryConnector,
     ) -> Result<Box<dyn Workload>, Failure>;
 }
 
@@ -43,7 +43,7 @@ pub(crate) trait Workload {
     async fn watch_leader(
         &self,
         inventory: &Inventory,
-        reach: &InventoryConnector,
+        connector: &InventoryConnector,
         state: DrillState,
     ) -> Result<BoxFuture<'static, ()>, Failure>;
 
@@ -51,7 +51,7 @@ pub(crate) trait Workload {
     async fn compare_members(
         &self,
         inventory: &Inventory,
-        reach: &InventoryConnector,
+        connector: &InventoryConnector,
         view: &ClusterView,
     ) -> Result<Comparison, String>;
 }

@@ -31,7 +31,7 @@ struct LeavingNode {
     /// The current inventory.
     inventory: Inventory,
     /// The impact of removing the node.
-    leaving: RemovalImpact,
+    impact: RemovalImpact,
     /// Whether the node's host is reachable.
     reachable: bool,
 }
@@ -41,19 +41,21 @@ struct LeavingNode {
 /// # Errors
 /// Fails if the node does not exist, no server responds, or the removal is unsafe.
 async fn assess(context: &Context, node: &str) -> Result<LeavingNode, Failure> {
-    let bad = |why: String| Failure::new(ExitCode::BadInput, why);
+    let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
     if context.options.limit.is_some() {
-        return Err(bad(format!("--limit is not supported: this command applies only to {node}")));
+        return Err(bad_input(format!(
+            "--limit is not supported: this command applies only to {node}"
+        )));
     }
     let mut inventory = context.inventory()?;
     install_only_on(&mut inventory, &[]);
     if inventory.host(node).is_some_and(|host| host.role() == Some(Role::LoadBalancer)) {
-        return Err(bad(format!("{node} is a load balancer, not a node")).hint(
+        return Err(bad_input(format!("{node} is a load balancer, not a node")).hint(
             "`k3sup-rs reset --limit` clears the host; then take it out of the inventory and run `k3sup-rs up`",
         ));
     }
-    let reach = context.connector(&inventory)?;
-    let view = server::wait_for_active(context, &inventory, &reach)
+    let connector = context.connector(&inventory)?;
+    let view = server::wait_for_active(context, &inventory, &connector)
         .await
         .map_err(|failure| {
             failure.hint(
@@ -61,18 +63,18 @@ async fn assess(context: &Context, node: &str) -> Result<LeavingNode, Failure> {
             )
         })?
         .view;
-    let known = cluster_node_name(&inventory, &view, node)?;
-    let leaving = members::removal_impact(&view, &known).map_err(|finding| refused(&finding))?;
-    if !leaving.node && leaving.member.is_none() && inventory.host(node).is_none() {
+    let node_name = cluster_node_name(&inventory, &view, node)?;
+    let impact = members::removal_impact(&view, &node_name).map_err(|finding| refused(&finding))?;
+    if !impact.node && impact.member.is_none() && inventory.host(node).is_none() {
         let mut names: Vec<&str> = view.nodes.iter().map(|node| node.name.as_str()).collect();
         names.sort_unstable();
-        let known = names.join(", ");
-        return Err(bad(format!("neither the cluster nor the inventory has a node {node}"))
-            .hint(format!("the cluster's nodes: {known}")));
+        let node_name = names.join(", ");
+        return Err(bad_input(format!("neither the cluster nor the inventory has a node {node}"))
+            .hint(format!("the cluster's nodes: {node_name}")));
     }
-    let reachable = is_reachable(&inventory, &reach, node).await;
+    let reachable = is_reachable(&inventory, &connector, node).await;
     let name = node.to_owned();
-    Ok(LeavingNode { name, node: known, inventory, leaving, reachable })
+    Ok(LeavingNode { name, node: node_name, inventory, impact, reachable })
 }
 
 /// Lets runs on `inventory` change the K3s of the hosts that are `joining` and of no other member:
@@ -96,8 +98,8 @@ fn cluster_node_name(
     match (inventory.host(name), node) {
         (Some(host), None) => {
             let address = address(host);
-            let found = view.nodes.iter().find(|node| node.internal_ip == address);
-            Ok(found.map_or(name, |node| node.name.as_str()).to_owned())
+            let matching_node = view.nodes.iter().find(|node| node.internal_ip == address);
+            Ok(matching_node.map_or(name, |node| node.name.as_str()).to_owned())
         }
         (None, Some(node)) => {
             match inventory.hosts.iter().find(|host| address(host) == node.internal_ip) {
@@ -113,9 +115,9 @@ fn cluster_node_name(
 }
 
 /// Returns whether the host `name` is reachable.
-async fn is_reachable(inventory: &Inventory, reach: &InventoryConnector, name: &str) -> bool {
+async fn is_reachable(inventory: &Inventory, connector: &InventoryConnector, name: &str) -> bool {
     match inventory.host(name) {
-        Some(host) => server::session(reach, host).await.is_ok(),
+        Some(host) => server::session(connector, host).await.is_ok(),
         None => false,
     }
 }
@@ -149,10 +151,10 @@ impl LeavingNode {
     /// Describes the node and its state for a confirmation prompt.
     fn describe(&self) -> String {
         let name = &self.name;
-        match (&self.leaving.member, self.leaving.healthy) {
+        match (&self.impact.member, self.impact.healthy) {
             (Some(_), true) => format!("{name}, a healthy server"),
             (Some(_), false) => format!("{name}, a server that does not respond"),
-            (None, _) if self.leaving.node => format!("{name}, an agent"),
+            (None, _) if self.impact.node => format!("{name}, an agent"),
             (None, _) => format!("{name}, which is not part of the cluster now"),
         }
     }

@@ -26,15 +26,19 @@ pub async fn remove(context: &Context, name: &str) -> Result<RemoveOutcome, Fail
 }
 
 fn question(node: &LeavingNode) -> String {
-    let left = match (&node.leaving.member, node.leaving.voters_left) {
+    let quorum_note = match (&node.impact.member, node.impact.voters_left) {
         (None, _) => String::new(),
         (Some(_), voters) => {
             format!(
                 "; {voters} voters will remain, which tolerate {} failures",
-                node.leaving.survives
+                node.impact.survives
             )
         }
     };
     let data = if node.reachable { " and ALL ITS DATA" } else { " (its host cannot be reached)" };
-    format!("Remove {}{data} from cluster {}{left}?", node.describe(), node.inventory.cluster_name)
+    format!(
+        "Remove {}{data} from cluster {}{quorum_note}?",
+        node.describe(),
+        node.inventory.cluster_name
+    )
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use k3sup_rs_ansible::inventory::{HostMention, Inventory};
-use k3sup_rs_cluster::members::adds_first;
+use k3sup_rs_cluster::members::should_add_before_removing;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::reach::InventoryConnector;
 
@@ -53,16 +53,16 @@ pub async fn replace(
     let other_host = request.with.as_deref().filter(|with| node.inventory.host(with).is_some());
     install_only_on(&mut node.inventory, &[other_host.unwrap_or(&request.node)]);
     let (replacement, target) = find_replacement(context, request, &node).await?;
-    let reach = context.connector(&target)?;
+    let connector = context.connector(&target)?;
     distribution::select(target.distribution)
-        .check_joining_version(context, &target, &reach)
+        .check_joining_version(context, &target, &connector)
         .await?;
     if !context.options.check {
         context.confirm(&question(&node, &replacement))?;
     }
     let mut changed = false;
     if let Replacement::Host(_) = replacement {
-        if adds_first(&node.leaving) {
+        if should_add_before_removing(&node.impact) {
             changed |= converge(context, target.clone()).await?;
         }
         changed |= node.leave(context, "remove.yml").await?;
@@ -76,14 +76,18 @@ pub async fn replace(
 }
 
 fn question(node: &LeavingNode, replacement: &Replacement) -> String {
-    let by = match replacement {
+    let replacement_text = match replacement {
         Replacement::SameHost => {
             "by the same host with fresh data (its current data is moved aside)".to_owned()
         }
         Replacement::Address(address) => format!("by a fresh host at {address}"),
         Replacement::Host(name) => format!("by {name}"),
     };
-    format!("Replace {} {by} in cluster {}?", node.describe(), node.inventory.cluster_name)
+    format!(
+        "Replace {} {replacement_text} in cluster {}?",
+        node.describe(),
+        node.inventory.cluster_name
+    )
 }
 
 /// Returns the replacement and the inventory that contains it, after checking that it can join.
@@ -92,12 +96,12 @@ async fn find_replacement(
     request: &ReplaceRequest,
     node: &LeavingNode,
 ) -> Result<(Replacement, Inventory), Failure> {
-    let bad = |why: String| Failure::new(ExitCode::BadInput, why);
+    let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
     let inventory = &node.inventory;
     let old = inventory.host(&request.node);
     let Some(with) = &request.with else {
         let Some(_) = old else {
-            return Err(bad(format!("{} is not in the inventory", request.node))
+            return Err(bad_input(format!("{} is not in the inventory", request.node))
                 .hint("to remove a node whose host no longer exists, use `k3sup-rs remove`"));
         };
         if !node.reachable {
@@ -108,19 +112,19 @@ async fn find_replacement(
             ));
         }
         // A host that runs a healthy node needs no preflight checks.
-        if !context.options.check && !node.leaving.healthy {
-            let reach = starting_connector(context, inventory)?;
-            check_fitness(context, request, inventory, &reach, &request.node).await?;
+        if !context.options.check && !node.impact.healthy {
+            let connector = starting_connector(context, inventory)?;
+            run_preflight(context, request, inventory, &connector, &request.node).await?;
         }
         return Ok((Replacement::SameHost, inventory.clone()));
     };
     let (replacement, target, name) = if let Some(new) = inventory.host(with) {
         if new.name == request.node {
-            return Err(bad(format!("{with} cannot replace itself under another name"))
+            return Err(bad_input(format!("{with} cannot replace itself under another name"))
                 .hint("omit `--with`: the same host then rejoins with fresh data"));
         }
         if old.is_some_and(|old| old.role() != new.role()) {
-            return Err(bad(format!(
+            return Err(bad_input(format!(
                 "{with} and {} have different roles in the inventory",
                 request.node
             )));
@@ -132,21 +136,22 @@ async fn find_replacement(
                 "add a line such as `{with}: {{ansible_host: …}}` to the group of {} first",
                 request.node
             );
-            return Err(bad(format!("the inventory has no host {with}")).hint(hint));
+            return Err(bad_input(format!("the inventory has no host {with}")).hint(hint));
         };
-        let moved = inventory.clone().moved(&old.name, with).map_err(bad)?;
+        let moved = inventory.clone().moved(&old.name, with).map_err(bad_input)?;
         (Replacement::Address(with.clone()), moved, old.name.as_str())
     };
     if context.options.check {
         return Ok((replacement, target));
     }
-    let reach = starting_connector(context, &target)?;
-    let host = target.host(name).ok_or_else(|| bad(format!("the inventory has no host {name}")))?;
-    server::session(&reach, host).await.map_err(|failure| {
+    let connector = starting_connector(context, &target)?;
+    let host =
+        target.host(name).ok_or_else(|| bad_input(format!("the inventory has no host {name}")))?;
+    server::session(&connector, host).await.map_err(|failure| {
         failure
             .hint("the new host must be reachable before the old one leaves; nothing was changed")
     })?;
-    check_fitness(context, request, &target, &reach, name).await?;
+    run_preflight(context, request, &target, &connector, name).await?;
     Ok((replacement, target))
 }
 
@@ -155,19 +160,21 @@ fn starting_connector(
     context: &Context,
     inventory: &Inventory,
 ) -> Result<InventoryConnector, Failure> {
-    let reach = InventoryConnector::new(inventory, &context.login()?, true, Arc::new(|_, _| {}));
-    Ok(reach.with_binaries(context.options.bin_dir.as_deref()))
+    let connector =
+        InventoryConnector::new(inventory, &context.login()?, true, Arc::new(|_, _| {}));
+    Ok(connector.with_binaries(context.options.bin_dir.as_deref()))
 }
 
-async fn check_fitness(
+async fn run_preflight(
     context: &Context,
     request: &ReplaceRequest,
     inventory: &Inventory,
-    reach: &InventoryConnector,
+    connector: &InventoryConnector,
     name: &str,
 ) -> Result<(), Failure> {
     if request.preflight.skip {
         return Ok(());
     }
-    preflight::check_joining_host(context, inventory, reach, name, request.preflight.force).await
+    preflight::check_joining_host(context, inventory, connector, name, request.preflight.force)
+        .await
 }

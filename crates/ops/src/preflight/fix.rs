@@ -38,14 +38,14 @@ const REBOOT_COMMAND_TIMEOUT_MS: u64 = 30_000;
 pub(super) async fn fix(
     context: &Context,
     inventory: &Inventory,
-    reach: &InventoryConnector,
+    connector: &InventoryConnector,
     findings: &[Finding],
 ) -> Result<bool, Failure> {
-    let named = findings.iter().filter(|finding| finding.fixable).filter_map(|finding| {
+    let fixable_hosts = findings.iter().filter(|finding| finding.fixable).filter_map(|finding| {
         let name = finding.host.as_deref()?;
         inventory.host(name)
     });
-    let hosts: Vec<&Host> = named.collect();
+    let hosts: Vec<&Host> = fixable_hosts.collect();
     if hosts.is_empty() {
         context.warning("note: --fix found nothing that it can fix");
         return Ok(false);
@@ -53,46 +53,51 @@ pub(super) async fn fix(
     let names: Vec<&str> = hosts.iter().map(|host| host.name.as_str()).collect();
     let names = names.join(", ");
     context.confirm(&format!("Enable the memory cgroup and reboot {names}?"))?;
-    let mut work = ActiveOperation::start(context, "preflight --fix", inventory)?;
+    let mut operation = ActiveOperation::start(context, "preflight --fix", inventory)?;
     // No kubelet runs without the memory cgroup, so rebooting these hosts in parallel disrupts
     // nothing.
-    let done = join_all(hosts.iter().map(|host| enable_memory_cgroup(reach, host))).await;
-    let mut failed = Vec::new();
-    for (host, done) in hosts.iter().zip(done) {
-        match &done {
+    let outcome = join_all(hosts.iter().map(|host| enable_memory_cgroup(connector, host))).await;
+    let mut errors = Vec::new();
+    for (host, outcome) in hosts.iter().zip(outcome) {
+        match &outcome {
             Ok(message) => context.warning(&format!("{}: {message}", host.name)),
-            Err(why) => failed.push(format!("{}: {why}", host.name)),
+            Err(reason) => errors.push(format!("{}: {reason}", host.name)),
         }
-        work.record_step(&host.name, "enable the memory cgroup", done.map(Some));
+        operation.record_step(&host.name, "enable the memory cgroup", outcome.map(Some));
     }
-    work.end(if failed.is_empty() {
+    operation.end(if errors.is_empty() {
         Ok(true)
     } else {
-        Err(Failure::new(ExitCode::HostFailed, failed.join("\n")))
+        Err(Failure::new(ExitCode::HostFailed, errors.join("\n")))
     })
 }
 
 /// Enables the memory cgroup on one host and reboots it. Returns a description of the change.
-async fn enable_memory_cgroup(reach: &InventoryConnector, host: &Host) -> Result<String, String> {
-    let mut session = server::session(reach, host).await.map_err(|failure| failure.message)?;
+async fn enable_memory_cgroup(
+    connector: &InventoryConnector,
+    host: &Host,
+) -> Result<String, String> {
+    let mut session = server::session(connector, host).await.map_err(|failure| failure.message)?;
     let (path, mode, text) = command_line(session.as_mut()).await?;
-    if let Some(wanted) = with_memory_control_group(&text) {
+    if let Some(new_text) = with_memory_control_group(&text) {
         // The partition is FAT, which has no hard links, so the backup is written as a copy.
-        let old = put(&format!("{path}.before-k3sup"), mode, text);
-        change(session.as_mut(), vec![old, put(&path, mode, wanted)]).await?;
+        let write_backup = put(&format!("{path}.before-k3sup"), mode, text);
+        change(session.as_mut(), vec![write_backup, put(&path, mode, new_text)]).await?;
     }
-    let before = boot_identity(session.as_mut()).await?;
+    let previous_boot = boot_identity(session.as_mut()).await?;
     restart(session.as_mut()).await?;
     drop(session);
-    let end = Instant::now() + REBOOT_TIMEOUT;
+    let deadline = Instant::now() + REBOOT_TIMEOUT;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        if let Ok(mut session) = server::session(reach, host).await
-            && boot_identity(session.as_mut()).await.is_ok_and(|now| now != before)
+        if let Ok(mut session) = server::session(connector, host).await
+            && boot_identity(session.as_mut())
+                .await
+                .is_ok_and(|current_boot| current_boot != previous_boot)
         {
             return Ok(format!("rebooted with the memory cgroup enabled in {path}"));
         }
-        if Instant::now() > end {
+        if Instant::now() > deadline {
             let minutes = REBOOT_TIMEOUT.as_secs() / 60;
             return Err(format!(
                 "the host is not back {minutes} minutes after its reboot; \
@@ -157,7 +162,7 @@ async fn restart(session: &mut dyn Session) -> Result<(), String> {
         // The host may go down before it responds.
         Err(RemoteError::Unreachable { .. }) => Ok(()),
         Err(error) => Err(error.to_string()),
-        Ok(answers) => match answers.into_iter().next() {
+        Ok(responses) => match responses.into_iter().next() {
             Some(Ok(ChangeResult::Output(output))) if output.status != 0 => {
                 let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
                 Err(format!("`reboot` exited with status {}: {stderr}", output.status))
@@ -169,13 +174,15 @@ async fn restart(session: &mut dyn Session) -> Result<(), String> {
 }
 
 async fn read_all(session: &mut dyn Session, reads: Vec<Read>) -> Result<Vec<ReadResult>, String> {
-    let answers = session.read(reads).await.map_err(|error| error.to_string())?;
-    answers.into_iter().map(|answer| answer.map_err(|error| error.to_string())).collect()
+    let responses = session.read(reads).await.map_err(|error| error.to_string())?;
+    responses.into_iter().map(|response| response.map_err(|error| error.to_string())).collect()
 }
 
 async fn change(session: &mut dyn Session, changes: Vec<Change>) -> Result<(), String> {
-    let answers = session.change(changes).await.map_err(|error| error.to_string())?;
-    answers.into_iter().try_for_each(|answer| answer.map(drop).map_err(|error| error.to_string()))
+    let responses = session.change(changes).await.map_err(|error| error.to_string())?;
+    responses
+        .into_iter()
+        .try_for_each(|response| response.map(drop).map_err(|error| error.to_string()))
 }
 
 #[cfg(test)]

@@ -27,11 +27,11 @@ pub async fn preflight(
     context: &Context,
     request: PreflightRequest,
 ) -> Result<Vec<Finding>, Failure> {
-    let (inventory, reach) = open(context, SurveyPurpose::Preflight)?;
+    let (inventory, connector) = open(context, SurveyPurpose::Preflight)?;
     let limit = context.options.limit.as_deref();
-    let check = || run_checks(context, &inventory, limit, &reach, SurveyPurpose::Preflight);
+    let check = || run_checks(context, &inventory, limit, &connector, SurveyPurpose::Preflight);
     let findings = check().await?;
-    if request.fix && fix::fix(context, &inventory, &reach, &findings).await? {
+    if request.fix && fix::fix(context, &inventory, &connector, &findings).await? {
         return check().await;
     }
     Ok(findings)
@@ -39,9 +39,15 @@ pub async fn preflight(
 
 /// Runs the preflight checks and the checks of a running cluster.
 pub async fn doctor(context: &Context) -> Result<Vec<Finding>, Failure> {
-    let (inventory, reach) = open(context, SurveyPurpose::Doctor)?;
-    run_checks(context, &inventory, context.options.limit.as_deref(), &reach, SurveyPurpose::Doctor)
-        .await
+    let (inventory, connector) = open(context, SurveyPurpose::Doctor)?;
+    run_checks(
+        context,
+        &inventory,
+        context.options.limit.as_deref(),
+        &connector,
+        SurveyPurpose::Doctor,
+    )
+    .await
 }
 
 /// Returns the inventory and a connector to its hosts.
@@ -60,11 +66,15 @@ pub(crate) fn open(
         }
     };
     // The lab hosts of a new cluster do not exist until they are started.
-    let starts = purpose == SurveyPurpose::Preflight;
-    let reach =
-        InventoryConnector::new(&inventory, &context.login()?, starts, Arc::new(on_progress))
-            .with_binaries(context.options.bin_dir.as_deref());
-    Ok((inventory, reach))
+    let start_lab_hosts = purpose == SurveyPurpose::Preflight;
+    let connector = InventoryConnector::new(
+        &inventory,
+        &context.login()?,
+        start_lab_hosts,
+        Arc::new(on_progress),
+    )
+    .with_binaries(context.options.bin_dir.as_deref());
+    Ok((inventory, connector))
 }
 
 /// Runs the checks on the hosts of `inventory`.
@@ -72,10 +82,10 @@ async fn run_checks(
     context: &Context,
     inventory: &Inventory,
     limit: Option<&str>,
-    reach: &InventoryConnector,
+    connector: &InventoryConnector,
     purpose: SurveyPurpose,
 ) -> Result<Vec<Finding>, Failure> {
-    let job = read_only_job(inventory, limit, reach)?;
+    let job = read_only_job(inventory, limit, connector)?;
     let path = context.options.inventory.to_string_lossy();
     let (_, findings) =
         examine(job, purpose, &shell_words::quote(&path), &mut WarningSink(context)).await?;
@@ -86,7 +96,7 @@ async fn run_checks(
 pub(crate) fn read_only_job<'a>(
     inventory: &Inventory,
     limit: Option<&str>,
-    reach: &'a InventoryConnector,
+    connector: &'a InventoryConnector,
 ) -> Result<Job<'a>, Failure> {
     let token = cluster_state::known_token(inventory)?.unwrap_or_default();
     let (id, stamp) = journal::new_run_id();
@@ -95,7 +105,7 @@ pub(crate) fn read_only_job<'a>(
         library: Library::built_in(),
         fleet: fleet(inventory, token),
         options: Options { check: true, limit: limit.map(str::to_owned), ..Options::default() },
-        connector: reach,
+        connector,
         id,
         stamp,
         journal: None,
@@ -110,19 +120,20 @@ pub(crate) fn read_only_job<'a>(
 pub(crate) async fn check_joining_host(
     context: &Context,
     inventory: &Inventory,
-    reach: &InventoryConnector,
+    connector: &InventoryConnector,
     name: &str,
     force: bool,
 ) -> Result<(), Failure> {
-    let findings = run_checks(context, inventory, None, reach, SurveyPurpose::Preflight).await?;
+    let findings =
+        run_checks(context, inventory, None, connector, SurveyPurpose::Preflight).await?;
     // Its data is checked when it joins, and the problems of other hosts do not block it.
-    let counts = |finding: &&Finding| {
+    let is_relevant = |finding: &&Finding| {
         finding.host.as_deref() == Some(name)
             && !matches!(finding.check, Check::Reach | Check::Data)
     };
-    let stopping: Vec<&Finding> =
-        findings.iter().filter(counts).filter(|finding| finding.stops(force)).collect();
-    if stopping.is_empty() { Ok(()) } else { Err(refusal(&stopping)) }
+    let blocking: Vec<&Finding> =
+        findings.iter().filter(is_relevant).filter(|finding| finding.stops(force)).collect();
+    if blocking.is_empty() { Ok(()) } else { Err(refusal(&blocking)) }
 }
 
 /// A sink that reports only warnings immediately. Everything else is reported in the findings.

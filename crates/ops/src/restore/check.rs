@@ -12,20 +12,21 @@ use crate::units;
 
 /// The free space that a server needs in addition to the data, because log segments are
 /// preallocated.
-const SPARE_BYTES: u64 = 128 * 1024 * 1024;
+const HEADROOM_BYTES: u64 = 128 * 1024 * 1024;
 
 /// The factor by which restored data may exceed its snapshot's size: the snapshot is compressed,
 /// and a checkpoint is written next to the data.
 const SNAPSHOT_GROWTH_FACTOR: u64 = 6;
 
 /// Returns the error for a restore that is refused before anything was touched.
-pub(crate) fn refused(message: String) -> Failure {
+pub(crate) fn refusal_error(message: String) -> Failure {
     Failure::new(ExitCode::Refused, message).hint("nothing was stopped or changed")
 }
 
 /// Checks that `free` bytes are enough to restore a snapshot of `snapshot_bytes`.
 fn check_free_space(free: u64, snapshot_bytes: u64) -> Result<(), String> {
-    let needed = snapshot_bytes.saturating_mul(SNAPSHOT_GROWTH_FACTOR).saturating_add(SPARE_BYTES);
+    let needed =
+        snapshot_bytes.saturating_mul(SNAPSHOT_GROWTH_FACTOR).saturating_add(HEADROOM_BYTES);
     if free >= needed {
         return Ok(());
     }
@@ -40,18 +41,18 @@ fn check_free_space(free: u64, snapshot_bytes: u64) -> Result<(), String> {
 pub(super) async fn run_checks(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
-    seen: &[RestoreServerState],
-    first: &str,
-    chosen: Option<&SelectedSnapshot>,
+    states: &[RestoreServerState],
+    first_server: &str,
+    snapshot: Option<&SelectedSnapshot>,
 ) -> Result<Vec<String>, Failure> {
-    job.distribution.check_servers(job, servers, seen, first, chosen.is_none()).await?;
+    job.distribution.check_servers(job, servers, states, first_server, snapshot.is_none()).await?;
     let mut notes = Vec::new();
-    for host in seen {
+    for host in states {
         match (host.reachable, job.is_left_out(&host.name)) {
             (false, false) => {
-                let halt =
+                let blocker =
                     k3sup_rs_cluster::restore::RestoreBlocker::Unreachable(vec![host.name.clone()]);
-                return Err(RestoreJob::halted(&halt, false));
+                return Err(RestoreJob::blocked_error(&blocker, false));
             }
             (true, true) => {
                 let message = format!(
@@ -59,38 +60,40 @@ pub(super) async fn run_checks(
                          its old data",
                     host.name
                 );
-                return Err(refused(message).hint("remove --leave-out, or power off the host"));
+                return Err(
+                    refusal_error(message).hint("remove --leave-out, or power off the host")
+                );
             }
             (false, true) => notes.push(job.distribution.left_out_note(&host.name)),
             (true, false) => {}
         }
     }
-    if let Some(chosen) = chosen {
-        job.distribution.check_snapshot_version(job, servers, seen, &chosen.view).await?;
+    if let Some(snapshot) = snapshot {
+        job.distribution.check_snapshot_version(job, servers, states, &snapshot.view).await?;
     }
-    let bytes = if let Some(chosen) = chosen {
-        chosen.view.bytes
+    let bytes = if let Some(snapshot) = snapshot {
+        snapshot.view.bytes
     } else {
         // A recovery copies the first server's store, and the other servers receive it.
-        let server = servers.get(first)?;
-        let database = server.path(server.data("server/db/etcd/member/snap/db")).await?;
+        let server = servers.get(first_server)?;
+        let database = server.stat(server.data_path("server/db/etcd/member/snap/db")).await?;
         database.map_or(0, |file| file.size)
     };
-    for server in &mut servers.reached {
+    for server in &mut servers.connected {
         // The store may be on a separate disk.
-        let read = Read::Space { path: server.data("server/db") };
+        let read = Read::Space { path: server.data_path("server/db") };
         if let Some(ReadResult::Space { free_bytes, writable, .. }) =
             server.read(vec![read]).await?.pop()
         {
             let checked = writable.and_then(|()| check_free_space(free_bytes, bytes));
-            checked.map_err(|why| refused(format!("{}: {why}", server.name)))?;
+            checked.map_err(|reason| refusal_error(format!("{}: {reason}", server.name)))?;
         }
     }
-    let serving = servers.reached.iter().find_map(|server| {
+    let serving_view = servers.connected.iter().find_map(|server| {
         let view = server.view.as_ref()?;
         view.leader_id.as_ref().map(|_| view)
     });
-    match serving {
+    match serving_view {
         Some(view) => notes.push(format!(
             "the cluster is serving at revision {}: writes made until it stops remain in \
                  the old data, which is kept aside",
@@ -106,56 +109,59 @@ pub(super) async fn run_checks(
 pub(super) async fn select_recovery_source(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
-    seen: &[RestoreServerState],
+    states: &[RestoreServerState],
     from: Option<&str>,
 ) -> Result<(String, Vec<String>), Failure> {
-    if let Some(view) = servers.reached.iter().find_map(|server| {
+    if let Some(view) = servers.connected.iter().find_map(|server| {
         server.view.as_ref().filter(|view| view.leader_id.is_some() && view.ready)
     }) {
-        return Err(refused(format!(
+        return Err(refusal_error(format!(
             "the cluster has quorum: its leader is {}",
             view.leader_id.as_deref().unwrap_or_default()
         ))
         .hint("`k3sup-rs up` starts stopped servers; `k3sup-rs restore` restores a snapshot"));
     }
-    let mut ends: Vec<(LogEnd, String)> = Vec::new();
-    for server in &mut servers.reached {
+    let mut log_ends: Vec<(LogEnd, String)> = Vec::new();
+    for server in &mut servers.connected {
         if job.is_left_out(&server.name) {
             continue;
         }
         let read = server.location.log_end_read();
         if let Some(ReadResult::LogEnd(Some(end))) = server.read(vec![read]).await?.pop() {
-            ends.push((end, server.name.clone()));
+            log_ends.push((end, server.name.clone()));
         }
     }
-    let data = seen.iter().filter(|host| host.cluster().is_some()).count();
-    let members = servers.reached.iter().filter_map(|server| server.view.as_ref());
-    let voters = members.map(|view| view.members.len()).max().unwrap_or(seen.len());
-    if from.is_none() && seen.iter().all(|host| host.reachable) && data >= quorum(voters) {
-        return Err(refused(format!(
-            "{data} of {voters} servers are reachable and have their data, which is a quorum"
+    let servers_with_data = states.iter().filter(|host| host.cluster().is_some()).count();
+    let views = servers.connected.iter().filter_map(|server| server.view.as_ref());
+    let voters = views.map(|view| view.members.len()).max().unwrap_or(states.len());
+    if from.is_none()
+        && states.iter().all(|host| host.reachable)
+        && servers_with_data >= quorum(voters)
+    {
+        return Err(refusal_error(format!(
+            "{servers_with_data} of {voters} servers are reachable and have their data, which is a quorum"
         ))
         .hint("`k3sup-rs up` starts them; `recover --from SERVER` forces a recovery"));
     }
-    ends.sort();
+    log_ends.sort();
     let best = match from {
-        Some(from) => ends.iter().find(|(_, name)| name == from),
-        None => ends.last(),
+        Some(from) => log_ends.iter().find(|(_, name)| name == from),
+        None => log_ends.last(),
     };
-    let (end, first) =
-        best.ok_or_else(|| refused("no reachable server has a log to recover from".to_owned()))?;
-    let mut notes: Vec<String> = ends
+    let (end, first_server) = best
+        .ok_or_else(|| refusal_error("no reachable server has a log to recover from".to_owned()))?;
+    let mut notes: Vec<String> = log_ends
         .iter()
         .map(|(end, name)| {
             format!("{name}: its log ends with entry {} of term {}", end.index, end.term)
         })
         .collect();
     notes.push(format!(
-        "{first} is kept, up to entry {}. Later writes that a quorum acknowledged without \
+        "{first_server} is kept, up to entry {}. Later writes that a quorum acknowledged without \
              it, and that only the offline servers have, are lost",
         end.index
     ));
-    Ok((first.clone(), notes))
+    Ok((first_server.clone(), notes))
 }
 
 #[cfg(test)]
@@ -165,7 +171,7 @@ mod tests {
     #[test]
     fn insufficient_disk_space_is_refused() {
         assert_eq!(check_free_space(1 << 40, 1 << 30), Ok(()));
-        let refused = check_free_space(1 << 28, 1 << 30).unwrap_err();
-        assert!(refused.starts_with("not enough disk space: "), "{refused}");
+        let refusal_error = check_free_space(1 << 28, 1 << 30).unwrap_err();
+        assert!(refusal_error.starts_with("not enough disk space: "), "{refusal_error}");
     }
 }

@@ -1,7 +1,7 @@
 //! Executes the remaining steps of a restore, and observes the servers again after each. Steps of
 //! the same kind run on the servers in parallel.
 
-use k3sup_rs_cluster::fence::{FENCE, Fence, FenceOperation, FenceStage, RESTORED};
+use k3sup_rs_cluster::fence::{FENCE_PATH, Fence, FenceOperation, FenceStage, LAST_RESTORE_PATH};
 use k3sup_rs_cluster::protocol::Change;
 use k3sup_rs_cluster::restore;
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState, RestoreStep};
@@ -22,7 +22,7 @@ use crate::playbook_run::{PlaybookOutcome, PlaybookRun, Purpose, ensure_success}
 use crate::up;
 
 /// The timeout of a reset, which reads and writes the entire state.
-pub(crate) const RESET_MS: u64 = 30 * 60 * 1000;
+pub(crate) const RESET_TIMEOUT_MS: u64 = 30 * 60 * 1000;
 
 /// The iteration limit that ends a restore which does not converge. It is far above what any
 /// restore needs.
@@ -43,21 +43,21 @@ impl Execution<'_> {
     pub(super) async fn execute(
         mut self,
         servers: &mut RestoreServers<'_>,
-        work: &mut ActiveOperation,
-        seen: &[RestoreServerState],
-        chosen: Option<&SelectedSnapshot>,
+        operation: &mut ActiveOperation,
+        states: &[RestoreServerState],
+        snapshot: Option<&SelectedSnapshot>,
     ) -> Result<(), Failure> {
         let job = self.job;
         servers.lock(job.name, job.context.options.break_lock).await?;
-        if !seen.iter().any(|host| host.fence.is_some()) {
-            let ready = self.prepare(servers, seen, chosen).await;
-            ready.map_err(|failure| failure.hint("nothing was stopped"))?;
+        if !states.iter().any(|host| host.fence.is_some()) {
+            let result = self.prepare(servers, states, snapshot).await;
+            result.map_err(|failure| failure.hint("nothing was stopped"))?;
         }
-        if chosen.is_some() {
-            super::safety_snapshot::take(job, servers, work).await?;
+        if snapshot.is_some() {
+            super::safety_snapshot::take(job, servers, operation).await?;
         }
-        self.run(servers, work).await?;
-        finalize::run(job, self.intent, servers, work).await
+        self.run(servers, operation).await?;
+        finalize::run(job, self.intent, servers, operation).await
     }
 
     /// Does everything that can fail and needs no stopped server: it copies the snapshot to the first server, checks
@@ -65,17 +65,17 @@ impl Execution<'_> {
     async fn prepare(
         &mut self,
         servers: &mut RestoreServers<'_>,
-        seen: &[RestoreServerState],
-        chosen: Option<&SelectedSnapshot>,
+        states: &[RestoreServerState],
+        snapshot: Option<&SelectedSnapshot>,
     ) -> Result<(), Failure> {
         // The user's own playbooks may replace the one that brings the nodes up at the end.
         let hosts = fleet(&self.job.inventory, Secret::default());
         inspect(&self.job.context.library(Purpose::Up), up::PLAYBOOK, &hosts, None)?;
         let first = &self.intent.first;
-        if let Some(chosen) = chosen {
-            self.fence.path = servers.upload(self.job, first, chosen).await?;
+        if let Some(snapshot) = snapshot {
+            self.fence.path = servers.upload(self.job, first, snapshot).await?;
         }
-        self.job.distribution.prepare_restore(self, servers, seen, chosen.is_some()).await?;
+        self.job.distribution.prepare_restore(self, servers, states, snapshot.is_some()).await?;
         if self.fence.token_hash != self.fence.past_token_hash {
             let current = token::current(self.job, servers, first).await?;
             let mut tokens = current.iter().chain([&self.token]);
@@ -85,7 +85,7 @@ impl Execution<'_> {
     }
 
     /// Returns the host pattern that excludes the servers that are left out, if there are any.
-    pub(crate) fn all_taking_part(&self) -> Option<String> {
+    pub(crate) fn participants_pattern(&self) -> Option<String> {
         let left_out = self.job.leave_out;
         (!left_out.is_empty()).then(|| format!("all:!{}", left_out.join(":!")))
     }
@@ -100,12 +100,12 @@ impl Execution<'_> {
     ) -> Result<PlaybookOutcome, Failure> {
         let token = self.job.distribution.playbook_token(&self.token);
         servers.unlock().await;
-        let finished = run.with_token(token).run(context).await?;
-        let mut unreachable = finished.summary.unreachable.clone();
+        let outcome = run.with_token(token).run(context).await?;
+        let mut unreachable = outcome.summary.unreachable.clone();
         unreachable.retain(|name| self.intent.servers.contains(name));
-        ensure_success(&RunSummary { unreachable, ..finished.summary.clone() }, false)?;
+        ensure_success(&RunSummary { unreachable, ..outcome.summary.clone() }, false)?;
         servers.lock(self.job.name, self.job.context.options.break_lock).await?;
-        Ok(finished)
+        Ok(outcome)
     }
 
     /// Returns the context for a playbook on the hosts in `limit`, with `variables` as further extra variables.
@@ -114,7 +114,7 @@ impl Execution<'_> {
         limit: Option<String>,
         variables: Option<String>,
     ) -> Context {
-        let mut context = self.job.context.step(limit);
+        let mut context = self.job.context.for_internal_step(limit);
         context.options.extra_vars.extend(variables);
         context
     }
@@ -128,19 +128,22 @@ impl Execution<'_> {
     async fn run(
         &self,
         servers: &mut RestoreServers<'_>,
-        work: &mut ActiveOperation,
+        operation: &mut ActiveOperation,
     ) -> Result<(), Failure> {
-        let mut last: Option<RestoreStep> = None;
+        let mut previous_step: Option<RestoreStep> = None;
         for _ in 0..ITERATIONS_MAX {
-            let seen =
-                servers.observe(Some(self.intent)).await.map_err(|failure| self.advise(failure))?;
-            let steps = restore::next(self.intent, &seen)
-                .map_err(|halt| self.advise(RestoreJob::halted(&halt, true)))?;
+            let states = servers
+                .observe(Some(self.intent))
+                .await
+                .map_err(|failure| self.with_recovery_hints(failure))?;
+            let steps = restore::next(self.intent, &states).map_err(|blocker| {
+                self.with_recovery_hints(RestoreJob::blocked_error(&blocker, true))
+            })?;
             let Some(step) = steps.first().cloned() else { return Ok(()) };
-            if last.as_ref() == Some(&step) {
+            if previous_step.as_ref() == Some(&step) {
                 let message =
                     format!("the step completed but had no effect: {}", step.describe(self.intent));
-                return Err(self.advise(Failure::new(ExitCode::HostFailed, message)));
+                return Err(self.with_recovery_hints(Failure::new(ExitCode::HostFailed, message)));
             }
             // Do not observe between two stops: a server that has lost quorum takes seconds to
             // report it.
@@ -148,13 +151,15 @@ impl Execution<'_> {
             batch.iter().try_for_each(|step| {
                 self.job.report(&RestoreEvent::Step { intent: self.intent, step })
             })?;
-            let done = self.execute_batch(servers, &seen, batch).await;
-            let recorded =
-                batch.iter().zip(done).map(|(step, done)| self.record_step(work, step, done));
+            let outcome = self.execute_batch(servers, &states, batch).await;
+            let recorded = batch
+                .iter()
+                .zip(outcome)
+                .map(|(step, outcome)| self.record_step(operation, step, outcome));
             recorded.fold(Ok(()), Result::and)?;
-            last = Some(step);
+            previous_step = Some(step);
         }
-        Err(self.advise(Failure::new(
+        Err(self.with_recovery_hints(Failure::new(
             ExitCode::Error,
             "restore did not converge after 1000 iterations",
         )))
@@ -163,21 +168,22 @@ impl Execution<'_> {
     /// Records the result of a step in the journal, and adds the step and advice to a failure.
     fn record_step(
         &self,
-        work: &mut ActiveOperation,
+        operation: &mut ActiveOperation,
         step: &RestoreStep,
-        done: Result<(), Failure>,
+        result: Result<(), Failure>,
     ) -> Result<(), Failure> {
         let description = step.describe(self.intent);
-        let recorded = done.as_ref().map(|()| None).map_err(|failure| failure.message.clone());
-        work.record_step(step.host().unwrap_or("all"), &description, recorded);
-        done.map_err(|failure| {
+        let journal_result =
+            result.as_ref().map(|()| None).map_err(|failure| failure.message.clone());
+        operation.record_step(step.host().unwrap_or("all"), &description, journal_result);
+        result.map_err(|failure| {
             let message = format!("{}\nwhile: {description}", failure.message);
-            self.advise(Failure { message, ..failure })
+            self.with_recovery_hints(Failure { message, ..failure })
         })
     }
 
     /// Adds hints about the cluster's current state and how to proceed.
-    fn advise(&self, failure: Failure) -> Failure {
+    fn with_recovery_hints(&self, failure: Failure) -> Failure {
         let failure = failure.hint(
             "no server can restart with old data in the meantime: all unfinished servers \
                  are fenced",
@@ -199,45 +205,50 @@ impl Execution<'_> {
     async fn execute_batch(
         &self,
         servers: &mut RestoreServers<'_>,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
         steps: &[RestoreStep],
     ) -> Vec<Result<(), Failure>> {
-        let Some(kind) = steps.first() else { return Vec::new() };
+        let Some(first_step) = steps.first() else { return Vec::new() };
         let names: Vec<&str> = steps.iter().filter_map(RestoreStep::host).collect();
         let distribution = self.job.distribution;
-        match kind {
+        match first_step {
             RestoreStep::Fence(_) => {
                 servers
-                    .each(&names, async |one| distribution.close_fence(one, &self.fence).await)
+                    .run_on_each(&names, async |one| {
+                        distribution.close_fence(one, &self.fence).await
+                    })
                     .await
             }
-            RestoreStep::Stop(_) => servers.each(&names, RestoreServer::stop).await,
+            RestoreStep::Stop(_) => servers.run_on_each(&names, RestoreServer::stop).await,
             RestoreStep::Reset(name) => {
-                vec![distribution.reset_store(self, servers, seen, name).await]
+                vec![distribution.reset_store(self, servers, states, name).await]
             }
             RestoreStep::SetAside(_) => {
                 servers
-                    .each(&names, async |one| distribution.set_aside(one, &self.fence).await)
+                    .run_on_each(&names, async |one| distribution.set_aside(one, &self.fence).await)
                     .await
             }
             RestoreStep::BringBack(_) => {
                 servers
-                    .each(&names, async |one| distribution.bring_back(self, one, seen).await)
+                    .run_on_each(&names, async |one| {
+                        distribution.bring_back(self, one, states).await
+                    })
                     .await
             }
             RestoreStep::Open(_) => {
-                let first = servers.reached.iter().find(|server| server.name == self.intent.first);
+                let first =
+                    servers.connected.iter().find(|server| server.name == self.intent.first);
                 let url = first.map(|first| format!("https://{}", first.location.supervisor));
                 servers
-                    .each(&names, async |one| {
+                    .run_on_each(&names, async |one| {
                         distribution.open_fence(self, one, url.as_deref()).await
                     })
                     .await
             }
-            RestoreStep::Start(_) => servers.each(&names, RestoreServer::start).await,
-            RestoreStep::Join => vec![self.join(servers, seen).await],
+            RestoreStep::Start(_) => servers.run_on_each(&names, RestoreServer::start).await,
+            RestoreStep::Join => vec![self.join(servers, states).await],
             RestoreStep::Finish(_) => {
-                servers.each(&names, async |one| self.finish(one).await).await
+                servers.run_on_each(&names, async |one| self.finish(one).await).await
             }
         }
     }
@@ -252,13 +263,13 @@ impl Execution<'_> {
         let cluster = self.job.distribution.restored_cluster_id(self.intent, server);
         let fence = Fence { cluster, ..self.opened_fence() };
         if self.intent.operation == FenceOperation::Rollback {
-            let remove = Change::Remove { path: server.data(RESTORED) };
+            let remove = Change::Remove { path: server.data_path(LAST_RESTORE_PATH) };
             server.change(vec![remove]).await?;
         } else {
-            server.fence(&fence, RESTORED).await?;
+            server.write_fence(&fence, LAST_RESTORE_PATH).await?;
         }
         let mut changes = self.job.distribution.cleanup(self, server);
-        changes.push(Change::Remove { path: server.data(FENCE) });
+        changes.push(Change::Remove { path: server.data_path(FENCE_PATH) });
         server.change(changes).await.map(drop)
     }
 

@@ -35,24 +35,24 @@ pub(super) async fn run(
     job: &RestoreJob<'_>,
     intent: &RestoreIntent,
     servers: &mut RestoreServers<'_>,
-    work: &mut ActiveOperation,
+    operation: &mut ActiveOperation,
 ) -> Result<(), Failure> {
     let undid_reset = intent.operation == FenceOperation::Rollback && intent.cluster.is_some();
     if undid_reset
-        && servers.serving().is_some()
+        && servers.find_serving().is_some()
         && let Some(notice) = job.distribution.stale_caches_notice()
     {
-        job.notice("caches", notice)?;
+        job.report_notice("caches", notice)?;
     }
-    if let Some(agreed) = verify_members(job, servers).await? {
-        work.record_step("all", "compare the members' data", Ok(Some(agreed.clone())));
-        job.notice("agreed", &agreed)?;
+    if let Some(summary) = verify_members(job, servers).await? {
+        operation.record_step("all", "compare the members' data", Ok(Some(summary.clone())));
+        job.report_notice("agreed", &summary)?;
     }
     for node in remove_stale_nodes(job, servers).await? {
         let text =
             format!("removed node {node}: it is not in the inventory and sends no heartbeats");
-        work.record_step("all", &format!("remove stale node {node}"), Ok(None));
-        job.notice("forgotten", &text)?;
+        operation.record_step("all", &format!("remove stale node {node}"), Ok(None));
+        job.report_notice("forgotten", &text)?;
     }
     let not_ready = await_agents(job, servers).await?;
     if !not_ready.is_empty() {
@@ -60,8 +60,8 @@ pub(super) async fn run(
         let text = format!(
             "still not ready after a minute: {not_ready}; run `k3sup-rs doctor` for the cause"
         );
-        work.record_step("all", "wait for agents", Err(text.clone()));
-        job.notice("missed", &text)?;
+        operation.record_step("all", "wait for agents", Err(text.clone()));
+        job.report_notice("missed", &text)?;
     }
     Ok(())
 }
@@ -80,13 +80,13 @@ async fn verify_members(
     let is_best_effort = job.distribution.descriptor().store_hash_is_best_effort;
     let started_at = Instant::now();
     loop {
-        let compared = compare(job, servers).await;
-        let is_settled = matches!(compared, Ok(None | Some(StoreComparison::Equal(_))));
+        let comparison = compare(job, servers).await;
+        let is_settled = matches!(comparison, Ok(None | Some(StoreComparison::Equal(_))));
         if is_best_effort && !is_settled && started_at.elapsed() < COMPARISON_TIMEOUT {
             tokio::time::sleep(COMPARISON_INTERVAL).await;
             continue;
         }
-        return match compared {
+        return match comparison {
             Ok(Some(StoreComparison::Different(description))) => {
                 Err(Failure::new(ExitCode::HostFailed, description).hint(
                     "run `k3sup-rs replace` on the member that differs; the old data is kept \
@@ -114,35 +114,35 @@ async fn compare(
 ) -> Result<Option<StoreComparison>, Failure> {
     let queried =
         |server: &&mut RestoreServer| !job.is_left_out(&server.name) && server.view.is_some();
-    let mut queried = servers.reached.iter_mut().filter(queried);
+    let mut queried = servers.connected.iter_mut().filter(queried);
     let Some(server) = queried.next() else { return Ok(None) };
     // The first member determines the revision to compare.
-    let (revision, first) = hash_of(server, 0).await?;
-    let mut hashes = vec![(server.name.clone(), first)];
+    let (revision, first_hash) = read_store_hash(server, 0).await?;
+    let mut hashes = vec![(server.name.clone(), first_hash)];
     let others = queried.map(|server| async move {
-        let (_, hash) = hash_of(server, revision).await?;
+        let (_, hash) = read_store_hash(server, revision).await?;
         Ok::<_, Failure>((server.name.clone(), hash))
     });
     // Await all requests: a session with an unread response cannot be reused for the next attempt.
     for other in join_all(others).await {
         hashes.push(other?);
     }
-    if hashes.iter().all(|(_, hash)| *hash == first) {
+    if hashes.iter().all(|(_, hash)| *hash == first_hash) {
         let members = hashes.len();
         return Ok(Some(StoreComparison::Equal(format!(
             "{members} of {members} members hold the same data: revision {revision}, hash \
-                 {first:08x}"
+                 {first_hash:08x}"
         ))));
     }
-    let each: Vec<String> =
+    let member_hashes: Vec<String> =
         hashes.iter().map(|(name, hash)| format!("{name} {hash:08x}")).collect();
     Ok(Some(StoreComparison::Different(format!(
         "the members do NOT hold the same data at revision {revision}: {}",
-        each.join(", ")
+        member_hashes.join(", ")
     ))))
 }
 
-async fn hash_of(server: &mut RestoreServer, revision: i64) -> Result<(i64, u32), Failure> {
+async fn read_store_hash(server: &mut RestoreServer, revision: i64) -> Result<(i64, u32), Failure> {
     let read = server.distribution.store_hash_read(server, revision)?;
     match server.read(vec![read]).await?.last() {
         Some(ReadResult::StoreHash(revision, hash)) => Ok((*revision, *hash)),
@@ -159,7 +159,7 @@ async fn await_agents(
     let is_agent = |node: &NodeView| job.inventory.agents().any(|host| host.name == node.name);
     let started_at = Instant::now();
     loop {
-        let Some(server) = servers.serving() else { return Ok(Vec::new()) };
+        let Some(server) = servers.find_serving() else { return Ok(Vec::new()) };
         let nodes = server.view.iter().flat_map(|view| &view.nodes);
         let not_ready = nodes.filter(|node| is_agent(node) && !node.ready);
         let not_ready: Vec<String> = not_ready.map(|node| node.name.clone()).collect();
@@ -180,30 +180,31 @@ async fn remove_stale_nodes(
 ) -> Result<Vec<String>, Failure> {
     // The node of an adopted server may have another name than its host in the inventory.
     let node_names =
-        servers.reached.iter().filter_map(|server| job.distribution.adopted_node_name(server));
+        servers.connected.iter().filter_map(|server| job.distribution.adopted_node_name(server));
     let mut names: Vec<String> = node_names.collect();
     names.extend(job.inventory.hosts.iter().map(|host| host.name.clone()));
-    let known = |node: &NodeView| names.contains(&node.name);
-    let mut first: BTreeMap<String, u64> = BTreeMap::new();
+    let is_in_inventory = |node: &NodeView| names.contains(&node.name);
+    let mut first_heartbeats: BTreeMap<String, u64> = BTreeMap::new();
     let mut removed = Vec::new();
     let started_at = Instant::now();
     loop {
         servers.observe(None).await?;
-        let Some(server) = servers.serving() else { return Ok(removed) };
+        let Some(server) = servers.find_serving() else { return Ok(removed) };
         let nodes = server.view.as_ref().map(|view| view.nodes.clone()).unwrap_or_default();
-        let mut undecided = false;
-        for node in nodes.iter().filter(|node| !known(node)) {
-            let seen = *first.entry(node.name.clone()).or_insert(node.heartbeat_unix_s);
+        let mut has_undecided_nodes = false;
+        for node in nodes.iter().filter(|node| !is_in_inventory(node)) {
+            let first_heartbeat =
+                *first_heartbeats.entry(node.name.clone()).or_insert(node.heartbeat_unix_s);
             if !node.ready {
                 job.distribution.forget_stale_node(server, &node.name).await?;
                 removed.push(node.name.clone());
-            } else if node.heartbeat_unix_s == seen {
+            } else if node.heartbeat_unix_s == first_heartbeat {
                 // The node is either alive or sent a heartbeat just before the snapshot; the next
                 // heartbeat decides.
-                undecided = true;
+                has_undecided_nodes = true;
             }
         }
-        if !undecided || started_at.elapsed() > STALE_NODES_TIMEOUT {
+        if !has_undecided_nodes || started_at.elapsed() > STALE_NODES_TIMEOUT {
             return Ok(removed);
         }
         tokio::time::sleep(NODES_INTERVAL).await;

@@ -63,7 +63,7 @@ impl<'a> RestoreJob<'a> {
     }
 
     /// Reports a finding of the given `kind`.
-    pub(super) fn notice(&self, kind: &'static str, message: &str) -> Result<(), Failure> {
+    pub(super) fn report_notice(&self, kind: &'static str, message: &str) -> Result<(), Failure> {
         self.report(&RestoreEvent::Notice { kind, message })
     }
 
@@ -71,17 +71,18 @@ impl<'a> RestoreJob<'a> {
     pub(super) async fn confirm_and_execute(
         &self,
         mut servers: RestoreServers<'_>,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
         intent: &RestoreIntent,
-        chosen: Option<&SelectedSnapshot>,
+        snapshot: Option<&SelectedSnapshot>,
         notes: &[String],
         question: &str,
     ) -> Result<RestoreOutcome, Failure> {
-        let steps = restore::next(intent, seen).map_err(|halt| Self::halted(&halt, false))?;
+        let steps = restore::next(intent, states)
+            .map_err(|blocker| Self::blocked_error(&blocker, false))?;
         if steps.is_empty() {
             return Ok(RestoreOutcome::AlreadyDone);
         }
-        let (fence, token) = self.fence(&mut servers, seen, intent, chosen).await?;
+        let (fence, token) = self.fence_and_token(&mut servers, states, intent, snapshot).await?;
         let mut notes = notes.to_vec();
         if intent.operation == FenceOperation::Restore
             && fence.past_token_hash.is_some()
@@ -99,20 +100,20 @@ impl<'a> RestoreJob<'a> {
             return Ok(RestoreOutcome::Planned);
         }
         self.context.confirm(question)?;
-        let what = match (intent.operation, chosen) {
+        let command = match (intent.operation, snapshot) {
             (FenceOperation::Recover, _) => "recover".to_owned(),
             (FenceOperation::Rollback, _) => "restore --rollback".to_owned(),
-            (_, Some(chosen)) => format!("restore --snapshot {}", chosen.requested),
+            (_, Some(snapshot)) => format!("restore --snapshot {}", snapshot.requested),
             (_, None) => "restore --resume".to_owned(),
         };
-        let mut work = ActiveOperation::start(self.context, &what, &self.inventory)?;
+        let mut operation = ActiveOperation::start(self.context, &command, &self.inventory)?;
         let execution = Execution { job: self, intent, fence, token };
-        let done = execution.execute(&mut servers, &mut work, seen, chosen).await;
+        let result = execution.execute(&mut servers, &mut operation, states, snapshot).await;
         servers.unlock().await;
-        work.end(done)?;
+        operation.end(result)?;
         let had_data = |host: &RestoreServerState| host.disk.is_some() || host.aside;
         let backup_directory = (intent.operation != FenceOperation::Rollback
-            && seen.iter().any(had_data))
+            && states.iter().any(had_data))
         .then(|| {
             format!(
                 "server/db/{}",
@@ -124,52 +125,53 @@ impl<'a> RestoreJob<'a> {
 
     /// Returns the fence for all servers, and the token that the cluster has after the restore.
     /// Keeps the values that an earlier run wrote into the fence.
-    async fn fence(
+    async fn fence_and_token(
         &self,
         servers: &mut RestoreServers<'_>,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
         intent: &RestoreIntent,
-        chosen: Option<&SelectedSnapshot>,
+        snapshot: Option<&SelectedSnapshot>,
     ) -> Result<(Fence, Token), Failure> {
-        let is_ours = |fence: &&Fence| fence.restore_id == intent.id;
-        let unfinished = seen.iter().filter_map(|host| host.fence.as_ref()).find(is_ours).cloned();
-        let finished = servers
-            .reached
+        let matches_intent = |fence: &&Fence| fence.restore_id == intent.id;
+        let unfinished_fence =
+            states.iter().filter_map(|host| host.fence.as_ref()).find(matches_intent).cloned();
+        let finished_fence = servers
+            .connected
             .iter()
             .filter_map(|server| server.restored.as_ref())
-            .find(is_ours)
+            .find(matches_intent)
             .cloned();
         let (token, past_token_hash) = if let Some(fence) =
-            unfinished.as_ref().or(finished.as_ref())
+            unfinished_fence.as_ref().or(finished_fence.as_ref())
         {
             (token::for_fence(self, servers, intent, fence).await?, fence.past_token_hash.clone())
         } else {
             let current = token::current(self, servers, &intent.first).await?;
             let hash = current.as_ref().map(|token| short_hash(&token.password));
-            match chosen {
-                Some(chosen) => {
-                    let bundled = chosen.bundled_token.as_ref();
-                    (token::for_snapshot(self, servers, &chosen.view, bundled).await?, hash)
+            match snapshot {
+                Some(snapshot) => {
+                    let bundled = snapshot.bundled_token.as_ref();
+                    (token::for_snapshot(self, servers, &snapshot.view, bundled).await?, hash)
                 }
                 None => (current, hash),
             }
         };
         let token = token.map_or_else(token::generate, Ok)?;
-        let before = if let Some(fence) = unfinished {
+        let base_fence = if let Some(fence) = unfinished_fence {
             fence
         } else {
-            let disks = seen.iter().filter_map(|host| host.disk.as_ref());
+            let disks = states.iter().filter_map(|host| host.disk.as_ref());
             let superseded = disks
                 .flat_map(|disk| disk.supersedes.iter().cloned().chain([disk.cluster_id.clone()]));
             let mut fence = Fence {
-                snapshot: chosen.map(|chosen| chosen.requested.clone()).unwrap_or_default(),
+                snapshot: snapshot.map(|snapshot| snapshot.requested.clone()).unwrap_or_default(),
                 since_unix_s: crate::journal::now_unix_s(),
                 supersedes: superseded.filter(|id| !id.is_empty()).collect(),
                 token_hash: Some(short_hash(&token.password)),
                 past_token_hash,
                 ..Fence::default()
             };
-            self.distribution.record_old_cluster(servers, intent, seen, &mut fence).await;
+            self.distribution.record_old_cluster(servers, intent, states, &mut fence).await;
             fence
         };
         let reason = match intent.operation {
@@ -177,18 +179,19 @@ impl<'a> RestoreJob<'a> {
             FenceOperation::Recover => "a lost quorum is being recovered",
             FenceOperation::Restore | FenceOperation::Superseded => "the cluster is being restored",
         };
-        let before = Fence { reason: reason.to_owned(), by: OperationLock::owner(), ..before };
-        Ok((restore::fence_of(intent, FenceStage::Closed, &before), token))
+        let base_fence =
+            Fence { reason: reason.to_owned(), by: OperationLock::owner(), ..base_fence };
+        Ok((restore::fence_of(intent, FenceStage::Closed, &base_fence), token))
     }
 
     /// Returns the error for a plan that cannot proceed.
-    pub(super) fn halted(halt: &restore::RestoreBlocker, has_started: bool) -> Failure {
-        let code = match halt {
+    pub(super) fn blocked_error(blocker: &restore::RestoreBlocker, has_started: bool) -> Failure {
+        let code = match blocker {
             restore::RestoreBlocker::Unreachable(_) => ExitCode::Unreachable,
             restore::RestoreBlocker::OtherFence { .. } => ExitCode::Refused,
         };
-        let mut failure = Failure::new(code, halt.to_string());
-        if matches!(halt, restore::RestoreBlocker::Unreachable(_)) {
+        let mut failure = Failure::new(code, blocker.to_string());
+        if matches!(blocker, restore::RestoreBlocker::Unreachable(_)) {
             failure = failure.hint(
                 "make it reachable, or pass --leave-out SERVER for each server that is \
                      permanently lost",
@@ -200,9 +203,9 @@ impl<'a> RestoreJob<'a> {
     /// Returns the snapshot directory of `server`.
     pub(super) fn snapshot_dir(&self, server: &RestoreServer) -> String {
         let installed =
-            server.installed().and_then(|installed| installed.setting("etcd-snapshot-dir"));
+            server.k3s_installation().and_then(|installed| installed.setting("etcd-snapshot-dir"));
         let configured = self.snapshots.dir.clone().or(installed.map(str::to_owned));
-        configured.unwrap_or_else(|| server.data("server/db/snapshots"))
+        configured.unwrap_or_else(|| server.data_path("server/db/snapshots"))
     }
 
     pub(super) fn is_left_out(&self, server: &str) -> bool {
@@ -215,17 +218,17 @@ impl<'a> RestoreJob<'a> {
     }
 
     /// Creates a new intent that includes all servers that are not left out.
-    pub(super) fn intent(
+    pub(super) fn new_intent(
         &self,
         operation: FenceOperation,
         first: String,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
         now: &str,
     ) -> Result<RestoreIntent, Failure> {
         let mut random = [0_u8; 4];
         getrandom::fill(&mut random)
             .map_err(|error| Failure::new(ExitCode::Error, error.to_string()))?;
-        let servers = seen.iter().map(|host| host.name.clone());
+        let servers = states.iter().map(|host| host.name.clone());
         Ok(RestoreIntent {
             id: format!("{now}-{}", hex::encode(random)),
             operation,

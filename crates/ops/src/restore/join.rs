@@ -1,6 +1,6 @@
 //! The last step of a restore: the playbook of `up` starts or joins every node that is not up.
 
-use k3sup_rs_cluster::fence::{FENCE, Fence};
+use k3sup_rs_cluster::fence::{FENCE_PATH, Fence};
 use k3sup_rs_cluster::restore::RestoreServerState;
 use k3sup_rs_core::error::Failure;
 
@@ -16,20 +16,20 @@ impl Execution<'_> {
     pub(super) async fn join(
         &self,
         servers: &mut RestoreServers<'_>,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
     ) -> Result<(), Failure> {
         let first = &self.intent.first;
-        let host = seen.iter().find(|host| host.name == *first);
+        let host = states.iter().find(|host| host.name == *first);
         let ca_hash = host.and_then(|host| host.disk.as_ref()?.ca_hash.as_deref());
         if let Some(warning) = token::make_current(&self.job.inventory, &self.token, ca_hash)? {
-            self.job.notice("token", &warning)?;
+            self.job.report_notice("token", &warning)?;
         }
         let outcome = self.job.distribution.join_nodes(self, servers).await?;
         // The CAs may have changed.
         self.job.distribution.store_credentials(&outcome).await?;
         if host.is_some_and(|host| host.fence.is_some()) {
             let fence = Fence { joined: true, ..self.opened_fence() };
-            servers.get(first)?.fence(&fence, FENCE).await?;
+            servers.get(first)?.write_fence(&fence, FENCE_PATH).await?;
         }
         Ok(())
     }
@@ -42,19 +42,19 @@ impl Execution<'_> {
         variables: Option<String>,
     ) -> Result<PlaybookOutcome, Failure> {
         let context = self.playbook_context(limit, variables.clone());
-        let finished = self
+        let outcome = self
             .run_playbook(servers, &context, PlaybookRun::new(up::PLAYBOOK, Purpose::Up))
             .await?;
-        if !finished.summary.unreachable.is_empty() {
-            let names = finished.summary.unreachable.join(",");
+        if !outcome.summary.unreachable.is_empty() {
+            let names = outcome.summary.unreachable.join(",");
             let variables = variables.map(|json| format!(" -e '{json}'"));
             let text = format!(
                 "cannot reach {names}; once reachable again, run `k3sup-rs up --limit \
                      {names}{}`",
                 variables.unwrap_or_default()
             );
-            self.job.notice("unreachable", &text)?;
+            self.job.report_notice("unreachable", &text)?;
         }
-        Ok(finished)
+        Ok(outcome)
     }
 }

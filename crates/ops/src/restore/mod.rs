@@ -19,7 +19,9 @@ mod token;
 
 use job::RestoreJob;
 use k3sup_rs_cluster::fence::{Fence, FenceOperation};
-use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState, undo, unfinished};
+use k3sup_rs_cluster::restore::{
+    RestoreIntent, RestoreServerState, find_unfinished_intent, rollback_intent,
+};
 use k3sup_rs_core::error::{ExitCode, Failure};
 pub use request::{RecoverRequest, RestoreEvent, RestoreOutcome, RestoreRequest};
 use servers::RestoreServers;
@@ -34,21 +36,21 @@ pub async fn restore(
 ) -> Result<RestoreOutcome, Failure> {
     let job = RestoreJob::new("restore", context, &request.leave_out)?;
     let mut servers = RestoreServers::connect(&job).await?;
-    let seen = servers.observe(None).await?;
+    let states = servers.observe(None).await?;
     let now = now_unix_s().to_string();
-    if let Some(intent) = unfinished(&seen, &now) {
-        return repeat(&job, servers, intent, &request.snapshot).await;
+    if let Some(intent) = find_unfinished_intent(&states, &now) {
+        return resume_if_same_snapshot(&job, servers, intent, &request.snapshot).await;
     }
     let (snapshot, first) = source::choose(&job, &mut servers, request).await?;
-    let mut notes = check::run_checks(&job, &mut servers, &seen, &first, Some(&snapshot)).await?;
-    let intent = job.intent(FenceOperation::Restore, first, &seen, &now)?;
+    let mut notes = check::run_checks(&job, &mut servers, &states, &first, Some(&snapshot)).await?;
+    let intent = job.new_intent(FenceOperation::Restore, first, &states, &now)?;
     notes.insert(0, snapshot.describe());
     let question = format!(
         "Replace the state of cluster {} with this snapshot? Everything written after it \
              is removed from the cluster (the old data is kept aside).",
         job.inventory.cluster_name
     );
-    job.confirm_and_execute(servers, &seen, &intent, Some(&snapshot), &notes, &question).await
+    job.confirm_and_execute(servers, &states, &intent, Some(&snapshot), &notes, &question).await
 }
 
 /// Continues an unfinished restore, and rejoins servers that came back with old data. The servers in
@@ -56,11 +58,11 @@ pub async fn restore(
 pub async fn resume(context: &Context, leave_out: &[String]) -> Result<RestoreOutcome, Failure> {
     let job = RestoreJob::new("restore", context, leave_out)?;
     let mut servers = RestoreServers::connect(&job).await?;
-    let seen = servers.observe(None).await?;
-    match unfinished(&seen, &now_unix_s().to_string()) {
+    let states = servers.observe(None).await?;
+    match find_unfinished_intent(&states, &now_unix_s().to_string()) {
         None => Ok(RestoreOutcome::NothingToResume),
         Some(intent) if intent.operation == FenceOperation::Rollback => {
-            undo_last(&job, servers, &seen).await
+            undo_last(&job, servers, &states).await
         }
         Some(intent) => continue_unfinished(&job, servers, intent).await,
     }
@@ -71,8 +73,8 @@ pub async fn resume(context: &Context, leave_out: &[String]) -> Result<RestoreOu
 pub async fn rollback(context: &Context, leave_out: &[String]) -> Result<RestoreOutcome, Failure> {
     let job = RestoreJob::new("restore", context, leave_out)?;
     let mut servers = RestoreServers::connect(&job).await?;
-    let seen = servers.observe(None).await?;
-    undo_last(&job, servers, &seen).await
+    let states = servers.observe(None).await?;
+    undo_last(&job, servers, &states).await
 }
 
 /// Rebuilds a cluster that has lost its quorum from the data of one surviving server.
@@ -82,26 +84,26 @@ pub async fn recover(
 ) -> Result<RestoreOutcome, Failure> {
     let job = RestoreJob::new("recover", context, &request.leave_out)?;
     let mut servers = RestoreServers::connect(&job).await?;
-    let seen = servers.observe(None).await?;
+    let states = servers.observe(None).await?;
     let now = now_unix_s().to_string();
-    if let Some(intent) = unfinished(&seen, &now) {
+    if let Some(intent) = find_unfinished_intent(&states, &now) {
         if intent.operation != FenceOperation::Recover {
             let message = format!("restore {} is unfinished", intent.id);
-            let advice = seen.iter().find_map(|host| host.fence.as_ref()).map(Fence::advice);
+            let advice = states.iter().find_map(|host| host.fence.as_ref()).map(Fence::advice);
             return Err(Failure::new(ExitCode::Refused, message).hint(advice.unwrap_or_default()));
         }
         return continue_unfinished(&job, servers, intent).await;
     }
     let (first, mut notes) =
-        check::select_recovery_source(&job, &mut servers, &seen, request.from.as_deref()).await?;
-    notes.extend(check::run_checks(&job, &mut servers, &seen, &first, None).await?);
-    let intent = job.intent(FenceOperation::Recover, first, &seen, &now)?;
+        check::select_recovery_source(&job, &mut servers, &states, request.from.as_deref()).await?;
+    notes.extend(check::run_checks(&job, &mut servers, &states, &first, None).await?);
+    let intent = job.new_intent(FenceOperation::Recover, first, &states, &now)?;
     let question = format!(
         "Make {} the first server of a new cluster? Writes that only the other servers \
              have are lost (their data is kept aside).",
         intent.first
     );
-    job.confirm_and_execute(servers, &seen, &intent, None, &notes, &question).await
+    job.confirm_and_execute(servers, &states, &intent, None, &notes, &question).await
 }
 
 async fn continue_unfinished(
@@ -110,27 +112,27 @@ async fn continue_unfinished(
     intent: RestoreIntent,
 ) -> Result<RestoreOutcome, Failure> {
     let intent = job.without_left_out(intent);
-    let seen = servers.observe(Some(&intent)).await?;
+    let states = servers.observe(Some(&intent)).await?;
     let notes = [format!("resuming {}", intent.id)];
-    job.confirm_and_execute(servers, &seen, &intent, None, &notes, "Continue?").await
+    job.confirm_and_execute(servers, &states, &intent, None, &notes, "Continue?").await
 }
 
 /// Continues the unfinished `intent` if it restores the snapshot `wanted`, and refuses otherwise.
-async fn repeat(
+async fn resume_if_same_snapshot(
     job: &RestoreJob<'_>,
     mut servers: RestoreServers<'_>,
     intent: RestoreIntent,
-    wanted: &str,
+    requested_snapshot: &str,
 ) -> Result<RestoreOutcome, Failure> {
-    let seen = servers.observe(Some(&intent)).await?;
-    let fences = || seen.iter().filter_map(|host| host.fence.as_ref());
-    let same = fences().any(|fence| {
+    let states = servers.observe(Some(&intent)).await?;
+    let fences = || states.iter().filter_map(|host| host.fence.as_ref());
+    let is_same_snapshot = fences().any(|fence| {
         fence.restore_id == intent.id
-            && fence.snapshot == wanted
+            && fence.snapshot == requested_snapshot
             && fence.operation == FenceOperation::Restore
     });
-    if !same {
-        let by = fences().next().map_or_else(
+    if !is_same_snapshot {
+        let hint = fences().next().map_or_else(
             || {
                 "`k3sup-rs restore --resume` rejoins the servers that hold data of a replaced \
                  cluster"
@@ -139,31 +141,32 @@ async fn repeat(
             Fence::advice,
         );
         let message = format!("cannot start a new restore: {} is unfinished", intent.id);
-        return Err(Failure::new(ExitCode::Refused, message).hint(by));
+        return Err(Failure::new(ExitCode::Refused, message).hint(hint));
     }
     let intent = job.without_left_out(intent);
     let notes = [format!("resuming {}", intent.id)];
-    job.confirm_and_execute(servers, &seen, &intent, None, &notes, "Continue?").await
+    job.confirm_and_execute(servers, &states, &intent, None, &notes, "Continue?").await
 }
 
 async fn undo_last(
     job: &RestoreJob<'_>,
     mut servers: RestoreServers<'_>,
-    seen: &[RestoreServerState],
+    states: &[RestoreServerState],
 ) -> Result<RestoreOutcome, Failure> {
-    let left = unfinished(seen, "0").filter(|intent| !intent.id.ends_with("-late"));
-    let intent = match left {
+    let unfinished_intent =
+        find_unfinished_intent(states, "0").filter(|intent| !intent.id.ends_with("-late"));
+    let intent = match unfinished_intent {
         Some(intent) => intent,
         None => servers
             .last_restore()
             .ok_or_else(|| Failure::new(ExitCode::BadInput, "there is no restore to roll back"))?,
     };
-    let seen = servers.observe(Some(&intent)).await?;
-    let intent = undo(job.without_left_out(intent), &seen);
-    let seen = servers.observe(Some(&intent)).await?;
-    job.distribution.check_rollback(job, &mut servers, &seen).await?;
+    let states = servers.observe(Some(&intent)).await?;
+    let intent = rollback_intent(job.without_left_out(intent), &states);
+    let states = servers.observe(Some(&intent)).await?;
+    job.distribution.check_rollback(job, &mut servers, &states).await?;
     let notes = [format!("rolling back {}", intent.id)];
     let question =
         "Roll back to the old data? Everything written since the restore is moved aside.";
-    job.confirm_and_execute(servers, &seen, &intent, None, &notes, question).await
+    job.confirm_and_execute(servers, &states, &intent, None, &notes, question).await
 }

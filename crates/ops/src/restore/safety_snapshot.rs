@@ -13,7 +13,7 @@ use crate::snapshot::NewSnapshot;
 pub(super) async fn take(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
-    work: &mut ActiveOperation,
+    operation: &mut ActiveOperation,
 ) -> Result<(), Failure> {
     let text = match save(job, servers).await {
         None => "the cluster is not serving, so no safety snapshot was taken; the old data that \
@@ -21,11 +21,11 @@ pub(super) async fn take(
             .to_owned(),
         Some(Ok(server)) => {
             let text = format!("a safety snapshot of the current state is on {server}");
-            work.record_step(&server, "take a safety snapshot", Ok(Some(text.clone())));
+            operation.record_step(&server, "take a safety snapshot", Ok(Some(text.clone())));
             format!("{text}: {SAFETY_BASE}-{server}-…")
         }
         Some(Err(failure)) => {
-            work.record_step("all", "take a safety snapshot", Err(failure.message.clone()));
+            operation.record_step("all", "take a safety snapshot", Err(failure.message.clone()));
             format!(
                 "cannot take a safety snapshot ({}); the old data that is kept aside \
                      preserves the current state",
@@ -33,7 +33,7 @@ pub(super) async fn take(
             )
         }
     };
-    job.notice("safety", &text)
+    job.report_notice("safety", &text)
 }
 
 /// Saves a snapshot on a serving server and returns that server's name, or `None` if no server is
@@ -45,14 +45,14 @@ async fn save(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
 ) -> Option<Result<String, Failure>> {
-    let server = servers.serving()?;
+    let server = servers.find_serving()?;
     let name = server.name.clone();
-    let answers =
+    let responses =
         server.change(job.distribution.save_snapshot_request(&server.location, SAFETY_BASE)).await;
-    Some(answers.and_then(|mut answers| {
-        let saved = NewSnapshot::from_answer(answers.pop())
-            .map_err(|why| Failure::new(ExitCode::HostFailed, format!("{name}: {why}")))?;
-        if let Some(warning) = saved.warning {
+    Some(responses.and_then(|mut responses| {
+        let snapshot = NewSnapshot::from_response(responses.pop())
+            .map_err(|reason| Failure::new(ExitCode::HostFailed, format!("{name}: {reason}")))?;
+        if let Some(warning) = snapshot.warning {
             job.context.warning(&format!("warning: {name}: {warning}"));
         }
         Ok(name)

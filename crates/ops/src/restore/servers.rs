@@ -12,22 +12,22 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::OperationLock;
 use k3sup_rs_runner::reach::InventoryConnector;
 
-use super::check::refused;
+use super::check::refusal_error;
 use super::job::RestoreJob;
-use super::server::{RestoreServer, put};
+use super::server::{RestoreServer, put_private_file};
 use super::source::SelectedSnapshot;
 
 /// All servers of the inventory.
 pub(crate) struct RestoreServers<'a> {
     hosts: Vec<&'a Host>,
-    pub(crate) reached: Vec<RestoreServer>,
+    pub(crate) connected: Vec<RestoreServer>,
     lock: Option<String>,
 }
 
 impl<'a> RestoreServers<'a> {
     /// Connects to all reachable servers.
     pub(crate) async fn connect(job: &'a RestoreJob<'_>) -> Result<RestoreServers<'a>, Failure> {
-        let reach = InventoryConnector::new(
+        let connector = InventoryConnector::new(
             &job.inventory,
             &job.context.login()?,
             true,
@@ -35,8 +35,8 @@ impl<'a> RestoreServers<'a> {
         )
         .with_binaries(job.context.options.bin_dir.as_deref());
         let hosts: Vec<&Host> = job.inventory.servers().collect();
-        let tried = hosts.iter().map(|host| async {
-            let server = RestoreServer::connect(job, &reach, host).await;
+        let attempts = hosts.iter().map(|host| async {
+            let server = RestoreServer::connect(job, &connector, host).await;
             // Whether a restore can continue without the server is decided later.
             if let Err(failure) = &server
                 && !job.is_left_out(&host.name)
@@ -45,14 +45,16 @@ impl<'a> RestoreServers<'a> {
             }
             server.ok()
         });
-        let reached: Vec<RestoreServer> = join_all(tried).await.into_iter().flatten().collect();
-        if let Some(server) = reached.iter().find(|server| !server.data("").starts_with('/')) {
+        let connected: Vec<RestoreServer> =
+            join_all(attempts).await.into_iter().flatten().collect();
+        if let Some(server) = connected.iter().find(|server| !server.data_path("").starts_with('/'))
+        {
             let (name, path) = (&server.name, &server.location.layout.data_dir);
-            return Err(refused(format!(
+            return Err(refusal_error(format!(
                 "{name}: `data-dir` is the relative path {path}; make it absolute"
             )));
         }
-        Ok(Self { hosts, reached, lock: None })
+        Ok(Self { hosts, connected, lock: None })
     }
 
     /// Observes all servers. With an intent, also detects the data that this restore has moved
@@ -61,60 +63,61 @@ impl<'a> RestoreServers<'a> {
         &mut self,
         intent: Option<&RestoreIntent>,
     ) -> Result<Vec<RestoreServerState>, Failure> {
-        let observations = self.reached.iter_mut().map(|server| server.observe(intent));
+        let observations = self.connected.iter_mut().map(|server| server.observe(intent));
         let observed: Vec<RestoreServerState> =
             join_all(observations).await.into_iter().collect::<Result<_, _>>()?;
-        let seen = self.hosts.iter().map(|host| {
-            let found = observed.iter().find(|seen| seen.name == host.name).cloned();
-            found.unwrap_or_else(|| RestoreServerState {
+        let observation = self.hosts.iter().map(|host| {
+            let observed_state =
+                observed.iter().find(|observation| observation.name == host.name).cloned();
+            observed_state.unwrap_or_else(|| RestoreServerState {
                 name: host.name.clone(),
                 ..RestoreServerState::default()
             })
         });
-        Ok(seen.collect())
+        Ok(observation.collect())
     }
 
     /// Returns the servers that take part in `intent`.
-    pub(crate) fn taking_part(
+    pub(crate) fn participants(
         &mut self,
         intent: &RestoreIntent,
     ) -> impl Iterator<Item = &mut RestoreServer> {
-        self.reached.iter_mut().filter(|server| intent.servers.contains(&server.name))
+        self.connected.iter_mut().filter(|server| intent.servers.contains(&server.name))
     }
 
     /// Returns a server whose node served when it was last observed.
-    pub(super) fn serving(&mut self) -> Option<&mut RestoreServer> {
+    pub(super) fn find_serving(&mut self) -> Option<&mut RestoreServer> {
         let serves = |view: &ClusterView| view.ready && view.leader_id.is_some();
-        self.reached.iter_mut().find(|server| server.view.as_ref().is_some_and(serves))
+        self.connected.iter_mut().find(|server| server.view.as_ref().is_some_and(serves))
     }
 
     /// Returns the server `name`.
     pub(crate) fn get(&mut self, name: &str) -> Result<&mut RestoreServer, Failure> {
-        self.reached
+        self.connected
             .iter_mut()
             .find(|server| server.name == name)
             .ok_or_else(|| unreachable_server(name))
     }
 
     /// Runs `work` on the named servers in parallel, and returns the result for each.
-    pub(crate) async fn each(
+    pub(crate) async fn run_on_each(
         &mut self,
         names: &[&str],
-        work: impl AsyncFn(&mut RestoreServer) -> Result<(), Failure>,
+        action: impl AsyncFn(&mut RestoreServer) -> Result<(), Failure>,
     ) -> Vec<Result<(), Failure>> {
-        let mut all: HashMap<String, &mut RestoreServer> =
-            self.reached.iter_mut().map(|server| (server.name.clone(), server)).collect();
-        let each = names.iter().map(|name| {
-            let (server, work) = (all.remove(*name), &work);
-            async move { work(server.ok_or_else(|| unreachable_server(name))?).await }
+        let mut by_name: HashMap<String, &mut RestoreServer> =
+            self.connected.iter_mut().map(|server| (server.name.clone(), server)).collect();
+        let tasks = names.iter().map(|name| {
+            let (server, action) = (by_name.remove(*name), &action);
+            async move { action(server.ok_or_else(|| unreachable_server(name))?).await }
         });
-        join_all(each).await
+        join_all(tasks).await
     }
 
     /// Returns the intent of the last finished restore.
     pub(crate) fn last_restore(&self) -> Option<RestoreIntent> {
-        let known = self.reached.iter().filter_map(|server| server.restored.as_ref());
-        known.max_by_key(|fence| fence.since_unix_s).map(|fence| RestoreIntent {
+        let fences = self.connected.iter().filter_map(|server| server.restored.as_ref());
+        fences.max_by_key(|fence| fence.since_unix_s).map(|fence| RestoreIntent {
             id: fence.restore_id.clone(),
             operation: fence.operation,
             first: fence.first.clone(),
@@ -127,14 +130,14 @@ impl<'a> RestoreServers<'a> {
     pub(crate) async fn lock(&mut self, purpose: &str, steal: bool) -> Result<(), Failure> {
         let id = format!("{}-{}", crate::journal::now_unix_s(), std::process::id());
         self.lock = Some(id.clone());
-        for server in &mut self.reached {
-            let root = server.root();
-            let held = server.read(vec![OperationLock::read(&root)]).await?.pop();
-            let held = match &held {
+        for server in &mut self.connected {
+            let root = server.lab_root();
+            let existing_lock = server.read(vec![OperationLock::read(&root)]).await?.pop();
+            let existing_lock = match &existing_lock {
                 Some(ReadResult::File(Some(bytes))) => Some(bytes.as_ref()),
                 _ => None,
             };
-            let change = OperationLock::take(&root, &id, purpose, held, steal);
+            let change = OperationLock::take(&root, &id, purpose, existing_lock, steal);
             if let Err(failure) = server.change(vec![change]).await {
                 self.unlock().await;
                 return Err(Failure { code: ExitCode::Locked, ..failure });
@@ -146,12 +149,12 @@ impl<'a> RestoreServers<'a> {
     /// Releases the lock.
     pub(crate) async fn unlock(&mut self) {
         let Some(id) = self.lock.take() else { return };
-        let each = self.reached.iter_mut().map(|server| {
-            let release = OperationLock::give_back(&server.root(), &id);
+        let releases = self.connected.iter_mut().map(|server| {
+            let release = OperationLock::release(&server.lab_root(), &id);
             server.change(vec![release])
         });
         // On an unreachable server, the lock expires instead.
-        join_all(each).await;
+        join_all(releases).await;
     }
 
     /// Uploads the snapshot to the server that is restored first, and returns its path there.
@@ -159,20 +162,20 @@ impl<'a> RestoreServers<'a> {
         &mut self,
         job: &RestoreJob<'_>,
         first: &str,
-        chosen: &SelectedSnapshot,
+        snapshot: &SelectedSnapshot,
     ) -> Result<String, Failure> {
-        let Some(local) = &chosen.local else { return Ok(chosen.path.clone()) };
+        let Some(local) = &snapshot.local else { return Ok(snapshot.path.clone()) };
         let server = self.get(first)?;
         let dir = job.snapshot_dir(server);
-        let path = format!("{dir}/{}", chosen.view.name);
+        let path = format!("{dir}/{}", snapshot.view.name);
         let content = FileContent::Local {
             path: local.to_string_lossy().into_owned(),
-            sha256: chosen.view.sha256.clone().unwrap_or_default(),
-            size: chosen.view.bytes,
+            sha256: snapshot.view.sha256.clone().unwrap_or_default(),
+            size: snapshot.view.bytes,
         };
-        let mut changes = server.directories();
+        let mut changes = server.create_dir_changes();
         changes.push(Change::MakeDirectory { path: dir, mode: 0o700, owner: None, group: None });
-        changes.push(put(path.clone(), content));
+        changes.push(put_private_file(path.clone(), content));
         server.change(changes).await?;
         Ok(path)
     }

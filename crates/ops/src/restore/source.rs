@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
-use k3sup_rs_cluster::snapshots::{SnapshotView, check_file_name, is_safety};
+use k3sup_rs_cluster::snapshots::{SnapshotView, check_file_name, is_safety_snapshot};
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::config::S3Config;
@@ -37,7 +37,7 @@ pub(super) struct SelectedSnapshot {
 
 impl SelectedSnapshot {
     pub(super) fn describe(&self) -> String {
-        let taken =
+        let created_at =
             std::time::UNIX_EPOCH + std::time::Duration::from_secs(self.view.created_unix_s);
         let cluster = match self.view.cluster_id.as_str() {
             "" => String::new(),
@@ -48,7 +48,7 @@ impl SelectedSnapshot {
             self.view.name,
             self.view.revision,
             self.view.keys.unwrap_or(0),
-            humantime::format_rfc3339_seconds(taken),
+            humantime::format_rfc3339_seconds(created_at),
             units::bytes(self.view.bytes),
         )
     }
@@ -64,46 +64,50 @@ pub(super) async fn choose(
     servers: &mut RestoreServers<'_>,
     request: &RestoreRequest,
 ) -> Result<(SelectedSnapshot, String), Failure> {
-    let RestoreRequest { snapshot: wanted, first_server, key, .. } = request;
-    let to = first_server.as_deref();
-    let usable = |server: &&RestoreServer| {
+    let RestoreRequest { snapshot: requested_name, first_server, key, .. } = request;
+    let preferred_server = first_server.as_deref();
+    let is_usable = |server: &&RestoreServer| {
         !job.is_left_out(&server.name) && job.distribution.runs_store(server)
     };
-    let some = servers.reached.iter().find(usable).map(|server| server.name.clone());
-    let first = to.map(str::to_owned).or(some);
+    let first_usable = servers.connected.iter().find(is_usable).map(|server| server.name.clone());
+    let first = preferred_server.map(str::to_owned).or(first_usable);
     let first =
         first.ok_or_else(|| Failure::new(ExitCode::Unreachable, "no server can be reached"))?;
     if job.inventory.servers().all(|host| host.name != first) || job.is_left_out(&first) {
         return Err(bad_input(format!("{first} is not a server that takes part in the restore")));
     }
-    if Path::new(wanted).is_file() {
-        return local_file(job, wanted, key).map(|chosen| (chosen, first));
+    if Path::new(requested_name).is_file() {
+        return open_local_file(job, requested_name, key).map(|snapshot| (snapshot, first));
     }
     if key.is_given() {
         return Err(bad_input(format!(
             "--passphrase-file and --identity decrypt a bundle on the control node, but \
-                 there is no file {wanted}"
+                 there is no file {requested_name}"
         )));
     }
-    if let Some(path) = wanted.strip_prefix("s3://") {
-        let (bucket, name) = named_bucket(job, path)?;
-        return download_from_s3(job, wanted, &bucket, name).await.map(|chosen| (chosen, first));
+    if let Some(path) = requested_name.strip_prefix("s3://") {
+        let (bucket, name) = parse_s3_path(job, path)?;
+        return download_from_s3(job, requested_name, &bucket, name)
+            .await
+            .map(|snapshot| (snapshot, first));
     }
     let bucket = job.snapshots.s3.as_ref().map(Bucket::open).transpose();
     let bucket = bucket.map_err(|error| bad_input(chain(&error)))?;
-    match find(job, servers, bucket.as_ref(), wanted, to).await? {
+    match find_snapshot(job, servers, bucket.as_ref(), requested_name, preferred_server).await? {
         SnapshotLocation::InS3(name) => {
             let bucket = bucket.ok_or_else(|| bad_input("S3 is not configured"))?;
-            download_from_s3(job, wanted, &bucket, &name).await.map(|chosen| (chosen, first))
+            download_from_s3(job, requested_name, &bucket, &name)
+                .await
+                .map(|snapshot| (snapshot, first))
         }
-        SnapshotLocation::On(server, path) => {
+        SnapshotLocation::OnServer(server, path) => {
             let read = Read::Snapshot { path: path.clone() };
-            let answer = servers.get(&server)?.read(vec![read]).await?.pop();
-            let Some(ReadResult::Snapshot(Some(view))) = answer else {
+            let response = servers.get(&server)?.read(vec![read]).await?.pop();
+            let Some(ReadResult::Snapshot(Some(view))) = response else {
                 return Err(bad_input(format!("{server}: {path} no longer exists")));
             };
-            let requested = wanted.clone();
-            let chosen = SelectedSnapshot {
+            let requested = requested_name.clone();
+            let snapshot = SelectedSnapshot {
                 requested,
                 view: *view,
                 path,
@@ -111,7 +115,7 @@ pub(super) async fn choose(
                 bundled_token: None,
                 _scratch: None,
             };
-            validate_snapshot(job, chosen).map(|chosen| (chosen, server))
+            validate_snapshot(job, snapshot).map(|snapshot| (snapshot, server))
         }
     }
 }
@@ -122,75 +126,77 @@ fn scratch_directory() -> Result<TempDir, Failure> {
 }
 
 /// Reads a snapshot or a bundle on the control node.
-fn local_file(
+fn open_local_file(
     job: &RestoreJob<'_>,
-    wanted: &str,
+    requested_name: &str,
     key: &KeySource,
 ) -> Result<SelectedSnapshot, Failure> {
-    let file = std::fs::canonicalize(wanted).unwrap_or_else(|_| wanted.into());
+    let file = std::fs::canonicalize(requested_name).unwrap_or_else(|_| requested_name.into());
     let scratch = scratch_directory()?;
     let opened = key.open(job.context, &file, scratch.path());
     let (path, manifest) =
         opened.map_err(|failure| failure.hint("nothing was stopped or changed"))?;
-    let mut chosen = read_local_snapshot(job, wanted, path, scratch)?;
+    let mut snapshot = read_local_snapshot(job, requested_name, path, scratch)?;
     match manifest {
         Some(manifest) => {
             let name = manifest.snapshot.name;
-            check_file_name(&name)
-                .map_err(|why| bad_input(format!("{wanted}: the name `{name}` {why}")))?;
-            chosen.view.name = name;
-            chosen.view.created_unix_s = manifest.snapshot.created_unix_s;
-            chosen.bundled_token = manifest.token.map(|token| token.0);
+            check_file_name(&name).map_err(|reason| {
+                bad_input(format!("{requested_name}: the name `{name}` {reason}"))
+            })?;
+            snapshot.view.name = name;
+            snapshot.view.created_unix_s = manifest.snapshot.created_unix_s;
+            snapshot.bundled_token = manifest.token.map(|token| token.0);
         }
         None if key.is_given() => {
             job.context.warning(&format!(
-                "warning: {wanted} is not encrypted, so no passphrase or identity is needed"
+                "warning: {requested_name} is not encrypted, so no passphrase or identity is needed"
             ));
         }
         None => {}
     }
-    Ok(chosen)
+    Ok(snapshot)
 }
 
 /// Returns the bucket and the name in `BUCKET/FOLDER/NAME`. The endpoint and keys come from the
 /// inventory.
-fn named_bucket<'p>(job: &RestoreJob<'_>, path: &'p str) -> Result<(Bucket, &'p str), Failure> {
+fn parse_s3_path<'p>(job: &RestoreJob<'_>, path: &'p str) -> Result<(Bucket, &'p str), Failure> {
     let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
     let (folder, name) = key.rsplit_once('/').unwrap_or(("", key));
     if bucket.is_empty() || name.is_empty() {
         return Err(bad_input("invalid S3 URL: expected s3://BUCKET/FOLDER/NAME"));
     }
-    let Some(known) = &job.snapshots.s3 else {
+    let Some(configured_s3) = &job.snapshots.s3 else {
         return Err(bad_input("the S3 endpoint and keys are not configured")
             .hint("set them in the inventory's `snapshot.s3`; see docs/operations/snapshot.md"));
     };
-    let config = S3Config { bucket: bucket.to_owned(), folder: folder.to_owned(), ..known.clone() };
+    let config =
+        S3Config { bucket: bucket.to_owned(), folder: folder.to_owned(), ..configured_s3.clone() };
     Bucket::open(&config).map(|bucket| (bucket, name)).map_err(|error| bad_input(chain(&error)))
 }
 
 /// Downloads a snapshot from S3 to a temporary directory that lasts until the restore ends.
 async fn download_from_s3(
     job: &RestoreJob<'_>,
-    wanted: &str,
+    requested_name: &str,
     bucket: &Bucket,
     name: &str,
 ) -> Result<SelectedSnapshot, Failure> {
     let scratch = scratch_directory()?;
-    check_file_name(name).map_err(|why| bad_input(format!("the name `{name}` {why}")))?;
+    check_file_name(name).map_err(|reason| bad_input(format!("the name `{name}` {reason}")))?;
     let local_path = scratch.path().join(name);
     bucket.download(name, &local_path).await.map_err(|error| bad_input(chain(&error)))?;
-    read_local_snapshot(job, wanted, local_path, scratch)
+    read_local_snapshot(job, requested_name, local_path, scratch)
 }
 
 /// Reads and verifies a snapshot file on the control node.
 fn read_local_snapshot(
     job: &RestoreJob<'_>,
-    wanted: &str,
+    requested_name: &str,
     file: PathBuf,
     scratch: TempDir,
 ) -> Result<SelectedSnapshot, Failure> {
-    let view = inspect(&file).map_err(|error| bad_input(format!("{wanted}: {error}")))?;
-    let requested = wanted.to_owned();
+    let view = inspect(&file).map_err(|error| bad_input(format!("{requested_name}: {error}")))?;
+    let requested = requested_name.to_owned();
     let path = String::new();
     validate_snapshot(
         job,
@@ -208,56 +214,59 @@ fn read_local_snapshot(
 /// Rejects a snapshot that is damaged or in an unsupported format.
 fn validate_snapshot(
     job: &RestoreJob<'_>,
-    chosen: SelectedSnapshot,
+    snapshot: SelectedSnapshot,
 ) -> Result<SelectedSnapshot, Failure> {
-    let name = &chosen.view.name;
-    if let Some(problem) = &chosen.view.problem {
+    let name = &snapshot.view.name;
+    if let Some(problem) = &snapshot.view.problem {
         return Err(bad_input(format!("snapshot {name} cannot be used: {problem}")));
     }
-    job.distribution.check_snapshot_format(&chosen.view).map_err(bad_input)?;
-    Ok(chosen)
+    job.distribution.check_snapshot_format(&snapshot.view).map_err(bad_input)?;
+    Ok(snapshot)
 }
 
 /// The location of a snapshot.
 enum SnapshotLocation {
     /// On this server, at this path.
-    On(String, String),
+    OnServer(String, String),
     /// In S3, under this name.
     InS3(String),
 }
 
 /// Finds the newest snapshot that matches `wanted`, preferring a copy on a server to one in S3.
-async fn find(
+async fn find_snapshot(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
     bucket: Option<&Bucket>,
-    wanted: &str,
-    to: Option<&str>,
+    requested_name: &str,
+    preferred_server: Option<&str>,
 ) -> Result<SnapshotLocation, Failure> {
-    let is_match = |view: &SnapshotView| match wanted {
-        "latest" => view.problem.is_none() && !is_safety(&view.name),
+    let is_match = |view: &SnapshotView| match requested_name {
+        "latest" => view.problem.is_none() && !is_safety_snapshot(&view.name),
         name => view.name == name,
     };
-    let mut found: Vec<((u64, bool), SnapshotLocation)> = Vec::new();
-    for server in &mut servers.reached {
-        if job.is_left_out(&server.name) || to.is_some_and(|to| to != server.name) {
+    let mut candidates: Vec<((u64, bool), SnapshotLocation)> = Vec::new();
+    for server in &mut servers.connected {
+        if job.is_left_out(&server.name)
+            || preferred_server.is_some_and(|preferred_server| preferred_server != server.name)
+        {
             continue;
         }
         let dir = job.snapshot_dir(server);
         let metadata = server.snapshot_metadata_dir();
-        let answer = server.read(vec![Read::Snapshots { dir: dir.clone(), metadata }]).await?.pop();
-        let Some(ReadResult::Snapshots(views)) = answer else { continue };
+        let response =
+            server.read(vec![Read::Snapshots { dir: dir.clone(), metadata }]).await?.pop();
+        let Some(ReadResult::Snapshots(views)) = response else { continue };
         for view in views.iter().filter(|view| is_match(view)) {
             let location =
-                SnapshotLocation::On(server.name.clone(), format!("{dir}/{}", view.name));
-            found.push(((view.created_unix_s, true), location));
+                SnapshotLocation::OnServer(server.name.clone(), format!("{dir}/{}", view.name));
+            candidates.push(((view.created_unix_s, true), location));
         }
     }
-    let mut unknown = String::new();
+    let mut s3_error_note = String::new();
     match bucket.map(Bucket::list) {
         None => {}
         Some(list) => match list.await {
-            Ok(views) => found.extend(
+            Ok(views) => candidates.extend(
                 views
                     .into_iter()
                     .filter(is_match)
@@ -265,18 +274,20 @@ async fn find(
             ),
             // An S3 failure is not fatal if a server has the snapshot.
             Err(error) => {
-                unknown = format!(" (cannot list S3: {})", chain(&error));
+                s3_error_note = format!(" (cannot list S3: {})", chain(&error));
                 job.context.warning(&format!("warning: cannot list S3: {}", chain(&error)));
             }
         },
     }
-    let newest = found.into_iter().max_by_key(|(when, _)| *when);
-    newest.map(|(_, found)| found).ok_or_else(|| {
-        let places = if bucket.is_some() {
+    let newest = candidates.into_iter().max_by_key(|(sort_key, _)| *sort_key);
+    newest.map(|(_, candidates)| candidates).ok_or_else(|| {
+        let searched_locations = if bucket.is_some() {
             "it is not a local file, on any server, or in S3"
         } else {
             "it is not a local file or on any server"
         };
-        bad_input(format!("there is no snapshot {wanted}: {places}{unknown}"))
+        bad_input(format!(
+            "there is no snapshot {requested_name}: {searched_locations}{s3_error_note}"
+        ))
     })
 }

@@ -29,7 +29,7 @@ fn parse(text: &Secret) -> Result<Token, Failure> {
         .map_err(|error| Failure::new(ExitCode::BadInput, format!("invalid token: {error}")))
 }
 
-fn known(inventory: &Inventory) -> Result<Option<Token>, Failure> {
+fn configured_token(inventory: &Inventory) -> Result<Option<Token>, Failure> {
     cluster_state::known_token(inventory)?.as_ref().map(parse).transpose()
 }
 
@@ -45,17 +45,18 @@ async fn candidates(
     stamp: &str,
 ) -> Result<Vec<Token>, Failure> {
     let cluster = &job.inventory.cluster_name;
-    let mut tokens = Vec::from_iter(known(&job.inventory)?);
+    let mut tokens = Vec::from_iter(configured_token(&job.inventory)?);
     tokens.extend(read(&cluster_state::token_file(cluster)?));
     let entries =
         std::fs::read_dir(cluster_state::directory(cluster)?).into_iter().flatten().flatten();
     let archived =
         entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(ARCHIVE_PREFIX));
     tokens.extend(archived.filter_map(|entry| read(&entry.path())));
-    let saved = job.distribution.credentials_backup(stamp).map(|backup| format!("{backup}/token"));
-    for server in &mut servers.reached {
-        for below in std::iter::once("server/token").chain(saved.as_deref()) {
-            tokens.extend(server.token_in(server.data(below)).await?);
+    let backup_token_path =
+        job.distribution.credentials_backup(stamp).map(|backup| format!("{backup}/token"));
+    for server in &mut servers.connected {
+        for relative_path in std::iter::once("server/token").chain(backup_token_path.as_deref()) {
+            tokens.extend(server.read_token(server.data_path(relative_path)).await?);
         }
     }
     Ok(tokens)
@@ -69,8 +70,9 @@ fn matches_snapshot(job: &RestoreJob<'_>, view: &SnapshotView, token: &Token) ->
     }
     // K3s accepts any token for bootstrap data that was encrypted with the empty one (`pkg/cluster/storage.go`).
     let keys = job.distribution.bootstrap_keys(view);
-    let named = |password: &Secret| keys.contains(&short_hash(password));
-    (!keys.is_empty()).then(|| named(&token.password) || named(&Secret::default()))
+    let has_bootstrap_key = |password: &Secret| keys.contains(&short_hash(password));
+    (!keys.is_empty())
+        .then(|| has_bootstrap_key(&token.password) || has_bootstrap_key(&Secret::default()))
 }
 
 /// Finds the token of a snapshot. `bundled` is the one that came with it. `None` if any token will do and none is known.
@@ -80,17 +82,18 @@ pub(super) async fn for_snapshot(
     view: &SnapshotView,
     bundled: Option<&Secret>,
 ) -> Result<Option<Token>, Failure> {
-    let works = |token: &Token| matches_snapshot(job, view, token) != Some(false);
-    let mut tokens = Vec::from_iter(known(&job.inventory)?);
+    let is_usable = |token: &Token| matches_snapshot(job, view, token) != Some(false);
+    let mut tokens = Vec::from_iter(configured_token(&job.inventory)?);
     tokens.extend(bundled.map(parse).transpose()?);
     // A token in the inventory is never passed over for one that the user did not name.
     if job.inventory.token.is_none() {
         tokens.extend(candidates(job, servers, "").await?);
     }
-    let is_locked = view.token_hash.is_some() || !job.distribution.bootstrap_keys(view).is_empty();
-    let message = match tokens.iter().find(|token| works(token)) {
+    let requires_token =
+        view.token_hash.is_some() || !job.distribution.bootstrap_keys(view).is_empty();
+    let message = match tokens.iter().find(|token| is_usable(token)) {
         Some(token) => return Ok(Some(token.clone())),
-        None if !is_locked => return Ok(None),
+        None if !requires_token => return Ok(None),
         None if tokens.is_empty() => {
             "the token of the snapshot's cluster is required, but no token was found"
         }
@@ -110,13 +113,14 @@ pub(super) async fn current(
     servers: &mut RestoreServers<'_>,
     first: &str,
 ) -> Result<Option<Token>, Failure> {
-    let mut found = None;
-    for server in &mut servers.reached {
-        let token = server.token_in(server.data("server/token")).await?;
-        found = if server.name == first { token.or(found) } else { found.or(token) };
+    let mut server_token = None;
+    for server in &mut servers.connected {
+        let token = server.read_token(server.data_path("server/token")).await?;
+        server_token =
+            if server.name == first { token.or(server_token) } else { server_token.or(token) };
     }
-    let known = known(&job.inventory)?;
-    Ok(job.distribution.current_token(found, known, job.inventory.token.is_some()))
+    let configured = configured_token(&job.inventory)?;
+    Ok(job.distribution.current_token(server_token, configured, job.inventory.token.is_some()))
 }
 
 /// Finds the token that the cluster has after `intent`, which `fence` recorded when the restore started.
@@ -131,10 +135,10 @@ pub(super) async fn for_fence(
     } else {
         &fence.token_hash
     };
-    let Some(hash) = hash else { return known(&job.inventory) };
+    let Some(hash) = hash else { return configured_token(&job.inventory) };
     let tokens = candidates(job, servers, fence.stamp()).await?;
-    let found = tokens.into_iter().find(|token| short_hash(&token.password) == *hash);
-    found.map(Some).ok_or_else(|| {
+    let matching_token = tokens.into_iter().find(|token| short_hash(&token.password) == *hash);
+    matching_token.map(Some).ok_or_else(|| {
         let message = format!(
             "cannot find the token that {} needs (its SHA-256 starts with {hash})",
             intent.id
@@ -170,16 +174,19 @@ pub(super) fn make_current(
     token: &Token,
     ca_hash: Option<&str>,
 ) -> Result<Option<String>, Failure> {
-    let works = |other: &Token| {
-        let is_other_ca =
-            other.ca_hash.as_deref().zip(ca_hash).is_some_and(|(named, real)| named != real);
+    let is_usable = |other: &Token| {
+        let is_other_ca = other
+            .ca_hash
+            .as_deref()
+            .zip(ca_hash)
+            .is_some_and(|(configured, actual)| configured != actual);
         other.password == token.password && !is_other_ca
     };
     let cluster = &inventory.cluster_name;
     let path = cluster_state::token_file(cluster)?;
     let stored = read(&path);
-    let named = inventory.token.as_ref().map(parse).transpose()?;
-    if !stored.as_ref().or(named.as_ref()).is_some_and(works) {
+    let configured = inventory.token.as_ref().map(parse).transpose()?;
+    if !stored.as_ref().or(configured.as_ref()).is_some_and(is_usable) {
         let directory = cluster_state::private_directory(cluster)?;
         if let Some(stored) = stored.filter(|stored| stored.password != token.password) {
             write(
@@ -189,7 +196,7 @@ pub(super) fn make_current(
         }
         write(&path, &token.password)?;
     }
-    Ok(named.filter(|named| !works(named)).map(|_| {
+    Ok(configured.filter(|configured| !is_usable(configured)).map(|_| {
         format!(
             "`token` in the inventory is no longer the cluster's: replace it with the one in {}",
             path.display()

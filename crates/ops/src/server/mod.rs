@@ -20,8 +20,8 @@ use crate::context::Context;
 /// Returns the cluster as its servers see it.
 pub async fn cluster_view(context: &Context) -> Result<ClusterView, Failure> {
     let inventory = context.inventory()?;
-    let reach = context.connector(&inventory)?;
-    find_active(&inventory, &reach).await.map(|server| server.view).map_err(|failure| {
+    let connector = context.connector(&inventory)?;
+    find_active(&inventory, &connector).await.map(|server| server.view).map_err(|failure| {
         failure.hint(format!("start it: k3sup-rs up -i {}", context.options.inventory.display()))
     })
 }
@@ -44,46 +44,49 @@ pub struct ActiveServer<'a> {
 /// those one that is not the only member of its store.
 pub async fn find_active<'a>(
     inventory: &'a Inventory,
-    reach: &InventoryConnector,
+    connector: &InventoryConnector,
 ) -> Result<ActiveServer<'a>, Failure> {
-    let (mut alone, mut leaderless) = (None, None);
+    let (mut single_member, mut leaderless) = (None, None);
     let mut reasons = Vec::new();
     for host in inventory.servers() {
-        match view_of(inventory, reach, host).await {
+        match probe_server(inventory, connector, host).await {
             Ok(Some(active)) if active.view.leader_id.is_some() => {
                 if active.view.members.len() != 1 {
                     return Ok(active);
                 }
-                alone = alone.or(Some(active));
+                single_member = single_member.or(Some(active));
             }
             Ok(Some(active)) => leaderless = leaderless.or(Some(active)),
             Ok(None) => reasons.push(format!("{}: no node answers", host.name)),
             Err(reason) => reasons.push(format!("{}: {reason}", host.name)),
         }
     }
-    alone.or(leaderless).ok_or_else(|| {
+    single_member.or(leaderless).ok_or_else(|| {
         Failure::new(ExitCode::Unreachable, format!("no server answers\n{}", reasons.join("\n")))
     })
 }
 
 /// Opens a session on `host`, as the user that its variables specify.
-pub async fn session(reach: &InventoryConnector, host: &Host) -> Result<Box<dyn Session>, Failure> {
+pub async fn session(
+    connector: &InventoryConnector,
+    host: &Host,
+) -> Result<Box<dyn Session>, Failure> {
     // Default to `become`, because the files that operations read belong to root.
-    let becomes = host.r#become.enabled.unwrap_or(true);
-    let user = becomes.then_some(host.r#become.user.as_str());
-    let session = reach.session(&host.name, user).await;
+    let uses_become = host.r#become.enabled.unwrap_or(true);
+    let user = uses_become.then_some(host.r#become.user.as_str());
+    let session = connector.session(&host.name, user).await;
     session.map_err(|error| Failure::new(ExitCode::Unreachable, format!("{}: {error}", host.name)))
 }
 
-async fn view_of<'a>(
+async fn probe_server<'a>(
     inventory: &Inventory,
-    reach: &InventoryConnector,
+    connector: &InventoryConnector,
     host: &'a Host,
 ) -> Result<Option<ActiveServer<'a>>, String> {
-    let mut session = session(reach, host).await.map_err(|failure| failure.message)?;
+    let mut session = session(connector, host).await.map_err(|failure| failure.message)?;
     let facts = facts(session.as_mut()).await?;
     let engine = Engine::new();
-    let location = NodeLocation::of(
+    let location = NodeLocation::locate(
         &engine,
         &host.name,
         Role::Server,

@@ -15,7 +15,7 @@ use super::ActiveServer;
 use crate::context::Context;
 
 /// The time that a restarting server has to respond.
-const RESTART_TIME: Duration = Duration::from_secs(90);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Pause between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -28,19 +28,20 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) async fn wait_for_active<'a>(
     context: &Context,
     inventory: &'a Inventory,
-    reach: &InventoryConnector,
+    connector: &InventoryConnector,
 ) -> Result<ActiveServer<'a>, Failure> {
     let mut deadline = None;
     loop {
-        let failure = match super::find_active(inventory, reach).await {
-            Ok(answering) => return Ok(answering),
+        let failure = match super::find_active(inventory, connector).await {
+            Ok(server) => return Ok(server),
             Err(failure) => failure,
         };
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return Err(failure);
         }
         if deadline.is_none() {
-            let checks = inventory.servers().map(|host| running_service(inventory, reach, host));
+            let checks =
+                inventory.servers().map(|host| running_service(inventory, connector, host));
             let running: Vec<&str> =
                 futures::future::join_all(checks).await.into_iter().flatten().collect();
             if running.is_empty() {
@@ -48,10 +49,10 @@ pub(crate) async fn wait_for_active<'a>(
             }
             context.warning(&format!(
                 "no server answers yet; waiting up to {} s for {}, which may be restarting",
-                RESTART_TIME.as_secs(),
+                RESTART_TIMEOUT.as_secs(),
                 running.join(", ")
             ));
-            deadline = Some(Instant::now() + RESTART_TIME);
+            deadline = Some(Instant::now() + RESTART_TIMEOUT);
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
@@ -60,10 +61,10 @@ pub(crate) async fn wait_for_active<'a>(
 /// Returns the name of `host` if its server's service is running or starting.
 async fn running_service<'a>(
     inventory: &Inventory,
-    reach: &InventoryConnector,
+    connector: &InventoryConnector,
     host: &'a Host,
 ) -> Option<&'a str> {
-    let mut session = super::session(reach, host).await.ok()?;
+    let mut session = super::session(connector, host).await.ok()?;
     let facts = super::facts(session.as_mut()).await.ok()?;
     let name = Layout::on_host(inventory.distribution, Role::Server, &facts).service;
     match session.read(vec![Read::Service { name }]).await.ok()?.pop()?.ok()? {

@@ -37,16 +37,19 @@ impl KeySource {
         file: &Path,
         scratch: &Path,
     ) -> Result<(PathBuf, Option<BundleManifest>), Failure> {
-        let failed =
-            |why: String| Failure::new(ExitCode::BadInput, format!("{}: {why}", file.display()));
-        if !bundle::is_sealed(file).map_err(|error| failed(error.to_string()))? {
+        let input_error = |reason: String| {
+            Failure::new(ExitCode::BadInput, format!("{}: {reason}", file.display()))
+        };
+        if !bundle::is_sealed(file).map_err(|error| input_error(error.to_string()))? {
             return Ok((file.to_owned(), None));
         }
         let key = self.read(context, false)?;
         // The name in the manifest is not trusted to be a file name.
         let path = scratch.join("snapshot");
         let manifest = bundle::open(file, &key, |_| path.clone());
-        manifest.map(|manifest| (path, Some(manifest))).map_err(|error| failed(error.to_string()))
+        manifest
+            .map(|manifest| (path, Some(manifest)))
+            .map_err(|error| input_error(error.to_string()))
     }
 
     /// Returns the key for an existing bundle or, if `is_new`, for one that is about to be created.
@@ -63,23 +66,23 @@ impl KeySource {
 }
 
 fn read_identities(file: &Path) -> Result<BundleCryptoKey, Failure> {
-    let bad = |why: String| {
-        Failure::new(ExitCode::BadInput, format!("--identity {}: {why}", file.display()))
+    let input_error = |reason: String| {
+        Failure::new(ExitCode::BadInput, format!("--identity {}: {reason}", file.display()))
     };
-    let text = files::read_private(file).map_err(|error| bad(error.to_string()))?;
-    let text = text.ok_or_else(|| bad("the file does not exist".to_owned()))?;
+    let text = files::read_private(file).map_err(|error| input_error(error.to_string()))?;
+    let text = text.ok_or_else(|| input_error("the file does not exist".to_owned()))?;
     Ok(BundleCryptoKey::Keys(text.lines().map(Secret::new).collect()))
 }
 
 fn read_passphrase(file: &Path) -> Result<BundleCryptoKey, Failure> {
-    let bad = |why: String| {
-        Failure::new(ExitCode::BadInput, format!("--passphrase-file {}: {why}", file.display()))
+    let input_error = |reason: String| {
+        Failure::new(ExitCode::BadInput, format!("--passphrase-file {}: {reason}", file.display()))
     };
-    let text = files::read_private(file).map_err(|error| bad(error.to_string()))?;
-    let text = text.ok_or_else(|| bad("the file does not exist".to_owned()))?;
+    let text = files::read_private(file).map_err(|error| input_error(error.to_string()))?;
+    let text = text.ok_or_else(|| input_error("the file does not exist".to_owned()))?;
     let text = text.trim_end_matches(['\n', '\r']);
     if text.is_empty() {
-        return Err(bad("the file is empty".to_owned()));
+        return Err(input_error("the file is empty".to_owned()));
     }
     Ok(BundleCryptoKey::Passphrase(Secret::new(text)))
 }

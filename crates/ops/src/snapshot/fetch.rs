@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use k3sup_rs_ansible::inventory::{Connection, Inventory};
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
-use k3sup_rs_cluster::snapshots::{SnapshotView, is_safety};
+use k3sup_rs_cluster::snapshots::{SnapshotView, is_safety_snapshot};
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_node::node::snapshots::bundle;
@@ -21,7 +21,7 @@ use crate::context::Context;
 use crate::operation::ActiveOperation;
 
 /// The size of the chunks in which a file is downloaded, in bytes.
-const PART_BYTES: u32 = 8 * 1024 * 1024;
+const CHUNK_BYTES: u32 = 8 * 1024 * 1024;
 
 /// A request to download a snapshot to the control node.
 #[derive(Clone, Debug)]
@@ -44,25 +44,26 @@ pub async fn fetch(context: &Context, request: &FetchRequest) -> Result<StoredSn
         return Err(Failure::new(ExitCode::BadInput, message));
     }
     let inventory = context.inventory()?;
-    let (reach, settings) = (context.connector(&inventory)?, settings(&inventory)?);
+    let (connector, settings) = (context.connector(&inventory)?, settings(&inventory)?);
     // Prompt for the passphrase before any slow work starts.
     let key = request.key.as_ref().map(|key| key.read(context, true)).transpose()?;
-    let mut stores = SnapshotStores::open(&inventory, &reach, &settings).await?;
-    let found = stores.list().await;
-    let chosen = select_snapshot(&found, &request.name, request.from.as_deref(), &stores.problems)?;
+    let mut stores = SnapshotStores::open(&inventory, &connector, &settings).await?;
+    let snapshots = stores.list().await;
+    let selected =
+        select_snapshot(&snapshots, &request.name, request.from.as_deref(), &stores.problems)?;
     // No lock is needed, because nothing changes on any host.
-    let mut work = ActiveOperation::start(context, "snapshot fetch", &inventory)?;
-    let fetched = download_to_file(request, &inventory, &mut stores, &chosen, key).await;
-    let journal_message = fetched.as_ref().map(|view| {
+    let mut operation = ActiveOperation::start(context, "snapshot fetch", &inventory)?;
+    let result = download_to_file(request, &inventory, &mut stores, &selected, key).await;
+    let journal_message = result.as_ref().map(|view| {
         Some(format!("revision {}, saved as {}", view.revision, request.file.display()))
     });
-    let step = format!("fetch {}", chosen.view.name);
-    work.record_step(
-        &chosen.place,
+    let step = format!("fetch {}", selected.view.name);
+    operation.record_step(
+        &selected.place,
         &step,
         journal_message.map_err(|failure| failure.message.clone()),
     );
-    Ok(StoredSnapshot { view: work.end(fetched)?, place: chosen.place })
+    Ok(StoredSnapshot { view: operation.end(result)?, place: selected.place })
 }
 
 /// Downloads and verifies the snapshot, and writes it to the requested file, as a bundle if there
@@ -71,20 +72,23 @@ async fn download_to_file(
     request: &FetchRequest,
     inventory: &Inventory,
     stores: &mut SnapshotStores,
-    chosen: &StoredSnapshot,
+    selected: &StoredSnapshot,
     key: Option<BundleCryptoKey>,
 ) -> Result<SnapshotView, Failure> {
     let directory = k3sup_rs_core::fs::parent(&request.file).to_owned();
     let scratch = tempfile::Builder::new().prefix(".snapshot-").tempdir_in(&directory);
     let scratch = scratch.map_err(|error| cluster_state::io_failure(&directory, &error))?;
     // The name comes from a host or a bucket, so make sure that it is not a path.
-    let name = &chosen.view.name;
-    k3sup_rs_cluster::snapshots::check_file_name(name).map_err(|why| {
-        Failure::new(ExitCode::Error, format!("cannot fetch the snapshot: its name `{name}` {why}"))
+    let name = &selected.view.name;
+    k3sup_rs_cluster::snapshots::check_file_name(name).map_err(|reason| {
+        Failure::new(
+            ExitCode::Error,
+            format!("cannot fetch the snapshot: its name `{name}` {reason}"),
+        )
     })?;
     let local_path = scratch.path().join(name);
-    download(stores, chosen, &local_path).await?;
-    let view = verify_download(&local_path, chosen)?;
+    download(stores, selected, &local_path).await?;
+    let view = verify_download(&local_path, selected)?;
     match key {
         None => {
             std::fs::rename(&local_path, &request.file)
@@ -105,22 +109,22 @@ async fn download_to_file(
 /// Selects the snapshot `name`, or for `latest` the newest without known problems. Prefers a copy
 /// on a server to one in S3.
 fn select_snapshot(
-    found: &[StoredSnapshot],
+    stored: &[StoredSnapshot],
     name: &str,
     from: Option<&str>,
     problems: &[String],
 ) -> Result<StoredSnapshot, Failure> {
     let in_location =
-        found.iter().filter(|found| from.is_none_or(|location| found.place == location));
-    let usable = in_location.filter(|found| match name {
-        "latest" => found.view.problem.is_none() && !is_safety(&found.view.name),
-        name => found.view.name == name,
+        stored.iter().filter(|stored| from.is_none_or(|location| stored.place == location));
+    let usable = in_location.filter(|stored| match name {
+        "latest" => stored.view.problem.is_none() && !is_safety_snapshot(&stored.view.name),
+        name => stored.view.name == name,
     });
-    let chosen = usable.max_by_key(|found| {
-        let verified = found.view.verified_unix_s.is_some();
-        (found.view.problem.is_none(), found.view.created_unix_s, verified, found.place != S3)
+    let selected = usable.max_by_key(|stored| {
+        let verified = stored.view.verified_unix_s.is_some();
+        (stored.view.problem.is_none(), stored.view.created_unix_s, verified, stored.place != S3)
     });
-    chosen.cloned().ok_or_else(|| {
+    selected.cloned().ok_or_else(|| {
         let mut message = match from {
             Some(location) => format!("{location} has no snapshot {name}"),
             None => format!("there is no snapshot {name}"),
@@ -137,26 +141,27 @@ fn select_snapshot(
 /// Downloads `chosen` to the new file `local_path`.
 async fn download(
     stores: &mut SnapshotStores,
-    chosen: &StoredSnapshot,
+    selected: &StoredSnapshot,
     local_path: &Path,
 ) -> Result<(), Failure> {
-    let failed = |why: String| {
-        let message = format!("cannot fetch {} from {}: {why}", chosen.view.name, chosen.place);
+    let fetch_error = |reason: String| {
+        let message =
+            format!("cannot fetch {} from {}: {reason}", selected.view.name, selected.place);
         Failure::new(ExitCode::HostFailed, message)
     };
-    if chosen.place == S3 {
+    if selected.place == S3 {
         let bucket =
-            stores.bucket.as_ref().ok_or_else(|| failed("S3 is not configured".to_owned()))?;
-        let fetched = bucket.download(&chosen.view.name, local_path).await;
-        return fetched.map_err(|error| failed(chain(&error)));
+            stores.bucket.as_ref().ok_or_else(|| fetch_error("S3 is not configured".to_owned()))?;
+        let result = bucket.download(&selected.view.name, local_path).await;
+        return result.map_err(|error| fetch_error(chain(&error)));
     }
     let server = stores
-        .server(&chosen.place)
-        .ok_or_else(|| failed("the server is not connected".to_owned()))?;
-    copy(server, &chosen.view, local_path).await.map_err(failed)
+        .server(&selected.place)
+        .ok_or_else(|| fetch_error("the server is not connected".to_owned()))?;
+    download_from_server(server, &selected.view, local_path).await.map_err(fetch_error)
 }
 
-async fn copy(
+async fn download_from_server(
     server: &mut SnapshotServer,
     view: &SnapshotView,
     local_path: &Path,
@@ -166,36 +171,36 @@ async fn copy(
     let path = server.path(&view.name);
     let mut offset = 0;
     while offset < view.bytes {
-        let read = Read::FilePart { path: path.clone(), offset, bytes_max: PART_BYTES };
-        let part = match server.read(read).await? {
-            ReadResult::File(Some(part)) if !part.is_empty() => part,
+        let read = Read::FilePart { path: path.clone(), offset, bytes_max: CHUNK_BYTES };
+        let chunk = match server.read(read).await? {
+            ReadResult::File(Some(chunk)) if !chunk.is_empty() => chunk,
             ReadResult::File(_) => {
                 return Err("the file was deleted or truncated during the download".to_owned());
             }
             _ => return Err("unexpected reply when reading the snapshot file".to_owned()),
         };
-        offset += part.len() as u64;
-        file.write_all(&part).map_err(|error| error.to_string())?;
+        offset += chunk.len() as u64;
+        file.write_all(&chunk).map_err(|error| error.to_string())?;
     }
     file.seek(SeekFrom::Start(0)).and_then(|_| file.sync_all()).map_err(|error| error.to_string())
 }
 
 /// Reads the downloaded file in full and verifies it.
-fn verify_download(local_path: &Path, chosen: &StoredSnapshot) -> Result<SnapshotView, Failure> {
+fn verify_download(local_path: &Path, selected: &StoredSnapshot) -> Result<SnapshotView, Failure> {
     let mut view =
         inspect(local_path).map_err(|error| cluster_state::io_failure(local_path, &error))?;
     if let Some(problem) = &view.problem {
-        let message = format!("{} from {}: {problem}", chosen.view.name, chosen.place);
+        let message = format!("{} from {}: {problem}", selected.view.name, selected.place);
         return Err(Failure::new(ExitCode::Refused, message)
             .hint("choose another snapshot: `k3sup-rs snapshot verify` shows which are intact"));
     }
-    if chosen.view.sha256.is_some() && view.sha256 != chosen.view.sha256 {
+    if selected.view.sha256.is_some() && view.sha256 != selected.view.sha256 {
         let message =
-            format!("{} has changed since it was saved: its hash differs", chosen.view.name);
+            format!("{} has changed since it was saved: its hash differs", selected.view.name);
         return Err(Failure::new(ExitCode::Refused, message));
     }
-    view.node.clone_from(&chosen.view.node);
-    view.location.clone_from(&chosen.view.location);
+    view.node.clone_from(&selected.view.node);
+    view.location.clone_from(&selected.view.location);
     Ok(view)
 }
 
@@ -232,7 +237,7 @@ async fn manifest(
     };
     let token = Token::parse(secret.expose())
         .map_err(|error| Failure::new(ExitCode::BadInput, error.to_string()))?;
-    let token = crate::token::full(token, &inventory.cluster_name)?;
+    let token = crate::token::with_ca_hash(token, &inventory.cluster_name)?;
     manifest.token = Some(WireSecret(token.text()));
     Ok(manifest)
 }

@@ -29,8 +29,8 @@ impl SnapshotList {
 
     /// Returns an error if a snapshot is damaged.
     pub fn ensure_intact(&self) -> Result<(), Failure> {
-        let damaged = self.snapshots.iter().filter(|found| found.view.problem.is_some());
-        let names: Vec<&str> = damaged.map(|found| found.view.name.as_str()).collect();
+        let damaged = self.snapshots.iter().filter(|snapshot| snapshot.view.problem.is_some());
+        let names: Vec<&str> = damaged.map(|snapshot| snapshot.view.name.as_str()).collect();
         if names.is_empty() {
             return Ok(());
         }
@@ -54,8 +54,8 @@ pub enum VerifySelection {
 /// Lists the snapshots on all servers and in S3, oldest first.
 pub async fn list(context: &Context) -> Result<SnapshotList, Failure> {
     let inventory = context.inventory()?;
-    let (reach, settings) = (context.connector(&inventory)?, settings(&inventory)?);
-    let mut stores = SnapshotStores::open(&inventory, &reach, &settings).await?;
+    let (connector, settings) = (context.connector(&inventory)?, settings(&inventory)?);
+    let mut stores = SnapshotStores::open(&inventory, &connector, &settings).await?;
     let snapshots = stores.list().await;
     Ok(SnapshotList { snapshots, problems: stores.problems })
 }
@@ -67,83 +67,85 @@ pub async fn verify(
     selection: &VerifySelection,
 ) -> Result<SnapshotList, Failure> {
     let inventory = context.inventory()?;
-    let (reach, settings) = (context.connector(&inventory)?, settings(&inventory)?);
-    let mut stores = SnapshotStores::open(&inventory, &reach, &settings).await?;
-    let mut listed = stores.list().await;
+    let (connector, settings) = (context.connector(&inventory)?, settings(&inventory)?);
+    let mut stores = SnapshotStores::open(&inventory, &connector, &settings).await?;
+    let mut snapshots_listed = stores.list().await;
     match selection {
         VerifySelection::All => {}
-        VerifySelection::Newest => listed = newest(listed),
+        VerifySelection::Newest => snapshots_listed = newest(snapshots_listed),
         VerifySelection::Named(names) => {
-            listed.retain(|found| names.contains(&found.view.name));
-            let is_missing = |name: &&String| listed.iter().all(|found| found.view.name != **name);
+            snapshots_listed.retain(|snapshot| names.contains(&snapshot.view.name));
+            let is_missing = |name: &&String| {
+                snapshots_listed.iter().all(|snapshot| snapshot.view.name != **name)
+            };
             if let Some(name) = names.iter().find(is_missing) {
                 return Err(stores.not_found(name));
             }
         }
     }
     let mut snapshots = Vec::new();
-    for found in listed {
-        snapshots.push(verify_snapshot(&mut stores, found).await);
+    for snapshot in snapshots_listed {
+        snapshots.push(verify_snapshot(&mut stores, snapshot).await);
     }
     Ok(SnapshotList { snapshots, problems: stores.problems })
 }
 
 /// Returns the newest snapshot of each location.
-fn newest(listed: Vec<StoredSnapshot>) -> Vec<StoredSnapshot> {
+fn newest(snapshots: Vec<StoredSnapshot>) -> Vec<StoredSnapshot> {
     let mut newest: Vec<StoredSnapshot> = Vec::new();
     // The list is sorted oldest first, so a later snapshot replaces an earlier one of the same
     // location.
-    for found in listed {
-        newest.retain(|other| other.place != found.place);
-        newest.push(found);
+    for snapshot in snapshots {
+        newest.retain(|other| other.place != snapshot.place);
+        newest.push(snapshot);
     }
     newest
 }
 
 /// Reads a snapshot in full and verifies it: on its server, or on the control node if it is in S3.
-async fn verify_snapshot(stores: &mut SnapshotStores, found: StoredSnapshot) -> StoredSnapshot {
-    let read = if found.place == S3 {
-        verify_from_s3(stores, &found).await
+async fn verify_snapshot(stores: &mut SnapshotStores, snapshot: StoredSnapshot) -> StoredSnapshot {
+    let result = if snapshot.place == S3 {
+        verify_from_s3(stores, &snapshot).await
     } else {
-        match stores.server(&found.place) {
-            Some(server) => server.verify(&found.view.name).await,
+        match stores.server(&snapshot.place) {
+            Some(server) => server.verify(&snapshot.view.name).await,
             None => Err("the server is not connected".to_owned()),
         }
     };
-    let mut verify_snapshot = found.clone();
-    match read {
+    let mut verified = snapshot.clone();
+    match result {
         Ok(Some(mut view)) => {
-            if found.view.sha256.is_some() && found.view.sha256 != view.sha256 {
-                let why = "the file has changed since it was saved: its hash differs";
-                view.problem.get_or_insert_with(|| why.to_owned());
+            if snapshot.view.sha256.is_some() && snapshot.view.sha256 != view.sha256 {
+                let reason = "the file has changed since it was saved: its hash differs";
+                view.problem.get_or_insert_with(|| reason.to_owned());
             }
-            view.location.clone_from(&found.view.location);
-            view.node.clone_from(&found.view.node);
-            verify_snapshot.view = view;
+            view.location.clone_from(&snapshot.view.location);
+            view.node.clone_from(&snapshot.view.node);
+            verified.view = view;
         }
-        Ok(None) => verify_snapshot.view.problem = Some("the file no longer exists".to_owned()),
-        Err(problem) => verify_snapshot.view.problem = Some(problem),
+        Ok(None) => verified.view.problem = Some("the file no longer exists".to_owned()),
+        Err(problem) => verified.view.problem = Some(problem),
     }
-    if let (None, Some(server)) = (&verify_snapshot.view.problem, stores.server(&found.place)) {
-        server.store_metadata(&verify_snapshot.view).await;
+    if let (None, Some(server)) = (&verified.view.problem, stores.server(&snapshot.place)) {
+        server.store_metadata(&verified.view).await;
     }
-    verify_snapshot
+    verified
 }
 
 async fn verify_from_s3(
     stores: &SnapshotStores,
-    found: &StoredSnapshot,
+    snapshot: &StoredSnapshot,
 ) -> Result<Option<k3sup_rs_cluster::snapshots::SnapshotView>, String> {
     let bucket = stores.bucket.as_ref().ok_or("S3 is not configured")?;
     let scratch = tempfile::tempdir().map_err(|error| error.to_string())?;
     // The name comes from the bucket, so make sure that it is not a path.
-    k3sup_rs_cluster::snapshots::check_file_name(&found.view.name)
-        .map_err(|why| format!("its name {why}"))?;
-    let local_path = scratch.path().join(&found.view.name);
-    bucket.download(&found.view.name, &local_path).await.map_err(|error| chain(&error))?;
+    k3sup_rs_cluster::snapshots::check_file_name(&snapshot.view.name)
+        .map_err(|reason| format!("its name {reason}"))?;
+    let local_path = scratch.path().join(&snapshot.view.name);
+    bucket.download(&snapshot.view.name, &local_path).await.map_err(|error| chain(&error))?;
     let path = local_path.clone();
-    let read = tokio::task::spawn_blocking(move || inspect(&path)).await;
-    read.map_err(|error| error.to_string())?.map(Some).map_err(|error| error.to_string())
+    let result = tokio::task::spawn_blocking(move || inspect(&path)).await;
+    result.map_err(|error| error.to_string())?.map(Some).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -152,7 +154,7 @@ mod tests {
 
     use super::*;
 
-    fn found(location: &str, name: &str, created_unix_s: u64) -> StoredSnapshot {
+    fn snapshot(location: &str, name: &str, created_unix_s: u64) -> StoredSnapshot {
         let view = SnapshotView {
             name: name.to_owned(),
             created_unix_s,
@@ -164,7 +166,7 @@ mod tests {
 
     #[test]
     fn selects_the_newest_snapshot_of_each_location() {
-        let listed = vec![found("s1", "a", 1), found("s2", "b", 2), found("s1", "c", 3)];
+        let listed = vec![snapshot("s1", "a", 1), snapshot("s2", "b", 2), snapshot("s1", "c", 3)];
         let names: Vec<String> = newest(listed).into_iter().map(|found| found.view.name).collect();
         assert_eq!(names, ["b", "c"]);
     }

@@ -11,7 +11,7 @@ use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::snapshots::bundle::BundleManifest;
 use k3sup_rs_node::node::snapshots::inspect::inspect;
 
-use super::stores::{SnapshotServer, SnapshotStores, create_parent_directory, put};
+use super::stores::{SnapshotServer, SnapshotStores, create_parent_directory, put_private_file};
 use super::{KeySource, SnapshotEvent, settings};
 use crate::context::Context;
 use crate::operation::ActiveOperation;
@@ -59,7 +59,7 @@ impl PushOutcome {
 /// token is not known yet.
 pub async fn push(context: &Context, request: &PushRequest) -> Result<PushOutcome, Failure> {
     let inventory = context.inventory()?;
-    let (reach, settings) = (context.connector(&inventory)?, settings(&inventory)?);
+    let (connector, settings) = (context.connector(&inventory)?, settings(&inventory)?);
     let scratch = tempfile::tempdir();
     let scratch =
         scratch.map_err(|error| cluster_state::io_failure(&std::env::temp_dir(), &error))?;
@@ -68,54 +68,61 @@ pub async fn push(context: &Context, request: &PushRequest) -> Result<PushOutcom
     check_compatible(&view, &inventory)?;
     let default_name = manifest.as_ref().map_or(&view.name, |manifest| &manifest.snapshot.name);
     let name = request.name.as_ref().unwrap_or(default_name).clone();
-    let named = check_file_name(&name).is_ok() && SnapshotName::parse(&name).is_some();
-    if !named {
+    let is_valid_name = check_file_name(&name).is_ok() && SnapshotName::parse(&name).is_some();
+    if !is_valid_name {
         let message =
             format!("`{name}` is not a valid snapshot name: expected NAME-NODE-SECONDS[.zip]");
         return Err(Failure::new(ExitCode::BadInput, message).hint("specify a name with --as"));
     }
-    let mut stores = SnapshotStores::open(&inventory, &reach, &settings).await?;
+    let mut stores = SnapshotStores::open(&inventory, &connector, &settings).await?;
     let target = match &request.to {
-        Some(to) => stores.servers.iter().find(|server| server.name == *to),
+        Some(server_name) => stores.servers.iter().find(|server| server.name == *server_name),
         None => stores.servers.first(),
     };
-    let to = target.map(|server| server.name.clone()).ok_or_else(|| {
-        let wanted = request.to.as_deref().unwrap_or("any server");
-        let message = format!("cannot reach {wanted}\n{}", stores.problems.join("\n"));
+    let server_name = target.map(|server| server.name.clone()).ok_or_else(|| {
+        let requested_server = request.to.as_deref().unwrap_or("any server");
+        let message = format!("cannot reach {requested_server}\n{}", stores.problems.join("\n"));
         Failure::new(ExitCode::Unreachable, message.trim_end())
     })?;
-    let mut outcome = PushOutcome { server: to, name, snapshot: view, uploaded: false };
+    let mut outcome = PushOutcome { server: server_name, name, snapshot: view, uploaded: false };
     if context.options.check {
         return Ok(outcome);
     }
-    let act = async |stores: &mut SnapshotStores, work: &mut ActiveOperation| {
-        let to = &outcome.server;
-        let server = stores.server(to).ok_or_else(|| failed(format!("{to} is not connected")))?;
-        let sent = send(server, &path, &outcome.snapshot, &outcome.name).await;
-        let record = sent.as_ref().map(|_| Some(outcome.describe()));
-        work.record_step(to, "push", record.map_err(|failure| failure.message.clone()));
-        outcome.uploaded = sent?;
+    let action = async |stores: &mut SnapshotStores, operation: &mut ActiveOperation| {
+        let server_name = &outcome.server;
+        let server = stores
+            .server(server_name)
+            .ok_or_else(|| host_failure(format!("{server_name} is not connected")))?;
+        let upload_result =
+            upload_and_verify(server, &path, &outcome.snapshot, &outcome.name).await;
+        let record = upload_result.as_ref().map(|_| Some(outcome.describe()));
+        operation.record_step(
+            server_name,
+            "push",
+            record.map_err(|failure| failure.message.clone()),
+        );
+        outcome.uploaded = upload_result?;
         context.observer().snapshot_event(&SnapshotEvent::Pushed(&outcome))?;
         manifest.map_or(Ok(()), |manifest| store_token(context, &inventory, &manifest))
     };
-    stores.with_lock(context, &inventory, "snapshot push", act).await?;
+    stores.with_lock(context, &inventory, "snapshot push", action).await?;
     Ok(outcome)
 }
 
-fn failed(why: String) -> Failure {
-    Failure::new(ExitCode::HostFailed, why)
+fn host_failure(reason: String) -> Failure {
+    Failure::new(ExitCode::HostFailed, reason)
 }
 
 /// Uploads the snapshot to `server` and verifies it there. Returns `false` if the server already
 /// had it.
-async fn send(
+async fn upload_and_verify(
     server: &mut SnapshotServer,
     path: &Path,
     view: &SnapshotView,
     name: &str,
 ) -> Result<bool, Failure> {
-    if let Some(known) = server.verify(name).await.map_err(failed)? {
-        if known.sha256 == view.sha256 {
+    if let Some(existing) = server.verify(name).await.map_err(host_failure)? {
+        if existing.sha256 == view.sha256 {
             return Ok(false);
         }
         let message = format!("{} already has a different snapshot named {name}", server.name);
@@ -123,14 +130,17 @@ async fn send(
             .hint("choose another name with --as, or remove the existing snapshot first"));
     }
     let changes = changes(server, path, view, name)?;
-    let answers = server.session.change(changes).await;
-    let answers = answers.map_err(|error| failed(error.to_string()))?;
-    for answer in answers {
-        answer.map_err(|error| failed(format!("{}: {error}", server.name)))?;
+    let responses = server.session.change(changes).await;
+    let responses = responses.map_err(|error| host_failure(error.to_string()))?;
+    for response in responses {
+        response.map_err(|error| host_failure(format!("{}: {error}", server.name)))?;
     }
-    let found = server.verify(name).await.map_err(failed)?.unwrap_or_default();
-    if found.problem.is_some() || found.sha256 != view.sha256 {
-        return Err(failed(format!("{name} on {} does not match the uploaded file", server.name)));
+    let uploaded = server.verify(name).await.map_err(host_failure)?.unwrap_or_default();
+    if uploaded.problem.is_some() || uploaded.sha256 != view.sha256 {
+        return Err(host_failure(format!(
+            "{name} on {} does not match the uploaded file",
+            server.name
+        )));
     }
     Ok(true)
 }
@@ -141,19 +151,21 @@ fn check_compatible(view: &SnapshotView, inventory: &Inventory) -> Result<(), Fa
         return Err(Failure::new(ExitCode::Refused, problem.clone()));
     }
     if view.unhashed {
-        let why = "the snapshot has no hash at its end: use one made by `etcd-snapshot save`";
-        return Err(Failure::new(ExitCode::Refused, why));
+        let reason = "the snapshot has no hash at its end: use one made by `etcd-snapshot save`";
+        return Err(Failure::new(ExitCode::Refused, reason));
     }
     let descriptor = distribution::describe(inventory.distribution);
     if view.format == descriptor.snapshot_format {
         return Ok(());
     }
-    let other = match view.format {
+    let snapshot_source = match view.format {
         SnapshotFormat::Embedded => "k3sup-rs",
         SnapshotFormat::Etcd => "etcd or K3s",
     };
-    let own = descriptor.name;
-    let message = format!("this is a snapshot of {other}, but the inventory's cluster runs {own}");
+    let distribution_name = descriptor.name;
+    let message = format!(
+        "this is a snapshot of {snapshot_source}, but the inventory's cluster runs {distribution_name}"
+    );
     Err(Failure::new(ExitCode::Refused, message))
 }
 
@@ -163,8 +175,8 @@ fn changes(
     view: &SnapshotView,
     name: &str,
 ) -> Result<Vec<Change>, Failure> {
-    let to = server.path(name);
-    let location = format!("file://{to}");
+    let remote_path = server.path(name);
+    let location = format!("file://{remote_path}");
     let record = SnapshotView { name: name.to_owned(), location, ..view.clone() };
     let local = FileContent::Local {
         path: path.to_string_lossy().into_owned(),
@@ -172,8 +184,12 @@ fn changes(
         size: view.bytes,
     };
     let metadata_changes =
-        server.metadata_changes(&record).map_err(|why| Failure::new(ExitCode::Error, why))?;
-    Ok([vec![create_parent_directory(&to), put(&to, local)], metadata_changes].concat())
+        server.metadata_changes(&record).map_err(|reason| Failure::new(ExitCode::Error, reason))?;
+    Ok([
+        vec![create_parent_directory(&remote_path), put_private_file(&remote_path, local)],
+        metadata_changes,
+    ]
+    .concat())
 }
 
 /// Stores the bundle's token if the cluster has no known token. A different known token is kept,
@@ -184,7 +200,7 @@ fn store_token(
     manifest: &BundleManifest,
 ) -> Result<(), Failure> {
     let Some(token) = &manifest.token else { return Ok(()) };
-    let Some(known) = cluster_state::known_token(inventory)? else {
+    let Some(stored_token) = cluster_state::known_token(inventory)? else {
         let path = cluster_state::token_file(&inventory.cluster_name)?;
         cluster_state::private_directory(&inventory.cluster_name)?;
         files::write_private(&path, token.0.expose().as_bytes())
@@ -192,7 +208,7 @@ fn store_token(
         return context.progress(&format!("the bundle's token is now in {}", path.display()));
     };
     let password = |secret: &Secret| Token::parse(secret.expose()).map(|token| token.password).ok();
-    if password(&known) != password(&token.0) {
+    if password(&stored_token) != password(&token.0) {
         context.warning(
             "warning: the bundle's token differs from the cluster's known token: a \
                  restore needs the bundle's",

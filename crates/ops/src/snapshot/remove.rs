@@ -42,108 +42,114 @@ pub async fn remove(
     from: Option<&str>,
 ) -> Result<RemoveOutcome, Failure> {
     let inventory = context.inventory()?;
-    let (reach, settings) = (context.connector(&inventory)?, settings(&inventory)?);
-    let mut stores = SnapshotStores::open(&inventory, &reach, &settings).await?;
+    let (connector, settings) = (context.connector(&inventory)?, settings(&inventory)?);
+    let mut stores = SnapshotStores::open(&inventory, &connector, &settings).await?;
     let listed = stores.list().await;
     let is_in_location =
-        |found: &&StoredSnapshot| from.is_none_or(|location| location == found.place);
-    let mut chosen = Vec::new();
+        |snapshot: &&StoredSnapshot| from.is_none_or(|location| location == snapshot.place);
+    let mut selected = Vec::new();
     for name in names {
-        let named = listed.iter().filter(|found| found.view.name == *name).filter(is_in_location);
-        let named: Vec<StoredSnapshot> = named.cloned().collect();
-        if named.is_empty() {
+        let matching =
+            listed.iter().filter(|snapshot| snapshot.view.name == *name).filter(is_in_location);
+        let matching: Vec<StoredSnapshot> = matching.cloned().collect();
+        if matching.is_empty() {
             return Err(stores.not_found(name));
         }
-        chosen.extend(named);
+        selected.extend(matching);
     }
-    confirm_and_remove(context, &inventory, "snapshot rm", stores, &listed, chosen).await
+    confirm_and_remove(context, &inventory, "snapshot rm", stores, &listed, selected).await
 }
 
 /// Removes the oldest snapshots, counted separately for each server on its disk and in S3.
 pub async fn prune(context: &Context, request: &PruneRequest) -> Result<RemoveOutcome, Failure> {
     let inventory = context.inventory()?;
-    let (reach, settings) = (context.connector(&inventory)?, settings(&inventory)?);
+    let (connector, settings) = (context.connector(&inventory)?, settings(&inventory)?);
     let base = request.name.as_deref().unwrap_or(&settings.name);
     let retention = request.keep.or(settings.retention).unwrap_or(5);
     let s3_retention =
         request.keep.or(settings.s3.as_ref().map(|s3| s3.retention)).unwrap_or(retention);
-    let mut stores = SnapshotStores::open(&inventory, &reach, &settings).await?;
+    let mut stores = SnapshotStores::open(&inventory, &connector, &settings).await?;
     let listed = stores.list().await;
-    let mut chosen = Vec::new();
+    let mut selected = Vec::new();
     let servers: Vec<&str> = inventory.servers().map(|host| host.name.as_str()).collect();
-    let everywhere = servers.iter().copied().chain([S3]);
+    let locations = servers.iter().copied().chain([S3]);
     for location in
-        everywhere.filter(|location| request.from.as_deref().is_none_or(|from| from == *location))
+        locations.filter(|location| request.from.as_deref().is_none_or(|from| from == *location))
     {
         let keep = if location == S3 { s3_retention } else { retention };
         let in_location: Vec<&StoredSnapshot> =
-            listed.iter().filter(|found| found.place == location).collect();
+            listed.iter().filter(|snapshot| snapshot.place == location).collect();
         for node in &servers {
-            let names = in_location.iter().map(|found| found.view.name.as_str());
-            let gone = expired(names, base, node, keep);
-            let found = in_location.iter().filter(|found| gone.contains(&found.view.name));
-            chosen.extend(found.map(|found| (*found).clone()));
+            let names = in_location.iter().map(|snapshot| snapshot.view.name.as_str());
+            let expired_names = expired(names, base, node, keep);
+            let snapshot =
+                in_location.iter().filter(|snapshot| expired_names.contains(&snapshot.view.name));
+            selected.extend(snapshot.map(|snapshot| (*snapshot).clone()));
         }
     }
-    if chosen.is_empty() {
+    if selected.is_empty() {
         return Ok(RemoveOutcome::NothingToRemove { problems: stores.problems });
     }
-    confirm_and_remove(context, &inventory, "snapshot prune", stores, &listed, chosen).await
+    confirm_and_remove(context, &inventory, "snapshot prune", stores, &listed, selected).await
 }
 
 async fn confirm_and_remove(
     context: &Context,
     inventory: &Inventory,
-    what: &str,
+    command: &str,
     mut stores: SnapshotStores,
     listed: &[StoredSnapshot],
-    chosen: Vec<StoredSnapshot>,
+    selected: Vec<StoredSnapshot>,
 ) -> Result<RemoveOutcome, Failure> {
     let check = context.options.check;
     context
         .observer()
-        .snapshot_event(&SnapshotEvent::RemovalPlanned { snapshots: &chosen, check })?;
-    let good = |found: &&StoredSnapshot| found.view.problem.is_none();
-    let stays = |found: &&StoredSnapshot| {
-        !chosen.iter().any(|gone| gone.place == found.place && gone.view.name == found.view.name)
+        .snapshot_event(&SnapshotEvent::RemovalPlanned { snapshots: &selected, check })?;
+    let is_intact = |snapshot: &&StoredSnapshot| snapshot.view.problem.is_none();
+    let is_retained = |snapshot: &&StoredSnapshot| {
+        !selected.iter().any(|to_remove| {
+            to_remove.place == snapshot.place && to_remove.view.name == snapshot.view.name
+        })
     };
-    if listed.iter().filter(stays).filter(good).count() == 0 {
+    if listed.iter().filter(is_retained).filter(is_intact).count() == 0 {
         context.warning("warning: no good snapshot of this cluster would be left");
     }
     if check {
         return Ok(RemoveOutcome::Planned(SnapshotList {
-            snapshots: chosen,
+            snapshots: selected,
             problems: stores.problems,
         }));
     }
-    context.confirm(&format!("Permanently remove {} snapshot files?", chosen.len()))?;
-    let act = async |stores: &mut SnapshotStores, work: &mut ActiveOperation| {
-        remove_all(context, stores, work, chosen).await
+    context.confirm(&format!("Permanently remove {} snapshot files?", selected.len()))?;
+    let action = async |stores: &mut SnapshotStores, operation: &mut ActiveOperation| {
+        remove_all(context, stores, operation, selected).await
     };
-    stores.with_lock(context, inventory, what, act).await.map(RemoveOutcome::Removed)
+    stores.with_lock(context, inventory, command, action).await.map(RemoveOutcome::Removed)
 }
 
 async fn remove_all(
     context: &Context,
     stores: &mut SnapshotStores,
-    work: &mut ActiveOperation,
-    chosen: Vec<StoredSnapshot>,
+    operation: &mut ActiveOperation,
+    selected: Vec<StoredSnapshot>,
 ) -> Result<Vec<StoredSnapshot>, Failure> {
     let mut problems = stores.problems.clone();
     let mut removed = Vec::new();
-    for found in chosen {
-        let gone = remove_one(stores, &found).await;
-        work.record_step(
-            &found.place,
-            &format!("remove {}", found.view.name),
-            gone.clone().map(|()| None),
+    for snapshot in selected {
+        let result = remove_one(stores, &snapshot).await;
+        operation.record_step(
+            &snapshot.place,
+            &format!("remove {}", snapshot.view.name),
+            result.clone().map(|()| None),
         );
-        match gone {
+        match result {
             Ok(()) => {
-                context.observer().snapshot_event(&SnapshotEvent::Removed(&found))?;
-                removed.push(found);
+                context.observer().snapshot_event(&SnapshotEvent::Removed(&snapshot))?;
+                removed.push(snapshot);
             }
-            Err(why) => problems.push(format!("{} on {}: {why}", found.view.name, found.place)),
+            Err(reason) => {
+                problems.push(format!("{} on {}: {reason}", snapshot.view.name, snapshot.place));
+            }
         }
     }
     context.observer().snapshot_event(&SnapshotEvent::RemovalFinished {
@@ -156,24 +162,27 @@ async fn remove_all(
     Err(Failure::new(ExitCode::HostFailed, problems.join("\n")))
 }
 
-async fn remove_one(stores: &mut SnapshotStores, found: &StoredSnapshot) -> Result<(), String> {
-    if found.place == S3 {
+async fn remove_one(stores: &mut SnapshotStores, snapshot: &StoredSnapshot) -> Result<(), String> {
+    if snapshot.place == S3 {
         let bucket = stores.bucket.as_ref().ok_or("S3 is not configured")?;
-        return bucket.remove(&found.view.name).await.map_err(|error| chain(&error));
+        return bucket.remove(&snapshot.view.name).await.map_err(|error| chain(&error));
     }
-    let server = stores.server(&found.place).ok_or("the server is not connected")?;
-    let name = &found.view.name;
+    let server = stores.server(&snapshot.place).ok_or("the server is not connected")?;
+    let name = &snapshot.view.name;
     if let Some(delete) = server.distribution.forget_snapshot_request(&server.location, name) {
         // The file is removed below in any case: the node may be down, and K3s
         // 1.21 looks only in the default directory.
-        let answers =
+        let responses =
             server.session.change(vec![delete]).await.map_err(|error| error.to_string())?;
-        for error in answers.into_iter().filter_map(Result::err) {
+        for error in responses.into_iter().filter_map(Result::err) {
             tracing::debug!("{}: {error}", server.name);
         }
     }
-    let paths = [server.path(name), format!("{}/{name}", server.metadata)];
+    let paths = [server.path(name), format!("{}/{name}", server.metadata_dir)];
     let changes = paths.map(|path| Change::Remove { path }).into();
-    let answers = server.session.change(changes).await.map_err(|error| error.to_string())?;
-    answers.into_iter().try_for_each(|answer| answer.map(drop)).map_err(|error| error.to_string())
+    let responses = server.session.change(changes).await.map_err(|error| error.to_string())?;
+    responses
+        .into_iter()
+        .try_for_each(|response| response.map(drop))
+        .map_err(|error| error.to_string())
 }

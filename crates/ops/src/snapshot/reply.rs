@@ -15,17 +15,17 @@ pub(crate) struct NewSnapshot {
 
 impl NewSnapshot {
     /// Parses the reply.
-    pub(crate) fn from_answer(answer: Option<ChangeResult>) -> Result<Self, String> {
-        match answer {
+    pub(crate) fn from_response(response: Option<ChangeResult>) -> Result<Self, String> {
+        match response {
             Some(ChangeResult::Snapshot(saved)) => {
                 let name = saved.path.rsplit('/').next().unwrap_or_default().to_owned();
-                let warning = saved.s3_error.map(|why| format!("{name} is not in S3: {why}"));
+                let warning = saved.s3_error.map(|reason| format!("{name} is not in S3: {reason}"));
                 Ok(Self { name, path: Some(saved.path), warning })
             }
             Some(ChangeResult::Output(output)) => {
                 let stdout = String::from_utf8_lossy(&output.stdout);
                 let stderr = String::from_utf8_lossy(&output.stderr);
-                let name = stdout.lines().chain(stderr.lines()).find_map(saved_name);
+                let name = stdout.lines().chain(stderr.lines()).find_map(parse_saved_name);
                 let name = name.ok_or_else(|| format!("nothing was saved: {}", stderr.trim()))?;
                 let warning = (output.status != 0).then(|| stderr.trim().replace("error: ", ""));
                 Ok(Self { name: name.to_owned(), path: None, warning })
@@ -36,7 +36,7 @@ impl NewSnapshot {
 }
 
 /// Returns the name in `Snapshot NAME saved.`.
-fn saved_name(line: &str) -> Option<&str> {
+fn parse_saved_name(line: &str) -> Option<&str> {
     let (name, _) = line.split_once("Snapshot ")?.1.split_once(" saved.")?;
     SnapshotName::parse(name).map(|_| name)
 }

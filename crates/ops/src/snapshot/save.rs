@@ -44,28 +44,29 @@ pub enum SaveOutcome {
 
 /// Saves a snapshot, and verifies it by reading it back.
 pub async fn save(context: &Context, request: &SaveRequest) -> Result<SaveOutcome, Failure> {
-    check_base(&request.name).map_err(|why| {
-        Failure::new(ExitCode::BadInput, format!("the name `{}` {why}", request.name))
+    check_base(&request.name).map_err(|reason| {
+        Failure::new(ExitCode::BadInput, format!("the name `{}` {reason}", request.name))
     })?;
     let inventory = context.inventory()?;
-    let (reach, settings) = (context.connector(&inventory)?, settings(&inventory)?);
-    let mut stores = SnapshotStores::open(&inventory, &reach, &settings).await?;
-    if let SaveTarget::Server(on) = &request.target {
-        if inventory.servers().all(|host| host.name != *on) {
-            let message = format!("{on} is not a server of the inventory");
+    let (connector, settings) = (context.connector(&inventory)?, settings(&inventory)?);
+    let mut stores = SnapshotStores::open(&inventory, &connector, &settings).await?;
+    if let SaveTarget::Server(server_name) = &request.target {
+        if inventory.servers().all(|host| host.name != *server_name) {
+            let message = format!("{server_name} is not a server of the inventory");
             return Err(Failure::new(ExitCode::BadInput, message));
         }
-        stores.servers.retain(|server| server.name == *on);
+        stores.servers.retain(|server| server.name == *server_name);
     }
     if context.options.check {
         let servers = stores.servers.into_iter().map(|server| server.name).collect();
         return Ok(SaveOutcome::Planned { servers });
     }
-    let wanted = if request.target == SaveTarget::All { inventory.servers().count() } else { 1 };
-    let act = async |stores: &mut SnapshotStores, work: &mut ActiveOperation| {
-        save_on_servers(context, request, stores, work, wanted).await
+    let required_count =
+        if request.target == SaveTarget::All { inventory.servers().count() } else { 1 };
+    let action = async |stores: &mut SnapshotStores, operation: &mut ActiveOperation| {
+        save_on_servers(context, request, stores, operation, required_count).await
     };
-    stores.with_lock(context, &inventory, "snapshot save", act).await.map(SaveOutcome::Saved)
+    stores.with_lock(context, &inventory, "snapshot save", action).await.map(SaveOutcome::Saved)
 }
 
 /// Saves snapshots until there are `wanted` of them, and reports them even if there are fewer.
@@ -73,33 +74,36 @@ async fn save_on_servers(
     context: &Context,
     request: &SaveRequest,
     stores: &mut SnapshotStores,
-    work: &mut ActiveOperation,
-    wanted: usize,
+    operation: &mut ActiveOperation,
+    required_count: usize,
 ) -> Result<SnapshotList, Failure> {
     let mut saved = Vec::new();
     let mut problems = stores.problems.clone();
     for server in &mut stores.servers {
-        let taken = save_and_verify(server, &request.name).await;
+        let result = save_and_verify(server, &request.name).await;
         let journal_message =
-            taken.as_ref().map(|(view, _)| Some(describe_saved(view))).map_err(Clone::clone);
-        work.record_step(&server.name, "save", journal_message);
-        match taken {
+            result.as_ref().map(|(view, _)| Some(describe_saved(view))).map_err(Clone::clone);
+        operation.record_step(&server.name, "save", journal_message);
+        match result {
             Ok((view, warning)) => {
                 problems.extend(warning.map(|text| format!("{}: {text}", server.name)));
                 saved.push(StoredSnapshot { place: server.name.clone(), view });
             }
             Err(problem) => problems.push(format!("{}: {problem}", server.name)),
         }
-        if saved.len() == wanted {
+        if saved.len() == required_count {
             break;
         }
     }
     context
         .observer()
         .snapshot_event(&SnapshotEvent::Saved { snapshots: &saved, problems: &problems })?;
-    if saved.len() < wanted {
-        let message =
-            format!("snapshots taken: {} of {wanted}\n{}", saved.len(), problems.join("\n"));
+    if saved.len() < required_count {
+        let message = format!(
+            "snapshots taken: {} of {required_count}\n{}",
+            saved.len(),
+            problems.join("\n")
+        );
         return Err(Failure::new(ExitCode::HostFailed, message));
     }
     Ok(SnapshotList { snapshots: saved, problems })
@@ -117,13 +121,13 @@ async fn save_and_verify(
     server: &mut SnapshotServer,
     base: &str,
 ) -> Result<(SnapshotView, Option<String>), String> {
-    let answers = server
+    let responses = server
         .session
         .change(server.distribution.save_snapshot_request(&server.location, base))
         .await;
-    let answer = answers.map_err(|error| error.to_string())?.pop();
-    let answer = answer.transpose().map_err(|error| error.to_string())?;
-    let NewSnapshot { name, path, warning } = NewSnapshot::from_answer(answer)?;
+    let response = responses.map_err(|error| error.to_string())?.pop();
+    let response = response.transpose().map_err(|error| error.to_string())?;
+    let NewSnapshot { name, path, warning } = NewSnapshot::from_response(response)?;
     let view = server.verify_at(path.unwrap_or_else(|| server.path(&name))).await?;
     let view =
         view.ok_or_else(|| format!("{name} was reported as saved, but the file does not exist"))?;

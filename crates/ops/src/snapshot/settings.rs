@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::snapshots::check_base;
-use k3sup_rs_cluster::snapshots::schedule::{check_cron_job_schedule, duration};
+use k3sup_rs_cluster::snapshots::schedule::{check_cron_job_schedule, parse_duration};
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_node::node::config::S3Config;
@@ -76,9 +76,9 @@ struct RawS3Settings {
 }
 
 impl RawS3Settings {
-    fn config(self, local_retention: Option<usize>) -> Result<S3Config, String> {
+    fn into_config(self, local_retention: Option<usize>) -> Result<S3Config, String> {
         let default = S3Config::default();
-        let timeout = self.timeout.map(|text| duration(&text)).transpose()?;
+        let timeout = self.timeout.map(|text| parse_duration(&text)).transpose()?;
         let config = S3Config {
             endpoint: self.endpoint.unwrap_or(default.endpoint),
             endpoint_ca: self
@@ -111,56 +111,62 @@ pub fn settings(inventory: &Inventory) -> Result<SnapshotSettings, Failure> {
         return Err(Failure::new(ExitCode::BadInput, "no host is in the group `servers`"));
     };
     let engine = Engine::new();
-    let bad = |why: String| {
+    let invalid_setting = |reason: String| {
         let mark = host.marks.get("snapshot").unwrap_or(&host.mark);
-        Failure::new(ExitCode::BadInput, mark.finding(format!("`snapshot`: {why}")).to_string())
+        Failure::new(ExitCode::BadInput, mark.finding(format!("`snapshot`: {reason}")).to_string())
     };
     let evaluated = |expression: &str| {
         let template = json!(format!("{{{{ {expression} }}}}"));
         engine.evaluate(&template, &host.vars).map(|evaluated| evaluated.value)
     };
     let value = match host.vars.get("snapshot") {
-        Some(_) => evaluated("snapshot").map_err(|error| bad(error.to_string()))?,
+        Some(_) => evaluated("snapshot").map_err(|error| invalid_setting(error.to_string()))?,
         None => Json::Null,
     };
     let raw: RawSnapshotSettings = match value {
         Json::Null => RawSnapshotSettings::default(),
         // The parser's own message names keys, never values of secrets.
         value => serde_path_to_error::deserialize(value).map_err(|error| {
-            bad(format!("{}: {}", error.path(), without_values(&error.inner().to_string())))
+            invalid_setting(format!(
+                "{}: {}",
+                error.path(),
+                without_values(&error.inner().to_string())
+            ))
         })?,
     };
     let distribution = distribution::select(inventory.distribution);
     if let Some(text) = &raw.schedule {
-        distribution.check_schedule(text).map_err(bad)?;
+        distribution.check_schedule(text).map_err(invalid_setting)?;
     }
     // K3s's own settings pass through as they are.
     if let Ok(Json::String(text)) =
         evaluated("(config | default({}))['etcd-snapshot-schedule-cron']")
     {
         let mark = host.marks.get("config").unwrap_or(&host.mark);
-        distribution.check_schedule(&text).map_err(|why| {
-            let why = format!("`config`: etcd-snapshot-schedule-cron: {why}");
-            Failure::new(ExitCode::BadInput, mark.finding(why).to_string())
+        distribution.check_schedule(&text).map_err(|reason| {
+            let reason = format!("`config`: etcd-snapshot-schedule-cron: {reason}");
+            Failure::new(ExitCode::BadInput, mark.finding(reason).to_string())
         })?;
     }
     let is_external = host.vars.get("datastore_endpoint").is_some();
-    check_monitor(&raw, distribution.descriptor(), is_external).map_err(bad)?;
+    check_monitor(&raw, distribution.descriptor(), is_external).map_err(invalid_setting)?;
     if let Some(name) = raw.s3.as_ref().and_then(|s3| s3.config_secret.as_deref()) {
-        check_secret(name, distribution.descriptor()).map_err(bad)?;
+        check_secret_name(name, distribution.descriptor()).map_err(invalid_setting)?;
     }
     let name = raw.name.unwrap_or_else(|| NAME_DEFAULT.to_owned());
-    check_base(&name).map_err(|why| bad(format!("the name `{name}` {why}")))?;
-    let configured = || match evaluated("(config | default({}))['etcd-snapshot-dir']") {
+    check_base(&name).map_err(|reason| invalid_setting(format!("the name `{name}` {reason}")))?;
+    let configured_dir = || match evaluated("(config | default({}))['etcd-snapshot-dir']") {
         Ok(Json::String(dir)) if !dir.is_empty() => Some(dir),
         _ => None,
     };
-    let s3 = raw.s3.map(|s3| s3.config(raw.retention)).transpose();
-    let s3 = s3.map_err(|why| bad(format!("s3: {why}")))?;
+    let s3 = raw.s3.map(|s3| s3.into_config(raw.retention)).transpose();
+    let s3 = s3.map_err(|reason| invalid_setting(format!("s3: {reason}")))?;
     if let Some(s3) = &s3 {
-        distribution.check_s3_endpoint(&s3.endpoint).map_err(|why| bad(format!("s3: {why}")))?;
+        distribution
+            .check_s3_endpoint(&s3.endpoint)
+            .map_err(|reason| invalid_setting(format!("s3: {reason}")))?;
     }
-    Ok(SnapshotSettings { name, dir: configured(), retention: raw.retention, s3 })
+    Ok(SnapshotSettings { name, dir: configured_dir(), retention: raw.retention, s3 })
 }
 
 /// Validates the settings of the snapshot monitor.
@@ -182,8 +188,8 @@ fn check_monitor(
             .to_owned());
     }
     if raw.disabled || is_external {
-        let why = if raw.disabled { "`disabled`" } else { "an external datastore" };
-        return Err(format!("monitor: with {why} there are no snapshots to watch"));
+        let reason = if raw.disabled { "`disabled`" } else { "an external datastore" };
+        return Err(format!("monitor: with {reason} there are no snapshots to watch"));
     }
     if monitor.image.is_some_and(|image| image.is_empty() || image.contains(char::is_whitespace)) {
         return Err("monitor: `image` is not a valid image name".to_owned());
@@ -195,19 +201,21 @@ fn check_monitor(
 }
 
 /// Checks that K3s can read the S3 settings from a Secret called `name`.
-fn check_secret(name: &str, distribution: &Descriptor) -> Result<(), String> {
+fn check_secret_name(name: &str, distribution: &Descriptor) -> Result<(), String> {
     if !distribution.has_kubernetes {
         return Err(
             "s3: config_secret: is for `distribution: k3s`: only Kubernetes has Secrets".to_owned()
         );
     }
-    let plain =
-        |each: char| each.is_ascii_lowercase() || each.is_ascii_digit() || "-.".contains(each);
-    let ends = |each: char| each.is_ascii_lowercase() || each.is_ascii_digit();
+    let is_allowed = |character: char| {
+        character.is_ascii_lowercase() || character.is_ascii_digit() || "-.".contains(character)
+    };
+    let is_allowed_at_edge =
+        |character: char| character.is_ascii_lowercase() || character.is_ascii_digit();
     if name.len() <= 253
-        && name.chars().all(plain)
-        && name.starts_with(ends)
-        && name.ends_with(ends)
+        && name.chars().all(is_allowed)
+        && name.starts_with(is_allowed_at_edge)
+        && name.ends_with(is_allowed_at_edge)
     {
         return Ok(());
     }
@@ -216,6 +224,6 @@ fn check_secret(name: &str, distribution: &Descriptor) -> Result<(), String> {
 
 /// Returns a parser's error message without the value that it quotes.
 fn without_values(message: &str) -> String {
-    let cut = message.split_once(": string \"").or_else(|| message.split_once(": integer `"));
-    cut.map_or_else(|| message.to_owned(), |(kind, _)| kind.to_owned())
+    let split = message.split_once(": string \"").or_else(|| message.split_once(": integer `"));
+    split.map_or_else(|| message.to_owned(), |(kind, _)| kind.to_owned())
 }

@@ -30,11 +30,11 @@ pub(super) struct SnapshotServer {
     pub(super) location: NodeLocation,
     pub(super) distribution: &'static dyn Distribution,
     /// The directory that acts as `/`; empty outside a lab.
-    root: String,
+    lab_root: String,
     /// The snapshot directory.
     pub(super) dir: String,
     /// The directory of the snapshot metadata.
-    pub(super) metadata: String,
+    pub(super) metadata_dir: String,
 }
 
 /// A snapshot and its location.
@@ -63,10 +63,10 @@ impl SnapshotStores {
     /// Fails if no server is reachable and there is no S3 bucket either.
     pub(super) async fn open(
         inventory: &Inventory,
-        reach: &InventoryConnector,
+        connector: &InventoryConnector,
         settings: &SnapshotSettings,
     ) -> Result<Self, Failure> {
-        let opened = inventory.servers().map(|host| server(inventory, reach, settings, host));
+        let opened = inventory.servers().map(|host| server(inventory, connector, settings, host));
         let mut servers = Vec::new();
         let mut problems = Vec::new();
         for opened in join_all(opened).await {
@@ -91,13 +91,13 @@ impl SnapshotStores {
 
     /// Lists the snapshots of all locations, oldest first.
     pub(super) async fn list(&mut self) -> Vec<StoredSnapshot> {
-        let mut found = Vec::new();
+        let mut snapshot_list = Vec::new();
         let listed = join_all(self.servers.iter_mut().map(SnapshotServer::list)).await;
         for (server, listed) in self.servers.iter().zip(listed) {
             let location = server.name.clone();
             match listed {
                 Ok(views) => {
-                    found.extend(
+                    snapshot_list.extend(
                         views
                             .into_iter()
                             .map(|view| StoredSnapshot { place: location.clone(), view }),
@@ -109,15 +109,17 @@ impl SnapshotStores {
         if let Some(bucket) = &self.bucket {
             match bucket.list().await {
                 Ok(views) => {
-                    found.extend(
+                    snapshot_list.extend(
                         views.into_iter().map(|view| StoredSnapshot { place: S3.to_owned(), view }),
                     );
                 }
                 Err(error) => self.problems.push(chain(&error)),
             }
         }
-        found.sort_by_key(|found| (found.view.created_unix_s, found.view.name.clone()));
-        found
+        snapshot_list.sort_by_key(|snapshot_list| {
+            (snapshot_list.view.created_unix_s, snapshot_list.view.name.clone())
+        });
+        snapshot_list
     }
 
     /// Runs `act` with all reachable servers locked, and journals it as the command `what`.
@@ -125,24 +127,25 @@ impl SnapshotStores {
         &mut self,
         context: &Context,
         inventory: &Inventory,
-        what: &str,
-        act: impl AsyncFnOnce(&mut Self, &mut ActiveOperation) -> Result<T, Failure>,
+        command: &str,
+        action: impl AsyncFnOnce(&mut Self, &mut ActiveOperation) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let mut work = ActiveOperation::start(context, what, inventory)?;
-        let mut done = Ok(());
+        let mut operation = ActiveOperation::start(context, command, inventory)?;
+        let mut result = Ok(());
         for server in &mut self.servers {
-            if done.is_ok() {
-                done = work.lock(&server.name, server.session.as_mut(), &server.root).await;
+            if result.is_ok() {
+                result =
+                    operation.lock(&server.name, server.session.as_mut(), &server.lab_root).await;
             }
         }
-        let done = match done {
-            Ok(()) => act(self, &mut work).await,
+        let result = match result {
+            Ok(()) => action(self, &mut operation).await,
             Err(failure) => Err(failure),
         };
         for server in &mut self.servers {
-            work.unlock(server.session.as_mut(), &server.root).await;
+            operation.unlock(server.session.as_mut(), &server.lab_root).await;
         }
-        work.end(done)
+        operation.end(result)
     }
 
     /// Returns the error for a snapshot `name` that no reachable store has.
@@ -160,15 +163,15 @@ impl SnapshotStores {
 
 async fn server(
     inventory: &Inventory,
-    reach: &InventoryConnector,
+    connector: &InventoryConnector,
     settings: &SnapshotSettings,
     host: &Host,
 ) -> Result<SnapshotServer, String> {
     let mut session =
-        crate::server::session(reach, host).await.map_err(|failure| failure.message)?;
+        crate::server::session(connector, host).await.map_err(|failure| failure.message)?;
     let facts = crate::server::facts(session.as_mut()).await;
-    let facts = facts.map_err(|why| format!("{}: {why}", host.name))?;
-    let location = NodeLocation::of(
+    let facts = facts.map_err(|reason| format!("{}: {reason}", host.name))?;
+    let location = NodeLocation::locate(
         &Engine::new(),
         &host.name,
         Role::Server,
@@ -176,19 +179,19 @@ async fn server(
         &facts,
         inventory.distribution,
     );
-    let data = &location.layout.data_dir;
+    let data_dir = &location.layout.data_dir;
     let adopted = external_installation(inventory.distribution, Role::Server, &facts);
     let default_dir = adopted.and_then(|installed| installed.setting("etcd-snapshot-dir"));
     let default_dir =
-        default_dir.map_or_else(|| format!("{data}/server/db/snapshots"), str::to_owned);
+        default_dir.map_or_else(|| format!("{data_dir}/server/db/snapshots"), str::to_owned);
     let root = facts.lab_root.clone().unwrap_or_default();
     let distribution = distribution::select(inventory.distribution);
     Ok(SnapshotServer {
         distribution,
         name: host.name.clone(),
         dir: settings.dir.clone().unwrap_or(default_dir),
-        metadata: distribution.snapshot_metadata_dir(&location, &root),
-        root,
+        metadata_dir: distribution.snapshot_metadata_dir(&location, &root),
+        lab_root: root,
         location,
         session,
     })
@@ -196,7 +199,7 @@ async fn server(
 
 impl SnapshotServer {
     async fn list(&mut self) -> Result<Vec<SnapshotView>, String> {
-        let read = Read::Snapshots { dir: self.dir.clone(), metadata: self.metadata.clone() };
+        let read = Read::Snapshots { dir: self.dir.clone(), metadata: self.metadata_dir.clone() };
         match self.read(read).await? {
             ReadResult::Snapshots(mut views) => {
                 for view in views.iter_mut().filter(|view| view.node.is_empty()) {
@@ -223,11 +226,11 @@ impl SnapshotServer {
 
     /// Returns the changes that store the metadata of a verified snapshot, for later listings.
     pub(super) fn metadata_changes(&self, view: &SnapshotView) -> Result<Vec<Change>, String> {
-        let note = format!("{}/{}", self.metadata, view.name);
+        let metadata_path = format!("{}/{}", self.metadata_dir, view.name);
         let metadata_json = serde_json::to_vec(view).map_err(|error| error.to_string())?;
         Ok(vec![
-            create_parent_directory(&note),
-            put(&note, FileContent::Bytes(Bytes::from(metadata_json))),
+            create_parent_directory(&metadata_path),
+            put_private_file(&metadata_path, FileContent::Bytes(Bytes::from(metadata_json))),
         ])
     }
 
@@ -235,8 +238,8 @@ impl SnapshotServer {
     /// merely show less detail.
     pub(super) async fn store_metadata(&mut self, view: &SnapshotView) {
         let Ok(changes) = self.metadata_changes(view) else { return };
-        let answers = self.session.change(changes).await.unwrap_or_default();
-        for error in answers.into_iter().filter_map(Result::err) {
+        let responses = self.session.change(changes).await.unwrap_or_default();
+        for error in responses.into_iter().filter_map(Result::err) {
             tracing::warn!("{}: cannot record {} as verified: {error}", self.name, view.name);
         }
     }
@@ -247,9 +250,9 @@ impl SnapshotServer {
     }
 
     pub(super) async fn read(&mut self, read: Read) -> Result<ReadResult, String> {
-        let answers = self.session.read(vec![read]).await.map_err(|error| error.to_string())?;
-        let answer = answers.into_iter().next();
-        answer.ok_or("no answer")?.map_err(|error| error.to_string())
+        let responses = self.session.read(vec![read]).await.map_err(|error| error.to_string())?;
+        let response = responses.into_iter().next();
+        response.ok_or("no answer")?.map_err(|error| error.to_string())
     }
 }
 
@@ -265,7 +268,7 @@ pub(super) fn create_parent_directory(path: &str) -> Change {
 }
 
 /// Returns the change that writes a file with mode 0600.
-pub(super) fn put(path: &str, content: FileContent) -> Change {
+pub(super) fn put_private_file(path: &str, content: FileContent) -> Change {
     Change::PutFile {
         path: path.to_owned(),
         content,

@@ -13,17 +13,17 @@ use crate::{Context, distribution, server};
 /// the state of each.
 pub async fn status(context: &Context) -> Result<ClusterView, Failure> {
     let inventory = context.inventory()?;
-    let reach = context.connector(&inventory)?;
-    let mut view = match server::find_active(&inventory, &reach).await {
+    let connector = context.connector(&inventory)?;
+    let mut view = match server::find_active(&inventory, &connector).await {
         Ok(server) => server.view,
         Err(failure) => {
             return Err(
-                outage::explain(failure, &inventory, &reach, &inventory_flag(context)).await
+                outage::explain(failure, &inventory, &connector, &inventory_flag(context)).await
             );
         }
     };
     distribution::select(inventory.distribution)
-        .add_snapshot_status(&inventory, &reach, &mut view)
+        .add_snapshot_status(&inventory, &connector, &mut view)
         .await;
     Ok(view)
 }

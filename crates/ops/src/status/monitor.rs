@@ -25,7 +25,7 @@ pub struct Sample {
 /// Takes samples of one cluster.
 pub struct Monitor<'a> {
     inventory: &'a Inventory,
-    reach: InventoryConnector,
+    connector: InventoryConnector,
     hosts: Vec<MonitoredHost<'a>>,
 }
 
@@ -34,13 +34,13 @@ impl<'a> Monitor<'a> {
     pub fn new(context: &Context, inventory: &'a Inventory) -> Result<Self, Failure> {
         let hosts =
             inventory.hosts.iter().map(|host| MonitoredHost { host, session: None }).collect();
-        Ok(Self { inventory, reach: context.connector(inventory)?, hosts })
+        Ok(Self { inventory, connector: context.connector(inventory)?, hosts })
     }
 
     /// Takes a sample, reconnecting to hosts whose session was lost.
     pub async fn sample(&mut self) -> Sample {
-        let Self { inventory, reach, hosts } = self;
-        let vitals = join_all(hosts.iter_mut().map(|host| host.vitals(inventory, reach))).await;
+        let Self { inventory, connector, hosts } = self;
+        let vitals = join_all(hosts.iter_mut().map(|host| host.vitals(inventory, connector))).await;
         let mut cluster: Option<ClusterView> = None;
         for host in hosts.iter_mut().filter(|host| host.host.role() == Some(Role::Server)) {
             if cluster.as_ref().is_some_and(|view| view.leader_id.is_some()) {
@@ -48,7 +48,7 @@ impl<'a> Monitor<'a> {
             }
             cluster = host.view().await.or(cluster);
         }
-        let names = hosts.iter().map(|watched| watched.host.name.clone());
+        let names = hosts.iter().map(|monitored| monitored.host.name.clone());
         Sample { cluster, hosts: names.zip(vitals).collect() }
     }
 }
@@ -63,10 +63,10 @@ impl MonitoredHost<'_> {
     async fn vitals(
         &mut self,
         inventory: &Inventory,
-        reach: &InventoryConnector,
+        connector: &InventoryConnector,
     ) -> Result<Vitals, String> {
         if self.session.is_none() {
-            self.session = Some(self.connect(inventory, reach).await?);
+            self.session = Some(self.connect(inventory, connector).await?);
         }
         match self.read(Read::Measure(MeasureRequest::Vitals)).await? {
             ReadResult::Measured(MeasureResult::Vitals(vitals)) => Ok(vitals),
@@ -86,20 +86,21 @@ impl MonitoredHost<'_> {
     async fn connect(
         &self,
         inventory: &Inventory,
-        reach: &InventoryConnector,
+        connector: &InventoryConnector,
     ) -> Result<(Box<dyn Session>, NodeLocation), String> {
-        let mut session = server::session(reach, self.host).await.map_err(|it| it.message)?;
+        let mut session =
+            server::session(connector, self.host).await.map_err(|failure| failure.message)?;
         let facts = server::facts(session.as_mut()).await?;
         let role = self.host.role().unwrap_or(Role::Agent);
         let (name, vars) = (&self.host.name, &self.host.vars);
         let location =
-            NodeLocation::of(&Engine::new(), name, role, vars, &facts, inventory.distribution);
+            NodeLocation::locate(&Engine::new(), name, role, vars, &facts, inventory.distribution);
         Ok((session, location))
     }
 
     async fn read(&mut self, read: Read) -> Result<ReadResult, String> {
         let Some((session, _)) = &mut self.session else { return Err("not connected".to_owned()) };
-        match session.read(vec![read]).await.map(|mut answers| answers.pop()) {
+        match session.read(vec![read]).await.map(|mut responses| responses.pop()) {
             Ok(Some(Ok(observed))) => Ok(observed),
             Ok(Some(Err(error))) => Err(error.to_string()),
             Ok(None) => Err("the host does not respond".to_owned()),

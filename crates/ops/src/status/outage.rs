@@ -24,32 +24,34 @@ enum ServerState {
 /// Adds the state of each reached server's service, and advice, to the error that no server
 /// responds. `flags` names the inventory in suggested commands.
 pub(super) async fn explain(
-    silence: Failure,
+    failure: Failure,
     inventory: &Inventory,
-    reach: &InventoryConnector,
+    connector: &InventoryConnector,
     flags: &str,
 ) -> Failure {
     // A second attempt at the other hosts would double a timeout, or repeat a refused password.
-    let was_reached = |host: &&Host| silence.message.lines().any(|line| is_about(line, &host.name));
+    let was_reached = |host: &&Host| {
+        failure.message.lines().any(|line| reports_unresponsive_node(line, &host.name))
+    };
     let states = inventory.servers().filter(was_reached).map(|host| async move {
-        Some((host.name.as_str(), state_of(inventory, reach, host).await.ok()?))
+        Some((host.name.as_str(), read_server_state(inventory, connector, host).await.ok()?))
     });
     let states: Vec<_> = join_all(states).await.into_iter().flatten().collect();
-    with_states(silence, &states, flags)
+    with_states(failure, &states, flags)
 }
 
 /// Returns whether a line of the error reports that `server` was reached, but its node did not
 /// respond.
-fn is_about(line: &str, server: &str) -> bool {
+fn reports_unresponsive_node(line: &str, server: &str) -> bool {
     line.strip_prefix(server) == Some(": no node answers")
 }
 
-async fn state_of(
+async fn read_server_state(
     inventory: &Inventory,
-    reach: &InventoryConnector,
+    connector: &InventoryConnector,
     host: &Host,
 ) -> Result<ServerState, String> {
-    let mut server = ServerSession::open(inventory, reach, host).await?;
+    let mut server = ServerSession::open(inventory, connector, host).await?;
     if !server.is_running().await? {
         return Ok(ServerState::Stopped);
     }
@@ -67,31 +69,35 @@ async fn state_of(
 }
 
 fn with_states(mut failure: Failure, states: &[(&str, ServerState)], flags: &str) -> Failure {
-    let explained = |line: &str| match states.iter().find(|(name, _)| is_about(line, name)) {
-        None => line.to_owned(),
-        Some((_, ServerState::Stopped)) => format!("{line}: its service is not running"),
-        Some((_, ServerState::Starting)) => format!("{line} yet, but its service runs"),
-        Some((_, ServerState::Restarting(why))) => format!("{line}: it is restarting after: {why}"),
-        Some((_, ServerState::StoreFull)) => {
-            format!(
-                "{line}: the store has reached its quota (`database space exceeded` in its log)"
-            )
-        }
-    };
-    failure.message = failure.message.lines().map(explained).collect::<Vec<_>>().join("\n");
-    let any = |wanted: fn(&ServerState) -> bool| states.iter().any(|(_, state)| wanted(state));
-    if any(|state| *state == ServerState::StoreFull) {
+    let explain_line =
+        |line: &str| match states.iter().find(|(name, _)| reports_unresponsive_node(line, name)) {
+            None => line.to_owned(),
+            Some((_, ServerState::Stopped)) => format!("{line}: its service is not running"),
+            Some((_, ServerState::Starting)) => format!("{line} yet, but its service runs"),
+            Some((_, ServerState::Restarting(reason))) => {
+                format!("{line}: it is restarting after: {reason}")
+            }
+            Some((_, ServerState::StoreFull)) => {
+                format!(
+                    "{line}: the store has reached its quota (`database space exceeded` in its log)"
+                )
+            }
+        };
+    failure.message = failure.message.lines().map(explain_line).collect::<Vec<_>>().join("\n");
+    let any_state =
+        |predicate: fn(&ServerState) -> bool| states.iter().any(|(_, state)| predicate(state));
+    if any_state(|state| *state == ServerState::StoreFull) {
         return failure.hint(super::defrag_hint(flags));
     }
     let is_starting =
-        any(|state| matches!(state, ServerState::Starting | ServerState::Restarting(_)));
+        any_state(|state| matches!(state, ServerState::Starting | ServerState::Restarting(_)));
     if is_starting {
         failure = failure.hint(format!(
             "startup can take a minute or two: try again; if this persists, run k3sup-rs \
                  doctor {flags}"
         ));
     }
-    if !is_starting || any(|state| *state == ServerState::Stopped) {
+    if !is_starting || any_state(|state| *state == ServerState::Stopped) {
         failure = failure.hint(format!("start it: k3sup-rs up {flags}"));
     }
     failure
@@ -105,8 +111,8 @@ mod tests {
     fn up_is_suggested_only_if_something_must_be_started() {
         let text = |first| {
             let message = "no server answers\ns1: no node answers\ns2: timed out";
-            let silence = Failure::new(k3sup_rs_core::error::ExitCode::Unreachable, message);
-            with_states(silence, &[("s1", first)], "-i inv").to_string()
+            let failure = Failure::new(k3sup_rs_core::error::ExitCode::Unreachable, message);
+            with_states(failure, &[("s1", first)], "-i inv").to_string()
         };
         assert!(text(ServerState::Stopped).contains("k3sup-rs up -i inv"));
         let restarting = text(ServerState::Restarting("leaderelection lost".to_owned()));

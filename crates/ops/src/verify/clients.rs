@@ -21,7 +21,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 #[derive(Clone)]
 pub(crate) struct DrillState {
     started_at: Instant,
-    over: Arc<AtomicBool>,
+    finished: Arc<AtomicBool>,
     leaders: Arc<Mutex<LeaderHistory>>,
 }
 
@@ -31,13 +31,13 @@ struct LeaderHistory {
     /// The newest term that any member reported.
     term: u64,
     /// The time at which each leader was first seen, and its member ID as in the cluster view.
-    seen: Vec<(u64, String)>,
+    changes: Vec<(u64, String)>,
 }
 
 impl DrillState {
     /// Creates the state and starts the drill's clock.
     fn start() -> Self {
-        Self { started_at: Instant::now(), over: Arc::default(), leaders: Arc::default() }
+        Self { started_at: Instant::now(), finished: Arc::default(), leaders: Arc::default() }
     }
 
     /// Returns the milliseconds since the drill started.
@@ -47,7 +47,7 @@ impl DrillState {
 
     /// Returns whether the drill has ended.
     pub(crate) fn is_over(&self) -> bool {
-        self.over.load(Ordering::Relaxed)
+        self.finished.load(Ordering::Relaxed)
     }
 
     /// Records the current leader. Ignores reports of an older term, which come from lagging
@@ -58,8 +58,8 @@ impl DrillState {
             return;
         }
         leaders.term = term;
-        if leaders.seen.last().is_none_or(|(_, known)| *known != leader) {
-            leaders.seen.push((self.elapsed_ms(), leader));
+        if leaders.changes.last().is_none_or(|(_, last_leader)| *last_leader != leader) {
+            leaders.changes.push((self.elapsed_ms(), leader));
         }
     }
 }
@@ -74,7 +74,7 @@ pub(super) struct Clients {
 /// The observations of the drill's clients.
 pub(super) struct WriteLog {
     /// The write history of each client.
-    pub(super) seen: Vec<DrillClientLog>,
+    pub(super) client_logs: Vec<DrillClientLog>,
     /// The acknowledged keys. The value of each is the key itself.
     pub(super) acknowledged: Vec<String>,
     /// The time at which each leader was first seen, and its member ID.
@@ -84,17 +84,23 @@ pub(super) struct WriteLog {
 impl Clients {
     /// Starts the writers and the task that watches the leader.
     pub(super) async fn start(drill: &Drill<'_>) -> Result<Self, Failure> {
-        let (state, run) = (DrillState::start(), journal::now_unix_s());
+        let (state, run_id) = (DrillState::start(), journal::now_unix_s());
         let workload = drill.workload;
-        let watcher = workload.watch_leader(drill.inventory, drill.reach, state.clone()).await?;
+        let watcher =
+            workload.watch_leader(drill.inventory, drill.connector, state.clone()).await?;
         let mut routes = Vec::new();
         for route in workload.endpoints().routes() {
             let clients = route.targets.iter().map(|urls| workload.connect(urls));
             routes.push((clients.collect::<Result<Vec<_>, _>>()?, route.is_balanced));
         }
         let writers = routes.into_iter().enumerate().map(|(number, (clients, balanced))| {
-            let seen = DrillClientLog { balanced, ..DrillClientLog::default() };
-            tokio::spawn(write(clients, format!("{run}-{number}-"), seen, state.clone()))
+            let client_log = DrillClientLog { balanced, ..DrillClientLog::default() };
+            tokio::spawn(write_until_finished(
+                clients,
+                format!("{run_id}-{number}-"),
+                client_log,
+                state.clone(),
+            ))
         });
         let writers = writers.collect();
         Ok(Self { state, writers, watcher: tokio::spawn(watcher) })
@@ -107,13 +113,13 @@ impl Clients {
 
     /// Stops the clients and returns their observations.
     pub(super) async fn stop(self) -> WriteLog {
-        self.state.over.store(true, Ordering::Relaxed);
+        self.state.finished.store(true, Ordering::Relaxed);
         self.watcher.abort();
-        let leaders = self.state.leaders.lock().seen.clone();
-        let mut writes = WriteLog { seen: Vec::new(), acknowledged: Vec::new(), leaders };
+        let leaders = self.state.leaders.lock().changes.clone();
+        let mut writes = WriteLog { client_logs: Vec::new(), acknowledged: Vec::new(), leaders };
         for writer in self.writers {
-            let (seen, keys) = writer.await.unwrap_or_default();
-            writes.seen.push(seen);
+            let (client_log, keys) = writer.await.unwrap_or_default();
+            writes.client_logs.push(client_log);
             writes.acknowledged.extend(keys);
         }
         writes
@@ -122,33 +128,33 @@ impl Clients {
 
 /// Writes keys one after another, retrying each until it is acknowledged. Fails over to the next
 /// endpoint after a failed write.
-async fn write(
+async fn write_until_finished(
     clients: Vec<Box<dyn StoreClient>>,
     prefix: String,
-    mut seen: DrillClientLog,
+    mut client_log: DrillClientLog,
     state: DrillState,
 ) -> (DrillClientLog, Vec<String>) {
     let mut keys = Vec::new();
-    let mut others = clients.iter().cycle();
-    let Some(mut client) = others.next() else { return (seen, keys) };
+    let mut client_cycle = clients.iter().cycle();
+    let Some(mut client) = client_cycle.next() else { return (client_log, keys) };
     for number in 0_u64.. {
         let key = format!("{prefix}{number:010}");
         loop {
             if state.is_over() {
-                return (seen, keys);
+                return (client_log, keys);
             }
             if client.put(&key).await {
                 break;
             }
-            seen.failed_ms.push(state.elapsed_ms());
-            client = others.next().unwrap_or(client);
+            client_log.failed_ms.push(state.elapsed_ms());
+            client = client_cycle.next().unwrap_or(client);
             tokio::time::sleep(RETRY_DELAY).await;
         }
-        seen.acknowledged_ms.push(state.elapsed_ms());
+        client_log.acknowledged_ms.push(state.elapsed_ms());
         keys.push(key);
         tokio::time::sleep(client.write_interval()).await;
     }
-    (seen, keys)
+    (client_log, keys)
 }
 
 #[cfg(test)]
@@ -161,7 +167,7 @@ mod tests {
         for (term, leader) in [(2, "a"), (2, "a"), (3, "b"), (2, "a"), (3, "b"), (4, "a")] {
             state.record_leader(term, leader.to_owned());
         }
-        let seen = state.leaders.lock().seen.clone();
+        let seen = state.leaders.lock().changes.clone();
         let names: Vec<&str> = seen.iter().map(|(_, name)| name.as_str()).collect();
         assert_eq!(names, ["a", "b", "a"]);
     }

@@ -54,13 +54,14 @@ impl Endpoints {
 /// Returns the URLs of the load balancers that forward `port`.
 fn balancers(inventory: &Inventory, port: u16) -> Vec<String> {
     let engine = Engine::new();
-    let ports = format!("{port} in (loadbalancer_ports | default([{port}])) and 'yes'");
-    let balances = |host: &&Host| {
+    let forwards_port_expression =
+        format!("{port} in (loadbalancer_ports | default([{port}])) and 'yes'");
+    let forwards_port = |host: &&Host| {
         host.role() == Some(Role::LoadBalancer)
-            && eval_host_var(&engine, &host.vars, &ports).is_some()
+            && eval_host_var(&engine, &host.vars, &forwards_port_expression).is_some()
     };
     let mut urls: Vec<String> = Vec::new();
-    for host in inventory.hosts.iter().filter(balances) {
+    for host in inventory.hosts.iter().filter(forwards_port) {
         // Load balancers that share a virtual IP address count as one endpoint.
         let address = configured_vip(&engine, &host.vars)
             .unwrap_or_else(|| configured_address(&engine, &host.name, &host.vars));

@@ -77,27 +77,31 @@ pub async fn verify(
         return request.playbook().run_to_success(context).await.map(|_| None);
     }
     confirm_unless_lab(context, request, &inventory)?;
-    let reach = context.connector(&inventory)?;
-    let view = current_view(context, &inventory, &reach).await?;
+    let connector = context.connector(&inventory)?;
+    let view = current_view(context, &inventory, &connector).await?;
     let workload = distribution::select(inventory.distribution)
-        .open_workload(&inventory, &view, &reach)
+        .open_workload(&inventory, &view, &connector)
         .await?;
-    let drill =
-        Drill { context, inventory: &inventory, reach: &reach, workload: workload.as_ref() };
+    let drill = Drill {
+        context,
+        inventory: &inventory,
+        connector: &connector,
+        workload: workload.as_ref(),
+    };
 
     let clients = Clients::start(&drill).await?;
     let (playbook, failures) = drill.inject_failures(request, clients.state()).await;
     let writes = clients.stop().await;
 
-    match (verdict::judge(&drill, &failures, writes).await, playbook) {
+    match (verdict::evaluate_drill(&drill, &failures, writes).await, playbook) {
         (Ok(verdict), playbook) => {
             verdict.store().map(|()| Some(VerifyOutcome { verdict, playbook }))
         }
         (Err(failure), Ok(())) => Err(failure),
-        (Err(unknown), Err(failure)) => {
-            Err(failure
-                .hint(format!("cannot determine whether writes were lost: {}", unknown.message)))
-        }
+        (Err(verdict_failure), Err(failure)) => Err(failure.hint(format!(
+            "cannot determine whether writes were lost: {}",
+            verdict_failure.message
+        ))),
     }
 }
 
@@ -109,8 +113,8 @@ fn with_drill_vars(context: &Context, request: VerifyRequest) -> Result<Context,
     }
     let inventory = context.inventory()?;
     let servers: Vec<String> = inventory.servers().map(|host| host.name.clone()).collect();
-    let too_many = (servers.len() + 1).saturating_sub(quorum::quorum(servers.len()));
-    let stopped: Vec<&String> = servers.iter().take(too_many).collect();
+    let stop_count = (servers.len() + 1).saturating_sub(quorum::quorum(servers.len()));
+    let stopped: Vec<&String> = servers.iter().take(stop_count).collect();
     let vars = serde_json::json!({ "verify_seconds": request.seconds, "verify_stopped": stopped });
     Ok(context.with_options(|options| options.extra_vars.push(vars.to_string())))
 }
@@ -119,7 +123,7 @@ fn with_drill_vars(context: &Context, request: VerifyRequest) -> Result<Context,
 struct Drill<'a> {
     context: &'a Context,
     inventory: &'a Inventory,
-    reach: &'a InventoryConnector,
+    connector: &'a InventoryConnector,
     workload: &'a dyn Workload,
 }
 
@@ -144,7 +148,7 @@ impl Drill<'_> {
     }
 
     async fn start_stopped_services(&self) {
-        let context = self.context.step(None);
+        let context = self.context.for_internal_step(None);
         context.warning("starting the services that the drill stopped");
         let run = PlaybookRun::new("verify-restore.yml", Purpose::Tend).on(self.inventory.clone());
         if let Err(failure) = run.run_to_success(&context).await {
@@ -159,9 +163,9 @@ impl Drill<'_> {
 async fn current_view(
     context: &Context,
     inventory: &Inventory,
-    reach: &InventoryConnector,
+    connector: &InventoryConnector,
 ) -> Result<ClusterView, Failure> {
-    server::find_active(inventory, reach).await.map(|server| server.view).map_err(|failure| {
+    server::find_active(inventory, connector).await.map(|server| server.view).map_err(|failure| {
         failure.hint(format!("start it: k3sup-rs up -i {}", context.options.inventory.display()))
     })
 }
@@ -171,18 +175,18 @@ fn confirm_unless_lab(
     request: VerifyRequest,
     inventory: &Inventory,
 ) -> Result<(), Failure> {
-    let marked = |host: &Host| {
+    let is_lab_host = |host: &Host| {
         let is_marked_lab = matches!(host.vars.get("lab"), Some(Var::Plain(value) | Var::Template(value)) if *value == true);
         is_marked_lab || matches!(host.connection(), Connection::Lab { .. })
     };
-    if inventory.hosts.iter().all(marked) {
+    if inventory.hosts.iter().all(is_lab_host) {
         return Ok(());
     }
-    let what = if request.quorum_loss {
+    let action = if request.quorum_loss {
         "Break the QUORUM of"
     } else {
         "Stop and KILL every server in turn, and stop the load balancers, in"
     };
     let name = &inventory.cluster_name;
-    context.confirm(&format!("{what} the cluster {name}, which is not marked as a lab?"))
+    context.confirm(&format!("{action} the cluster {name}, which is not marked as a lab?"))
 }

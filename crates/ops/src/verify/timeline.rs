@@ -2,7 +2,7 @@
 //!
 //! The tasks of `playbooks/verify*.yml` that matter carry a `verify_*` tag.
 
-use k3sup_rs_cluster::drill::{DrillFailureKind, InjectedFailure, UNENDED};
+use k3sup_rs_cluster::drill::{DrillFailureKind, InjectedFailure, NEVER_MS};
 use k3sup_rs_runner::event::{Event, EventSink, Status};
 
 use super::clients::DrillState;
@@ -82,7 +82,7 @@ impl Timeline {
 
     /// Records that the stopped services are started from `at_ms` on.
     pub(super) fn recovery_started(&mut self, at_ms: u64) {
-        if let Some(last) = self.failures.last_mut().filter(|last| last.mending_ms == UNENDED) {
+        if let Some(last) = self.failures.last_mut().filter(|last| last.mending_ms == NEVER_MS) {
             last.mending_ms = at_ms;
         }
     }
@@ -106,8 +106,8 @@ impl Timeline {
                 hosts: vec![host.to_owned()],
                 from_ms: self.task_started_ms,
                 complete_ms: at_ms,
-                mending_ms: UNENDED,
-                to_ms: UNENDED,
+                mending_ms: NEVER_MS,
+                to_ms: NEVER_MS,
             }),
             _ => {}
         }
@@ -169,7 +169,7 @@ mod tests {
         };
         assert_eq!(
             found.iter().map(times).collect::<Vec<_>>(),
-            [(10, 12, 13, 20), (30, 35, 50, 61), (70, 71, UNENDED, UNENDED)]
+            [(10, 12, 13, 20), (30, 35, 50, 61), (70, 71, NEVER_MS, NEVER_MS)]
         );
         let kinds: Vec<DrillFailureKind> = found.iter().map(|failure| failure.kind).collect();
         assert_eq!(

@@ -28,7 +28,9 @@ pub struct MemberHashes {
 impl MemberHashes {
     /// Returns whether all members have the same hash.
     pub(crate) fn is_same(&self) -> bool {
-        self.hashes.iter().all(|(_, hash)| self.hashes.first().is_none_or(|(_, one)| one == hash))
+        self.hashes
+            .iter()
+            .all(|(_, hash)| self.hashes.first().is_none_or(|(_, first_hash)| first_hash == hash))
     }
 }
 
@@ -55,16 +57,18 @@ pub struct Verdict {
 
 /// Looks for every acknowledged write on every replica and compares the members. Deletes the
 /// drill's keys if the cluster passed.
-pub(super) async fn judge(
+pub(super) async fn evaluate_drill(
     drill: &Drill<'_>,
     failures: &[drill::InjectedFailure],
     writes: WriteLog,
 ) -> Result<Verdict, Failure> {
-    let Drill { context, inventory, reach, workload } = *drill;
-    let view = &current_view(context, inventory, reach).await?;
+    let Drill { context, inventory, connector, workload } = *drill;
+    let view = &current_view(context, inventory, connector).await?;
     let leaders: Vec<(u64, String)> =
-        writes.leaders.iter().map(|(at, id)| (*at, member_node_name(view, id))).collect();
-    let failures = failures.iter().map(|failure| drill::row(failure, &writes.seen, &leaders));
+        writes.leaders.iter().map(|(at_ms, id)| (*at_ms, member_node_name(view, id))).collect();
+    let failures = failures
+        .iter()
+        .map(|failure| drill::evaluate_failure(failure, &writes.client_logs, &leaders));
     let mut verdict = Verdict {
         event: "drill",
         cluster: inventory.cluster_name.clone(),
@@ -75,9 +79,9 @@ pub(super) async fn judge(
         uncompared: None,
     };
     let read_failure = |why: String| {
-        let left = workload.leftovers();
+        let leftovers = workload.leftovers();
         Failure::new(ExitCode::Error, format!("cannot read the drill's keys from a server: {why}"))
-            .hint(format!("{left} are left; the next drill removes them"))
+            .hint(format!("{leftovers} are left; the next drill removes them"))
     };
     let mut replicas = Vec::new();
     for (name, urls) in workload.replicas(view) {
@@ -90,7 +94,7 @@ pub(super) async fn judge(
     }
     verdict.lost.sort();
     verdict.lost.dedup();
-    match workload.compare_members(inventory, reach, view).await.map_err(read_failure)? {
+    match workload.compare_members(inventory, connector, view).await.map_err(read_failure)? {
         Comparison::Done(hashes) => verdict.members = hashes,
         Comparison::Skipped(reason) => verdict.uncompared = Some(reason),
     }
@@ -104,8 +108,8 @@ pub(super) async fn judge(
 
 /// Returns the node name of the member with this ID.
 fn member_node_name(view: &ClusterView, id: &str) -> String {
-    let is = |member: &&MemberView| member.id == id || member.id.trim_start_matches('0') == id;
-    let member = view.members.iter().find(is);
+    let has_id = |member: &&MemberView| member.id == id || member.id.trim_start_matches('0') == id;
+    let member = view.members.iter().find(has_id);
     node_of(member.map_or(id, |member| &member.name)).to_owned()
 }
 

@@ -37,7 +37,7 @@ impl ControlMachine {
         Self { vault, directory: directory.to_owned(), plugins }
     }
 
-    fn path(&self, path: &Path) -> PathBuf {
+    fn resolve_path(&self, path: &Path) -> PathBuf {
         self.directory.join(path)
     }
 }
@@ -48,34 +48,34 @@ impl LookupContext for ControlMachine {
     }
 
     fn read(&self, path: &Path) -> Result<Option<Vec<u8>>, String> {
-        let path = self.path(path);
-        let failed = |error: std::io::Error| format!("{}: {error}", path.display());
+        let path = self.resolve_path(path);
+        let describe_error = |error: std::io::Error| format!("{}: {error}", path.display());
         match path.metadata() {
-            Ok(facts) if facts.len() > FILE_BYTES_MAX => {
+            Ok(metadata) if metadata.len() > FILE_BYTES_MAX => {
                 Err(format!("{} is larger than {FILE_BYTES_MAX} bytes", path.display()))
             }
-            Ok(_) => std::fs::read(&path).map(Some).map_err(failed),
+            Ok(_) => std::fs::read(&path).map(Some).map_err(describe_error),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(failed(error)),
+            Err(error) => Err(describe_error(error)),
         }
     }
 
     fn look(&self, path: &Path) -> Option<PathMetadata> {
-        let path = self.path(path);
-        let itself = path.symlink_metadata().ok()?;
+        let path = self.resolve_path(path);
+        let link_metadata = path.symlink_metadata().ok()?;
         let target = path.metadata().ok();
         let target = target.as_ref();
         let is_directory = target.is_some_and(std::fs::Metadata::is_dir);
-        let above = path.join("..").metadata().ok();
-        let is_mount = !itself.is_symlink()
+        let parent = path.join("..").metadata().ok();
+        let is_mount = !link_metadata.is_symlink()
             && is_directory
-            && above.zip(target).is_some_and(|(above, here)| {
-                above.dev() != here.dev() || above.ino() == here.ino()
+            && parent.zip(target).is_some_and(|(parent, current)| {
+                parent.dev() != current.dev() || parent.ino() == current.ino()
             });
         Some(PathMetadata {
             is_file: target.is_some_and(std::fs::Metadata::is_file),
             is_directory,
-            is_link: itself.is_symlink(),
+            is_link: link_metadata.is_symlink(),
             is_mount,
             // A dangling symlink has no device or inode number.
             id: target.map_or((0, 0), |target| (target.dev(), target.ino())),
@@ -83,7 +83,7 @@ impl LookupContext for ControlMachine {
     }
 
     fn real(&self, path: &Path) -> PathBuf {
-        let path = self.path(path);
+        let path = self.resolve_path(path);
         let mut missing = Vec::new();
         let mut existing = path.as_path();
         loop {
@@ -101,25 +101,25 @@ impl LookupContext for ControlMachine {
     }
 
     fn glob(&self, pattern: &str) -> Vec<PathBuf> {
-        let pattern = self.path(Path::new(pattern));
+        let pattern = self.resolve_path(Path::new(pattern));
         let options = glob::MatchOptions {
             require_literal_leading_dot: true,
             require_literal_separator: true,
             ..glob::MatchOptions::default()
         };
-        let found = glob::glob_with(&pattern.to_string_lossy(), options);
-        found.map(|found| found.flatten().collect()).unwrap_or_default()
+        let paths = glob::glob_with(&pattern.to_string_lossy(), options);
+        paths.map(|paths| paths.flatten().collect()).unwrap_or_default()
     }
 
     fn write(&self, path: &Path, text: &str) -> Result<(), String> {
-        let path = self.path(path);
-        let failed = |error: std::io::Error| format!("{}: {error}", path.display());
+        let path = self.resolve_path(path);
+        let describe_error = |error: std::io::Error| format!("{}: {error}", path.display());
         if let Some(directory) = path.parent() {
-            std::fs::create_dir_all(directory).map_err(failed)?;
+            std::fs::create_dir_all(directory).map_err(describe_error)?;
         }
         let mut options = std::fs::OpenOptions::new();
         let file = options.write(true).create(true).truncate(true).mode(0o600).open(&path);
-        file.and_then(|mut file| file.write_all(text.as_bytes())).map_err(failed)
+        file.and_then(|mut file| file.write_all(text.as_bytes())).map_err(describe_error)
     }
 
     fn environment(&self, name: &str) -> Option<String> {
@@ -163,9 +163,9 @@ impl LookupContext for ControlMachine {
         kind: PluginKind,
         name: &str,
         arguments: &[Json],
-        named: &Map<String, Json>,
+        keyword_arguments: &Map<String, Json>,
     ) -> Result<Json, String> {
-        self.plugins.lock().call(kind, name, arguments, named)
+        self.plugins.lock().call(kind, name, arguments, keyword_arguments)
     }
 }
 

@@ -17,7 +17,7 @@ const PROGRAM: &str = include_str!("plugins.py");
 pub(super) struct Plugins {
     directory: PathBuf,
     process: Option<PythonProcess>,
-    known: HashMap<(&'static str, String), bool>,
+    exists_cache: HashMap<(&'static str, String), bool>,
 }
 
 #[derive(Debug)]
@@ -45,28 +45,28 @@ fn kind_name(kind: PluginKind) -> &'static str {
 
 impl Plugins {
     pub(super) fn new(directory: &Path) -> Self {
-        Self { directory: directory.to_owned(), process: None, known: HashMap::new() }
+        Self { directory: directory.to_owned(), process: None, exists_cache: HashMap::new() }
     }
 
     /// Returns whether the named plugin exists. Python is queried only if such a plugin could
     /// exist.
     pub(super) fn has(&mut self, kind: PluginKind, name: &str) -> bool {
         let folder = format!("{}_plugins", kind_name(kind));
-        let is_near = [self.directory.as_path(), Path::new(".")]
+        let has_plugin_dir = [self.directory.as_path(), Path::new(".")]
             .iter()
             .any(|directory| directory.join(&folder).is_dir());
-        if !is_near && name.matches('.').count() < 2 {
+        if !has_plugin_dir && name.matches('.').count() < 2 {
             return false;
         }
         let key = (kind_name(kind), name.to_owned());
-        if let Some(known) = self.known.get(&key) {
-            return *known;
+        if let Some(exists) = self.exists_cache.get(&key) {
+            return *exists;
         }
         let response = self.send_request(&json!({
             "directory": self.directory, "kind": kind_name(kind), "name": name,
         }));
         let found = response == Ok(Json::Bool(true));
-        self.known.insert(key, found);
+        self.exists_cache.insert(key, found);
         found
     }
 
@@ -76,20 +76,20 @@ impl Plugins {
         kind: PluginKind,
         name: &str,
         arguments: &[Json],
-        named: &Map<String, Json>,
+        keyword_arguments: &Map<String, Json>,
     ) -> Result<Json, String> {
         let request = json!({
             "directory": self.directory, "kind": kind_name(kind), "name": name,
-            "arguments": arguments, "named": named,
+            "arguments": arguments, "named": keyword_arguments,
         });
         self.send_request(&request)
-            .map_err(|why| format!("{} plugin `{name}`: {why}", kind_name(kind)))
+            .map_err(|reason| format!("{} plugin `{name}`: {reason}", kind_name(kind)))
     }
 
     fn send_request(&mut self, request: &Json) -> Result<Json, String> {
         let process = match &mut self.process {
             Some(process) => process,
-            None => self.process.insert(start()?),
+            None => self.process.insert(spawn_python()?),
         };
         let mut line = String::new();
         let exchange_result = writeln!(process.input, "{request}")
@@ -107,14 +107,14 @@ impl Plugins {
     }
 }
 
-fn start() -> Result<PythonProcess, String> {
-    let started = Command::new("python3")
+fn spawn_python() -> Result<PythonProcess, String> {
+    let spawn_result = Command::new("python3")
         .args(["-c", PROGRAM])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn();
     let mut child =
-        started.map_err(|error| format!("Python is required on the control node: {error}"))?;
+        spawn_result.map_err(|error| format!("Python is required on the control node: {error}"))?;
     match (child.stdin.take(), child.stdout.take()) {
         (Some(input), Some(output)) => {
             Ok(PythonProcess { child, input, output: BufReader::new(output) })

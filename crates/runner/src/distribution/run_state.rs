@@ -26,7 +26,7 @@ impl Run<'_> {
         let installs = self.installs_k3s;
         let preparation = self.provisioner().prepare(self, installs).await?;
         self.cluster.differences = preparation.differences;
-        self.cluster.external = preparation.has_external_datastore;
+        self.cluster.has_external_datastore = preparation.has_external_datastore;
         for host in preparation.hosts {
             if let Some(location) = self.cluster.locations.get_mut(&host.name) {
                 if let Some(supervisor) = host.supervisor {
@@ -36,7 +36,7 @@ impl Run<'_> {
                     node.has_kubelet &= !host.disables_kubelet;
                 }
             }
-            self.cluster.more_vars.entry(host.name).or_default().extend(host.vars);
+            self.cluster.extra_host_vars.entry(host.name).or_default().extend(host.vars);
         }
         Ok(())
     }
@@ -89,7 +89,7 @@ impl RunState for Run<'_> {
     }
 
     fn prepared_var(&self, host: &str, name: &str) -> Option<&Var> {
-        self.cluster.more_vars.get(host)?.get(name)
+        self.cluster.extra_host_vars.get(host)?.get(name)
     }
 
     fn read_hosts(&mut self, reads: Vec<Vec<Read>>) -> LocalBoxFuture<'_, ()> {

@@ -10,7 +10,7 @@ use serde_json::{Map, Value as Json};
 
 use super::items::loop_iterations;
 use super::job::ItemOutcome;
-use super::play_setup::LOCAL;
+use super::play_setup::LOCAL_HOST_NAMES;
 use crate::Run;
 use crate::hosts::fleet::FleetHost;
 use crate::hosts::host::HostRun;
@@ -23,7 +23,7 @@ impl Run<'_> {
             self.add_host(host);
         }
         if let Some(name) = outcome.result.get("add_group").and_then(Json::as_str) {
-            let parents = names(outcome.result.get("parent_groups"));
+            let parents = string_list(outcome.result.get("parent_groups"));
             let host = self.hosts.get(owner).map(|host| host.name().to_owned());
             if let Some(host) = host {
                 self.add_to_group(&host, name, &parents);
@@ -33,25 +33,25 @@ impl Run<'_> {
 
     fn add_host(&mut self, result: &Map<String, Json>) {
         let Some(name) = result.get("host_name").and_then(Json::as_str) else { return };
-        let given = result.get("host_vars").and_then(Json::as_object);
+        let host_vars = result.get("host_vars").and_then(Json::as_object);
         // The task has already evaluated these values, and they may contain data from a host.
         let var = |(name, value): (&String, &Json)| (name.clone(), Var::Plain(value.clone()));
-        let given: VarLayer = given.into_iter().flatten().map(var).collect();
+        let host_vars: VarLayer = host_vars.into_iter().flatten().map(var).collect();
         if !self.fleet.hosts.iter().any(|host| host.name == name) {
             let host = FleetHost::new(name);
             self.fleet.groups.entry("all".to_owned()).or_default().push(name.to_owned());
             // The indices of the other hosts must not change.
-            if let Some(known) = self.hosts.iter_mut().find(|known| known.name() == name) {
-                (known.fleet, known.implicit) = (host.clone(), false);
+            if let Some(existing) = self.hosts.iter_mut().find(|existing| existing.name() == name) {
+                (existing.fleet, existing.implicit) = (host.clone(), false);
             } else {
-                let mut new = HostRun::new(host.clone(), self.fleet.distribution, false);
-                new.connects_lazily = true;
-                self.hosts.push(new);
+                let mut host_run = HostRun::new(host.clone(), self.fleet.distribution, false);
+                host_run.connects_lazily = true;
+                self.hosts.push(host_run);
             }
             self.fleet.hosts.push(host);
             self.limit.insert(name.to_owned());
         }
-        let groups = names(result.get("groups"));
+        let groups = string_list(result.get("groups"));
         for group in &groups {
             self.add_to_group(name, group, &[]);
         }
@@ -60,7 +60,7 @@ impl Run<'_> {
         }
         let extra = std::sync::Arc::clone(&self.fleet.extra);
         self.update_host(name, |host| {
-            host.vars.push(given.clone());
+            host.vars.push(host_vars.clone());
             host.vars.push(std::sync::Arc::clone(&extra));
         });
     }
@@ -100,22 +100,22 @@ impl Run<'_> {
             return;
         }
         let scope = self.scope(vars);
-        let mut names = BTreeSet::new();
+        let mut delegate_names = BTreeSet::new();
         for host in host_indices.iter().filter_map(|index| self.hosts.get(*index)) {
-            let known = scope.step(host, step, &VarLayer::new(), VarLayer::new());
-            for turn in loop_iterations(&self.context, step, &known).unwrap_or_default() {
-                let vars = scope.step(host, step, &VarLayer::new(), turn.vars);
+            let step_vars = scope.step(host, step, &VarLayer::new(), VarLayer::new());
+            for iteration in loop_iterations(&self.context, step, &step_vars).unwrap_or_default() {
+                let vars = scope.step(host, step, &VarLayer::new(), iteration.vars);
                 let name = keywords::text(&self.context.engine, Some(delegate), &vars);
-                names.extend(name.ok().flatten());
+                delegate_names.extend(name.ok().flatten());
             }
         }
-        for name in names {
+        for name in delegate_names {
             let is_known = self.hosts.iter().any(|host| host.name() == name);
-            if is_known || LOCAL.contains(&&*name) {
+            if is_known || LOCAL_HOST_NAMES.contains(&&*name) {
                 continue;
             }
-            let listed = self.fleet.hosts.iter().find(|host| host.name == name).cloned();
-            let host = listed.unwrap_or_else(|| {
+            let inventory_host = self.fleet.hosts.iter().find(|host| host.name == name).cloned();
+            let host = inventory_host.unwrap_or_else(|| {
                 let mut host = FleetHost::new(&name);
                 host.vars.push(std::sync::Arc::clone(&self.fleet.extra));
                 host
@@ -134,7 +134,7 @@ impl Run<'_> {
     }
 }
 
-fn names(value: Option<&Json>) -> Vec<String> {
+fn string_list(value: Option<&Json>) -> Vec<String> {
     let items = value.and_then(Json::as_array).into_iter().flatten();
     items.filter_map(Json::as_str).map(str::to_owned).collect()
 }

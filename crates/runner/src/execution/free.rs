@@ -15,7 +15,7 @@ use k3sup_rs_core::error::Failure;
 use super::job::Job;
 use super::perform::{execute_job, plan_job};
 use super::play::PlayState;
-use super::task::FOR_ALL;
+use super::task::RUN_ONCE_MODULES;
 use crate::Run;
 use crate::context::RunContext;
 use crate::event::Event;
@@ -26,14 +26,14 @@ struct HostProgress {
     host_index: usize,
     /// The program, including what this host has included.
     program: PlayProgram,
-    next: usize,
+    next_step: usize,
     /// The role dependencies that this host has already run.
-    done: Vec<String>,
+    completed_roles: Vec<String>,
 }
 
 /// A host that is executing a task.
 struct RunningTask {
-    walk: HostProgress,
+    progress: HostProgress,
     host: HostRun,
     step: Arc<TaskStep>,
     name: String,
@@ -55,118 +55,134 @@ impl Run<'_> {
     /// `serial` batch.
     pub(crate) async fn run_free_strategy(
         &mut self,
-        playing: &mut PlayState<'_>,
+        play_state: &mut PlayState<'_>,
         program: &PlayProgram,
         wave: &[usize],
     ) -> Result<(), Failure> {
         let context = Rc::clone(&self.context);
-        self.lock.take(&context, &mut self.hosts).await?;
-        let walk = |&index: &usize| HostProgress {
+        self.lock.acquire(&context, &mut self.hosts).await?;
+        let progress = |&index: &usize| HostProgress {
             host_index: index,
             program: program.clone(),
-            next: 0,
-            done: Vec::new(),
+            next_step: 0,
+            completed_roles: Vec::new(),
         };
-        let mut idle: VecDeque<HostProgress> = wave.iter().map(walk).collect();
-        let mut working = FuturesUnordered::new();
+        let mut idle: VecDeque<HostProgress> = wave.iter().map(progress).collect();
+        let mut running = FuturesUnordered::new();
         let mut result = Ok(());
         loop {
-            let may_go = |walk: &HostProgress| {
-                let step = walk.program.steps.get(walk.next);
-                working.is_empty() || !step.is_some_and(|step| concerns_others(playing, step))
+            let can_proceed = |progress: &HostProgress| {
+                let step = progress.program.steps.get(progress.next_step);
+                running.is_empty()
+                    || !step.is_some_and(|step| involves_other_hosts(play_state, step))
             };
             let can_continue =
-                result.is_ok() && !playing.is_over && working.len() < context.concurrency(1);
-            let at = idle.iter().position(may_go).filter(|_| can_continue);
-            let Some(mut walk) = at.and_then(|at| idle.remove(at)) else {
-                let Some(work) = working.next().await else { return result };
-                idle.push_back(self.end_work(work));
+                result.is_ok() && !play_state.has_ended && running.len() < context.concurrency(1);
+            let position = idle.iter().position(can_proceed).filter(|_| can_continue);
+            let Some(mut progress) = position.and_then(|position| idle.remove(position)) else {
+                let Some(running_task) = running.next().await else { return result };
+                idle.push_back(self.finish_task(running_task));
                 continue;
             };
-            let Some(step) = walk.program.steps.get(walk.next).cloned() else { continue };
+            let Some(step) = progress.program.steps.get(progress.next_step).cloned() else {
+                continue;
+            };
             if context.is_interrupted() {
-                result = Err(self.interrupted(&walk.program, walk.next));
+                result = Err(self.report_interruption(&progress.program, progress.next_step));
                 continue;
             }
-            walk.next += 1;
-            let alone = [walk.host_index];
+            progress.next_step += 1;
+            let single_host = [progress.host_index];
             match &step {
                 ProgramStep::Task(task)
-                    if self.is_work(task, &alone) && !concerns_others(playing, &step) =>
+                    if self.is_module_task(task, &single_host)
+                        && !involves_other_hosts(play_state, &step) =>
                 {
-                    let work = self.begin_work(playing, walk, task);
-                    working.extend(work.map(|work| work.run(&context)));
+                    let running_task = self.start_task(play_state, progress, task);
+                    running.extend(running_task.map(|running_task| running_task.run(&context)));
                 }
                 _ => {
-                    playing.done = std::mem::take(&mut walk.done);
+                    play_state.completed_roles = std::mem::take(&mut progress.completed_roles);
                     result = self
-                        .step(playing, &mut walk.program, walk.next, &step, &alone, false)
+                        .run_step(
+                            play_state,
+                            &mut progress.program,
+                            progress.next_step,
+                            &step,
+                            &single_host,
+                            false,
+                        )
                         .await;
-                    walk.done = std::mem::take(&mut playing.done);
-                    idle.push_back(walk);
+                    progress.completed_roles = std::mem::take(&mut play_state.completed_roles);
+                    idle.push_back(progress);
                 }
             }
         }
     }
 
     /// Returns whether `step` runs a module on the single host in `alone`.
-    fn is_work(&self, step: &TaskStep, alone: &[usize]) -> bool {
+    fn is_module_task(&self, step: &TaskStep, single_host: &[usize]) -> bool {
         let is_module = step.task.later.is_none() && step.task.module.name != "meta";
-        let is_run = step.inherited.check_mode.is_none() && self.is_tagged(step);
-        is_module && is_run && !self.hosts_reaching(alone, step).is_empty()
+        let is_selected = step.inherited.check_mode.is_none() && self.is_tagged(step);
+        is_module && is_selected && !self.hosts_reaching(single_host, step).is_empty()
     }
 
-    fn begin_work(
+    fn start_task(
         &mut self,
-        playing: &PlayState<'_>,
-        walk: HostProgress,
+        play_state: &PlayState<'_>,
+        progress: HostProgress,
         step: &Arc<TaskStep>,
     ) -> Option<RunningTask> {
-        let alone = [walk.host_index];
-        self.log_in_for_task(step, &playing.vars, &alone);
-        let name = self.name_of(step, &playing.vars, &alone);
-        let jobs = self.prepare(step, &playing.vars, &alone);
-        let host = self.hosts.get_mut(walk.host_index)?;
-        let mut stand_in = HostRun::new(host.fleet.clone(), host.distribution, false);
-        (stand_in.registered_vars, stand_in.fact_vars) =
+        let single_host = [progress.host_index];
+        self.log_in_for_task(step, &play_state.vars, &single_host);
+        let name = self.display_name(step, &play_state.vars, &single_host);
+        let jobs = self.prepare(step, &play_state.vars, &single_host);
+        let host = self.hosts.get_mut(progress.host_index)?;
+        let mut placeholder = HostRun::new(host.fleet.clone(), host.distribution, false);
+        (placeholder.registered_vars, placeholder.fact_vars) =
             (Arc::clone(&host.registered_vars), host.fact_vars.clone());
-        stand_in.module_facts = Arc::clone(&host.module_facts);
-        let host = std::mem::replace(host, stand_in);
-        Some(RunningTask { walk, host, step: Arc::clone(step), name, jobs })
+        placeholder.module_facts = Arc::clone(&host.module_facts);
+        let host = std::mem::replace(host, placeholder);
+        Some(RunningTask { progress, host, step: Arc::clone(step), name, jobs })
     }
 
-    fn end_work(&mut self, work: RunningTask) -> HostProgress {
-        let RunningTask { walk, mut host, step, name, jobs } = work;
+    fn finish_task(&mut self, running_task: RunningTask) -> HostProgress {
+        let RunningTask { progress, mut host, step, name, jobs } = running_task;
         // The host missed the changes that other hosts made in the meantime.
-        host.forget_files();
-        if let Some(stand_in) = self.hosts.get_mut(walk.host_index) {
-            *stand_in = host;
+        host.invalidate_files();
+        if let Some(placeholder) = self.hosts.get_mut(progress.host_index) {
+            *placeholder = host;
         }
         self.invalidate_other_hosts(&step);
         self.context.emit(&Event::Task { name: name.clone(), handler: false });
         self.context.sinks.lock().report.task_tags(&step.inherited.tags);
         self.record_task_result(
-            &walk.program,
+            &progress.program,
             &step,
             &name,
-            walk.host_index,
+            progress.host_index,
             jobs,
-            &[walk.host_index],
+            &[progress.host_index],
         );
-        walk
+        progress
     }
 }
 
 /// Returns whether `step`, or a handler that it may run, needs other hosts or must not run
 /// concurrently with them.
-fn concerns_others(playing: &PlayState<'_>, step: &ProgramStep) -> bool {
-    let concerns = |step: &Arc<TaskStep>| {
+fn involves_other_hosts(play_state: &PlayState<'_>, step: &ProgramStep) -> bool {
+    let involves_others = |step: &Arc<TaskStep>| {
         let keywords = &step.inherited;
-        let is_elsewhere = keywords.delegate_to.is_some() || keywords.connection.is_some();
-        is_elsewhere || keywords.throttle.is_some() || FOR_ALL.contains(&step.task.module.name)
+        let is_delegated = keywords.delegate_to.is_some() || keywords.connection.is_some();
+        is_delegated
+            || keywords.throttle.is_some()
+            || RUN_ONCE_MODULES.contains(&step.task.module.name)
     };
     match step {
-        ProgramStep::Task(step) if step.task.module.name != "meta" => concerns(step),
-        _ => playing.handlers.tasks().any(|step| concerns(step) || step.task.later.is_some()),
+        ProgramStep::Task(step) if step.task.module.name != "meta" => involves_others(step),
+        _ => play_state
+            .handlers
+            .tasks()
+            .any(|step| involves_others(step) || step.task.later.is_some()),
     }
 }

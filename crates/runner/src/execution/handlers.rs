@@ -11,22 +11,26 @@ use crate::Run;
 
 impl Run<'_> {
     /// Runs the notified handlers in order.
-    pub(crate) async fn flush(
+    pub(crate) async fn flush_handlers(
         &mut self,
-        playing: &mut PlayState<'_>,
+        play_state: &mut PlayState<'_>,
         wave: &[usize],
     ) -> Result<(), Failure> {
-        let mut number = 0;
-        while let Some(ProgramStep::Task(step)) = playing.handlers.steps.get(number).cloned() {
-            self.resolve_notifications(playing, wave);
-            let force = playing.play.force_handlers;
+        let mut handler_index = 0;
+        while let Some(ProgramStep::Task(step)) =
+            play_state.handlers.steps.get(handler_index).cloned()
+        {
+            self.resolve_notifications(play_state, wave);
+            let force = play_state.play.force_handlers;
             let is_due = |host_index: &usize| {
                 self.hosts.get(*host_index).is_some_and(|host| {
-                    !host.is_out && host.due.contains(&number) && (force || !host.flow.is_dead())
+                    !host.is_out
+                        && host.due_handlers.contains(&handler_index)
+                        && (force || !host.flow.is_dead())
                 })
             };
             let due: Vec<usize> = wave.iter().copied().filter(is_due).collect();
-            number += 1;
+            handler_index += 1;
             if due.is_empty() {
                 continue;
             }
@@ -37,12 +41,12 @@ impl Run<'_> {
             }
             for host_index in &due {
                 if let Some(host) = self.hosts.get_mut(*host_index) {
-                    host.due.remove(&(number - 1));
+                    host.due_handlers.remove(&(handler_index - 1));
                     host.flow = HostFlow::default();
                 }
             }
-            let mut program = playing.handlers.only(&step);
-            self.steps(playing, &mut program, &due, true).await?;
+            let mut program = play_state.handlers.only(&step);
+            self.run_steps(play_state, &mut program, &due, true).await?;
             for (host_index, mut flow) in due.iter().zip(flows) {
                 let Some(host) = self.hosts.get_mut(*host_index) else { continue };
                 if host.flow.is_dead() {
@@ -51,13 +55,13 @@ impl Run<'_> {
                 host.flow = flow;
             }
         }
-        self.resolve_notifications(playing, wave);
+        self.resolve_notifications(play_state, wave);
         for &host_index in wave {
             let Some(host) = self.hosts.get_mut(host_index).filter(|host| !host.is_out) else {
                 continue;
             };
-            let force = playing.play.force_handlers;
-            if !host.due.is_empty() || (host.flow.is_dead() && !force) {
+            let force = play_state.play.force_handlers;
+            if !host.due_handlers.is_empty() || (host.flow.is_dead() && !force) {
                 continue;
             }
             if let Err(error) = pending::clear_markers(&self.context, host).await {
@@ -73,19 +77,19 @@ impl Run<'_> {
     }
 
     /// Resolves the pending notifications to handlers.
-    fn resolve_notifications(&mut self, playing: &PlayState<'_>, wave: &[usize]) {
+    fn resolve_notifications(&mut self, play_state: &PlayState<'_>, wave: &[usize]) {
         for &host_index in wave {
             let names = match self.hosts.get_mut(host_index) {
                 Some(host) => std::mem::take(&mut host.notified),
                 None => continue,
             };
-            for name in names.iter().flat_map(|name| playing.handlers.names_in(name)) {
-                let found = self.matching_handlers(playing, host_index, name);
-                if found.is_empty() {
+            for name in names.iter().flat_map(|name| play_state.handlers.names_in(name)) {
+                let handler_indices = self.matching_handlers(play_state, host_index, name);
+                if handler_indices.is_empty() {
                     self.context.warn(format!("no handler is named `{name}`"));
                 }
                 if let Some(host) = self.hosts.get_mut(host_index) {
-                    host.due.extend(found);
+                    host.due_handlers.extend(handler_indices);
                 }
             }
         }
@@ -95,29 +99,30 @@ impl Run<'_> {
     /// that listen to it.
     fn matching_handlers(
         &self,
-        playing: &PlayState<'_>,
+        play_state: &PlayState<'_>,
         host_index: usize,
         name: &str,
     ) -> BTreeSet<usize> {
-        let steps = playing.handlers.by_precedence();
+        let steps = play_state.handlers.by_precedence();
         let is_named = |step: &TaskStep| {
             step.is_called(name)
                 || (step.task.name.contains("{{")
-                    && self.name_of(step, &playing.vars, &[host_index]) == step.full_name(name))
+                    && self.display_name(step, &play_state.vars, &[host_index])
+                        == step.full_name(name))
         };
-        let named = steps.iter().find(|(_, step)| is_named(step)).map(|(at, _)| *at);
-        let mut found: BTreeSet<usize> = named.into_iter().collect();
+        let named_handler = steps.iter().find(|(_, step)| is_named(step)).map(|(index, _)| *index);
+        let mut handler_indices: BTreeSet<usize> = named_handler.into_iter().collect();
         let mut names: Vec<&str> = Vec::new();
-        for (at, step) in &steps {
-            let own = step.task.name.as_str();
-            let has_name = own != step.task.module.name;
+        for (index, step) in &steps {
+            let handler_name = step.task.name.as_str();
+            let has_name = handler_name != step.task.module.name;
             if step.task.listen.iter().any(|topic| topic == name)
-                && !(has_name && names.contains(&own))
+                && !(has_name && names.contains(&handler_name))
             {
-                names.push(own);
-                found.insert(*at);
+                names.push(handler_name);
+                handler_indices.insert(*index);
             }
         }
-        found
+        handler_indices
     }
 }

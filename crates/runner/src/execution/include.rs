@@ -3,7 +3,7 @@
 
 use k3sup_rs_ansible::modules::ModuleInput;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
-use k3sup_rs_ansible::playbook::{DynamicInclude, IncludeSource, VarLayer, open};
+use k3sup_rs_ansible::playbook::{DynamicInclude, IncludeSource, VarLayer, expand_include};
 use k3sup_rs_ansible::template::Trust;
 use serde_json::{Map, Value as Json};
 
@@ -16,7 +16,7 @@ use crate::event::{Event, Status, TaskResult};
 struct IncludeGroup {
     args: Map<String, Json>,
     /// The variables of the loop item.
-    turn: VarLayer,
+    loop_vars: VarLayer,
     hosts: Vec<usize>,
 }
 
@@ -25,46 +25,49 @@ impl Run<'_> {
     /// tasks.
     pub(crate) fn include(
         &mut self,
-        playing: &mut PlayState<'_>,
+        play_state: &mut PlayState<'_>,
         program: &mut PlayProgram,
         next: usize,
         step: &TaskStep,
-        later: &DynamicInclude,
+        dynamic_include: &DynamicInclude,
         wave: &[usize],
     ) {
         let host_indices = self.hosts_reaching(wave, step);
         if host_indices.is_empty() {
             return;
         }
-        let is_module = matches!(later.from, IncludeSource::Module(_));
+        let is_module = matches!(dynamic_include.from, IncludeSource::Module(_));
         let include_step = if is_module { without_loop_and_conditions(step) } else { step.clone() };
-        let runs_once = self.once(&include_step, &playing.vars, &host_indices);
-        let first =
+        let runs_once = self.is_run_once(&include_step, &play_state.vars, &host_indices);
+        let evaluated_hosts =
             if runs_once { host_indices.get(..1).unwrap_or_default() } else { &host_indices };
-        let name = self.name_of(step, &playing.vars, &host_indices);
+        let name = self.display_name(step, &play_state.vars, &host_indices);
         if !is_module {
             self.context.emit(&Event::Task { name: name.clone(), handler: false });
         }
         let mut groups: Vec<IncludeGroup> = Vec::new();
-        for &host_index in first {
+        for &host_index in evaluated_hosts {
             let hosts = if runs_once { host_indices.clone() } else { vec![host_index] };
-            let (entered, mut ended) = self.requested_includes(&include_step, playing, host_index);
-            let none = entered.is_empty();
-            if none && ended.is_empty() {
-                ended.push(ItemOutcome::new(Status::Skipped, "the loop has no items"));
+            let (includes, mut outcomes) =
+                self.requested_includes(&include_step, play_state, host_index);
+            let has_no_includes = includes.is_empty();
+            if has_no_includes && outcomes.is_empty() {
+                outcomes.push(ItemOutcome::new(Status::Skipped, "the loop has no items"));
             }
-            for (args, turn) in entered {
-                let same = |group: &&mut IncludeGroup| {
-                    group.args == args && group.turn == turn && group.hosts.last() != hosts.last()
+            for (args, loop_vars) in includes {
+                let is_same_group = |group: &&mut IncludeGroup| {
+                    group.args == args
+                        && group.loop_vars == loop_vars
+                        && group.hosts.last() != hosts.last()
                 };
-                match groups.iter_mut().find(same) {
+                match groups.iter_mut().find(is_same_group) {
                     Some(group) => group.hosts.extend(hosts.clone()),
-                    None => groups.push(IncludeGroup { args, turn, hosts: hosts.clone() }),
+                    None => groups.push(IncludeGroup { args, loop_vars, hosts: hosts.clone() }),
                 }
             }
-            for outcome in ended {
-                if outcome.status == Status::Failed || none {
-                    self.conclude_include(program, step, &name, &hosts, &outcome);
+            for outcome in outcomes {
+                if outcome.status == Status::Failed || has_no_includes {
+                    self.record_include_outcome(program, step, &name, &hosts, &outcome);
                     break;
                 }
             }
@@ -72,7 +75,7 @@ impl Run<'_> {
         // Insert in reverse so that the first group runs first, because each goes before those
         // already inserted.
         for group in groups.into_iter().rev() {
-            self.insert_include(playing, program, next, step, group, is_module, &name);
+            self.insert_include(play_state, program, next, step, group, is_module, &name);
         }
     }
 
@@ -82,36 +85,37 @@ impl Run<'_> {
     fn requested_includes(
         &self,
         step: &TaskStep,
-        playing: &PlayState<'_>,
+        play_state: &PlayState<'_>,
         host_index: usize,
     ) -> (Vec<(Map<String, Json>, VarLayer)>, Vec<ItemOutcome>) {
-        let scope = self.scope(&playing.vars);
+        let scope = self.scope(&play_state.vars);
         let jobs = self.task_context(&scope).prepare(host_index, step);
-        let later = step.task.later.as_ref();
-        let names_module =
-            later.is_some_and(|later| matches!(later.from, IncludeSource::Module(_)));
-        let (mut entered, mut ended) = (Vec::new(), Vec::new());
+        let dynamic_include = step.task.later.as_ref();
+        let names_module = dynamic_include.is_some_and(|dynamic_include| {
+            matches!(dynamic_include.from, IncludeSource::Module(_))
+        });
+        let (mut includes, mut outcomes) = (Vec::new(), Vec::new());
         for item in jobs.into_iter().flat_map(|job| job.items) {
             match item.stage {
                 ItemStage::Ready(input) if names_module && !is_safe_action(&input) => {
-                    ended.push(ItemOutcome::failed(format!(
+                    outcomes.push(ItemOutcome::failed(format!(
                         "{}: the action comes from untrusted data, such as a host's output, and is \
                          not just a module's name; write the arguments in the task",
                         step.task.mark
                     )));
                 }
-                ItemStage::Ready(input) => entered.push((input.args, item.turn.vars)),
-                ItemStage::Ended(outcome) => ended.push(*outcome),
+                ItemStage::Ready(input) => includes.push((input.args, item.iteration.vars)),
+                ItemStage::Ended(outcome) => outcomes.push(*outcome),
                 ItemStage::Planned(..) => {}
             }
         }
-        (entered, ended)
+        (includes, outcomes)
     }
 
     #[expect(clippy::too_many_arguments, reason = "all arguments describe a single include")]
     fn insert_include(
         &mut self,
-        playing: &mut PlayState<'_>,
+        play_state: &mut PlayState<'_>,
         program: &mut PlayProgram,
         next: usize,
         step: &TaskStep,
@@ -119,11 +123,16 @@ impl Run<'_> {
         is_module: bool,
         name: &str,
     ) {
-        match open(&self.context.library, &step.task, &group.args, &playing.done) {
-            Ok(opened) => {
-                playing.done.extend(opened.once.iter().cloned());
-                playing.add_included(&opened);
-                let block = program.include(next, step, &opened, group.turn);
+        match expand_include(
+            &self.context.library,
+            &step.task,
+            &group.args,
+            &play_state.completed_roles,
+        ) {
+            Ok(included) => {
+                play_state.completed_roles.extend(included.once.iter().cloned());
+                play_state.add_included(&included);
+                let block = program.include(next, step, &included, group.loop_vars);
                 for &host_index in &group.hosts {
                     let Some(host) = self.hosts.get_mut(host_index) else { continue };
                     host.flow.enter(block);
@@ -131,15 +140,15 @@ impl Run<'_> {
                         u32::from(!is_module && step.task.module.name != "import_tasks");
                 }
             }
-            Err(why) => {
-                let outcome = ItemOutcome::failed(why);
-                self.conclude_include(program, step, name, &group.hosts, &outcome);
+            Err(reason) => {
+                let outcome = ItemOutcome::failed(reason);
+                self.record_include_outcome(program, step, name, &group.hosts, &outcome);
             }
         }
     }
 
     /// Records that the include was skipped or failed on `hosts`.
-    fn conclude_include(
+    fn record_include_outcome(
         &mut self,
         program: &PlayProgram,
         step: &TaskStep,
@@ -149,16 +158,16 @@ impl Run<'_> {
     ) {
         for &host_index in hosts {
             let Some(host) = self.hosts.get(host_index) else { continue };
-            self.context.result(TaskResult {
+            self.context.emit_result(TaskResult {
                 host: host.name().to_owned(),
                 task: name.to_owned(),
                 status: outcome.status,
                 message: outcome.message.clone(),
                 ..TaskResult::default()
             });
-            self.count(host_index, outcome.status, false, false);
+            self.update_recap(host_index, outcome.status, false, false);
             if outcome.status == Status::Failed {
-                self.fail(program, step, &[host_index], outcome);
+                self.record_failure(program, step, &[host_index], outcome);
             }
         }
     }
@@ -167,11 +176,12 @@ impl Run<'_> {
 /// Returns whether the rendered text of `action: "{{ … }}"` is safe to parse as a task line,
 /// including any templates in it.
 fn is_safe_action(input: &ModuleInput) -> bool {
-    let is_word = |part: &str| {
-        !part.is_empty() && part.chars().all(|each| each.is_ascii_alphanumeric() || each == '_')
+    let is_identifier = |part: &str| {
+        !part.is_empty()
+            && part.chars().all(|character| character.is_ascii_alphanumeric() || character == '_')
     };
     let action = input.args.get("file").and_then(Json::as_str).unwrap_or_default();
-    input.trust("file") == Trust::Trusted || action.trim().split('.').all(is_word)
+    input.trust("file") == Trust::Trusted || action.trim().split('.').all(is_identifier)
 }
 
 /// Returns `step`, a task whose module is not yet known, without the loop and conditions that apply

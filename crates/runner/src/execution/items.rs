@@ -17,7 +17,7 @@ pub(crate) struct LoopIteration {
     /// The fields that this iteration adds to its result.
     pub(crate) result_fields: Map<String, Json>,
     /// The item as it is displayed if there is no label.
-    pub(crate) shown: String,
+    pub(crate) display_text: String,
 }
 
 /// Returns the iterations of `step`.
@@ -27,14 +27,15 @@ pub(crate) fn loop_iterations(
     vars: &Vars,
 ) -> Result<Vec<LoopIteration>, Box<ItemOutcome>> {
     let Some(control) = &step.task.loop_ else { return Ok(vec![LoopIteration::default()]) };
-    let failed = |error| Box::new(ItemOutcome::from_template_error(&error, &step.task.mark));
-    let (EvaluatedValue { value, secret }, trust) = list(context, control, vars).map_err(failed)?;
+    let to_outcome = |error| Box::new(ItemOutcome::from_template_error(&error, &step.task.mark));
+    let (EvaluatedValue { value, secret }, trust) =
+        evaluate_loop_items(context, control, vars).map_err(to_outcome)?;
     let Json::Array(items) = value else {
         return Err(Box::new(ItemOutcome::failed("the loop is not a list")));
     };
     let count = items.len();
-    let turn = |(index, item): (usize, &Json)| {
-        let shown = match item {
+    let to_iteration = |(index, item): (usize, &Json)| {
+        let display_text = match item {
             _ if secret => MASK.to_owned(),
             Json::String(text) => text.clone(),
             other => other.to_string(),
@@ -53,13 +54,13 @@ pub(crate) fn loop_iterations(
         let var = |(name, value): (&String, &Json)| {
             (name.clone(), Var::derived(value.clone(), secret && *name == control.variable, trust))
         };
-        LoopIteration { vars: result_fields.iter().map(var).collect(), result_fields, shown }
+        LoopIteration { vars: result_fields.iter().map(var).collect(), result_fields, display_text }
     };
-    Ok(items.iter().enumerate().map(turn).collect())
+    Ok(items.iter().enumerate().map(to_iteration).collect())
 }
 
 /// Evaluates the loop's list: a `with_…` lookup applied to its terms, or `loop` as it is.
-fn list(
+fn evaluate_loop_items(
     context: &RunContext<'_>,
     control: &Loop,
     vars: &Vars,

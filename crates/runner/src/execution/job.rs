@@ -34,7 +34,7 @@ pub(crate) struct Job {
     pub(crate) user: Option<String>,
     pub(crate) items: Vec<JobItem>,
     /// The error, if the target was lost while the job ran.
-    pub(crate) lost: Option<RemoteError>,
+    pub(crate) connection_error: Option<RemoteError>,
 }
 
 impl Job {
@@ -50,12 +50,12 @@ impl Job {
 /// One item of a task. A task without a loop has exactly one.
 pub(crate) struct JobItem {
     /// The item's position in the loop.
-    pub(crate) number: usize,
+    pub(crate) index: usize,
     /// The index of the host that the item runs on.
     pub(crate) target: usize,
     pub(crate) label: Option<String>,
     pub(crate) vars: Vars,
-    pub(crate) turn: LoopIteration,
+    pub(crate) iteration: LoopIteration,
     pub(crate) task_keywords: EvaluatedKeywords,
     pub(crate) stage: ItemStage,
 }
@@ -133,14 +133,14 @@ impl ItemOutcome {
         outcome.result = Map::from_iter([
             ("skipped".to_owned(), json!(true)),
             ("skip_reason".to_owned(), json!("Conditional result was False")),
-            ("false_condition".to_owned(), expression(&condition.text)),
+            ("false_condition".to_owned(), condition_to_json(&condition.text)),
         ]);
         outcome
     }
 }
 
 /// Returns a condition as Ansible reports it, keeping a boolean as a boolean.
-fn expression(text: &str) -> Json {
+fn condition_to_json(text: &str) -> Json {
     text.parse::<bool>().map_or_else(|_| text.into(), Json::Bool)
 }
 
@@ -160,8 +160,8 @@ impl TaskContext<'_, '_> {
         let mut new_facts = VarLayer::new();
         let vars = self.scope.step(host, step, &new_facts, VarLayer::new());
         let mut jobs: Vec<Job> = Vec::new();
-        let turns = match loop_iterations(self.context, step, &vars) {
-            Ok(turns) => turns,
+        let iterations = match loop_iterations(self.context, step, &vars) {
+            Ok(iterations) => iterations,
             Err(outcome) => {
                 // An undefined list does not matter if the task is skipped anyway.
                 let conditions = &step.inherited.when;
@@ -171,41 +171,60 @@ impl TaskContext<'_, '_> {
                     _ => outcome,
                 };
                 let (target, user) = (owner, None);
-                let task_keywords = self.keywords(step, &vars).unwrap_or_default();
-                let turn = LoopIteration::default();
+                let task_keywords = self.evaluate_keywords(step, &vars).unwrap_or_default();
+                let iteration = LoopIteration::default();
                 let stage = ItemStage::Ended(outcome);
                 let number = 0;
-                let items =
-                    vec![JobItem { number, target, label: None, vars, turn, task_keywords, stage }];
-                return vec![Job { owner, target, user, items, lost: None }];
+                let items = vec![JobItem {
+                    index: number,
+                    target,
+                    label: None,
+                    vars,
+                    iteration,
+                    task_keywords,
+                    stage,
+                }];
+                return vec![Job { owner, target, user, items, connection_error: None }];
             }
         };
-        for (number, turn) in turns.into_iter().enumerate() {
-            let vars = self.scope.step(host, step, &new_facts, turn.vars.clone());
-            let (target, user, item) = self.item(owner, step, number, vars, turn);
+        for (number, iteration) in iterations.into_iter().enumerate() {
+            let vars = self.scope.step(host, step, &new_facts, iteration.vars.clone());
+            let (target, user, item) = self.prepare_item(owner, step, number, vars, iteration);
             // Facts that one item sets are visible to later items.
             if let ItemStage::Ended(outcome) = &item.stage {
                 new_facts.extend(outcome.facts.clone());
             }
             match jobs.last_mut().filter(|job| job.target == target && job.user == user) {
                 Some(job) => job.items.push(item),
-                None => jobs.push(Job { owner, target, user, items: vec![item], lost: None }),
+                None => jobs.push(Job {
+                    owner,
+                    target,
+                    user,
+                    items: vec![item],
+                    connection_error: None,
+                }),
             }
         }
         if jobs.is_empty() {
-            jobs.push(Job { owner, target: owner, user: None, items: Vec::new(), lost: None });
+            jobs.push(Job {
+                owner,
+                target: owner,
+                user: None,
+                items: Vec::new(),
+                connection_error: None,
+            });
         }
         jobs
     }
 
     /// Prepares one item, and returns the host and user that it runs as.
-    fn item(
+    fn prepare_item(
         &self,
         owner: usize,
         step: &TaskStep,
         number: usize,
         vars: Vars,
-        turn: LoopIteration,
+        iteration: LoopIteration,
     ) -> (usize, Option<String>, JobItem) {
         let label = step.task.loop_.as_ref().map(|control| match &control.label {
             Some(label) => match self.context.engine.render(&label.text, &vars) {
@@ -213,52 +232,61 @@ impl TaskContext<'_, '_> {
                 Ok(rendered) => rendered.text,
                 Err(error) => format!("({error})"),
             },
-            None => turn.shown.clone(),
+            None => iteration.display_text.clone(),
         });
         let mark = &step.task.mark;
         let engine = &self.context.engine;
-        let refused =
+        let to_outcome =
             |error: &TemplateError| Box::new(ItemOutcome::from_template_error(error, mark));
         let (mut target, mut user) = (owner, None);
         let mut task_keywords = EvaluatedKeywords::default();
-        let mut work = || -> Result<ItemStage, Box<ItemOutcome>> {
+        let mut prepare_stage = || -> Result<ItemStage, Box<ItemOutcome>> {
             let condition = plan::conditions(engine, &step.inherited.when, &vars);
             if condition.is_err() {
-                task_keywords = self.keywords(step, &vars).unwrap_or_default();
+                task_keywords = self.evaluate_keywords(step, &vars).unwrap_or_default();
             }
-            if let Some(condition) = condition.map_err(|error| refused(&error))? {
+            if let Some(condition) = condition.map_err(|error| to_outcome(&error))? {
                 return Err(Box::new(ItemOutcome::skipped(condition)));
             }
-            task_keywords = self.keywords(step, &vars).map_err(|error| refused(&error))?;
+            task_keywords =
+                self.evaluate_keywords(step, &vars).map_err(|error| to_outcome(&error))?;
             target = self
-                .target(owner, step, &vars)
-                .map_err(|why| Box::new(ItemOutcome::failed(why)))?;
-            let runs_on = self.hosts.get(target).or(self.hosts.get(owner));
-            let Some(runs_on) = runs_on else {
+                .resolve_target(owner, step, &vars)
+                .map_err(|reason| Box::new(ItemOutcome::failed(reason)))?;
+            let target_host = self.hosts.get(target).or(self.hosts.get(owner));
+            let Some(target_host) = target_host else {
                 return Err(Box::new(ItemOutcome::failed("no host")));
             };
-            user = crate::hosts::login::user(engine, &runs_on.fleet, &step.inherited, &vars)
-                .map_err(|error| refused(&error))?;
-            let input = self.input(runs_on, step, &vars, user.clone())?;
-            local_actions::stage(self.context, step, &vars, input)
+            user = crate::hosts::login::user(engine, &target_host.fleet, &step.inherited, &vars)
+                .map_err(|error| to_outcome(&error))?;
+            let input = self.build_input(target_host, step, &vars, user.clone())?;
+            local_actions::run_if_local(self.context, step, &vars, input)
         };
-        let stage = work().unwrap_or_else(ItemStage::Ended);
-        (target, user, JobItem { number, target, label, vars, turn, task_keywords, stage })
+        let stage = prepare_stage().unwrap_or_else(ItemStage::Ended);
+        (
+            target,
+            user,
+            JobItem { index: number, target, label, vars, iteration, task_keywords, stage },
+        )
     }
 
-    fn keywords(&self, step: &TaskStep, vars: &Vars) -> Result<EvaluatedKeywords, TemplateError> {
+    fn evaluate_keywords(
+        &self,
+        step: &TaskStep,
+        vars: &Vars,
+    ) -> Result<EvaluatedKeywords, TemplateError> {
         let engine = &self.context.engine;
         let inherited = &step.inherited;
         let notify = |name: &String| engine.render(name, vars).map(|rendered| rendered.text);
-        let count = |task_keywords| keywords::eval_keyword(engine, task_keywords, 0_u32, vars);
+        let count = |setting| keywords::eval_keyword(engine, setting, 0_u32, vars);
         let (seconds, poll) =
             step.task.background.as_ref().map(|(seconds, poll)| (seconds, poll)).unzip();
-        let (seconds, waits) = (count(seconds)?, count(poll)? > 0);
+        let (seconds, is_polled) = (count(seconds)?, count(poll)? > 0);
         let limits = [seconds, count(inherited.timeout.as_ref())?];
         Ok(EvaluatedKeywords {
-            background: (seconds > 0 && !waits).then_some(seconds),
+            background: (seconds > 0 && !is_polled).then_some(seconds),
             timeout: limits.into_iter().filter(|seconds| *seconds > 0).min(),
-            pause: count(step.task.loop_.as_ref().and_then(|it| it.pause.as_ref()))?,
+            pause: count(step.task.loop_.as_ref().and_then(|control| control.pause.as_ref()))?,
             ignore_errors: keywords::eval_keyword(
                 engine,
                 inherited.ignore_errors.as_ref(),
@@ -279,14 +307,14 @@ impl TaskContext<'_, '_> {
     }
 
     /// Returns the index of the host on which `step` runs for the host at index `owner`.
-    fn target(&self, owner: usize, step: &TaskStep, vars: &Vars) -> Result<usize, String> {
+    fn resolve_target(&self, owner: usize, step: &TaskStep, vars: &Vars) -> Result<usize, String> {
         let engine = &self.context.engine;
         let delegate = &step.inherited.delegate_to;
         let name = keywords::text(engine, delegate.as_ref(), vars).map_err(|e| e.to_string())?;
         if let Some(name) = name {
             let mark = delegate.as_ref().map(|text| &text.mark);
             let mark = mark.map(|mark| format!("{mark}: ")).unwrap_or_default();
-            return self.find(&name).map_err(|why| format!("{mark}{why}"));
+            return self.host_index(&name).map_err(|reason| format!("{mark}{reason}"));
         }
         let connection = keywords::text(engine, step.inherited.connection.as_ref(), vars);
         let sets_connection =
@@ -296,17 +324,17 @@ impl TaskContext<'_, '_> {
             Some("local" | "ansible.builtin.local")
                 if !self.hosts.get(owner).is_some_and(sets_connection) =>
             {
-                self.find(crate::LOCALHOST)
+                self.host_index(crate::LOCALHOST)
             }
             _ => Ok(owner),
         }
     }
 
     /// Returns the index of the host named `name`.
-    fn find(&self, name: &str) -> Result<usize, String> {
-        let at = |name: &str| self.hosts.iter().position(|host| host.name() == name);
+    fn host_index(&self, name: &str) -> Result<usize, String> {
+        let index_of = |name: &str| self.hosts.iter().position(|host| host.name() == name);
         let local = matches!(name, "127.0.0.1" | "::1").then_some(crate::LOCALHOST);
-        let location = at(name).or_else(|| local.and_then(at));
+        let location = index_of(name).or_else(|| local.and_then(index_of));
         match location {
             Some(location)
                 if self.hosts.get(location).is_some_and(|host| host.lost_reason.is_some()) =>
@@ -319,36 +347,36 @@ impl TaskContext<'_, '_> {
     }
 
     /// Builds the module's input.
-    fn input(
+    fn build_input(
         &self,
-        runs_on: &HostRun,
+        target_host: &HostRun,
         step: &TaskStep,
         vars: &Vars,
         user: Option<String>,
     ) -> Result<ModuleInput, Box<ItemOutcome>> {
         let engine = &self.context.engine;
-        let failed = |error: TemplateError| {
+        let to_outcome = |error: TemplateError| {
             Box::new(ItemOutcome::from_template_error(&error, &step.task.mark))
         };
         let environment = &step.inherited.environment;
         let mut input =
-            plan::prepare_task(engine, &step.task, environment, vars).map_err(failed)?;
-        fill_node(self.cluster, runs_on, step, &mut input);
+            plan::prepare_task(engine, &step.task, environment, vars).map_err(to_outcome)?;
+        fill_node_defaults(self.cluster, target_host, step, &mut input);
         let diff = step.inherited.diff.as_ref();
         input.diff = keywords::eval_keyword(engine, diff, self.context.options.diff, vars)
-            .map_err(failed)?;
+            .map_err(to_outcome)?;
         input.verbosity = self.context.options.verbosity;
         let check = step.inherited.check_mode.as_ref();
         input.check = keywords::eval_keyword(engine, check, self.context.options.check, vars)
-            .map_err(failed)?;
+            .map_err(to_outcome)?;
         input.user = user;
-        module_content::content(self.context, runs_on, step, vars, &mut input)?;
+        module_content::content(self.context, target_host, step, vars, &mut input)?;
         Ok(input)
     }
 }
 
 /// Makes `ready`, `member` and `token` default to the host's own node.
-pub(crate) fn fill_node(
+pub(crate) fn fill_node_defaults(
     cluster: &ClusterState,
     host: &HostRun,
     step: &TaskStep,
@@ -361,8 +389,8 @@ pub(crate) fn fill_node(
         };
         default("data_dir", &location.layout.data_dir);
         default("supervisor", &location.supervisor);
-        if let Some(named) = input.args.get("node").and_then(Json::as_str) {
-            let name = cluster.node_name(named).to_owned();
+        if let Some(host_name) = input.args.get("node").and_then(Json::as_str) {
+            let name = cluster.node_name(host_name).to_owned();
             input.args.insert("node".to_owned(), name.into());
         }
         if let Some(node) = &location.k3s {

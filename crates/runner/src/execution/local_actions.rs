@@ -16,23 +16,23 @@ use crate::event::Status;
 
 /// Returns the next stage of `step` with `input`. A task that only affects the run is finished
 /// immediately.
-pub(crate) fn stage(
+pub(crate) fn run_if_local(
     context: &RunContext<'_>,
     step: &TaskStep,
     vars: &Vars,
     input: ModuleInput,
 ) -> Result<ItemStage, Box<ItemOutcome>> {
-    let failed = |why: String| Box::new(ItemOutcome::failed(why));
+    let to_outcome = |reason: String| Box::new(ItemOutcome::failed(reason));
     let outcome = match step.task.module.name {
         "set_fact" => facts(&input),
-        "include_vars" => include_vars(context, step, vars, &input.args).map_err(failed)?,
-        "add_host" => new_host(&input.args).map_err(failed)?,
-        "group_by" => new_group(&input.args).map_err(failed)?,
+        "include_vars" => include_vars(context, step, vars, &input.args).map_err(to_outcome)?,
+        "add_host" => add_host(&input.args).map_err(to_outcome)?,
+        "group_by" => group_by(&input.args).map_err(to_outcome)?,
         "set_stats" => {
             let result = Map::from_iter([("ansible_stats".to_owned(), Json::Object(input.args))]);
             ItemOutcome { result, ..ItemOutcome::default() }
         }
-        "validate_argument_spec" => arguments(&input.args),
+        "validate_argument_spec" => validate_arguments(&input.args),
         _ => return Ok(ItemStage::Ready(Box::new(input))),
     };
     Ok(ItemStage::Ended(Box::new(apply_result_conditions(context, step, vars, outcome))))
@@ -40,12 +40,13 @@ pub(crate) fn stage(
 
 fn facts(input: &ModuleInput) -> ItemOutcome {
     let args = input.args.iter().filter(|(name, _)| *name != "cacheable");
-    let given: Map<String, Json> = args.map(|(key, value)| (key.clone(), value.clone())).collect();
+    let new_facts: Map<String, Json> =
+        args.map(|(key, value)| (key.clone(), value.clone())).collect();
     let var = |(name, value): (&String, &Json)| {
         (name.clone(), Var::derived(value.clone(), input.secrets.contains(name), input.trust(name)))
     };
-    let facts = given.iter().map(var).collect();
-    let result = Map::from_iter([("ansible_facts".to_owned(), Json::Object(given))]);
+    let facts = new_facts.iter().map(var).collect();
+    let result = Map::from_iter([("ansible_facts".to_owned(), Json::Object(new_facts))]);
     ItemOutcome { result, facts, ..ItemOutcome::default() }
 }
 
@@ -53,31 +54,32 @@ fn facts(input: &ModuleInput) -> ItemOutcome {
 fn include_vars(
     context: &RunContext<'_>,
     step: &TaskStep,
-    known: &Vars,
+    current_vars: &Vars,
     args: &Map<String, Json>,
 ) -> Result<ItemOutcome, String> {
     let text = |key: &str| args.get(key).and_then(Json::as_str);
     let location = &step.task.place;
     let mut vars = Map::new();
     let mut names = Vec::new();
-    let mut take = |name: &str| -> Result<(), String> {
-        let found = context.library.vars_at(name, location)?;
-        let more =
-            read_vars(&found.file).map_err(|findings| k3sup_rs_core::yaml::report(&findings))?;
-        let path = std::path::absolute(&found.origin).unwrap_or_else(|_| (&found.origin).into());
+    let mut load_file = |name: &str| -> Result<(), String> {
+        let resolved = context.library.vars_at(name, location)?;
+        let file_vars = read_vars(&resolved.file)
+            .map_err(|diagnostics| k3sup_rs_core::yaml::report(&diagnostics))?;
+        let path =
+            std::path::absolute(&resolved.origin).unwrap_or_else(|_| (&resolved.origin).into());
         names.push(json!(path));
-        vars.extend(more);
+        vars.extend(file_vars);
         Ok(())
     };
     match (text("file"), text("dir")) {
-        (Some(file), _) => take(file)?,
+        (Some(file), _) => load_file(file)?,
         (None, Some(name)) => {
-            let found =
+            let resolved =
                 context.library.path_at("vars", name, location).filter(|path| path.is_dir());
-            let root = found.ok_or_else(|| format!("there is no directory `{name}`"))?;
+            let root = resolved.ok_or_else(|| format!("there is no directory `{name}`"))?;
             for path in VarsFileFilter::from_args(args)?.files(&root) {
                 let path = std::path::absolute(&path).unwrap_or(path);
-                take(&path.to_string_lossy())?;
+                load_file(&path.to_string_lossy())?;
             }
         }
         (None, None) => return Err("specify `file` or `dir`".to_owned()),
@@ -88,15 +90,15 @@ fn include_vars(
     let mut facts: VarLayer = layer(&vars);
     if text("hash_behaviour") == Some("merge") {
         for (name, value) in &mut vars {
-            let (old, source) = match known.get(name) {
+            let (old, source) = match current_vars.get(name) {
                 Some(Var::Template(old)) => (old, old.clone()),
                 // The file's values are templates, but the data that they are merged into must not
                 // become templates.
                 Some(Var::Plain(old)) => (old, with_unsafe_leaves(old)),
                 _ => continue,
             };
-            facts.insert(name.clone(), Var::Template(merged(source, value.clone())));
-            *value = merged(old.clone(), value.take());
+            facts.insert(name.clone(), Var::Template(deep_merge(source, value.clone())));
+            *value = deep_merge(old.clone(), value.take());
         }
     }
     let result = Map::from_iter([
@@ -121,7 +123,7 @@ fn with_unsafe_leaves(data: &Json) -> Json {
 }
 
 /// Returns `new`, extended with the keys that only `old` has wherever both are mappings.
-fn merged(old: Json, new: Json) -> Json {
+fn deep_merge(old: Json, new: Json) -> Json {
     // A tag is a mapping with one key: with a second key it would no longer protect its content.
     if unsafe_content(&old).is_some() || unsafe_content(&new).is_some() {
         return new;
@@ -130,7 +132,7 @@ fn merged(old: Json, new: Json) -> Json {
         (Json::Object(mut old), Json::Object(new)) => {
             for (key, value) in new {
                 let slot = old.entry(key).or_insert(Json::Null);
-                *slot = merged(slot.take(), value);
+                *slot = deep_merge(slot.take(), value);
             }
             Json::Object(old)
         }
@@ -174,25 +176,27 @@ impl VarsFileFilter {
     /// Returns the matching files below `root`, listing a directory's files before those of its
     /// subdirectories.
     fn files(&self, root: &Path) -> Vec<PathBuf> {
-        self.below(root, 1)
+        self.files_below(root, 1)
     }
 
-    fn below(&self, directory: &Path, level: u64) -> Vec<PathBuf> {
+    fn files_below(&self, directory: &Path, level: u64) -> Vec<PathBuf> {
         let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
         let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
         paths.sort();
         let (directories, files): (Vec<_>, Vec<_>) = paths.into_iter().partition(|it| it.is_dir());
-        let mut found: Vec<PathBuf> = files.into_iter().filter(|path| self.matches(path)).collect();
+        let mut matching_files: Vec<PathBuf> =
+            files.into_iter().filter(|path| self.matches(path)).collect();
         if self.depth == 0 || level < self.depth {
-            found.extend(directories.iter().flat_map(|path| self.below(path, level + 1)));
+            matching_files
+                .extend(directories.iter().flat_map(|path| self.files_below(path, level + 1)));
         }
-        found
+        matching_files
     }
 
     fn matches(&self, path: &Path) -> bool {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let extension = path.extension().unwrap_or_default().to_string_lossy();
-        self.extensions.iter().any(|known| known.trim_start_matches('.') == extension)
+        self.extensions.iter().any(|allowed| allowed.trim_start_matches('.') == extension)
             && !self.ignored.iter().any(|pattern| pattern.is_match(&name))
             && self.matching.as_ref().is_none_or(|pattern| pattern.is_match(&name))
     }
@@ -210,18 +214,18 @@ fn groups(value: Option<&Json>) -> Vec<Json> {
     }
 }
 
-fn new_host(args: &Map<String, Json>) -> Result<ItemOutcome, String> {
+fn add_host(args: &Map<String, Json>) -> Result<ItemOutcome, String> {
     let mut vars = args.clone();
-    let mut take = |keys: &[&str]| {
-        let found: Vec<Json> = keys.iter().filter_map(|key| vars.remove(*key)).collect();
-        found.into_iter().next()
+    let mut remove_first = |keys: &[&str]| {
+        let values: Vec<Json> = keys.iter().filter_map(|key| vars.remove(*key)).collect();
+        values.into_iter().next()
     };
-    let name = take(&["name", "hostname", "host"]);
+    let name = remove_first(&["name", "hostname", "host"]);
     let name = match &name {
         Some(Json::String(name)) if !name.trim().is_empty() => name.trim().to_owned(),
         _ => return Err("the host needs a name".to_owned()),
     };
-    let groups = groups(take(&["groups", "groupname", "group"]).as_ref());
+    let groups = groups(remove_first(&["groups", "groupname", "group"]).as_ref());
     let with_port =
         name.split_once(':').and_then(|(name, port)| Some((name, port.parse::<u16>().ok()?)));
     vars.extend(with_port.map(|(_, port)| ("ansible_ssh_port".to_owned(), port.into())));
@@ -231,7 +235,7 @@ fn new_host(args: &Map<String, Json>) -> Result<ItemOutcome, String> {
     Ok(ItemOutcome { status: Status::Changed, result, ..ItemOutcome::default() })
 }
 
-fn new_group(args: &Map<String, Json>) -> Result<ItemOutcome, String> {
+fn group_by(args: &Map<String, Json>) -> Result<ItemOutcome, String> {
     let key = match args.get("key") {
         Some(Json::String(key)) => key.replace(' ', "-"),
         Some(Json::Number(key)) => key.to_string(),
@@ -248,9 +252,9 @@ fn new_group(args: &Map<String, Json>) -> Result<ItemOutcome, String> {
     Ok(ItemOutcome { status: Status::Changed, result, ..ItemOutcome::default() })
 }
 
-fn arguments(args: &Map<String, Json>) -> ItemOutcome {
-    let nothing = json!({});
-    let get = |key: &str| args.get(key).unwrap_or(&nothing);
+fn validate_arguments(args: &Map<String, Json>) -> ItemOutcome {
+    let empty = json!({});
+    let get = |key: &str| args.get(key).unwrap_or(&empty);
     let errors = check_arguments(get("argument_spec"), get("provided_arguments"));
     if errors.is_empty() {
         let msg = json!("The arg spec validation passed");

@@ -9,25 +9,27 @@ use sha2::{Digest, Sha256};
 use crate::context::RunContext;
 use crate::hosts::host::HostRun;
 
-fn path(host: &HostRun, name: &str) -> String {
-    format!("{}/{}", host.notes.directory, file_name(host, name))
+fn marker_path(host: &HostRun, name: &str) -> String {
+    format!("{}/{}", host.run_files.directory, marker_file_name(host, name))
 }
 
 /// Converts a handler's name to a file name, replacing everything but letters and digits with `_`.
 /// A suffix identifies the play, because other playbooks may have handlers with the same name.
-fn file_name(host: &HostRun, name: &str) -> String {
-    let plain: String =
-        name.chars().map(|each| if each.is_ascii_alphanumeric() { each } else { '_' }).collect();
+fn marker_file_name(host: &HostRun, name: &str) -> String {
+    let sanitized: String = name
+        .chars()
+        .map(|character| if character.is_ascii_alphanumeric() { character } else { '_' })
+        .collect();
     match host.play.as_deref() {
         Some(play) => {
             let play_hash = hex::encode(Sha256::digest(format!("{play}\0{name}")));
             format!(
                 "{}-{}",
-                plain.get(..64).unwrap_or(&plain),
+                sanitized.get(..64).unwrap_or(&sanitized),
                 play_hash.get(..16).unwrap_or_default()
             )
         }
-        None => plain,
+        None => sanitized,
     }
 }
 
@@ -39,16 +41,16 @@ pub(crate) async fn mark_pending(
     host: &mut HostRun,
     user: Option<&str>,
     names: &[String],
-    again: bool,
+    recreate: bool,
 ) -> Result<Vec<Change>, RemoteError> {
     let changes =
-        if host.notes.has_paths() { marker_changes(host, names, again) } else { Vec::new() };
+        if host.run_files.has_paths() { marker_changes(host, names, recreate) } else { Vec::new() };
     let writer = host.writing_user();
     if changes.is_empty() || writer.as_deref() == user {
         return Ok(changes);
     }
-    let answers = host.apply_idempotent(context, writer.as_deref(), changes).await?;
-    if let Some(error) = answers.into_iter().find_map(Result::err) {
+    let responses = host.apply_idempotent(context, writer.as_deref(), changes).await?;
+    if let Some(error) = responses.into_iter().find_map(Result::err) {
         context.warn(format!(
             "{}: cannot create the marker for a pending handler: {error}",
             host.name()
@@ -57,14 +59,14 @@ pub(crate) async fn mark_pending(
     Ok(Vec::new())
 }
 
-fn marker_changes(host: &mut HostRun, names: &[String], again: bool) -> Vec<Change> {
+fn marker_changes(host: &mut HostRun, names: &[String], recreate: bool) -> Vec<Change> {
     let mut changes = Vec::new();
     for name in names {
-        if host.pending_handlers.contains(name) && !again {
+        if host.pending_handlers.contains(name) && !recreate {
             continue;
         }
-        let directory = host.notes.directory.clone();
-        if changes.is_empty() && (host.pending_handlers.is_empty() || again) {
+        let directory = host.run_files.directory.clone();
+        if changes.is_empty() && (host.pending_handlers.is_empty() || recreate) {
             changes.push(Change::MakeDirectory {
                 path: directory,
                 mode: 0o700,
@@ -73,7 +75,7 @@ fn marker_changes(host: &mut HostRun, names: &[String], again: bool) -> Vec<Chan
             });
         }
         changes.push(Change::PutFile {
-            path: path(host, name),
+            path: marker_path(host, name),
             content: FileContent::Bytes(bytes::Bytes::new()),
             mode: 0o600,
             owner: None,
@@ -88,13 +90,13 @@ fn marker_changes(host: &mut HostRun, names: &[String], again: bool) -> Vec<Chan
 
 /// Notifies the handlers that an earlier run left pending. Called at the start of a play.
 pub(crate) fn restore_pending(host: &mut HostRun, handlers: &PlayProgram) {
-    let known = handlers.tasks().flat_map(|step| {
+    let handler_names = handlers.tasks().flat_map(|step| {
         let name = &step.task.name;
-        let full = step.role().map(|_| step.full_name(name));
-        std::iter::once(name.clone()).chain(full).chain(step.task.listen.iter().cloned())
+        let full_name = step.role().map(|_| step.full_name(name));
+        std::iter::once(name.clone()).chain(full_name).chain(step.task.listen.iter().cloned())
     });
-    for name in known {
-        if host.notes.marks.contains(&file_name(host, &name)) {
+    for name in handler_names {
+        if host.run_files.markers.contains(&marker_file_name(host, &name)) {
             host.notified.push(name.clone());
             host.pending_handlers.insert(name);
         }
@@ -107,16 +109,17 @@ pub(crate) async fn clear_markers(
     host: &mut HostRun,
 ) -> Result<(), RemoteError> {
     let names = std::mem::take(&mut host.pending_handlers);
-    let gone: Vec<String> = names.iter().map(|name| file_name(host, name)).collect();
-    host.notes.marks.retain(|mark| !gone.contains(mark));
+    let removed_markers: Vec<String> =
+        names.iter().map(|name| marker_file_name(host, name)).collect();
+    host.run_files.markers.retain(|mark| !removed_markers.contains(mark));
     let changes: Vec<Change> =
-        names.iter().map(|name| Change::Remove { path: path(host, name) }).collect();
+        names.iter().map(|name| Change::Remove { path: marker_path(host, name) }).collect();
     if changes.is_empty() || context.options.check {
         return Ok(());
     }
     let user = host.writing_user();
-    let answers = host.apply_idempotent(context, user.as_deref(), changes).await?;
-    if let Some(error) = answers.into_iter().find_map(Result::err) {
+    let responses = host.apply_idempotent(context, user.as_deref(), changes).await?;
+    if let Some(error) = responses.into_iter().find_map(Result::err) {
         context.warn(format!(
             "{}: cannot remove the marker for a pending handler: {error}",
             host.name()

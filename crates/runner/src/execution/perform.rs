@@ -34,20 +34,21 @@ pub(crate) async fn plan_job(
     job: &mut Job,
     step: &TaskStep,
 ) {
-    let mut earlier: Vec<Change> = Vec::new();
+    let mut earlier_changes: Vec<Change> = Vec::new();
     for item in &mut job.items {
         let ItemStage::Ready(input) = &item.stage else { continue };
         let reads = (step.task.module.observe)(&input.args);
-        let depends = reads.iter().any(|read| earlier.iter().any(|change| affects(change, read)));
-        if depends && !context.options.check {
+        let depends_on_earlier =
+            reads.iter().any(|read| earlier_changes.iter().any(|change| affects(change, read)));
+        if depends_on_earlier && !context.options.check {
             continue;
         }
         if let Err(error) = plan_item(context, host, job.user.as_deref(), item, step).await {
-            job.lost = Some(error);
+            job.connection_error = Some(error);
             return;
         }
         if let ItemStage::Planned(_, planned) = &item.stage {
-            earlier.extend(planned.plan.changes.iter().cloned());
+            earlier_changes.extend(planned.plan.changes.iter().cloned());
         }
     }
 }
@@ -72,7 +73,7 @@ async fn plan_item(
     // A module that requests no observations needs no connection, regardless of the user.
     let needs_reads =
         || matches!(modules::plan(spec, &input, &HostState::default()), Err(PlanError::Missing(_)));
-    if !host.was_seen_by(user) && needs_reads() {
+    if !host.was_observed_as(user) && needs_reads() {
         host.read(context, user, Vec::new()).await?;
     }
     for _ in 0..OBSERVATION_ROUNDS_MAX {
@@ -82,17 +83,18 @@ async fn plan_item(
                 host.read(context, user, reads).await?;
                 continue;
             }
-            Err(PlanError::Failed(why)) => {
+            Err(PlanError::Failed(reason)) => {
                 let reads = (spec.observe)(&input.args);
-                let hit = |change| reads.iter().any(|read| affects(change, read));
+                let affects_reads = |change| reads.iter().any(|read| affects(change, read));
                 // In check mode, whatever an earlier task would have created does not exist.
-                if host.predicted.iter().any(hit) {
-                    let why = format!("known after earlier changes: {why}");
-                    item.stage = ItemStage::Ended(Box::new(ItemOutcome::new(Status::Unknown, why)));
+                if host.predicted.iter().any(affects_reads) {
+                    let reason = format!("known after earlier changes: {reason}");
+                    item.stage =
+                        ItemStage::Ended(Box::new(ItemOutcome::new(Status::Unknown, reason)));
                     return Ok(());
                 }
                 // Treat this as an ordinary result, to which `failed_when` and `until` apply.
-                ModulePlan { failed: Some(why), ..ModulePlan::default() }
+                ModulePlan { failed: Some(reason), ..ModulePlan::default() }
             }
         };
         apply_time_limits(context, &item.task_keywords, &mut plan);
@@ -101,8 +103,8 @@ async fn plan_item(
         item.stage = ItemStage::Planned(input, Box::new(planned));
         return Ok(());
     }
-    let why = "the module keeps requesting more observations";
-    item.stage = ItemStage::Ended(Box::new(ItemOutcome::failed(why)));
+    let reason = "the module keeps requesting more observations";
+    item.stage = ItemStage::Ended(Box::new(ItemOutcome::failed(reason)));
     Ok(())
 }
 
@@ -115,9 +117,9 @@ fn apply_time_limits(
     if let (Some(seconds), [Change::Run(command)]) =
         (task_keywords.background, plan.changes.as_mut_slice())
     {
-        let id = context.next_job();
+        let id = context.next_job_id();
         in_background(command, &id, seconds);
-        plan.say_started(&id);
+        plan.set_job_started(&id);
     } else if let Some(seconds) = task_keywords.timeout {
         for change in &mut plan.changes {
             if let Change::Run(command) = change {
@@ -135,21 +137,23 @@ pub(crate) async fn execute_job(
     step: &TaskStep,
 ) {
     let break_when = step.task.loop_.as_ref().map_or(&[][..], |it| &it.break_when);
-    let waits = |item: &JobItem| item.task_keywords.retries > 0 || item.task_keywords.pause > 0;
-    let asks_for = |name: &String| step.inherited.when.iter().any(|it| it.text.contains(name));
-    let uses_previous_result = step.task.register.as_ref().is_some_and(asks_for);
-    let alone = uses_previous_result
+    let has_retries_or_pause =
+        |item: &JobItem| item.task_keywords.retries > 0 || item.task_keywords.pause > 0;
+    let is_used_in_when =
+        |name: &String| step.inherited.when.iter().any(|it| it.text.contains(name));
+    let uses_previous_result = step.task.register.as_ref().is_some_and(is_used_in_when);
+    let one_at_a_time = uses_previous_result
         || !step.task.until.is_empty()
         || !break_when.is_empty()
-        || job.items.iter().any(waits);
+        || job.items.iter().any(has_retries_or_pause);
     let mut next = 0;
-    while next < job.items.len() && job.lost.is_none() {
-        let together = if alone { 1 } else { batch_size(&job.items, next) };
+    while next < job.items.len() && job.connection_error.is_none() {
+        let batch_len = if one_at_a_time { 1 } else { batch_size(&job.items, next) };
         let user = job.user.clone();
-        let Some(items) = job.items.get_mut(next..next + together) else { return };
+        let Some(items) = job.items.get_mut(next..next + batch_len) else { return };
         let result = match items {
             [item] => {
-                if item.number > 0 {
+                if item.index > 0 {
                     pause(context, Duration::from_secs(item.task_keywords.pause.into())).await;
                 }
                 run_item(context, host, user.as_deref(), item, step, None).await
@@ -157,9 +161,9 @@ pub(crate) async fn execute_job(
             items => run_batch(context, host, user.as_deref(), items, step).await,
         };
         if let Err(error) = result {
-            job.lost = Some(error);
+            job.connection_error = Some(error);
         }
-        next += together;
+        next += batch_len;
         if let Some(item @ JobItem { stage: ItemStage::Ended(outcome), .. }) =
             job.items.get(next - 1)
             && !break_when.is_empty()
@@ -167,8 +171,10 @@ pub(crate) async fn execute_job(
         {
             job.items.truncate(next);
         }
-        if uses_previous_result && let Some([before, item]) = job.items.get_mut(next - 1..=next) {
-            recheck_condition(context, step, before, item);
+        if uses_previous_result
+            && let Some([previous_item, item]) = job.items.get_mut(next - 1..=next)
+        {
+            recheck_condition(context, step, previous_item, item);
         }
     }
 }
@@ -177,10 +183,10 @@ pub(crate) async fn execute_job(
 fn recheck_condition(
     context: &RunContext<'_>,
     step: &TaskStep,
-    before: &JobItem,
+    previous_item: &JobItem,
     item: &mut JobItem,
 ) {
-    let ItemStage::Ended(outcome) = &before.stage else { return };
+    let ItemStage::Ended(outcome) = &previous_item.stage else { return };
     let vars = vars_with_result(step, &item.vars, outcome);
     if let Ok(Some(condition)) = conditions(&context.engine, &step.inherited.when, &vars) {
         item.stage = ItemStage::Ended(Box::new(ItemOutcome::skipped(condition)));
@@ -190,11 +196,11 @@ fn recheck_condition(
 /// Returns how many items from `start` can be sent in one request: those that are planned, make a
 /// change and wait for nothing.
 fn batch_size(items: &[JobItem], start: usize) -> usize {
-    let simple = |item: &&JobItem| match &item.stage {
+    let is_batchable = |item: &&JobItem| match &item.stage {
         ItemStage::Planned(_, planned) => planned.changes() && planned.wait.is_none(),
         _ => false,
     };
-    items.iter().skip(start).take_while(simple).count().max(1)
+    items.iter().skip(start).take_while(is_batchable).count().max(1)
 }
 
 async fn run_batch(
@@ -207,34 +213,35 @@ async fn run_batch(
     let notify: Vec<String> =
         items.iter().flat_map(|item| item.task_keywords.notify.clone()).collect();
     let mut changes = pending::mark_pending(context, host, user, &notify, false).await?;
-    let mut rest = vec![changes.len()];
+    let mut offsets = vec![changes.len()];
     for item in items.iter() {
         if let ItemStage::Planned(_, planned) = &item.stage {
             changes.extend(planned.plan.changes.iter().cloned());
         }
-        rest.push(changes.len());
+        offsets.push(changes.len());
     }
-    let ChangeOutcome::Results(answers) = host.change(context, user, changes).await? else {
+    let ChangeOutcome::Results(responses) = host.change(context, user, changes).await? else {
         for item in items {
             let ItemStage::Planned(input, planned) = &item.stage else { continue };
-            let before = planned.clone();
+            let interrupted_plan = planned.clone();
             item.stage = ItemStage::Ready(input.clone());
-            run_item(context, host, user, item, step, Some(before)).await?;
+            run_item(context, host, user, item, step, Some(interrupted_plan)).await?;
         }
         return Ok(());
     };
     for (number, item) in items.iter_mut().enumerate() {
-        let from = rest.get(number).copied().unwrap_or_default();
-        let to = rest.get(number + 1).copied().unwrap_or_default();
-        let own = answers.get(from.min(answers.len())..to.min(answers.len())).unwrap_or_default();
-        let first_error = answers.iter().take(from).any(Result::is_err);
-        if first_error {
+        let from = offsets.get(number).copied().unwrap_or_default();
+        let to = offsets.get(number + 1).copied().unwrap_or_default();
+        let item_responses =
+            responses.get(from.min(responses.len())..to.min(responses.len())).unwrap_or_default();
+        let earlier_failed = responses.iter().take(from).any(Result::is_err);
+        if earlier_failed {
             // This item was not attempted, so it gets its own request.
             run_item(context, host, user, item, step, None).await?;
             continue;
         }
         let ItemStage::Planned(input, planned) = &item.stage else { continue };
-        let outcome = outcome_from_results(context, step, item, input, planned, Ok(own));
+        let outcome = outcome_from_results(context, step, item, input, planned, Ok(item_responses));
         item.stage = ItemStage::Ended(Box::new(outcome));
     }
     Ok(())
@@ -248,16 +255,16 @@ async fn run_item(
     user: Option<&str>,
     item: &mut JobItem,
     step: &TaskStep,
-    mut cut: Option<Box<PlannedTask>>,
+    mut in_flight_plan: Option<Box<PlannedTask>>,
 ) -> Result<(), RemoteError> {
-    let mut left = item.task_keywords.retries;
+    let mut retries_left = item.task_keywords.retries;
     loop {
         plan_item(context, host, user, item, step).await?;
         let ItemStage::Planned(input, planned) = &item.stage else { return Ok(()) };
         let (input, mut planned) = (input.clone(), planned.clone());
-        if let Some(before) = &cut {
-            planned = remaining_plan(before, planned);
-            if let Some(outcome) = refuse_retry(before, &planned) {
+        if let Some(previous_plan) = &in_flight_plan {
+            planned = remaining_plan(previous_plan, planned);
+            if let Some(outcome) = refuse_retry(previous_plan, &planned) {
                 item.stage = ItemStage::Ended(Box::new(outcome));
                 return Ok(());
             }
@@ -268,43 +275,49 @@ async fn run_item(
                 host,
                 user,
                 &item.task_keywords.notify,
-                cut.is_some(),
+                in_flight_plan.is_some(),
             )
             .await?;
-            let marks = changes.len();
+            let marker_count = changes.len();
             changes.extend(planned.plan.changes.iter().cloned());
-            let ChangeOutcome::Results(answers) = host.change(context, user, changes).await? else {
-                cut = Some(planned);
+            let ChangeOutcome::Results(responses) = host.change(context, user, changes).await?
+            else {
+                in_flight_plan = Some(planned);
                 item.stage = ItemStage::Ready(input);
                 continue;
             };
-            let own = answers.get(marks.min(answers.len())..).unwrap_or_default();
-            let early = answers.iter().take(marks).find_map(|answer| answer.as_ref().err());
-            let answers = early.map_or(Ok(own), Err);
-            let failed = answers.err().or(own.iter().find_map(|answer| answer.as_ref().err()));
-            let service = failed.is_some_and(|error| error.kind == HostErrorKind::Service);
-            let mut outcome = outcome_from_results(context, step, item, &input, &planned, answers);
-            if service && let Some(name) = service_of(&planned) {
+            let item_responses =
+                responses.get(marker_count.min(responses.len())..).unwrap_or_default();
+            let marker_error =
+                responses.iter().take(marker_count).find_map(|response| response.as_ref().err());
+            let responses = marker_error.map_or(Ok(item_responses), Err);
+            let first_error = responses
+                .err()
+                .or(item_responses.iter().find_map(|response| response.as_ref().err()));
+            let is_service_error =
+                first_error.is_some_and(|error| error.kind == HostErrorKind::Service);
+            let mut outcome =
+                outcome_from_results(context, step, item, &input, &planned, responses);
+            if is_service_error && let Some(name) = service_of(&planned) {
                 outcome.hint = service_log(context, host, user, name).await.or(outcome.hint);
             }
             outcome
         } else {
             let outcome = outcome_from_results(context, step, item, &input, &planned, Ok(&[]));
-            if cut.is_some() { already_applied(outcome, step) } else { outcome }
+            if in_flight_plan.is_some() { already_applied(outcome, step) } else { outcome }
         };
-        let before = cut.take();
-        let wait =
-            planned.wait.as_ref().or(before.as_ref().and_then(|before| before.wait.as_ref()));
+        let previous_plan = in_flight_plan.take();
+        let previous_wait = previous_plan.as_ref().and_then(|plan| plan.wait.as_ref());
+        let wait = planned.wait.as_ref().or(previous_wait);
         if let Some(wait) = wait.filter(|_| outcome.status != Status::Failed) {
-            let waited = wait_for(context, host, user, wait).await?;
-            outcome.result.extend(waited.result_fields);
-            outcome.result.insert("elapsed".to_owned(), waited.seconds.into());
-            if let Err(why) = waited.ended {
-                let message = format!("waited for {}: {why}", wait.what);
-                outcome.status = Status::Failed;
-                outcome.message = Some(wait.message.clone().unwrap_or(message.clone()));
-                let message = wait.message.clone().unwrap_or(message);
-                outcome.result.insert("msg".to_owned(), message.into());
+            let wait_outcome = wait_for(context, host, user, wait).await?;
+            outcome.result.extend(wait_outcome.result_fields);
+            outcome.result.insert("elapsed".to_owned(), wait_outcome.seconds.into());
+            if let Err(reason) = wait_outcome.result {
+                let message = wait.message.clone();
+                let message =
+                    message.unwrap_or_else(|| format!("waited for {}: {reason}", wait.what));
+                record_failure(&mut outcome, message);
                 if wait.until == WaitCondition::Ready {
                     let name = node_service(host);
                     outcome.hint = service_log(context, host, user, &name).await;
@@ -319,16 +332,16 @@ async fn run_item(
             outcome = apply_result_conditions(context, step, &item.vars, outcome);
         }
         if item.task_keywords.retries > 0 {
-            let attempts = item.task_keywords.retries - left + 1;
+            let attempts = item.task_keywords.retries - retries_left + 1;
             outcome.result.insert("attempts".to_owned(), attempts.into());
         }
-        let again = try_again(context, step, item, &outcome);
-        if left == 0 || !again || context.is_interrupted() {
-            if again && !step.task.until.is_empty() && outcome.status != Status::Failed {
+        let needs_retry = should_retry(context, step, item, &outcome);
+        if retries_left == 0 || !needs_retry || context.is_interrupted() {
+            if needs_retry && !step.task.until.is_empty() && outcome.status != Status::Failed {
                 outcome.status = Status::Failed;
                 outcome.message = Some("`until` is still not true".to_owned());
             }
-            if again && item.task_keywords.retries > 0 {
+            if needs_retry && item.task_keywords.retries > 0 {
                 // Match the attempt count that Ansible reports when it gives up.
                 outcome.result.insert("attempts".to_owned(), item.task_keywords.retries.into());
                 outcome.result.insert("failed".to_owned(), true.into());
@@ -337,11 +350,11 @@ async fn run_item(
             return Ok(());
         }
         let (host_name, task) = (host.name().to_owned(), step.task.name.clone());
-        context.emit(&Event::Retry { host: host_name, task, left });
-        left -= 1;
+        context.emit(&Event::Retry { host: host_name, task, left: retries_left });
+        retries_left -= 1;
         tokio::time::sleep(Duration::from_secs(item.task_keywords.delay_seconds.into())).await;
-        host.forget_reads(&(step.task.module.observe)(&input.args));
-        host.forget_files();
+        host.invalidate_reads(&(step.task.module.observe)(&input.args));
+        host.invalidate_files();
         item.stage = ItemStage::Ready(input);
     }
 }
@@ -355,17 +368,19 @@ fn record_fetch(outcome: &mut ItemOutcome, fetched: Result<serde_json::Map<Strin
             }
             outcome.result.extend(fields);
         }
-        Err(reason) => {
-            outcome.status = Status::Failed;
-            outcome.result.insert("msg".to_owned(), reason.as_str().into());
-            outcome.message = Some(reason);
-        }
+        Err(reason) => record_failure(outcome, reason),
     }
+}
+
+fn record_failure(outcome: &mut ItemOutcome, message: String) {
+    outcome.status = Status::Failed;
+    outcome.result.insert("msg".to_owned(), message.as_str().into());
+    outcome.message = Some(message);
 }
 
 /// Returns whether to retry: `until` is not yet true or, if there is no `until`, the attempt
 /// failed.
-fn try_again(
+fn should_retry(
     context: &RunContext<'_>,
     step: &TaskStep,
     item: &JobItem,
@@ -396,26 +411,26 @@ fn outcome_from_results(
     item: &JobItem,
     input: &ModuleInput,
     planned: &PlannedTask,
-    answers: Result<&[Result<ChangeResult, HostError>], &HostError>,
+    responses: Result<&[Result<ChangeResult, HostError>], &HostError>,
 ) -> ItemOutcome {
-    let mut outcome = outcome_of(planned, planned.counts());
-    let refused = match answers {
+    let mut outcome = outcome_from_plan(planned, planned.is_reported_as_changed());
+    let first_error = match responses {
         Err(error) => Some(error),
-        Ok(answers) => answers.iter().find_map(|answer| answer.as_ref().err()),
+        Ok(responses) => responses.iter().find_map(|response| response.as_ref().err()),
     };
-    if let Some(error) = refused {
+    if let Some(error) = first_error {
         outcome.status = Status::Failed;
         outcome.message = Some(error.message.clone());
         outcome.hint.clone_from(&error.hint);
         outcome.result.insert("changed".to_owned(), false.into());
         outcome.result.insert("msg".to_owned(), error.message.as_str().into());
         if matches!(step.task.module.name, "command" | "shell") {
-            outcome.result.extend(not_started(error));
+            outcome.result.extend(spawn_failure_fields(error));
         }
-    } else if let Ok(answers) = answers {
-        let done: Vec<ChangeResult> = answers.iter().flatten().cloned().collect();
+    } else if let Ok(responses) = responses {
+        let applied: Vec<ChangeResult> = responses.iter().flatten().cloned().collect();
         if let Some(ChangeResult::Kept(path)) =
-            done.iter().find(|done| matches!(done, ChangeResult::Kept(_)))
+            applied.iter().find(|applied| matches!(applied, ChangeResult::Kept(_)))
         {
             let key = if step.task.module.name == "lineinfile" { "backup" } else { "backup_file" };
             outcome.result.insert(key.to_owned(), path.as_str().into());
@@ -423,30 +438,33 @@ fn outcome_from_results(
         if item.task_keywords.background.is_none()
             || planned.plan.result.get("ansible_job_id").is_none()
         {
-            let before = outcome.result.remove("changed");
-            (step.task.module.conclude)(input, &mut outcome.result, &done);
+            let previous_changed = outcome.result.remove("changed");
+            (step.task.module.conclude)(input, &mut outcome.result, &applied);
             // The module's own `changed` value takes precedence, if it sets one.
             match outcome.result.get("changed").and_then(Json::as_bool) {
                 Some(true) => outcome.status = Status::Changed,
                 Some(false) => outcome.status = Status::Ok,
-                None => outcome.result.extend(before.map(|before| ("changed".to_owned(), before))),
+                None => outcome.result.extend(
+                    previous_changed
+                        .map(|previous_changed| ("changed".to_owned(), previous_changed)),
+                ),
             }
         }
         if outcome.result.get("failed") == Some(&Json::Bool(true)) {
             outcome.status = Status::Failed;
-            outcome.message = Some(failure(&outcome));
+            outcome.message = Some(failure_message(&outcome));
         }
     }
     outcome.facts = match facts(input, planned) {
         Some(facts) => facts,
-        None => found_facts(&outcome),
+        None => result_facts(&outcome),
     };
     apply_result_conditions(context, step, &item.vars, outcome)
 }
 
 /// Returns Ansible's result fields for a program that cannot be started. Playbooks check `rc` to
 /// see whether a program is installed.
-fn not_started(error: &HostError) -> [(String, Json); 5] {
+fn spawn_failure_fields(error: &HostError) -> [(String, Json); 5] {
     let errno = if error.kind == HostErrorKind::Permission { 13 } else { 2 };
     let (text, lines) = (json!(""), json!([]));
     [
@@ -460,7 +478,7 @@ fn not_started(error: &HostError) -> [(String, Json); 5] {
 }
 
 /// Derives an outcome from the plan alone.
-pub(crate) fn outcome_of(planned: &PlannedTask, changed: bool) -> ItemOutcome {
+pub(crate) fn outcome_from_plan(planned: &PlannedTask, changed: bool) -> ItemOutcome {
     let plan = &planned.plan;
     let changed = changed || plan.result.get("changed") == Some(&Json::Bool(true));
     let mut outcome = ItemOutcome {
@@ -473,13 +491,13 @@ pub(crate) fn outcome_of(planned: &PlannedTask, changed: bool) -> ItemOutcome {
     let diffs: Vec<String> =
         plan.diffs.iter().map(k3sup_rs_ansible::modules::Diff::unified).collect();
     outcome.diff = (!diffs.is_empty()).then(|| diffs.concat());
-    if let Some(why) = &plan.failed {
+    if let Some(reason) = &plan.failed {
         outcome.status = Status::Failed;
-        outcome.message = Some(why.clone());
-        outcome.result.entry("msg").or_insert_with(|| why.as_str().into());
-    } else if let Some(why) = &plan.skipped {
+        outcome.message = Some(reason.clone());
+        outcome.result.entry("msg").or_insert_with(|| reason.as_str().into());
+    } else if let Some(reason) = &plan.skipped {
         outcome.status = Status::Skipped;
-        outcome.message = Some(why.clone());
+        outcome.message = Some(reason.clone());
     } else if plan.speaks {
         outcome.message = Some(debug_message(&plan.result));
     }
@@ -511,13 +529,13 @@ fn facts(
 }
 
 /// Returns the facts in a module's result.
-fn found_facts(outcome: &ItemOutcome) -> std::collections::BTreeMap<String, Var> {
+fn result_facts(outcome: &ItemOutcome) -> std::collections::BTreeMap<String, Var> {
     let facts = outcome.result.get("ansible_facts").and_then(Json::as_object);
     let var = |(name, value): (&String, &Json)| (name.clone(), Var::Plain(value.clone()));
     facts.into_iter().flatten().filter(|(name, _)| !is_restricted_variable(name)).map(var).collect()
 }
 
-fn failure(outcome: &ItemOutcome) -> String {
+fn failure_message(outcome: &ItemOutcome) -> String {
     let text = |key: &str| outcome.result.get(key).and_then(Json::as_str).unwrap_or_default();
     let output = [text("stderr"), text("stdout")].into_iter().find(|text| !text.trim().is_empty());
     match output {
@@ -534,20 +552,21 @@ pub(crate) fn predict_outcome(
     step: &TaskStep,
 ) {
     let ItemStage::Planned(input, planned) = &item.stage else { return };
-    let mut outcome = outcome_of(planned, planned.counts());
-    let runs = planned.plan.changes.iter().any(|change| matches!(change, Change::Run(_)));
-    let undecided = step.task.changed_when.is_some() || step.task.failed_when.is_some();
+    let mut outcome = outcome_from_plan(planned, planned.is_reported_as_changed());
+    let runs_command = planned.plan.changes.iter().any(|change| matches!(change, Change::Run(_)));
+    let has_result_conditions = step.task.changed_when.is_some() || step.task.failed_when.is_some();
     let is_command = matches!(step.task.module.name, "command" | "shell" | "raw" | "script");
-    let is_bound = ["creates", "removes"].iter().any(|key| input.args.contains_key(*key));
-    if !context.options.check && is_command && !is_bound {
+    let has_creates_or_removes =
+        ["creates", "removes"].iter().any(|key| input.args.contains_key(*key));
+    if !context.options.check && is_command && !has_creates_or_removes {
         outcome.status = Status::Skipped;
     } else if !context.options.check && planned.changes() {
         // Only this task is in check mode. Later tasks really run and may use its result.
         outcome = apply_result_conditions(context, step, &item.vars, outcome);
     } else if planned.changes() {
         outcome.message = Some(format!("would {}", planned.actions.join(", ")));
-        outcome.unknown = runs;
-        if runs && undecided {
+        outcome.unknown = runs_command;
+        if runs_command && has_result_conditions {
             outcome.status = Status::Unknown;
         } else {
             host.predicted.extend(planned.plan.changes.iter().cloned());

@@ -21,7 +21,7 @@ use crate::variables::vars::PlayVars;
 pub(crate) const LOCALHOST: &str = "localhost";
 
 /// All names that refer to the control node.
-pub(crate) const LOCAL: [&str; 3] = [LOCALHOST, "127.0.0.1", "::1"];
+pub(crate) const LOCAL_HOST_NAMES: [&str; 3] = [LOCALHOST, "127.0.0.1", "::1"];
 
 /// Returns the hosts that match `pattern`. In a user-defined playbook, an unknown group is empty
 /// and `localhost` always exists.
@@ -31,8 +31,8 @@ pub(crate) fn select<'a>(
     is_user_defined: bool,
 ) -> Result<Vec<&'a str>, PatternError> {
     let mut hosts = fleet.select_among(pattern, is_user_defined)?;
-    let listed = |name: &str| fleet.hosts.iter().any(|host| host.name == name);
-    let is_local = |part: &str| LOCAL.contains(&part) && !listed(part);
+    let is_in_inventory = |name: &str| fleet.hosts.iter().any(|host| host.name == name);
+    let is_local = |part: &str| LOCAL_HOST_NAMES.contains(&part) && !is_in_inventory(part);
     if is_user_defined
         && (pattern == "::1" || pattern.split([',', ':']).map(str::trim).any(is_local))
     {
@@ -44,8 +44,9 @@ pub(crate) fn select<'a>(
 impl Run<'_> {
     /// Returns the names of the hosts of `play`, restricted by `--limit`.
     pub(crate) fn hosts_of(&self, play: &Play) -> Result<Vec<String>, Failure> {
-        let bad =
-            |why: String| Failure::new(ExitCode::BadInput, format!("{}: {why}", play.hosts.mark));
+        let bad_input = |reason: String| {
+            Failure::new(ExitCode::BadInput, format!("{}: {reason}", play.hosts.mark))
+        };
         let mut pattern = play.hosts.text.clone();
         if pattern.contains("{{") {
             let groups = Var::Plain(json!(self.fleet.groups));
@@ -54,7 +55,7 @@ impl Run<'_> {
                 .with(layer(&play.vars))
                 .with(Arc::clone(&self.fleet.extra));
             let value = self.context.engine.evaluate(&Json::String(pattern), &vars);
-            pattern = match value.map_err(|error| bad(error.to_string()))?.value {
+            pattern = match value.map_err(|error| bad_input(error.to_string()))?.value {
                 Json::Array(names) => {
                     names.iter().filter_map(Json::as_str).collect::<Vec<_>>().join(":")
                 }
@@ -64,12 +65,12 @@ impl Run<'_> {
         }
         let is_user_defined = self.context.library.is_user_playbook();
         let names = select(&self.fleet, &pattern, is_user_defined);
-        let names = names.map_err(|error| bad(error.to_string()))?;
-        let inside = |name: &&str| {
+        let names = names.map_err(|error| bad_input(error.to_string()))?;
+        let is_within_limit = |name: &&str| {
             self.limit.contains(*name)
                 || (*name == LOCALHOST && self.context.options.limit.is_none())
         };
-        Ok(names.into_iter().filter(inside).map(str::to_owned).collect())
+        Ok(names.into_iter().filter(is_within_limit).map(str::to_owned).collect())
     }
 
     /// Builds a play's variables for the hosts at `host_indices`.
@@ -90,25 +91,26 @@ impl Run<'_> {
             names.insert("playbook_dir".to_owned(), Var::Plain(json!(directory)));
         }
         let defaults = play.roles.iter().map(|role| Arc::clone(&role.defaults)).collect();
-        let own = self.prompted(play).into_iter().chain([Arc::new(layer(&play.vars))]).collect();
-        let mut vars = PlayVars::new(names, defaults, own);
+        let play_layers =
+            self.prompted_vars(play).into_iter().chain([Arc::new(layer(&play.vars))]).collect();
+        let mut vars = PlayVars::new(names, defaults, play_layers);
         for files in &play.vars_files {
             let is_templated = |text: &SpannedText| text.text.contains("{{");
             if !files.iter().any(is_templated) && vars.files.is_empty() {
-                let found = self.vars_file(play, files, &Vars::new())?;
-                vars.vars.extend(found.map(Arc::new));
+                let loaded = self.load_vars_file(play, files, &Vars::new())?;
+                vars.vars.extend(loaded.map(Arc::new));
                 continue;
             }
             let scope = self.scope(&vars);
-            let mut found = Vec::new();
+            let mut loaded = Vec::new();
             for host in host_indices.iter().filter_map(|host_index| self.hosts.get(*host_index)) {
-                let known = scope.task(host, &serde_json::Map::new(), BTreeMap::new());
-                let more = self.vars_file(play, files, &known)?;
-                found.extend(more.map(|more| (host.name().to_owned(), more)));
+                let host_vars = scope.task(host, &serde_json::Map::new(), BTreeMap::new());
+                let file_vars = self.load_vars_file(play, files, &host_vars)?;
+                loaded.extend(file_vars.map(|file_vars| (host.name().to_owned(), file_vars)));
             }
-            for (name, more) in found {
-                let all = vars.files.entry(name).or_default();
-                Arc::make_mut(all).extend(more);
+            for (name, file_vars) in loaded {
+                let host_file_vars = vars.files.entry(name).or_default();
+                Arc::make_mut(host_file_vars).extend(file_vars);
             }
         }
         vars.roles = play.roles.iter().map(|role| Arc::clone(&role.vars)).collect();
@@ -116,7 +118,7 @@ impl Run<'_> {
     }
 
     /// Loads the variables from the first of `files` that exists.
-    fn vars_file(
+    fn load_vars_file(
         &self,
         play: &Play,
         files: &[SpannedText],
@@ -124,8 +126,9 @@ impl Run<'_> {
     ) -> Result<Option<VarLayer>, Failure> {
         let mut missing = None;
         for file in files {
-            let bad =
-                |why: String| Failure::new(ExitCode::BadInput, format!("{}: {why}", file.mark));
+            let bad_input = |reason: String| {
+                Failure::new(ExitCode::BadInput, format!("{}: {reason}", file.mark))
+            };
             let name = match self.context.engine.render(&file.text, vars) {
                 Ok(rendered) if rendered.text == OMIT => continue,
                 Ok(rendered) => rendered.text,
@@ -134,16 +137,17 @@ impl Run<'_> {
                     self.context.warn(format!("{}: skipped: {error}", file.mark));
                     continue;
                 }
-                Err(error) => return Err(bad(error.to_string())),
+                Err(error) => return Err(bad_input(error.to_string())),
             };
             match self.context.library.vars_at(&name, &play.place) {
-                Ok(found) => {
-                    let map = read_vars(&found.file);
-                    let map = map
-                        .map_err(|findings| Failure::new(ExitCode::BadInput, report(&findings)))?;
+                Ok(loaded) => {
+                    let map = read_vars(&loaded.file);
+                    let map = map.map_err(|diagnostics| {
+                        Failure::new(ExitCode::BadInput, report(&diagnostics))
+                    })?;
                     return Ok(Some(layer(&map)));
                 }
-                Err(why) => missing = missing.or(Some(bad(why))),
+                Err(reason) => missing = missing.or(Some(bad_input(reason))),
             }
         }
         missing.map_or(Ok(None), Err)
@@ -165,13 +169,13 @@ impl Run<'_> {
     }
 
     /// Returns whether `play` belongs to a user-defined playbook and starts by gathering facts.
-    pub(crate) fn gathers(&self, play: &Play, vars: &PlayVars) -> bool {
+    pub(crate) fn gathers_facts(&self, play: &Play, vars: &PlayVars) -> bool {
         let vars = self.vars_of_play(vars);
-        let wanted =
+        let gather_facts =
             keywords::eval_keyword(&self.context.engine, play.gather_facts.as_ref(), true, &vars);
         let tags = &play.inherited.tags;
-        let is_tagged = tags.is_empty() || self.context.options.is_wanted(tags);
-        self.context.library.is_user_playbook() && is_tagged && wanted.unwrap_or(true)
+        let is_tagged = tags.is_empty() || self.context.options.selects_tags(tags);
+        self.context.library.is_user_playbook() && is_tagged && gather_facts.unwrap_or(true)
     }
 
     /// Observes the hosts of a user-defined play: all of them if it gathers facts, otherwise only
@@ -183,7 +187,7 @@ impl Run<'_> {
     ) -> Result<(), Failure> {
         let vars = self.play_vars(play, &[])?;
         self.log_in_for_play(play, &vars, host_indices);
-        let (gathers, scope) = (self.gathers(play, &vars), self.scope(&vars));
+        let (gathers, scope) = (self.gathers_facts(play, &vars), self.scope(&vars));
         let host_indices: BTreeSet<usize> = host_indices.iter().copied().collect();
         let context = &self.context;
         let hosts = self
@@ -191,10 +195,10 @@ impl Run<'_> {
             .iter_mut()
             .enumerate()
             .filter(|(host_index, _)| host_indices.contains(host_index));
-        let work = hosts.map(async |(_, host)| {
+        let tasks = hosts.map(async |(_, host)| {
             let vars = scope.task(host, &serde_json::Map::new(), VarLayer::new());
             let observed = async {
-                if !host.notes.has_paths() {
+                if !host.run_files.has_paths() {
                     host.gather(context, host.observing_user().as_deref()).await?;
                     host.locate_run_files();
                     host.read_run_files(context).await;
@@ -207,17 +211,18 @@ impl Run<'_> {
                 Ok(())
             };
             let observed = observed.await;
-            let ignores = play.inherited.ignore_unreachable.as_ref();
-            let ignores =
-                keywords::eval_keyword(&context.engine, ignores, false, &vars).unwrap_or(false);
+            let ignore_unreachable = play.inherited.ignore_unreachable.as_ref();
+            let ignore_unreachable =
+                keywords::eval_keyword(&context.engine, ignore_unreachable, false, &vars)
+                    .unwrap_or(false);
             match observed {
-                Err(error) if gathers && !ignores => {
+                Err(error) if gathers && !ignore_unreachable => {
                     mark_host_lost(context, host, "Gathering facts", &error);
                 }
                 observed => host.connect_error = observed.err(),
             }
         });
-        context.for_all_hosts(work).await;
+        context.for_all_hosts(tasks).await;
         Ok(())
     }
 }

@@ -21,8 +21,8 @@ pub(crate) fn apply_result_conditions(
     }
     let mut failed = outcome.status == Status::Failed;
     let mut changed = outcome.changed();
-    set(&mut outcome, "failed", failed);
-    set(&mut outcome, "changed", changed);
+    set_result_flag(&mut outcome, "failed", failed);
+    set_result_flag(&mut outcome, "changed", changed);
     let holds = |outcome: &ItemOutcome, texts: &[SpannedText]| -> Result<bool, String> {
         let vars = vars_with_result(step, vars, outcome);
         for text in texts {
@@ -38,16 +38,16 @@ pub(crate) fn apply_result_conditions(
     if let Some(conditions) = &step.task.changed_when {
         match holds(&outcome, conditions) {
             Ok(holds) => changed = holds,
-            Err(why) => condition_error = Some(why),
+            Err(reason) => condition_error = Some(reason),
         }
-        set(&mut outcome, "changed", changed);
+        set_result_flag(&mut outcome, "changed", changed);
     }
     if let Some(conditions) = step.task.failed_when.as_ref().filter(|_| condition_error.is_none()) {
         match holds(&outcome, conditions) {
             Ok(true) => {
                 failed = true;
-                let why = || Some("`failed_when` is true".to_owned());
-                outcome.message = outcome.message.take().or_else(why);
+                let reason = || Some("`failed_when` is true".to_owned());
+                outcome.message = outcome.message.take().or_else(reason);
             }
             Ok(false) => {
                 if failed {
@@ -56,15 +56,15 @@ pub(crate) fn apply_result_conditions(
                 }
                 failed = false;
             }
-            Err(why) => condition_error = Some(why),
+            Err(reason) => condition_error = Some(reason),
         }
-        set(&mut outcome, "failed_when_result", failed);
+        set_result_flag(&mut outcome, "failed_when_result", failed);
     }
-    if let Some(why) = condition_error {
+    if let Some(reason) = condition_error {
         failed = true;
-        outcome.message = Some(why);
+        outcome.message = Some(reason);
     }
-    set(&mut outcome, "failed", failed);
+    set_result_flag(&mut outcome, "failed", failed);
     outcome.status = match (failed, changed) {
         (true, _) => Status::Failed,
         (false, true) => Status::Changed,
@@ -82,6 +82,6 @@ pub(crate) fn vars_with_result(step: &TaskStep, vars: &Vars, outcome: &ItemOutco
     vars
 }
 
-fn set(outcome: &mut ItemOutcome, key: &str, value: bool) {
+fn set_result_flag(outcome: &mut ItemOutcome, key: &str, value: bool) {
     outcome.result.insert(key.to_owned(), value.into());
 }

@@ -19,16 +19,16 @@ impl Run<'_> {
     pub(crate) async fn sort_rolling(
         &mut self,
         host_indices: &mut [usize],
-        first: bool,
+        is_first_wave: bool,
     ) -> Result<(), Failure> {
-        if !first && !self.context.options.check {
+        if !is_first_wave && !self.context.options.check {
             self.reobserve_cluster().await;
         }
         let node =
             |host: &crate::hosts::host::HostRun| self.cluster.node_name(host.name()).to_owned();
         let name = |index: &usize| self.hosts.get(*index).map(node);
         let mut names: Vec<String> = host_indices.iter().filter_map(name).collect();
-        if first && let Err(finding) = rolling::feasible(self.best_view(), &names) {
+        if is_first_wave && let Err(finding) = rolling::check_feasible(self.best_view(), &names) {
             return self.refuse(&[finding]);
         }
         rolling::order(self.best_view(), &mut names);
@@ -45,7 +45,7 @@ impl Run<'_> {
             if let Some(index) = self.cluster.locations.get(host.name())
                 && host.fleet.role == Some(Role::Server)
             {
-                host.forget_reads(&index.reads());
+                host.invalidate_reads(&index.state_reads());
             }
         }
         self.refresh_cluster().await;
@@ -73,7 +73,7 @@ impl Run<'_> {
     /// Reports `findings`. `refuses` says whether they end the run.
     pub(crate) fn report_findings(&self, findings: &[SafetyFinding], refuses: bool) {
         for finding in findings {
-            let message = self.context.masker.text(&finding.message);
+            let message = self.context.masker.mask(&finding.message);
             let rule = finding.rule.name().to_owned();
             self.context.emit(&Event::Safety { rule, message, refuses });
         }

@@ -15,8 +15,10 @@ impl Run<'_> {
         let args = Json::Object(task.args.clone()).to_string();
         let vars = Json::Object(step.inherited.vars.clone()).to_string();
         let template = task.args.get("src").and_then(Json::as_str).is_some_and(|src| {
-            let found = || self.context.library.template_at(src, &task.place);
-            task.module.name == "template" && found().is_ok_and(|it| is_mentioned_in(&it.file.text))
+            let find_template = || self.context.library.template_at(src, &task.place);
+            task.module.name == "template"
+                && find_template()
+                    .is_ok_and(|template_file| is_mentioned_in(&template_file.file.text))
         });
         let delegate = step.inherited.delegate_to.as_ref();
         is_mentioned_in(&args)
@@ -27,7 +29,7 @@ impl Run<'_> {
 
     /// Returns whether `--tags` and `--skip-tags` select this task.
     pub(crate) fn is_tagged(&self, step: &TaskStep) -> bool {
-        self.context.options.is_wanted(&step.inherited.tags)
+        self.context.options.selects_tags(&step.inherited.tags)
     }
 
     /// Returns whether `step` precedes the `--start-at-task` task. Always returns `false` once that
@@ -38,25 +40,26 @@ impl Run<'_> {
     }
 
     /// Returns the size of each wave for a play on `count` hosts.
-    pub(crate) fn wave_sizes(&self, playing: &PlayState<'_>, count: usize) -> Vec<usize> {
+    pub(crate) fn wave_sizes(&self, play_state: &PlayState<'_>, count: usize) -> Vec<usize> {
         let resolve_size = |setting: &Setting<WaveSize>| match setting {
             Setting::Is(size) => Some(*size),
             Setting::Asked(text) => {
-                let vars = self.vars_of_play(&playing.vars);
+                let vars = self.vars_of_play(&play_state.vars);
                 let value = self.context.engine.evaluate(&Json::String(text.text.clone()), &vars);
                 value.ok().and_then(|evaluated| WaveSize::read(&evaluated.value))
             }
         };
         // An invalid size, such as 0, means all remaining hosts.
-        let sizes: Vec<Option<WaveSize>> = playing.play.serial.iter().map(resolve_size).collect();
+        let sizes: Vec<Option<WaveSize>> =
+            play_state.play.serial.iter().map(resolve_size).collect();
         let mut sizes = sizes.into_iter();
         let mut size = None;
-        let mut rest = count;
+        let mut remaining = count;
         let mut waves = Vec::new();
-        while rest > 0 {
+        while remaining > 0 {
             size = sizes.next().unwrap_or(size);
             let wave = match size {
-                None => rest,
+                None => remaining,
                 Some(WaveSize::Hosts(hosts)) => hosts,
                 #[expect(
                     clippy::cast_possible_truncation,
@@ -66,9 +69,9 @@ impl Run<'_> {
                 )]
                 Some(WaveSize::Percent(percent)) => (count as f64 * percent / 100.0) as usize,
             };
-            let wave = wave.clamp(1, rest);
+            let wave = wave.clamp(1, remaining);
             waves.push(wave);
-            rest -= wave;
+            remaining -= wave;
         }
         waves
     }
@@ -76,25 +79,25 @@ impl Run<'_> {
 
 impl Options {
     /// Returns whether `--tags` and `--skip-tags` select an item with these tags.
-    pub(crate) fn is_wanted(&self, tags: &[String]) -> bool {
-        let has = |word: &str| tags.iter().any(|tag| tag == word);
-        let named = |wanted: &[String]| {
-            let is = |word: &str| wanted.iter().any(|tag| tag == word);
-            tags.iter().any(|tag| is(tag))
-                || (is("tagged") && !tags.is_empty() && !has("never"))
-                || (is("untagged") && tags.is_empty())
-                || (is("all") && !has("never"))
+    pub(crate) fn selects_tags(&self, tags: &[String]) -> bool {
+        let has_tag = |tag_name: &str| tags.iter().any(|tag| tag == tag_name);
+        let matches_any = |wanted: &[String]| {
+            let is_requested = |tag_name: &str| wanted.iter().any(|tag| tag == tag_name);
+            tags.iter().any(|tag| is_requested(tag))
+                || (is_requested("tagged") && !tags.is_empty() && !has_tag("never"))
+                || (is_requested("untagged") && tags.is_empty())
+                || (is_requested("all") && !has_tag("never"))
         };
         let wanted = if self.tags.is_empty() {
-            has("always") || !has("never")
+            has_tag("always") || !has_tag("never")
         } else {
-            has("always") || named(&self.tags)
+            has_tag("always") || matches_any(&self.tags)
         };
         let skipped = self.skip_tags.iter().any(|tag| match tag.as_str() {
-            "all" => !has("always"),
+            "all" => !has_tag("always"),
             "tagged" => !tags.is_empty(),
             "untagged" => tags.is_empty(),
-            tag => has(tag),
+            tag => has_tag(tag),
         });
         wanted && !skipped
     }
@@ -103,8 +106,9 @@ impl Options {
 /// Returns whether `name`, which may contain wildcards, matches the name of `step` with or without
 /// its role prefix.
 pub(crate) fn is_named(step: &TaskStep, name: &str) -> bool {
-    let own = &step.task.name;
-    let fits =
-        |pattern: glob::Pattern| pattern.matches(own) || pattern.matches(&step.full_name(own));
-    step.is_called(name) || glob::Pattern::new(name).is_ok_and(fits)
+    let task_name = &step.task.name;
+    let matches_name = |pattern: glob::Pattern| {
+        pattern.matches(task_name) || pattern.matches(&step.full_name(task_name))
+    };
+    step.is_called(name) || glob::Pattern::new(name).is_ok_and(matches_name)
 }

@@ -18,11 +18,11 @@ impl Run<'_> {
     /// Returns whether `jobs`, which are unsafe to run concurrently, may be safe one at a time.
     /// That does not hold for stopping servers, which do not come back.
     pub(crate) fn can_run_serially(&self, jobs: &[Job]) -> bool {
-        let stops = |change: &&Change| {
+        let is_stop = |change: &&Change| {
             matches!(change, Change::Service { action: ServiceAction::Stop, .. })
         };
         self.context.library.is_user_playbook()
-            && jobs.iter().flat_map(Job::changes).filter(stops).count() < 2
+            && jobs.iter().flat_map(Job::changes).filter(is_stop).count() < 2
     }
 
     /// Executes the jobs one at a time, each as soon as it is safe.
@@ -33,11 +33,13 @@ impl Run<'_> {
     ) -> Result<(), Failure> {
         self.context.warn("changing one server at a time, so that the cluster keeps its quorum");
         for job in std::mem::take(jobs) {
-            let mut turn = vec![job];
+            let mut single_job = vec![job];
             // Waiting does not fix a problem that existed before this run changed anything.
             let may_recover = self.changed || !jobs.is_empty();
             let started_at = Instant::now();
-            while let Some(dangers) = self.dangers(&turn).await?.filter(|found| !found.is_empty()) {
+            while let Some(dangers) =
+                self.check_safety(&single_job).await?.filter(|findings| !findings.is_empty())
+            {
                 if !may_recover
                     || started_at.elapsed() > RECOVERY_TIMEOUT
                     || self.context.is_interrupted()
@@ -46,8 +48,8 @@ impl Run<'_> {
                 }
                 pause(&self.context, Duration::from_secs(1)).await;
             }
-            self.act(&mut turn, step, 1).await;
-            jobs.append(&mut turn);
+            self.execute_jobs(&mut single_job, step, 1).await;
+            jobs.append(&mut single_job);
         }
         Ok(())
     }

@@ -21,59 +21,59 @@ use crate::event::Event;
 use crate::variables::vars::{PlayVars, VarScope};
 
 /// The modules that run once for all hosts, regardless of the task's keywords.
-pub(crate) const FOR_ALL: [&str; 2] = ["add_host", "pause"];
+pub(crate) const RUN_ONCE_MODULES: [&str; 2] = ["add_host", "pause"];
 
 impl Run<'_> {
     /// Runs `step` on those hosts of `wave` that reach it.
-    pub(crate) async fn task(
+    pub(crate) async fn run_task(
         &mut self,
-        playing: &PlayState<'_>,
+        play_state: &PlayState<'_>,
         program: &PlayProgram,
         step: &TaskStep,
         wave: &[usize],
-        handler: bool,
+        is_handler: bool,
     ) -> Result<(), Failure> {
-        let vars = &playing.vars;
+        let vars = &play_state.vars;
         let mut host_indices = self.hosts_reaching(wave, step);
         if host_indices.is_empty() {
             return Ok(());
         }
-        let once = self.once(step, vars, &host_indices);
-        let everybody = host_indices.clone();
-        if once {
+        let run_once = self.is_run_once(step, vars, &host_indices);
+        let all_hosts = host_indices.clone();
+        if run_once {
             host_indices.truncate(1);
         }
-        let name = self.name_of(step, vars, &host_indices);
-        self.context.emit(&Event::Task { name: name.clone(), handler });
+        let name = self.display_name(step, vars, &host_indices);
+        self.context.emit(&Event::Task { name: name.clone(), handler: is_handler });
         self.context.sinks.lock().report.task_tags(&step.inherited.tags);
         if !self.cluster.has_ca() && self.mentions(step, "cluster") {
             self.refresh_cluster().await;
         }
         self.log_in_for_task(step, vars, &host_indices);
         self.add_delegate_hosts(step, vars, &host_indices);
-        let checks = self.is_check_mode(step, vars, &host_indices);
-        let mut jobs = self.planned(step, vars, &host_indices).await;
-        if checks {
+        let is_check_mode = self.is_check_mode(step, vars, &host_indices);
+        let mut jobs = self.plan_jobs(step, vars, &host_indices).await;
+        if is_check_mode {
             self.predict_outcomes(&mut jobs, step);
         } else {
-            let mut dangers = self.dangers(&jobs).await?;
-            if dangers.is_some() && self.bootstrap_plan_changed(step) {
-                jobs = self.planned(step, vars, &host_indices).await;
-                dangers = self.dangers(&jobs).await?;
+            let mut findings = self.check_safety(&jobs).await?;
+            if findings.is_some() && self.bootstrap_plan_changed(step) {
+                jobs = self.plan_jobs(step, vars, &host_indices).await;
+                findings = self.check_safety(&jobs).await?;
             }
-            let dangers = dangers.unwrap_or_default();
-            if !dangers.is_empty() && self.can_run_serially(&jobs) {
+            let findings = findings.unwrap_or_default();
+            if !findings.is_empty() && self.can_run_serially(&jobs) {
                 self.execute_serially(&mut jobs, step).await?;
             } else {
-                self.refuse(&dangers)?;
-                let most = self.shared_keyword(
+                self.refuse(&findings)?;
+                let throttle = self.shared_keyword(
                     step.inherited.throttle.as_ref(),
                     0,
                     step,
                     vars,
                     &host_indices,
                 );
-                self.act(&mut jobs, step, most).await;
+                self.execute_jobs(&mut jobs, step, throttle).await;
             }
             self.invalidate_other_hosts(step);
         }
@@ -83,27 +83,32 @@ impl Run<'_> {
             by_owner.entry(job.owner).or_default().push(job);
         }
         for (owner, jobs) in by_owner {
-            let beneficiaries = if once { everybody.clone() } else { vec![owner] };
-            self.record_task_result(program, step, &name, owner, jobs, &beneficiaries);
+            let result_hosts = if run_once { all_hosts.clone() } else { vec![owner] };
+            self.record_task_result(program, step, &name, owner, jobs, &result_hosts);
         }
         Ok(())
     }
 
     /// Returns the hosts of `wave` that reach `step`.
     pub(crate) fn hosts_reaching(&self, wave: &[usize], step: &TaskStep) -> Vec<usize> {
-        let comes = |host_index: &usize| {
+        let reaches_step = |host_index: &usize| {
             self.hosts
                 .get(*host_index)
                 .is_some_and(|host| !host.is_out && !host.ended_play && host.flow.runs(step))
         };
-        wave.iter().copied().filter(comes).collect()
+        wave.iter().copied().filter(reaches_step).collect()
     }
 
     /// Returns whether one host runs `step` on behalf of all.
-    pub(crate) fn once(&self, step: &TaskStep, vars: &PlayVars, host_indices: &[usize]) -> bool {
+    pub(crate) fn is_run_once(
+        &self,
+        step: &TaskStep,
+        vars: &PlayVars,
+        host_indices: &[usize],
+    ) -> bool {
         let run_once =
             self.shared_keyword(step.inherited.run_once.as_ref(), false, step, vars, host_indices);
-        run_once || FOR_ALL.contains(&step.task.module.name)
+        run_once || RUN_ONCE_MODULES.contains(&step.task.module.name)
     }
 
     /// Returns whether `step` runs in check mode.
@@ -121,8 +126,8 @@ impl Run<'_> {
         vars: &PlayVars,
         host_indices: &[usize],
     ) -> T {
-        if let Some(known) = setting.map_or(Some(default), Setting::known) {
-            return known;
+        if let Some(value) = setting.map_or(Some(default), Setting::known) {
+            return value;
         }
         let host = host_indices.first().and_then(|host_index| self.hosts.get(*host_index));
         let Some(host) = host else { return default };
@@ -136,7 +141,7 @@ impl Run<'_> {
     }
 
     /// Returns the display name of `step`.
-    pub(crate) fn name_of(
+    pub(crate) fn display_name(
         &self,
         step: &TaskStep,
         vars: &PlayVars,
@@ -167,20 +172,25 @@ impl Run<'_> {
 
     /// Executes the planned jobs. If a host's items run on several targets, each job waits for the
     /// previous one.
-    pub(crate) async fn act(&mut self, jobs: &mut Vec<Job>, step: &TaskStep, most: u32) {
+    pub(crate) async fn execute_jobs(
+        &mut self,
+        jobs: &mut Vec<Job>,
+        step: &TaskStep,
+        throttle: u32,
+    ) {
         let mut rest = std::mem::take(jobs);
         while !rest.is_empty() {
             let mut owners = BTreeSet::new();
-            let (mut now, later): (Vec<Job>, Vec<Job>) =
+            let (mut batch, later): (Vec<Job>, Vec<Job>) =
                 rest.into_iter().partition(|job| owners.insert(job.owner));
-            self.on_targets(&mut now, JobPhase::Act { most }, step).await;
-            jobs.append(&mut now);
+            self.process_jobs(&mut batch, JobPhase::Execute { throttle }, step).await;
+            jobs.append(&mut batch);
             rest = later;
         }
     }
 
     /// Processes all jobs, running those of different targets concurrently.
-    async fn on_targets(&mut self, jobs: &mut Vec<Job>, phase: JobPhase, step: &TaskStep) {
+    async fn process_jobs(&mut self, jobs: &mut Vec<Job>, phase: JobPhase, step: &TaskStep) {
         let context = &self.context;
         let mut by_target: BTreeMap<usize, Vec<Job>> = BTreeMap::new();
         for job in jobs.drain(..) {
@@ -188,31 +198,32 @@ impl Run<'_> {
         }
         // Servers that start together wait for each other, so none may be queued. In a user-defined
         // playbook, however, `--forks 1` is the usual way to process servers one at a time.
-        let together = if context.library.is_user_playbook() { 1 } else { self.servers };
-        let mut at_once = context.concurrency(by_target.len().min(together));
-        if let JobPhase::Act { most: most @ 1.. } = phase {
-            at_once = at_once.min(usize::try_from(most).unwrap_or(at_once));
+        let min_concurrency =
+            if context.library.is_user_playbook() { 1 } else { self.server_count };
+        let mut concurrency = context.concurrency(by_target.len().min(min_concurrency));
+        if let JobPhase::Execute { throttle: throttle @ 1.. } = phase {
+            concurrency = concurrency.min(usize::try_from(throttle).unwrap_or(concurrency));
         }
-        let work = self.hosts.iter_mut().enumerate().filter_map(|(host_index, host)| {
+        let tasks = self.hosts.iter_mut().enumerate().filter_map(|(host_index, host)| {
             let mut jobs = by_target.remove(&host_index)?;
             Some(async move {
                 for job in &mut jobs {
-                    if job.lost.is_some() {
+                    if job.connection_error.is_some() {
                         continue;
                     }
                     match phase {
                         JobPhase::Plan => plan_job(context, host, job, step).await,
-                        JobPhase::Act { .. } => execute_job(context, host, job, step).await,
+                        JobPhase::Execute { .. } => execute_job(context, host, job, step).await,
                     }
                 }
                 jobs
             })
         });
-        let work: Vec<_> = work.collect();
-        let done: Vec<Vec<Job>> =
-            futures::stream::iter(work).buffer_unordered(at_once.min(4096)).collect().await;
-        jobs.extend(done.into_iter().flatten());
-        jobs.sort_by_key(|job| (job.owner, job.items.first().map(|item| item.number)));
+        let tasks: Vec<_> = tasks.collect();
+        let finished_jobs: Vec<Vec<Job>> =
+            futures::stream::iter(tasks).buffer_unordered(concurrency.min(4096)).collect().await;
+        jobs.extend(finished_jobs.into_iter().flatten());
+        jobs.sort_by_key(|job| (job.owner, job.items.first().map(|item| item.index)));
     }
 
     fn predict_outcomes(&mut self, jobs: &mut [Job], step: &TaskStep) {
@@ -225,49 +236,51 @@ impl Run<'_> {
     }
 
     /// Returns the jobs of `step`, planned as far as possible.
-    async fn planned(
+    async fn plan_jobs(
         &mut self,
         step: &TaskStep,
         vars: &PlayVars,
         host_indices: &[usize],
     ) -> Vec<Job> {
         let mut jobs = self.prepare(step, vars, host_indices);
-        self.on_targets(&mut jobs, JobPhase::Plan, step).await;
+        self.process_jobs(&mut jobs, JobPhase::Plan, step).await;
         jobs
     }
 
     /// Acquires the lock and returns the safety findings for the combined plan, before anything is
     /// sent. Returns `None` if no change can be dangerous. Otherwise the cluster has been observed
     /// again.
-    pub(crate) async fn dangers(
+    pub(crate) async fn check_safety(
         &mut self,
         jobs: &[Job],
     ) -> Result<Option<Vec<SafetyFinding>>, Failure> {
-        let all: Vec<(usize, Vec<&Change>)> =
+        let changes_by_host: Vec<(usize, Vec<&Change>)> =
             jobs.iter().map(|job| (job.target, job.changes().collect())).collect();
-        if all.iter().all(|(_, changes)| changes.is_empty()) {
+        if changes_by_host.iter().all(|(_, changes)| changes.is_empty()) {
             return Ok(None);
         }
         if !self.context.options.unlocked {
-            self.lock.take(&self.context, &mut self.hosts).await?;
+            self.lock.acquire(&self.context, &mut self.hosts).await?;
         }
-        let mut dangers: Vec<(String, QuorumHazard)> = Vec::new();
-        for (host_index, changes) in &all {
+        let mut hazards: Vec<(String, QuorumHazard)> = Vec::new();
+        for (host_index, changes) in &changes_by_host {
             let Some(host) = self.hosts.get(*host_index) else { continue };
-            let server = host.fleet.role == Some(Role::Server);
-            let Some(layout) = self.cluster.locations.get(host.name()) else { continue };
-            let service = &layout.layout.service;
-            let own = changes.iter().filter_map(|change| QuorumHazard::of(change, service));
+            let is_server = host.fleet.role == Some(Role::Server);
+            let Some(location) = self.cluster.locations.get(host.name()) else { continue };
+            let service = &location.layout.service;
+            let host_hazards =
+                changes.iter().filter_map(|change| QuorumHazard::from_change(change, service));
             let node = self.cluster.node_name(host.name());
-            dangers.extend(own.filter(|_| server).map(|danger| (node.to_owned(), danger)));
+            hazards
+                .extend(host_hazards.filter(|_| is_server).map(|hazard| (node.to_owned(), hazard)));
         }
-        if dangers.is_empty() || self.context.options.ends_cluster {
+        if hazards.is_empty() || self.context.options.ends_cluster {
             return Ok(None);
         }
         self.reobserve_cluster().await;
-        let named: Vec<(&str, QuorumHazard)> =
-            dangers.iter().map(|(name, danger)| (name.as_str(), danger.clone())).collect();
-        Ok(Some(plan::check(&named, self.best_view())))
+        let named_hazards: Vec<(&str, QuorumHazard)> =
+            hazards.iter().map(|(name, hazard)| (name.as_str(), hazard.clone())).collect();
+        Ok(Some(plan::check(&named_hazards, self.best_view())))
     }
 
     /// Returns whether `step` depends on the bootstrap decision and that decision has changed. A
@@ -278,7 +291,7 @@ impl Run<'_> {
             return false;
         }
         let before = self.cluster.plan.clone();
-        self.cluster.decide(&self.hosts).is_ok() && self.cluster.plan != before
+        self.cluster.plan_bootstrap(&self.hosts).is_ok() && self.cluster.plan != before
     }
 }
 
@@ -294,7 +307,7 @@ impl<'c> Run<'c> {
 enum JobPhase {
     Plan,
     /// Execute on at most `most` hosts at once. 0 means no limit.
-    Act {
-        most: u32,
+    Execute {
+        throttle: u32,
     },
 }

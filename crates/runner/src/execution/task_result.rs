@@ -14,10 +14,10 @@ use crate::hosts::host::HostRun;
 use crate::hosts::initial_reads::mark_host_lost;
 
 /// The modules whose facts become plain variables only.
-const SET_VARIABLES: [&str; 2] = ["set_fact", "include_vars"];
+const VARIABLE_MODULES: [&str; 2] = ["set_fact", "include_vars"];
 
 /// Modules whose results add hosts and groups to the inventory.
-const CHANGE_INVENTORY: [&str; 2] = ["add_host", "group_by"];
+const INVENTORY_MODULES: [&str; 2] = ["add_host", "group_by"];
 
 /// A finished loop item and its outcome.
 struct FinishedItem {
@@ -37,8 +37,9 @@ impl Run<'_> {
         jobs: Vec<Job>,
         hosts: &[usize],
     ) {
-        if let Some((target, error)) =
-            jobs.iter().find_map(|job| job.lost.clone().map(|error| (job.target, error)))
+        if let Some((target, error)) = jobs
+            .iter()
+            .find_map(|job| job.connection_error.clone().map(|error| (job.target, error)))
         {
             let ignored =
                 |job: &Job| job.items.iter().any(|item| item.task_keywords.ignore_unreachable);
@@ -49,23 +50,28 @@ impl Run<'_> {
             let Some(target_host) = self.hosts.get_mut(target) else { return };
             mark_host_lost(&self.context, target_host, name, &error);
             if owner != target {
-                self.count(owner, Status::Failed, false, false);
-                self.fail(program, step, &[owner], &ItemOutcome::failed(error.to_string()));
+                self.update_recap(owner, Status::Failed, false, false);
+                self.record_failure(
+                    program,
+                    step,
+                    &[owner],
+                    &ItemOutcome::failed(error.to_string()),
+                );
             }
             return;
         }
         let mut items: Vec<JobItem> = jobs.into_iter().flat_map(|job| job.items).collect();
-        items.sort_by_key(|item| item.number);
+        items.sort_by_key(|item| item.index);
         let finished: Vec<FinishedItem> = items.into_iter().map(finish_item).collect();
         let is_loop = step.task.loop_.is_some();
-        let total = total(&finished);
+        let total = overall_status(&finished);
         let ignored = total == Status::Failed
             && finished.iter().any(|finished| finished.item.task_keywords.ignore_errors);
-        self.report(step, name, owner, &finished, total, ignored);
+        self.report_results(step, name, owner, &finished, total, ignored);
         let changed = finished.iter().any(|finished| finished.outcome.changed());
-        self.count(owner, total, ignored, changed);
+        self.update_recap(owner, total, ignored, changed);
         let unknown = finished.iter().any(|finished| finished.outcome.unknown);
-        let result = combined(&finished, is_loop, total);
+        let result = registered_result(&finished, is_loop, total);
         let var = if unknown || (total == Status::Unknown && self.context.options.check) {
             Var::Unknown
         } else {
@@ -80,7 +86,7 @@ impl Run<'_> {
             self.store_facts(step, host_index, &finished);
         }
         // The keys of any other module's result are chosen by the host.
-        if CHANGE_INVENTORY.contains(&step.task.module.name) {
+        if INVENTORY_MODULES.contains(&step.task.module.name) {
             for finished in &finished {
                 self.apply_inventory_changes(owner, &finished.outcome);
             }
@@ -96,25 +102,36 @@ impl Run<'_> {
             self.changed = true;
         }
         if total == Status::Failed && !ignored {
-            self.fail(program, step, hosts, &ItemOutcome { result, ..ItemOutcome::default() });
+            self.record_failure(
+                program,
+                step,
+                hosts,
+                &ItemOutcome { result, ..ItemOutcome::default() },
+            );
         }
     }
 
     /// Records an unreachable host for a task with `ignore_unreachable`.
-    fn record_ignored_unreachable(&mut self, step: &TaskStep, name: &str, owner: usize, why: &str) {
+    fn record_ignored_unreachable(
+        &mut self,
+        step: &TaskStep,
+        name: &str,
+        owner: usize,
+        reason: &str,
+    ) {
         let Some(host) = self.hosts.get_mut(owner) else { return };
         host.recap.ok += 1;
         host.recap.ignored += 1;
         if let Some(register) = &step.task.register {
-            let result = json!({ "unreachable": true, "changed": false, "msg": why });
+            let result = json!({ "unreachable": true, "changed": false, "msg": reason });
             host.set_var(register.as_str(), Var::Plain(result));
         }
         let host = host.name().to_owned();
-        self.context.result(TaskResult {
+        self.context.emit_result(TaskResult {
             host,
             task: name.to_owned(),
             status: Status::Unreachable,
-            message: Some(why.to_owned()),
+            message: Some(reason.to_owned()),
             ignored: true,
             ..TaskResult::default()
         });
@@ -132,7 +149,7 @@ impl Run<'_> {
                 fact_owner = item.target;
             }
             let Some(host) = self.hosts.get_mut(fact_owner) else { continue };
-            let sets_variables = SET_VARIABLES.contains(&step.task.module.name);
+            let sets_variables = VARIABLE_MODULES.contains(&step.task.module.name);
             if sets_variables {
                 host.set_vars(outcome.facts.clone());
             }
@@ -144,20 +161,20 @@ impl Run<'_> {
             if sets_variables {
                 continue;
             }
-            if let Some(Json::Object(found)) = outcome.result.get("ansible_facts") {
-                for name in found.keys().filter(|name| is_restricted_variable(name)) {
+            if let Some(Json::Object(facts)) = outcome.result.get("ansible_facts") {
+                for name in facts.keys().filter(|name| is_restricted_variable(name)) {
                     let host = host.name();
                     self.context.warn(format!(
                         "{host}: ignored the fact `{name}`: a host must not set this variable"
                     ));
                 }
-                host.add_module_facts(found.clone());
+                host.add_module_facts(facts.clone());
             }
         }
     }
 
     /// Records that the hosts at `host_indices` failed at `step`.
-    pub(crate) fn fail(
+    pub(crate) fn record_failure(
         &mut self,
         program: &PlayProgram,
         step: &TaskStep,
@@ -166,15 +183,15 @@ impl Run<'_> {
     ) {
         for &host_index in host_indices {
             let Some(host) = self.hosts.get_mut(host_index) else { continue };
-            host.failed_now = true;
+            host.failed_current_step = true;
             match host.flow.fail(program, step) {
                 FailureOutcome::Rescued => {
                     // If one host ran the task for all, only that host's failure was counted.
                     host.recap.rescued += host.recap.failed.min(1);
                     host.recap.failed = host.recap.failed.saturating_sub(1);
-                    let own = &step.task.name;
+                    let task_name = &step.task.name;
                     let task = json!({
-                        "name": if own == step.task.module.name { "" } else { own },
+                        "name": if task_name == step.task.module.name { "" } else { task_name },
                         "action": step.task.module.name,
                         "args": step.task.args,
                         "tags": step.inherited.tags,
@@ -195,16 +212,17 @@ impl Run<'_> {
 
     /// Stops the other hosts of `wave` after `step` if any error is fatal or too many hosts have
     /// failed. An enclosing `rescue` then handles those hosts too.
-    pub(crate) fn stop_others(
+    pub(crate) fn stop_other_hosts(
         &mut self,
-        playing: &PlayState<'_>,
+        play_state: &PlayState<'_>,
         program: &PlayProgram,
         step: &TaskStep,
         wave: &[usize],
     ) {
         // In built-in playbooks, the other hosts continue if a rescue handles the failure on one.
-        let own = self.context.library.is_user_playbook();
-        let failed = |host: &HostRun| host.failed_now && (own || host.flow.is_dead());
+        let is_user_defined = self.context.library.is_user_playbook();
+        let failed =
+            |host: &HostRun| host.failed_current_step && (is_user_defined || host.flow.is_dead());
         if !wave.iter().any(|host_index| self.hosts.get(*host_index).is_some_and(failed)) {
             return;
         }
@@ -212,18 +230,18 @@ impl Run<'_> {
             step.inherited.any_errors_fatal.as_ref(),
             false,
             step,
-            &playing.vars,
+            &play_state.vars,
             wave,
         );
-        if !fatal && !self.too_many_failed(playing, wave) {
+        if !fatal && !self.too_many_failed(play_state, wave) {
             return;
         }
         for host_index in wave {
             let Some(host) = self.hosts.get_mut(*host_index) else { continue };
-            if host.failed_now || host.is_out || host.flow.is_dead() {
+            if host.failed_current_step || host.is_out || host.flow.is_dead() {
                 continue;
             }
-            if own {
+            if is_user_defined {
                 host.stopped = host.flow.fail(program, step) == FailureOutcome::Nobody;
             } else {
                 host.flow.leave();
@@ -232,10 +250,16 @@ impl Run<'_> {
         }
     }
 
-    pub(crate) fn count(&mut self, owner: usize, total: Status, ignored: bool, changed: bool) {
+    pub(crate) fn update_recap(
+        &mut self,
+        owner: usize,
+        overall_status: Status,
+        ignored: bool,
+        changed: bool,
+    ) {
         let Some(host) = self.hosts.get_mut(owner) else { return };
         let recap = &mut host.recap;
-        match total {
+        match overall_status {
             Status::Ok => recap.ok += 1,
             Status::Changed => {
                 recap.ok += 1;
@@ -252,39 +276,39 @@ impl Run<'_> {
         }
     }
 
-    fn report(
+    fn report_results(
         &self,
         step: &TaskStep,
         name: &str,
         owner: usize,
         finished: &[FinishedItem],
-        total: Status,
+        overall_status: Status,
         ignored: bool,
     ) {
         let Some(host) = self.hosts.get(owner) else { return };
         let host = host.name().to_owned();
         if step.task.loop_.is_some() && finished.is_empty() {
-            self.context.result(TaskResult {
+            self.context.emit_result(TaskResult {
                 host,
                 task: name.to_owned(),
-                status: total,
+                status: overall_status,
                 message: Some("the loop has no items".to_owned()),
                 ..TaskResult::default()
             });
             return;
         }
         for FinishedItem { item, outcome } in finished {
-            let silent = item.task_keywords.no_log;
+            let no_log = item.task_keywords.no_log;
             let hidden = || Some(HIDDEN.to_owned());
-            self.context.result(TaskResult {
+            self.context.emit_result(TaskResult {
                 host: host.clone(),
                 task: name.to_owned(),
-                item: item.label.clone().filter(|_| !silent),
+                item: item.label.clone().filter(|_| !no_log),
                 status: outcome.status,
-                message: if silent { hidden() } else { outcome.message.clone() },
-                hint: outcome.hint.clone().filter(|_| !silent),
-                reasons: if silent { Vec::new() } else { outcome.reasons.clone() },
-                diff: outcome.diff.clone().filter(|_| !silent),
+                message: if no_log { hidden() } else { outcome.message.clone() },
+                hint: outcome.hint.clone().filter(|_| !no_log),
+                reasons: if no_log { Vec::new() } else { outcome.reasons.clone() },
+                diff: outcome.diff.clone().filter(|_| !no_log),
                 ignored: ignored && outcome.status == Status::Failed,
             });
         }
@@ -292,8 +316,8 @@ impl Run<'_> {
 }
 
 fn finish_item(mut item: JobItem) -> FinishedItem {
-    let nothing = ItemStage::Ended(Box::default());
-    let outcome = match std::mem::replace(&mut item.stage, nothing) {
+    let placeholder = ItemStage::Ended(Box::default());
+    let outcome = match std::mem::replace(&mut item.stage, placeholder) {
         ItemStage::Ended(outcome) => *outcome,
         _ => ItemOutcome::failed("the task was not run"),
     };
@@ -301,15 +325,19 @@ fn finish_item(mut item: JobItem) -> FinishedItem {
 }
 
 /// Returns a task's overall status from the statuses of its items.
-fn total(finished: &[FinishedItem]) -> Status {
+fn overall_status(finished: &[FinishedItem]) -> Status {
     let any = |status: Status| finished.iter().any(|finished| finished.outcome.status == status);
     let order = [Status::Failed, Status::Changed, Status::Unknown, Status::Ok];
     order.into_iter().find(|status| any(*status)).unwrap_or(Status::Skipped)
 }
 
 /// Returns the value for `register`.
-fn combined(finished: &[FinishedItem], is_loop: bool, total: Status) -> Map<String, Json> {
-    let one = |FinishedItem { item, outcome }: &FinishedItem| {
+fn registered_result(
+    finished: &[FinishedItem],
+    is_loop: bool,
+    overall_status: Status,
+) -> Map<String, Json> {
+    let item_result = |FinishedItem { item, outcome }: &FinishedItem| {
         let mut map = outcome.result.clone();
         map.insert("changed".to_owned(), outcome.changed().into());
         map.insert("failed".to_owned(), (outcome.status == Status::Failed).into());
@@ -320,17 +348,18 @@ fn combined(finished: &[FinishedItem], is_loop: bool, total: Status) -> Map<Stri
         {
             map.entry("msg").or_insert_with(|| message.as_str().into());
         }
-        map.extend(item.turn.result_fields.clone());
+        map.extend(item.iteration.result_fields.clone());
         map
     };
     // A loop whose list could not be evaluated has no items.
     if let [only] = finished
         && (!is_loop || only.item.label.is_none())
     {
-        return one(only);
+        return item_result(only);
     }
-    let results: Vec<Json> = finished.iter().map(|finished| Json::Object(one(finished))).collect();
-    let message = match total {
+    let results: Vec<Json> =
+        finished.iter().map(|finished| Json::Object(item_result(finished))).collect();
+    let message = match overall_status {
         Status::Skipped => "All items skipped",
         Status::Failed => "One or more items failed",
         _ => "All items completed",
@@ -339,8 +368,8 @@ fn combined(finished: &[FinishedItem], is_loop: bool, total: Status) -> Map<Stri
     Map::from_iter([
         ("results".to_owned(), Json::Array(results)),
         ("changed".to_owned(), changed.into()),
-        ("failed".to_owned(), (total == Status::Failed).into()),
-        ("skipped".to_owned(), (total == Status::Skipped).into()),
+        ("failed".to_owned(), (overall_status == Status::Failed).into()),
+        ("skipped".to_owned(), (overall_status == Status::Skipped).into()),
         ("msg".to_owned(), message.into()),
     ])
 }

@@ -25,7 +25,7 @@ const LOG_LINES: u32 = 20;
 /// The outcome of a wait.
 pub(crate) struct WaitOutcome {
     /// `Ok`, or the unmet condition.
-    pub(crate) ended: Result<(), String>,
+    pub(crate) result: Result<(), String>,
     /// The duration of the wait, in seconds.
     pub(crate) seconds: u64,
     /// The fields that the last observation adds to the task's result.
@@ -42,18 +42,18 @@ pub(crate) async fn wait_for(
     let started_at = Instant::now();
     let mut result_fields = Map::new();
     let mut next = Some(wait);
-    let mut ended = Ok(());
-    while let Some(wait) = next.filter(|_| ended.is_ok()) {
-        ended = wait_once(context, host, user, wait, &mut result_fields).await?;
+    let mut result = Ok(());
+    while let Some(wait) = next.filter(|_| result.is_ok()) {
+        result = wait_once(context, host, user, wait, &mut result_fields).await?;
         next = wait.then.as_deref();
     }
     // Observations from before the wait are now stale.
-    if wait.through_cuts && ended.is_ok() {
+    if wait.through_cuts && result.is_ok() {
         host.recover_after_reboot(context, user).await?;
     } else {
-        host.forget_volatile();
+        host.invalidate_volatile();
     }
-    Ok(WaitOutcome { ended, seconds: started_at.elapsed().as_secs(), result_fields })
+    Ok(WaitOutcome { result, seconds: started_at.elapsed().as_secs(), result_fields })
 }
 
 async fn wait_once(
@@ -71,27 +71,30 @@ async fn wait_once(
     }
     if let WaitCondition::Entered { echo } = wait.until {
         // If there is no user to prompt, continue.
-        let typed = context.prompt(&wait.what, echo).unwrap_or_default();
-        result_fields.insert("user_input".to_owned(), typed.into());
+        let input = context.prompt(&wait.what, echo).unwrap_or_default();
+        result_fields.insert("user_input".to_owned(), input.into());
         return Ok(Ok(()));
     }
     let started_at = Instant::now();
     loop {
-        let missing = match observe(context, host, user, wait).await? {
+        let unmet_condition = match observe(context, host, user, wait).await? {
             Ok(observed) => match wait.until.check(&observed) {
                 Ok(()) => {
                     result_fields.extend(wait.until.result_fields(&observed));
                     return Ok(Ok(()));
                 }
-                Err(why) => why,
+                Err(reason) => reason,
             },
-            Err(why) => why,
+            Err(reason) => reason,
         };
-        let left = limit.saturating_sub(started_at.elapsed());
-        if wait.interval_ms == 0 || left.is_zero() || context.is_interrupted() {
-            return Ok(Err(format!("{missing} (after {} s)", started_at.elapsed().as_secs())));
+        let remaining = limit.saturating_sub(started_at.elapsed());
+        if wait.interval_ms == 0 || remaining.is_zero() || context.is_interrupted() {
+            return Ok(Err(format!(
+                "{unmet_condition} (after {} s)",
+                started_at.elapsed().as_secs()
+            )));
         }
-        pause(context, Duration::from_millis(wait.interval_ms).min(left)).await;
+        pause(context, Duration::from_millis(wait.interval_ms).min(remaining)).await;
     }
 }
 
@@ -104,16 +107,16 @@ async fn observe(
     wait: &Wait,
 ) -> Result<Result<ReadResult, String>, RemoteError> {
     if !wait.through_cuts {
-        let answer = host.read_uncached(context, user, wait.read.clone()).await?;
-        return Ok(answer.map_err(|error| error.message));
+        let response = host.read_uncached(context, user, wait.read.clone()).await?;
+        return Ok(response.map_err(|error| error.message));
     }
     let request = async {
         let session = host.session(context, user).await?;
         session.read(vec![wait.read.clone()]).await
     };
     match tokio::time::timeout(OFFLINE_TIMEOUT, request).await {
-        Ok(Ok(answers)) => match answers.into_iter().next() {
-            Some(answer) => Ok(answer.map_err(|error| error.message)),
+        Ok(Ok(responses)) => match responses.into_iter().next() {
+            Some(response) => Ok(response.map_err(|error| error.message)),
             None => Ok(Err("the host returned no result".to_owned())),
         },
         Ok(Err(error)) => {
@@ -128,11 +131,13 @@ async fn observe(
 }
 
 /// Sleeps for `time`, returning early if the run is interrupted.
-pub(crate) async fn pause(context: &RunContext<'_>, time: Duration) {
+pub(crate) async fn pause(context: &RunContext<'_>, duration: Duration) {
     let started_at = Instant::now();
-    while !context.is_interrupted() && started_at.elapsed() < time {
-        tokio::time::sleep(INTERRUPT_POLL_INTERVAL.min(time.saturating_sub(started_at.elapsed())))
-            .await;
+    while !context.is_interrupted() && started_at.elapsed() < duration {
+        tokio::time::sleep(
+            INTERRUPT_POLL_INTERVAL.min(duration.saturating_sub(started_at.elapsed())),
+        )
+        .await;
     }
 }
 

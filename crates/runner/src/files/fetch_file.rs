@@ -30,38 +30,43 @@ pub(crate) async fn fetch(
     mirror_root: Option<&str>,
     location: &TaskLocation,
 ) -> Result<Result<Map<String, Json>, String>, RemoteError> {
-    let to = local_destination(&file.to, location);
-    let failed = |error: std::io::Error| format!("cannot write {}: {error}", to.display());
+    let destination = local_destination(&file.to, location);
+    let write_error =
+        |error: std::io::Error| format!("cannot write {}: {error}", destination.display());
     let root = mirror_root.map(|root| local_destination(root, location));
     let is_link = matches!(file.what, FetchItemKind::Link(_));
-    let clear = || root.as_ref().map_or(Ok(()), |root| clear_links(root, &to, is_link));
-    if let Err(error) = clear() {
-        return Ok(Err(failed(error)));
+    let remove_links =
+        || root.as_ref().map_or(Ok(()), |root| clear_links(root, &destination, is_link));
+    if let Err(error) = remove_links() {
+        return Ok(Err(write_error(error)));
     }
     let sha256 = match &file.what {
         FetchItemKind::File(sha256) => sha256,
         FetchItemKind::Directory => {
-            let made = directory(&to, file.mode).map_err(failed);
-            return Ok(made.map(|changed| Map::from_iter([("changed".to_owned(), changed.into())])));
+            let result = ensure_directory(&destination, file.mode).map_err(write_error);
+            return Ok(
+                result.map(|changed| Map::from_iter([("changed".to_owned(), changed.into())]))
+            );
         }
         FetchItemKind::Link(target) => {
-            let made = link(&to, target).map_err(failed);
-            return Ok(made.map(|changed| Map::from_iter([("changed".to_owned(), changed.into())])));
+            let result = ensure_symlink(&destination, target).map_err(write_error);
+            return Ok(
+                result.map(|changed| Map::from_iter([("changed".to_owned(), changed.into())]))
+            );
         }
     };
-    let known = fs::read(&to).ok();
+    let existing = fs::read(&destination).ok();
     let is_same = |bytes: &Vec<u8>| hex::encode(sha2::Sha256::digest(bytes)) == *sha256;
     let result_fields = |changed: bool, bytes: &[u8]| {
-        let sum = hex::encode(sha1::Sha1::digest(bytes));
-        let to = to.to_string_lossy();
-        let result_fields =
-            json!({ "changed": changed, "dest": to, "checksum": sum, "remote_checksum": sum });
+        let checksum = hex::encode(sha1::Sha1::digest(bytes));
+        let destination = destination.to_string_lossy();
+        let result_fields = json!({ "changed": changed, "dest": destination, "checksum": checksum, "remote_checksum": checksum });
         result_fields.as_object().cloned().unwrap_or_default()
     };
-    if let Some(bytes) = known.filter(is_same) {
-        return Ok(set_mode(&to, file.mode)
+    if let Some(bytes) = existing.filter(is_same) {
+        return Ok(set_mode(&destination, file.mode)
             .map(|changed| result_fields(changed, &bytes))
-            .map_err(failed));
+            .map_err(write_error));
     }
     let mut bytes = Vec::new();
     loop {
@@ -81,10 +86,10 @@ pub(crate) async fn fetch(
         return Ok(Err(format!("{} changed while it was being read", file.from)));
     }
     // Another host may have written to the same directory in the meantime.
-    let written = clear()
-        .and_then(|()| write_atomically(&to, &bytes))
-        .and_then(|()| set_mode(&to, file.mode));
-    Ok(written.map(|_| result_fields(true, &bytes)).map_err(failed))
+    let written = remove_links()
+        .and_then(|()| write_atomically(&destination, &bytes))
+        .and_then(|()| set_mode(&destination, file.mode));
+    Ok(written.map(|_| result_fields(true, &bytes)).map_err(write_error))
 }
 
 /// Ensures that writing `path` follows no link below `root`. A link in a parent directory is an
@@ -93,8 +98,10 @@ fn clear_links(root: &Path, path: &Path, is_link: bool) -> std::io::Result<()> {
     // Drop `.` components and a trailing slash, which would make a link resolve to its target.
     let path: PathBuf = path.components().collect();
     let is_below = |path: &&Path| path.starts_with(root) && *path != root;
-    if let Some(link) = path.ancestors().skip(1).take_while(is_below).find(|it| it.is_symlink()) {
-        return Err(std::io::Error::other(format!("{} is a symbolic link", link.display())));
+    if let Some(symlink) =
+        path.ancestors().skip(1).take_while(is_below).find(|ancestor| ancestor.is_symlink())
+    {
+        return Err(std::io::Error::other(format!("{} is a symbolic link", symlink.display())));
     }
     if !is_link && is_below(&path.as_path()) && path.is_symlink() {
         fs::remove_file(&path)?;
@@ -111,14 +118,14 @@ fn set_mode(path: &Path, mode: Option<u32>) -> std::io::Result<bool> {
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).map(|()| true)
 }
 
-fn directory(path: &Path, mode: Option<u32>) -> std::io::Result<bool> {
+fn ensure_directory(path: &Path, mode: Option<u32>) -> std::io::Result<bool> {
     let existed = path.is_dir();
     fs::create_dir_all(path)?;
     Ok(set_mode(path, mode)? || !existed)
 }
 
-fn link(path: &Path, target: &str) -> std::io::Result<bool> {
-    if fs::read_link(path).is_ok_and(|known| known == Path::new(target)) {
+fn ensure_symlink(path: &Path, target: &str) -> std::io::Result<bool> {
+    if fs::read_link(path).is_ok_and(|existing| existing == Path::new(target)) {
         return Ok(false);
     }
     if path.is_symlink() || path.exists() {
@@ -129,11 +136,11 @@ fn link(path: &Path, target: &str) -> std::io::Result<bool> {
 
 /// Writes a file atomically, creating its parent directories.
 fn write_atomically(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let directory = path.parent().map_or_else(|| PathBuf::from("."), Path::to_owned);
-    fs::create_dir_all(&directory)?;
+    let parent = path.parent().map_or_else(|| PathBuf::from("."), Path::to_owned);
+    fs::create_dir_all(&parent)?;
     // The umask restricts these permissions.
-    let open = fs::Permissions::from_mode(0o666);
-    let mut file = tempfile::Builder::new().permissions(open).tempfile_in(&directory)?;
+    let permissions = fs::Permissions::from_mode(0o666);
+    let mut file = tempfile::Builder::new().permissions(permissions).tempfile_in(&parent)?;
     file.write_all(bytes)?;
     file.persist(path).map_err(|error| error.error)?;
     Ok(())
@@ -145,11 +152,12 @@ mod tests {
 
     #[test]
     fn only_links_below_the_root_are_refused() {
-        let directory = tempfile::tempdir().unwrap();
-        let (real, root) = (directory.path().join("real"), directory.path().join("root"));
+        let ensure_directory = tempfile::tempdir().unwrap();
+        let (real, root) =
+            (ensure_directory.path().join("real"), ensure_directory.path().join("root"));
         fs::create_dir(&real).unwrap();
-        link(&root, "real").unwrap();
-        link(&root.join("link"), "..").unwrap();
+        ensure_symlink(&root, "real").unwrap();
+        ensure_symlink(&root.join("link"), "..").unwrap();
         let error = clear_links(&root, &root.join("link/a/b"), false).unwrap_err();
         assert!(error.to_string().ends_with("link is a symbolic link"), "{error}");
         clear_links(&root, &root, false).unwrap();

@@ -46,17 +46,17 @@ struct OverrideDirectory {
     path: PathBuf,
     /// Whether the user specified the directory, in which case its top-level files count too. In
     /// the implicit working directory, only `playbooks`, `templates` and `files` are searched.
-    named: bool,
+    is_explicit: bool,
 }
 
 impl OverrideDirectory {
     /// Returns the candidate paths for the file `name` of this `kind`.
     fn candidates(&self, kind: &str, name: &str) -> Vec<PathBuf> {
-        let (own, below) = (self.path.join(name), self.path.join(kind).join(name));
-        match (self.named, kind) {
-            (true, "playbooks") => vec![own, below],
-            (true, _) => vec![below, own],
-            (false, _) => vec![below],
+        let (top_level, in_subdirectory) = (self.path.join(name), self.path.join(kind).join(name));
+        match (self.is_explicit, kind) {
+            (true, "playbooks") => vec![top_level, in_subdirectory],
+            (true, _) => vec![in_subdirectory, top_level],
+            (false, _) => vec![in_subdirectory],
         }
     }
 }
@@ -80,9 +80,9 @@ impl LibraryFile {
 impl Library {
     /// Creates a library in which files in `playbook_dir` (`--playbook-dir`) take precedence, or
     /// else those in the working directory `here`.
-    pub fn new(playbook_dir: Option<&Path>, here: &Path) -> Self {
-        let path = playbook_dir.unwrap_or(here).to_owned();
-        let directories = vec![OverrideDirectory { path, named: playbook_dir.is_some() }];
+    pub fn new(playbook_dir: Option<&Path>, working_dir: &Path) -> Self {
+        let path = playbook_dir.unwrap_or(working_dir).to_owned();
+        let directories = vec![OverrideDirectory { path, is_explicit: playbook_dir.is_some() }];
         Self { directories, ..Self::built_in() }
     }
 
@@ -126,7 +126,11 @@ impl Library {
     /// `token-rotate.yml`, and `play mine.yml` for a user-defined playbook.
     pub fn command_name(&self, name: &str) -> String {
         match name.strip_suffix(".yml") {
-            _ if self.inline_playbook.as_ref().is_some_and(|(given, _)| given == name) => {
+            _ if self
+                .inline_playbook
+                .as_ref()
+                .is_some_and(|(inline_name, _)| inline_name == name) =>
+            {
                 name.to_owned()
             }
             _ if !Self::is_built_in(name) => format!("play {name}"),
@@ -137,7 +141,7 @@ impl Library {
                 "certificate rotate-ca".to_owned()
             }
             Some(command) => match command.strip_prefix("secrets-encrypt-") {
-                Some(what) => format!("secrets-encrypt {what}"),
+                Some(subcommand) => format!("secrets-encrypt {subcommand}"),
                 None => command.replacen('-', " ", 1),
             },
             None => name.to_owned(),
@@ -152,7 +156,9 @@ impl Library {
 
     /// Returns the playbook `name`, for example `site.yml`.
     pub fn playbook(&self, name: &str) -> Result<LibraryFile, String> {
-        if let Some((_, text)) = self.inline_playbook.as_ref().filter(|(given, _)| given == name) {
+        if let Some((_, text)) =
+            self.inline_playbook.as_ref().filter(|(inline_name, _)| inline_name == name)
+        {
             let directory = self.directories.first().map(|directory| display_path(&directory.path));
             let directory = directory.unwrap_or_default();
             let file = SourceFile { name: name.to_owned(), text: text.clone(), directory };
@@ -168,12 +174,12 @@ impl Library {
 
     /// Returns the template `name` for a task defined at `location`.
     pub fn template_at(&self, name: &str, location: &TaskLocation) -> Result<LibraryFile, String> {
-        self.found_at("templates", name, location).unwrap_or_else(|| self.template(name))
+        self.find_at("templates", name, location).unwrap_or_else(|| self.template(name))
     }
 
     /// Returns the variables file `name` for a play or task defined at `location`.
     pub fn vars_at(&self, name: &str, location: &TaskLocation) -> Result<LibraryFile, String> {
-        self.found_at("vars", name, location).unwrap_or_else(|| self.playbook(name))
+        self.find_at("vars", name, location).unwrap_or_else(|| self.playbook(name))
     }
 
     /// Returns the file `name` for a `copy` task defined at `location`.
@@ -181,8 +187,8 @@ impl Library {
         let Some(path) = self.path_at("files", name, location).filter(|path| path.is_file()) else {
             return self.file(name);
         };
-        let show = |error| format!("cannot read {}: {error}", path.display());
-        self.files.read(&path).map_err(show)
+        let read_error = |error| format!("cannot read {}: {error}", path.display());
+        self.files.read(&path).map_err(read_error)
     }
 
     /// Returns the path of `name` for a task defined at `location`, searching the `kind`
@@ -192,26 +198,26 @@ impl Library {
             return None;
         }
         let name = expand_home(name);
-        let below = |directory: &String| {
+        let candidates = |directory: &String| {
             let directory = Path::new(directory);
             [directory.join(kind).join(&name), directory.join(&name)]
         };
-        location.searched().iter().flat_map(below).find(|path| path.exists())
+        location.search_paths().iter().flat_map(candidates).find(|path| path.exists())
     }
 
     /// Returns the variables of a group that a playbook created, from `group_vars` next to the
     /// playbook and in the inventory's directory.
     pub(crate) fn group_vars(&self, inventory: &str, group: &str) -> VarLayer {
-        let own = self.directories.iter().map(|directory| directory.path.clone());
-        let mut places = vec![PathBuf::from(inventory)];
-        places.extend(own);
+        let playbook_dirs = self.directories.iter().map(|directory| directory.path.clone());
+        let mut directories = vec![PathBuf::from(inventory)];
+        directories.extend(playbook_dirs);
         let mut vars = VarLayer::new();
-        for location in places {
+        for location in directories {
             let location = location.join("group_vars");
-            let ending = |ending: &str| location.join(format!("{group}{ending}"));
-            let mut files: Vec<PathBuf> = ["", ".yml", ".yaml", ".json"].map(ending).to_vec();
-            let below = self.list(&location.join(group).to_string_lossy()).unwrap_or_default();
-            files.extend(below.iter().map(|name| location.join(group).join(name)));
+            let suffix = |suffix: &str| location.join(format!("{group}{suffix}"));
+            let mut files: Vec<PathBuf> = ["", ".yml", ".yaml", ".json"].map(suffix).to_vec();
+            let names = self.list(&location.join(group).to_string_lossy()).unwrap_or_default();
+            files.extend(names.iter().map(|name| location.join(group).join(name)));
             let files = files.iter().filter(|path| self.is_user_defined && path.is_file());
             for file in files.filter_map(|path| source_file(path).ok()) {
                 vars.extend(read_vars(&file).map(|map| layer(&map)).unwrap_or_default());
@@ -231,22 +237,24 @@ impl Library {
         &self,
         location: &TaskLocation,
     ) -> (Vec<String>, Vec<String>) {
-        let places = location.searched();
-        let beside = places.iter().map(|location| format!("{location}/collections"));
-        let collections = beside.chain(self.shared.collections.iter().cloned()).collect();
-        (places, collections)
+        let directories = location.search_paths();
+        let local_collections =
+            directories.iter().map(|location| format!("{location}/collections"));
+        let collections =
+            local_collections.chain(self.shared.collections.iter().cloned()).collect();
+        (directories, collections)
     }
 
-    fn found_at(
+    fn find_at(
         &self,
         kind: &str,
         name: &str,
         location: &TaskLocation,
     ) -> Option<Result<LibraryFile, String>> {
         let path = self.path_at(kind, name, location).filter(|path| path.is_file())?;
-        let found =
+        let to_library_file =
             |file: SourceFile| LibraryFile { origin: file.name.clone(), file, replaces: false };
-        Some(source_file(&path).map(found))
+        Some(source_file(&path).map(to_library_file))
     }
 
     /// Returns the file `name` for `copy`. Such files are never built in.
@@ -255,7 +263,10 @@ impl Library {
         let candidates: Vec<PathBuf> = if path.is_absolute() {
             vec![path.to_owned()]
         } else {
-            self.directories.iter().flat_map(|one| one.candidates("files", name)).collect()
+            self.directories
+                .iter()
+                .flat_map(|directory| directory.candidates("files", name))
+                .collect()
         };
         for candidate in candidates {
             if candidate.is_file() {
@@ -282,29 +293,33 @@ impl Library {
 
     fn find(&self, kind: &str, name: &str) -> Result<LibraryFile, String> {
         if !is_safe_name(name) {
-            let why = if self.is_user_defined {
+            let reason = if self.is_user_defined {
                 "there is no such file"
             } else {
                 "the name leaves its directory"
             };
-            return Err(why.to_owned());
+            return Err(reason.to_owned());
         }
         let path = format!("{kind}/{name}");
         let built_in =
-            embedded_files().find(|(known, _)| *known == path).map(|(_, text)| LibraryFile {
-                file: SourceFile {
-                    name: path.clone(),
-                    text: (*text).to_owned(),
-                    directory: String::new(),
-                },
-                origin: LibraryFile::BUILT_IN.to_owned(),
-                replaces: false,
+            embedded_files().find(|(embedded_path, _)| *embedded_path == path).map(|(_, text)| {
+                LibraryFile {
+                    file: SourceFile {
+                        name: path.clone(),
+                        text: (*text).to_owned(),
+                        directory: String::new(),
+                    },
+                    origin: LibraryFile::BUILT_IN.to_owned(),
+                    replaces: false,
+                }
             });
         for directory in &self.directories {
             for candidate in directory.candidates(kind, name) {
                 let root = Some(&*directory.path).filter(|_| !self.is_user_defined);
                 if let Some(text) = read(&candidate, root)? {
-                    if let Some(built_in) = built_in.as_ref().filter(|it| it.file.text == text) {
+                    if let Some(built_in) =
+                        built_in.as_ref().filter(|embedded| embedded.file.text == text)
+                    {
                         return Ok(built_in.clone());
                     }
                     let origin = candidate.display().to_string();
@@ -338,8 +353,11 @@ mod tests {
         fs::create_dir(directory.path().join("playbooks")).unwrap();
         let path = directory.path().join("playbooks/site.yml");
         fs::write(&path, "[]").unwrap();
-        let found = library.playbook("site.yml").unwrap();
-        assert_eq!((found.file.text.as_str(), found.origin), ("[]", path.display().to_string()));
+        let to_library_file = library.playbook("site.yml").unwrap();
+        assert_eq!(
+            (to_library_file.file.text.as_str(), to_library_file.origin),
+            ("[]", path.display().to_string())
+        );
         fs::write(&path, Library::built_in().playbook("site.yml").unwrap().file.text).unwrap();
         assert_eq!(library.playbook("site.yml").unwrap().origin, "built in", "the same text");
         assert!(library.playbook("../x").unwrap_err().contains("leaves"));
@@ -363,8 +381,10 @@ mod tests {
         assert!(embedded_files().filter(is_playbook).count() > 20);
         for (path, _) in embedded_files().filter(is_playbook) {
             let name = path.trim_start_matches("playbooks/");
-            let found = library.playbook(name).unwrap();
-            if let Err(findings) = k3sup_rs_ansible::playbook::parse(&found.file, &library) {
+            let to_library_file = library.playbook(name).unwrap();
+            if let Err(findings) =
+                k3sup_rs_ansible::playbook::parse(&to_library_file.file, &library)
+            {
                 panic!("{}", k3sup_rs_core::yaml::report(&findings));
             }
         }

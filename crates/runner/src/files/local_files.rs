@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 type HashSlot = Arc<Mutex<Option<LocalFile>>>;
 
 /// The maximum size of a file that is held in memory, in bytes.
-const SHORT_BYTES_MAX: u64 = 4 * 1024 * 1024;
+const IN_MEMORY_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// The content of a file on the control node.
 #[derive(Clone, Debug)]
@@ -26,26 +26,26 @@ pub enum LocalContent {
 /// Reads local files. Each large file is hashed once per run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LocalFiles {
-    long: Arc<Mutex<BTreeMap<PathBuf, HashSlot>>>,
+    large_files: Arc<Mutex<BTreeMap<PathBuf, HashSlot>>>,
 }
 
 impl LocalFiles {
     /// Reads a small file completely. For a large file, returns only what is needed to upload it.
     pub(crate) fn read(&self, path: &Path) -> io::Result<LocalContent> {
         let size = fs::File::open(path)?.metadata()?.len();
-        if size <= SHORT_BYTES_MAX {
+        if size <= IN_MEMORY_BYTES_MAX {
             return fs::read(path).map(LocalContent::Short);
         }
-        let slot = Arc::clone(self.long.lock().entry(path.to_owned()).or_default());
+        let slot = Arc::clone(self.large_files.lock().entry(path.to_owned()).or_default());
         // Concurrent callers wait here while the file is hashed.
-        let mut known = slot.lock();
-        if let Some(file) = known.as_ref().filter(|file| file.size == size) {
+        let mut cached = slot.lock();
+        if let Some(file) = cached.as_ref().filter(|file| file.size == size) {
             return Ok(LocalContent::Long(file.clone()));
         }
         let sha256 = k3sup_rs_ssh::hashes().hash(path).map_err(io::Error::other)?;
         let file =
             LocalFile { path: std::path::absolute(path)?.to_string_lossy().into(), sha256, size };
-        *known = Some(file.clone());
+        *cached = Some(file.clone());
         Ok(LocalContent::Long(file))
     }
 }

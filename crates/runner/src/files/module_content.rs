@@ -5,7 +5,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use k3sup_rs_ansible::modules;
-use k3sup_rs_ansible::modules::{LocalTree, ModuleInput, TreeFile, script_of};
+use k3sup_rs_ansible::modules::{LocalTree, ModuleInput, TreeFile, split_script_line};
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::template::{Syntax, TemplateError, TemplateFile, Vars};
 use serde_json::Value as Json;
@@ -18,7 +18,7 @@ use crate::hosts::host::HostRun;
 use crate::inspect::is_local_host;
 
 /// The arguments of `template` that configure the template syntax.
-const SYNTAX: [&str; 9] = [
+const SYNTAX_ARGUMENTS: [&str; 9] = [
     "trim_blocks",
     "lstrip_blocks",
     "newline_sequence",
@@ -32,8 +32,8 @@ const SYNTAX: [&str; 9] = [
 
 type ContentResult = Result<(), Box<ItemOutcome>>;
 
-fn failed(why: String) -> Box<ItemOutcome> {
-    Box::new(ItemOutcome::failed(why))
+fn failed_outcome(reason: String) -> Box<ItemOutcome> {
+    Box::new(ItemOutcome::failed(reason))
 }
 
 /// Adds to `input` the control node content that the module of `step` needs.
@@ -53,7 +53,7 @@ pub(crate) fn content(
         return python(context, step, vars, input);
     }
     let text = |key: &str| input.args.get(key).and_then(Json::as_str).map(str::to_owned);
-    let is = |key: &str| {
+    let bool_arg = |key: &str| {
         let value = input.args.get(key);
         value.map(|value| match value {
             Json::String(text) => {
@@ -62,34 +62,34 @@ pub(crate) fn content(
             value => value.as_bool().unwrap_or(false),
         })
     };
-    let remote = is("remote_src").unwrap_or(false);
+    let remote = bool_arg("remote_src").unwrap_or(false);
     match (name, text("src")) {
-        ("template", Some(src)) => template(context, step, vars, input, &src),
-        ("copy", Some(src)) if !remote => file_or_tree(context, step, input, &src, true),
+        ("template", Some(src)) => supply_template(context, step, vars, input, &src),
+        ("copy", Some(src)) if !remote => supply_file_or_tree(context, step, input, &src, true),
         ("unarchive", Some(src))
-            if !remote && is("copy") != Some(false) && !src.contains("://") =>
+            if !remote && bool_arg("copy") != Some(false) && !src.contains("://") =>
         {
-            file_or_tree(context, step, input, &src, true)
+            supply_file_or_tree(context, step, input, &src, true)
         }
-        ("uri", Some(src)) if !remote => file_or_tree(context, step, input, &src, true),
+        ("uri", Some(src)) if !remote => supply_file_or_tree(context, step, input, &src, true),
         ("uri", None) if !remote && text("body_format").as_deref() == Some("form-multipart") => {
-            files_of_form(context, step, input)
+            supply_form_files(context, step, input)
         }
         ("synchronize", Some(src)) if text("mode").as_deref() != Some("pull") => {
-            file_or_tree(context, step, input, &src, false)
+            supply_file_or_tree(context, step, input, &src, false)
         }
-        ("assemble", Some(src)) if is("remote_src") == Some(false) => {
-            file_or_tree(context, step, input, &src, true)
+        ("assemble", Some(src)) if bool_arg("remote_src") == Some(false) => {
+            supply_file_or_tree(context, step, input, &src, true)
         }
         ("script", _) => {
             let line = text("cmd").or(text("_raw_params")).unwrap_or_default();
-            file_or_tree(context, step, input, &script_of(&line).0, true)
+            supply_file_or_tree(context, step, input, &split_script_line(&line).0, true)
         }
         _ => Ok(()),
     }
 }
 
-fn template(
+fn supply_template(
     context: &RunContext<'_>,
     step: &TaskStep,
     vars: &Vars,
@@ -97,25 +97,28 @@ fn template(
     src: &str,
 ) -> ContentResult {
     let location = &step.task.place;
-    let found = context.library.template_at(src, location).map_err(failed)?;
+    let template_file = context.library.template_at(src, location).map_err(failed_outcome)?;
     let syntax = syntax(input)
         .map_err(|error| Box::new(ItemOutcome::from_template_error(&error, &step.task.mark)))?;
     // Built-in templates are written for their exact output and need no Ansible-specific handling.
     let rendered = if input.ones_own {
-        let path = std::path::absolute(&found.file.name).unwrap_or_default();
-        let file =
-            TemplateFile { name: src, path: &path.to_string_lossy(), text: &found.file.text };
+        let path = std::path::absolute(&template_file.file.name).unwrap_or_default();
+        let file = TemplateFile {
+            name: src,
+            path: &path.to_string_lossy(),
+            text: &template_file.file.text,
+        };
         let managed = context.options.plays.managed.as_deref();
         let managed = managed.filter(|_| vars.get("ansible_managed").is_none());
-        let about =
-            crate::variables::template_vars::template(&path, input.args.get("dest"), managed);
-        context.engine.render_file(file, &vars.clone().with(about), syntax)
+        let template_vars =
+            crate::variables::template_vars::template_vars(&path, input.args.get("dest"), managed);
+        context.engine.render_file(file, &vars.clone().with(template_vars), syntax)
     } else {
-        context.engine.render_as(&found.file.text, vars, syntax)
+        context.engine.render_as(&template_file.file.text, vars, syntax)
     };
     let rendered = rendered.map_err(|error| {
         let line = error.line.map(|line| format!(":{line}")).unwrap_or_default();
-        let message = format!("{}{line}: {error}", found.file.name);
+        let message = format!("{}{line}: {error}", template_file.file.name);
         Box::new(ItemOutcome::from_template_error(
             &TemplateError { message, ..error },
             &step.task.mark,
@@ -124,7 +127,7 @@ fn template(
     if rendered.secret {
         input.secrets.insert("content".to_owned());
     }
-    input.local_mode = tree::mode_of(Path::new(&found.file.name));
+    input.local_mode = tree::file_mode(Path::new(&template_file.file.name));
     input.content = Some(Bytes::from(rendered.text));
     Ok(())
 }
@@ -132,7 +135,7 @@ fn template(
 /// Returns the template syntax that the task specifies.
 fn syntax(input: &ModuleInput) -> Result<Syntax, TemplateError> {
     let mut syntax = Syntax::default();
-    for name in SYNTAX {
+    for name in SYNTAX_ARGUMENTS {
         match input.args.get(name) {
             Some(Json::String(text)) => syntax.set(name, text)?,
             Some(other) => syntax.set(name, &other.to_string())?,
@@ -144,7 +147,7 @@ fn syntax(input: &ModuleInput) -> Result<Syntax, TemplateError> {
 
 /// Supplies the file `src`, or the directory with all of its content. With `follow`, symlinks are
 /// replaced by their targets.
-fn file_or_tree(
+fn supply_file_or_tree(
     context: &RunContext<'_>,
     step: &TaskStep,
     input: &mut ModuleInput,
@@ -154,12 +157,12 @@ fn file_or_tree(
     let location = &step.task.place;
     let path = context.library.path_at("files", src.trim_end_matches('/'), location);
     if let Some(path) = path.as_ref().filter(|path| path.is_dir()) {
-        let found = tree::read(&context.library, path, follow).map_err(failed)?;
-        input.tree = Some(found);
+        let local_tree = tree::read(&context.library, path, follow).map_err(failed_outcome)?;
+        input.tree = Some(local_tree);
         return Ok(());
     }
-    input.local_mode = path.as_deref().and_then(tree::mode_of);
-    match context.library.file_at(src, location).map_err(failed)? {
+    input.local_mode = path.as_deref().and_then(tree::file_mode);
+    match context.library.file_at(src, location).map_err(failed_outcome)? {
         LocalContent::Short(bytes) => input.content = Some(Bytes::from(bytes)),
         LocalContent::Long(file) => input.local = Some(file),
     }
@@ -167,7 +170,7 @@ fn file_or_tree(
 }
 
 /// Supplies the files that the fields of a form refer to.
-fn files_of_form(
+fn supply_form_files(
     context: &RunContext<'_>,
     step: &TaskStep,
     input: &mut ModuleInput,
@@ -177,12 +180,12 @@ fn files_of_form(
     for field in fields.into_iter().flat_map(serde_json::Map::values) {
         let name = field.get("filename").and_then(Json::as_str);
         let Some(name) = name.filter(|_| field.get("content").is_none()) else { continue };
-        let content = match context.library.file_at(name, &step.task.place).map_err(failed)? {
-            LocalContent::Short(bytes) => bytes,
-            LocalContent::Long(file) => {
-                std::fs::read(&file.path).map_err(|error| failed(format!("{name}: {error}")))?
-            }
-        };
+        let content =
+            match context.library.file_at(name, &step.task.place).map_err(failed_outcome)? {
+                LocalContent::Short(bytes) => bytes,
+                LocalContent::Long(file) => std::fs::read(&file.path)
+                    .map_err(|error| failed_outcome(format!("{name}: {error}")))?,
+            };
         let content = modules::LocalContent::Short(Bytes::from(content));
         tree.files.push(TreeFile { path: name.to_owned(), mode: 0, content });
     }
@@ -197,16 +200,16 @@ fn python(
     vars: &Vars,
     input: &mut ModuleInput,
 ) -> ContentResult {
-    let (places, collections) = context.library.module_search_paths(&step.task.place);
+    let (directories, collections) = context.library.module_search_paths(&step.task.place);
     let python = context.library.python();
-    let module = python.module(step.task.module.name, &places, &collections);
-    input.python = Some(module.map_err(failed)?);
-    let named = "{{ ansible_python_interpreter | default('') }}";
-    let named =
-        context.engine.render(named, vars).map(|rendered| rendered.text).unwrap_or_default();
-    let named = Some(named).filter(|named| !named.is_empty());
-    let named = named.or_else(|| std::env::var("ANSIBLE_PYTHON_INTERPRETER").ok());
+    let module = python.module(step.task.module.name, &directories, &collections);
+    input.python = Some(module.map_err(failed_outcome)?);
+    let interpreter = "{{ ansible_python_interpreter | default('') }}";
+    let interpreter =
+        context.engine.render(interpreter, vars).map(|rendered| rendered.text).unwrap_or_default();
+    let interpreter = Some(interpreter).filter(|interpreter| !interpreter.is_empty());
+    let interpreter = interpreter.or_else(|| std::env::var("ANSIBLE_PYTHON_INTERPRETER").ok());
     // `auto` and similar values leave the choice to interpreter discovery.
-    input.interpreter = named.filter(|named| named.starts_with('/'));
+    input.interpreter = interpreter.filter(|interpreter| interpreter.starts_with('/'));
     Ok(())
 }

@@ -21,7 +21,8 @@ const LOCATE_ANSIBLE: &str = "import importlib.util as i; s = i.find_spec('ansib
                      print(s.submodule_search_locations[0] if s else '')";
 
 /// The per-user and system-wide module directories (ansible-core's defaults).
-const SHARED: &[&str] = &[".ansible/plugins/modules", "/usr/share/ansible/plugins/modules"];
+const SHARED_MODULE_DIRS: &[&str] =
+    &[".ansible/plugins/modules", "/usr/share/ansible/plugins/modules"];
 
 /// The Ansible installation on the control node. It is cheap to clone and is located lazily.
 #[derive(Clone, Debug, Default)]
@@ -56,12 +57,14 @@ impl Python {
     pub(crate) fn source(
         &self,
         name: &str,
-        places: &[String],
+        search_dirs: &[String],
         collections: &[String],
     ) -> Result<String, String> {
-        let found = self.find(name, places, collections)?;
-        let show = |error| format!("cannot read {}: {error}", found.path.display());
-        fs::read(&found.path).map(|text| String::from_utf8_lossy(&text).into_owned()).map_err(show)
+        let location = self.find(name, search_dirs, collections)?;
+        let read_error = |error| format!("cannot read {}: {error}", location.path.display());
+        fs::read(&location.path)
+            .map(|text| String::from_utf8_lossy(&text).into_owned())
+            .map_err(read_error)
     }
 
     /// Returns the module `name` with all of its dependencies. An error explains what is missing
@@ -69,28 +72,28 @@ impl Python {
     pub(crate) fn module(
         &self,
         name: &str,
-        places: &[String],
+        search_dirs: &[String],
         collections: &[String],
     ) -> Result<PythonModule, String> {
-        let found = self.find(name, places, collections)?;
-        let show = |error| format!("cannot read {}: {error}", found.path.display());
-        let source = fs::read(&found.path).map_err(show)?;
+        let location = self.find(name, search_dirs, collections)?;
+        let read_error = |error| format!("cannot read {}: {error}", location.path.display());
+        let source = fs::read(&location.path).map_err(read_error)?;
         let text = String::from_utf8_lossy(&source).into_owned();
-        let python = found.path.extension().is_some_and(|extension| extension == "py");
-        if found.shared && !text.contains("module_utils") {
+        let is_python = location.path.extension().is_some_and(|extension| extension == "py");
+        if location.shared && !text.contains("module_utils") {
             return Err(format!(
                 "`{name}` is implemented inside Ansible itself and is not a module that a \
                      host can run"
             ));
         }
-        let core = self.core().ok_or_else(|| missing(name));
+        let core = self.core().ok_or_else(|| missing_core_message(name));
         let (version, archives) = match core {
             Ok(core) => (core.version.clone(), self.archives(core, &text, collections)?),
             // A module that is not written in Python needs none of Ansible's code.
-            Err(_) if !python => (String::new(), Vec::new()),
-            Err(why) => return Err(why),
+            Err(_) if !is_python => (String::new(), Vec::new()),
+            Err(reason) => return Err(reason),
         };
-        let package = found.collection.map_or_else(String::new, |collection| {
+        let package = location.collection.map_or_else(String::new, |collection| {
             format!("ansible_collections.{collection}.plugins.modules")
         });
         let name = name.to_owned();
@@ -104,33 +107,35 @@ impl Python {
     fn find(
         &self,
         name: &str,
-        places: &[String],
+        search_dirs: &[String],
         collections: &[String],
     ) -> Result<ModuleLocation, String> {
-        let short = name.strip_prefix("ansible.legacy.").unwrap_or(name);
-        if !short.contains('.') {
-            let own = places.iter().map(|dir| Path::new(dir).join("library"));
-            let named = std::env::var_os("ANSIBLE_LIBRARY").unwrap_or_default();
+        let short_name = name.strip_prefix("ansible.legacy.").unwrap_or(name);
+        if !short_name.contains('.') {
+            let local_dirs = search_dirs.iter().map(|dir| Path::new(dir).join("library"));
+            let configured = std::env::var_os("ANSIBLE_LIBRARY").unwrap_or_default();
             let home = std::env::var_os("HOME").unwrap_or_default();
-            let shared = SHARED.iter().map(|path| Path::new(&home).join(path));
-            let named: Vec<PathBuf> = std::env::split_paths(&named).collect();
-            for directory in own.chain(named).chain(shared) {
-                if let Some(path) = in_directory(&directory, short) {
+            let shared = SHARED_MODULE_DIRS.iter().map(|path| Path::new(&home).join(path));
+            let configured: Vec<PathBuf> = std::env::split_paths(&configured).collect();
+            for directory in local_dirs.chain(configured).chain(shared) {
+                if let Some(path) = find_in_directory(&directory, short_name) {
                     return Ok(ModuleLocation { path, collection: None, shared: false });
                 }
             }
         }
-        let core = self.core().ok_or_else(|| missing(name))?;
-        let short = short.strip_prefix("ansible.builtin.").unwrap_or(short);
-        if !short.contains('.') {
-            if let Some(path) = in_directory(&core.path.join("modules"), short) {
+        let core = self.core().ok_or_else(|| missing_core_message(name))?;
+        let short_name = short_name.strip_prefix("ansible.builtin.").unwrap_or(short_name);
+        if !short_name.contains('.') {
+            if let Some(path) = find_in_directory(&core.path.join("modules"), short_name) {
                 return Ok(ModuleLocation { path, collection: None, shared: true });
             }
-            let moved = redirect(&core.path.join("config/ansible_builtin_runtime.yml"), short);
-            let moved = moved.ok_or_else(|| format!("there is no module `{name}`"))?;
-            return in_collections(core, &moved, collections);
+            let redirected_name =
+                find_redirect(&core.path.join("config/ansible_builtin_runtime.yml"), short_name);
+            let redirected_name =
+                redirected_name.ok_or_else(|| format!("there is no module `{name}`"))?;
+            return find_in_collections(core, &redirected_name, collections);
         }
-        in_collections(core, short, collections)
+        find_in_collections(core, short_name, collections)
     }
 
     /// Returns the archives that a module with this `source` imports from.
@@ -140,14 +145,14 @@ impl Python {
         source: &str,
         collections: &[String],
     ) -> Result<Vec<PythonArchive>, String> {
-        let mut known = self.0.archives.lock();
+        let mut cache = self.0.archives.lock();
         let mut archives = Vec::new();
-        let mut wanted = vec![String::new()];
-        wanted.extend(imported_collections(source));
+        let mut required = vec![String::new()];
+        required.extend(imported_collections(source));
         let mut next = 0;
-        while let Some(name) = wanted.get(next).cloned() {
+        while let Some(name) = required.get(next).cloned() {
             next += 1;
-            let (root, inside) = if name.is_empty() {
+            let (root, package_path) = if name.is_empty() {
                 (core.path.clone(), "ansible".to_owned())
             } else {
                 let root = core.collection(&name, collections);
@@ -163,18 +168,17 @@ impl Python {
             let files = python_files(&root.join("module_utils"));
             for (_, text) in files.iter().filter(|_| !name.is_empty()) {
                 for other in imported_collections(&String::from_utf8_lossy(text)) {
-                    if !wanted.contains(&other) {
-                        wanted.push(other);
+                    if !required.contains(&other) {
+                        required.push(other);
                     }
                 }
             }
-            let archive = match known.get(&name) {
+            let archive = match cache.get(&name) {
                 Some(archive) => archive.clone(),
-                None => {
-                    pack(&inside, files).map_err(|error| format!("cannot pack {name}: {error}"))?
-                }
+                None => pack(&package_path, files)
+                    .map_err(|error| format!("cannot pack {name}: {error}"))?,
             };
-            known.insert(name, archive.clone());
+            cache.insert(name, archive.clone());
             archives.push(archive);
         }
         Ok(archives)
@@ -182,7 +186,7 @@ impl Python {
 }
 
 /// Finds a module in a collection, following redirects.
-fn in_collections(
+fn find_in_collections(
     core: &AnsibleCore,
     name: &str,
     collections: &[String],
@@ -191,24 +195,26 @@ fn in_collections(
     let [namespace, collection, module] = parts.as_slice() else {
         return Err(format!("there is no module `{name}`"));
     };
-    let full = format!("{namespace}.{collection}");
-    let root = core.collection(&full, collections).ok_or_else(|| {
+    let full_name = format!("{namespace}.{collection}");
+    let root = core.collection(&full_name, collections).ok_or_else(|| {
         format!(
             "`{name}` is not built in, and its collection is not installed on the control \
-                 node: ansible-galaxy collection install {full}"
+                 node: ansible-galaxy collection install {full_name}"
         )
     })?;
     let file = module.replace('.', "/");
-    if let Some(path) = in_directory(&root.join("plugins/modules"), &file) {
-        return Ok(ModuleLocation { path, collection: Some(full), shared: true });
+    if let Some(path) = find_in_directory(&root.join("plugins/modules"), &file) {
+        return Ok(ModuleLocation { path, collection: Some(full_name), shared: true });
     }
-    match redirect(&root.join("meta/runtime.yml"), module) {
-        Some(moved) if moved != name => in_collections(core, &moved, collections),
-        _ => Err(format!("the collection {full} has no module `{module}`")),
+    match find_redirect(&root.join("meta/runtime.yml"), module) {
+        Some(redirected_name) if redirected_name != name => {
+            find_in_collections(core, &redirected_name, collections)
+        }
+        _ => Err(format!("the collection {full_name} has no module `{module}`")),
     }
 }
 
-fn missing(name: &str) -> String {
+fn missing_core_message(name: &str) -> String {
     format!(
         "`{name}` is not built in and requires ansible-core, which is not installed on \
              the control node (`pip install ansible-core`)"
@@ -223,11 +229,11 @@ impl AnsibleCore {
         let script = std::env::split_paths(&path)
             .map(|directory| directory.join("ansible-playbook"))
             .find_map(|path| fs::read_to_string(path).ok());
-        let first = script.as_ref().and_then(|script| script.lines().next()?.strip_prefix("#!"));
-        let first = first.map(|line| line.trim().to_owned());
-        let named = std::env::var("ANSIBLE_PYTHON_INTERPRETER").ok();
-        let known = first.into_iter().chain(named).chain(["python3".to_owned()]);
-        known.into_iter().find_map(|python| Self::from_interpreter(&python))
+        let shebang = script.as_ref().and_then(|script| script.lines().next()?.strip_prefix("#!"));
+        let shebang = shebang.map(|line| line.trim().to_owned());
+        let configured = std::env::var("ANSIBLE_PYTHON_INTERPRETER").ok();
+        let interpreters = shebang.into_iter().chain(configured).chain(["python3".to_owned()]);
+        interpreters.into_iter().find_map(|python| Self::from_interpreter(&python))
     }
 
     fn from_interpreter(python: &str) -> Option<Self> {
@@ -244,44 +250,45 @@ impl AnsibleCore {
 
     /// Returns a collection's directory, searching next to the playbook, then the user's and
     /// system-wide locations, and then Ansible's own.
-    fn collection(&self, name: &str, places: &[String]) -> Option<PathBuf> {
+    fn collection(&self, name: &str, search_dirs: &[String]) -> Option<PathBuf> {
         let home = std::env::var_os("HOME").unwrap_or_default();
-        let own = places.iter().map(PathBuf::from);
+        let local_dirs = search_dirs.iter().map(PathBuf::from);
         let shared = [
             Path::new(&home).join(".ansible/collections"),
             PathBuf::from("/usr/share/ansible/collections"),
         ];
         let packaged = self.path.parent().map(Path::to_owned);
-        let below = format!("ansible_collections/{}", name.replace('.', "/"));
-        let mut candidates = own.chain(shared).chain(packaged).map(|dir| dir.join(&below));
+        let relative_path = format!("ansible_collections/{}", name.replace('.', "/"));
+        let mut candidates =
+            local_dirs.chain(shared).chain(packaged).map(|dir| dir.join(&relative_path));
         candidates.find(|path| path.join("plugins").is_dir())
     }
 }
 
 /// Finds the module `name` in `directory` or its subdirectories.
-fn in_directory(directory: &Path, name: &str) -> Option<PathBuf> {
+fn find_in_directory(directory: &Path, name: &str) -> Option<PathBuf> {
     let direct = [directory.join(format!("{name}.py")), directory.join(name)];
     if let Some(path) = direct.into_iter().find(|path| path.is_file()) {
         return Some(path);
     }
     let entries = fs::read_dir(directory).ok()?.flatten().map(|entry| entry.path());
-    let below = entries.filter(|path| path.is_dir() && !path.ends_with("__pycache__"));
-    below.into_iter().find_map(|path| in_directory(&path, name))
+    let subdirectories = entries.filter(|path| path.is_dir() && !path.ends_with("__pycache__"));
+    subdirectories.into_iter().find_map(|path| find_in_directory(&path, name))
 }
 
 /// Returns the new name of `module` from a collection's routing file: the `redirect:` under its
 /// entry in the `modules` section.
-fn redirect(file: &Path, module: &str) -> Option<String> {
+fn find_redirect(file: &Path, module: &str) -> Option<String> {
     let text = fs::read_to_string(file).ok()?;
-    let mut part = "";
-    let mut own = false;
+    let mut section = "";
+    let mut in_module_entry = false;
     for line in text.lines() {
         let indent = line.len() - line.trim_start().len();
         let (key, value) = line.trim().split_once(':').unwrap_or_default();
         match indent {
-            2 => part = key,
-            4 => own = part == "modules" && key == module,
-            _ if own && key == "redirect" => {
+            2 => section = key,
+            4 => in_module_entry = section == "modules" && key == module,
+            _ if in_module_entry && key == "redirect" => {
                 return Some(value.trim().trim_matches(['\'', '"']).to_owned());
             }
             _ => {}
@@ -292,19 +299,21 @@ fn redirect(file: &Path, module: &str) -> Option<String> {
 
 /// Returns the collections whose code `source` imports.
 fn imported_collections(source: &str) -> Vec<String> {
-    let mut found: Vec<String> = Vec::new();
-    for (at, prefix) in source.match_indices("ansible_collections.") {
-        let rest = source.get(at + prefix.len()..).unwrap_or_default();
-        let mut parts = rest.split(|each: char| !each.is_ascii_alphanumeric() && each != '_');
+    let mut collections: Vec<String> = Vec::new();
+    for (offset, prefix) in source.match_indices("ansible_collections.") {
+        let rest = source.get(offset + prefix.len()..).unwrap_or_default();
+        let mut parts =
+            rest.split(|character: char| !character.is_ascii_alphanumeric() && character != '_');
         let (Some(namespace), Some(name)) = (parts.next(), parts.next()) else { continue };
-        let full = format!("{namespace}.{name}");
-        let utils =
-            rest.get(full.len()..).is_some_and(|rest| rest.starts_with(".plugins.module_utils"));
-        if utils && !found.contains(&full) {
-            found.push(full);
+        let full_name = format!("{namespace}.{name}");
+        let imports_module_utils = rest
+            .get(full_name.len()..)
+            .is_some_and(|rest| rest.starts_with(".plugins.module_utils"));
+        if imports_module_utils && !collections.contains(&full_name) {
+            collections.push(full_name);
         }
     }
-    found
+    collections
 }
 
 /// Returns the Python files under `root`, with paths relative to the parent of `root`.
@@ -331,24 +340,24 @@ fn python_files(root: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 /// Builds an importable archive with `files` under `inside`. The same files always produce the same
 /// archive.
 fn pack(
-    inside: &str,
+    package_path: &str,
     files: Vec<(PathBuf, Vec<u8>)>,
 ) -> Result<PythonArchive, zip::result::ZipError> {
     let mut names: BTreeMap<PathBuf, Vec<u8>> = BTreeMap::new();
     // A directory is a package only if it contains `__init__.py`.
-    let mut package = |path: &Path| {
+    let mut add_package_files = |path: &Path| {
         for directory in path.ancestors().filter(|directory| !directory.as_os_str().is_empty()) {
             names.entry(directory.join("__init__.py")).or_default();
         }
     };
-    package(&Path::new(inside).join("modules"));
+    add_package_files(&Path::new(package_path).join("modules"));
     for (name, _) in &files {
-        if let Some(parent) = Path::new(inside).join(name).parent() {
-            package(parent);
+        if let Some(parent) = Path::new(package_path).join(name).parent() {
+            add_package_files(parent);
         }
     }
     for (name, text) in files {
-        names.insert(Path::new(inside).join(name), text);
+        names.insert(Path::new(package_path).join(name), text);
     }
     let mut zip = ZipWriter::new(Cursor::new(Vec::new()));
     for (name, text) in names {
@@ -379,8 +388,8 @@ mod tests {
         let text = "plugin_routing:\n  lookup:\n    ufw:\n      redirect: a.b.no\n  modules:\n    \
                     ufw:\n      redirect: community.general.ufw\n    gone:\n      tombstone:\n        x: 1\n";
         fs::write(&file, text).unwrap();
-        assert_eq!(redirect(&file, "ufw").as_deref(), Some("community.general.ufw"));
-        assert_eq!(redirect(&file, "gone"), None);
+        assert_eq!(find_redirect(&file, "ufw").as_deref(), Some("community.general.ufw"));
+        assert_eq!(find_redirect(&file, "gone"), None);
     }
 
     #[test]

@@ -54,8 +54,8 @@ impl PlaybookSource for Library {
 /// resolved against the playbook's directory.
 pub(crate) fn local_destination(name: &str, location: &TaskLocation) -> PathBuf {
     let path = expand_home(name);
-    let last = location.chain().last().map_or("", |location| location.directory.as_str());
-    if path.is_absolute() { path } else { Path::new(last).join(path) }
+    let playbook_dir = location.chain().last().map_or("", |location| location.directory.as_str());
+    if path.is_absolute() { path } else { Path::new(playbook_dir).join(path) }
 }
 
 /// Reads the text of `path`, or returns `None` if it is not a file. A link that leads out of `root`
@@ -64,18 +64,18 @@ pub(crate) fn read(path: &Path, root: Option<&Path>) -> Result<Option<String>, S
     if !path.is_file() {
         return Ok(None);
     }
-    let show = |error: std::io::Error| format!("cannot read {}: {error}", path.display());
-    let real = path.canonicalize().map_err(show)?;
+    let read_error = |error: std::io::Error| format!("cannot read {}: {error}", path.display());
+    let real = path.canonicalize().map_err(read_error)?;
     if let Some(root) = root
-        && !real.starts_with(root.canonicalize().map_err(show)?)
+        && !real.starts_with(root.canonicalize().map_err(read_error)?)
     {
         return Err(format!("{} leads out of {}", path.display(), root.display()));
     }
-    let length = fs::metadata(&real).map_err(show)?.len();
+    let length = fs::metadata(&real).map_err(read_error)?.len();
     if length > YAML_BYTES_MAX as u64 {
         return Err(format!("{} is larger than {YAML_BYTES_MAX} bytes", path.display()));
     }
-    fs::read_to_string(&real).map(Some).map_err(show)
+    fs::read_to_string(&real).map(Some).map_err(read_error)
 }
 
 /// Formats `path` for display, using `.` for the working directory.
@@ -87,10 +87,7 @@ pub(crate) fn display_path(path: &Path) -> String {
 /// Expands a leading `~` in `name` to the home directory.
 pub(crate) fn expand_home(name: &str) -> PathBuf {
     let rest = name.strip_prefix("~/").zip(std::env::var_os("HOME"));
-    rest.map_or_else(
-        || PathBuf::from(name),
-        |(rest, expand_home)| Path::new(&expand_home).join(rest),
-    )
+    rest.map_or_else(|| PathBuf::from(name), |(rest, home)| Path::new(&home).join(rest))
 }
 
 /// Reads the file `path` for a user-defined playbook, whose links may lead anywhere.

@@ -11,8 +11,8 @@ use super::library::Library;
 use super::local_files::LocalContent;
 
 /// Returns the permission bits of `path`, if it exists.
-pub(crate) fn mode_of(path: &Path) -> Option<u32> {
-    fs::metadata(path).ok().map(|found| found.permissions().mode() & 0o7777)
+pub(crate) fn file_mode(path: &Path) -> Option<u32> {
+    fs::metadata(path).ok().map(|metadata| metadata.permissions().mode() & 0o7777)
 }
 
 /// Reads the directory `root` recursively. With `follow`, symlinks are replaced by their targets.
@@ -29,20 +29,22 @@ fn read_directory(
     follow: bool,
     tree: &mut LocalTree,
 ) -> Result<(), String> {
-    let show = |error| format!("cannot read {}: {error}", directory.display());
-    let mut entries: Vec<fs::DirEntry> =
-        fs::read_dir(directory).map_err(show)?.collect::<Result<_, _>>().map_err(show)?;
+    let read_error = |error| format!("cannot read {}: {error}", directory.display());
+    let mut entries: Vec<fs::DirEntry> = fs::read_dir(directory)
+        .map_err(read_error)?
+        .collect::<Result<_, _>>()
+        .map_err(read_error)?;
     entries.sort_by_key(fs::DirEntry::file_name);
     for entry in entries {
         let path = entry.path();
-        let own = entry.file_name().to_string_lossy().into_owned();
-        let name = if name.is_empty() { own } else { format!("{name}/{own}") };
+        let file_name = entry.file_name().to_string_lossy().into_owned();
+        let name = if name.is_empty() { file_name } else { format!("{name}/{file_name}") };
         if path.is_symlink() && !follow {
-            let target = fs::read_link(&path).map_err(show)?;
+            let target = fs::read_link(&path).map_err(read_error)?;
             tree.links.push((name, target.to_string_lossy().into_owned()));
             continue;
         }
-        let mode = mode_of(&path).unwrap_or(0o644);
+        let mode = file_mode(&path).unwrap_or(0o644);
         if path.is_dir() {
             tree.directories.push((name.clone(), mode));
             read_directory(library, &path, &name, follow, tree)?;

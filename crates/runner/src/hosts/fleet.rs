@@ -87,8 +87,8 @@ impl Fleet {
         allow_unknown: bool,
     ) -> Result<Vec<&str>, PatternError> {
         let hosts: Vec<&str> = self.hosts.iter().map(|host| host.name.as_str()).collect();
-        let is_role = |part: &str| ["servers", "agents", "loadbalancers"].contains(&part);
-        select_among(pattern, &hosts, &self.groups, &|part| allow_unknown || is_role(part))
+        let is_role_group = |part: &str| ["servers", "agents", "loadbalancers"].contains(&part);
+        select_among(pattern, &hosts, &self.groups, &|part| allow_unknown || is_role_group(part))
     }
 }
 

@@ -49,7 +49,7 @@ pub(crate) struct HostRun {
     /// A suggested fix for the loss.
     pub(crate) lost_hint: Option<String>,
     /// Whether the current step failed on this host.
-    pub(crate) failed_now: bool,
+    pub(crate) failed_current_step: bool,
     /// Whether the host was stopped because other hosts failed.
     pub(crate) stopped: bool,
     /// Whether `meta: end_host` or `end_play` ended this play for the host.
@@ -68,17 +68,17 @@ pub(crate) struct HostRun {
     /// needs the host.
     pub(crate) connect_error: Option<RemoteError>,
     /// The user as whom `host_state` was read. Another user may see different things.
-    seen_by: Option<String>,
+    observed_as: Option<String>,
     /// The login and user of the session that holds the run's lock and markers, once tasks use a
     /// different login.
     lock_login: Option<(FleetHost, Option<String>)>,
-    pub(crate) notes: HostRunFiles,
+    pub(crate) run_files: HostRunFiles,
     /// The most recently gathered facts.
     pub(crate) gathered: GatheredFacts,
     /// The handler names that tasks have notified in this play.
     pub(crate) notified: Vec<String>,
     /// The indices of the handlers that are due to run.
-    pub(crate) due: BTreeSet<usize>,
+    pub(crate) due_handlers: BTreeSet<usize>,
     /// The current play, if other plays may have handlers with the same names.
     pub(crate) play: Option<String>,
     /// Whether the host is the implicit control node, which is not in the inventory.
@@ -86,7 +86,7 @@ pub(crate) struct HostRun {
     /// All facts as variables, once the host has been observed.
     pub(crate) fact_vars: Option<Arc<VarLayer>>,
     /// The facts returned by modules, in addition to the gathered ones.
-    pub(crate) found_by_modules: Map<String, Json>,
+    pub(crate) module_fact_values: Map<String, Json>,
     /// The module facts as variables. As in Ansible, they override the inventory's variables but
     /// not the play's.
     pub(crate) module_facts: Arc<VarLayer>,
@@ -116,7 +116,7 @@ impl Ord for StaleRead {
 }
 
 impl HostRun {
-    pub(crate) fn new(fleet: FleetHost, distribution: Distribution, witness: bool) -> Self {
+    pub(crate) fn new(fleet: FleetHost, distribution: Distribution, observe_only: bool) -> Self {
         let recap = HostRecap { host: fleet.name.clone(), ..HostRecap::default() };
         Self {
             fleet,
@@ -131,25 +131,25 @@ impl HostRun {
             is_out: false,
             lost_reason: None,
             lost_hint: None,
-            failed_now: false,
+            failed_current_step: false,
             stopped: false,
             ended_play: false,
-            observe_only: witness,
+            observe_only,
             notified: Vec::new(),
-            due: BTreeSet::new(),
+            due_handlers: BTreeSet::new(),
             play: None,
             implicit: false,
             fact_vars: None,
-            found_by_modules: Map::new(),
+            module_fact_values: Map::new(),
             module_facts: Arc::default(),
             becomes: false,
             pending_handlers: BTreeSet::new(),
             has_root: false,
             connects_lazily: false,
             connect_error: None,
-            seen_by: None,
+            observed_as: None,
             lock_login: None,
-            notes: HostRunFiles::default(),
+            run_files: HostRunFiles::default(),
             gathered: GatheredFacts::default(),
             changes: Vec::new(),
             predicted: Vec::new(),
@@ -183,7 +183,7 @@ impl HostRun {
 
     /// Returns the lab host's directory, or an empty string for a real host or before facts are
     /// known.
-    pub(crate) fn root(&self) -> &str {
+    pub(crate) fn lab_root(&self) -> &str {
         self.facts().and_then(|facts| facts.lab_root.as_deref()).unwrap_or_default()
     }
 
@@ -219,22 +219,23 @@ impl HostRun {
     /// Closes the sessions so that the next task logs in again. The session that holds the lock
     /// stays open, because the next login may not be allowed to release it.
     pub(crate) fn log_out(&mut self) {
-        let (writer, keeper) = (self.writing_user(), Some(LOCK_SESSION.to_owned()));
+        let (writer, lock_session_key) = (self.writing_user(), Some(LOCK_SESSION.to_owned()));
         let (session, lock) = (self.sessions.remove(&writer), self.locks.remove(&writer));
         let login = self.lock_login.take().unwrap_or_else(|| (self.fleet.clone(), writer));
         self.close_sessions();
         if let Some(session) = session {
-            self.sessions.insert(keeper.clone(), session);
-            self.locks.extend(lock.map(|lock| (keeper.clone(), lock)));
+            self.sessions.insert(lock_session_key.clone(), session);
+            self.locks.extend(lock.map(|lock| (lock_session_key.clone(), lock)));
             self.lock_login = Some(login);
         }
-        self.forget_where(|read| *read != Read::Facts);
-        (self.connect_error, self.seen_by, self.gathered.is_fresh) = (None, keeper, false);
+        self.invalidate_where(|read| *read != Read::Facts);
+        (self.connect_error, self.observed_as, self.gathered.is_fresh) =
+            (None, lock_session_key, false);
     }
 
     /// Returns whether the observed state was read as `user`.
-    pub(crate) fn was_seen_by(&self, user: Option<&str>) -> bool {
-        self.seen_by.as_deref() == user
+    pub(crate) fn was_observed_as(&self, user: Option<&str>) -> bool {
+        self.observed_as.as_deref() == user
     }
 
     pub(crate) async fn session(
@@ -267,36 +268,36 @@ impl HostRun {
         user: Option<&str>,
         reads: Vec<Read>,
     ) -> Result<(), RemoteError> {
-        if !self.was_seen_by(user) {
-            self.seen_by = user.map(str::to_owned);
-            self.forget_files();
-            self.forget_where(|read| *read == Read::Facts);
+        if !self.was_observed_as(user) {
+            self.observed_as = user.map(str::to_owned);
+            self.invalidate_files();
+            self.invalidate_where(|read| *read == Read::Facts);
         }
-        let mut wanted: Vec<Read> = Vec::new();
+        let mut pending_reads: Vec<Read> = Vec::new();
         let stale = std::mem::take(&mut self.stale).into_iter().map(|stale| stale.1);
         for read in reads.into_iter().chain(stale) {
-            if !self.host_state.has(&read) && !wanted.contains(&read) {
-                wanted.push(read);
+            if !self.host_state.has(&read) && !pending_reads.contains(&read) {
+                pending_reads.push(read);
             }
         }
-        if wanted.is_empty() {
+        if pending_reads.is_empty() {
             return Ok(());
         }
-        let answers = match self.session(context, user).await?.read(wanted.clone()).await {
+        let responses = match self.session(context, user).await?.read(pending_reads.clone()).await {
             Err(error @ RemoteError::Unreachable { .. }) => {
                 self.reconnect(context, user, &error).await?;
-                self.session(context, user).await?.read(wanted.clone()).await?
+                self.session(context, user).await?.read(pending_reads.clone()).await?
             }
-            answers => answers?,
+            responses => responses?,
         };
-        if answers.len() != wanted.len() {
+        if responses.len() != pending_reads.len() {
             return Err(RemoteError::Unreachable {
                 message: "the host returned the wrong number of results".to_owned(),
                 hint: None,
             });
         }
-        for (read, answer) in wanted.into_iter().zip(answers) {
-            self.record_observation(read, answer);
+        for (read, response) in pending_reads.into_iter().zip(responses) {
+            self.record_observation(read, response);
         }
         Ok(())
     }
@@ -336,8 +337,8 @@ impl HostRun {
         user: Option<&str>,
         read: Read,
     ) -> Result<Result<ReadResult, HostError>, RemoteError> {
-        let mut answers = self.read_all_uncached(context, user, vec![read]).await?;
-        answers.pop().ok_or_else(|| RemoteError::Unreachable {
+        let mut responses = self.read_all_uncached(context, user, vec![read]).await?;
+        responses.pop().ok_or_else(|| RemoteError::Unreachable {
             message: "the host returned no result".to_owned(),
             hint: None,
         })
@@ -356,7 +357,7 @@ impl HostRun {
                 self.reconnect(context, user, &error).await?;
                 self.session(context, user).await?.read(reads).await
             }
-            answers => answers,
+            responses => responses,
         }
     }
 
@@ -368,25 +369,25 @@ impl HostRun {
         changes: Vec<Change>,
     ) -> Result<ChangeOutcome, RemoteError> {
         // Invalidate before sending, because a lost connection leaves it unknown what was changed.
-        self.forget(&changes);
+        self.invalidate(&changes);
         self.gathered.is_fresh = false;
         self.changes.extend(changes.iter().cloned());
-        let lock = changes.iter().rev().find_map(LockEffect::of);
+        let lock = changes.iter().rev().find_map(LockEffect::from_change);
         match self.session(context, user).await?.change(changes).await {
             Err(error @ RemoteError::Unreachable { .. }) => {
                 self.reconnect(context, user, &error).await?;
                 Ok(ChangeOutcome::Reconnected)
             }
             Err(error) => Err(error),
-            Ok(answers) => {
+            Ok(responses) => {
                 match lock {
-                    Some(LockEffect::Acquires(lock)) if answers.iter().all(Result::is_ok) => {
+                    Some(LockEffect::Acquires(lock)) if responses.iter().all(Result::is_ok) => {
                         self.locks.insert(user.map(str::to_owned), lock);
                     }
                     Some(_) => drop(self.locks.remove(&user.map(str::to_owned))),
                     None => {}
                 }
-                Ok(ChangeOutcome::Results(answers))
+                Ok(ChangeOutcome::Results(responses))
             }
         }
     }
@@ -400,27 +401,27 @@ impl HostRun {
     ) -> Result<Vec<Result<ChangeResult, HostError>>, RemoteError> {
         loop {
             // The loop terminates, because a host is abandoned after too many lost connections.
-            if let ChangeOutcome::Results(answers) =
+            if let ChangeOutcome::Results(responses) =
                 self.change(context, user, changes.clone()).await?
             {
-                return Ok(answers);
+                return Ok(responses);
             }
         }
     }
 
     /// Invalidates the observations that `changes` affect, so that the next request rereads them.
-    pub(crate) fn forget(&mut self, changes: &[Change]) {
-        self.forget_where(|read| changes.iter().any(|change| affects(change, read)));
+    pub(crate) fn invalidate(&mut self, changes: &[Change]) {
+        self.invalidate_where(|read| changes.iter().any(|change| affects(change, read)));
     }
 
     /// Invalidates the observations that change on their own while a node starts.
-    pub(crate) fn forget_volatile(&mut self) {
-        self.forget_where(is_volatile);
+    pub(crate) fn invalidate_volatile(&mut self) {
+        self.invalidate_where(is_volatile);
     }
 
     /// Invalidates the observations that something outside this run may have changed.
-    pub(crate) fn forget_files(&mut self) {
-        self.forget_where(|read| reads_files(read) || matches!(read, Read::Command(_)));
+    pub(crate) fn invalidate_files(&mut self) {
+        self.invalidate_where(|read| reads_files(read) || matches!(read, Read::Command(_)));
     }
 
     /// Recovers from a possible reboot, after which observations are stale and the lock is gone.
@@ -430,7 +431,7 @@ impl HostRun {
         user: Option<&str>,
     ) -> Result<(), RemoteError> {
         let mut users: Vec<Option<String>> = self.locks.keys().cloned().collect();
-        if !users.iter().any(|known| known.as_deref() == user) {
+        if !users.iter().any(|existing| existing.as_deref() == user) {
             users.push(user.map(str::to_owned));
         }
         for user in users {
@@ -439,7 +440,7 @@ impl HostRun {
         Ok(())
     }
 
-    fn forget_where(&mut self, is_stale: impl Fn(&Read) -> bool) {
+    fn invalidate_where(&mut self, is_stale: impl Fn(&Read) -> bool) {
         let stale = &mut self.stale;
         self.host_state.forget(|read| {
             let is_stale = is_stale(read);
@@ -451,14 +452,14 @@ impl HostRun {
     }
 
     /// Invalidates `reads` so that they are repeated.
-    pub(crate) fn forget_reads(&mut self, reads: &[Read]) {
+    pub(crate) fn invalidate_reads(&mut self, reads: &[Read]) {
         self.host_state.forget(|read| reads.contains(read));
     }
 
     /// Marks the host as lost.
-    pub(crate) fn lose(&mut self) {
+    pub(crate) fn mark_lost(&mut self) {
         self.flow.leave();
-        self.failed_now = true;
+        self.failed_current_step = true;
         self.is_out = true;
         self.recap.unreachable = 1;
         let trips = self.round_trips();

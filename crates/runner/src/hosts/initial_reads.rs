@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use k3sup_rs_ansible::plan;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{Playbook, VarLayer};
-use k3sup_rs_cluster::fence::{FENCE, Fence};
+use k3sup_rs_cluster::fence::{FENCE_PATH, Fence};
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -44,37 +44,39 @@ impl Run<'_> {
                 Some((host_indices, PlayProgram::ahead(play), vars))
             })
             .collect();
-        let mut wanted: Vec<Vec<Read>> = self.hosts.iter().map(|_| Vec::new()).collect();
+        let mut planned_reads: Vec<Vec<Read>> = self.hosts.iter().map(|_| Vec::new()).collect();
         for (host_indices, program, vars) in &programs {
             let scope = self.scope(vars);
             for &location in host_indices {
                 let host = self.hosts.get(location).filter(|host| host.connect_error.is_none());
-                let Some((host, wanted)) = host.zip(wanted.get_mut(location)) else { continue };
+                let Some((host, planned_reads)) = host.zip(planned_reads.get_mut(location)) else {
+                    continue;
+                };
                 for step in program.tasks().filter(|step| self.is_tagged(step)) {
-                    wanted.extend(self.reads_of(&scope, host, step));
+                    planned_reads.extend(self.reads_of(&scope, host, step));
                 }
             }
         }
-        for ((host, wanted), _) in self
+        for ((host, planned_reads), _) in self
             .hosts
             .iter()
-            .zip(&mut wanted)
+            .zip(&mut planned_reads)
             .zip(&participates)
             .filter(|(_, participates)| **participates)
         {
             if let Some(location) = self.cluster.locations.get(host.name()) {
-                wanted.extend(location.reads());
+                planned_reads.extend(location.state_reads());
                 if host.fleet.role == Some(Role::Server) {
-                    wanted.push(fence_read(&location.layout.data_dir));
+                    planned_reads.push(fence_read(&location.layout.data_dir));
                 }
             }
-            if host.notes.has_paths() {
-                wanted.extend(host.notes.reads());
+            if host.run_files.has_paths() {
+                planned_reads.extend(host.run_files.reads());
             }
         }
-        self.read_all(wanted).await;
-        let notes = self.hosts.iter_mut().map(|host| host.read_run_files(&self.context));
-        self.context.for_all_hosts(notes).await;
+        self.read_all(planned_reads).await;
+        let tasks = self.hosts.iter_mut().map(|host| host.read_run_files(&self.context));
+        self.context.for_all_hosts(tasks).await;
         Ok(())
     }
 
@@ -103,17 +105,17 @@ impl Run<'_> {
         }
         let engine = &self.context.engine;
         let vars = scope.step(host, step, &VarLayer::new(), VarLayer::new());
-        let Ok(turns) = loop_iterations(&self.context, step, &vars) else { return Vec::new() };
+        let Ok(iterations) = loop_iterations(&self.context, step, &vars) else { return Vec::new() };
         let mut reads = Vec::new();
-        for turn in turns {
-            let vars = scope.step(host, step, &VarLayer::new(), turn.vars);
+        for iteration in iterations {
+            let vars = scope.step(host, step, &VarLayer::new(), iteration.vars);
             if matches!(plan::conditions(engine, &step.inherited.when, &vars), Ok(Some(_))) {
                 continue;
             }
             let module = step.task.module;
             let input = plan::prepare(engine, module, &step.task.args, &[], &vars, true);
             if let Ok(mut input) = input {
-                job::fill_node(&self.cluster, host, step, &mut input);
+                job::fill_node_defaults(&self.cluster, host, step, &mut input);
                 reads.extend((module.observe)(&input.args));
             }
         }
@@ -123,17 +125,17 @@ impl Run<'_> {
     /// Performs each host's `reads`, on all hosts concurrently.
     pub(crate) async fn read_all(&mut self, reads: Vec<Vec<Read>>) {
         let context = &self.context;
-        let work = self.hosts.iter_mut().zip(reads).filter(|(host, reads)| {
+        let tasks = self.hosts.iter_mut().zip(reads).filter(|(host, reads)| {
             !(host.is_out
                 || host.connect_error.is_some()
                 || (host.connects_lazily && reads.is_empty()))
         });
-        let work = work.map(async |(host, reads)| {
+        let tasks = tasks.map(async |(host, reads)| {
             let user = host.observing_user();
             let result = host.read(context, user.as_deref(), reads).await;
             (host, result)
         });
-        for (host, result) in context.for_all_hosts(work).await {
+        for (host, result) in context.for_all_hosts(tasks).await {
             match result {
                 Ok(()) => {}
                 // An earlier play may create the machine, or a task may wait for it.
@@ -150,21 +152,21 @@ impl Run<'_> {
             .iter()
             .map(|host| match self.cluster.locations.get(host.name()) {
                 Some(location) if host.fleet.role == Some(Role::Server) => {
-                    location.reads().to_vec()
+                    location.state_reads().to_vec()
                 }
                 _ => Vec::new(),
             })
             .collect();
         self.read_all(reads).await;
         if !self.cluster.has_ca() {
-            self.cluster.learn_ca(&self.hosts);
+            self.cluster.update_ca_hash(&self.hosts);
         }
     }
 }
 
 /// Returns the read that detects whether a server is fenced.
 fn fence_read(data_dir: &str) -> Read {
-    Read::File { path: format!("{data_dir}/{FENCE}"), bytes_max: FENCE_BYTES_MAX }
+    Read::File { path: format!("{data_dir}/{FENCE_PATH}"), bytes_max: FENCE_BYTES_MAX }
 }
 
 /// Refuses to run while a server is fenced. A fence marks an unfinished operation, and only the
@@ -209,12 +211,12 @@ pub(crate) fn mark_host_lost(
         | RemoteError::Become { hint, .. }
         | RemoteError::Executor { hint, .. } => hint.clone(),
     };
-    host.lose();
-    host.lost_reason = Some(context.masker.text(&error.to_string()));
+    host.mark_lost();
+    host.lost_reason = Some(context.masker.mask(&error.to_string()));
     host.lost_hint.clone_from(&hint);
     // A host that responds but refuses privilege escalation has failed and is not unreachable.
-    let refuses = matches!(error, RemoteError::Become { .. });
-    if refuses {
+    let is_become_error = matches!(error, RemoteError::Become { .. });
+    if is_become_error {
         host.recap.unreachable = 0;
         host.recap.failed += 1;
     }
@@ -222,14 +224,14 @@ pub(crate) fn mark_host_lost(
         // The host takes no part in the run, so failing to observe it matters only for decisions.
         host.recap.unreachable = 0;
         context.emit(&Event::Warning {
-            message: format!("{}: {}", host.name(), context.masker.text(&error.to_string())),
+            message: format!("{}: {}", host.name(), context.masker.mask(&error.to_string())),
         });
         return;
     }
-    context.result(TaskResult {
+    context.emit_result(TaskResult {
         host: host.name().to_owned(),
         task: task.to_owned(),
-        status: if refuses { Status::Failed } else { Status::Unreachable },
+        status: if is_become_error { Status::Failed } else { Status::Unreachable },
         message: Some(error.to_string()),
         hint,
         ..TaskResult::default()

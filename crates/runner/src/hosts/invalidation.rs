@@ -18,7 +18,7 @@ static LOCAL_MACHINE_ID: LazyLock<String> = LazyLock::new(|| {
 
 impl HostRun {
     /// Returns the machine ID, which is the same under all of the machine's inventory names.
-    fn machine(&self) -> Option<String> {
+    fn machine_id(&self) -> Option<String> {
         if is_local_host(&self.fleet.connection_vars()) {
             return Some(LOCAL_MACHINE_ID.clone());
         }
@@ -35,20 +35,23 @@ impl Run<'_> {
         for (host_index, host) in self.hosts.iter_mut().enumerate() {
             let changes = std::mem::take(&mut host.changes);
             may_affect_any_host |=
-                changes.iter().any(|it| matches!(it, Change::Run(_) | Change::Http(_)));
+                changes.iter().any(|change| matches!(change, Change::Run(_) | Change::Http(_)));
             if !changes.is_empty() {
-                changes_by_machine.entry(host.machine()).or_default().push((host_index, changes));
+                changes_by_machine
+                    .entry(host.machine_id())
+                    .or_default()
+                    .push((host_index, changes));
             }
         }
         changes_by_machine.remove(&None);
         may_affect_any_host &= self.context.library.is_user_playbook();
         for (host_index, host) in self.hosts.iter_mut().enumerate() {
-            let aliases = changes_by_machine.get(&host.machine()).into_iter().flatten();
-            for (_, changes) in aliases.filter(|(twin, _)| *twin != host_index) {
-                host.forget(changes);
+            let aliases = changes_by_machine.get(&host.machine_id()).into_iter().flatten();
+            for (_, changes) in aliases.filter(|(other_index, _)| *other_index != host_index) {
+                host.invalidate(changes);
             }
             if may_affect_any_host {
-                host.forget_files();
+                host.invalidate_files();
                 host.connect_error = None;
             }
         }

@@ -10,7 +10,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use sha2::{Digest, Sha256};
 
 use super::host::HostRun;
-use super::run_files::{HOLDER_BYTES_MAX, LOCK};
+use super::run_files::{HOLDER_BYTES_MAX, LOCK_PATH};
 use crate::context::RunContext;
 use crate::operator::owner;
 
@@ -24,15 +24,15 @@ pub struct OperationLock;
 impl OperationLock {
     /// Returns the read that reports the lock's holder.
     pub fn read(root: &str) -> Read {
-        Read::File { path: format!("{root}{LOCK}"), bytes_max: HOLDER_BYTES_MAX }
+        Read::File { path: format!("{root}{LOCK_PATH}"), bytes_max: HOLDER_BYTES_MAX }
     }
 
     /// Returns the change that acquires the lock for the run `id`. `held` is the result of
     /// [`Self::read`]. A lock left by a dead process on the control node is taken over.
     pub fn take(root: &str, id: &str, purpose: &str, held: Option<&[u8]>, steal: bool) -> Change {
-        let other = held.and_then(|bytes| serde_json::from_slice::<LockHolder>(bytes).ok());
+        let holder = held.and_then(|bytes| serde_json::from_slice::<LockHolder>(bytes).ok());
         Change::Lock {
-            path: format!("{root}{LOCK}"),
+            path: format!("{root}{LOCK_PATH}"),
             holder: LockHolder {
                 id: qualified_holder_id(id),
                 owner: owner(),
@@ -40,13 +40,13 @@ impl OperationLock {
                 ..LockHolder::default()
             },
             ttl_ms: TTL_MS,
-            steal: steal || other.is_some_and(|other| is_stale_local_lock(&other)),
+            steal: steal || holder.is_some_and(|holder| is_stale_local_lock(&holder)),
         }
     }
 
     /// Returns the change that releases the lock.
-    pub fn give_back(root: &str, id: &str) -> Change {
-        Change::Unlock { path: format!("{root}{LOCK}"), id: qualified_holder_id(id) }
+    pub fn release(root: &str, id: &str) -> Change {
+        Change::Unlock { path: format!("{root}{LOCK_PATH}"), id: qualified_holder_id(id) }
     }
 
     /// Returns the user, machine and process that are recorded as the lock's owner.
@@ -59,40 +59,40 @@ impl OperationLock {
 #[derive(Debug, Default)]
 pub(crate) struct RunLock {
     /// The indices of the locked hosts.
-    held: BTreeSet<usize>,
-    taken: bool,
+    locked_hosts: BTreeSet<usize>,
+    is_acquired: bool,
 }
 
 impl RunLock {
     /// Acquires the lock, unless it is already held, on all servers, or on all hosts if there are
     /// no servers. The first host in inventory order is locked first, so that exactly one of two
     /// competing operators wins. The others are then locked concurrently.
-    pub(crate) async fn take(
+    pub(crate) async fn acquire(
         &mut self,
         context: &RunContext<'_>,
         hosts: &mut [HostRun],
     ) -> Result<(), Failure> {
-        if self.taken {
+        if self.is_acquired {
             return Ok(());
         }
         let is_server = |host: &HostRun| host.fleet.role == Some(Role::Server);
-        let usable = |host: &HostRun| host.notes.has_paths() && !host.is_out;
-        let servers = hosts.iter().any(|host| is_server(host) && usable(host));
-        let wanted = |host: &HostRun| usable(host) && (!servers || is_server(host));
-        let mut wanted = hosts.iter_mut().enumerate().filter(|(_, host)| wanted(host));
+        let usable = |host: &HostRun| host.run_files.has_paths() && !host.is_out;
+        let has_servers = hosts.iter().any(|host| is_server(host) && usable(host));
+        let to_lock = |host: &HostRun| usable(host) && (!has_servers || is_server(host));
+        let mut to_lock = hosts.iter_mut().enumerate().filter(|(_, host)| to_lock(host));
         let mut failure = None;
-        if let Some((host_index, first)) = wanted.next() {
+        if let Some((host_index, first)) = to_lock.next() {
             match lock(context, first).await {
-                Ok(()) => self.held.extend([host_index]),
+                Ok(()) => self.locked_hosts.extend([host_index]),
                 Err(error) => failure = Some(error),
             }
         }
         if failure.is_none() {
             let others =
-                wanted.map(async |(host_index, host)| (host_index, lock(context, host).await));
-            for (host_index, locked) in join_all(others).await {
-                match locked {
-                    Ok(()) => self.held.extend([host_index]),
+                to_lock.map(async |(host_index, host)| (host_index, lock(context, host).await));
+            for (host_index, result) in join_all(others).await {
+                match result {
+                    Ok(()) => self.locked_hosts.extend([host_index]),
                     Err(error) => failure = failure.or(Some(error)),
                 }
             }
@@ -101,20 +101,21 @@ impl RunLock {
             self.release(context, hosts).await;
             return Err(failure);
         }
-        self.taken = true;
+        self.is_acquired = true;
         Ok(())
     }
 
     /// Releases the lock wherever it is held. On a host that was lost, the lock expires by itself.
     pub(crate) async fn release(&mut self, context: &RunContext<'_>, hosts: &mut [HostRun]) {
-        self.taken = false;
-        let held = std::mem::take(&mut self.held);
-        let holds =
-            |host_index: usize, host: &HostRun| held.contains(&host_index) && host.is_connected();
+        self.is_acquired = false;
+        let locked_hosts = std::mem::take(&mut self.locked_hosts);
+        let holds = |host_index: usize, host: &HostRun| {
+            locked_hosts.contains(&host_index) && host.is_connected()
+        };
         let hosts =
             hosts.iter_mut().enumerate().filter(|(host_index, host)| holds(*host_index, host));
         join_all(hosts.map(async |(_, host)| {
-            let path = host.notes.lock.clone();
+            let path = host.run_files.lock.clone();
             let unlock = Change::Unlock { path, id: holder_id(context) };
             let user = host.writing_user();
             if let Err(error) = host.apply_idempotent(context, user.as_deref(), vec![unlock]).await
@@ -129,7 +130,7 @@ impl RunLock {
 /// Acquires the lock on one host.
 async fn lock(context: &RunContext<'_>, host: &mut HostRun) -> Result<(), Failure> {
     let change = Change::Lock {
-        path: host.notes.lock.clone(),
+        path: host.run_files.lock.clone(),
         holder: LockHolder {
             id: holder_id(context),
             owner: owner(),
@@ -138,25 +139,25 @@ async fn lock(context: &RunContext<'_>, host: &mut HostRun) -> Result<(), Failur
         },
         ttl_ms: TTL_MS,
         steal: context.options.break_lock
-            || host.notes.holder.as_ref().is_some_and(is_stale_local_lock),
+            || host.run_files.holder.as_ref().is_some_and(is_stale_local_lock),
     };
     if let Change::Lock { steal: true, .. } = &change
-        && let Some(other) = &host.notes.holder
+        && let Some(holder) = &host.run_files.holder
     {
         context.warn(format!(
             "{}: the lock of {} ({}) is taken over",
             host.name(),
-            other.owner,
-            other.purpose
+            holder.owner,
+            holder.purpose
         ));
     }
     let user = host.writing_user();
-    let answer = host.apply_idempotent(context, user.as_deref(), vec![change]).await;
+    let response = host.apply_idempotent(context, user.as_deref(), vec![change]).await;
     let name = host.name();
-    let message = match answer.map(|mut answers| answers.pop()) {
+    let message = match response.map(|mut responses| responses.pop()) {
         Ok(Some(Ok(_))) => return Ok(()),
         Ok(Some(Err(error))) if error.kind == HostErrorKind::Locked => {
-            let message = context.masker.text(&error.message);
+            let message = context.masker.mask(&error.message);
             return Err(Failure::new(ExitCode::Locked, format!("{name}: {message}")).hint(
                 "wait for that run to finish; if it is no longer running, use --break-lock",
             ));
@@ -165,26 +166,26 @@ async fn lock(context: &RunContext<'_>, host: &mut HostRun) -> Result<(), Failur
         Ok(None) => "no response".to_owned(),
         Err(error) => error.to_string(),
     };
-    let message = format!("{name}: cannot take the lock: {}", context.masker.text(&message));
+    let message = format!("{name}: cannot take the lock: {}", context.masker.mask(&message));
     Err(Failure::new(ExitCode::HostFailed, message))
 }
 
 /// Returns whether the lock belongs to a dead process on the control node, in which case there is
 /// no need to wait for it to expire.
-fn is_stale_local_lock(other: &LockHolder) -> bool {
-    let (Some((_, space)), Some((_, pid))) =
-        (other.id.rsplit_once('@'), other.owner.rsplit_once(" pid "))
+fn is_stale_local_lock(holder: &LockHolder) -> bool {
+    let (Some((_, namespace_id)), Some((_, pid))) =
+        (holder.id.rsplit_once('@'), holder.owner.rsplit_once(" pid "))
     else {
         return false;
     };
     let pid = pid.parse().ok().and_then(rustix::process::Pid::from_raw);
-    let gone = |pid| rustix::process::test_kill_process(pid) == Err(rustix::io::Errno::SRCH);
-    process_space().is_some_and(|own| own == space) && pid.is_some_and(gone)
+    let has_exited = |pid| rustix::process::test_kill_process(pid) == Err(rustix::io::Errno::SRCH);
+    pid_namespace_id().is_some_and(|current| current == namespace_id) && pid.is_some_and(has_exited)
 }
 
 /// Returns an identifier for the scope in which PIDs are comparable: this kernel boot and PID
 /// namespace. Returns `None` if the system does not expose them.
-fn process_space() -> Option<String> {
+fn pid_namespace_id() -> Option<String> {
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let namespace = std::fs::read_link("/proc/self/ns/pid").ok()?;
     let name = format!("{}{}", boot.trim(), namespace.display());
@@ -197,8 +198,8 @@ fn holder_id(context: &RunContext<'_>) -> String {
 }
 
 fn qualified_holder_id(id: &str) -> String {
-    match process_space() {
-        Some(space) => format!("{id}@{space}"),
+    match pid_namespace_id() {
+        Some(namespace_id) => format!("{id}@{namespace_id}"),
         None => id.to_owned(),
     }
 }

@@ -32,7 +32,8 @@ impl Run<'_> {
         host_indices: &[usize],
     ) {
         let inherited = &step.inherited;
-        let is_local = inherited.connection.as_ref().is_some_and(|it| it.text.ends_with("local"));
+        let is_local =
+            inherited.connection.as_ref().is_some_and(|value| value.text.ends_with("local"));
         if !self.context.library.is_user_playbook() || inherited.delegate_to.is_some() || is_local {
             return;
         }
@@ -71,16 +72,16 @@ fn login(engine: &Engine, host: &FleetHost, inherited: &Inherited, vars: &Vars) 
     }
     for name in CONNECTION_VARIABLES {
         let Some(var) = vars.get(name) else { continue };
-        let is =
+        let equals =
             |text: &str| matches!(var, Var::Plain(value) | Var::Template(value) if value == text);
-        let is_old = match (name, host.vars.get(name)) {
+        let is_unchanged = match (name, host.vars.get(name)) {
             // These only select among the sessions of one login.
             ("ansible_become" | "ansible_become_user", _) => true,
-            ("ansible_host", None) => is(&host.name),
-            ("ansible_connection", None) => is("ssh"),
-            (_, listed) => listed == Some(var),
+            ("ansible_host", None) => equals(&host.name),
+            ("ansible_connection", None) => equals("ssh"),
+            (_, inventory_var) => inventory_var == Some(var),
         };
-        if !is_old {
+        if !is_unchanged {
             let value = engine.evaluate(&Json::String(format!("{{{{ {name} }}}}")), vars);
             // A value that cannot be rendered is reported when it is used to connect.
             let var = value.map_or_else(|_| var.clone(), |it| Var::data(it.value, it.secret));
@@ -104,7 +105,7 @@ pub(crate) fn user(
         is_set
             .then(value)
             .transpose()
-            .map(|found| found.map(|it| it.value).filter(|it| !it.is_null()))
+            .map(|evaluated| evaluated.map(|it| it.value).filter(|it| !it.is_null()))
     };
     let becomes = value("ansible_become")?.as_ref().and_then(keywords::KeywordValue::of);
     let becomes = match becomes.or(host.become_) {

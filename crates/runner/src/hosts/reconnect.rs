@@ -19,7 +19,7 @@ const DISCONNECTS_MAX: u32 = 3;
 
 /// The time to wait for the orphaned executor to finish, in milliseconds. It exceeds the time that
 /// a service may take to start.
-const SETTLE_MS: u64 = 180_000;
+const IDLE_TIMEOUT_MS: u64 = 180_000;
 
 /// The result of sending changes to a host.
 pub(crate) enum ChangeOutcome {
@@ -42,9 +42,9 @@ impl HostRun {
             return Err(error.clone());
         }
         context.warn(format!("{}: {error}; connecting again", self.name()));
-        self.resynchronize(context, user).await.map_err(|again| match error.clone() {
+        self.resynchronize(context, user).await.map_err(|reconnect_error| match error.clone() {
             RemoteError::Unreachable { message, hint } => RemoteError::Unreachable {
-                message: format!("{message}; connecting again: {again}"),
+                message: format!("{message}; connecting again: {reconnect_error}"),
                 hint,
             },
             other => other,
@@ -58,9 +58,9 @@ impl HostRun {
         user: Option<&str>,
     ) -> Result<(), RemoteError> {
         let lock = self.lock_of(user);
-        let seen = self.host_state.reads();
+        let cached_reads = self.host_state.reads();
         let session = self.session(context, user).await?;
-        match session.read(vec![Read::Idle { timeout_ms: SETTLE_MS }]).await?.pop() {
+        match session.read(vec![Read::Idle { timeout_ms: IDLE_TIMEOUT_MS }]).await?.pop() {
             Some(Ok(ReadResult::Idle(true))) => {}
             _ => {
                 return Err(recovery_error(
@@ -73,12 +73,12 @@ impl HostRun {
         {
             return Err(recovery_error(&error.message));
         }
-        let answers = session.read(seen.clone()).await?;
-        if answers.len() != seen.len() {
+        let responses = session.read(cached_reads.clone()).await?;
+        if responses.len() != cached_reads.len() {
             return Err(recovery_error("the host returned the wrong number of results"));
         }
-        for (read, answer) in seen.into_iter().zip(answers) {
-            self.record_observation(read, answer);
+        for (read, response) in cached_reads.into_iter().zip(responses) {
+            self.record_observation(read, response);
         }
         Ok(())
     }
@@ -93,7 +93,7 @@ pub(crate) enum LockEffect {
 }
 
 impl LockEffect {
-    pub(crate) fn of(change: &Change) -> Option<Self> {
+    pub(crate) fn from_change(change: &Change) -> Option<Self> {
         match change {
             Change::Lock { path, holder, ttl_ms, .. } => Some(Self::Acquires(Change::Lock {
                 path: path.clone(),
@@ -111,17 +111,17 @@ impl LockEffect {
 /// Returns the failure that prevents executing `now`, which was replanned after the connection was
 /// lost during `before`, or `None` if it may run. Only actions that were planned and found safe
 /// earlier may run.
-pub(crate) fn refuse_retry(before: &PlannedTask, now: &PlannedTask) -> Option<ItemOutcome> {
-    let runs = |planned: &PlannedTask| {
+pub(crate) fn refuse_retry(previous: &PlannedTask, replanned: &PlannedTask) -> Option<ItemOutcome> {
+    let runs_command = |planned: &PlannedTask| {
         planned.plan.changes.iter().any(|change| matches!(change, Change::Run(_)))
     };
-    let (why, hint) = if runs(before) && runs(now) {
+    let (reason, hint) = if runs_command(previous) && runs_command(replanned) {
         (
             "the connection was lost while a command ran: it is unknown whether the \
                  command finished, and it is not run a second time",
             "check the command's effect on the host, then run the same command again",
         )
-    } else if !now.actions.iter().all(|action| before.actions.contains(action)) {
+    } else if !replanned.actions.iter().all(|action| previous.actions.contains(action)) {
         (
             "the connection was lost, and the host has changed since this task was planned",
             "run the same command again to complete the remaining steps",
@@ -129,30 +129,34 @@ pub(crate) fn refuse_retry(before: &PlannedTask, now: &PlannedTask) -> Option<It
     } else {
         return None;
     };
-    Some(ItemOutcome { hint: Some(hint.to_owned()), ..ItemOutcome::failed(why) })
+    Some(ItemOutcome { hint: Some(hint.to_owned()), ..ItemOutcome::failed(reason) })
 }
 
 /// Returns `now` without the work that was already done. If `before` started a service that is now
 /// running, a restart of that service is unnecessary.
-pub(crate) fn remaining_plan(before: &PlannedTask, mut now: Box<PlannedTask>) -> Box<PlannedTask> {
-    let acted = |change: &Change, wanted: ServiceAction| match change {
-        Change::Service { name, action, .. } if *action == wanted => Some(name.clone()),
+pub(crate) fn remaining_plan(
+    previous: &PlannedTask,
+    mut replanned: Box<PlannedTask>,
+) -> Box<PlannedTask> {
+    let service_with_action = |change: &Change, expected_action: ServiceAction| match change {
+        Change::Service { name, action, .. } if *action == expected_action => Some(name.clone()),
         _ => None,
     };
-    let started: Vec<String> = before
+    let started: Vec<String> = previous
         .plan
         .changes
         .iter()
-        .filter_map(|change| acted(change, ServiceAction::Start))
+        .filter_map(|change| service_with_action(change, ServiceAction::Start))
         .collect();
-    let is_left = |change: &Change| {
-        acted(change, ServiceAction::Restart).is_none_or(|name| !started.contains(&name))
+    let is_still_needed = |change: &Change| {
+        service_with_action(change, ServiceAction::Restart)
+            .is_none_or(|name| !started.contains(&name))
     };
-    let is_pending: Vec<bool> = now.plan.changes.iter().map(is_left).collect();
+    let is_pending: Vec<bool> = replanned.plan.changes.iter().map(is_still_needed).collect();
     let mut keep = is_pending.iter();
-    now.actions.retain(|_| keep.next().copied().unwrap_or(true));
-    now.plan.changes.retain(is_left);
-    now
+    replanned.actions.retain(|_| keep.next().copied().unwrap_or(true));
+    replanned.plan.changes.retain(is_still_needed);
+    replanned
 }
 
 /// Adjusts the outcome of a change that had already been applied when the connection was lost.
@@ -165,6 +169,6 @@ pub(crate) fn already_applied(mut outcome: ItemOutcome, step: &TaskStep) -> Item
     outcome
 }
 
-fn recovery_error(why: &str) -> RemoteError {
-    RemoteError::Unreachable { message: why.to_owned(), hint: None }
+fn recovery_error(reason: &str) -> RemoteError {
+    RemoteError::Unreachable { message: reason.to_owned(), hint: None }
 }

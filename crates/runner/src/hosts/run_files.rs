@@ -7,13 +7,13 @@ use super::host::HostRun;
 use crate::context::RunContext;
 
 /// The path of root's lock, relative to the host's root directory.
-pub(crate) const LOCK: &str = "/run/k3sup-rs/lock";
+pub(crate) const LOCK_PATH: &str = "/run/k3sup-rs/lock";
 
 /// The directory of root's handler markers.
-const MARKS: &str = "/var/lib/k3sup-rs/pending";
+const MARKER_DIR: &str = "/var/lib/k3sup-rs/pending";
 
 /// The directory that holds another user's lock and markers, relative to that user's home.
-const PRIVATE: &str = "/.local/state/k3sup-rs";
+const USER_STATE_DIR: &str = "/.local/state/k3sup-rs";
 
 /// The maximum size of a lock file to read, in bytes.
 pub(crate) const HOLDER_BYTES_MAX: u64 = 4096;
@@ -27,7 +27,7 @@ pub(crate) struct HostRunFiles {
     pub(crate) directory: String,
     pub(crate) holder: Option<LockHolder>,
     /// The file names of the markers.
-    pub(crate) marks: Vec<String>,
+    pub(crate) markers: Vec<String>,
 }
 
 impl HostRunFiles {
@@ -50,35 +50,36 @@ impl HostRun {
     pub(crate) fn locate_run_files(&mut self) {
         let Some(facts) = self.facts() else { return };
         let runs_as_root = facts.is_root || self.writing_user().is_some_and(|user| user == "root");
-        let (root, home) = (self.root(), &facts.machine.home);
-        (self.notes.lock, self.notes.directory) = if runs_as_root || facts.lab_root.is_some() {
-            (format!("{root}{LOCK}"), format!("{root}{MARKS}"))
-        } else {
-            (format!("{home}{PRIVATE}/lock"), format!("{home}{PRIVATE}/pending"))
-        };
+        let (root, home) = (self.lab_root(), &facts.machine.home);
+        (self.run_files.lock, self.run_files.directory) =
+            if runs_as_root || facts.lab_root.is_some() {
+                (format!("{root}{LOCK_PATH}"), format!("{root}{MARKER_DIR}"))
+            } else {
+                (format!("{home}{USER_STATE_DIR}/lock"), format!("{home}{USER_STATE_DIR}/pending"))
+            };
     }
 
     /// Loads the lock and markers that other runs left, before the first change. This needs no
     /// round trip if they were part of the initial reads.
     pub(crate) async fn read_run_files(&mut self, context: &RunContext<'_>) {
-        if self.is_out || !self.notes.has_paths() {
+        if self.is_out || !self.run_files.has_paths() {
             return;
         }
-        let reads = self.notes.reads();
-        let mut seen: Vec<ReadResult> =
+        let reads = self.run_files.reads();
+        let mut results: Vec<ReadResult> =
             reads.iter().filter_map(|read| self.host_state.peek(read).cloned()).collect();
-        self.forget_reads(&reads);
-        if seen.len() < reads.len() {
+        self.invalidate_reads(&reads);
+        if results.len() < reads.len() {
             // A read error is reported later, when the lock is acquired.
-            let answers =
+            let responses =
                 self.read_all_uncached(context, self.writing_user().as_deref(), reads).await;
-            seen = answers.into_iter().flatten().flatten().collect();
+            results = responses.into_iter().flatten().flatten().collect();
         }
-        for observed in seen {
+        for observed in results {
             match observed {
-                ReadResult::Names(Some(names)) => self.notes.marks = names,
+                ReadResult::Names(Some(names)) => self.run_files.markers = names,
                 ReadResult::File(Some(text)) => {
-                    self.notes.holder = serde_json::from_slice(&text).ok();
+                    self.run_files.holder = serde_json::from_slice(&text).ok();
                 }
                 _ => {}
             }

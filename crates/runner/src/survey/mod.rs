@@ -43,8 +43,8 @@ pub(super) struct SurveyResults {
 
 impl SurveyResults {
     /// Returns the result of a measurement.
-    fn measured(&self, what: &MeasureRequest) -> Option<&MeasureResult> {
-        match self.host_state.peek(&Read::Measure(what.clone())) {
+    fn measured(&self, request: &MeasureRequest) -> Option<&MeasureResult> {
+        match self.host_state.peek(&Read::Measure(request.clone())) {
             Some(ReadResult::Measured(measured)) => Some(measured),
             _ => None,
         }
@@ -62,28 +62,28 @@ impl Run<'_> {
     /// the run.
     async fn survey_all(&mut self, reads: Vec<Vec<Read>>) -> Vec<SurveyResults> {
         let context = &self.context;
-        let work =
-            self.hosts.iter_mut().zip(reads).enumerate().map(async |(number, (host, reads))| {
+        let tasks =
+            self.hosts.iter_mut().zip(reads).enumerate().map(async |(index, (host, reads))| {
                 let mut results = SurveyResults { before_ms: now_ms(), ..SurveyResults::default() };
                 if host.is_out || reads.is_empty() {
-                    return (number, results);
+                    return (index, results);
                 }
                 let user = host.observing_user();
                 match host.read_all_uncached(context, user.as_deref(), reads.clone()).await {
-                    Ok(answers) => {
+                    Ok(responses) => {
                         results.after_ms = now_ms();
-                        for (read, answer) in reads.into_iter().zip(answers) {
-                            results.host_state.insert(read, answer);
+                        for (read, response) in reads.into_iter().zip(responses) {
+                            results.host_state.insert(read, response);
                         }
                     }
                     Err(error) => mark_host_lost(context, host, "Looking", &error),
                 }
-                (number, results)
+                (index, results)
             });
-        let at_once = context.concurrency(1).min(4096);
+        let concurrency = context.concurrency(1).min(4096);
         let mut results: Vec<_> =
-            futures::stream::iter(work).buffer_unordered(at_once).collect().await;
-        results.sort_by_key(|(number, _)| *number);
+            futures::stream::iter(tasks).buffer_unordered(concurrency).collect().await;
+        results.sort_by_key(|(index, _)| *index);
         results.into_iter().map(|(_, results)| results).collect()
     }
 
@@ -103,26 +103,26 @@ impl Run<'_> {
         let all_reads = all_reads
             .map(|(host, depth)| reads::survey_reads(self.location_of(host), host, *depth));
         let basics = self.survey_all(all_reads.collect()).await;
-        let mut seen: Vec<HostObservation> = Vec::new();
-        for (number, host) in self.hosts.iter().enumerate() {
-            let Some(results) = basics.get(number) else { continue };
-            let clock = clocks.as_ref().and_then(|clocks| clocks.get(number)).unwrap_or(results);
-            seen.push(self.host_seen(host, results, clock));
+        let mut observed: Vec<HostObservation> = Vec::new();
+        for (index, host) in self.hosts.iter().enumerate() {
+            let Some(results) = basics.get(index) else { continue };
+            let clock = clocks.as_ref().and_then(|clocks| clocks.get(index)).unwrap_or(results);
+            observed.push(self.host_observation(host, results, clock));
         }
-        let network = self.network(depths).await;
-        for (host, (probes, disk_speed)) in seen.iter_mut().zip(network) {
+        let network = self.survey_network(depths).await;
+        for (host, (probes, disk_speed)) in observed.iter_mut().zip(network) {
             host.probes = probes;
             host.disk_speed = disk_speed;
         }
         // Include the hosts that were lost during the survey.
-        for (host, seen) in self.hosts.iter().zip(&mut seen) {
-            seen.lost.clone_from(&host.lost_reason);
-            seen.lost_hint.clone_from(&host.lost_hint);
+        for (host, observed) in self.hosts.iter().zip(&mut observed) {
+            observed.lost.clone_from(&host.lost_reason);
+            observed.lost_hint.clone_from(&host.lost_hint);
         }
         ClusterFacts {
             distribution: self.fleet.distribution,
             inventory: String::new(),
-            hosts: seen,
+            hosts: observed,
             ca_hash: Token::parse(self.fleet.token.expose()).ok().and_then(|token| token.ca_hash),
             safety: Vec::new(),
             differences: self.differences(),
@@ -134,13 +134,13 @@ impl Run<'_> {
         self.cluster.locations.get(host.name())
     }
 
-    fn host_seen(
+    fn host_observation(
         &self,
         host: &HostRun,
         results: &SurveyResults,
         clock: &SurveyResults,
     ) -> HostObservation {
-        let mut seen = HostObservation {
+        let mut observation = HostObservation {
             name: host.name().to_owned(),
             role: host.fleet.role,
             lost: host.lost_reason.clone(),
@@ -149,30 +149,30 @@ impl Run<'_> {
             ..HostObservation::default()
         };
         if let Some(MeasureResult::Vitals(vitals)) = clock.measured(&MeasureRequest::Vitals) {
-            seen.vitals = Some(*vitals);
-            seen.clock =
+            observation.vitals = Some(*vitals);
+            observation.clock =
                 Some(ClockOffset::new(vitals.clock_unix_ms, clock.before_ms, clock.after_ms));
         }
-        let Some(location) = self.location_of(host) else { return seen };
-        seen.node_ip = Some(location.node_ip.clone());
-        seen.service_name.clone_from(&location.layout.service);
-        seen.data_dir.clone_from(&location.layout.data_dir);
-        seen.disk = match host.host_state.peek(&location.disk_read()) {
+        let Some(location) = self.location_of(host) else { return observation };
+        observation.node_ip = Some(location.node_ip.clone());
+        observation.service_name.clone_from(&location.layout.service);
+        observation.data_dir.clone_from(&location.layout.data_dir);
+        observation.disk = match host.host_state.peek(&location.disk_read()) {
             Some(ReadResult::Disk(disk)) => disk.clone(),
             _ => None,
         };
-        reads::fill(&mut seen, location, host, &results.host_state);
-        if let Some(MeasureResult::Certificates(found)) =
+        reads::fill_observation(&mut observation, location, host, &results.host_state);
+        if let Some(MeasureResult::Certificates(certificates)) =
             results.measured(&reads::certificates(location))
         {
-            seen.certificates.clone_from(found);
+            observation.certificates.clone_from(certificates);
         }
         if let Some(MeasureResult::Metrics(Some(text))) =
             results.measured(&reads::metrics(location, host))
         {
-            seen.counters = Some(counters::parse(text));
+            observation.counters = Some(counters::parse(text));
         }
-        seen
+        observation
     }
 
     /// Returns the settings that must be equal on all servers but differ. K3s's settings were
@@ -185,8 +185,8 @@ impl Run<'_> {
 
     /// Returns the findings of the bootstrap-or-join decision. The finding that an unreachable host
     /// may have data is omitted, because the host is already reported as unreachable.
-    pub(super) fn safety(&mut self) -> Vec<k3sup_rs_cluster::safety::SafetyFinding> {
-        let mut findings = match self.cluster.decide(&self.hosts) {
+    pub(super) fn safety_findings(&mut self) -> Vec<k3sup_rs_cluster::safety::SafetyFinding> {
+        let mut findings = match self.cluster.plan_bootstrap(&self.hosts) {
             Err(findings) => findings,
             Ok(()) => {
                 self.cluster.plan.as_ref().map(|plan| plan.warnings.clone()).unwrap_or_default()

@@ -38,26 +38,27 @@ struct RequiredConnection {
 impl Run<'_> {
     /// Has each selected host probe all ports that it must reach, and be probed by the others, and
     /// then closes all listeners.
-    pub(super) async fn network(&mut self, depths: &[SurveyDepth]) -> Vec<NetworkResults> {
+    pub(super) async fn survey_network(&mut self, depths: &[SurveyDepth]) -> Vec<NetworkResults> {
         let connections = self.required_connections(depths);
         if connections.is_empty() && !depths.iter().any(|depth| depth.disk) {
             return self.hosts.iter().map(|_| (Vec::new(), None)).collect();
         }
         let endpoints = self.probed_endpoints(&connections);
-        let listen = self.listens(depths, &endpoints);
+        let listen = self.listen_reads(depths, &endpoints);
         let opened = self.survey_all(listen.clone()).await;
         let opened: Vec<BTreeMap<String, ListenOutcome>> = opened
             .iter()
             .zip(&listen)
             .zip(&endpoints)
-            .map(|((results, listen), endpoints)| answers(results, listen, endpoints))
+            .map(|((results, listen), endpoints)| listen_outcomes(results, listen, endpoints))
             .collect();
-        let tries: Vec<Vec<PlannedProbe>> = self.planned_probes(&connections, &opened);
+        let probes: Vec<Vec<PlannedProbe>> = self.planned_probes(&connections, &opened);
         let mut reads: Vec<Vec<Read>> = Vec::new();
-        for (number, tries) in tries.iter().enumerate() {
-            let mut wanted: Vec<Read> = tries.iter().filter_map(|one| one.read.clone()).collect();
-            wanted.extend(self.disk_read(number, depths));
-            reads.push(wanted);
+        for (index, probes) in probes.iter().enumerate() {
+            let mut host_reads: Vec<Read> =
+                probes.iter().filter_map(|probe| probe.read.clone()).collect();
+            host_reads.extend(self.disk_read(index, depths));
+            reads.push(host_reads);
         }
         let results = self.survey_all(reads).await;
         let close = |read: &Read| {
@@ -65,21 +66,24 @@ impl Run<'_> {
         };
         let close = listen.iter().map(|reads| reads.iter().filter_map(close).collect()).collect();
         self.survey_all(close).await;
-        let mut found = Vec::new();
-        for (number, (results, tries)) in results.iter().zip(tries).enumerate() {
-            let speed = self.disk_read(number, depths).and_then(|read| disk_speed(results, &read));
-            found.push((tries.into_iter().filter_map(|one| one.seen(results)).collect(), speed));
+        let mut network_results = Vec::new();
+        for (index, (results, probes)) in results.iter().zip(probes).enumerate() {
+            let speed = self.disk_read(index, depths).and_then(|read| disk_speed(results, &read));
+            network_results.push((
+                probes.into_iter().filter_map(|probe| probe.into_observation(results)).collect(),
+                speed,
+            ));
         }
-        found
+        network_results
     }
 
     /// Returns all required connections that have a selected host at either end.
     fn required_connections(&self, depths: &[SurveyDepth]) -> Vec<RequiredConnection> {
-        let wiring = NetworkTopology {
+        let topology = NetworkTopology {
             distribution: self.fleet.distribution,
-            external: self.cluster.external,
+            external: self.cluster.has_external_datastore,
         };
-        let is_selected = |number: usize| depths.get(number).is_some_and(|depth| depth.network);
+        let is_selected = |index: usize| depths.get(index).is_some_and(|depth| depth.network);
         let mut connections = Vec::new();
         for (from, source) in self.hosts.iter().enumerate().filter(|(_, host)| !host.is_out) {
             for (to, target) in self.hosts.iter().enumerate().filter(|(_, host)| !host.is_out) {
@@ -92,7 +96,9 @@ impl Run<'_> {
                 if !is_selected(from) && !is_selected(to) {
                     continue;
                 }
-                for RequiredPort { port, udp } in wiring.needs(source_role, role, location.port) {
+                for RequiredPort { port, udp } in
+                    topology.required_ports(source_role, role, location.port)
+                {
                     let endpoint = ProbeEndpoint { address: location.node_ip.clone(), port, udp };
                     connections.push(RequiredConnection { from, to, endpoint });
                 }
@@ -107,7 +113,7 @@ impl Run<'_> {
             vec![BTreeMap::new(); self.hosts.len()];
         for connection in connections {
             if let Some(endpoints) = endpoints.get_mut(connection.to) {
-                endpoints.insert(key(&connection.endpoint), connection.endpoint.clone());
+                endpoints.insert(endpoint_key(&connection.endpoint), connection.endpoint.clone());
             }
         }
         endpoints.into_iter().map(|endpoints| endpoints.into_values().collect()).collect()
@@ -116,17 +122,21 @@ impl Run<'_> {
     /// Returns the reads that prepare each host for probes. A selected host opens listeners. Any
     /// other host may be running a node that must not be disturbed, so its existing listeners are
     /// only inspected.
-    fn listens(&self, depths: &[SurveyDepth], endpoints: &[Vec<ProbeEndpoint>]) -> Vec<Vec<Read>> {
-        let read = |(number, endpoints): (usize, &Vec<ProbeEndpoint>)| {
+    fn listen_reads(
+        &self,
+        depths: &[SurveyDepth],
+        endpoints: &[Vec<ProbeEndpoint>],
+    ) -> Vec<Vec<Read>> {
+        let read = |(index, endpoints): (usize, &Vec<ProbeEndpoint>)| {
             if endpoints.is_empty() {
                 return Vec::new();
             }
-            let endpoints = endpoints.iter().map(|endpoint| self.listen_endpoint(number, endpoint));
-            if !depths.get(number).is_some_and(|depth| depth.network) {
+            let endpoints = endpoints.iter().map(|endpoint| self.listen_endpoint(index, endpoint));
+            if !depths.get(index).is_some_and(|depth| depth.network) {
                 return endpoints.map(listener).collect();
             }
             let endpoints = endpoints.collect();
-            let greeting = self.greeting(number);
+            let greeting = self.greeting(index);
             vec![Read::Measure(MeasureRequest::Listen {
                 doors: endpoints,
                 greeting,
@@ -138,18 +148,18 @@ impl Run<'_> {
 
     /// Returns the local address on which a host listens for an endpoint: the endpoint's address if
     /// the host has it, otherwise all addresses, because there may be NAT in between.
-    fn listen_endpoint(&self, number: usize, endpoint: &ProbeEndpoint) -> ProbeEndpoint {
-        let facts = self.hosts.get(number).and_then(|host| host.facts());
+    fn listen_endpoint(&self, index: usize, endpoint: &ProbeEndpoint) -> ProbeEndpoint {
+        let facts = self.hosts.get(index).and_then(|host| host.facts());
         if facts.is_none_or(|facts| facts.addresses.contains(&endpoint.address)) {
             return endpoint.clone();
         }
-        let any = if endpoint.address.contains(':') { "::" } else { "0.0.0.0" };
-        ProbeEndpoint { address: any.to_owned(), ..endpoint.clone() }
+        let wildcard = if endpoint.address.contains(':') { "::" } else { "0.0.0.0" };
+        ProbeEndpoint { address: wildcard.to_owned(), ..endpoint.clone() }
     }
 
     /// Returns the unique greeting of a host's listeners.
-    fn greeting(&self, number: usize) -> String {
-        let name = self.hosts.get(number).map_or("", |host| host.name());
+    fn greeting(&self, index: usize) -> String {
+        let name = self.hosts.get(index).map_or("", |host| host.name());
         format!("k3sup-rs {} {name}", self.context.id)
     }
 
@@ -159,29 +169,30 @@ impl Run<'_> {
         connections: &[RequiredConnection],
         opened: &[BTreeMap<String, ListenOutcome>],
     ) -> Vec<Vec<PlannedProbe>> {
-        let mut tries: Vec<Vec<PlannedProbe>> = self.hosts.iter().map(|_| Vec::new()).collect();
-        let mut done = BTreeSet::new();
+        let mut probes: Vec<Vec<PlannedProbe>> = self.hosts.iter().map(|_| Vec::new()).collect();
+        let mut planned = BTreeSet::new();
         for connection in connections.iter().filter(|connection| {
-            done.insert((connection.from, connection.to, key(&connection.endpoint)))
+            planned.insert((connection.from, connection.to, endpoint_key(&connection.endpoint)))
         }) {
             let to = self.hosts.get(connection.to).map_or("", |host| host.name()).to_owned();
-            let opened =
-                opened.get(connection.to).and_then(|opened| opened.get(&key(&connection.endpoint)));
+            let opened = opened
+                .get(connection.to)
+                .and_then(|opened| opened.get(&endpoint_key(&connection.endpoint)));
             // A port without a listener cannot be probed. Other checks report problems with it.
-            let one = opened.map(|opened| {
-                attempt(to, &connection.endpoint, opened, || self.greeting(connection.to))
+            let probe = opened.map(|opened| {
+                plan_probe(to, &connection.endpoint, opened, || self.greeting(connection.to))
             });
-            if let Some(tries) = tries.get_mut(connection.from) {
-                tries.extend(one);
+            if let Some(probes) = probes.get_mut(connection.from) {
+                probes.extend(probe);
             }
         }
-        tries
+        probes
     }
 
-    fn disk_read(&self, number: usize, depths: &[SurveyDepth]) -> Option<Read> {
-        let host = self.hosts.get(number).filter(|host| host.fleet.role == Some(Role::Server))?;
+    fn disk_read(&self, index: usize, depths: &[SurveyDepth]) -> Option<Read> {
+        let host = self.hosts.get(index).filter(|host| host.fleet.role == Some(Role::Server))?;
         let location = self.location_of(host)?;
-        depths.get(number).filter(|depth| depth.disk)?;
+        depths.get(index).filter(|depth| depth.disk)?;
         Some(Read::Measure(MeasureRequest::DiskSpeed {
             directory: location.layout.data_dir.clone(),
             writes_max: DISK_WRITES,
@@ -190,7 +201,7 @@ impl Run<'_> {
     }
 }
 
-fn key(endpoint: &ProbeEndpoint) -> String {
+fn endpoint_key(endpoint: &ProbeEndpoint) -> String {
     format!("{} {} {}", endpoint.address, endpoint.port, endpoint.udp)
 }
 
@@ -200,21 +211,23 @@ fn listener(endpoint: ProbeEndpoint) -> Read {
 
 /// Returns the state of each of `endpoints`: the result of opening it, or that it is in use.
 /// Endpoints without a listener are omitted.
-fn answers(
+fn listen_outcomes(
     results: &SurveyResults,
     reads: &[Read],
     endpoints: &[ProbeEndpoint],
 ) -> BTreeMap<String, ListenOutcome> {
-    let answer = |read| match results.host_state.peek(read) {
+    let outcomes_of = |read| match results.host_state.peek(read) {
         Some(ReadResult::Measured(MeasureResult::Listening(opened))) => opened.clone(),
         Some(ReadResult::Listener(Some(_))) => vec![ListenOutcome::Taken],
         _ => Vec::new(),
     };
     if let [read @ Read::Measure(_)] = reads {
-        return endpoints.iter().map(key).zip(answer(read)).collect();
+        return endpoints.iter().map(endpoint_key).zip(outcomes_of(read)).collect();
     }
-    let taken = endpoints.iter().zip(reads).filter(|(endpoint, _)| !endpoint.udp);
-    taken.filter_map(|(endpoint, read)| Some((key(endpoint), answer(read).pop()?))).collect()
+    let tcp_endpoints = endpoints.iter().zip(reads).filter(|(endpoint, _)| !endpoint.udp);
+    tcp_endpoints
+        .filter_map(|(endpoint, read)| Some((endpoint_key(endpoint), outcomes_of(read).pop()?)))
+        .collect()
 }
 
 /// One port to probe.
@@ -222,13 +235,13 @@ fn answers(
 struct PlannedProbe {
     to: String,
     endpoint: ProbeEndpoint,
-    /// The probe, or `None` if the port cannot be probed, in which case `why_not` has the reason.
+    /// The probe, or `None` if the port cannot be probed, in which case `skip_reason` has the reason.
     read: Option<Read>,
-    why_not: String,
+    skip_reason: String,
 }
 
 /// Builds the probe for an endpoint. `opened` is the result of opening its listener.
-fn attempt(
+fn plan_probe(
     to: String,
     endpoint: &ProbeEndpoint,
     opened: &ListenOutcome,
@@ -242,28 +255,28 @@ fn attempt(
             timeout_ms: PROBE_TIMEOUT_MS,
         }))
     };
-    let (read, why_not) = match opened {
+    let (read, skip_reason) = match opened {
         ListenOutcome::Open => (probe(Some(greeting())), String::new()),
-        ListenOutcome::Failed(why) => (None, format!("{to} cannot listen there: {why}")),
+        ListenOutcome::Failed(reason) => (None, format!("{to} cannot listen there: {reason}")),
         // A process that holds a UDP port does not reply to unknown datagrams.
         ListenOutcome::Taken if endpoint.udp => (None, "in use".to_owned()),
         ListenOutcome::Taken => (probe(None), String::new()),
     };
-    PlannedProbe { to, endpoint: endpoint.clone(), read, why_not }
+    PlannedProbe { to, endpoint: endpoint.clone(), read, skip_reason }
 }
 
 impl PlannedProbe {
     /// Returns the probe's result, or `None` if the probing host was lost.
-    fn seen(self, results: &SurveyResults) -> Option<ProbeObservation> {
-        let reached = match &self.read {
-            None => ProbeOutcome::Failed(self.why_not),
+    fn into_observation(self, results: &SurveyResults) -> Option<ProbeObservation> {
+        let outcome = match &self.read {
+            None => ProbeOutcome::Failed(self.skip_reason),
             Some(read) => match results.host_state.peek(read)? {
-                ReadResult::Measured(MeasureResult::Probe(reached)) => reached.clone(),
+                ReadResult::Measured(MeasureResult::Probe(outcome)) => outcome.clone(),
                 _ => return None,
             },
         };
         let ProbeEndpoint { address, port, udp } = self.endpoint;
-        Some(ProbeObservation { to: self.to, address, port, udp, reached })
+        Some(ProbeObservation { to: self.to, address, port, udp, reached: outcome })
     }
 }
 

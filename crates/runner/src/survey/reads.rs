@@ -54,20 +54,20 @@ pub(super) fn survey_reads(
         follow: false,
         hash: path == layout.binary,
     };
-    reads.extend(location.listens.iter().map(listener));
+    reads.extend(location.listeners.iter().map(listener));
     reads.push(service(location));
-    reads.extend(targets(location).map(|path| Read::Space { path }));
+    reads.extend(written_paths(location).map(|path| Read::Space { path }));
     reads.extend([path(&layout.binary), path(&layout.unit_file)]);
     // Only the check of cgroup v1 depends on the version.
     let cgroups = host.facts().and_then(|facts| facts.cgroups);
     if node_reads(location).includes_kubernetes()
         && cgroups.is_some_and(|cgroups| cgroups.version == 1)
     {
-        reads.push(version(location));
+        reads.push(version_read(location));
     }
     if depth.node {
-        reads.extend(snapshots(location));
-        reads.push(log(location));
+        reads.extend(snapshots_read(location));
+        reads.push(log_read(location));
         reads.push(Read::Measure(certificates(location)));
         if host.fleet.role == Some(Role::Server) {
             reads.push(Read::Measure(metrics(location, host)));
@@ -84,21 +84,21 @@ fn service(location: &NodeLocation) -> Read {
     Read::Service { name: location.layout.service.clone() }
 }
 
-fn log(location: &NodeLocation) -> Read {
+fn log_read(location: &NodeLocation) -> Read {
     Read::Measure(node_reads(location).service_log())
 }
 
-fn snapshots(location: &NodeLocation) -> Option<Read> {
+fn snapshots_read(location: &NodeLocation) -> Option<Read> {
     node_reads(location).snapshots().map(Read::Measure)
 }
 
-fn version(location: &NodeLocation) -> Read {
+fn version_read(location: &NodeLocation) -> Read {
     let argv = vec![location.layout.binary.clone(), "--version".to_owned()];
     Read::Command(CommandSpec { argv, timeout_ms: VERSION_TIMEOUT_MS, ..CommandSpec::default() })
 }
 
 /// Returns the paths that will be written: data, configuration, binary and unit.
-fn targets(location: &NodeLocation) -> impl Iterator<Item = String> {
+fn written_paths(location: &NodeLocation) -> impl Iterator<Item = String> {
     let layout = &location.layout;
     [&layout.data_dir, &layout.config_dir, &layout.binary, &layout.unit_file]
         .map(Clone::clone)
@@ -106,39 +106,41 @@ fn targets(location: &NodeLocation) -> impl Iterator<Item = String> {
 }
 
 /// Fills `seen` with the results of the reads.
-pub(super) fn fill(
-    seen: &mut HostObservation,
+pub(super) fn fill_observation(
+    observation: &mut HostObservation,
     location: &NodeLocation,
     host: &HostRun,
     host_state: &HostState,
 ) {
     let Some(ReadResult::Service(service)) = host_state.peek(&service(location)) else { return };
-    seen.ports = Some(ports(location, service, host_state));
-    seen.service = Some(service.clone());
-    if let Some(ReadResult::Measured(MeasureResult::Log(text))) = host_state.peek(&log(location)) {
-        seen.last_words = Some(text.clone());
-    }
-    if let Some(ReadResult::Measured(MeasureResult::Snapshots(Some(standing)))) =
-        snapshots(location).and_then(|read| host_state.peek(&read))
+    observation.ports = Some(ports(location, service, host_state));
+    observation.service = Some(service.clone());
+    if let Some(ReadResult::Measured(MeasureResult::Log(text))) =
+        host_state.peek(&log_read(location))
     {
-        seen.snapshots =
-            Some(ServerSnapshotStatus { node: seen.name.clone(), ..*standing.clone() });
+        observation.last_words = Some(text.clone());
     }
-    if let Some(ReadResult::Output(output)) = host_state.peek(&version(location)) {
+    if let Some(ReadResult::Measured(MeasureResult::Snapshots(Some(status)))) =
+        snapshots_read(location).and_then(|read| host_state.peek(&read))
+    {
+        observation.snapshots =
+            Some(ServerSnapshotStatus { node: observation.name.clone(), ..*status.clone() });
+    }
+    if let Some(ReadResult::Output(output)) = host_state.peek(&version_read(location)) {
         let text = String::from_utf8_lossy(&output.stdout);
-        seen.k3s_version = text.split_whitespace().find_map(Version::parse);
+        observation.k3s_version = text.split_whitespace().find_map(Version::parse);
     }
     let executor = host.facts().map(|facts| facts.executor_sha256.as_str());
     // A node that is installed and running is not rewritten.
-    let is_new = seen.view.as_ref().is_none_or(|view| !view.ready);
-    let binary_bytes = std::fs::metadata("/proc/self/exe").map_or(0, |own| own.len());
-    let has_data = seen.disk.is_some();
+    let is_new = observation.view.as_ref().is_none_or(|view| !view.ready);
+    let binary_bytes = std::fs::metadata("/proc/self/exe").map_or(0, |metadata| metadata.len());
+    let has_data = observation.disk.is_some();
     let data_bytes = match host.fleet.role {
         Some(Role::Server) if !has_data => STORE_BYTES_MIN,
         Some(Role::Server) => 0,
         _ => AGENT_BYTES_MIN,
     };
-    seen.spaces = spaces(
+    observation.spaces = spaces(
         location,
         host_state,
         executor,
@@ -166,7 +168,7 @@ fn spaces(
     let same_binary = existing(&layout.binary)
         .is_some_and(|facts| facts.sha256.is_some() && facts.sha256.as_deref() == executor);
     let (data_bytes, binary_bytes) = bytes;
-    let wanted = [
+    let requirements = [
         (&layout.data_dir, data_bytes, true),
         (&layout.config_dir, 0, true),
         (&layout.binary, binary_bytes, !same_binary),
@@ -187,7 +189,7 @@ fn spaces(
             grows: *path == layout.data_dir,
         })
     };
-    wanted.into_iter().filter(|(.., is_written)| *is_written).filter_map(space).collect()
+    requirements.into_iter().filter(|(.., is_written)| *is_written).filter_map(space).collect()
 }
 
 /// Returns the ports that the node needs, and any other process that is using them.
@@ -196,25 +198,27 @@ fn ports(
     service: &ServiceFacts,
     host_state: &HostState,
 ) -> Vec<PortObservation> {
-    let own = |found: &PortListener| match (found.pid, service.pid) {
-        (Some(pid), Some(own)) => pid == own,
+    let is_node_process = |port_listener: &PortListener| match (port_listener.pid, service.pid) {
+        (Some(pid), Some(is_node_process)) => pid == is_node_process,
         // If the listener cannot be identified, assume that it is the node, provided that it is
         // running.
         _ => service.active || service.starting,
     };
-    let port = |at: &(String, u16)| {
-        let taken_by = match host_state.peek(&listener(at)) {
-            Some(ReadResult::Listener(Some(found))) if !own(found) => Some(holder(found)),
+    let port = |endpoint: &(String, u16)| {
+        let taken_by = match host_state.peek(&listener(endpoint)) {
+            Some(ReadResult::Listener(Some(port_listener))) if !is_node_process(port_listener) => {
+                Some(describe_holder(port_listener))
+            }
             _ => None,
         };
-        PortObservation { port: at.1, taken_by }
+        PortObservation { port: endpoint.1, taken_by }
     };
-    location.listens.iter().map(port).collect()
+    location.listeners.iter().map(port).collect()
 }
 
 /// Describes the process that holds a port, as far as it could be identified.
-fn holder(found: &PortListener) -> String {
-    match (&found.process, found.pid) {
+fn describe_holder(port_listener: &PortListener) -> String {
+    match (&port_listener.process, port_listener.pid) {
         (Some(process), Some(pid)) => format!("{process} (pid {pid})"),
         (None, Some(pid)) => format!("process {pid}"),
         _ => "a process that this user cannot inspect".to_owned(),
@@ -234,7 +238,7 @@ mod tests {
             node_ip: "10.0.0.1".to_owned(),
             supervisor: "10.0.0.1:6443".to_owned(),
             port: 6443,
-            listens: vec![("10.0.0.1".to_owned(), 2380)],
+            listeners: vec![("10.0.0.1".to_owned(), 2380)],
             k3s: None,
         }
     }
@@ -250,21 +254,21 @@ mod tests {
     #[test]
     fn a_port_is_taken_by_another_but_not_by_the_node_itself() {
         let taken = |by: u32| {
-            let found = PortListener { pid: Some(by), process: Some("nginx".to_owned()) };
+            let port_listener = PortListener { pid: Some(by), process: Some("nginx".to_owned()) };
             let read = listener(&("10.0.0.1".to_owned(), 2380));
             let service = ServiceFacts { active: true, pid: Some(7), ..ServiceFacts::default() };
             ports(
                 &location(),
                 &service,
-                &host_state(vec![(read, ReadResult::Listener(Some(found)))]),
+                &host_state(vec![(read, ReadResult::Listener(Some(port_listener)))]),
             )
         };
-        let seen = |taken_by: Option<&str>| PortObservation {
+        let observation = |taken_by: Option<&str>| PortObservation {
             port: 2380,
             taken_by: taken_by.map(Into::into),
         };
-        assert_eq!(taken(8), [seen(Some("nginx (pid 8)"))]);
-        assert_eq!(taken(7), [seen(None)]);
+        assert_eq!(taken(8), [observation(Some("nginx (pid 8)"))]);
+        assert_eq!(taken(7), [observation(None)]);
     }
 
     #[test]
@@ -289,10 +293,11 @@ mod tests {
             (read, ReadResult::Path(Some(facts)))
         };
         let mut answers: Vec<(Read, ReadResult)> =
-            targets(&location).map(|path| space(&path)).collect();
+            written_paths(&location).map(|path| space(&path)).collect();
         let paths = |answers: &[(Read, ReadResult)], executor| -> Vec<(String, u64)> {
-            let seen = spaces(&location, &host_state(answers.to_vec()), Some(executor), (20, 10));
-            seen.into_iter().map(|space| (space.path, space.needed_bytes)).collect()
+            let observation =
+                spaces(&location, &host_state(answers.to_vec()), Some(executor), (20, 10));
+            observation.into_iter().map(|space| (space.path, space.needed_bytes)).collect()
         };
         let (data, config) = ((layout.data_dir.clone(), 20), (layout.config_dir.clone(), 0));
         let (binary, unit) = ((layout.binary.clone(), 10), (layout.unit_file.clone(), 0));

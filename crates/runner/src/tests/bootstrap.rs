@@ -155,7 +155,11 @@ fn check_mode_reports_changes_without_applying_them() {
         assert_eq!(stage.world.lock().changes, 0);
         assert!(stage.world.lock().hosts.values().all(|host| host.lock.is_none()));
         let lines = stage.result_lines(&[Status::Changed]);
-        for expected in ["server1 Write the configuration", "server3 Write the token file", "agent1 Write the service unit"] {
+        for expected in [
+            "server1 Write the configuration",
+            "server3 Write the token file",
+            "agent1 Write the service unit",
+        ] {
             assert!(lines.iter().any(|line| line.starts_with(expected)), "{expected}: {lines:#?}");
         }
         assert_eq!(stage.result_lines(&[Status::Failed]), Vec::<String>::new());

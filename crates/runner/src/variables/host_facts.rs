@@ -26,13 +26,18 @@ pub(crate) struct GatheredFacts {
 impl HostRun {
     /// Records the result of `read`. As in Ansible, facts in a user-defined play stay unchanged
     /// until they are gathered again.
-    pub(crate) fn record_observation(&mut self, read: Read, answer: Result<ReadResult, HostError>) {
-        let is_wanted = read == Read::Facts && (self.play.is_none() || self.fact_vars.is_none());
-        self.host_state.insert(read, answer);
-        if is_wanted {
+    pub(crate) fn record_observation(
+        &mut self,
+        read: Read,
+        response: Result<ReadResult, HostError>,
+    ) {
+        let updates_facts =
+            read == Read::Facts && (self.play.is_none() || self.fact_vars.is_none());
+        self.host_state.insert(read, response);
+        if updates_facts {
             let user = self.observing_user();
-            let is_fresh = self.was_seen_by(user.as_deref());
-            self.take_facts(user, is_fresh);
+            let is_fresh = self.was_observed_as(user.as_deref());
+            self.store_gathered_facts(user, is_fresh);
         }
     }
 
@@ -43,18 +48,18 @@ impl HostRun {
         user: Option<&str>,
     ) -> Result<(), RemoteError> {
         if !self.gathered.is_fresh || self.gathered.user.as_deref() != user {
-            self.forget_reads(&[Read::Facts]);
+            self.invalidate_reads(&[Read::Facts]);
             self.read(context, user, vec![Read::Facts]).await?;
-            self.take_facts(user.map(str::to_owned), true);
+            self.store_gathered_facts(user.map(str::to_owned), true);
         }
         Ok(())
     }
 
-    fn take_facts(&mut self, user: Option<String>, is_fresh: bool) {
+    fn store_gathered_facts(&mut self, user: Option<String>, is_fresh: bool) {
         let Some(facts) = self.facts().map(modules::facts) else { return };
         // These replace any earlier results of `setup`.
         for name in facts.keys() {
-            self.found_by_modules.remove(name);
+            self.module_fact_values.remove(name);
         }
         self.gathered = GatheredFacts { facts, user, is_fresh };
         self.rebuild_fact_vars();
@@ -62,13 +67,13 @@ impl HostRun {
 
     /// Records facts that a module returned.
     pub(crate) fn add_module_facts(&mut self, facts: Map<String, Json>) {
-        self.found_by_modules.extend(facts);
+        self.module_fact_values.extend(facts);
         self.rebuild_fact_vars();
     }
 
     /// Clears the facts that modules returned.
     pub(crate) fn clear_facts(&mut self) {
-        self.found_by_modules.clear();
+        self.module_fact_values.clear();
         self.rebuild_fact_vars();
     }
 
@@ -87,7 +92,7 @@ impl HostRun {
     /// Rebuilds the variables from all facts.
     fn rebuild_fact_vars(&mut self) {
         let mut facts = self.gathered.facts.clone();
-        facts.extend(self.found_by_modules.clone());
+        facts.extend(self.module_fact_values.clone());
         // Ansible strips the prefix from every name except this one.
         let short = |name: &str| {
             name.strip_prefix("ansible_")
@@ -95,16 +100,17 @@ impl HostRun {
                 .unwrap_or(name)
                 .to_owned()
         };
-        let all = facts.iter().map(|(name, value)| (short(name), value.clone())).collect();
-        let mut vars = variables(facts);
-        vars.insert("ansible_facts".to_owned(), Var::Plain(Json::Object(all)));
+        let unprefixed_facts =
+            facts.iter().map(|(name, value)| (short(name), value.clone())).collect();
+        let mut vars = facts_to_vars(facts);
+        vars.insert("ansible_facts".to_owned(), Var::Plain(Json::Object(unprefixed_facts)));
         self.fact_vars = Some(Arc::new(vars));
-        self.module_facts = Arc::new(variables(self.found_by_modules.clone()));
+        self.module_facts = Arc::new(facts_to_vars(self.module_fact_values.clone()));
     }
 }
 
 /// Returns `facts` as untrusted variables, without those that a host must not set.
-fn variables(facts: Map<String, Json>) -> VarLayer {
+fn facts_to_vars(facts: Map<String, Json>) -> VarLayer {
     let allowed = facts.into_iter().filter(|(name, _)| !is_restricted_variable(name));
     allowed.map(|(name, value)| (name, Var::Plain(value))).collect()
 }

@@ -52,10 +52,10 @@ pub(crate) struct HostVarsCache {
 /// values.
 #[derive(Debug)]
 struct CachedHostVars {
-    found: Option<Arc<VarLayer>>,
-    known: Arc<VarLayer>,
+    fact_vars: Option<Arc<VarLayer>>,
+    registered_vars: Arc<VarLayer>,
     /// The host's variables, excluding those set by tasks.
-    own: Vars,
+    base: Vars,
 }
 
 impl HostVarsCache {
@@ -68,12 +68,12 @@ impl HostVarsCache {
         cluster: &CowArc<ClusterState>,
         is_user_defined: bool,
     ) -> (Arc<HostVars>, Arc<dyn OtherHosts>) {
-        let holds = |common: &Arc<SharedHostInputs>| {
+        let is_current = |common: &Arc<SharedHostInputs>| {
             Arc::ptr_eq(&common.fleet, &fleet.0)
                 && Arc::ptr_eq(&common.cluster, &cluster.0)
                 && self.hosts.len() == hosts.len()
         };
-        let common = self.common.take().filter(holds).unwrap_or_else(|| {
+        let common = self.common.take().filter(is_current).unwrap_or_else(|| {
             let common = SharedHostInputs::new(&fleet.0, hosts, &cluster.0, is_user_defined);
             self.hosts = hosts.iter().map(|host| common.host(host)).collect();
             let all = hosts.iter().zip(&self.hosts);
@@ -82,15 +82,15 @@ impl HostVarsCache {
             Arc::new(common)
         });
         for (host, cached) in hosts.iter().zip(&mut self.hosts) {
-            let same_found = match (&host.fact_vars, &cached.found) {
-                (Some(now), Some(then)) => Arc::ptr_eq(now, then),
-                (now, then) => now.is_none() && then.is_none(),
+            let same_facts = match (&host.fact_vars, &cached.fact_vars) {
+                (Some(latest), Some(previous)) => Arc::ptr_eq(latest, previous),
+                (latest, previous) => latest.is_none() && previous.is_none(),
             };
-            if same_found && Arc::ptr_eq(&host.registered_vars, &cached.known) {
+            if same_facts && Arc::ptr_eq(&host.registered_vars, &cached.registered_vars) {
                 continue;
             }
-            if same_found {
-                cached.known = Arc::clone(&host.registered_vars);
+            if same_facts {
+                cached.registered_vars = Arc::clone(&host.registered_vars);
             } else {
                 *cached = common.host(host);
             }
@@ -104,7 +104,7 @@ impl HostVarsCache {
 
 impl CachedHostVars {
     fn vars(&self) -> Vars {
-        self.own.clone().with(Arc::clone(&self.known))
+        self.base.clone().with(Arc::clone(&self.registered_vars))
     }
 }
 
@@ -166,15 +166,15 @@ impl SharedHostInputs {
 
     fn host(&self, host: &HostRun) -> CachedHostVars {
         CachedHostVars {
-            found: host.fact_vars.clone(),
-            known: Arc::clone(&host.registered_vars),
-            own: self.vars_of(&host.fleet, Some(host)),
+            fact_vars: host.fact_vars.clone(),
+            registered_vars: Arc::clone(&host.registered_vars),
+            base: self.vars_of(&host.fleet, Some(host)),
         }
     }
 
     /// Returns the variables of `host`, including its facts if it takes part in the run.
     fn vars_of(&self, host: &FleetHost, run: Option<&HostRun>) -> Vars {
-        let found = run.and_then(|run| run.fact_vars.as_ref());
+        let fact_vars = run.and_then(|run| run.fact_vars.as_ref());
         // Without a cluster, a playbook's own variables may use the names of the built-in cluster
         // variables.
         let has_cluster = !self.is_user_defined || !self.servers.is_empty();
@@ -186,17 +186,17 @@ impl SharedHostInputs {
             vars = vars.with(Arc::clone(&self.builtin_vars)).with(Arc::clone(&role));
         }
         if has_cluster {
-            let mut of_cluster = self.cluster.vars(&host.name, &self.servers);
-            if found.is_none() {
-                let later = VARS_AFTER_FACTS.iter().chain(&["node_ip"]);
-                let unknown = later.map(|name| ((*name).to_owned(), Var::Unknown));
+            let mut cluster_vars = self.cluster.vars(&host.name, &self.servers);
+            if fact_vars.is_none() {
+                let pending_names = VARS_AFTER_FACTS.iter().chain(&["node_ip"]);
+                let unknown = pending_names.map(|name| ((*name).to_owned(), Var::Unknown));
                 for (name, var) in unknown {
-                    of_cluster.entry(name).or_insert(var);
+                    cluster_vars.entry(name).or_insert(var);
                 }
             }
-            vars.push(of_cluster);
+            vars.push(cluster_vars);
         }
-        vars = vars.with(found.cloned().unwrap_or_default());
+        vars = vars.with(fact_vars.cloned().unwrap_or_default());
         // Inventory variables override facts, but not the host's identity variables.
         vars.push_all(&host.vars);
         if let Some(run) = run {
@@ -218,9 +218,9 @@ fn identity_vars(host: &FleetHost) -> VarLayer {
     set("inventory_hostname", host.name.as_str().into());
     set("inventory_hostname_short", short.into());
     set("group_names", json!(host.groups));
-    for (name, usual) in [("ansible_host", host.name.as_str()), ("ansible_connection", "ssh")] {
+    for (name, default) in [("ansible_host", host.name.as_str()), ("ansible_connection", "ssh")] {
         if host.vars.get(name).is_none() {
-            set(name, usual.into());
+            set(name, default.into());
         }
     }
     identity_vars

@@ -25,8 +25,8 @@ impl Masker {
     }
 
     /// Returns `text` with secrets masked and control characters removed.
-    pub(crate) fn text(&self, text: &str) -> String {
-        let mut text = strip(text);
+    pub(crate) fn mask(&self, text: &str) -> String {
+        let mut text = strip_control_chars(text);
         for secret in &self.secrets {
             if text.contains(secret.expose()) {
                 text = text.replace(secret.expose(), MASK);
@@ -37,18 +37,18 @@ impl Masker {
 }
 
 /// Removes control characters other than line breaks and tabs, and truncates overlong text.
-fn strip(text: &str) -> String {
-    let mut plain: String = text
+fn strip_control_chars(text: &str) -> String {
+    let mut cleaned: String = text
         .chars()
-        .filter(|each| !each.is_control() || matches!(each, '\n' | '\t'))
+        .filter(|character| !character.is_control() || matches!(character, '\n' | '\t'))
         // Bidirectional overrides can disguise text.
-        .filter(|each| !matches!(each, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}'))
+        .filter(|character| !matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}'))
         .take(TEXT_CHARS_MAX)
         .collect();
     if text.chars().nth(TEXT_CHARS_MAX).is_some() {
-        plain.push_str("… (cut)");
+        cleaned.push_str("… (cut)");
     }
-    plain
+    cleaned
 }
 
 #[cfg(test)]
@@ -61,6 +61,6 @@ mod tests {
         masker.add_secret(&Secret::new("hunter22"));
         masker.add_secret(&Secret::new("K10ab::server:hunter22"));
         let text = "x hunter22 y K10ab::server:hunter22 \u{1b}[31mred\r\u{202e}";
-        assert_eq!(masker.text(text), "x ******** y ******** [31mred");
+        assert_eq!(masker.mask(text), "x ******** y ******** [31mred");
     }
 }

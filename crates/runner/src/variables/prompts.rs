@@ -16,30 +16,32 @@ const NO_ANSWER: &str = "None";
 impl Run<'_> {
     /// Prompts for the variables that the plays of `playbook` request and the command line does not
     /// set.
-    pub(crate) fn ask_for_vars(&mut self, playbook: &Playbook) -> Result<(), Failure> {
+    pub(crate) fn prompt_for_vars(&mut self, playbook: &Playbook) -> Result<(), Failure> {
         for play in playbook.plays.iter().filter(|play| !play.prompts.is_empty()) {
-            let known = Vars::new().with(layer(&play.vars)).with(Arc::clone(&self.fleet.extra));
+            let play_vars = Vars::new().with(layer(&play.vars)).with(Arc::clone(&self.fleet.extra));
             let mut answers = VarLayer::new();
             for prompt in &play.prompts {
                 if !self.fleet.extra.contains_key(&prompt.name) {
-                    answers.insert(prompt.name.clone(), self.answer(prompt, &known)?);
+                    answers.insert(prompt.name.clone(), self.prompt_for_var(prompt, &play_vars)?);
                 }
             }
-            self.answers.insert(play.mark.to_string(), Arc::new(answers));
+            self.prompt_answers.insert(play.mark.to_string(), Arc::new(answers));
         }
         Ok(())
     }
 
     /// Returns the answers to the prompts of `play`.
-    pub(crate) fn prompted(&self, play: &Play) -> Option<Arc<VarLayer>> {
-        self.answers.get(&play.mark.to_string()).map(Arc::clone)
+    pub(crate) fn prompted_vars(&self, play: &Play) -> Option<Arc<VarLayer>> {
+        self.prompt_answers.get(&play.mark.to_string()).map(Arc::clone)
     }
 
-    fn answer(&self, prompt: &VarsPrompt, known: &Vars) -> Result<Var, Failure> {
-        let bad = |why: String| Failure::new(ExitCode::BadInput, format!("{}: {why}", prompt.mark));
+    fn prompt_for_var(&self, prompt: &VarsPrompt, play_vars: &Vars) -> Result<Var, Failure> {
+        let bad_input =
+            |reason: String| Failure::new(ExitCode::BadInput, format!("{}: {reason}", prompt.mark));
         let engine = &self.context.engine;
         let text = |value: &Json| {
-            let evaluated = engine.evaluate(value, known).map_err(|error| bad(error.to_string()));
+            let evaluated =
+                engine.evaluate(value, play_vars).map_err(|error| bad_input(error.to_string()));
             evaluated.map(|evaluated| plain_text(&evaluated.value))
         };
         let default = prompt.default.as_ref().map(text).transpose()?;
@@ -48,11 +50,11 @@ impl Run<'_> {
         if let Some(default) = &default {
             question = format!("{question} [{default}]");
         }
-        let typed = self.read_answer(prompt, &question);
-        let is_typed = typed.as_ref().is_some_and(|typed| !typed.is_empty());
-        if typed.is_none() && default.is_none() {
+        let input = self.read_answer(prompt, &question);
+        let is_typed = input.as_ref().is_some_and(|input| !input.is_empty());
+        if input.is_none() && default.is_none() {
             if prompt.encrypt.is_some() {
-                return Err(bad(format!(
+                return Err(bad_input(format!(
                     "no value was given for `{}`, which is to be hashed",
                     prompt.name
                 )));
@@ -62,7 +64,7 @@ impl Run<'_> {
                 name = prompt.name
             ));
         }
-        let answer = typed.filter(|_| is_typed || default.is_none());
+        let answer = input.filter(|_| is_typed || default.is_none());
         let answer = answer.or(default).unwrap_or_else(|| NO_ANSWER.to_owned());
         if let Some((method, salt)) = &prompt.encrypt {
             let vars = Vars::new()
@@ -74,7 +76,8 @@ impl Run<'_> {
                 .with(VarLayer::from([("answer".to_owned(), Var::Secret(Secret::new(answer)))]));
             let salt = if salt.is_some() { ", salt" } else { "" };
             let hash = &format!("{{{{ answer | password_hash(method{salt}) }}}}");
-            let hashed = engine.render(hash, &vars).map_err(|error| bad(error.to_string()))?;
+            let hashed =
+                engine.render(hash, &vars).map_err(|error| bad_input(error.to_string()))?;
             return Ok(Var::Secret(Secret::new(hashed.text)));
         }
         Ok(match answer {
@@ -88,13 +91,13 @@ impl Run<'_> {
     /// user to prompt.
     fn read_answer(&self, prompt: &VarsPrompt, question: &str) -> Option<String> {
         loop {
-            let typed = self.context.prompt(question, !prompt.private)?;
+            let input = self.context.prompt(question, !prompt.private)?;
             if !prompt.confirm {
-                return Some(typed);
+                return Some(input);
             }
             // The user can end this loop by interrupting the run.
-            if self.context.prompt(&format!("confirm {question}"), !prompt.private)? == typed {
-                return Some(typed);
+            if self.context.prompt(&format!("confirm {question}"), !prompt.private)? == input {
+                return Some(input);
             }
             self.context.warn("the two entries do not match");
         }

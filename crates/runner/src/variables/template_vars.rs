@@ -11,29 +11,29 @@ use serde_json::{Value as Json, json};
 
 /// Returns Ansible's `template_…` variables for the template at `path` that is written to `dest`,
 /// plus `ansible_managed` if `ansible.cfg` defines it.
-pub(crate) fn template(path: &Path, dest: Option<&Json>, managed: Option<&str>) -> VarLayer {
+pub(crate) fn template_vars(path: &Path, dest: Option<&Json>, managed: Option<&str>) -> VarLayer {
     let date = |time: SystemTime| DateTime::<Local>::from(time).format("%F %T%.6f").to_string();
     let file = path.metadata().ok();
-    let changed =
+    let modified =
         file.as_ref().and_then(|file| file.modified().ok()).unwrap_or(SystemTime::UNIX_EPOCH);
-    let about = [
+    let vars = [
         ("destpath", json!(dest)),
         ("host", json!(rustix::system::uname().nodename().to_string_lossy())),
-        ("uid", json!(file.as_ref().map(|file| user(file.uid())))),
-        ("mtime", json!(date(changed))),
+        ("uid", json!(file.as_ref().map(|file| user_name(file.uid())))),
+        ("mtime", json!(date(modified))),
         ("run_date", json!(date(SystemTime::now()))),
     ];
-    let about = about.map(|(name, value)| (format!("template_{name}"), Var::Plain(value)));
+    let vars = vars.map(|(name, value)| (format!("template_{name}"), Var::Plain(value)));
     let managed =
-        managed.map(|format_string| Var::Template(expand_managed(format_string, changed).into()));
-    about.into_iter().chain(managed.map(|var| ("ansible_managed".to_owned(), var))).collect()
+        managed.map(|format_string| Var::Template(expand_managed(format_string, modified).into()));
+    vars.into_iter().chain(managed.map(|var| ("ansible_managed".to_owned(), var))).collect()
 }
 
 /// Expands the `strftime` codes in `format_string` with the file's date, and replaces `{file}`,
 /// `{host}` and `{uid}` with template variables.
-fn expand_managed(format_string: &str, changed: SystemTime) -> String {
+fn expand_managed(format_string: &str, modified: SystemTime) -> String {
     let mut text = String::new();
-    if DateTime::<Local>::from(changed).format(format_string).write_to(&mut text).is_err() {
+    if DateTime::<Local>::from(modified).format(format_string).write_to(&mut text).is_err() {
         format_string.clone_into(&mut text);
     }
     text.replace("{{", "{")
@@ -44,8 +44,8 @@ fn expand_managed(format_string: &str, changed: SystemTime) -> String {
 }
 
 /// Returns the name of a user on the control node, falling back to the UID.
-fn user(id: u32) -> String {
-    let (id, all) = (id.to_string(), std::fs::read_to_string("/etc/passwd").unwrap_or_default());
-    let line = all.lines().find(|line| line.split(':').nth(2) == Some(&id));
+fn user_name(id: u32) -> String {
+    let (id, passwd) = (id.to_string(), std::fs::read_to_string("/etc/passwd").unwrap_or_default());
+    let line = passwd.lines().find(|line| line.split(':').nth(2) == Some(&id));
     line.and_then(|line| line.split(':').next()).map_or(id, str::to_owned)
 }

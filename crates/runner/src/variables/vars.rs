@@ -35,7 +35,7 @@ pub(crate) struct PlayVars {
     /// The play's hosts: all of them, those that remain, and those of the current wave.
     hosts: [Vec<String>; 3],
     /// The host lists as variables.
-    hosts_named: Arc<VarLayer>,
+    host_list_vars: Arc<VarLayer>,
 }
 
 impl PlayVars {
@@ -51,37 +51,37 @@ impl PlayVars {
     /// Records that the play starts on `hosts`.
     pub(crate) fn begin(&mut self, hosts: Vec<String>) {
         self.hosts = [hosts.clone(), hosts, Vec::new()];
-        self.name_hosts();
+        self.rebuild_host_list_vars();
     }
 
     /// Records that a wave of hosts starts.
     pub(crate) fn begin_wave(&mut self, wave: Vec<String>) {
         let [_, _, batch] = &mut self.hosts;
         *batch = wave;
-        self.name_hosts();
+        self.rebuild_host_list_vars();
     }
 
     /// Removes the hosts that have dropped out of the play.
-    pub(crate) fn retain_hosts(&mut self, is_left: impl Fn(&str) -> bool) {
-        let [_, left, batch] = &mut self.hosts;
-        batch.retain(|name| is_left(name));
-        let before = left.len();
-        left.retain(|name| is_left(name));
-        if left.len() != before {
-            self.name_hosts();
+    pub(crate) fn retain_hosts(&mut self, is_remaining: impl Fn(&str) -> bool) {
+        let [_, remaining, batch] = &mut self.hosts;
+        batch.retain(|name| is_remaining(name));
+        let before = remaining.len();
+        remaining.retain(|name| is_remaining(name));
+        if remaining.len() != before {
+            self.rebuild_host_list_vars();
         }
     }
 
-    fn name_hosts(&mut self) {
-        let [all, left, batch] = &self.hosts;
-        let named = [
+    fn rebuild_host_list_vars(&mut self) {
+        let [all, remaining, batch] = &self.hosts;
+        let host_lists = [
             ("ansible_play_hosts_all", all),
-            ("ansible_play_hosts", left),
+            ("ansible_play_hosts", remaining),
             ("play_hosts", batch),
             ("ansible_play_batch", batch),
         ];
         let var = |(name, hosts): (&str, &Vec<String>)| (name.to_owned(), Var::Plain(json!(hosts)));
-        self.hosts_named = Arc::new(named.into_iter().map(var).collect());
+        self.host_list_vars = Arc::new(host_lists.into_iter().map(var).collect());
     }
 }
 
@@ -122,7 +122,7 @@ impl VarScope<'_> {
         }
         vars.with(Arc::clone(&self.extra))
             .with(Arc::clone(&self.run))
-            .with(Arc::clone(step.names.get_or_init(|| Arc::new(names_of(step)))))
+            .with(Arc::clone(step.names.get_or_init(|| Arc::new(task_location_vars(step)))))
             .with(item)
     }
 
@@ -133,13 +133,13 @@ impl VarScope<'_> {
         for layer in play.defaults.iter().chain(defaults) {
             vars.push(Arc::clone(layer));
         }
-        if let Some(own) = self.hosts.get(host.name()) {
-            vars = vars.with_outside(own.outside().cloned());
-            vars.push_all(own);
+        if let Some(host_vars) = self.hosts.get(host.name()) {
+            vars = vars.with_outside(host_vars.outside().cloned());
+            vars.push_all(host_vars);
         }
         let files = play.files.get(host.name());
-        let of_play = play.vars.iter().chain(files).chain(&play.roles);
-        for layer in [&play.names, &play.hosts_named].into_iter().chain(of_play) {
+        let play_layers = play.vars.iter().chain(files).chain(&play.roles);
+        for layer in [&play.names, &play.host_list_vars].into_iter().chain(play_layers) {
             vars.push(Arc::clone(layer));
         }
         vars.with_hosts(Arc::clone(&self.hosts)).with_others(Some(Arc::clone(&self.others)))
@@ -147,11 +147,11 @@ impl VarScope<'_> {
 }
 
 /// Returns the variables that describe where a task is defined.
-fn names_of(step: &TaskStep) -> VarLayer {
+fn task_location_vars(step: &TaskStep) -> VarLayer {
     let location = &step.task.place;
     let mut names = VarLayer::new();
     let mut set = |name: &str, value: Json| names.insert(name.to_owned(), Var::Plain(value));
-    let search = location.searched();
+    let search = location.search_paths();
     if !search.is_empty() {
         let absolute = |path: &String| std::path::absolute(path).unwrap_or_else(|_| path.into());
         set("ansible_search_path", search.iter().map(absolute).map(|path| json!(path)).collect());

@@ -31,37 +31,37 @@ impl SshConfig {
     /// # Errors
     /// Returns an error if the configuration is invalid or unsupported, or if the jump hosts form a
     /// cycle.
-    pub fn destination(&self, name: &str, given: Options) -> Result<SshTarget, String> {
-        self.hop(name, given, &mut Vec::new())
+    pub fn destination(&self, name: &str, overrides: Options) -> Result<SshTarget, String> {
+        self.resolve_hop(name, overrides, &mut Vec::new())
     }
 
-    fn hop(
+    fn resolve_hop(
         &self,
         name: &str,
-        given: Options,
-        seen: &mut Vec<(String, u16, String)>,
+        overrides: Options,
+        visited: &mut Vec<(String, u16, String)>,
     ) -> Result<SshTarget, String> {
-        let (host, options) = resolve::resolve(&self.files, &self.me, name, given)?;
-        if let Some(refused) = options.refused {
-            return Err(refused);
+        let (host, options) = resolve::resolve(&self.files, &self.local_user, name, overrides)?;
+        if let Some(unsupported) = options.refused {
+            return Err(unsupported);
         }
         let port = options.port.unwrap_or(SSH_PORT);
-        let user = options.user.clone().unwrap_or_else(|| self.me.user.clone());
-        let this = (host.clone(), port, user.clone());
-        if seen.contains(&this) || seen.len() > HOPS_MAX {
+        let user = options.user.clone().unwrap_or_else(|| self.local_user.user.clone());
+        let endpoint = (host.clone(), port, user.clone());
+        if visited.contains(&endpoint) || visited.len() > HOPS_MAX {
             return Err(format!("the ProxyJump hosts form a circle at {user}@{host}:{port}"));
         }
-        seen.push(this);
+        visited.push(endpoint);
         let key_name = options.host_key_alias.clone().unwrap_or_else(|| host.clone());
-        let names = TokenValues {
-            me: &self.me,
+        let tokens = TokenValues {
+            local_user: &self.local_user,
             host: &host,
             original_host: name,
             port,
             user: &user,
             key_name: &key_name,
         };
-        let path = |text: &String| names.path(text).map_err(|why| format!("{name}: {why}"));
+        let path = |text: &String| tokens.path(text).map_err(|reason| format!("{name}: {reason}"));
         let keys = options.identity_files.iter().map(path).collect::<Result<Vec<_>, _>>()?;
         let certificates =
             options.certificate_files.iter().map(path).collect::<Result<Vec<_>, _>>()?;
@@ -77,8 +77,8 @@ impl SshConfig {
         let host_keys = host_keys(&options, &path)?;
         let via = match &options.proxy {
             Some(Proxy::Jump(spec)) => {
-                let spec = names.expand(spec).map_err(|why| format!("{name}: {why}"))?;
-                Some(Box::new(self.jump(&spec, seen)?))
+                let spec = tokens.expand(spec).map_err(|reason| format!("{name}: {reason}"))?;
+                Some(Box::new(self.resolve_jump(&spec, visited)?))
             }
             _ => None,
         };
@@ -100,20 +100,24 @@ impl SshConfig {
     }
 
     /// Resolves the last host in `spec`, to be reached through the hosts before it.
-    fn jump(&self, spec: &str, seen: &mut Vec<(String, u16, String)>) -> Result<SshTarget, String> {
+    fn resolve_jump(
+        &self,
+        spec: &str,
+        visited: &mut Vec<(String, u16, String)>,
+    ) -> Result<SshTarget, String> {
         let (before, last) = match spec.rsplit_once(',') {
             Some((before, last)) => (Some(before), last),
             None => (None, spec),
         };
         let hop =
             Hop::parse(last).ok_or_else(|| format!("ProxyJump: `{last}` is not a valid host"))?;
-        let given = Options {
+        let overrides = Options {
             user: hop.user,
             port: hop.port,
             proxy: before.map(|before| Proxy::Jump(before.to_owned())),
             ..Options::default()
         };
-        self.hop(&hop.host, given, seen)
+        self.resolve_hop(&hop.host, overrides, visited)
     }
 }
 
@@ -121,15 +125,15 @@ fn host_keys(
     options: &Options,
     path: &dyn Fn(&String) -> Result<PathBuf, String>,
 ) -> Result<HostKeys, String> {
-    let files = |options: &Option<Vec<String>>, usual: [&str; 2]| {
-        let usual = || usual.map(str::to_owned).to_vec();
-        let names = options.clone().unwrap_or_else(usual);
-        let named = names.iter().filter(|name| !name.eq_ignore_ascii_case("none"));
-        named.map(path).collect::<Result<Vec<PathBuf>, String>>()
+    let files = |options: &Option<Vec<String>>, defaults: [&str; 2]| {
+        let defaults = || defaults.map(str::to_owned).to_vec();
+        let names = options.clone().unwrap_or_else(defaults);
+        let enabled = names.iter().filter(|name| !name.eq_ignore_ascii_case("none"));
+        enabled.map(path).collect::<Result<Vec<PathBuf>, String>>()
     };
     let mut all = files(&options.user_known_hosts, USER_KNOWN_HOSTS)?;
-    let nowhere = PathBuf::from("/dev/null");
-    let learn_into = all.first().filter(|file| **file != nowhere).cloned();
+    let dev_null = PathBuf::from("/dev/null");
+    let learn_into = all.first().filter(|file| **file != dev_null).cloned();
     all.extend(files(&options.global_known_hosts, GLOBAL_KNOWN_HOSTS)?);
     Ok(HostKeys {
         files: all,

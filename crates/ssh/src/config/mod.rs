@@ -29,7 +29,7 @@ const SYSTEM_FILE: &str = "/etc/ssh/ssh_config";
 /// The parsed configuration files.
 #[derive(Clone, Debug)]
 pub struct SshConfig {
-    me: LocalUser,
+    local_user: LocalUser,
     /// The files in order of precedence: the first value obtained wins.
     files: Vec<Vec<ConfigLine>>,
 }
@@ -41,24 +41,27 @@ impl SshConfig {
     /// # Errors
     /// Returns an error, with the file, line and reason, if a file is unreadable, is writable by
     /// others or has an invalid line.
-    pub fn read(me: LocalUser, file: Option<&str>) -> Result<Self, String> {
-        let directory = me.home.join(".ssh");
-        let own = |private| ReadContext { directory: &directory, home: &me.home, private };
+    pub fn read(local_user: LocalUser, file: Option<&str>) -> Result<Self, String> {
+        let directory = local_user.home.join(".ssh");
+        let user_context =
+            |private| ReadContext { directory: &directory, home: &local_user.home, private };
         let files = match file {
             Some("none") => Vec::new(),
-            Some(file) => vec![read::file(&expand_home(file, &me.home), own(false), false)?],
+            Some(file) => {
+                vec![read::file(&expand_home(file, &local_user.home), user_context(false), false)?]
+            }
             None => {
                 let system = ReadContext {
                     directory: Path::new("/etc/ssh"),
-                    home: &me.home,
+                    home: &local_user.home,
                     private: false,
                 };
                 vec![
-                    read::file(&directory.join("config"), own(true), true)?,
+                    read::file(&directory.join("config"), user_context(true), true)?,
                     read::file(Path::new(SYSTEM_FILE), system, true)?,
                 ]
             }
         };
-        Ok(Self { me, files })
+        Ok(Self { local_user, files })
     }
 }

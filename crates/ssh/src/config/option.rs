@@ -69,45 +69,51 @@ impl Options {
         keyword: &str,
         arguments: &[String],
     ) -> Result<(), String> {
-        let one = || match arguments {
+        let single_value = || match arguments {
             [only] if !only.is_empty() => Ok(only.as_str()),
             [] => Err(format!("{keyword} has no value")),
             _ => Err(format!("{keyword} takes one value")),
         };
         match keyword {
-            "hostname" => set_if_unset(&mut self.host_name, one()?.to_owned()),
-            "user" => set_if_unset(&mut self.user, one()?.to_owned()),
-            "port" => set_if_unset(&mut self.port, port(one()?)?),
-            "identityfile" => add(&mut self.identity_files, one()?),
-            "certificatefile" => add(&mut self.certificate_files, one()?),
-            "identitiesonly" => set_if_unset(&mut self.identities_only, flag(keyword, one()?)?),
-            "identityagent" => set_if_unset(&mut self.identity_agent, one()?.to_owned()),
+            "hostname" => set_if_unset(&mut self.host_name, single_value()?.to_owned()),
+            "user" => set_if_unset(&mut self.user, single_value()?.to_owned()),
+            "port" => set_if_unset(&mut self.port, port(single_value()?)?),
+            "identityfile" => add_unique(&mut self.identity_files, single_value()?),
+            "certificatefile" => add_unique(&mut self.certificate_files, single_value()?),
+            "identitiesonly" => {
+                set_if_unset(&mut self.identities_only, parse_flag(keyword, single_value()?)?);
+            }
+            "identityagent" => set_if_unset(&mut self.identity_agent, single_value()?.to_owned()),
             "proxyjump" => {
-                let spec = one()?;
+                let spec = single_value()?;
                 let is_none = spec.eq_ignore_ascii_case("none");
                 let jump = if is_none { Proxy::Direct } else { Proxy::Jump(spec.to_owned()) };
                 set_if_unset(&mut self.proxy, jump);
             }
             "proxycommand" => self.proxy_command(location, arguments),
-            "hostkeyalias" => set_if_unset(&mut self.host_key_alias, one()?.to_owned()),
+            "hostkeyalias" => set_if_unset(&mut self.host_key_alias, single_value()?.to_owned()),
             "userknownhostsfile" => set_if_unset(&mut self.user_known_hosts, arguments.to_vec()),
             "globalknownhostsfile" => {
                 set_if_unset(&mut self.global_known_hosts, arguments.to_vec());
             }
-            "hashknownhosts" => set_if_unset(&mut self.hash_known_hosts, flag(keyword, one()?)?),
-            "stricthostkeychecking" => set_if_unset(&mut self.strict, mode(one()?)?),
+            "hashknownhosts" => {
+                set_if_unset(&mut self.hash_known_hosts, parse_flag(keyword, single_value()?)?);
+            }
+            "stricthostkeychecking" => {
+                set_if_unset(&mut self.strict, parse_host_key_mode(single_value()?)?);
+            }
             "connecttimeout" => {
-                if let Some(limit) = duration(one()?)? {
+                if let Some(limit) = parse_duration(single_value()?)? {
                     set_if_unset(&mut self.connect_timeout, limit);
                 }
             }
-            "tag" => set_if_unset(&mut self.tag, one()?.to_owned()),
-            "addressfamily" => set_if_unset(&mut self.family, family(one()?)?),
+            "tag" => set_if_unset(&mut self.tag, single_value()?.to_owned()),
+            "addressfamily" => set_if_unset(&mut self.family, family(single_value()?)?),
             "revokedhostkeys" | "knownhostscommand" | "bindaddress" | "bindinterface" if !matches!(arguments, [only] if only.eq_ignore_ascii_case("none")) =>
             {
                 self.record_unsupported(location, &format!("{keyword} is not supported"));
             }
-            "canonicalizehostname" if !one()?.eq_ignore_ascii_case("no") => {
+            "canonicalizehostname" if !single_value()?.eq_ignore_ascii_case("no") => {
                 self.record_unsupported(location, "CanonicalizeHostname is not supported");
             }
             _ => {}
@@ -132,8 +138,8 @@ impl Options {
         self.proxy = Some(proxy);
     }
 
-    fn record_unsupported(&mut self, location: &str, why: &str) {
-        self.refused.get_or_insert_with(|| format!("{location}: {why}"));
+    fn record_unsupported(&mut self, location: &str, reason: &str) {
+        self.refused.get_or_insert_with(|| format!("{location}: {reason}"));
     }
 }
 
@@ -164,8 +170,8 @@ fn jump(command: &str) -> Option<String> {
 }
 
 /// Appends `file` to a cumulative option, skipping duplicates and `none`.
-fn add(files: &mut Vec<String>, file: &str) {
-    if !files.iter().any(|known| known == file) && !file.eq_ignore_ascii_case("none") {
+fn add_unique(files: &mut Vec<String>, file: &str) {
+    if !files.iter().any(|existing| existing == file) && !file.eq_ignore_ascii_case("none") {
         files.push(file.to_owned());
     }
 }
@@ -179,7 +185,7 @@ fn port(text: &str) -> Result<u16, String> {
     port.ok_or_else(|| format!("`{text}` is not a valid port"))
 }
 
-fn flag(keyword: &str, text: &str) -> Result<bool, String> {
+fn parse_flag(keyword: &str, text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "yes" | "true" => Ok(true),
         "no" | "false" => Ok(false),
@@ -189,7 +195,7 @@ fn flag(keyword: &str, text: &str) -> Result<bool, String> {
 
 /// Parses `StrictHostKeyChecking`. `ask` is treated as `yes`, because prompting is impractical with
 /// many hosts at once.
-fn mode(text: &str) -> Result<HostKeyMode, String> {
+fn parse_host_key_mode(text: &str) -> Result<HostKeyMode, String> {
     match text.to_ascii_lowercase().as_str() {
         "yes" | "true" | "ask" => Ok(HostKeyMode::Yes),
         "accept-new" => Ok(HostKeyMode::AcceptNew),
@@ -209,7 +215,7 @@ fn family(text: &str) -> Result<Family, String> {
 
 /// Parses seconds, or numbers with units (`sshd_config(5)`, TIME FORMATS). Returns `None` for
 /// `none`.
-fn duration(text: &str) -> Result<Option<Duration>, String> {
+fn parse_duration(text: &str) -> Result<Option<Duration>, String> {
     let invalid = || format!("`{text}` is not a valid duration");
     if text.eq_ignore_ascii_case("none") {
         return Ok(None);

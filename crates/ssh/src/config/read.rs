@@ -47,19 +47,19 @@ pub(super) struct ReadContext<'a> {
 /// Parses a file into lines. A missing file yields no lines if `optional` is set.
 pub(super) fn file(
     path: &Path,
-    origin: ReadContext<'_>,
+    context: ReadContext<'_>,
     optional: bool,
 ) -> Result<Vec<ConfigLine>, String> {
-    read_nested(path, origin, optional, 0)
+    read_nested(path, context, optional, 0)
 }
 
 fn read_nested(
     path: &Path,
-    origin: ReadContext<'_>,
+    context: ReadContext<'_>,
     optional: bool,
     depth: usize,
 ) -> Result<Vec<ConfigLine>, String> {
-    let text = match text(path, origin.private) {
+    let text = match text(path, context.private) {
         Ok(text) => text,
         Err(error) if optional && error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(format!("{}: {error}", path.display())),
@@ -74,7 +74,7 @@ fn read_nested(
     for (number, line) in (1..).zip(text.lines()) {
         let location = format!("{}:{number}", path.display());
         let Some((keyword, arguments)) =
-            tokenizer::split(line).map_err(|why| format!("{location}: {why}"))?
+            tokenizer::split(line).map_err(|reason| format!("{location}: {reason}"))?
         else {
             continue;
         };
@@ -84,10 +84,10 @@ fn read_nested(
             "include" => {
                 let mut files = Vec::new();
                 for pattern in &arguments {
-                    for path in expand_include(pattern, origin)
-                        .map_err(|why| format!("{location}: {why}"))?
+                    for path in expand_include(pattern, context)
+                        .map_err(|reason| format!("{location}: {reason}"))?
                     {
-                        files.push(read_nested(&path, origin, true, depth + 1)?);
+                        files.push(read_nested(&path, context, true, depth + 1)?);
                     }
                 }
                 ConfigDirective::Include(files)
@@ -100,25 +100,25 @@ fn read_nested(
 }
 
 fn text(path: &Path, private: bool) -> io::Result<String> {
-    let facts = std::fs::metadata(path)?;
-    let own = rustix::process::geteuid().as_raw();
-    let by_others = facts.mode() & 0o022 != 0 || ![0, own].contains(&facts.uid());
+    let metadata = std::fs::metadata(path)?;
+    let uid = rustix::process::geteuid().as_raw();
+    let is_writable_by_others = metadata.mode() & 0o022 != 0 || ![0, uid].contains(&metadata.uid());
     // OpenSSH makes the same check: anyone who can write the file controls where connections go.
-    if private && facts.is_file() && by_others {
+    if private && metadata.is_file() && is_writable_by_others {
         return Err(io::Error::other(
             "refusing to use the file because others can write it; run chmod 600 on it",
         ));
     }
-    if facts.len() > FILE_BYTES_MAX {
+    if metadata.len() > FILE_BYTES_MAX {
         return Err(io::Error::other("the file is too large to be an SSH configuration"));
     }
     std::fs::read_to_string(path)
 }
 
 /// Returns the sorted files that match an `Include` pattern.
-fn expand_include(pattern: &str, origin: ReadContext<'_>) -> Result<Vec<PathBuf>, String> {
-    let path = super::tokens::expand_home(pattern, origin.home);
-    let path = origin.directory.join(path);
+fn expand_include(pattern: &str, context: ReadContext<'_>) -> Result<Vec<PathBuf>, String> {
+    let path = super::tokens::expand_home(pattern, context.home);
+    let path = context.directory.join(path);
     let text = path.to_str().ok_or("the path is not UTF-8")?;
     let paths = glob::glob(text).map_err(|error| error.to_string())?;
     Ok(paths.filter_map(Result::ok).collect())

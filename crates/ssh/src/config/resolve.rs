@@ -9,32 +9,32 @@ use crate::wildcard;
 /// Returns the host name and options for `original_host`, starting from the `given` options.
 pub(super) fn resolve(
     files: &[Vec<ConfigLine>],
-    me: &LocalUser,
+    local_user: &LocalUser,
     original_host: &str,
-    given: Options,
+    overrides: Options,
 ) -> Result<(String, Options), String> {
-    let mut walk = ConfigResolver {
-        me,
+    let mut resolver = ConfigResolver {
+        local_user,
         original_host,
         host: original_host.to_owned(),
-        options: given,
+        options: overrides,
         is_final_pass: false,
         final_pass_requested: false,
     };
-    walk.files(files)?;
-    walk.host = walk.name()?;
-    if walk.final_pass_requested {
+    resolver.apply_files(files)?;
+    resolver.host = resolver.host_name()?;
+    if resolver.final_pass_requested {
         // `Match final` triggers a second pass, with the resolved host name, for options that are
         // still unset.
-        walk.is_final_pass = true;
-        walk.options.host_name = Some(walk.host.replace('%', "%%"));
-        walk.files(files)?;
+        resolver.is_final_pass = true;
+        resolver.options.host_name = Some(resolver.host.replace('%', "%%"));
+        resolver.apply_files(files)?;
     }
-    Ok((walk.host, walk.options))
+    Ok((resolver.host, resolver.options))
 }
 
 struct ConfigResolver<'a> {
-    me: &'a LocalUser,
+    local_user: &'a LocalUser,
     original_host: &'a str,
     host: String,
     options: Options,
@@ -43,16 +43,16 @@ struct ConfigResolver<'a> {
 }
 
 impl ConfigResolver<'_> {
-    fn files(&mut self, files: &[Vec<ConfigLine>]) -> Result<(), String> {
-        files.iter().try_for_each(|lines| self.lines(lines, true))
+    fn apply_files(&mut self, files: &[Vec<ConfigLine>]) -> Result<(), String> {
+        files.iter().try_for_each(|lines| self.apply_lines(lines, true))
     }
 
     /// Applies `lines`. If `active` is false, none of them apply, including those before the first
     /// `Host`.
-    fn lines(&mut self, lines: &[ConfigLine], active: bool) -> Result<(), String> {
+    fn apply_lines(&mut self, lines: &[ConfigLine], active: bool) -> Result<(), String> {
         let mut applies = active;
         for line in lines {
-            let at = |why: String| format!("{}: {why}", line.location);
+            let with_location = |reason: String| format!("{}: {reason}", line.location);
             match &line.directive {
                 ConfigDirective::Host(patterns) => {
                     let patterns = patterns.iter().map(String::as_str);
@@ -63,15 +63,15 @@ impl ConfigResolver<'_> {
                     // other hosts.
                     self.final_pass_requested |=
                         words.first().is_some_and(|word| word.eq_ignore_ascii_case("final"));
-                    applies = active && self.conditions(words).map_err(at)?;
+                    applies = active && self.matches_all(words).map_err(with_location)?;
                 }
                 ConfigDirective::Include(files) => {
                     for file in files {
-                        self.lines(file, applies)?;
+                        self.apply_lines(file, applies)?;
                     }
                 }
                 ConfigDirective::Option(keyword, arguments) if applies => {
-                    self.options.set(&line.location, keyword, arguments).map_err(at)?;
+                    self.options.set(&line.location, keyword, arguments).map_err(with_location)?;
                 }
                 ConfigDirective::Option(..) => {}
             }
@@ -80,13 +80,13 @@ impl ConfigResolver<'_> {
     }
 
     /// Returns the host name according to the options so far.
-    fn name(&self) -> Result<String, String> {
+    fn host_name(&self) -> Result<String, String> {
         let Some(name) = &self.options.host_name else { return Ok(self.host.clone()) };
         let expanded = expand(name, |token| (token == 'h').then(|| self.host.clone()));
-        expanded.map_err(|why| format!("HostName {name}: {why}"))
+        expanded.map_err(|reason| format!("HostName {name}: {reason}"))
     }
 
-    fn conditions(&mut self, words: &[String]) -> Result<bool, String> {
+    fn matches_all(&mut self, words: &[String]) -> Result<bool, String> {
         let mut holds = true;
         let mut words = words.iter().map(String::as_str);
         let Some(mut word) = words.next() else { return Err("Match has no condition".to_owned()) };
@@ -95,12 +95,12 @@ impl ConfigResolver<'_> {
                 Some((condition, value)) => (condition, Some(value)),
                 None => (word, None),
             };
-            let (condition, wanted) = match condition.strip_prefix('!') {
+            let (condition, expected) = match condition.strip_prefix('!') {
                 Some(condition) => (condition, false),
                 None => (condition, true),
             };
             let condition = condition.to_ascii_lowercase();
-            let hit = match condition.as_str() {
+            let matched = match condition.as_str() {
                 "all" => true,
                 // `canonical` matches in the final pass, but does not request one.
                 "canonical" => self.is_final_pass,
@@ -113,10 +113,10 @@ impl ConfigResolver<'_> {
                     let value = value.ok_or_else(|| format!("Match {condition} has no value"))?;
                     // Once an earlier condition has failed, later ones are not evaluated and need
                     // not be supported.
-                    holds && self.condition(&condition, value)?
+                    holds && self.matches_condition(&condition, value)?
                 }
             };
-            holds &= hit == wanted;
+            holds &= matched == expected;
             match words.next() {
                 Some(next) => word = next,
                 None => return Ok(holds),
@@ -124,17 +124,25 @@ impl ConfigResolver<'_> {
         }
     }
 
-    fn condition(&self, condition: &str, value: &str) -> Result<bool, String> {
+    fn matches_condition(&self, condition: &str, value: &str) -> Result<bool, String> {
         let lower = value.to_ascii_lowercase();
-        let hit = |patterns: &str, text: &str| wildcard::list_matches(patterns.split(','), text);
+        let matches_patterns =
+            |patterns: &str, text: &str| wildcard::list_matches(patterns.split(','), text);
         match condition {
-            "host" => Ok(hit(&lower, &self.name()?.to_ascii_lowercase())),
-            "originalhost" => Ok(hit(&lower, &self.original_host.to_ascii_lowercase())),
-            "user" => Ok(hit(value, self.options.user.as_ref().unwrap_or(&self.me.user))),
-            "localuser" => Ok(hit(value, &self.me.user)),
-            "tagged" => Ok(hit(value, self.options.tag.as_deref().unwrap_or_default())),
+            "host" => Ok(matches_patterns(&lower, &self.host_name()?.to_ascii_lowercase())),
+            "originalhost" => {
+                Ok(matches_patterns(&lower, &self.original_host.to_ascii_lowercase()))
+            }
+            "user" => Ok(matches_patterns(
+                value,
+                self.options.user.as_ref().unwrap_or(&self.local_user.user),
+            )),
+            "localuser" => Ok(matches_patterns(value, &self.local_user.user)),
+            "tagged" => {
+                Ok(matches_patterns(value, self.options.tag.as_deref().unwrap_or_default()))
+            }
             // We always run a command, never an interactive shell.
-            "sessiontype" => Ok(hit(&lower, "exec")),
+            "sessiontype" => Ok(matches_patterns(&lower, "exec")),
             _ => Err(format!("Match {condition} is not supported")),
         }
     }

@@ -29,7 +29,7 @@ impl LocalUser {
 /// The values of the tokens for one host.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TokenValues<'a> {
-    pub(super) me: &'a LocalUser,
+    pub(super) local_user: &'a LocalUser,
     /// `%h`: the resolved host name.
     pub(super) host: &'a str,
     /// `%n`: the host name as originally given.
@@ -46,24 +46,24 @@ impl TokenValues<'_> {
     /// Returns `text` with its tokens expanded.
     pub(super) fn expand(&self, text: &str) -> Result<String, String> {
         expand(text, |token| match token {
-            'd' => Some(self.me.home.display().to_string()),
+            'd' => Some(self.local_user.home.display().to_string()),
             'h' => Some(self.host.to_owned()),
-            'i' => Some(self.me.uid.to_string()),
+            'i' => Some(self.local_user.uid.to_string()),
             'k' => Some(self.key_name.to_owned()),
-            'L' => self.me.machine.split('.').next().map(str::to_owned),
-            'l' => Some(self.me.machine.clone()),
+            'L' => self.local_user.machine.split('.').next().map(str::to_owned),
+            'l' => Some(self.local_user.machine.clone()),
             'n' => Some(self.original_host.to_owned()),
             'p' => Some(self.port.to_string()),
             'r' => Some(self.user.to_owned()),
-            'u' => Some(self.me.user.clone()),
+            'u' => Some(self.local_user.user.clone()),
             _ => None,
         })
     }
 
     /// Expands `~`, tokens and environment variables in a file name.
     pub(super) fn path(&self, text: &str) -> Result<PathBuf, String> {
-        let text = variables(text, |name| std::env::var(name).ok())?;
-        Ok(expand_home(&self.expand(&text)?, &self.me.home))
+        let text = expand_variables(text, |name| std::env::var(name).ok())?;
+        Ok(expand_home(&self.expand(&text)?, &self.local_user.home))
     }
 }
 
@@ -87,7 +87,7 @@ pub(super) fn expand(text: &str, value: impl Fn(char) -> Option<String>) -> Resu
 }
 
 /// Replaces `${NAME}`.
-fn variables(text: &str, value: impl Fn(&str) -> Option<String>) -> Result<String, String> {
+fn expand_variables(text: &str, value: impl Fn(&str) -> Option<String>) -> Result<String, String> {
     let mut expanded = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("${") {

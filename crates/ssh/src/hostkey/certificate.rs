@@ -6,7 +6,7 @@ use russh::keys::{Algorithm, Certificate, HashAlg};
 /// Returns why a certificate from a trusted authority is invalid for `host` at `now` (seconds since
 /// the Unix epoch), or `None` if it is valid. As in OpenSSH, a certificate without principals is
 /// valid for all hosts.
-pub(super) fn problem(certificate: &Certificate, host: &str, now: u64) -> Option<String> {
+pub(super) fn rejection_reason(certificate: &Certificate, host: &str, now: u64) -> Option<String> {
     if !certificate.cert_type().is_host() {
         return Some("it is a user certificate".to_owned());
     }
@@ -15,11 +15,11 @@ pub(super) fn problem(certificate: &Certificate, host: &str, now: u64) -> Option
     }
     // The caller has already checked the signer. Only the signature's correctness and the validity
     // period matter here.
-    let own = certificate.signature_key().fingerprint(HashAlg::Sha256);
-    if certificate.validate_at(certificate.valid_after(), [&own]).is_err() {
+    let signer_fingerprint = certificate.signature_key().fingerprint(HashAlg::Sha256);
+    if certificate.validate_at(certificate.valid_after(), [&signer_fingerprint]).is_err() {
         return Some("its signature is invalid".to_owned());
     }
-    if certificate.validate_at(now, [&own]).is_err() {
+    if certificate.validate_at(now, [&signer_fingerprint]).is_err() {
         return Some("it is not valid at this time".to_owned());
     }
     if let Some((option, _)) = certificate.critical_options().iter().next() {

@@ -61,14 +61,19 @@ pub fn decide(
     // that key says nothing about this port.
     match decide_name(records, &host.to_ascii_lowercase(), key) {
         HostKeyVerdict::Known => HostKeyVerdict::Known,
-        revoked @ HostKeyVerdict::Revoked(_) => revoked,
+        verdict_revoked @ HostKeyVerdict::Revoked(_) => verdict_revoked,
         _ => HostKeyVerdict::Unknown,
     }
 }
 
 /// Returns whether a line for `host` on `port` trusts the authority `key`. A line without a port
 /// applies to every port.
-pub(super) fn trusts(records: &[KnownHostsRecord], host: &str, port: u16, key: &KeyData) -> bool {
+pub(super) fn trusts_authority(
+    records: &[KnownHostsRecord],
+    host: &str,
+    port: u16,
+    key: &KeyData,
+) -> bool {
     records.iter().any(|record| {
         let applies =
             record.names(&lookup_name(host, port)) || record.names(&host.to_ascii_lowercase());
@@ -88,51 +93,53 @@ pub(super) fn revoked(
             record.names(&lookup_name(host, port)) || record.names(&host.to_ascii_lowercase());
         applies && record.marker == Marker::Revoked && record.key.key_data() == key
     };
-    records.iter().find(revokes).map(place)
+    records.iter().find(revokes).map(record_location)
 }
 
 /// Returns whether any authority is trusted for `host` on `port`.
 pub(super) fn has_authority(records: &[KnownHostsRecord], host: &str, port: u16) -> bool {
-    let named = |name: &str| {
+    let has_authority_for = |name: &str| {
         records.iter().any(|record| record.marker == Marker::Authority && record.names(name))
     };
-    named(&lookup_name(host, port)) || named(&host.to_ascii_lowercase())
+    has_authority_for(&lookup_name(host, port)) || has_authority_for(&host.to_ascii_lowercase())
 }
 
 /// Returns the types of the plain keys recorded for `host` on `port`, falling back to those
 /// recorded without a port.
 pub(super) fn algorithms(records: &[KnownHostsRecord], host: &str, port: u16) -> Vec<Algorithm> {
-    let of = |name: &str| -> Vec<Algorithm> {
+    let algorithms_for = |name: &str| -> Vec<Algorithm> {
         let matching = records.iter().filter(|record| record.names(name));
         let plain = matching.filter(|record| record.marker == Marker::None);
         plain.map(|record| record.key.algorithm()).collect()
     };
-    let exact = of(&lookup_name(host, port));
-    if exact.is_empty() { of(&host.to_ascii_lowercase()) } else { exact }
+    let exact = algorithms_for(&lookup_name(host, port));
+    if exact.is_empty() { algorithms_for(&host.to_ascii_lowercase()) } else { exact }
 }
 
 fn decide_name(records: &[KnownHostsRecord], name: &str, key: &PublicKey) -> HostKeyVerdict {
     let matching: Vec<&KnownHostsRecord> =
         records.iter().filter(|record| record.names(name)).collect();
-    let same = |record: &&&KnownHostsRecord| record.key.key_data() == key.key_data();
-    let with = |marker: Marker| matching.iter().filter(move |record| record.marker == marker);
-    if let Some(record) = with(Marker::Revoked).find(same) {
-        return HostKeyVerdict::Revoked(place(record));
+    let has_same_key = |record: &&&KnownHostsRecord| record.key.key_data() == key.key_data();
+    let with_marker =
+        |marker: Marker| matching.iter().filter(move |record| record.marker == marker);
+    if let Some(record) = with_marker(Marker::Revoked).find(has_same_key) {
+        return HostKeyVerdict::Revoked(record_location(record));
     }
-    if with(Marker::None).any(|record| same(&record)) {
+    if with_marker(Marker::None).any(|record| has_same_key(&record)) {
         return HostKeyVerdict::Known;
     }
-    let same_type = with(Marker::None).find(|record| record.key.algorithm() == key.algorithm());
-    if let Some(record) = same_type.or_else(|| with(Marker::None).next()) {
+    let same_type =
+        with_marker(Marker::None).find(|record| record.key.algorithm() == key.algorithm());
+    if let Some(record) = same_type.or_else(|| with_marker(Marker::None).next()) {
         let fingerprint = record.key.fingerprint(HashAlg::Sha256);
         let known = format!("{} {fingerprint}", record.key.algorithm());
-        return HostKeyVerdict::Changed { place: place(record), known };
+        return HostKeyVerdict::Changed { place: record_location(record), known };
     }
-    with(Marker::Authority)
-        .next()
-        .map_or(HostKeyVerdict::Unknown, |record| HostKeyVerdict::Authority(place(record)))
+    with_marker(Marker::Authority).next().map_or(HostKeyVerdict::Unknown, |record| {
+        HostKeyVerdict::Authority(record_location(record))
+    })
 }
 
-fn place(record: &KnownHostsRecord) -> KnownHostsLocation {
+fn record_location(record: &KnownHostsRecord) -> KnownHostsLocation {
     KnownHostsLocation { file: record.file.clone(), line: record.line }
 }

@@ -23,21 +23,21 @@ pub(super) fn learn(
     hashed: bool,
     key: &PublicKey,
 ) -> Result<(), RemoteError> {
-    let other = append(path, name, hashed, key).map_err(|error| RemoteError::HostKey {
+    let conflicting = append(path, name, hashed, key).map_err(|error| RemoteError::HostKey {
         message: format!("cannot record the key of {name} in {}: {error}", path.display()),
         hint: Some(
             "make the file writable: a key that is not recorded cannot be checked".to_owned(),
         ),
     })?;
-    let Some(other) = other else { return Ok(()) };
-    let (known, offered) =
-        (other.key.fingerprint(HashAlg::Sha256), key.fingerprint(HashAlg::Sha256));
+    let Some(conflicting) = conflicting else { return Ok(()) };
+    let (recorded, offered) =
+        (conflicting.key.fingerprint(HashAlg::Sha256), key.fingerprint(HashAlg::Sha256));
     Err(RemoteError::HostKey {
         message: format!(
-            "{name} shows two different keys: another connection has just recorded {known} ({}:{}), \
+            "{name} shows two different keys: another connection has just recorded {recorded} ({}:{}), \
              this one offers {offered}",
             path.display(),
-            other.line
+            conflicting.line
         ),
         hint: Some(format!(
             "compare both with the host's real key; if the recorded one is wrong: \
@@ -67,19 +67,20 @@ fn append(
     if records.iter().any(|record| record.records_key(name, key)) {
         return Ok(None);
     }
-    let of_host = |record: &KnownHostsRecord| record.marker == Marker::None && record.names(name);
-    if let Some(other) = records.into_iter().find(of_host) {
-        return Ok(Some(other));
+    let is_for_host =
+        |record: &KnownHostsRecord| record.marker == Marker::None && record.names(name);
+    if let Some(conflicting) = records.into_iter().find(is_for_host) {
+        return Ok(Some(conflicting));
     }
     let public = key.to_openssh().map_err(io::Error::other)?;
     // Drop the key's comment, which says nothing about the host.
     let public: Vec<&str> = public.splitn(3, ' ').take(2).collect();
     let name = if hashed { records::hashed(name, &rand::random()) } else { name.to_owned() };
     let line = format!("{name} {}", public.join(" "));
-    let gap = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
+    let separator = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
     file.seek(SeekFrom::End(0))?;
     // Use a single write, so that a reader never sees a partial line.
-    file.write_all(format!("{gap}{line}\n").as_bytes())?;
+    file.write_all(format!("{separator}{line}\n").as_bytes())?;
     file.sync_data()?;
     Ok(None)
 }

@@ -95,7 +95,7 @@ impl HostKeys {
         let fingerprint = key.fingerprint(HashAlg::Sha256).to_string();
         match (verdict, self.mode) {
             (HostKeyVerdict::Known, _) => Ok(KeyAcceptance::Known),
-            (HostKeyVerdict::Revoked(place), _) => Err(refused(
+            (HostKeyVerdict::Revoked(place), _) => Err(host_key_error(
                 format!("the key of {name} is REVOKED ({place}): {fingerprint}"),
                 "do not connect; ask the host's administrator for its new key".to_owned(),
             )),
@@ -113,7 +113,7 @@ impl HostKeys {
                     warning: format!("the key of {name} is not recorded anywhere: {fingerprint}"),
                 }),
             },
-            (HostKeyVerdict::Unknown, HostKeyMode::Yes) => Err(refused(
+            (HostKeyVerdict::Unknown, HostKeyMode::Yes) => Err(host_key_error(
                 format!("the key of {name} is not known: {fingerprint}"),
                 format!(
                     "compare it with the host's real key, then: ssh-keyscan -p {port} \
@@ -121,7 +121,7 @@ impl HostKeys {
                     self.file_for_hint()
                 ),
             )),
-            (HostKeyVerdict::Changed { place, known }, _) => Err(refused(
+            (HostKeyVerdict::Changed { place, known }, _) => Err(host_key_error(
                 format!(
                     "the key of {name} has CHANGED: the known key is {known} ({place}), \
                          but the host offers {fingerprint}"
@@ -131,7 +131,7 @@ impl HostKeys {
                     place.file.display()
                 ),
             )),
-            (HostKeyVerdict::Authority(place), _) => Err(refused(
+            (HostKeyVerdict::Authority(place), _) => Err(host_key_error(
                 format!(
                     "{name} must show a host certificate ({place}), but offers the plain key \
                      {fingerprint}"
@@ -157,26 +157,26 @@ impl HostKeys {
         let records = self.read(host)?;
         let key = PublicKey::new(certificate.public_key().clone(), "");
         let authority = certificate.signature_key();
-        if let Some(place) = decide::revoked(&records, host, port, authority) {
+        if let Some(location) = decide::revoked(&records, host, port, authority) {
             let fingerprint = authority.fingerprint(HashAlg::Sha256);
-            return Err(refused(
-                format!("the authority of {host} is REVOKED ({place}): {fingerprint}"),
+            return Err(host_key_error(
+                format!("the authority of {host} is REVOKED ({location}): {fingerprint}"),
                 "do not connect; ask the host's administrator for its new key".to_owned(),
             ));
         }
-        let plain = decide(&records, host, port, &key);
-        if matches!(plain, HostKeyVerdict::Known | HostKeyVerdict::Revoked(_))
-            || !decide::trusts(&records, host, port, authority)
+        let plain_key_verdict = decide(&records, host, port, &key);
+        if matches!(plain_key_verdict, HostKeyVerdict::Known | HostKeyVerdict::Revoked(_))
+            || !decide::trusts_authority(&records, host, port, authority)
         {
             return self.check(host, port, &key);
         }
-        match (certificate::problem(certificate, host, now), self.mode) {
+        match (certificate::rejection_reason(certificate, host, now), self.mode) {
             (None, _) => Ok(KeyAcceptance::Known),
-            (Some(why), HostKeyMode::Off) => Ok(KeyAcceptance::Unchecked {
-                warning: format!("host key checking is off: the certificate of {host}: {why}"),
+            (Some(reason), HostKeyMode::Off) => Ok(KeyAcceptance::Unchecked {
+                warning: format!("host key checking is off: the certificate of {host}: {reason}"),
             }),
-            (Some(why), _) => Err(refused(
-                format!("the certificate of {host} is not accepted: {why}"),
+            (Some(reason), _) => Err(host_key_error(
+                format!("the certificate of {host} is not accepted: {reason}"),
                 format!(
                     "have the certificate reissued, or record the host's own key in {}",
                     self.file_for_hint()
@@ -190,7 +190,7 @@ impl HostKeys {
     ///
     /// # Errors
     /// Returns an error if a file cannot be read.
-    pub fn wanted(&self, host: &str, port: u16) -> Result<KeyPreferences, RemoteError> {
+    pub fn key_preferences(&self, host: &str, port: u16) -> Result<KeyPreferences, RemoteError> {
         let records = self.read(host)?;
         Ok(KeyPreferences {
             algorithms: decide::algorithms(&records, host, port),
@@ -211,7 +211,7 @@ impl HostKeys {
                 Ok(text) => records.extend(parse(file, &text)),
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
                 Err(error) => {
-                    return Err(refused(
+                    return Err(host_key_error(
                         format!("cannot check the key of {host}: {}: {error}", file.display()),
                         "make the file readable, or remove it".to_owned(),
                     ));
@@ -222,7 +222,7 @@ impl HostKeys {
     }
 }
 
-fn refused(message: String, hint: String) -> RemoteError {
+fn host_key_error(message: String, hint: String) -> RemoteError {
     RemoteError::HostKey { message, hint: Some(hint) }
 }
 

@@ -37,7 +37,7 @@ fn sha256() -> String {
 
 /// Returns the command line that receives an executor.
 fn receive_command(sha256: &str, nonce: &str, packing: &str) -> String {
-    script(RECEIVE, &[sha256, hash_prefix(sha256), nonce, packing])
+    script_command(RECEIVE, &[sha256, hash_prefix(sha256), nonce, packing])
 }
 
 fn cached(home: &Path) -> std::path::PathBuf {
@@ -64,7 +64,7 @@ fn missing_executor_is_requested_received_and_started() {
         let home = tempfile::tempdir().unwrap();
         let start = LaunchToken::new(Some(sha256()));
         let probe_output =
-            stdout(&run(shell, &probe(&LaunchMode::Direct, &start), home.path(), b""));
+            stdout(&run(shell, &probe_command(&LaunchMode::Direct, &start), home.path(), b""));
         let answer =
             probe_output.trim().strip_prefix(&format!("k3sup-rs {} ", start.nonce)).unwrap();
         let probe_output = PushRequest::parse(answer).unwrap();
@@ -79,7 +79,8 @@ fn missing_executor_is_requested_received_and_started() {
         assert_eq!(std::fs::read(cached(home.path())).unwrap(), PROGRAM);
         assert_eq!(std::fs::read_dir(cached(home.path()).parent().unwrap()).unwrap().count(), 2);
 
-        let started = stdout(&run(shell, &probe(&LaunchMode::Direct, &start), home.path(), b""));
+        let started =
+            stdout(&run(shell, &probe_command(&LaunchMode::Direct, &start), home.path(), b""));
         let marker = start.marker();
         assert_eq!(started, format!("<host><--marker><{marker}><--sha256><{}>", sha256()));
     }
@@ -99,9 +100,9 @@ fn sudo_is_skipped_for_the_login_user() {
         Become { password: never, method: Method::Doas, ..Become::new(own.as_str()) },
     ] {
         let way = LaunchMode::from_become(Some(&escalation)).unwrap();
-        let started = stdout(&run("/bin/sh", &probe(&way, &start), home.path(), b""));
+        let started = stdout(&run("/bin/sh", &probe_command(&way, &start), home.path(), b""));
         assert!(started.starts_with("<host><--marker>"), "{started}");
-        assert!(!probe(&way, &start).contains("never used"));
+        assert!(!probe_command(&way, &start).contains("never used"));
     }
 }
 
@@ -138,7 +139,8 @@ fn a_damaged_executor_is_not_started() {
     run("/bin/sh", &receive_command(&sha256(), "n", "raw"), home.path(), PROGRAM);
     std::fs::write(cached(home.path()), b"#!/bin/sh\necho stolen\n").unwrap();
     let start = LaunchToken::new(Some(sha256()));
-    let printed = stdout(&run("/bin/sh", &probe(&LaunchMode::Direct, &start), home.path(), b""));
+    let printed =
+        stdout(&run("/bin/sh", &probe_command(&LaunchMode::Direct, &start), home.path(), b""));
     assert!(printed.contains(" push "), "{printed}");
 }
 
@@ -155,7 +157,7 @@ fn programs(names: &[&str]) -> tempfile::TempDir {
 
 /// Returns the probe's output when only the programs in `path` are available.
 fn probed(home: &Path, path: &Path) -> String {
-    let line = probe(&LaunchMode::Direct, &LaunchToken::new(Some(sha256())));
+    let line = probe_command(&LaunchMode::Direct, &LaunchToken::new(Some(sha256())));
     let output = Command::new("/bin/sh")
         .args(["-c", &line])
         .env_clear()
@@ -236,7 +238,10 @@ fn symlinked_cache_directory_is_skipped() {
 fn answers_are_understood_or_refused() {
     let probe_output = PushRequest::parse("push x86_64 gzip musl b00t").unwrap();
     let (machine, boot) = ("x86_64".to_owned(), "b00t".to_owned());
-    assert_eq!(probe_output, PushRequest { machine, library: HostLibc::Musl, gzip: true, boot });
+    assert_eq!(
+        probe_output,
+        PushRequest { machine, library: HostLibc::Musl, gzip: true, boot_id: boot }
+    );
     assert!(!PushRequest::parse("push aarch64 raw - -").unwrap().gzip);
     for answer in
         ["", "push", "push a b", "push a b c d e", "push \x1b[2J gzip - -", "take x86_64 gzip - -"]

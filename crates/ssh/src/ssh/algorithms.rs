@@ -45,14 +45,14 @@ pub(super) const KEY_EXCHANGES: [kex::Name; 14] = [
 
 /// Orders the host key algorithms with the recorded types first, so that a server with several keys
 /// presents one that can be verified.
-pub(super) fn order(known: &[Algorithm]) -> Vec<Algorithm> {
-    let is_known = |algorithm: &Algorithm| {
-        known.iter().any(|known| match (known, algorithm) {
+pub(super) fn order_host_key_algorithms(recorded: &[Algorithm]) -> Vec<Algorithm> {
+    let is_recorded = |algorithm: &Algorithm| {
+        recorded.iter().any(|recorded| match (recorded, algorithm) {
             (Algorithm::Rsa { .. }, Algorithm::Rsa { .. }) => true,
-            (known, algorithm) => known == algorithm,
+            (recorded, algorithm) => recorded == algorithm,
         })
     };
-    let (mut first, rest): (Vec<_>, Vec<_>) = HOST_KEYS.iter().cloned().partition(is_known);
+    let (mut first, rest): (Vec<_>, Vec<_>) = HOST_KEYS.iter().cloned().partition(is_recorded);
     first.extend(rest);
     first
 }
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn no_weak_algorithm_is_offered() {
-        let offered = order(&[]);
+        let offered = order_host_key_algorithms(&[]);
         assert!(!offered.contains(&Algorithm::Rsa { hash: None }));
         assert!(CIPHERS.iter().all(|cipher| !cipher.as_ref().contains("cbc")));
         let macs = Preferred::DEFAULT.mac;
@@ -78,9 +78,9 @@ mod tests {
     #[test]
     fn the_known_type_of_key_is_asked_for_first() {
         let rsa = Algorithm::Rsa { hash: Some(HashAlg::Sha512) };
-        let known = order(&[Algorithm::Rsa { hash: None }]);
+        let known = order_host_key_algorithms(&[Algorithm::Rsa { hash: None }]);
         assert_eq!(known.first(), Some(&rsa));
         assert_eq!(known.len(), HOST_KEYS.len());
-        assert_eq!(order(&[]).first(), Some(&Algorithm::Ed25519));
+        assert_eq!(order_host_key_algorithms(&[]).first(), Some(&Algorithm::Ed25519));
     }
 }

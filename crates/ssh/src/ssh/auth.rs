@@ -34,7 +34,7 @@ pub(super) async fn login(
     let mut attempt = LoginAttempt { handle, target, tried: Vec::new(), offered: 0, methods: None };
     match attempt.try_all(keys).await {
         Ok(true) => Ok(()),
-        Ok(false) => Err(attempt.refused()),
+        Ok(false) => Err(attempt.authentication_error()),
         Err(error) => Err(RemoteError::Unreachable {
             message: format!("lost the connection to {} while logging in: {error}", target.address),
             hint: None,
@@ -60,8 +60,8 @@ impl LoginAttempt<'_> {
             Agent::At(socket) => Some(socket.as_path()),
         };
         let mut agent = self.agent(socket).await;
-        let known = self.collect_credentials(keys, agent.as_mut()).await;
-        for offer in order(&known) {
+        let credentials = self.collect_credentials(keys, agent.as_mut()).await;
+        for offer in order(&credentials) {
             if !self.may_offer() {
                 break;
             }
@@ -78,7 +78,7 @@ impl LoginAttempt<'_> {
         }
         // Some servers rely on network-level authentication and accept the `none` method.
         let result = self.handle.authenticate_none(self.target.user.clone()).await;
-        Ok(result.is_ok_and(|result| self.accepted(result)))
+        Ok(result.is_ok_and(|result| self.record_result(result)))
     }
 
     /// Collects all available credentials.
@@ -87,8 +87,9 @@ impl LoginAttempt<'_> {
         keys: &KeyRing,
         agent: Option<&mut AgentClient<UnixStream>>,
     ) -> AvailableCredentials {
-        let named = &self.target.keys;
-        let files = if named.is_empty() { keys.default_files() } else { named.clone() };
+        let configured_keys = &self.target.keys;
+        let files =
+            if configured_keys.is_empty() { keys.default_files() } else { configured_keys.clone() };
         let mut certificates = Vec::new();
         for path in &self.target.certificates {
             match public::certificate(path) {
@@ -99,8 +100,8 @@ impl LoginAttempt<'_> {
         AvailableCredentials {
             certificates,
             files: files.into_iter().map(public::inspect_key_file).collect(),
-            is_named: !named.is_empty(),
-            only_named: self.target.identities_only,
+            has_configured_files: !configured_keys.is_empty(),
+            identities_only: self.target.identities_only,
             agent: match agent {
                 Some(agent) => agent.request_identities().await.unwrap_or_default(),
                 None => Vec::new(),
@@ -129,7 +130,7 @@ impl LoginAttempt<'_> {
         agent: Option<&mut AgentClient<UnixStream>>,
         offer: &AuthOffer,
     ) -> Result<bool, russh::Error> {
-        let shown = match (&offer.credential, &offer.holder) {
+        let credential = match (&offer.credential, &offer.private_key) {
             // The public key is unknown until the file is decrypted.
             (PublicCredential::Encrypted, PrivateKeySource::File(path)) => {
                 match keys.load(path).await {
@@ -140,15 +141,15 @@ impl LoginAttempt<'_> {
                     }
                 }
             }
-            (shown, _) => shown.clone(),
+            (credential, _) => credential.clone(),
         };
-        let mut signer = match (&offer.holder, agent) {
+        let mut signer = match (&offer.private_key, agent) {
             (PrivateKeySource::File(path), _) => Signer::File(keys, path),
             (PrivateKeySource::Agent(identity), Some(agent)) => Signer::Agent(agent, identity),
             (PrivateKeySource::Agent(_), None) => return Ok(false),
         };
         let user = self.target.user.clone();
-        let result = match shown {
+        let result = match credential {
             PublicCredential::Encrypted => return Ok(false),
             PublicCredential::Key(key) => {
                 let Some(hash) = self.hash_for(&key).await? else { return Ok(false) };
@@ -166,7 +167,7 @@ impl LoginAttempt<'_> {
             }
         };
         match result {
-            Ok(result) => Ok(self.accepted(result)),
+            Ok(result) => Ok(self.record_result(result)),
             Err(error) => {
                 self.tried.push(format!("({error})"));
                 Ok(false)
@@ -179,7 +180,7 @@ impl LoginAttempt<'_> {
             self.tried.push("password".to_owned());
             let user = self.target.user.clone();
             let result = self.handle.authenticate_password(user, password.expose()).await?;
-            if self.accepted(result) {
+            if self.record_result(result) {
                 return Ok(true);
             }
             // If the password was wrong, do not try it again. If the method was refused, the
@@ -201,23 +202,24 @@ impl LoginAttempt<'_> {
     async fn keyboard_interactive(&mut self, password: &Secret) -> Result<bool, russh::Error> {
         let user = self.target.user.clone();
         let mut response = self.handle.authenticate_keyboard_interactive_start(user, None).await?;
-        let mut given = false;
+        let mut password_sent = false;
         for _ in 0..PROMPT_ROUNDS_MAX {
-            let answers = match response {
+            let prompt_responses = match response {
                 KeyboardInteractiveAuthResponse::Success => return Ok(true),
                 KeyboardInteractiveAuthResponse::Failure { .. } => return Ok(false),
                 KeyboardInteractiveAuthResponse::InfoRequest { prompts, .. } => {
                     match prompts.as_slice() {
                         [] => Vec::new(),
-                        [only] if !only.echo && !given => {
-                            given = true;
+                        [only] if !only.echo && !password_sent => {
+                            password_sent = true;
                             vec![password.expose().to_owned()]
                         }
                         _ => return Ok(false),
                     }
                 }
             };
-            response = self.handle.authenticate_keyboard_interactive_respond(answers).await?;
+            response =
+                self.handle.authenticate_keyboard_interactive_respond(prompt_responses).await?;
         }
         Ok(false)
     }
@@ -238,21 +240,21 @@ impl LoginAttempt<'_> {
         }
     }
 
-    fn record_offer(&mut self, what: String) {
+    fn record_offer(&mut self, description: String) {
         self.offered += 1;
-        self.tried.push(what);
+        self.tried.push(description);
     }
 
     fn may_offer(&self) -> bool {
-        let is_enough = self.target.password.is_some() && self.offered >= KEYS_MAX;
-        !is_enough && !self.handle.is_closed() && self.allows(MethodKind::PublicKey)
+        let limit_reached = self.target.password.is_some() && self.offered >= KEYS_MAX;
+        !limit_reached && !self.handle.is_closed() && self.allows(MethodKind::PublicKey)
     }
 
     fn allows(&self, method: MethodKind) -> bool {
         self.methods.as_ref().is_none_or(|methods| methods.contains(&method))
     }
 
-    fn accepted(&mut self, result: AuthResult) -> bool {
+    fn record_result(&mut self, result: AuthResult) -> bool {
         match result {
             AuthResult::Success => true,
             AuthResult::Failure { remaining_methods, .. } => {
@@ -262,14 +264,14 @@ impl LoginAttempt<'_> {
         }
     }
 
-    fn refused(&self) -> RemoteError {
-        let who = format!("{}@{}", self.target.user, self.target.address);
+    fn authentication_error(&self) -> RemoteError {
+        let login_name = format!("{}@{}", self.target.user, self.target.address);
         let tried = match self.tried.as_slice() {
             [] => "there is no key and no password to try".to_owned(),
             tried => format!("tried {}", tried.join(", ")),
         };
         RemoteError::Authentication {
-            message: format!("authentication failed for {who}: {tried}"),
+            message: format!("authentication failed for {login_name}: {tried}"),
             hint: Some(
                 "check ansible_user and ansible_ssh_private_key_file, or add the key to ssh-agent"
                     .to_owned(),

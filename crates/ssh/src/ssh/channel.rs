@@ -19,7 +19,7 @@ use crate::shell::Distance;
 const QUEUE_LENGTH: usize = 64;
 
 /// The terminal modes that disable all translation and echo (RFC 4254, section 8).
-const RAW: [(Pty, u32); 14] = [
+const RAW_TERMINAL_MODES: [(Pty, u32); 14] = [
     (Pty::ISTRIP, 0),
     (Pty::INLCR, 0),
     (Pty::IGNCR, 0),
@@ -55,18 +55,19 @@ impl Connection {
     /// Runs a command line in the login shell on a new channel, on a terminal if `terminal` is set.
     /// Does not wait for the command to start.
     pub(crate) async fn run(&self, command: &str, terminal: bool) -> Result<Pipe, RemoteError> {
-        let failed = |error: russh::Error| RemoteError::Unreachable {
+        let channel_error = |error: russh::Error| RemoteError::Unreachable {
             message: format!("{}: cannot open a channel: {error}", self.peer),
             hint: None,
         };
-        let channel = self.handle.channel_open_session().await.map_err(failed)?;
+        let channel = self.handle.channel_open_session().await.map_err(channel_error)?;
         if terminal {
             let (columns, rows) = (80, 24);
-            let requested = channel.request_pty(true, "dumb", columns, rows, 0, 0, &RAW).await;
-            requested.map_err(failed)?;
+            let requested =
+                channel.request_pty(true, "dumb", columns, rows, 0, 0, &RAW_TERMINAL_MODES).await;
+            requested.map_err(channel_error)?;
         }
         let (from_host, to_host) = channel.split();
-        to_host.exec(true, command).await.map_err(failed)?;
+        to_host.exec(true, command).await.map_err(channel_error)?;
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         let (stderr, stderr_receiver) = watch::channel(CapturedStderr::default());
         tokio::spawn(dispatch_messages(from_host, sender, stderr));
@@ -75,7 +76,7 @@ impl Connection {
             output: Box::new(StreamReader::new(ReceiverStream::new(receiver))),
             stderr: stderr_receiver,
             preamble: String::new(),
-            _keep: Box::new((self.clone(), to_host)),
+            _keep_alive: Box::new((self.clone(), to_host)),
         })
     }
 }

@@ -10,10 +10,10 @@ use russh::keys::PublicKeyOrCertificate;
 use russh::{Names, Preferred, cipher};
 use tokio::time::timeout;
 
-use super::algorithms::{CIPHERS, HOST_KEYS, KEY_EXCHANGES, order};
+use super::algorithms::{CIPHERS, HOST_KEYS, KEY_EXCHANGES, order_host_key_algorithms};
 use super::auth;
 use super::channel::Connection;
-use super::dial::{self, SshTransport, unreachable};
+use super::dial::{self, SshTransport, unreachable_error};
 use super::greeting::{RecordingStream, ServerBanner};
 use crate::RemoteError;
 use crate::hostkey::{HostKeys, KeyAcceptance};
@@ -33,7 +33,7 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(120);
 #[derive(Debug)]
 pub(super) enum ClientError {
     Ssh(russh::Error),
-    Ours(RemoteError),
+    Remote(RemoteError),
 }
 
 impl From<russh::Error> for ClientError {
@@ -71,10 +71,10 @@ impl HostKeyIdentity {
     /// Runs `operation` on a thread that may block on file I/O.
     async fn run_blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Self) -> Result<T, RemoteError> + Send + 'static,
+        operation: impl FnOnce(&Self) -> Result<T, RemoteError> + Send + 'static,
     ) -> Result<T, RemoteError> {
         let key = self.clone();
-        tokio::task::spawn_blocking(move || work(&key)).await.unwrap_or_else(|error| {
+        tokio::task::spawn_blocking(move || operation(&key)).await.unwrap_or_else(|error| {
             let message = format!("the host's key cannot be checked: {error}");
             Err(RemoteError::HostKey { message, hint: None })
         })
@@ -91,11 +91,13 @@ impl Handler for Client {
         let key = offered.public_key();
         let certificate = offered.certificate().cloned();
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        let check = move |of: &HostKeyIdentity| match &certificate {
-            Some(shown) => of.host_keys.check_certificate(&of.name, of.port, shown, now),
-            None => of.host_keys.check(&of.name, of.port, &key),
+        let check = move |identity: &HostKeyIdentity| match &certificate {
+            Some(shown) => {
+                identity.host_keys.check_certificate(&identity.name, identity.port, shown, now)
+            }
+            None => identity.host_keys.check(&identity.name, identity.port, &key),
         };
-        let accepted = self.key.run_blocking(check).await.map_err(ClientError::Ours)?;
+        let accepted = self.key.run_blocking(check).await.map_err(ClientError::Remote)?;
         if let Some(sender) = self.accepted.take() {
             // A dropped receiver means that the caller has given up.
             let _ = sender.send(accepted);
@@ -112,7 +114,7 @@ impl Handler for Client {
         // Without strict key exchange, this cipher lets an attacker remove messages undetected
         // (CVE-2023-48795, "Terrapin").
         if names.cipher == cipher::CHACHA20_POLY1305 && !names.strict_kex() {
-            return Err(ClientError::Ours(RemoteError::Unreachable {
+            return Err(ClientError::Remote(RemoteError::Unreachable {
                 message: format!(
                     "{}: the server offers {} without strict key exchange (CVE-2023-48795)",
                     self.key.name,
@@ -143,16 +145,16 @@ pub(super) async fn login(
     let handshake = russh::client::connect_stream(Arc::new(config), stream, client);
     let mut handle: Handle<Client> = match timeout(limit, handshake).await {
         Ok(Ok(handle)) => handle,
-        Ok(Err(ClientError::Ours(error))) => return Err(error),
+        Ok(Err(ClientError::Remote(error))) => return Err(error),
         Ok(Err(ClientError::Ssh(error))) => {
             return Err(match greeting.rejection_text() {
                 Some(banner) => rejected_by_server(target, &banner),
-                None => handshake_failed(target, &error),
+                None => handshake_error(target, &error),
             });
         }
         Err(_) => {
             let reason = format!("no SSH handshake within {} s", limit.as_secs_f32());
-            return Err(unreachable(target, &reason, None));
+            return Err(unreachable_error(target, &reason, None));
         }
     };
     match acceptance.try_recv() {
@@ -160,8 +162,8 @@ pub(super) async fn login(
         Ok(KeyAcceptance::Unchecked { warning }) => progress(Progress::Warning(warning)),
         Ok(KeyAcceptance::Known) | Err(_) => {}
     }
-    let logged_in = auth::login(&mut handle, target, &options.keys);
-    timeout(LOGIN_TIMEOUT, logged_in).await.map_err(|_| RemoteError::Authentication {
+    let authentication = auth::login(&mut handle, target, &options.keys);
+    timeout(LOGIN_TIMEOUT, authentication).await.map_err(|_| RemoteError::Authentication {
         message: format!(
             "{}@{}: login timed out after {} s",
             target.user,
@@ -174,10 +176,16 @@ pub(super) async fn login(
 }
 
 async fn config(key: &HostKeyIdentity) -> Result<Config, RemoteError> {
-    let wanted = key.run_blocking(|of| of.host_keys.wanted(&of.name, of.port)).await?;
+    let preferences = key
+        .run_blocking(|identity| identity.host_keys.key_preferences(&identity.name, identity.port))
+        .await?;
     let preferred = Preferred {
-        key: Cow::Owned(order(&wanted.algorithms)),
-        host_key_certificates: Cow::Borrowed(if wanted.certificate { &HOST_KEYS } else { &[] }),
+        key: Cow::Owned(order_host_key_algorithms(&preferences.algorithms)),
+        host_key_certificates: Cow::Borrowed(if preferences.certificate {
+            &HOST_KEYS
+        } else {
+            &[]
+        }),
         kex: Cow::Borrowed(&KEY_EXCHANGES),
         cipher: Cow::Borrowed(&CIPHERS),
         ..Preferred::DEFAULT
@@ -208,10 +216,14 @@ fn rejected_by_server(target: &SshTarget, banner: &str) -> RemoteError {
     } else {
         None
     };
-    unreachable(target, &format!("the server sent `{banner}` and closed the connection"), hint)
+    unreachable_error(
+        target,
+        &format!("the server sent `{banner}` and closed the connection"),
+        hint,
+    )
 }
 
-fn handshake_failed(target: &SshTarget, error: &russh::Error) -> RemoteError {
+fn handshake_error(target: &SshTarget, error: &russh::Error) -> RemoteError {
     match error {
         russh::Error::NoCommonAlgo { kind, theirs, .. } => {
             // This text reaches the user's terminal, so keep only the characters that are valid in
@@ -225,8 +237,8 @@ fn handshake_failed(target: &SshTarget, error: &russh::Error) -> RemoteError {
                 theirs.join(", ")
             );
             let hint = "update the host's SSH server: SHA-1 signatures and CBC are not supported";
-            unreachable(target, &reason, Some(hint))
+            unreachable_error(target, &reason, Some(hint))
         }
-        _ => unreachable(target, &format!("the SSH handshake failed: {error}"), None),
+        _ => unreachable_error(target, &format!("the SSH handshake failed: {error}"), None),
     }
 }

@@ -45,10 +45,10 @@ pub(super) async fn dial(
     let limit = limit(target, options);
     let Some(hop) = &target.via else {
         let started_at = std::time::Instant::now();
-        let (stream, peer) = tcp(target, limit).await?;
+        let (stream, peer) = connect_tcp(target, limit).await?;
         let distance = match started_at.elapsed() {
-            _ if peer.ip().is_loopback() => Distance::Here,
-            took if took < LAN_TIME => Distance::Lan,
+            _ if peer.ip().is_loopback() => Distance::Local,
+            elapsed if elapsed < LAN_TIME => Distance::Lan,
             _ => Distance::Far,
         };
         return Ok(SshTransport {
@@ -59,17 +59,23 @@ pub(super) async fn dial(
         });
     };
     let via = options.hops.connection(hop, options, progress).await?;
-    let through = |reason: &str| {
+    let jump_host_error = |reason: &str| {
         let hop = format!("through jump host {}: {reason}", hop.address);
-        unreachable(target, &hop, Some("can the jump host reach it, and does it allow forwarding?"))
+        unreachable_error(
+            target,
+            &hop,
+            Some("can the jump host reach it, and does it allow forwarding?"),
+        )
     };
     let port = u32::from(target.port);
     // The last two arguments give the originator, for which we send a placeholder, like `ssh -W`.
     let open = via.handle.channel_open_direct_tcpip(&target.address, port, "127.0.0.1", 0);
     let channel = match timeout(limit, open).await {
         Ok(Ok(channel)) => channel,
-        Ok(Err(error)) => return Err(through(&error.to_string())),
-        Err(_) => return Err(through(&format!("no response within {} s", limit.as_secs_f32()))),
+        Ok(Err(error)) => return Err(jump_host_error(&error.to_string())),
+        Err(_) => {
+            return Err(jump_host_error(&format!("no response within {} s", limit.as_secs_f32())));
+        }
     };
     Ok(SshTransport {
         stream: Box::new(channel.into_stream()),
@@ -80,15 +86,20 @@ pub(super) async fn dial(
 }
 
 /// Connects to the first of the host's addresses that accepts the connection.
-async fn tcp(target: &SshTarget, limit: Duration) -> Result<(TcpStream, SocketAddr), RemoteError> {
-    let look_up = tokio::net::lookup_host((target.address.as_str(), target.port));
-    let addresses: Vec<SocketAddr> = match timeout(limit, look_up).await {
-        Ok(Ok(addresses)) => addresses.filter(|address| fits(*address, target.family)).collect(),
+async fn connect_tcp(
+    target: &SshTarget,
+    limit: Duration,
+) -> Result<(TcpStream, SocketAddr), RemoteError> {
+    let lookup = tokio::net::lookup_host((target.address.as_str(), target.port));
+    let addresses: Vec<SocketAddr> = match timeout(limit, lookup).await {
+        Ok(Ok(addresses)) => {
+            addresses.filter(|address| matches_family(*address, target.family)).collect()
+        }
         Ok(Err(error)) => {
             let reason = format!("cannot resolve the host name: {error}");
-            return Err(unreachable(target, &reason, Some("check ansible_host")));
+            return Err(unreachable_error(target, &reason, Some("check ansible_host")));
         }
-        Err(_) => return Err(unreachable(target, "resolving the host name timed out", None)),
+        Err(_) => return Err(unreachable_error(target, "resolving the host name timed out", None)),
     };
     let mut reason = "the host name resolves to no address".to_owned();
     for address in addresses {
@@ -103,10 +114,10 @@ async fn tcp(target: &SshTarget, limit: Duration) -> Result<(TcpStream, SocketAd
             Err(_) => reason = format!("no response within {} s", limit.as_secs_f32()),
         }
     }
-    Err(unreachable(target, &reason, Some("is the host up, and does sshd listen there?")))
+    Err(unreachable_error(target, &reason, Some("is the host up, and does sshd listen there?")))
 }
 
-fn fits(address: SocketAddr, family: Family) -> bool {
+fn matches_family(address: SocketAddr, family: Family) -> bool {
     match family {
         Family::Any => true,
         Family::V4 => address.is_ipv4(),
@@ -115,7 +126,11 @@ fn fits(address: SocketAddr, family: Family) -> bool {
 }
 
 /// Builds the error for a failed connection to `target`.
-pub(super) fn unreachable(target: &SshTarget, reason: &str, hint: Option<&str>) -> RemoteError {
+pub(super) fn unreachable_error(
+    target: &SshTarget,
+    reason: &str,
+    hint: Option<&str>,
+) -> RemoteError {
     let SshTarget { address, port, .. } = target;
     let endpoint = if address.contains(':') {
         format!("[{address}]:{port}")

@@ -40,12 +40,12 @@ impl<S: AsyncRead + Unpin> AsyncRead for RecordingStream<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
+        let previous_len = buffer.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(context, buffer);
         let mut captured = self.greeting.0.lock();
-        let new = buffer.filled().get(before..).unwrap_or_default();
+        let new_bytes = buffer.filled().get(previous_len..).unwrap_or_default();
         let remaining = BYTES_MAX.saturating_sub(captured.len());
-        captured.extend(new.iter().take(remaining));
+        captured.extend(new_bytes.iter().take(remaining));
         polled
     }
 }

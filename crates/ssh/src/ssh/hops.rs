@@ -50,7 +50,7 @@ impl Hops {
             JumpHostState::Open(connection) if !connection.handle.is_closed() => {
                 return Ok(connection.clone());
             }
-            JumpHostState::Failed(when, error) if *when >= requested_at => {
+            JumpHostState::Failed(failed_at, error) if *failed_at >= requested_at => {
                 return Err(error.clone());
             }
             _ => {}

@@ -29,7 +29,7 @@ pub type AskPassphrase = dyn Fn(&Path) -> Option<Secret> + Send + Sync;
 pub struct KeyRing {
     directory: PathBuf,
     agent: Option<PathBuf>,
-    ask: Option<Arc<AskPassphrase>>,
+    prompt: Option<Arc<AskPassphrase>>,
     // The lock is held while the user is prompted, so that many hosts cause only one prompt.
     keys: Mutex<HashMap<PathBuf, Result<Arc<PrivateKey>, String>>>,
 }
@@ -44,7 +44,7 @@ impl KeyRing {
     /// Creates a key ring that looks for the default key files in `directory`. It uses no agent and
     /// cannot decrypt keys.
     pub fn new(directory: PathBuf) -> Self {
-        Self { directory, agent: None, ask: None, keys: Mutex::default() }
+        Self { directory, agent: None, prompt: None, keys: Mutex::default() }
     }
 
     /// Sets the socket of the agent, which is tried first.
@@ -54,8 +54,8 @@ impl KeyRing {
     }
 
     /// Sets the callback that provides passphrases for encrypted keys.
-    pub fn with_passphrases(mut self, ask: Arc<AskPassphrase>) -> Self {
-        self.ask = Some(ask);
+    pub fn with_passphrases(mut self, prompt: Arc<AskPassphrase>) -> Self {
+        self.prompt = Some(prompt);
         self
     }
 
@@ -73,48 +73,50 @@ impl KeyRing {
     /// Loads the key in a file, or returns why it cannot be used.
     pub(super) async fn load(&self, path: &Path) -> Result<Arc<PrivateKey>, String> {
         let mut keys = self.keys.lock().await;
-        if let Some(known) = keys.get(path) {
-            return known.clone();
+        if let Some(cached) = keys.get(path) {
+            return cached.clone();
         }
-        let (file, ask) = (path.to_owned(), self.ask.clone());
-        let read = tokio::task::spawn_blocking(move || read(&file, ask.as_deref())).await;
+        let (file, prompt) = (path.to_owned(), self.prompt.clone());
+        let read = tokio::task::spawn_blocking(move || read(&file, prompt.as_deref())).await;
         let loaded = read.unwrap_or_else(|error| Err(error.to_string())).map(Arc::new);
         keys.insert(path.to_owned(), loaded.clone());
         loaded
     }
 }
 
-fn read(path: &Path, ask: Option<&AskPassphrase>) -> Result<PrivateKey, String> {
-    let failed = |error: &dyn fmt::Display| format!("{}: {error}", path.display());
-    let facts = std::fs::metadata(path).map_err(|error| failed(&error))?;
-    if facts.mode() & 0o077 != 0 {
-        let mode = facts.mode() & 0o7777;
-        return Err(failed(&format!(
+fn read(path: &Path, prompt: Option<&AskPassphrase>) -> Result<PrivateKey, String> {
+    let describe_error = |error: &dyn fmt::Display| format!("{}: {error}", path.display());
+    let metadata = std::fs::metadata(path).map_err(|error| describe_error(&error))?;
+    if metadata.mode() & 0o077 != 0 {
+        let mode = metadata.mode() & 0o7777;
+        return Err(describe_error(&format!(
             "refusing to use the key because others can read it (mode {mode:04o}); run \
                  chmod 600 on it"
         )));
     }
-    let text = std::fs::read_to_string(path).map(Zeroizing::new).map_err(|error| failed(&error))?;
+    let text = std::fs::read_to_string(path)
+        .map(Zeroizing::new)
+        .map_err(|error| describe_error(&error))?;
     match decode_secret_key(&text, None) {
         Ok(key)
             if matches!(key.algorithm(), Algorithm::SkEd25519 | Algorithm::SkEcdsaSha2NistP256) =>
         {
-            Err(failed(&"the key is hardware-backed; add it to ssh-agent"))
+            Err(describe_error(&"the key is hardware-backed; add it to ssh-agent"))
         }
         Ok(key) => Ok(key),
         Err(russh::keys::Error::KeyIsEncrypted) => {
-            let mut why =
+            let mut reason =
                 "the key is encrypted and no passphrase is available; add it to ssh-agent";
             for _ in 0..PASSPHRASES_MAX {
-                let Some(passphrase) = ask.and_then(|ask| ask(path)) else { break };
+                let Some(passphrase) = prompt.and_then(|prompt| prompt(path)) else { break };
                 match decode_secret_key(&text, Some(passphrase.expose())) {
                     Ok(key) => return Ok(key),
-                    Err(_) => why = "the passphrase is wrong",
+                    Err(_) => reason = "the passphrase is wrong",
                 }
             }
-            Err(failed(&why))
+            Err(describe_error(&reason))
         }
-        Err(error) => Err(failed(&error)),
+        Err(error) => Err(describe_error(&error)),
     }
 }
 

@@ -25,9 +25,9 @@ pub(super) struct AvailableCredentials {
     /// `IdentityFile`, or the default key files.
     pub(super) files: Vec<KeyFile>,
     /// Whether the user configured the key files explicitly.
-    pub(super) is_named: bool,
+    pub(super) has_configured_files: bool,
     /// `IdentitiesOnly`.
-    pub(super) only_named: bool,
+    pub(super) identities_only: bool,
     /// The agent's identities, in the agent's order.
     pub(super) agent: Vec<AgentIdentity>,
 }
@@ -52,25 +52,25 @@ pub(super) enum PrivateKeySource {
 #[derive(Clone, Debug)]
 pub(super) struct AuthOffer {
     pub(super) credential: PublicCredential,
-    pub(super) holder: PrivateKeySource,
+    pub(super) private_key: PrivateKeySource,
     /// A description for the error message.
     pub(super) name: String,
 }
 
 /// Returns the credentials to offer, in order.
-pub(super) fn order(known: &AvailableCredentials) -> Vec<AuthOffer> {
+pub(super) fn order(credentials: &AvailableCredentials) -> Vec<AuthOffer> {
     let mut offers = Vec::new();
-    for (path, certificate) in &known.certificates {
+    for (path, certificate) in &credentials.certificates {
         offers.extend(
-            known.certificate_offer(certificate, format!("certificate {}", path.display())),
+            credentials.certificate_offer(certificate, format!("certificate {}", path.display())),
         );
     }
-    let (own, others): (Vec<_>, Vec<_>) =
-        known.agent.iter().partition(|identity| known.is_of_file(identity));
-    offers.extend(own.into_iter().map(agent_offer));
-    let others = others.into_iter().filter(|_| !known.only_named).map(agent_offer);
-    let files = known.files.iter().flat_map(|file| known.file_offers(file));
-    if known.is_named {
+    let (configured_identities, others): (Vec<_>, Vec<_>) =
+        credentials.agent.iter().partition(|identity| credentials.matches_key_file(identity));
+    offers.extend(configured_identities.into_iter().map(agent_offer));
+    let others = others.into_iter().filter(|_| !credentials.identities_only).map(agent_offer);
+    let files = credentials.files.iter().flat_map(|file| credentials.file_offers(file));
+    if credentials.has_configured_files {
         offers.extend(files.chain(others));
     } else {
         offers.extend(others.chain(files));
@@ -88,37 +88,37 @@ pub(super) fn order(known: &AvailableCredentials) -> Vec<AuthOffer> {
 impl AvailableCredentials {
     /// Returns an offer for a certificate if its private key is available.
     fn certificate_offer(&self, certificate: &Certificate, name: String) -> Option<AuthOffer> {
-        let of = |key: &PublicKey| key.key_data() == certificate.public_key();
-        let agent = self.agent.iter().find(|identity| of(&identity.public_key()));
-        let file = || self.files.iter().find(|file| file.key.as_ref().is_some_and(of));
+        let matches_certificate = |key: &PublicKey| key.key_data() == certificate.public_key();
+        let agent = self.agent.iter().find(|identity| matches_certificate(&identity.public_key()));
+        let file =
+            || self.files.iter().find(|file| file.key.as_ref().is_some_and(matches_certificate));
         let holder = match agent {
             Some(identity) => PrivateKeySource::Agent(Box::new(identity.clone())),
             None => PrivateKeySource::File(file()?.path.clone()),
         };
         Some(AuthOffer {
             credential: PublicCredential::Certificate(Box::new(certificate.clone())),
-            holder,
+            private_key: holder,
             name,
         })
     }
 
-    fn is_of_file(&self, identity: &AgentIdentity) -> bool {
+    fn matches_key_file(&self, identity: &AgentIdentity) -> bool {
         let key = identity.public_key();
-        let has =
-            |file: &KeyFile| file.key.as_ref().is_some_and(|own| own.key_data() == key.key_data());
-        self.files.iter().any(has)
+        let has_key = |file: &KeyFile| {
+            file.key.as_ref().is_some_and(|file_key| file_key.key_data() == key.key_data())
+        };
+        self.files.iter().any(has_key)
     }
 
     /// Returns offers for a file's key and then for its adjacent certificate, which is used only if
     /// no certificate is configured.
     fn file_offers(&self, file: &KeyFile) -> impl Iterator<Item = AuthOffer> {
-        let shown = file.key.clone().map_or(PublicCredential::Encrypted, PublicCredential::Key);
+        let credential =
+            file.key.clone().map_or(PublicCredential::Encrypted, PublicCredential::Key);
         let name = format!("key {}", file.path.display());
-        let key = AuthOffer {
-            credential: shown,
-            holder: PrivateKeySource::File(file.path.clone()),
-            name,
-        };
+        let key =
+            AuthOffer { credential, private_key: PrivateKeySource::File(file.path.clone()), name };
         let certificate = file.certificate.as_ref().filter(|_| self.certificates.is_empty());
         let certificate = certificate.and_then(|certificate| {
             self.certificate_offer(
@@ -132,20 +132,16 @@ impl AvailableCredentials {
 
 fn agent_offer(identity: &AgentIdentity) -> AuthOffer {
     let fingerprint = identity.public_key().fingerprint(russh::keys::HashAlg::Sha256);
-    let (shown, name) = match identity {
+    let (credential, name) = match identity {
         AgentIdentity::PublicKey { key, .. } => {
             (PublicCredential::Key(key.clone()), format!("agent key {fingerprint}"))
         }
         AgentIdentity::Certificate { certificate, .. } => {
-            let shown = PublicCredential::Certificate(Box::new(certificate.clone()));
-            (shown, format!("agent certificate of {fingerprint}"))
+            let credential = PublicCredential::Certificate(Box::new(certificate.clone()));
+            (credential, format!("agent certificate of {fingerprint}"))
         }
     };
-    AuthOffer {
-        credential: shown,
-        holder: PrivateKeySource::Agent(Box::new(identity.clone())),
-        name,
-    }
+    AuthOffer { credential, private_key: PrivateKeySource::Agent(Box::new(identity.clone())), name }
 }
 
 #[cfg(test)]
@@ -200,11 +196,11 @@ mod tests {
         };
         // The default file's key is offered first, not after six others.
         assert_eq!(names(&usual, &keys), ["agent own", "agent other", "agent third"]);
-        let only = AvailableCredentials { only_named: true, ..usual.clone() };
+        let only = AvailableCredentials { identities_only: true, ..usual.clone() };
         assert_eq!(names(&only, &keys), ["agent own"]);
         let closed = AvailableCredentials { files: vec![file("closed", None)], ..usual.clone() };
         assert_eq!(names(&closed, &keys)[3], "key closed");
-        let named = AvailableCredentials { is_named: true, ..closed };
+        let named = AvailableCredentials { has_configured_files: true, ..closed };
         assert_eq!(names(&named, &keys)[0], "key closed");
     }
 
@@ -221,7 +217,7 @@ mod tests {
         let named = AvailableCredentials { certificates, ..usual };
         assert_eq!(names(&named, &[]), ["certificate a-cert.pub", "key id"]);
         let agent = vec![other.public_key().clone().into()];
-        let held = AvailableCredentials { agent, only_named: true, ..named };
+        let held = AvailableCredentials { agent, identities_only: true, ..named };
         assert_eq!(
             names(&held, &[]),
             ["certificate a-cert.pub", "certificate b-cert.pub", "key id"]

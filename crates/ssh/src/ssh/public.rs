@@ -23,13 +23,13 @@ pub(super) fn certificate(path: &Path) -> Option<Certificate> {
 /// Returns the public key for `path`. A private key in OpenSSH format reveals it even if encrypted.
 /// Other formats do so only if unencrypted, and otherwise the adjacent `.pub` file is used.
 fn public_key_of(path: &Path) -> Option<PublicKey> {
-    let public = |text: &str| PublicKey::from_openssh(text.trim()).ok();
-    let own = read(path).and_then(|text| {
+    let parse_public = |text: &str| PublicKey::from_openssh(text.trim()).ok();
+    let embedded_key = read(path).and_then(|text| {
         let private = PrivateKey::from_openssh(&*text).ok();
         let private = private.or_else(|| decode_secret_key(&text, None).ok());
-        private.map(|key| key.public_key().clone()).or_else(|| public(&text))
+        private.map(|key| key.public_key().clone()).or_else(|| parse_public(&text))
     });
-    own.or_else(|| public(&read(&with_suffix(path, ".pub"))?))
+    embedded_key.or_else(|| parse_public(&read(&with_suffix(path, ".pub"))?))
 }
 
 fn read(path: &Path) -> Option<Zeroizing<String>> {

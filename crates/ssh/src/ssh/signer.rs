@@ -36,7 +36,7 @@ impl russh::Signer for Signer<'_> {
 
     async fn auth_sign(
         &mut self,
-        shown: &AgentIdentity,
+        presented_identity: &AgentIdentity,
         hash: Option<HashAlg>,
         data: Vec<u8>,
     ) -> Result<Vec<u8>, SignError> {
@@ -48,12 +48,12 @@ impl russh::Signer for Signer<'_> {
             }
             Self::File(keys, path) => {
                 let key = keys.load(path).await.map_err(SignError)?;
-                if key.public_key().key_data() != shown.public_key().key_data() {
-                    let why = format!(
+                if key.public_key().key_data() != presented_identity.public_key().key_data() {
+                    let reason = format!(
                         "{}: the public key next to it belongs to a different key",
                         path.display()
                     );
-                    return Err(SignError(why));
+                    return Err(SignError(reason));
                 }
                 sign(&key, hash, data)
                     .map_err(|error| SignError(format!("{}: {error}", path.display())))

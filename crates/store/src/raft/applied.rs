@@ -32,7 +32,7 @@ pub(crate) struct AppliedIndexWriter {
 }
 
 struct WaiterQueue {
-    waiting: BinaryHeap<Reverse<IndexWaiter>>,
+    waiters: BinaryHeap<Reverse<IndexWaiter>>,
     sweep_at: usize,
     stopped: bool,
 }
@@ -43,9 +43,9 @@ struct IndexWaiter {
 }
 
 /// Creates both handles, starting at index 0.
-pub(crate) fn applied() -> (AppliedIndexWriter, AppliedIndex) {
+pub(crate) fn applied_index_channel() -> (AppliedIndexWriter, AppliedIndex) {
     let (sender, index) = watch::channel(0);
-    let queue = WaiterQueue { waiting: BinaryHeap::new(), sweep_at: SWEEP_MIN, stopped: false };
+    let queue = WaiterQueue { waiters: BinaryHeap::new(), sweep_at: SWEEP_MIN, stopped: false };
     let queue = Arc::new(Mutex::new(queue));
     (AppliedIndexWriter { index: sender, queue: queue.clone() }, AppliedIndex { index, queue })
 }
@@ -59,13 +59,13 @@ impl AppliedIndexWriter {
         let mut reached = Vec::new();
         {
             let mut queue = self.queue.lock();
-            while queue.waiting.peek().is_some_and(|Reverse(next)| next.index <= index) {
-                reached.extend(queue.waiting.pop());
+            while queue.waiters.peek().is_some_and(|Reverse(next)| next.index <= index) {
+                reached.extend(queue.waiters.pop());
             }
         }
-        for Reverse(waiting) in reached {
+        for Reverse(waiter) in reached {
             // The waiter may have been cancelled.
-            let _ = waiting.reached.send(());
+            let _ = waiter.reached.send(());
         }
     }
 }
@@ -74,7 +74,7 @@ impl Drop for AppliedIndexWriter {
     fn drop(&mut self) {
         let mut queue = self.queue.lock();
         queue.stopped = true;
-        queue.waiting.clear();
+        queue.waiters.clear();
     }
 }
 
@@ -104,7 +104,7 @@ impl AppliedIndex {
             }
             queue.sweep();
             let (sender, reached) = oneshot::channel();
-            queue.waiting.push(Reverse(IndexWaiter { index, reached: sender }));
+            queue.waiters.push(Reverse(IndexWaiter { index, reached: sender }));
             reached
         };
         reached.await.map_err(|_| ApplyStopped)
@@ -114,9 +114,9 @@ impl AppliedIndex {
 impl WaiterQueue {
     /// Drops cancelled waiters, so that they do not accumulate on a stalled member.
     fn sweep(&mut self) {
-        if self.waiting.len() >= self.sweep_at {
-            self.waiting.retain(|Reverse(waiting)| !waiting.reached.is_closed());
-            self.sweep_at = SWEEP_MIN.max(2 * self.waiting.len());
+        if self.waiters.len() >= self.sweep_at {
+            self.waiters.retain(|Reverse(waiter)| !waiter.reached.is_closed());
+            self.sweep_at = SWEEP_MIN.max(2 * self.waiters.len());
         }
     }
 }
@@ -145,11 +145,11 @@ impl Eq for IndexWaiter {}
 mod tests {
     use futures::FutureExt;
 
-    use super::{ApplyStopped, SWEEP_MIN, applied};
+    use super::{ApplyStopped, SWEEP_MIN, applied_index_channel};
 
     #[test]
     fn each_waits_for_its_own_entry() {
-        let (applying, applied) = applied();
+        let (applying, applied) = applied_index_channel();
         applying.advance_to(2);
         assert_eq!(applied.wait_for(2).now_or_never(), Some(Ok(())));
         let mut fourth = Box::pin(applied.wait_for(4));
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn waiters_fail_when_the_member_stops() {
-        let (applying, applied) = applied();
+        let (applying, applied) = applied_index_channel();
         let mut waiting = Box::pin(applied.wait_for(1));
         assert_eq!(waiting.as_mut().now_or_never(), None);
         drop(applying);
@@ -176,10 +176,10 @@ mod tests {
 
     #[test]
     fn cancelled_waiters_are_swept() {
-        let (_applying, applied) = applied();
+        let (_applying, applied) = applied_index_channel();
         for _ in 0..10 * SWEEP_MIN {
             assert_eq!(applied.wait_for(1).now_or_never(), None);
         }
-        assert!(applied.queue.lock().waiting.len() <= SWEEP_MIN);
+        assert!(applied.queue.lock().waiters.len() <= SWEEP_MIN);
     }
 }

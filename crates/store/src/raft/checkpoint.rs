@@ -74,10 +74,10 @@ impl CheckpointHandle {
             drop(requests.send(request));
             let _ = caught_up.await;
         }
-        let (done, rewritten) = oneshot::channel();
+        let (result_sender, rewritten) = oneshot::channel();
         match self.checkpointer.upgrade() {
             Some(checkpointer) => checkpointer.defragment(Box::new(move |result| {
-                let _ = done.send(result);
+                let _ = result_sender.send(result);
             })),
             None => return Ok(()),
         }
@@ -94,7 +94,7 @@ pub(crate) enum CheckpointUpdateError {
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
     #[error("the checkpoint thread exited")]
-    Ended,
+    ThreadExited,
 }
 
 /// A failure to open the checkpoint.
@@ -105,7 +105,7 @@ pub(crate) enum OpenError {
     #[error("cannot read the checkpoint: {0}")]
     Thread(#[from] std::io::Error),
     #[error("the checkpoint reader panicked")]
-    Ended,
+    ReaderPanicked,
     #[error("reading the checkpoint made no progress for {} s; stop the member and remove the \
          directory", STALL_TIMEOUT.as_secs())]
     Stalled,
@@ -133,18 +133,18 @@ impl OpenedCheckpoint {
 
 /// Returns the output of `future`, or `None` if `progress` does not change for `stall`.
 async fn unless_stalled<W: Future>(
-    work: W,
+    future: W,
     stall: Duration,
     progress: &AtomicU64,
 ) -> Option<W::Output> {
-    let mut work = std::pin::pin!(work);
+    let mut future = std::pin::pin!(future);
     let mut last = None;
     loop {
-        if let Ok(done) = timeout(stall, work.as_mut()).await {
-            return Some(done);
+        if let Ok(output) = timeout(stall, future.as_mut()).await {
+            return Some(output);
         }
-        let now = progress.load(Ordering::Relaxed);
-        if last.replace(now) == Some(now) {
+        let current = progress.load(Ordering::Relaxed);
+        if last.replace(current) == Some(current) {
             return None;
         }
     }
@@ -171,16 +171,17 @@ impl CheckpointUpdater {
     ) -> Result<Self, OpenError> {
         let progress = Arc::new(AtomicU64::new(0));
         let (sender, opened) = oneshot::channel();
-        let reading = progress.clone();
+        let reader_progress = progress.clone();
         // Use a detached thread, so that shutdown does not wait for it.
         std::thread::Builder::new()
             .name("checkpoint-read".to_owned())
-            .spawn(move || drop(sender.send(OpenedCheckpoint::read(&dir, &reading))))?;
+            .spawn(move || drop(sender.send(OpenedCheckpoint::read(&dir, &reader_progress))))?;
         let opened =
             unless_stalled(opened, STALL_TIMEOUT, &progress).await.ok_or(OpenError::Stalled)?;
-        let opened = opened.map_err(|_| OpenError::Ended)??;
-        let filled = tokio::task::spawn_blocking(move || Self::from_opened(opened, cluster, state));
-        filled.await.map_err(|_| OpenError::Ended)
+        let opened = opened.map_err(|_| OpenError::ReaderPanicked)??;
+        let load_task =
+            tokio::task::spawn_blocking(move || Self::from_opened(opened, cluster, state));
+        load_task.await.map_err(|_| OpenError::ReaderPanicked)
     }
 
     fn from_opened(opened: OpenedCheckpoint, cluster: ClusterId, state: Arc<State>) -> Self {
@@ -192,7 +193,7 @@ impl CheckpointUpdater {
                 }
                 false
             }
-            CheckpointLoad::State(mark) => fill(&state, &mark, cluster, import),
+            CheckpointLoad::State(mark) => load_into_state(&state, &mark, cluster, import),
         };
         k3sup_rs_allocator::release_unused();
         let checkpointer = Arc::new(checkpointer);
@@ -207,7 +208,7 @@ impl CheckpointUpdater {
     }
 
     /// Sets the observer that receives the duration of each batch.
-    pub(crate) fn observed_by(self, observer: Option<Observer>) -> Self {
+    pub(crate) fn with_observer(self, observer: Option<Observer>) -> Self {
         Self { observer, ..self }
     }
 
@@ -227,7 +228,7 @@ impl CheckpointUpdater {
                 if request.is_some() { self.catch_up().await } else { self.write_changes().await };
             drop(request);
             request = match result {
-                Ok(()) => self.pause().await,
+                Ok(()) => self.wait_for_next_batch().await,
                 Err(error) => {
                     tracing::warn!(%error, "checkpoint update failed; rebuilding the checkpoint");
                     self.complete = false;
@@ -238,7 +239,7 @@ impl CheckpointUpdater {
     }
 
     /// Waits until a batch is due or a catch-up request arrives.
-    async fn pause(&mut self) -> Option<CatchUp> {
+    async fn wait_for_next_batch(&mut self) -> Option<CatchUp> {
         let end = tokio::time::Instant::now() + INTERVAL;
         while tokio::time::Instant::now() < end && self.state.unsaved_bytes() < CHANGES_BYTES_MAX {
             if let Ok(request) = timeout(POLL_INTERVAL, self.catch_up.1.recv()).await {
@@ -297,9 +298,9 @@ impl CheckpointUpdater {
     /// writes all of them.
     async fn commit(&self, batches: Batches) -> Result<(), CheckpointUpdateError> {
         let started = Instant::now();
-        let (done, durable) = oneshot::channel();
-        self.checkpointer.commit(batches, Box::new(move |result| drop(done.send(result))));
-        durable.await.map_err(|_| CheckpointUpdateError::Ended)??;
+        let (result_sender, durable) = oneshot::channel();
+        self.checkpointer.commit(batches, Box::new(move |result| drop(result_sender.send(result))));
+        durable.await.map_err(|_| CheckpointUpdateError::ThreadExited)??;
         if let Some(observer) = &self.observer {
             observer(started.elapsed());
         }
@@ -308,7 +309,12 @@ impl CheckpointUpdater {
 }
 
 /// Loads a checkpoint's records into `state`. Returns whether that succeeded.
-fn fill(state: &State, mark: &CheckpointMark, cluster: ClusterId, import: Import) -> bool {
+fn load_into_state(
+    state: &State,
+    mark: &CheckpointMark,
+    cluster: ClusterId,
+    import: Import,
+) -> bool {
     if *mark.beside != cluster.to_le_bytes() {
         tracing::warn!("the checkpoint belongs to another cluster");
         return false;

@@ -98,9 +98,9 @@ pub struct Observers {
 }
 
 /// Runs `operation` and reports its duration to the observer, if any.
-pub(crate) fn observed<T>(observer: Option<&Observer>, work: impl FnOnce() -> T) -> T {
+pub(crate) fn observe_duration<T>(observer: Option<&Observer>, operation: impl FnOnce() -> T) -> T {
     let started = Instant::now();
-    let result = work();
+    let result = operation();
     if let Some(observer) = observer {
         observer(started.elapsed());
     }

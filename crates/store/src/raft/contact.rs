@@ -31,15 +31,15 @@ impl LeaderContact {
 
     /// Records that the leader of `term` was alive at the given time.
     pub(crate) fn record(&self, term: u64, at: Instant) {
-        let heard = LastContact { term, at };
-        let before = {
+        let contact = LastContact { term, at };
+        let previous = {
             let mut last = self.last.lock();
-            if *last >= Some(heard) {
+            if *last >= Some(contact) {
                 return;
             }
-            last.replace(heard)
+            last.replace(contact)
         };
-        if before.is_none_or(|before| before.term < term || self.is_expired(before)) {
+        if previous.is_none_or(|previous| previous.term < term || self.is_expired(previous)) {
             self.resumed.notify_one();
         }
     }
@@ -57,15 +57,15 @@ impl LeaderContact {
         self.last.lock().is_some_and(|last| last.term >= term && !self.is_expired(last))
     }
 
-    fn is_expired(&self, heard: LastContact) -> bool {
-        heard.at.elapsed() >= self.timeout
+    fn is_expired(&self, contact: LastContact) -> bool {
+        contact.at.elapsed() >= self.timeout
     }
 
     /// Waits until the current contact expires, unless it already has, or until contact with a
     /// leader resumes.
-    pub(crate) async fn changes(&self) {
+    pub(crate) async fn wait_for_change(&self) {
         let last = *self.last.lock();
-        let over = async {
+        let expiry = async {
             match last {
                 Some(last) if !self.is_expired(last) => {
                     tokio::time::sleep_until(last.at + self.timeout).await;
@@ -74,7 +74,7 @@ impl LeaderContact {
             }
         };
         tokio::select! {
-            () = over => {}
+            () = expiry => {}
             () = self.resumed.notified() => {}
         }
     }
@@ -119,12 +119,12 @@ mod tests {
         // Long enough for a slow machine to start waiting: an expiry in the past is not signalled.
         let contact = LeaderContact::new(Duration::from_secs(2));
         contact.record(1, Instant::now());
-        contact.changes().await;
-        contact.changes().await;
+        contact.wait_for_change().await;
+        contact.wait_for_change().await;
         assert!(!contact.is_fresh(1));
         contact.record(1, Instant::now());
-        contact.changes().await;
-        contact.changes().await;
+        contact.wait_for_change().await;
+        contact.wait_for_change().await;
         assert!(!contact.is_fresh(1));
     }
 }

@@ -56,7 +56,7 @@ impl NoLeaderPolicy {
 }
 
 impl ForwardRequest {
-    fn leaderless(&self) -> NoLeaderPolicy {
+    fn no_leader_policy(&self) -> NoLeaderPolicy {
         match self {
             Self::ReadIndex | Self::MemberRemove(_) | Self::MemberUpdate { .. } => {
                 NoLeaderPolicy::Timeout
@@ -97,25 +97,26 @@ impl RaftShared {
         &self,
         call: ForwardRequest,
     ) -> Result<ForwardResponse, ConsensusError> {
-        self.retry_on_leader(call.leaderless(), |leader| self.call_at(leader, call.clone())).await
+        self.retry_on_leader(call.no_leader_policy(), |leader| self.call_at(leader, call.clone()))
+            .await
     }
 
     /// Retries `attempt` until the request times out, as long as it reports that it had no effect.
     async fn retry_on_leader<T, F: Future<Output = Result<T, ConsensusError>>>(
         &self,
-        leaderless: NoLeaderPolicy,
+        policy: NoLeaderPolicy,
         attempt: impl Fn(MemberId) -> F,
     ) -> Result<T, ConsensusError> {
         let deadline = Instant::now() + self.timing.request_timeout();
         let mut status = self.status.subscribe();
-        let tried = async {
+        let attempts = async {
             loop {
                 let leader = {
-                    let now = status.borrow_and_update();
-                    if now.failed.is_some() || self.is_closing() {
+                    let current = status.borrow_and_update();
+                    if current.failed.is_some() || self.is_closing() {
                         return Err(ConsensusError::Stopped);
                     }
-                    now.leader
+                    current.leader
                 };
                 if let Some(leader) = leader {
                     match attempt(leader).await {
@@ -125,27 +126,27 @@ impl RaftShared {
                     sleep(RETRY_PAUSE).await;
                     continue;
                 }
-                let wait = match leaderless {
+                let wait = match policy {
                     NoLeaderPolicy::Unhealthy => self.timing.election(),
                     NoLeaderPolicy::Timeout | NoLeaderPolicy::NoLeader => {
                         self.timing.request_timeout()
                     }
                 };
-                let leader_elected = status.wait_for(|now| {
-                    now.leader.is_some() || now.failed.is_some() || self.is_closing()
+                let leader_elected = status.wait_for(|current| {
+                    current.leader.is_some() || current.failed.is_some() || self.is_closing()
                 });
                 match timeout(wait, leader_elected).await {
                     Ok(Ok(_)) => {}
                     Ok(Err(_)) => return Err(ConsensusError::Stopped),
-                    Err(_) => return Err(leaderless.error()),
+                    Err(_) => return Err(policy.error()),
                 }
             }
         };
         let timeout_error = || match self.status.borrow().leader {
-            None => leaderless.error(),
+            None => policy.error(),
             Some(_) => ConsensusError::Timeout,
         };
-        timeout_at(deadline, tried).await.unwrap_or_else(|_| Err(timeout_error()))
+        timeout_at(deadline, attempts).await.unwrap_or_else(|_| Err(timeout_error()))
     }
 
     async fn propose_at(
@@ -158,10 +159,11 @@ impl RaftShared {
             let (index, term, outcome) = self.propose_here(bytes).await?;
             return Ok(AppliedCommand { index, term, outcome });
         }
-        let reply = self.send(leader, |id| Ok(wire::frame_raw(PeerFrameKind::Propose, id, &bytes)));
-        let committed: ProposalResult = reply.await?;
+        let response =
+            self.send(leader, |id| Ok(wire::frame_raw(PeerFrameKind::Propose, id, &bytes)));
+        let committed: ProposalResult = response.await?;
         let (index, term, outcome) = committed?;
-        self.applied_upto(index).await?;
+        self.wait_until_applied(index).await?;
         Ok(AppliedCommand { index, term, outcome })
     }
 
@@ -203,7 +205,7 @@ impl RaftShared {
         to: MemberId,
         frame: impl FnOnce(u64) -> Result<Bytes, wire::WireError>,
     ) -> Result<T, ConsensusError> {
-        let link = self.links.to(to, Lane::Client).ok_or(ConsensusError::NotLeader)?;
+        let link = self.links.link_to(to, Lane::Client).ok_or(ConsensusError::NotLeader)?;
         let id = link.next_id();
         let frame = frame(id).map_err(|_| ConsensusError::NotLeader)?;
         let body = link.call(id, frame).await.map_err(|error| match error {

@@ -14,16 +14,16 @@ pub(crate) use crate::store::wal::{RecoveredLog, WalCallback};
 /// further calls fail.
 pub(crate) trait Journal: Send + Sync + 'static {
     /// Appends entries. The first must directly follow the last stored entry.
-    fn append(&self, entries: Vec<(u64, Bytes)>, done: WalCallback) -> io::Result<()>;
+    fn append(&self, entries: Vec<(u64, Bytes)>, on_durable: WalCallback) -> io::Result<()>;
 
     /// Replaces the vote.
-    fn save_vote(&self, vote: Bytes, done: WalCallback) -> io::Result<()>;
+    fn save_vote(&self, vote: Bytes, on_durable: WalCallback) -> io::Result<()>;
 
     /// Records the commit position without syncing it.
     fn save_committed(&self, committed: Bytes) -> io::Result<()>;
 
     /// Drops the entries after `last`, or all of them.
-    fn truncate_after(&self, last: Option<u64>, done: WalCallback) -> io::Result<()>;
+    fn truncate_after(&self, last: Option<u64>, on_durable: WalCallback) -> io::Result<()>;
 
     /// Drops entries up to and including `index`, and keeps `marker` in their place. The next entry
     /// after a purge beyond the end is `index + 1`.
@@ -46,20 +46,20 @@ pub(crate) trait Journal: Send + Sync + 'static {
 }
 
 impl Journal for Wal {
-    fn append(&self, entries: Vec<(u64, Bytes)>, done: WalCallback) -> io::Result<()> {
-        Ok(Self::append(self, entries, done)?)
+    fn append(&self, entries: Vec<(u64, Bytes)>, on_durable: WalCallback) -> io::Result<()> {
+        Ok(Self::append(self, entries, on_durable)?)
     }
 
-    fn save_vote(&self, vote: Bytes, done: WalCallback) -> io::Result<()> {
-        Ok(Self::save_vote(self, vote, done)?)
+    fn save_vote(&self, vote: Bytes, on_durable: WalCallback) -> io::Result<()> {
+        Ok(Self::save_vote(self, vote, on_durable)?)
     }
 
     fn save_committed(&self, committed: Bytes) -> io::Result<()> {
         Ok(Self::save_committed(self, committed)?)
     }
 
-    fn truncate_after(&self, last: Option<u64>, done: WalCallback) -> io::Result<()> {
-        Ok(Self::truncate_after(self, last, done)?)
+    fn truncate_after(&self, last: Option<u64>, on_durable: WalCallback) -> io::Result<()> {
+        Ok(Self::truncate_after(self, last, on_durable)?)
     }
 
     fn purge_upto(&self, index: u64, marker: Bytes) -> io::Result<()> {

@@ -33,8 +33,8 @@ pub(crate) async fn campaign_at_startup(shared: Arc<RaftShared>) {
         tokio::time::sleep(heartbeat.mul_f64(rand::random_range(0.0..2.0))).await;
     }
     let status = refresh_status(&shared);
-    let takes_part = !status.removed && status.superseded.is_none() && !shared.is_closing();
-    if takes_part && status.leader.is_none() {
+    let is_participating = !status.removed && status.superseded.is_none() && !shared.is_closing();
+    if is_participating && status.leader.is_none() {
         // This fails only if consensus has stopped, which is reported elsewhere.
         let _ = shared.raft.trigger().elect(true).await;
     }
@@ -45,21 +45,21 @@ pub(crate) async fn run_leader_tasks(shared: Arc<RaftShared>) {
     let mut tick = interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut progress = Progress::new();
-    let mut watching = shared.status.subscribe();
-    let has_joiner = |status: &RaftStatus| !status.voters_to_be.is_empty();
-    let mut had_joiner = false;
+    let mut status_receiver = shared.status.subscribe();
+    let has_pending_voter = |status: &RaftStatus| !status.voters_to_be.is_empty();
+    let mut had_pending_voter = false;
     loop {
         tokio::select! {
             _ = tick.tick() => {}
-            _ = watching.wait_for(has_joiner), if !had_joiner => {}
+            _ = status_receiver.wait_for(has_pending_voter), if !had_pending_voter => {}
         }
         let status = shared.status.borrow().clone();
-        had_joiner = has_joiner(&status);
+        had_pending_voter = has_pending_voter(&status);
         if !status.is_leader() || shared.is_closing() {
             progress.clear();
             continue;
         }
-        if had_joiner {
+        if had_pending_voter {
             // Poll faster: a joining server is waiting for its promotion.
             tick.reset_after(TICK / 10);
         }
@@ -75,10 +75,10 @@ async fn housekeep(
     progress: &mut Progress,
 ) -> Result<(), ConsensusError> {
     // A change in progress updates both the records and the membership, so wait until it ends.
-    if let Ok(changing) = shared.changing.try_lock() {
+    if let Ok(change_guard) = shared.membership_lock.try_lock() {
         shared.finish_change().await?;
         reconcile(shared, status).await?;
-        drop(changing);
+        drop(change_guard);
     }
     let roster = shared.links.context.roster.load_full();
     progress.retain(|id, _| status.learners.contains(id));
@@ -114,7 +114,8 @@ async fn reconcile(shared: &RaftShared, status: &RaftStatus) -> Result<(), Conse
         // This member publishes its own record, see `publish`.
         if *id != shared.id && shared.state.member(*id).is_none() {
             let scheme = if shared.links.context.tls.is_some() { "https" } else { "http" };
-            let peer_urls = node.addresses.iter().map(|at| format!("{scheme}://{at}")).collect();
+            let peer_urls =
+                node.addresses.iter().map(|address| format!("{scheme}://{address}")).collect();
             let record = MemberRecord {
                 id: *id,
                 name: node.name.clone(),
@@ -134,20 +135,20 @@ async fn reconcile(shared: &RaftShared, status: &RaftStatus) -> Result<(), Conse
 
 /// Publishes this member's name and URLs whenever the cluster's record differs. This must repeat,
 /// because a leader that fills in missing records can overwrite them later.
-pub(crate) async fn publish(shared: Arc<RaftShared>) {
+pub(crate) async fn publish_member_record(shared: Arc<RaftShared>) {
     let mut status = shared.status.subscribe();
     loop {
         let joined = |status: &RaftStatus| {
             status.voters.contains(&shared.id) || status.learners.contains(&shared.id)
         };
-        if status.wait_for(|now| joined(now) && now.leader.is_some()).await.is_err() {
+        if status.wait_for(|current| joined(current) && current.leader.is_some()).await.is_err() {
             return;
         }
-        let known = shared.state.member(shared.id);
-        let is_known = known.is_some_and(|known| {
-            (&known.name, &known.client_urls) == (&shared.member.name, &shared.member.client_urls)
+        let record = shared.state.member(shared.id);
+        let is_up_to_date = record.is_some_and(|record| {
+            (&record.name, &record.client_urls) == (&shared.member.name, &shared.member.client_urls)
         });
-        if !is_known && let Err(error) = publish_once(&shared).await {
+        if !is_up_to_date && let Err(error) = publish_once(&shared).await {
             tracing::debug!(%error, "cannot publish this member's URLs yet");
         }
         tokio::time::sleep(TICK).await;
@@ -156,18 +157,18 @@ pub(crate) async fn publish(shared: Arc<RaftShared>) {
 
 async fn publish_once(shared: &RaftShared) -> Result<(), ConsensusError> {
     shared.read_barrier().await?;
-    let known = shared.state.member(shared.id).unwrap_or_default();
+    let current = shared.state.member(shared.id).unwrap_or_default();
     let local = &shared.member;
     // Peer URLs change only through a membership change.
-    let wanted = MemberRecord {
+    let desired = MemberRecord {
         id: local.id,
         name: local.name.clone(),
-        peer_urls: if known.peer_urls.is_empty() { &local.peer_urls } else { &known.peer_urls }
+        peer_urls: if current.peer_urls.is_empty() { &local.peer_urls } else { &current.peer_urls }
             .clone(),
         client_urls: local.client_urls.clone(),
     };
-    if known != wanted {
-        shared.propose(&Command::MemberPut(wanted)).await?;
+    if current != desired {
+        shared.propose(&Command::MemberPut(desired)).await?;
     }
     Ok(())
 }

@@ -50,7 +50,7 @@ impl LeaseChange {
 
 impl LeaseKeeper {
     /// Updates the clock with applied lease changes.
-    pub(crate) fn note(&self, changes: impl Iterator<Item = (usize, LeaseChange)>) {
+    pub(crate) fn apply_changes(&self, changes: impl Iterator<Item = (usize, LeaseChange)>) {
         let mut changes = changes.peekable();
         if changes.peek().is_none() {
             return;
@@ -84,17 +84,17 @@ impl RaftShared {
         loop {
             tokio::select! {
                 _ = tick.tick() => {}
-                changed = status.wait_for(|now| now.is_leader() != self.leases.is_running()) => {
+                changed = status.wait_for(|current| current.is_leader() != self.leases.is_running()) => {
                     if changed.is_err() {
                         return;
                     }
                 }
             }
-            let (leads, term) = {
-                let now = self.status.borrow();
-                (now.is_leader() && !self.is_closing(), now.term)
+            let (is_leader, term) = {
+                let current = self.status.borrow();
+                (current.is_leader() && !self.is_closing(), current.term)
             };
-            if !leads {
+            if !is_leader {
                 self.leases.0.lock().0.demote();
             } else if self.leases.is_started(term) {
                 self.revoke_expired_leases(term).await;
@@ -107,7 +107,7 @@ impl RaftShared {
     /// Starts the clock once all entries committed by earlier leaders are applied.
     async fn start_clock(&self, term: u64) -> Result<(), ConsensusError> {
         let index = self.read_index().await?;
-        self.applied_upto(index).await?;
+        self.wait_until_applied(index).await?;
         // Hold the lock while reading the leases, so that a concurrently applied grant is not
         // missed.
         let mut clock = self.leases.0.lock();
@@ -128,20 +128,20 @@ impl RaftShared {
         if !checkpoints.is_empty() {
             commands.push(Command::LeaseCheckpoint { remaining: checkpoints });
         }
-        let proposed = futures::stream::iter(commands).for_each_concurrent(
+        let proposals = futures::stream::iter(commands).for_each_concurrent(
             CONCURRENT_REVOKES_MAX,
             async |command| {
                 let proposal = self.propose_in_term(codec::encode(&command), term);
                 let is_revoke = matches!(command, Command::LeaseRevoke { .. });
                 match timeout(self.timing.request_timeout(), proposal).await {
-                    Ok(Ok(())) if is_revoke => self.state.note_expiry(),
+                    Ok(Ok(())) if is_revoke => self.state.count_expiry(),
                     Ok(Ok(())) => {}
                     Ok(Err(error)) => tracing::debug!(%error, "lease revocation postponed"),
                     Err(_) => tracing::debug!("lease revocation postponed: no quorum"),
                 }
             },
         );
-        proposed.await;
+        proposals.await;
     }
 
     /// Fails unless a quorum recently confirmed this member as leader. A leader that was replaced
@@ -170,7 +170,7 @@ impl RaftShared {
                         let remaining = vec![(id, 0)];
                         self.propose(&Command::LeaseCheckpoint { remaining }).await?;
                     }
-                    self.state.note_renewal();
+                    self.state.count_renewal();
                     return Ok(ttl);
                 }
                 Renewal::NotFound => return Ok(0),
@@ -192,14 +192,14 @@ impl RaftShared {
         keys: bool,
     ) -> Result<LeaseView, ConsensusError> {
         self.ensure_leader().await?;
-        let left = {
+        let remaining_ttl = {
             let clock = self.leases.0.lock();
             if !clock.0.is_leader() {
                 return Err(ConsensusError::NotLeader);
             }
             clock.0.remaining(id, Instant::now())
         };
-        let (Some(ttl), Some(lease)) = (left, self.state.lease(id)) else {
+        let (Some(ttl), Some(lease)) = (remaining_ttl, self.state.lease(id)) else {
             return Ok(LeaseView { granted_ttl: 0, ttl: -1, keys: Vec::new() });
         };
         let keys = if keys { lease.keys() } else { Vec::new() };

@@ -113,8 +113,8 @@ fn read_from(journal: &dyn Journal, range: Range<u64>, bytes_max: usize) -> io::
         let step = bytes_left.min(TAIL_BYTES_MAX);
         for (index, bytes) in journal.read(next..range.end, step)? {
             if index != next {
-                let why = format!("log entry {next} is missing: found entry {index} instead");
-                return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+                let reason = format!("log entry {next} is missing: found entry {index} instead");
+                return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
             }
             bytes_left = bytes_left.saturating_sub(bytes.len());
             entries.push(entry::decode(index, bytes)?);
@@ -139,14 +139,14 @@ impl LogTail {
         let mut bytes = 0;
         let fits = |entry: &&Entry| {
             let fits = bytes == 0 || bytes < bytes_max;
-            bytes += size(entry);
+            bytes += entry_size(entry);
             fits
         };
         Some(self.entries.range(skip..skip + count).take_while(fits).cloned().collect())
     }
 
     fn push(&mut self, entry: Entry) {
-        self.bytes += size(&entry);
+        self.bytes += entry_size(&entry);
         self.entries.push_back(entry);
         while self.bytes > TAIL_BYTES_MAX && self.entries.len() > 1 {
             self.pop_front();
@@ -154,15 +154,15 @@ impl LogTail {
     }
 
     fn pop_front(&mut self) {
-        if let Some(gone) = self.entries.pop_front() {
-            self.bytes -= size(&gone);
+        if let Some(removed) = self.entries.pop_front() {
+            self.bytes -= entry_size(&removed);
         }
     }
 
     fn truncate_from(&mut self, index: u64) {
         while self.entries.back().is_some_and(|last| last.log_id.index >= index) {
-            if let Some(gone) = self.entries.pop_back() {
-                self.bytes -= size(&gone);
+            if let Some(removed) = self.entries.pop_back() {
+                self.bytes -= entry_size(&removed);
             }
         }
     }
@@ -174,7 +174,7 @@ impl LogTail {
     }
 }
 
-fn size(entry: &Entry) -> usize {
+fn entry_size(entry: &Entry) -> usize {
     let payload = match &entry.payload {
         Payload::Normal(proposal) => proposal.0.len(),
         Payload::Blank | Payload::Membership(_) => 0,
@@ -258,8 +258,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let (done, saved) = completion();
-        self.journal.save_vote(to_bytes(vote)?, done)?;
+        let (on_durable, saved) = completion();
+        self.journal.save_vote(to_bytes(vote)?, on_durable)?;
         durable(saved).await?;
         self.cached.lock().vote = Some(*vote);
         Ok(())
@@ -291,13 +291,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        let (done, truncated) = completion();
+        let (on_durable, truncated) = completion();
         {
             let mut cached = self.cached.lock();
             let from = last.map_or(0, |last| last.index + 1);
             cached.tail.truncate_from(from);
             cached.last = last.max(cached.purged);
-            self.journal.truncate_after(last.map(|last| last.index), done)?;
+            self.journal.truncate_after(last.map(|last| last.index), on_durable)?;
         }
         durable(truncated).await
     }

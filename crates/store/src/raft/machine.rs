@@ -19,7 +19,7 @@ use super::leases::{LeaseChange, LeaseKeeper};
 use super::log::LogStore;
 use super::net::identity::PeerContext;
 use super::snapshot::{SnapshotFile, SnapshotMaker, SnapshotStore};
-use super::status::note_removed;
+use super::status::record_removed;
 use super::types::{LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::store::codec;
 use crate::store::state::State;
@@ -54,11 +54,12 @@ impl RaftMetadata {
     }
 
     /// Applies a new membership and records the members that it removes.
-    pub(crate) fn change(&mut self, log_id: LogId, membership: Membership) {
-        let stays = |id: &MemberId| membership.get_node(id).is_some();
-        let before = self.membership.membership().nodes();
-        let gone: Vec<MemberId> = before.map(|(id, _)| *id).filter(|id| !stays(id)).collect();
-        self.removed.extend(gone);
+    pub(crate) fn apply_membership(&mut self, log_id: LogId, membership: Membership) {
+        let is_retained = |id: &MemberId| membership.get_node(id).is_some();
+        let previous_nodes = self.membership.membership().nodes();
+        let removed_ids: Vec<MemberId> =
+            previous_nodes.map(|(id, _)| *id).filter(|id| !is_retained(id)).collect();
+        self.removed.extend(removed_ids);
         self.membership = StoredMembership::new(Some(log_id), membership);
     }
 }
@@ -101,15 +102,15 @@ impl StateMachine {
     /// Reloads the Raft metadata from the state.
     fn reload(&mut self) -> io::Result<()> {
         self.metadata = RaftMetadata::from_state(&self.parts.state)?;
-        self.announce();
+        self.publish_removed_members();
         self.parts.applied.advance_to(self.parts.state.applied_index());
         Ok(())
     }
 
     /// Notifies the network layer of removed members.
-    fn announce(&self) {
+    fn publish_removed_members(&self) {
         let Some(metadata) = &self.metadata else { return };
-        note_removed(&self.parts.context.roster, &metadata.removed);
+        record_removed(&self.parts.context.roster, &metadata.removed);
         if metadata.removed.contains(&self.parts.context.id) {
             self.parts.context.removed.send_replace(true);
         }
@@ -123,7 +124,7 @@ impl StateMachine {
         let state = self.parts.state.size_bytes().total;
         state <= SMALL_STATE_BYTES
             || self.parts.log.entry_bytes() >= state / 2
-            || self.parts.snapshots.is_wanted()
+            || self.parts.snapshots.is_requested()
             || self.parts.log.low_space().is_some()
     }
 
@@ -133,8 +134,10 @@ impl StateMachine {
         }
         let outcomes = self.parts.state.apply_batch(batch.commands.drain(..));
         // Update the clock before responding, because a client may renew a new lease immediately.
-        let done = |at: &usize| outcomes.get(*at).is_some_and(Result::is_ok);
-        self.parts.leases.note(batch.leases.drain(..).filter(|(at, _)| done(at)));
+        let succeeded = |position: &usize| outcomes.get(*position).is_some_and(Result::is_ok);
+        self.parts
+            .leases
+            .apply_changes(batch.leases.drain(..).filter(|(position, _)| succeeded(position)));
         for (outcome, responder) in outcomes.into_iter().zip(batch.responders.drain(..)) {
             if let Some(responder) = responder {
                 responder.send(Some(outcome));
@@ -148,10 +151,10 @@ impl StateMachine {
         (entry, responder): EntryResponder<TypeConfig>,
     ) -> io::Result<()> {
         let LogId { leader_id, index } = entry.log_id;
-        let note = match entry.payload {
+        let encoded_metadata = match entry.payload {
             EntryPayload::Normal(proposal) => {
-                let command =
-                    codec::decode(proposal.0).map_err(|error| unreadable(index, error))?;
+                let command = codec::decode(proposal.0)
+                    .map_err(|error| undecodable_entry_error(index, error))?;
                 if let Some(change) = LeaseChange::from_command(&command) {
                     batch.leases.push((batch.commands.len(), change));
                 }
@@ -165,13 +168,13 @@ impl StateMachine {
             EntryPayload::Blank => None,
             EntryPayload::Membership(membership) => {
                 let metadata = self.metadata.get_or_insert_default();
-                metadata.change(entry.log_id, membership);
+                metadata.apply_membership(entry.log_id, membership);
                 Some(metadata.encode()?)
             }
         };
         self.flush(batch);
-        self.parts.state.advance(index, leader_id.term, note);
-        self.announce();
+        self.parts.state.advance(index, leader_id.term, encoded_metadata);
+        self.publish_removed_members();
         if let Some(responder) = responder {
             responder.send(None);
         }
@@ -179,9 +182,9 @@ impl StateMachine {
     }
 }
 
-fn unreadable(index: u64, error: codec::CodecError) -> io::Error {
-    let why = format!("log entry {index} cannot be applied: {error}");
-    io::Error::new(io::ErrorKind::InvalidData, why)
+fn undecodable_entry_error(index: u64, error: codec::CodecError) -> io::Error {
+    let reason = format!("log entry {index} cannot be applied: {error}");
+    io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
 /// Returns the ID of the last entry applied to `state`. The first log entry, at index 0, is a

@@ -29,8 +29,8 @@ const READY_PERCENT: u64 = 90;
 /// Returns whether the reachable voters still form a quorum if one more voter is added and never
 /// starts. A single-member cluster can always grow (etcd `server/etcdserver/util.go`,
 /// `isConnectedToQuorumAfterAddingNewMemberSince`).
-fn has_quorum_with_one_more(up: usize, voters: usize) -> bool {
-    voters == 1 || up > voters.div_ceil(2)
+fn has_quorum_with_one_more(reachable: usize, voters: usize) -> bool {
+    voters == 1 || reachable > voters.div_ceil(2)
 }
 
 type MembershipChange = ChangeMembers<MemberId, MemberNode>;
@@ -42,9 +42,9 @@ impl RaftShared {
         member: MemberRecord,
         voter: bool,
     ) -> Result<(), ConsensusError> {
-        let _changing = self.changing.lock().await;
+        let _changing = self.membership_lock.lock().await;
         let status = refresh_status(self);
-        self.check_new(&status, &member)?;
+        self.check_new_member(&status, &member)?;
         if !status.learners.is_empty() {
             return Err(ConsensusError::TooManyLearners);
         }
@@ -58,14 +58,22 @@ impl RaftShared {
         self.finish_change().await?;
         let node = MemberNode { addresses, name: member.name.clone(), promote: voter };
         tracing::info!(id = member.id, name = member.name, voter, "adding a member");
-        self.change(MembershipChange::AddNodes(BTreeMap::from([(member.id, node)])), true).await?;
+        self.commit_membership_change(
+            MembershipChange::AddNodes(BTreeMap::from([(member.id, node)])),
+            true,
+        )
+        .await?;
         self.propose(&Command::MemberPut(member)).await?;
         Ok(())
     }
 
-    fn check_new(&self, status: &RaftStatus, member: &MemberRecord) -> Result<(), ConsensusError> {
-        let taken = status.voters.contains(&member.id) || status.learners.contains(&member.id);
-        if member.id == 0 || taken || self.links.context.is_removed(member.id) {
+    fn check_new_member(
+        &self,
+        status: &RaftStatus,
+        member: &MemberRecord,
+    ) -> Result<(), ConsensusError> {
+        let id_in_use = status.voters.contains(&member.id) || status.learners.contains(&member.id);
+        if member.id == 0 || id_in_use || self.links.context.is_removed(member.id) {
             return Err(ConsensusError::MemberExists);
         }
         for other in self.state.members() {
@@ -82,7 +90,7 @@ impl RaftShared {
     /// Checks that the reachable voters still form a quorum with one more voter (etcd's strict
     /// reconfig check).
     fn check_can_add(&self, status: &RaftStatus) -> Result<(), ConsensusError> {
-        if has_quorum_with_one_more(self.voters_up(status).len(), status.voters.len()) {
+        if has_quorum_with_one_more(self.reachable_voters(status).len(), status.voters.len()) {
             Ok(())
         } else {
             Err(ConsensusError::Unhealthy)
@@ -90,18 +98,23 @@ impl RaftShared {
     }
 
     /// Returns the reachable voters: the leader and those that responded recently.
-    fn voters_up(&self, status: &RaftStatus) -> BTreeSet<MemberId> {
+    fn reachable_voters(&self, status: &RaftStatus) -> BTreeSet<MemberId> {
         let window = self.timing.election();
         let metrics = self.raft.metrics().borrow_watched().clone();
-        let heard = |id: &MemberId| {
+        let responded_recently = |id: &MemberId| {
             let acked = metrics.heartbeat.as_ref().and_then(|all| all.get(id)).copied().flatten();
             acked.is_some_and(|acked| acked.elapsed() < window)
         };
-        status.voters.iter().copied().filter(|id| *id == self.id || heard(id)).collect()
+        status
+            .voters
+            .iter()
+            .copied()
+            .filter(|id| *id == self.id || responded_recently(id))
+            .collect()
     }
 
     /// Returns whether a member responded to the leader recently.
-    pub(crate) fn is_up(&self, id: MemberId) -> bool {
+    pub(crate) fn is_reachable(&self, id: MemberId) -> bool {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let acked = metrics.heartbeat.as_ref().and_then(|all| all.get(&id)).copied().flatten();
         acked.is_some_and(|acked| acked.elapsed() < self.timing.election())
@@ -109,7 +122,7 @@ impl RaftShared {
 
     /// Makes a learner that is in sync a voter.
     pub(crate) async fn member_promote_here(&self, id: MemberId) -> Result<(), ConsensusError> {
-        let _changing = self.changing.lock().await;
+        let _changing = self.membership_lock.lock().await;
         let status = refresh_status(self);
         if status.voters.contains(&id) {
             return Err(ConsensusError::NotLearner);
@@ -122,7 +135,8 @@ impl RaftShared {
         }
         self.finish_change().await?;
         tracing::info!(id, "promoting a learner");
-        self.change(MembershipChange::AddVoterIds(BTreeSet::from([id])), true).await
+        self.commit_membership_change(MembershipChange::AddVoterIds(BTreeSet::from([id])), true)
+            .await
     }
 
     /// Whether a learner has enough of the log to vote.
@@ -130,7 +144,7 @@ impl RaftShared {
         let matched = status.matched.get(&id).copied().unwrap_or(0);
         matched > 0
             && matched.saturating_mul(100) >= status.last_log_index.saturating_mul(READY_PERCENT)
-            && self.is_up(id)
+            && self.is_reachable(id)
     }
 
     /// Removes a member. To remove itself, the leader transfers leadership, and the new leader
@@ -138,10 +152,10 @@ impl RaftShared {
     pub(crate) async fn member_remove_here(&self, id: MemberId) -> Result<(), ConsensusError> {
         if id == self.id {
             self.check_can_remove(&refresh_status(self), id)?;
-            self.transfer(None).await?;
+            self.transfer_leadership(None).await?;
             return Err(ConsensusError::NotLeader);
         }
-        let _changing = self.changing.lock().await;
+        let _changing = self.membership_lock.lock().await;
         let status = refresh_status(self);
         let change = if status.voters.contains(&id) {
             self.check_can_remove(&status, id)?;
@@ -153,7 +167,7 @@ impl RaftShared {
         };
         self.finish_change().await?;
         tracing::info!(id, "removing a member");
-        self.change(change, false).await?;
+        self.commit_membership_change(change, false).await?;
         self.propose(&Command::MemberDelete { id }).await?;
         Ok(())
     }
@@ -164,11 +178,11 @@ impl RaftShared {
         if remaining == 0 {
             return Err(ConsensusError::NotEnoughStarted);
         }
-        let mut up = self.voters_up(status);
-        if !up.remove(&id) {
+        let mut reachable = self.reachable_voters(status);
+        if !reachable.remove(&id) {
             return Ok(());
         }
-        if up.len() < remaining / 2 + 1 {
+        if reachable.len() < remaining / 2 + 1 {
             return Err(ConsensusError::Unhealthy);
         }
         Ok(())
@@ -180,21 +194,25 @@ impl RaftShared {
         id: MemberId,
         peer_urls: Vec<String>,
     ) -> Result<(), ConsensusError> {
-        let _changing = self.changing.lock().await;
+        let _changing = self.membership_lock.lock().await;
         let mut record = self.state.member(id).ok_or(ConsensusError::MemberNotFound)?;
         let others = self.state.members();
-        let taken = |other: &MemberRecord| {
+        let has_url_conflict = |other: &MemberRecord| {
             other.id != id && other.peer_urls.iter().any(|url| peer_urls.contains(url))
         };
         let addresses = peer_addresses(&peer_urls);
         let Ok(addresses) = addresses else { return Err(ConsensusError::PeerUrlExists) };
-        if others.iter().any(taken) {
+        if others.iter().any(has_url_conflict) {
             return Err(ConsensusError::PeerUrlExists);
         }
         let roster = self.links.context.roster.load_full();
         let mut node = roster.nodes.get(&id).cloned().ok_or(ConsensusError::MemberNotFound)?;
         node.addresses = addresses;
-        self.change(MembershipChange::SetNodes(BTreeMap::from([(id, node)])), true).await?;
+        self.commit_membership_change(
+            MembershipChange::SetNodes(BTreeMap::from([(id, node)])),
+            true,
+        )
+        .await?;
         record.peer_urls = peer_urls;
         self.propose(&Command::MemberPut(record)).await?;
         Ok(())
@@ -209,13 +227,18 @@ impl RaftShared {
         };
         if joint {
             tracing::info!("completing an interrupted membership change");
-            self.change(MembershipChange::AddVoterIds(BTreeSet::new()), false).await?;
+            self.commit_membership_change(MembershipChange::AddVoterIds(BTreeSet::new()), false)
+                .await?;
         }
         Ok(())
     }
 
     /// Commits a change, first waiting for any change in progress.
-    async fn change(&self, change: MembershipChange, retain: bool) -> Result<(), ConsensusError> {
+    async fn commit_membership_change(
+        &self,
+        change: MembershipChange,
+        retain: bool,
+    ) -> Result<(), ConsensusError> {
         let deadline = Instant::now() + self.timing.request_timeout();
         while Instant::now() < deadline {
             let error = match self.raft.change_membership(change.clone(), retain).await {
@@ -249,7 +272,10 @@ impl RaftShared {
     /// Transfers leadership to `to`, or to a reachable voter, preferring the most up-to-date, and
     /// waits for completion. Gives up if no quorum of voters is reachable for a quarter of the
     /// election timeout.
-    pub(crate) async fn transfer(&self, to: Option<MemberId>) -> Result<(), ConsensusError> {
+    pub(crate) async fn transfer_leadership(
+        &self,
+        to: Option<MemberId>,
+    ) -> Result<(), ConsensusError> {
         let status = refresh_status(self);
         if !status.is_leader() {
             return Err(ConsensusError::NotLeader);
@@ -263,17 +289,17 @@ impl RaftShared {
         let started_at = Instant::now();
         let (quorum_deadline, deadline) =
             (started_at + self.timing.election() / 4, started_at + 4 * self.timing.election());
-        let mut watching = self.status.subscribe();
+        let mut status_receiver = self.status.subscribe();
         // Each attempt waits longer than the last, so that an election on a slow machine is not
         // interrupted forever.
         let mut attempt_timeout = self.timing.election() / 4;
-        for turn in 0.. {
+        for attempt in 0.. {
             if Instant::now() >= deadline {
                 break;
             }
             let to = match to {
                 Some(to) => to,
-                None => match self.transfer_target(&status, turn).await {
+                None => match self.transfer_target(&status, attempt).await {
                     Err(ConsensusError::Unhealthy) if Instant::now() < quorum_deadline => {
                         sleep(RETRY_PAUSE).await;
                         continue;
@@ -285,8 +311,9 @@ impl RaftShared {
             if self.raft.trigger().transfer_leader(to).await.is_err() {
                 return Err(ConsensusError::Stopped);
             }
-            let moved = watching.wait_for(|status| status.leader.is_some_and(|id| id != self.id));
-            if tokio::time::timeout(attempt_timeout, moved).await.is_ok() {
+            let leader_changed =
+                status_receiver.wait_for(|status| status.leader.is_some_and(|id| id != self.id));
+            if tokio::time::timeout(attempt_timeout, leader_changed).await.is_ok() {
                 return Ok(());
             }
             attempt_timeout *= 2;
@@ -299,27 +326,27 @@ impl RaftShared {
     async fn transfer_target(
         &self,
         status: &RaftStatus,
-        turn: usize,
+        attempt: usize,
     ) -> Result<MemberId, ConsensusError> {
         let others = status.voters.iter().copied().filter(|id| *id != self.id);
         let pings = others.map(async |id| (self.responds_to_ping(id).await, id));
         let mut candidates = futures::future::join_all(pings).await;
-        candidates.retain(|(answers, _)| *answers != Some(false));
+        candidates.retain(|(responded, _)| *responded != Some(false));
         if candidates.len() + 1 < quorum(status.voters.len()) {
             return Err(ConsensusError::Unhealthy);
         }
         let matched = |id: &MemberId| status.matched.get(id).copied().unwrap_or(0);
-        candidates.sort_by_key(|(answers, id)| (answers.is_none(), Reverse(matched(id))));
-        let target = candidates.get(turn % candidates.len().max(1));
+        candidates.sort_by_key(|(responded, id)| (responded.is_none(), Reverse(matched(id))));
+        let target = candidates.get(attempt % candidates.len().max(1));
         target.map(|(_, id)| *id).ok_or(ConsensusError::BadTransferee)
     }
 
     /// Returns whether a member responds to a ping, or `None` on timeout, which is inconclusive on
     /// a busy machine. Heartbeats cannot be used, because the leader sends none during a transfer.
     async fn responds_to_ping(&self, id: MemberId) -> Option<bool> {
-        let Some(link) = self.links.to(id, Lane::Urgent) else { return Some(false) };
-        let answer = tokio::time::timeout(self.timing.election() / 4, link.ping()).await;
-        answer.ok().map(|answer| answer.is_ok())
+        let Some(link) = self.links.link_to(id, Lane::Urgent) else { return Some(false) };
+        let response = tokio::time::timeout(self.timing.election() / 4, link.ping()).await;
+        response.ok().map(|response| response.is_ok())
     }
 }
 

@@ -16,7 +16,7 @@ use tokio::time::{interval, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::api::{AppliedCommand, Consensus, ConsensusError, LeaseView, RaftStatus};
-use super::applied::applied;
+use super::applied::applied_index_channel;
 use super::checkpoint::{CHECKPOINT, CheckpointHandle, CheckpointUpdater};
 use super::config::{RaftOptions, StartError, peer_addresses};
 use super::contact::LeaderContact;
@@ -83,14 +83,14 @@ impl RaftNode {
         // The lock on the log also covers the checkpoint. Read both in parallel, so that sled does
         // not reuse the memory from reading the log, which it would have to fill with 20 MiB of
         // zeros.
-        let claimed = Wal::claim(&options.dir.join("wal"))?;
+        let locked_wal = Wal::claim(&options.dir.join("wal"))?;
         let bound = bind(&options.listen)?;
-        let reading = tokio::task::spawn_blocking(move || claimed.open(wal_options));
+        let wal_task = tokio::task::spawn_blocking(move || locked_wal.open(wal_options));
         let updater = open_checkpoint(&options, &state).await;
-        let read = reading.await.map_err(|error| StartError::Data(error.to_string()))?;
-        let (wal, recovered) = read?;
-        let opened = StartupResources { journal: Arc::new(wal), recovered, updater, bound };
-        Self::start_with(options, state, opened).await
+        let wal_result = wal_task.await.map_err(|error| StartError::Data(error.to_string()))?;
+        let (wal, recovered) = wal_result?;
+        let resources = StartupResources { journal: Arc::new(wal), recovered, updater, bound };
+        Self::start_with(options, state, resources).await
     }
 
     /// Starts a member on a journal that was opened by the caller.
@@ -109,9 +109,10 @@ impl RaftNode {
     async fn start_with(
         options: RaftOptions,
         state: Arc<State>,
-        opened: StartupResources,
+        resources: StartupResources,
     ) -> Result<Self, StartError> {
-        let StartupResources { journal, recovered, updater, bound: (sockets, addresses) } = opened;
+        let StartupResources { journal, recovered, updater, bound: (sockets, addresses) } =
+            resources;
         let config =
             options.raft_config().map_err(|error| StartError::Timing(error.to_string()))?;
         let links = Arc::new(Links::new(Arc::new(PeerContext {
@@ -129,33 +130,34 @@ impl RaftNode {
         let snap_dir = options.dir.join("snap");
         let snapshots =
             SnapshotStore::open(&snap_dir, options.cluster).map_err(StartError::file(&snap_dir))?;
-        let snapshots = Arc::new(snapshots.observed_by(options.observers.snapshot.clone()));
-        let data = |error: std::io::Error| StartError::Data(error.to_string());
-        let log = LogStore::open(journal, &recovered).map_err(data)?;
-        let (applying, applied) = applied();
+        let snapshots = Arc::new(snapshots.with_observer(options.observers.snapshot.clone()));
+        let data_error = |error: std::io::Error| StartError::Data(error.to_string());
+        let log = LogStore::open(journal, &recovered).map_err(data_error)?;
+        let (applied_writer, applied) = applied_index_channel();
         let listeners = listen(sockets, &addresses)?;
-        let greeted =
-            listeners.iter().map(|one| server::serve_handshakes(one, &links.context, &state));
+        let handshake_servers = listeners
+            .iter()
+            .map(|listener| server::serve_handshakes(listener, &links.context, &state));
         tokio::select! {
             result = check_superseded(&links.context, &options.member, &state) => result?,
-            _ = futures::future::join_all(greeted), if !listeners.is_empty() => {}
+            _ = futures::future::join_all(handshake_servers), if !listeners.is_empty() => {}
         }
         let leases = Arc::new(LeaseKeeper::default());
         let parts = StateMachineParts {
             context: links.context.clone(),
             state: state.clone(),
             snapshots: snapshots.clone(),
-            applied: applying,
+            applied: applied_writer,
             leases: leases.clone(),
             log: log.clone(),
         };
-        let machine = StateMachine::new(parts).map_err(data)?;
+        let machine = StateMachine::new(parts).map_err(data_error)?;
         let factory = PeerFactory(links.clone());
         let (id, config) = (options.member.id, Arc::new(config));
         let raft = openraft::Raft::new(id, config, factory, log.clone(), machine)
             .await
             .map_err(|error| StartError::Data(error.to_string()))?;
-        let (writes, waiting) = mpsc::unbounded_channel();
+        let (writes, proposal_queue) = mpsc::unbounded_channel();
         let shared = Arc::new(RaftShared {
             id,
             member: options.member,
@@ -171,12 +173,12 @@ impl RaftNode {
             reads: ReadQueue::default(),
             writes,
             leases,
-            changing: tokio::sync::Mutex::new(()),
+            membership_lock: tokio::sync::Mutex::new(()),
             proposals: AtomicUsize::new(0),
             closing: AtomicBool::new(false),
         });
         shared.status.send_modify(|status| status.id = shared.id);
-        let mut tasks = spawn_tasks(&shared, listeners, waiting);
+        let mut tasks = spawn_tasks(&shared, listeners, proposal_queue);
         let checkpoint = updater.as_ref().map(CheckpointUpdater::handle).unwrap_or_default();
         if let Some(updater) = updater {
             tasks.push(AbortOnDropHandle::new(tokio::spawn(updater.run())));
@@ -195,9 +197,9 @@ impl RaftNode {
     /// must be given the same list. Does nothing if this member already has a log.
     pub async fn initialize_with(&self, members: &[MemberRecord]) -> Result<(), StartError> {
         let shared = &self.shared;
-        let data = |error: String| StartError::Data(error);
+        let data_error = |error: String| StartError::Data(error);
         let initialized =
-            shared.raft.is_initialized().await.map_err(|error| data(error.to_string()))?;
+            shared.raft.is_initialized().await.map_err(|error| data_error(error.to_string()))?;
         if initialized {
             return Ok(());
         }
@@ -211,7 +213,7 @@ impl RaftNode {
             Err(error) if matches!(error.api_error(), Some(InitializeError::NotAllowed(_))) => {
                 Ok(())
             }
-            other => other.map_err(|error| data(error.to_string())),
+            other => other.map_err(|error| data_error(error.to_string())),
         }
     }
 
@@ -227,9 +229,9 @@ impl RaftNode {
 
     async fn snapshot(&self) -> Result<(), ConsensusError> {
         let shared = &self.shared;
-        let wanted = shared.applied.index();
+        let target_index = shared.applied.index();
         let stopped = |_| ConsensusError::Stopped;
-        shared.snapshots.want(wanted);
+        shared.snapshots.request_snapshot(target_index);
         let mut metrics = shared.raft.metrics();
         let written = async {
             let mut newest = None;
@@ -238,7 +240,7 @@ impl RaftNode {
                 shared.raft.trigger().snapshot().await.map_err(stopped)?;
                 loop {
                     let snapshot = metrics.borrow_and_update().snapshot;
-                    if snapshot.is_some_and(|last| last.index >= wanted) {
+                    if snapshot.is_some_and(|last| last.index >= target_index) {
                         return Ok(());
                     }
                     if snapshot > newest {
@@ -285,7 +287,7 @@ type BoundSockets = (Vec<TcpSocket>, Vec<SocketAddr>);
 async fn open_checkpoint(options: &RaftOptions, state: &Arc<State>) -> Option<CheckpointUpdater> {
     let (dir, state) = (options.dir.join(CHECKPOINT), state.clone());
     match CheckpointUpdater::open_unless_stalled(dir.clone(), options.cluster, state).await {
-        Ok(updater) => Some(updater.observed_by(options.observers.checkpoint.clone())),
+        Ok(updater) => Some(updater.with_observer(options.observers.checkpoint.clone())),
         Err(error) => {
             tracing::warn!(%error, dir = %dir.display(), "continuing without a checkpoint");
             None
@@ -295,18 +297,18 @@ async fn open_checkpoint(options: &RaftOptions, state: &Arc<State>) -> Option<Ch
 
 /// Binds the addresses without listening, so that while the member loads its data, peers are
 /// refused instead of waiting for a response.
-fn bind(wanted: &[SocketAddr]) -> Result<BoundSockets, StartError> {
-    let take = |address: SocketAddr| {
+fn bind(addresses: &[SocketAddr]) -> Result<BoundSockets, StartError> {
+    let bind_socket = |address: SocketAddr| {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.set_reuseaddr(true)?;
         socket.bind(address)?;
         let address = socket.local_addr()?;
         Ok((socket, address))
     };
-    let taken = wanted
-        .iter()
-        .map(|&address| take(address).map_err(|source| StartError::Listen { address, source }));
-    Ok(taken.collect::<Result<Vec<_>, _>>()?.into_iter().unzip())
+    let bound = addresses.iter().map(|&address| {
+        bind_socket(address).map_err(|source| StartError::Listen { address, source })
+    });
+    Ok(bound.collect::<Result<Vec<_>, _>>()?.into_iter().unzip())
 }
 
 fn listen(
@@ -338,18 +340,18 @@ async fn check_superseded(
 fn spawn_tasks(
     shared: &Arc<RaftShared>,
     listeners: Vec<TcpListener>,
-    waiting: mpsc::UnboundedReceiver<PendingProposal>,
+    proposal_queue: mpsc::UnboundedReceiver<PendingProposal>,
 ) -> Vec<AbortOnDropHandle<()>> {
     let mut tasks = Vec::new();
     for listener in listeners {
         tasks.push(tokio::spawn(server::serve(listener, shared.clone())));
     }
-    tasks.push(tokio::spawn(status::follow(shared.clone())));
+    tasks.push(tokio::spawn(status::track_status(shared.clone())));
     tasks.push(tokio::spawn(shared.clone().serve_reads()));
-    tasks.push(tokio::spawn(shared.clone().serve_writes(waiting)));
+    tasks.push(tokio::spawn(shared.clone().serve_writes(proposal_queue)));
     tasks.push(tokio::spawn(leader::campaign_at_startup(shared.clone())));
     tasks.push(tokio::spawn(leader::run_leader_tasks(shared.clone())));
-    tasks.push(tokio::spawn(leader::publish(shared.clone())));
+    tasks.push(tokio::spawn(leader::publish_member_record(shared.clone())));
     tasks.push(tokio::spawn(shared.clone().run_lease_clock()));
     let links = shared.links.clone();
     tasks.push(tokio::spawn(async move {
@@ -453,7 +455,7 @@ impl Consensus for RaftNode {
     }
 
     fn transfer_leader(&self, to: Option<MemberId>) -> BoxFuture<'_, Result<(), ConsensusError>> {
-        Box::pin(self.shared.transfer(to))
+        Box::pin(self.shared.transfer_leadership(to))
     }
 
     fn status(&self) -> watch::Receiver<RaftStatus> {
@@ -466,10 +468,10 @@ impl Consensus for RaftNode {
 
     fn resign(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            let leads = self.shared.status.borrow().can_hand_over();
-            if leads
+            let can_hand_over = self.shared.status.borrow().can_hand_over();
+            if can_hand_over
                 && !self.resigned.swap(true, Ordering::Relaxed)
-                && let Err(error) = self.shared.transfer(None).await
+                && let Err(error) = self.shared.transfer_leadership(None).await
             {
                 tracing::info!(%error, "leadership transfer failed");
             }

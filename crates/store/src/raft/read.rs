@@ -27,13 +27,13 @@ type Waiter = oneshot::Sender<Result<(), ConsensusError>>;
 /// The calls that wait for the next round.
 #[derive(Default)]
 pub(crate) struct ReadQueue {
-    waiting: Mutex<Vec<Waiter>>,
+    waiters: Mutex<Vec<Waiter>>,
     arrived: Notify,
 }
 
 impl ReadQueue {
     fn take(&self) -> Vec<Waiter> {
-        std::mem::take(&mut *self.waiting.lock())
+        std::mem::take(&mut *self.waiters.lock())
     }
 }
 
@@ -47,7 +47,7 @@ impl RaftShared {
             return Ok(());
         }
         let (waiter, ready) = oneshot::channel();
-        self.reads.waiting.lock().push(waiter);
+        self.reads.waiters.lock().push(waiter);
         self.reads.arrived.notify_one();
         match timeout(self.timing.request_timeout(), ready).await {
             Ok(Ok(result)) => result,
@@ -65,12 +65,12 @@ impl RaftShared {
     /// before it makes the second.
     pub(crate) fn is_sole_voting_leader(&self) -> bool {
         let metrics = self.raft.metrics();
-        let now = metrics.borrow_watched();
-        let mut voters = now.membership_config.membership().get_joint_config().iter().flatten();
-        let term = now.last_applied.map(|applied| applied.leader_id.term);
-        now.running_state.is_ok()
-            && now.state.is_leader()
-            && term == Some(now.current_term)
+        let current = metrics.borrow_watched();
+        let mut voters = current.membership_config.membership().get_joint_config().iter().flatten();
+        let term = current.last_applied.map(|applied| applied.leader_id.term);
+        current.running_state.is_ok()
+            && current.state.is_leader()
+            && term == Some(current.current_term)
             && voters.all(|id| *id == self.id)
     }
 
@@ -105,7 +105,7 @@ impl RaftShared {
                 _ => return Err(ConsensusError::ConnectionLost),
             }
         };
-        self.applied_upto(index).await
+        self.wait_until_applied(index).await
     }
 
     /// Returns the index that a reader must have applied. Runs on the leader.

@@ -16,7 +16,7 @@ use k3sup_rs_core::member::LogEnd;
 use super::config::peer_addresses;
 use super::log::encode_vote;
 use super::machine::RaftMetadata;
-use super::snapshot::{SnapshotStore, name};
+use super::snapshot::{SnapshotStore, snapshot_file_name};
 use super::types::{MemberNode, Membership, Payload, StoredMembership, Vote};
 use super::{entry, snapfile};
 #[doc(hidden)]
@@ -85,11 +85,11 @@ fn load_data(dir: &Path, cluster: ClusterId) -> io::Result<LoadedState> {
     }
     let end = recovered.last_index.map_or(0, |last| last + 1);
     if end > next && recovered.first_index > next {
-        let why = format!(
+        let reason = format!(
             "the log begins at entry {}, but the newest snapshot ends before entry {next}",
             recovered.first_index
         );
-        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     }
     while next < end {
         for (index, bytes) in wal.read(next..end, READ_BYTES)? {
@@ -142,13 +142,13 @@ fn replay(state: &State, index: u64, bytes: bytes::Bytes) -> io::Result<()> {
         Payload::Blank => state.advance(index, term, None),
         Payload::Membership(membership) => {
             let mut metadata = RaftMetadata::from_state(state)?.unwrap_or_default();
-            metadata.change(entry.log_id, membership);
+            metadata.apply_membership(entry.log_id, membership);
             state.advance(index, term, Some(metadata.encode()?));
         }
         Payload::Normal(proposal) => {
             let command = codec::decode(proposal.0).map_err(|error| {
-                let why = format!("log entry {index} cannot be applied: {error}");
-                io::Error::new(io::ErrorKind::InvalidData, why)
+                let reason = format!("log entry {index} cannot be applied: {error}");
+                io::Error::new(io::ErrorKind::InvalidData, reason)
             })?;
             // The outcome mattered only to the original proposer.
             drop(state.apply(index, term, command));
@@ -192,15 +192,15 @@ pub fn write(
     state.advance(index, term, Some(metadata.encode()?));
 
     let snap = dir.join("snap");
-    k3sup_rs_core::pki::files::private_directory(dir)?;
-    k3sup_rs_core::pki::files::private_directory(&snap)?;
-    let path = snap.join(name(Some(entry::log_id(term, index))));
+    k3sup_rs_core::pki::files::create_private_directory(dir)?;
+    k3sup_rs_core::pki::files::create_private_directory(&snap)?;
+    let path = snap.join(snapshot_file_name(Some(entry::log_id(term, index))));
     let info = snapfile::write(&path, cluster, state.export())?;
     // Write an empty log with a vote in the snapshot's term, so that elections continue from that
     // term.
     let (wal, _) = Wal::open(&dir.join("wal"), WalOptions::default())?;
-    let (done, durable) = std::sync::mpsc::channel();
-    let on_done = Box::new(move |result| drop(done.send(result)));
+    let (result_sender, durable) = std::sync::mpsc::channel();
+    let on_done = Box::new(move |result| drop(result_sender.send(result)));
     wal.save_vote(encode_vote(&Vote::new(term, local_id))?, on_done)?;
     durable.recv().map_err(io::Error::other)??;
     wal.close()?;
@@ -214,19 +214,19 @@ fn replace_membership(
     members: &[MemberRecord],
     log_id: super::types::LogId,
 ) -> io::Result<RaftMetadata> {
-    let before = RaftMetadata::from_state(state)?.unwrap_or_default();
+    let previous = RaftMetadata::from_state(state)?.unwrap_or_default();
     let node = |member: &MemberRecord| {
         let addresses = peer_addresses(&member.peer_urls).map_err(io::Error::other)?;
         Ok((member.id, MemberNode { addresses, name: member.name.clone(), promote: false }))
     };
     let nodes = members.iter().map(node).collect::<io::Result<BTreeMap<_, _>>>()?;
     let voters: BTreeSet<MemberId> = nodes.keys().copied().collect();
-    let known = before.membership.membership().nodes().map(|(id, _)| *id);
-    let removed: BTreeSet<MemberId> = known.filter(|id| !voters.contains(id)).collect();
+    let previous_ids = previous.membership.membership().nodes().map(|(id, _)| *id);
+    let removed: BTreeSet<MemberId> = previous_ids.filter(|id| !voters.contains(id)).collect();
     let membership = Membership::new(vec![voters], nodes)
         .map_err(|error| io::Error::other(error.to_string()))?;
     Ok(RaftMetadata {
         membership: StoredMembership::new(Some(log_id), membership),
-        removed: before.removed.union(&removed).copied().collect(),
+        removed: previous.removed.union(&removed).copied().collect(),
     })
 }

@@ -44,9 +44,9 @@ impl RaftShared {
     /// Submits queued proposals for the lifetime of the member.
     pub(crate) async fn serve_writes(
         self: Arc<Self>,
-        waiting: mpsc::UnboundedReceiver<PendingProposal>,
+        queue: mpsc::UnboundedReceiver<PendingProposal>,
     ) {
-        in_rounds(waiting, |round| self.write(round)).await;
+        run_in_rounds(queue, |round| self.write(round)).await;
     }
 
     /// Submits one round. A proposer whose channel is dropped here gets a "server stopped" error.
@@ -71,18 +71,18 @@ fn proposal_result(result: WriteResult<TypeConfig>) -> ProposalResult {
 }
 
 /// Runs `submit` on successive batches of the items in `queue`.
-async fn in_rounds<T, F: Future<Output = ()>>(
-    mut waiting: mpsc::UnboundedReceiver<T>,
-    work: impl Fn(Vec<T>) -> F,
+async fn run_in_rounds<T, F: Future<Output = ()>>(
+    mut queue: mpsc::UnboundedReceiver<T>,
+    submit: impl Fn(Vec<T>) -> F,
 ) {
     let mut in_flight = FuturesUnordered::new();
     loop {
         let mut round = Vec::new();
         tokio::select! {
-            count = waiting.recv_many(&mut round, ROUND_MAX) => if count == 0 { return },
+            count = queue.recv_many(&mut round, ROUND_MAX) => if count == 0 { return },
             Some(()) = in_flight.next() => continue,
         }
-        in_flight.push(work(round));
+        in_flight.push(submit(round));
         // Unfinished rounds continue concurrently with the next one.
         let _ = timeout(ROUND_WAIT_MAX, async { while in_flight.next().await.is_some() {} }).await;
     }
@@ -94,9 +94,9 @@ mod tests {
 
     #[tokio::test]
     async fn proposals_are_batched_and_a_hung_round_does_not_block() {
-        let (sender, waiting) = mpsc::unbounded_channel();
+        let (sender, queue) = mpsc::unbounded_channel();
         let (started, mut rounds) = mpsc::unbounded_channel();
-        tokio::spawn(in_rounds(waiting, move |round: Vec<u8>| {
+        tokio::spawn(run_in_rounds(queue, move |round: Vec<u8>| {
             started.send(round).unwrap();
             std::future::pending()
         }));

@@ -41,7 +41,7 @@ pub(crate) struct RaftShared {
     pub(crate) writes: mpsc::UnboundedSender<PendingProposal>,
     pub(crate) leases: Arc<LeaseKeeper>,
     /// Serializes membership changes.
-    pub(crate) changing: tokio::sync::Mutex<()>,
+    pub(crate) membership_lock: tokio::sync::Mutex<()>,
     pub(crate) proposals: AtomicUsize,
     pub(crate) closing: AtomicBool,
 }
@@ -72,7 +72,7 @@ impl RaftShared {
     }
 
     /// Waits until this member has applied the entry at `index`.
-    pub(crate) async fn applied_upto(&self, index: u64) -> Result<(), ConsensusError> {
+    pub(crate) async fn wait_until_applied(&self, index: u64) -> Result<(), ConsensusError> {
         match timeout(self.timing.request_timeout(), self.applied.wait_for(index)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(ApplyStopped)) => Err(ConsensusError::Stopped),

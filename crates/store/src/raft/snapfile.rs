@@ -62,22 +62,22 @@ pub fn check<F: std::borrow::Borrow<std::fs::File>>(
     mut reader: SnapshotReader<F>,
     wanted: &[&str],
 ) -> io::Result<(SnapshotInfo, StateSummary)> {
-    let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
+    let invalid = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
     let mut checker = StateChecker::wanting(wanted);
     while let Some(record) = reader.next_record()? {
         let (key, value) = decode(record)?;
         checker.add(&key, &value).map_err(|error| invalid(k3sup_rs_core::error::chain(&error)))?;
     }
-    let checked = checker.finish().map_err(|error| invalid(k3sup_rs_core::error::chain(&error)))?;
+    let summary = checker.finish().map_err(|error| invalid(k3sup_rs_core::error::chain(&error)))?;
     let info = reader.info().clone();
-    if checked.revision != info.header.revision {
-        let (header_revision, data_revision) = (info.header.revision, checked.revision);
+    if summary.revision != info.header.revision {
+        let (header_revision, data_revision) = (info.header.revision, summary.revision);
         return Err(invalid(format!(
             "the header specifies revision {header_revision}, but the data has revision {data_revision}"
         )));
     }
     meta(&info.header)?;
-    Ok((info, checked))
+    Ok((info, summary))
 }
 
 /// Builds openraft's snapshot metadata from a header.
@@ -117,21 +117,21 @@ pub fn membership_summary(membership: Option<&Bytes>) -> io::Result<MembershipSu
     })
 }
 
-fn encode(record: &Record, into: &mut Vec<u8>) {
-    into.clear();
-    into.extend_from_slice(&u32::try_from(record.key.len()).unwrap_or(u32::MAX).to_le_bytes());
-    into.extend_from_slice(&record.key);
-    into.extend_from_slice(record.value.as_deref().unwrap_or_default());
+fn encode(record: &Record, buffer: &mut Vec<u8>) {
+    buffer.clear();
+    buffer.extend_from_slice(&u32::try_from(record.key.len()).unwrap_or(u32::MAX).to_le_bytes());
+    buffer.extend_from_slice(&record.key);
+    buffer.extend_from_slice(record.value.as_deref().unwrap_or_default());
 }
 
 fn decode(mut record: Bytes) -> io::Result<(Bytes, Bytes)> {
-    let short = || io::Error::new(io::ErrorKind::InvalidData, "a record is too short");
+    let too_short_error = || io::Error::new(io::ErrorKind::InvalidData, "a record is too short");
     if record.len() < 4 {
-        return Err(short());
+        return Err(too_short_error());
     }
     let length = usize::try_from(record.get_u32_le()).unwrap_or(usize::MAX);
     if record.len() < length {
-        return Err(short());
+        return Err(too_short_error());
     }
     let key = record.split_to(length);
     Ok((key, record))

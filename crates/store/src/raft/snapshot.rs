@@ -16,7 +16,7 @@ use k3sup_rs_core::fs::create_private_dir;
 use openraft::storage::RaftSnapshotBuilder;
 use parking_lot::Mutex;
 
-use super::config::{Observer, observed};
+use super::config::{Observer, observe_duration};
 use super::entry::log_id;
 use super::snapfile;
 use super::types::{LogId, SnapshotMeta, TypeConfig};
@@ -62,7 +62,7 @@ pub(crate) struct SnapshotStore {
     current: Mutex<Option<Snapshot>>,
     observer: Option<Observer>,
     /// The log index that a requested snapshot must include.
-    wanted: AtomicU64,
+    requested_index: AtomicU64,
 }
 
 /// A snapshot that is being received.
@@ -82,7 +82,7 @@ impl SnapshotStore {
             cluster,
             current: Mutex::default(),
             observer: None,
-            wanted: AtomicU64::new(0),
+            requested_index: AtomicU64::new(0),
         };
         let mut names = Vec::new();
         for entry in fs::read_dir(dir)? {
@@ -110,7 +110,7 @@ impl SnapshotStore {
     }
 
     /// Sets the observer that receives the time taken to write each file.
-    pub(crate) fn observed_by(self, observer: Option<Observer>) -> Self {
+    pub(crate) fn with_observer(self, observer: Option<Observer>) -> Self {
         Self { observer, ..self }
     }
 
@@ -126,14 +126,14 @@ impl SnapshotStore {
 
     /// Forces the next snapshot to be built regardless of cost, unless one already includes the
     /// entry at `index`.
-    pub(crate) fn want(&self, index: u64) {
-        self.wanted.fetch_max(index, Ordering::Relaxed);
+    pub(crate) fn request_snapshot(&self, index: u64) {
+        self.requested_index.fetch_max(index, Ordering::Relaxed);
     }
 
     /// Returns whether a snapshot newer than the current one was requested.
-    pub(crate) fn is_wanted(&self) -> bool {
+    pub(crate) fn is_requested(&self) -> bool {
         let current = self.current.lock().as_ref().and_then(|current| current.meta.last_log_id);
-        current.map_or(0, |last| last.index) < self.wanted.load(Ordering::Relaxed)
+        current.map_or(0, |last| last.index) < self.requested_index.load(Ordering::Relaxed)
     }
 
     /// Reads a whole file, and fails unless it is intact and belongs to this cluster.
@@ -147,8 +147,9 @@ impl SnapshotStore {
         if cluster == self.cluster {
             return Ok(());
         }
-        let why = format!("the snapshot belongs to cluster {cluster:x}, not to {:x}", self.cluster);
-        Err(io::Error::new(io::ErrorKind::InvalidData, why))
+        let reason =
+            format!("the snapshot belongs to cluster {cluster:x}, not to {:x}", self.cluster);
+        Err(io::Error::new(io::ErrorKind::InvalidData, reason))
     }
 
     /// Writes the state into a new file and makes it the current one.
@@ -159,9 +160,10 @@ impl SnapshotStore {
         if let Some(current) = self.current().filter(|current| current.meta.last_log_id >= last) {
             return Ok(current);
         }
-        let path = self.dir.join(name(last));
-        let info =
-            observed(self.observer.as_ref(), || snapfile::write(&path, self.cluster, export))?;
+        let path = self.dir.join(snapshot_file_name(last));
+        let info = observe_duration(self.observer.as_ref(), || {
+            snapfile::write(&path, self.cluster, export)
+        })?;
         let snapshot = SnapshotFile::open(&path)?;
         let snapshot = Snapshot { meta: snapfile::meta(&info.header)?, snapshot };
         self.replace(snapshot.clone());
@@ -172,10 +174,10 @@ impl SnapshotStore {
     /// snapshot.
     fn adopt(&self, mut snapshot: Snapshot) -> io::Result<()> {
         snapshot.snapshot.file.sync_all()?;
-        let name = self.dir.join(name(snapshot.meta.last_log_id));
-        fs::rename(&snapshot.snapshot.path, &name)?;
+        let final_path = self.dir.join(snapshot_file_name(snapshot.meta.last_log_id));
+        fs::rename(&snapshot.snapshot.path, &final_path)?;
         File::open(&self.dir)?.sync_all()?;
-        snapshot.snapshot.path = name;
+        snapshot.snapshot.path = final_path;
         self.replace(snapshot);
         Ok(())
     }
@@ -189,10 +191,10 @@ impl SnapshotStore {
                 *current = Some(newer);
                 Some(snapshot)
             }
-            before => {
+            previous => {
                 let path = snapshot.snapshot.path.clone();
                 *current = Some(snapshot);
-                before.filter(|before| before.snapshot.path != path)
+                previous.filter(|previous| previous.snapshot.path != path)
             }
         };
         if let Some(obsolete) = obsolete
@@ -223,8 +225,9 @@ impl SnapshotStore {
     ) -> io::Result<()> {
         let (store, meta) = (self.clone(), meta.clone());
         blocking(move || {
-            let known = store.current().is_some_and(|current| current.snapshot.path == file.path);
-            if !known {
+            let is_current =
+                store.current().is_some_and(|current| current.snapshot.path == file.path);
+            if !is_current {
                 store.adopt(Snapshot { meta, snapshot: file.clone() })?;
             }
             let reader = SnapshotReader::over(&*file.file, &file.path)?;
@@ -253,7 +256,7 @@ impl IncomingSnapshot {
         store: &Arc<SnapshotStore>,
         announced: SnapshotMeta,
     ) -> io::Result<SnapshotFile> {
-        let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why);
+        let invalid = |reason: &str| io::Error::new(io::ErrorKind::InvalidData, reason);
         if self.written != self.length {
             return Err(invalid("the snapshot is too short"));
         }
@@ -292,13 +295,13 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotMaker {
 }
 
 async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    operation: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+    tokio::task::spawn_blocking(operation).await.map_err(io::Error::other)?
 }
 
 /// Returns the file name for a snapshot that ends with entry `last`.
-pub(crate) fn name(last: Option<LogId>) -> String {
+pub(crate) fn snapshot_file_name(last: Option<LogId>) -> String {
     let (term, index) = last.map_or((0, 0), |last| (last.leader_id.term, last.index));
     format!("{term:016x}-{index:016x}.snap")
 }

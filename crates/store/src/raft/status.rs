@@ -32,28 +32,28 @@ type Metrics = openraft::RaftMetrics<TypeConfig>;
 
 /// Publishes the status whenever openraft's metrics, the leader contact or the member's standing in
 /// the cluster changes, until openraft stops.
-pub(crate) async fn follow(shared: Arc<RaftShared>) {
+pub(crate) async fn track_status(shared: Arc<RaftShared>) {
     let mut metrics = shared.raft.metrics();
     let mut removed = shared.links.context.removed.subscribe();
     let mut superseded = shared.links.context.superseded.subscribe();
     loop {
         removed.borrow_and_update();
         superseded.borrow_and_update();
-        let now = metrics.borrow_and_update().clone();
-        if let Some(why) = publish(&shared, &now).failed {
-            tracing::error!(why, "this member has stopped");
+        let current_metrics = metrics.borrow_and_update().clone();
+        if let Some(reason) = publish_status(&shared, &current_metrics).failed {
+            tracing::error!(reason, "this member has stopped");
             return;
         }
         sleep(METRICS_INTERVAL).await;
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() {
                 shared.status.send_modify(|status| {
-                    let why = "the consensus task ended";
-                    status.failed.get_or_insert_with(|| why.to_owned());
+                    let reason = "the consensus task ended";
+                    status.failed.get_or_insert_with(|| reason.to_owned());
                 });
                 return;
             },
-            () = shared.contact.changes() => {}
+            () = shared.contact.wait_for_change() => {}
             _ = removed.changed() => {}
             _ = superseded.changed() => {}
             () = sleep(SPACE_CHECK_INTERVAL) => {}
@@ -63,8 +63,8 @@ pub(crate) async fn follow(shared: Arc<RaftShared>) {
 
 /// Updates the status and the roster from `metrics`, and disables elections if this member is
 /// removed or superseded.
-fn publish(shared: &RaftShared, metrics: &Metrics) -> RaftStatus {
-    let mut status = status_of(metrics);
+fn publish_status(shared: &RaftShared, metrics: &Metrics) -> RaftStatus {
+    let mut status = status_from_metrics(metrics);
     status.leader = leader(&shared.contact, metrics).filter(|_| status.failed.is_none());
     status.removed = *shared.links.context.removed.borrow();
     status.superseded = *shared.links.context.superseded.borrow();
@@ -84,7 +84,7 @@ fn publish(shared: &RaftShared, metrics: &Metrics) -> RaftStatus {
 /// Refreshes and returns the status.
 pub(crate) fn refresh_status(shared: &RaftShared) -> RaftStatus {
     let metrics = shared.raft.metrics().borrow_watched().clone();
-    publish(shared, &metrics)
+    publish_status(shared, &metrics)
 }
 
 /// Waits until the status reflects the membership entry at `log_id`.
@@ -118,7 +118,7 @@ fn leader(contact: &LeaderContact, metrics: &Metrics) -> Option<MemberId> {
     contact.is_fresh(term).then_some(leader)
 }
 
-fn status_of(metrics: &Metrics) -> RaftStatus {
+fn status_from_metrics(metrics: &Metrics) -> RaftStatus {
     let membership = metrics.membership_config.membership();
     let index = |log_id: &Option<LogId>| log_id.map_or(0, |log_id| log_id.index);
     // During a voter change, report the old voters: the change takes effect only when it completes.
@@ -154,12 +154,12 @@ fn status_of(metrics: &Metrics) -> RaftStatus {
 fn update_roster(shared: &RaftShared, metrics: &Metrics) {
     let roster = &shared.links.context.roster;
     let membership = metrics.membership_config.membership();
-    let same = {
+    let is_unchanged = {
         let current = roster.load();
         current.nodes.len() == membership.nodes().count()
             && membership.nodes().all(|(id, node)| current.nodes.get(id) == Some(node))
     };
-    if !same {
+    if !is_unchanged {
         roster.rcu(|current| Roster {
             nodes: membership.nodes().map(|(id, node)| (*id, node.clone())).collect(),
             removed: current.removed.clone(),
@@ -168,7 +168,7 @@ fn update_roster(shared: &RaftShared, metrics: &Metrics) {
 }
 
 /// Records removed members. The set only grows.
-pub(crate) fn note_removed(roster: &arc_swap::ArcSwap<Roster>, removed: &BTreeSet<MemberId>) {
+pub(crate) fn record_removed(roster: &arc_swap::ArcSwap<Roster>, removed: &BTreeSet<MemberId>) {
     if !removed.is_subset(&roster.load().removed) {
         roster.rcu(|current| Roster {
             nodes: current.nodes.clone(),

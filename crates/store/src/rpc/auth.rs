@@ -30,18 +30,18 @@ impl AuthService {
         &self,
         rpc: Rpc,
         request: Request<T>,
-        make: impl FnOnce(T) -> Result<AuthChange, ApiError>,
+        build_change: impl FnOnce(T) -> Result<AuthChange, ApiError>,
     ) -> Result<Header, Status> {
-        let changed = async {
+        let result = async {
             self.0.admit(request.metadata(), ServedBy::Voters)?;
             let caller = self.0.caller(&request).await?;
-            let change = make(request.into_inner())?;
+            let change = build_change(request.into_inner())?;
             self.0.propose(with_caller(caller, Command::Auth(change))).await?;
-            Ok::<_, ApiError>(Some(self.0.header_now()))
+            Ok::<_, ApiError>(Some(self.0.current_header()))
         };
-        let changed = changed.await;
-        self.0.metrics.handled(rpc, changed.as_ref().map_or_else(|error| error.0, |_| Code::Ok));
-        Ok(changed?)
+        let result = result.await;
+        self.0.metrics.handled(rpc, result.as_ref().map_or_else(|error| error.0, |_| Code::Ok));
+        Ok(result?)
     }
 
     /// Serves a read request after this member has applied all earlier changes.
@@ -56,8 +56,8 @@ impl AuthService {
             self.0.barrier().await?;
             let caller = self.0.caller(&request).await?;
             let request = request.into_inner();
-            let found = self.0.state.rights(|auth, _| read(auth, caller.as_ref(), request))?;
-            Ok::<_, ApiError>((Some(self.0.header_now()), found))
+            let value = self.0.state.with_auth(|auth, _| read(auth, caller.as_ref(), request))?;
+            Ok::<_, ApiError>((Some(self.0.current_header()), value))
         };
         let response = response.await;
         self.0.metrics.handled(rpc, response.as_ref().map_or_else(|error| error.0, |_| Code::Ok));
@@ -77,9 +77,9 @@ impl AuthService {
     async fn login(&self, name: String, password: String) -> Result<String, ApiError> {
         self.0.barrier().await?;
         loop {
-            let (hash, revision) = self.0.state.rights(|auth, _| auth.password_hash(&name))?;
-            let given = password.clone();
-            let check = move || bcrypt::non_truncating_verify(given, &hash).unwrap_or(false);
+            let (hash, revision) = self.0.state.with_auth(|auth, _| auth.password_hash(&name))?;
+            let candidate = password.clone();
+            let check = move || bcrypt::non_truncating_verify(candidate, &hash).unwrap_or(false);
             let matches = tokio::task::spawn_blocking(check).await;
             if !matches.map_err(|_| ApiError::STOPPED)? {
                 tracing::warn!(user = name, "login failed: wrong password");
@@ -91,7 +91,7 @@ impl AuthService {
                 TokenProvider::None => return Err(AuthError::Failed.into()),
             };
             // The password may have been changed while it was checked.
-            if self.0.state.rights(|auth, _| auth.revision) == revision {
+            if self.0.state.with_auth(|auth, _| auth.revision) == revision {
                 return Ok(token);
             }
         }
@@ -117,9 +117,7 @@ fn decode_password_hash(base64: &str) -> Result<String, AuthError> {
 /// Returns a random letter for a token.
 fn random_letter() -> char {
     const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
-    LETTERS
-        .get(rand::random_range(0..LETTERS.len()))
-        .map_or('a', |random_letter| char::from(*random_letter))
+    LETTERS.get(rand::random_range(0..LETTERS.len())).map_or('a', |letter| char::from(*letter))
 }
 
 #[tonic::async_trait]
@@ -160,7 +158,7 @@ impl pb::auth_server::Auth for AuthService {
             self.0.admit(request.metadata(), ServedBy::Voters)?;
             let pb::AuthenticateRequest { name, password } = request.into_inner();
             let token = self.login(name, password).await?;
-            let header = Some(self.0.header_now());
+            let header = Some(self.0.current_header());
             Ok::<_, ApiError>(pb::AuthenticateResponse { header, token })
         };
         self.0.respond(Rpc::Authenticate, response.await)
@@ -170,12 +168,12 @@ impl pb::auth_server::Auth for AuthService {
         &self,
         mut request: Request<pb::AuthUserAddRequest>,
     ) -> Result<Response<pb::AuthUserAddResponse>, Status> {
-        let given = std::mem::take(&mut request.get_mut().password);
+        let plaintext = std::mem::take(&mut request.get_mut().password);
         let no_password = request.get_ref().options.is_some_and(|options| options.no_password);
-        let password = if no_password { None } else { Some(self.hash_password(given).await?) };
-        let make =
+        let password = if no_password { None } else { Some(self.hash_password(plaintext).await?) };
+        let build_change =
             |user: pb::AuthUserAddRequest| Ok(AuthChange::UserAdd { name: user.name, password });
-        let header = self.change(Rpc::UserAdd, request, make).await?;
+        let header = self.change(Rpc::UserAdd, request, build_change).await?;
         Ok(Response::new(pb::AuthUserAddResponse { header }))
     }
 
@@ -210,8 +208,9 @@ impl pb::auth_server::Auth for AuthService {
         &self,
         request: Request<pb::AuthUserDeleteRequest>,
     ) -> Result<Response<pb::AuthUserDeleteResponse>, Status> {
-        let make = |user: pb::AuthUserDeleteRequest| Ok(AuthChange::UserDelete { name: user.name });
-        let header = self.change(Rpc::UserDelete, request, make).await?;
+        let build_change =
+            |user: pb::AuthUserDeleteRequest| Ok(AuthChange::UserDelete { name: user.name });
+        let header = self.change(Rpc::UserDelete, request, build_change).await?;
         Ok(Response::new(pb::AuthUserDeleteResponse { header }))
     }
 
@@ -219,14 +218,15 @@ impl pb::auth_server::Auth for AuthService {
         &self,
         mut request: Request<pb::AuthUserChangePasswordRequest>,
     ) -> Result<Response<pb::AuthUserChangePasswordResponse>, Status> {
-        let given = std::mem::take(&mut request.get_mut().password);
-        let hashed = if given.is_empty() { None } else { Some(self.hash_password(given).await?) };
-        let make = |user: pb::AuthUserChangePasswordRequest| {
+        let plaintext = std::mem::take(&mut request.get_mut().password);
+        let hashed =
+            if plaintext.is_empty() { None } else { Some(self.hash_password(plaintext).await?) };
+        let build_change = |user: pb::AuthUserChangePasswordRequest| {
             let password =
                 hashed.map_or_else(|| decode_password_hash(&user.hashed_password), Ok)?;
             Ok(AuthChange::UserPassword { name: user.name, password })
         };
-        let header = self.change(Rpc::UserChangePassword, request, make).await?;
+        let header = self.change(Rpc::UserChangePassword, request, build_change).await?;
         Ok(Response::new(pb::AuthUserChangePasswordResponse { header }))
     }
 
@@ -234,10 +234,10 @@ impl pb::auth_server::Auth for AuthService {
         &self,
         request: Request<pb::AuthUserGrantRoleRequest>,
     ) -> Result<Response<pb::AuthUserGrantRoleResponse>, Status> {
-        let make = |grant: pb::AuthUserGrantRoleRequest| {
+        let build_change = |grant: pb::AuthUserGrantRoleRequest| {
             Ok(AuthChange::UserGrant { name: grant.user, role: grant.role })
         };
-        let header = self.change(Rpc::UserGrantRole, request, make).await?;
+        let header = self.change(Rpc::UserGrantRole, request, build_change).await?;
         Ok(Response::new(pb::AuthUserGrantRoleResponse { header }))
     }
 
@@ -245,10 +245,10 @@ impl pb::auth_server::Auth for AuthService {
         &self,
         request: Request<pb::AuthUserRevokeRoleRequest>,
     ) -> Result<Response<pb::AuthUserRevokeRoleResponse>, Status> {
-        let make = |grant: pb::AuthUserRevokeRoleRequest| {
+        let build_change = |grant: pb::AuthUserRevokeRoleRequest| {
             Ok(AuthChange::UserRevoke { name: grant.name, role: grant.role })
         };
-        let header = self.change(Rpc::UserRevokeRole, request, make).await?;
+        let header = self.change(Rpc::UserRevokeRole, request, build_change).await?;
         Ok(Response::new(pb::AuthUserRevokeRoleResponse { header }))
     }
 
@@ -256,8 +256,9 @@ impl pb::auth_server::Auth for AuthService {
         &self,
         request: Request<pb::AuthRoleAddRequest>,
     ) -> Result<Response<pb::AuthRoleAddResponse>, Status> {
-        let make = |role: pb::AuthRoleAddRequest| Ok(AuthChange::RoleAdd { name: role.name });
-        let header = self.change(Rpc::RoleAdd, request, make).await?;
+        let build_change =
+            |role: pb::AuthRoleAddRequest| Ok(AuthChange::RoleAdd { name: role.name });
+        let header = self.change(Rpc::RoleAdd, request, build_change).await?;
         Ok(Response::new(pb::AuthRoleAddResponse { header }))
     }
 
@@ -293,8 +294,9 @@ impl pb::auth_server::Auth for AuthService {
         &self,
         request: Request<pb::AuthRoleDeleteRequest>,
     ) -> Result<Response<pb::AuthRoleDeleteResponse>, Status> {
-        let make = |role: pb::AuthRoleDeleteRequest| Ok(AuthChange::RoleDelete { name: role.role });
-        let header = self.change(Rpc::RoleDelete, request, make).await?;
+        let build_change =
+            |role: pb::AuthRoleDeleteRequest| Ok(AuthChange::RoleDelete { name: role.role });
+        let header = self.change(Rpc::RoleDelete, request, build_change).await?;
         Ok(Response::new(pb::AuthRoleDeleteResponse { header }))
     }
 
@@ -302,12 +304,12 @@ impl pb::auth_server::Auth for AuthService {
         &self,
         request: Request<pb::AuthRoleGrantPermissionRequest>,
     ) -> Result<Response<pb::AuthRoleGrantPermissionResponse>, Status> {
-        let make = |role: pb::AuthRoleGrantPermissionRequest| {
-            let given = role.perm.ok_or(ApiError::PERMISSION_NOT_GIVEN)?;
-            let permission = convert::permission(given).ok_or(AuthError::Management)?;
+        let build_change = |role: pb::AuthRoleGrantPermissionRequest| {
+            let requested = role.perm.ok_or(ApiError::PERMISSION_NOT_GIVEN)?;
+            let permission = convert::permission(requested).ok_or(AuthError::Management)?;
             Ok(AuthChange::RoleGrant { name: role.name, permission })
         };
-        let header = self.change(Rpc::RoleGrantPermission, request, make).await?;
+        let header = self.change(Rpc::RoleGrantPermission, request, build_change).await?;
         Ok(Response::new(pb::AuthRoleGrantPermissionResponse { header }))
     }
 
@@ -315,11 +317,11 @@ impl pb::auth_server::Auth for AuthService {
         &self,
         request: Request<pb::AuthRoleRevokePermissionRequest>,
     ) -> Result<Response<pb::AuthRoleRevokePermissionResponse>, Status> {
-        let make = |role: pb::AuthRoleRevokePermissionRequest| {
+        let build_change = |role: pb::AuthRoleRevokePermissionRequest| {
             let range = KeyRange { key: role.key, end: role.range_end };
             Ok(AuthChange::RoleRevoke { name: role.role, range })
         };
-        let header = self.change(Rpc::RoleRevokePermission, request, make).await?;
+        let header = self.change(Rpc::RoleRevokePermission, request, build_change).await?;
         Ok(Response::new(pb::AuthRoleRevokePermissionResponse { header }))
     }
 }

@@ -76,9 +76,9 @@ impl Credentials {
 }
 
 fn token(metadata: &MetadataMap) -> Option<String> {
-    let given = metadata.get("token").or_else(|| metadata.get("authorization"))?;
-    let given = given.to_str().unwrap_or_default();
-    Some(given.strip_prefix("Bearer ").unwrap_or(given).to_owned())
+    let header_value = metadata.get("token").or_else(|| metadata.get("authorization"))?;
+    let header_value = header_value.to_str().unwrap_or_default();
+    Some(header_value.strip_prefix("Bearer ").unwrap_or(header_value).to_owned())
 }
 
 /// Hashes a token for storage, so that it cannot be recovered from a member's log or memory.
@@ -109,35 +109,35 @@ impl Member {
         if let Some(token) = &credentials.token {
             let invalid = ApiError::INVALID_AUTH_TOKEN;
             return match &self.tokens {
-                TokenProvider::Simple => self.caller_of_token(token).await.map(Some),
+                TokenProvider::Simple => self.caller_from_token(token).await.map(Some),
                 TokenProvider::Signed(jwt) => {
                     jwt.caller(token, SystemTime::now()).ok_or(invalid).map(Some)
                 }
                 TokenProvider::None => Err(invalid),
             };
         }
-        let revision = self.state.rights(|auth, _| auth.revision);
-        let named = credentials.certificate.as_ref();
-        Ok(named.map(|name| Caller { user: name.0.to_string(), revision }))
+        let revision = self.state.with_auth(|auth, _| auth.revision);
+        let certificate_name = credentials.certificate.as_ref();
+        Ok(certificate_name.map(|name| Caller { user: name.0.to_string(), revision }))
     }
 
     /// Resolves a simple token. The token names the log entry that created it, so this waits if
     /// that entry is not yet applied.
-    async fn caller_of_token(&self, token: &str) -> Result<Caller, ApiError> {
+    async fn caller_from_token(&self, token: &str) -> Result<Caller, ApiError> {
         let invalid = ApiError::INVALID_AUTH_TOKEN;
         let (name, index) = token.split_once('.').ok_or(invalid)?;
         let index: u64 = index.parse().map_err(|_| invalid)?;
         let hash = token_hash(name);
-        let known = || {
-            self.state.rights(|auth, _| {
+        let look_up_caller = || {
+            self.state.with_auth(|auth, _| {
                 let user = auth.token_user(&hash)?.to_owned();
                 Some(Caller { user, revision: auth.revision })
             })
         };
-        let mut caller = known();
+        let mut caller = look_up_caller();
         if caller.is_none() && index > self.state.applied_index() {
             self.barrier().await?;
-            caller = known();
+            caller = look_up_caller();
         }
         let caller = caller.ok_or(invalid)?;
         self.token_use.0.lock().insert(hash, Instant::now());
@@ -152,7 +152,7 @@ impl Member {
         if !self.state.auth_enabled() {
             return Ok(());
         }
-        Ok(self.state.rights(check)?)
+        Ok(self.state.with_auth(check)?)
     }
 
     /// Refuses a caller who is not root.
@@ -181,12 +181,12 @@ impl Member {
                 () = self.stop.cancelled() => return,
             }
             let tokens: Vec<TokenHash> =
-                self.state.rights(|auth, _| auth.tokens().copied().collect());
+                self.state.with_auth(|auth, _| auth.tokens().copied().collect());
             let now = Instant::now();
-            let mut used = self.token_use.0.lock();
-            used.retain(|token, _| tokens.contains(token));
+            let mut last_used = self.token_use.0.lock();
+            last_used.retain(|token, _| tokens.contains(token));
             for token in tokens {
-                let since = *used.entry(token).or_insert(now);
+                let since = *last_used.entry(token).or_insert(now);
                 if now.duration_since(since) > self.login.token_ttl {
                     self.state.forget_token(&token);
                 }

@@ -39,12 +39,12 @@ pub(crate) fn range_stream(request: &pb::RangeRequest) -> Result<(), ApiError> {
     use pb::range_request::{SortOrder, SortTarget};
     range(request)?;
     // Without a sort order, the sort target is ignored here.
-    let is_usual = match request.sort_order() {
+    let is_key_order = match request.sort_order() {
         SortOrder::None => true,
         SortOrder::Ascend => request.sort_target() == SortTarget::Key,
         SortOrder::Descend => false,
     };
-    if !is_usual {
+    if !is_key_order {
         return Err(ApiError::STREAM_SORTED);
     }
     let filters = [
@@ -76,17 +76,17 @@ pub(crate) fn delete(request: &pb::DeleteRangeRequest) -> Result<(), ApiError> {
 /// Checks each operation, that no list has more than `ops_max` operations, and then that no key is
 /// written twice.
 pub(crate) fn txn(request: &pb::TxnRequest, ops_max: usize) -> Result<(), ApiError> {
-    operations(request, ops_max)?;
-    writes(&request.success)?;
-    writes(&request.failure)?;
+    check_operations(request, ops_max)?;
+    check_writes(&request.success)?;
+    check_writes(&request.failure)?;
     Ok(())
 }
 
 /// Checks one nesting level. `budget` is the number of operations that the parent transactions have
 /// left.
-fn operations(request: &pb::TxnRequest, budget: usize) -> Result<(), ApiError> {
-    let most = request.compare.len().max(request.success.len()).max(request.failure.len());
-    let left = budget.checked_sub(most).ok_or(ApiError::TOO_MANY_OPS)?;
+fn check_operations(request: &pb::TxnRequest, budget: usize) -> Result<(), ApiError> {
+    let longest = request.compare.len().max(request.success.len()).max(request.failure.len());
+    let remaining = budget.checked_sub(longest).ok_or(ApiError::TOO_MANY_OPS)?;
     for compare in &request.compare {
         key(&compare.key)?;
     }
@@ -95,7 +95,7 @@ fn operations(request: &pb::TxnRequest, budget: usize) -> Result<(), ApiError> {
             Some(Op::RequestRange(request)) => range(request)?,
             Some(Op::RequestPut(request)) => put(request)?,
             Some(Op::RequestDeleteRange(request)) => delete(request)?,
-            Some(Op::RequestTxn(request)) => operations(request, left)?,
+            Some(Op::RequestTxn(request)) => check_operations(request, remaining)?,
             None => return Err(ApiError::KEY_NOT_FOUND),
         }
     }
@@ -121,45 +121,45 @@ impl<'a> WriteSet<'a> {
 
 /// Finds keys that are put twice, or put and deleted, by operations that can both run. Branches of
 /// one nested transaction exclude each other.
-fn writes(ops: &[pb::RequestOp]) -> Result<WriteSet<'_>, ApiError> {
-    let mut all = WriteSet::default();
+fn check_writes(ops: &[pb::RequestOp]) -> Result<WriteSet<'_>, ApiError> {
+    let mut write_set = WriteSet::default();
     if let [pb::RequestOp { request: Some(Op::RequestRange(_) | Op::RequestPut(_)) }] = ops {
-        return Ok(single(ops));
+        return Ok(single_op_writes(ops));
     }
     for op in ops {
         if let Some(Op::RequestDeleteRange(request)) = &op.request {
-            all.deletes.insert(&request.key, &request.range_end);
+            write_set.deletes.insert(&request.key, &request.range_end);
         }
     }
     for op in ops {
         if let Some(Op::RequestTxn(request)) = &op.request {
-            let mut then = writes(&request.success)?;
-            let mut otherwise = writes(&request.failure)?;
+            let mut then = check_writes(&request.success)?;
+            let mut otherwise = check_writes(&request.failure)?;
             otherwise.puts.retain(|key| !then.puts.contains(key));
             for key in then.puts.iter().chain(&otherwise.puts) {
-                all.put(key)?;
+                write_set.put(key)?;
             }
-            all.deletes.append(&mut then.deletes);
-            all.deletes.append(&mut otherwise.deletes);
+            write_set.deletes.append(&mut then.deletes);
+            write_set.deletes.append(&mut otherwise.deletes);
         }
     }
     for op in ops {
         if let Some(Op::RequestPut(request)) = &op.request {
-            all.put(&request.key)?;
+            write_set.put(&request.key)?;
         }
     }
-    Ok(all)
+    Ok(write_set)
 }
 
 /// Handles the most common case: a single operation, which cannot conflict.
-fn single(ops: &[pb::RequestOp]) -> WriteSet<'_> {
-    let mut all = WriteSet::default();
+fn single_op_writes(ops: &[pb::RequestOp]) -> WriteSet<'_> {
+    let mut write_set = WriteSet::default();
     for op in ops {
         if let Some(Op::RequestPut(request)) = &op.request {
-            all.puts.insert(&request.key);
+            write_set.puts.insert(&request.key);
         }
     }
-    all
+    write_set
 }
 
 /// A set of key ranges, as a map from start to end. Ranges may overlap, but none contains another,
@@ -172,7 +172,7 @@ struct Intervals<'a>(BTreeMap<&'a [u8], IntervalEnd<'a>>);
 enum IntervalEnd<'a> {
     Including(&'a [u8]),
     Before(&'a [u8]),
-    Never,
+    Unbounded,
 }
 
 impl IntervalEnd<'_> {
@@ -180,15 +180,15 @@ impl IntervalEnd<'_> {
         match self {
             Self::Including(end) => key <= end,
             Self::Before(end) => key < end,
-            Self::Never => true,
+            Self::Unbounded => true,
         }
     }
 
     /// Returns whether `self` extends at least as far as `other`.
     fn reaches(self, other: Self) -> bool {
         match (self, other) {
-            (Self::Never, _) => true,
-            (_, Self::Never) => false,
+            (Self::Unbounded, _) => true,
+            (_, Self::Unbounded) => false,
             (Self::Before(a), Self::Including(b)) => b < a,
             (Self::Including(a) | Self::Before(a), Self::Before(b) | Self::Including(b)) => b <= a,
         }
@@ -199,37 +199,37 @@ impl<'a> Intervals<'a> {
     fn insert(&mut self, key: &'a [u8], range_end: &'a [u8]) {
         let end = match range_end {
             [] => IntervalEnd::Including(key),
-            [0] => IntervalEnd::Never,
+            [0] => IntervalEnd::Unbounded,
             _ => IntervalEnd::Before(range_end),
         };
         self.add(key, end);
     }
 
     fn add(&mut self, start: &'a [u8], end: IntervalEnd<'a>) {
-        if self.last_from(start).is_some_and(|known| known.reaches(end)) {
+        if self.end_of_preceding(start).is_some_and(|existing| existing.reaches(end)) {
             return;
         }
         let from = (Bound::Included(start), Bound::Unbounded);
-        let within: Vec<&[u8]> = self
+        let contained: Vec<&[u8]> = self
             .0
             .range::<[u8], _>(from)
-            .take_while(|(_, known)| end.reaches(**known))
+            .take_while(|(_, existing)| end.reaches(**existing))
             .map(|(start, _)| *start)
             .collect();
-        for start in within {
+        for start in contained {
             self.0.remove(start);
         }
         self.0.insert(start, end);
     }
 
     /// Returns the end of the last range that starts at or before `key`.
-    fn last_from(&self, key: &[u8]) -> Option<IntervalEnd<'a>> {
+    fn end_of_preceding(&self, key: &[u8]) -> Option<IntervalEnd<'a>> {
         let upto = (Bound::Unbounded, Bound::Included(key));
         self.0.range::<[u8], _>(upto).next_back().map(|(_, end)| *end)
     }
 
     fn contains(&self, key: &[u8]) -> bool {
-        self.last_from(key).is_some_and(|end| end.covers(key))
+        self.end_of_preceding(key).is_some_and(|end| end.covers(key))
     }
 
     fn append(&mut self, other: &mut Self) {

@@ -143,7 +143,7 @@ pub fn connect_with(
         .map_err(|_| ClientError::BadEndpoint(endpoints.join(",")))?
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT);
-    let dialer = Arc::new(FailoverDialer { targets, last: AtomicUsize::new(0) });
+    let dialer = Arc::new(FailoverDialer { targets, last_connected: AtomicUsize::new(0) });
     let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
         let dialer = dialer.clone();
         async move { dialer.dial().await.map(TokioIo::new) }
@@ -162,25 +162,26 @@ pub fn connect_with(
 
 /// Builds a TLS 1.2 or 1.3 configuration with the client certificate that trusts only the given CA.
 fn tls_config(files: &TlsFiles) -> Result<ClientConfig, ClientError> {
-    let bad = |path: &Path, reason: String| ClientError::BadFile { path: path.into(), reason };
+    let file_error =
+        |path: &Path, reason: String| ClientError::BadFile { path: path.into(), reason };
     let certificates = |path: &Path| -> Result<Vec<CertificateDer<'static>>, ClientError> {
         CertificateDer::pem_file_iter(path)
             .and_then(Iterator::collect)
-            .map_err(|error| bad(path, error.to_string()))
+            .map_err(|error| file_error(path, error.to_string()))
     };
     let mut roots = RootCertStore::empty();
     for certificate in certificates(&files.ca)? {
-        roots.add(certificate).map_err(|error| bad(&files.ca, error.to_string()))?;
+        roots.add(certificate).map_err(|error| file_error(&files.ca, error.to_string()))?;
     }
     let key = PrivateKeyDer::from_pem_file(&files.key)
-        .map_err(|error| bad(&files.key, error.to_string()))?;
+        .map_err(|error| file_error(&files.key, error.to_string()))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .map_err(|error| bad(&files.ca, error.to_string()))?
+        .map_err(|error| file_error(&files.ca, error.to_string()))?
         .with_root_certificates(roots)
         .with_client_auth_cert(certificates(&files.cert)?, key)
-        .map_err(|error| bad(&files.cert, error.to_string()))?;
+        .map_err(|error| file_error(&files.cert, error.to_string()))?;
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(config)
 }
@@ -199,23 +200,24 @@ fn bracketed(host: &str) -> String {
 
 impl DialTarget {
     fn parse(text: &str, tls: Option<&Arc<ClientConfig>>) -> Result<Self, ClientError> {
-        let bad = || ClientError::BadEndpoint(text.to_owned());
+        let endpoint_error = || ClientError::BadEndpoint(text.to_owned());
         let (scheme, rest) = match text.split_once("://") {
             Some((scheme, rest)) => (scheme, rest),
             None if tls.is_some() => ("https", text),
             None => ("http", text),
         };
-        let (host, port) = rest.trim_end_matches('/').rsplit_once(':').ok_or_else(bad)?;
-        let port = port.parse().map_err(|_| bad())?;
+        let (host, port) =
+            rest.trim_end_matches('/').rsplit_once(':').ok_or_else(endpoint_error)?;
+        let port = port.parse().map_err(|_| endpoint_error())?;
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let tls = match scheme {
             "http" => None,
             "https" => {
                 let config = tls.ok_or_else(|| ClientError::NoTls(text.to_owned()))?;
-                let name = ServerName::try_from(host.clone()).map_err(|_| bad())?;
+                let name = ServerName::try_from(host.clone()).map_err(|_| endpoint_error())?;
                 Some((TlsConnector::from(config.clone()), name))
             }
-            _ => return Err(bad()),
+            _ => return Err(endpoint_error()),
         };
         Ok(Self { host, port, tls })
     }
@@ -239,18 +241,18 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Transport for T {}
 struct FailoverDialer {
     targets: Vec<DialTarget>,
     /// The index of the most recently connected target.
-    last: AtomicUsize,
+    last_connected: AtomicUsize,
 }
 
 impl FailoverDialer {
     /// Connects to the most recently used member, or else to the next reachable one.
     async fn dial(&self) -> io::Result<Box<dyn Transport>> {
-        let start = self.last.load(Ordering::Relaxed);
+        let start = self.last_connected.load(Ordering::Relaxed);
         let mut failure = io::Error::from(io::ErrorKind::NotFound);
         for (index, target) in self.targets.iter().enumerate().cycle().skip(start) {
             match timeout(ENDPOINT_TIMEOUT, target.dial()).await.unwrap_or_else(|e| Err(e.into())) {
                 Ok(stream) => {
-                    self.last.store(index, Ordering::Relaxed);
+                    self.last_connected.store(index, Ordering::Relaxed);
                     return Ok(stream);
                 }
                 Err(error) => {

@@ -28,7 +28,7 @@ impl ClusterService {
     /// Lists all members known to this member.
     fn members(&self) -> Vec<pb::Member> {
         let learners = self.0.status.borrow().learners.clone();
-        messages(&learners, self.0.state.members())
+        to_member_messages(&learners, self.0.state.members())
     }
 
     /// Lists all members as of the applied index. Waits for the status, which identifies learners
@@ -38,9 +38,11 @@ impl ClusterService {
         let applied = self.0.state.applied_index();
         let mut status = self.0.status.clone();
         // A stopping member no longer updates its status, so use the last one.
-        let _ = timeout(STATUS_TIMEOUT, status.wait_for(|now| now.applied_index >= applied)).await;
+        let _ =
+            timeout(STATUS_TIMEOUT, status.wait_for(|current| current.applied_index >= applied))
+                .await;
         let learners = self.0.status.borrow().learners.clone();
-        messages(&learners, records)
+        to_member_messages(&learners, records)
     }
 
     async fn list(
@@ -70,13 +72,13 @@ impl ClusterService {
         let record = MemberRecord { id, peer_urls, ..MemberRecord::default() };
         self.0.consensus.member_add(record.clone(), !is_learner).await?;
         // The change is committed, so do not fail if this member cannot see it yet.
-        let seen = self.0.barrier().await.is_ok();
+        let is_applied_locally = self.0.barrier().await.is_ok();
         let mut members = self.members_applied().await;
-        let added = pb::Member { is_learner, ..message(&[], record) };
+        let added = pb::Member { is_learner, ..to_member_message(&[], record) };
         match members.iter_mut().find(|member| member.id == id) {
             // A new voter is a learner until it has caught up, but the client requested a voter.
             Some(member) => member.is_learner = is_learner,
-            None if seen => return Err(ApiError::MEMBER_NOT_FOUND),
+            None if is_applied_locally => return Err(ApiError::MEMBER_NOT_FOUND),
             None => members.push(added.clone()),
         }
         Ok(pb::MemberAddResponse { header: Some(self.header()), member: Some(added), members })
@@ -112,8 +114,8 @@ impl ClusterService {
     ) -> Result<pb::MemberPromoteResponse, ApiError> {
         self.0.admit(request.metadata(), ServedBy::Voters)?;
         self.0.permit_root(self.0.caller(&request).await?.as_ref())?;
-        let done = self.0.consensus.member_promote(request.into_inner().id).await;
-        match done.map_err(ApiError::from) {
+        let result = self.0.consensus.member_promote(request.into_inner().id).await;
+        match result.map_err(ApiError::from) {
             Ok(()) => self.0.metrics.requests.promoted.inc(),
             Err(refusal) => {
                 self.0.metrics.requests.not_promoted.with_label_values(&[refusal.text()]).inc();
@@ -133,13 +135,14 @@ impl ClusterService {
 }
 
 /// Converts member records to messages, sorted by ID.
-fn messages(learners: &[MemberId], records: Vec<MemberRecord>) -> Vec<pb::Member> {
-    let mut members: Vec<_> = records.into_iter().map(|record| message(learners, record)).collect();
+fn to_member_messages(learners: &[MemberId], records: Vec<MemberRecord>) -> Vec<pb::Member> {
+    let mut members: Vec<_> =
+        records.into_iter().map(|record| to_member_message(learners, record)).collect();
     members.sort_unstable_by_key(|member| member.id);
     members
 }
 
-fn message(learners: &[MemberId], record: MemberRecord) -> pb::Member {
+fn to_member_message(learners: &[MemberId], record: MemberRecord) -> pb::Member {
     pb::Member {
         is_learner: learners.contains(&record.id),
         id: record.id,
@@ -152,15 +155,19 @@ fn message(learners: &[MemberId], record: MemberRecord) -> pb::Member {
 /// Checks that there is at least one URL and that each is exactly `http(s)://host:port` (etcd
 /// `client/pkg/types/urls.go`).
 fn urls(urls: &[String]) -> Result<(), ApiError> {
-    let good = |url: &String| {
+    let is_valid_url = |url: &String| {
         let rest = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
         let port = rest.and_then(|rest| rest.rsplit_once(':'));
         port.is_some_and(|(host, port)| {
-            let named = !host.is_empty() && !host.contains(['/', '?', '#', '@', ' ']);
-            named && port.parse::<u16>().is_ok()
+            let is_valid_host = !host.is_empty() && !host.contains(['/', '?', '#', '@', ' ']);
+            is_valid_host && port.parse::<u16>().is_ok()
         })
     };
-    if !urls.is_empty() && urls.iter().all(good) { Ok(()) } else { Err(ApiError::MEMBER_BAD_URLS) }
+    if !urls.is_empty() && urls.iter().all(is_valid_url) {
+        Ok(())
+    } else {
+        Err(ApiError::MEMBER_BAD_URLS)
+    }
 }
 
 #[tonic::async_trait]

@@ -14,7 +14,7 @@ const BUFFER_BYTES: usize = 512;
 /// The size at which encoded data is yielded even if more messages are ready (tonic's default).
 const YIELD_BYTES: usize = 32 * 1024;
 
-fn buffers() -> BufferSettings {
+fn small_buffer_settings() -> BufferSettings {
     BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
 }
 
@@ -42,7 +42,7 @@ where
     }
 
     fn decoder(&mut self) -> ProstDecoder<U> {
-        ProstCodec::<T, U>::raw_decoder(buffers())
+        ProstCodec::<T, U>::raw_decoder(small_buffer_settings())
     }
 }
 
@@ -59,7 +59,7 @@ impl<T: Message> Encoder for ExactSizeEncoder<T> {
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        buffers()
+        small_buffer_settings()
     }
 }
 

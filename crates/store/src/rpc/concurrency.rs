@@ -47,9 +47,9 @@ impl ConcurrencyClient {
     }
 
     /// Returns the given lease, or grants a new one if it is 0.
-    pub(super) async fn lease(&self, named: i64) -> Result<i64, Status> {
-        if named != 0 {
-            return Ok(named);
+    pub(super) async fn lease_or_grant(&self, requested_id: i64) -> Result<i64, Status> {
+        if requested_id != 0 {
+            return Ok(requested_id);
         }
         let request = pb::LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 };
         let service = LeaseService(self.member.clone());
@@ -78,9 +78,9 @@ impl ConcurrencyClient {
                 sort_order: pb::range_request::SortOrder::Descend.into(),
                 ..first_created(prefix)
             };
-            let found = self.range(request).await?;
-            let Some(last) = found.kvs.into_iter().next() else { return Ok(()) };
-            let from = found.header.map_or(0, |header| header.revision);
+            let response = self.range(request).await?;
+            let Some(last) = response.kvs.into_iter().next() else { return Ok(()) };
+            let from = response.header.map_or(0, |header| header.revision);
             self.wait_for(last.key, Bytes::new(), from, EventType::Delete).await?;
         }
     }
@@ -186,8 +186,8 @@ pub(super) fn get(key: &Bytes) -> pb::RangeRequest {
 }
 
 /// Returns the first key-value pair read by the operation at `index` of a transaction.
-pub(super) fn first_read(response: &pb::TxnResponse, at: usize) -> Option<&KeyValue> {
-    match response.responses.get(at)?.response.as_ref()? {
+pub(super) fn first_read(response: &pb::TxnResponse, index: usize) -> Option<&KeyValue> {
+    match response.responses.get(index)?.response.as_ref()? {
         pb::response_op::Response::ResponseRange(range) => range.kvs.first(),
         _ => None,
     }
@@ -201,28 +201,28 @@ pub(super) fn revision(header: Option<&pb::ResponseHeader>) -> i64 {
 /// Deletes a waiter's key unless the wait succeeded, so that a disconnected client does not block
 /// later waiters.
 pub(super) struct WaiterKeyGuard {
-    recipe: Option<ConcurrencyClient>,
+    client: Option<ConcurrencyClient>,
     key: Bytes,
 }
 
 impl WaiterKeyGuard {
     /// Creates a guard that deletes the key when dropped.
-    pub(super) fn hold(recipe: &ConcurrencyClient, key: &Bytes) -> Self {
-        Self { recipe: Some(recipe.clone()), key: key.clone() }
+    pub(super) fn new(client: &ConcurrencyClient, key: &Bytes) -> Self {
+        Self { client: Some(client.clone()), key: key.clone() }
     }
 
     /// Disarms the guard and keeps the key.
-    pub(super) fn keep(mut self) {
-        self.recipe = None;
+    pub(super) fn disarm(mut self) {
+        self.client = None;
     }
 }
 
 impl Drop for WaiterKeyGuard {
     fn drop(&mut self) {
-        let Some(recipe) = self.recipe.take() else { return };
+        let Some(client) = self.client.take() else { return };
         let key = std::mem::take(&mut self.key);
         tokio::spawn(async move {
-            if let Err(status) = recipe.delete(key).await {
+            if let Err(status) = client.delete(key).await {
                 tracing::debug!(%status, "cannot delete the key of a lock or election waiter; it will expire with \
                      its lease");
             }

@@ -153,8 +153,9 @@ fn compare(compare: pb::Compare) -> Result<Compare, ApiError> {
         c::CompareResult::Less => CompareOp::Less,
         c::CompareResult::NotEqual => CompareOp::NotEqual,
     };
-    let given = compare.target_union;
-    let target = match (c::CompareTarget::try_from(compare.target).map_err(unknown)?, given) {
+    let target_value = compare.target_union;
+    let target = match (c::CompareTarget::try_from(compare.target).map_err(unknown)?, target_value)
+    {
         (c::CompareTarget::Version, Some(c::TargetUnion::Version(n))) => CompareTarget::Version(n),
         (c::CompareTarget::Version, _) => CompareTarget::Version(0),
         (c::CompareTarget::Create, Some(c::TargetUnion::CreateRevision(n))) => {
@@ -177,7 +178,7 @@ pub(crate) fn txn_response(
     outcome: TxnOutcome,
     header: Option<pb::ResponseHeader>,
 ) -> pb::TxnResponse {
-    let answer = |response: OpOutcome| match response {
+    let to_response = |response: OpOutcome| match response {
         OpOutcome::Range(result) => {
             let header = Some(inner_header(result.revision));
             Answer::ResponseRange(range_response(result, header))
@@ -201,19 +202,19 @@ pub(crate) fn txn_response(
         responses: outcome
             .responses
             .into_iter()
-            .map(|response| pb::ResponseOp { response: Some(answer(response)) })
+            .map(|response| pb::ResponseOp { response: Some(to_response(response)) })
             .collect(),
     }
 }
 
 /// Converts a permission message. Returns `None` for an unknown permission type.
-pub fn permission(given: authpb::Permission) -> Option<Permission> {
-    let access = match Type::try_from(given.perm_type).ok()? {
+pub fn permission(message: authpb::Permission) -> Option<Permission> {
+    let access = match Type::try_from(message.perm_type).ok()? {
         Type::Read => Access::Read,
         Type::Write => Access::Write,
         Type::Readwrite => Access::ReadWrite,
     };
-    Some(Permission { access, range: KeyRange { key: given.key, end: given.range_end } })
+    Some(Permission { access, range: KeyRange { key: message.key, end: message.range_end } })
 }
 
 /// Converts a permission to its etcd message.

@@ -11,8 +11,8 @@ use tonic::Status;
 /// Parses the client's timeout. Returns `None` if it is absent or not in the gRPC format: up to
 /// eight digits and a unit (`H`, `M`, `S`, `m`, `u`, `n`).
 pub(super) fn from_headers(headers: &HeaderMap) -> Option<Duration> {
-    let given = headers.get("grpc-timeout")?.to_str().ok()?;
-    let (digits, unit) = given.split_at_checked(given.len().checked_sub(1)?)?;
+    let value = headers.get("grpc-timeout")?.to_str().ok()?;
+    let (digits, unit) = value.split_at_checked(value.len().checked_sub(1)?)?;
     if digits.len() > 8 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
@@ -29,7 +29,7 @@ pub(super) fn from_headers(headers: &HeaderMap) -> Option<Duration> {
 }
 
 /// Returns the error for an exceeded deadline, with Go's message.
-pub(super) fn exceeded() -> Status {
+pub(super) fn exceeded_status() -> Status {
     Status::deadline_exceeded("context deadline exceeded")
 }
 

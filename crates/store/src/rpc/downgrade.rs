@@ -33,8 +33,10 @@ impl ClusterVersion {
     }
 
     fn parse_full(text: &str) -> Option<Self> {
-        let is_word = |word: &str| {
-            word.chars().all(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '.'))
+        let is_valid_suffix = |suffix: &str| {
+            suffix
+                .chars()
+                .all(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '.'))
         };
         let (text, build) = text.split_once('+').unwrap_or((text, ""));
         let (text, release) = text.split_once('-').unwrap_or((text, ""));
@@ -44,7 +46,7 @@ impl ClusterVersion {
         });
         let mut next = || numbers.next().flatten().map(i64::unsigned_abs);
         let (major, minor, _) = (next()?, next()?, next()?);
-        (is_word(build) && is_word(release)).then_some(Self { major, minor })
+        (is_valid_suffix(build) && is_valid_suffix(release)).then_some(Self { major, minor })
     }
 
     /// Returns the version that a cluster of this version can downgrade to.
@@ -92,7 +94,10 @@ impl Member {
             }
             Err(_) => return Err(ApiError::UNKNOWN_METHOD),
         }
-        Ok(pb::DowngradeResponse { header: Some(self.header_now()), version: cluster_version() })
+        Ok(pb::DowngradeResponse {
+            header: Some(self.current_header()),
+            version: cluster_version(),
+        })
     }
 
     /// Returns whether a downgrade is in progress, and its target version.

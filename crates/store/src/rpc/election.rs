@@ -32,40 +32,40 @@ impl ElectionService {
         &self,
         request: Request<election::CampaignRequest>,
     ) -> Result<election::CampaignResponse, Status> {
-        let (recipe, request) = ConcurrencyClient::from_request(&self.0, request);
+        let (client, request) = ConcurrencyClient::from_request(&self.0, request);
         let election::CampaignRequest { name, lease, value } = request;
-        let lease = recipe.lease(lease).await?;
+        let lease = client.lease_or_grant(lease).await?;
         let prefix = prefix(&name);
-        let own_key = key(&prefix, lease);
+        let candidate_key = key(&prefix, lease);
         let put = pb::PutRequest {
-            key: own_key.clone(),
+            key: candidate_key.clone(),
             value: value.clone(),
             lease,
             ..Default::default()
         };
         let txn = pb::TxnRequest {
-            compare: vec![created_at(&own_key, 0)],
+            compare: vec![created_at(&candidate_key, 0)],
             success: vec![op(Op::RequestPut(put))],
-            failure: vec![op(Op::RequestRange(get(&own_key)))],
+            failure: vec![op(Op::RequestRange(get(&candidate_key)))],
         };
-        let response = recipe.txn(txn).await?;
-        let guard = WaiterKeyGuard::hold(&recipe, &own_key);
+        let response = client.txn(txn).await?;
+        let guard = WaiterKeyGuard::new(&client, &candidate_key);
         let existing = first_read(&response, 0).filter(|_| !response.succeeded);
         let rev = existing.map_or(revision(response.header.as_ref()), |kv| kv.create_revision);
-        let leader = election::LeaderKey { name, key: own_key, rev, lease };
+        let leader = election::LeaderKey { name, key: candidate_key, rev, lease };
         // An existing candidate may now be campaigning with a different value.
         if existing.is_some_and(|kv| kv.value != value) {
-            proclaim(&recipe, &leader, value).await?;
+            proclaim(&client, &leader, value).await?;
         }
-        recipe.wait_for_older(&prefix, rev - 1).await?;
-        guard.keep();
+        client.wait_for_older(&prefix, rev - 1).await?;
+        guard.disarm();
         Ok(election::CampaignResponse { header: response.header, leader: Some(leader) })
     }
 }
 
 /// Changes the value of a leader.
 async fn proclaim(
-    recipe: &ConcurrencyClient,
+    client: &ConcurrencyClient,
     leader: &election::LeaderKey,
     value: Bytes,
 ) -> Result<Option<pb::ResponseHeader>, Status> {
@@ -76,7 +76,7 @@ async fn proclaim(
         success: vec![op(Op::RequestPut(put))],
         failure: vec![],
     };
-    let response = recipe.txn(txn).await?;
+    let response = client.txn(txn).await?;
     if response.succeeded {
         Ok(response.header)
     } else {
@@ -91,57 +91,60 @@ fn require_leader_key(leader: Option<election::LeaderKey>) -> Result<election::L
 
 /// The state of an `Observe` stream: the current leader, its watch and pending responses.
 struct LeaderObserver {
-    recipe: ConcurrencyClient,
+    client: ConcurrencyClient,
     prefix: Bytes,
     leader: Option<(Bytes, BoxStream<'static, Result<pb::WatchResponse, Status>>)>,
-    ready: Vec<election::LeaderResponse>,
+    pending_responses: Vec<election::LeaderResponse>,
 }
 
 impl LeaderObserver {
     /// Returns the next leader, or the next value of the current leader.
     async fn next(&mut self) -> Result<election::LeaderResponse, Status> {
         loop {
-            if let Some(response) = self.ready.pop() {
+            if let Some(response) = self.pending_responses.pop() {
                 return Ok(response);
             }
             match &mut self.leader {
-                None => return self.find().await,
+                None => return self.wait_for_leader().await,
                 Some((_, events)) => {
                     let Some(response) = events.next().await else {
                         return Err(Status::cancelled("the watch ended"));
                     };
                     let response = check_not_cancelled(response?)?;
-                    self.take(response);
+                    self.queue_events(response);
                 }
             }
         }
     }
 
     /// Waits for a leader and starts watching its key.
-    async fn find(&mut self) -> Result<election::LeaderResponse, Status> {
-        let found = self.recipe.range(first_created(&self.prefix)).await?;
-        let mut header = found.header.unwrap_or_default();
-        let kv: KeyValue = if let Some(kv) = found.kvs.into_iter().next() {
+    async fn wait_for_leader(&mut self) -> Result<election::LeaderResponse, Status> {
+        let oldest = self.client.range(first_created(&self.prefix)).await?;
+        let mut header = oldest.header.unwrap_or_default();
+        let kv: KeyValue = if let Some(kv) = oldest.kvs.into_iter().next() {
             kv
         } else {
-            let all = (self.prefix.clone(), end(&self.prefix));
-            let kv = self.recipe.wait_for(all.0, all.1, header.revision, EventType::Put).await?;
+            let prefix_range = (self.prefix.clone(), end(&self.prefix));
+            let kv = self
+                .client
+                .wait_for(prefix_range.0, prefix_range.1, header.revision, EventType::Put)
+                .await?;
             header.revision = kv.mod_revision;
             kv
         };
-        let events = self.recipe.watch(kv.key.clone(), Bytes::new(), header.revision + 1)?;
+        let events = self.client.watch(kv.key.clone(), Bytes::new(), header.revision + 1)?;
         self.leader = Some((kv.key.clone(), events));
         Ok(election::LeaderResponse { header: Some(header), kv: Some(kv) })
     }
 
-    fn take(&mut self, response: pb::WatchResponse) {
+    fn queue_events(&mut self, response: pb::WatchResponse) {
         for event in response.events {
             if event.r#type() == EventType::Delete {
                 self.leader = None;
                 break;
             }
             let header = response.header;
-            self.ready.insert(0, election::LeaderResponse { header, kv: event.kv });
+            self.pending_responses.insert(0, election::LeaderResponse { header, kv: event.kv });
         }
     }
 }
@@ -160,9 +163,9 @@ impl election_server::Election for ElectionService {
         request: Request<election::ProclaimRequest>,
     ) -> Result<Response<election::ProclaimResponse>, Status> {
         let response = async {
-            let (recipe, request) = ConcurrencyClient::from_request(&self.0, request);
+            let (client, request) = ConcurrencyClient::from_request(&self.0, request);
             let header =
-                proclaim(&recipe, &require_leader_key(request.leader)?, request.value).await?;
+                proclaim(&client, &require_leader_key(request.leader)?, request.value).await?;
             Ok::<_, Status>(election::ProclaimResponse { header })
         };
         self.0.respond(Rpc::Proclaim, response.await)
@@ -173,11 +176,11 @@ impl election_server::Election for ElectionService {
         request: Request<election::LeaderRequest>,
     ) -> Result<Response<election::LeaderResponse>, Status> {
         let response = async {
-            let (recipe, request) = ConcurrencyClient::from_request(&self.0, request);
-            let found = recipe.range(first_created(&prefix(&request.name))).await?;
-            let kv = found.kvs.into_iter().next();
+            let (client, request) = ConcurrencyClient::from_request(&self.0, request);
+            let oldest = client.range(first_created(&prefix(&request.name))).await?;
+            let kv = oldest.kvs.into_iter().next();
             let kv = kv.ok_or_else(|| Status::unknown("election: no leader"))?;
-            Ok::<_, Status>(election::LeaderResponse { header: found.header, kv: Some(kv) })
+            Ok::<_, Status>(election::LeaderResponse { header: oldest.header, kv: Some(kv) })
         };
         self.0.respond(Rpc::Leader, response.await)
     }
@@ -188,9 +191,10 @@ impl election_server::Election for ElectionService {
         &self,
         request: Request<election::LeaderRequest>,
     ) -> Result<Response<Leaders>, Status> {
-        let (recipe, request) = ConcurrencyClient::from_request(&self.0, request);
+        let (client, request) = ConcurrencyClient::from_request(&self.0, request);
         let prefix = prefix(&request.name);
-        let observer = LeaderObserver { recipe, prefix, leader: None, ready: Vec::new() };
+        let observer =
+            LeaderObserver { client, prefix, leader: None, pending_responses: Vec::new() };
         let metrics = self.0.metrics.clone();
         let leaders = stream::unfold(Some(observer), move |observer| {
             let metrics = metrics.clone();
@@ -214,7 +218,7 @@ impl election_server::Election for ElectionService {
         request: Request<election::ResignRequest>,
     ) -> Result<Response<election::ResignResponse>, Status> {
         let response = async {
-            let (recipe, request) = ConcurrencyClient::from_request(&self.0, request);
+            let (client, request) = ConcurrencyClient::from_request(&self.0, request);
             let leader = require_leader_key(request.leader)?;
             let delete = pb::DeleteRangeRequest { key: leader.key.clone(), ..Default::default() };
             let txn = pb::TxnRequest {
@@ -222,7 +226,7 @@ impl election_server::Election for ElectionService {
                 success: vec![op(Op::RequestDeleteRange(delete))],
                 failure: vec![],
             };
-            let header = recipe.txn(txn).await?.header;
+            let header = client.txn(txn).await?.header;
             Ok::<_, Status>(election::ResignResponse { header })
         };
         self.0.respond(Rpc::Resign, response.await)

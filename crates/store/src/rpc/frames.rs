@@ -16,7 +16,7 @@ pub(super) mod kind {
 }
 
 /// `END_STREAM` of data and headers, `ACK` of a ping.
-pub(super) const FLAG_LOWEST: u8 = 1;
+pub(super) const FLAG_END_STREAM_OR_ACK: u8 = 1;
 
 /// A parsed frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(super) struct FrameHeader {
 pub(super) struct FrameScanner {
     head: [u8; HEAD_BYTES],
     /// The number of header bytes received so far.
-    have: usize,
+    header_len: usize,
     /// The number of bytes to skip before the next header.
     skip: usize,
 }
@@ -39,32 +39,32 @@ pub(super) struct FrameScanner {
 impl FrameScanner {
     /// Returns whether the next byte starts a frame.
     pub(super) fn at_boundary(&self) -> bool {
-        self.have == 0 && self.skip == 0
+        self.header_len == 0 && self.skip == 0
     }
 
     /// Consumes the next bytes and calls `on_header` for every complete header.
-    pub(super) fn feed(&mut self, mut bytes: &[u8], mut each: impl FnMut(FrameHeader)) {
+    pub(super) fn feed(&mut self, mut bytes: &[u8], mut on_header: impl FnMut(FrameHeader)) {
         while !bytes.is_empty() {
             if self.skip > 0 {
-                let passed = self.skip.min(bytes.len());
-                self.skip -= passed;
-                bytes = bytes.get(passed..).unwrap_or_default();
+                let skipped = self.skip.min(bytes.len());
+                self.skip -= skipped;
+                bytes = bytes.get(skipped..).unwrap_or_default();
                 continue;
             }
-            let missing = self.head.get_mut(self.have..).unwrap_or_default();
-            let taken = missing.len().min(bytes.len());
-            let (now, rest) = bytes.split_at(taken);
-            for (to, from) in missing.iter_mut().zip(now) {
+            let missing = self.head.get_mut(self.header_len..).unwrap_or_default();
+            let copy_len = missing.len().min(bytes.len());
+            let (header_part, rest) = bytes.split_at(copy_len);
+            for (to, from) in missing.iter_mut().zip(header_part) {
                 *to = *from;
             }
-            self.have += taken;
+            self.header_len += copy_len;
             bytes = rest;
-            if self.have == HEAD_BYTES {
+            if self.header_len == HEAD_BYTES {
                 let [a, b, c, kind, flags, s0, s1, s2, s3] = self.head;
-                self.have = 0;
+                self.header_len = 0;
                 self.skip = usize::try_from(u32::from_be_bytes([0, a, b, c])).unwrap_or_default();
                 let stream = u32::from_be_bytes([s0, s1, s2, s3]) & (u32::MAX >> 1);
-                each(FrameHeader { kind, flags, stream });
+                on_header(FrameHeader { kind, flags, stream });
             }
         }
     }

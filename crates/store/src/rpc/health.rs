@@ -34,14 +34,16 @@ impl pb::health_server::Health for HealthService {
         &self,
         request: Request<pb::HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let known = request.into_inner().service.is_empty();
-        let now = if known { ServingStatus::Serving } else { ServingStatus::ServiceUnknown };
+        let is_known_service = request.into_inner().service.is_empty();
+        let initial_status =
+            if is_known_service { ServingStatus::Serving } else { ServingStatus::ServiceUnknown };
         let stop = self.0.stop.clone();
-        let last = async move {
+        let final_status = async move {
             stop.cancelled().await;
-            Ok(response(if known { ServingStatus::NotServing } else { now }))
+            Ok(response(if is_known_service { ServingStatus::NotServing } else { initial_status }))
         };
-        let statuses = stream::once(async move { Ok(response(now)) }).chain(stream::once(last));
+        let statuses = stream::once(async move { Ok(response(initial_status)) })
+            .chain(stream::once(final_status));
         Ok(Response::new(statuses.boxed()))
     }
 }

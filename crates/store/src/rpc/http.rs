@@ -29,33 +29,38 @@ pub(crate) fn monitoring_router(member: Member) -> Router {
         .route("/version", get_only(get(version)))
         .route("/metrics", any(metrics))
         .fallback(async || (StatusCode::NOT_FOUND, "404 page not found\n"));
-    probes(probes(router, "livez", &LIVEZ), "readyz", &READYZ).with_state(member)
+    add_probe_routes(add_probe_routes(router, "livez", &LIVEZ), "readyz", &READYZ)
+        .with_state(member)
 }
 
 /// Rejects every method except GET, including HEAD, as etcd does.
 fn get_only(get: MethodRouter<Member>) -> MethodRouter<Member> {
-    let refused = async || {
+    let method_not_allowed = async || {
         let headers = [(header::ALLOW, "GET"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
         (StatusCode::METHOD_NOT_ALLOWED, headers, "Method Not Allowed\n")
     };
-    get.head(refused).fallback(refused)
+    get.head(method_not_allowed).fallback(method_not_allowed)
 }
 
 /// Adds a route that runs all checks, and one route below it for each check.
-fn probes(
+fn add_probe_routes(
     router: Router<Member>,
-    page: &'static str,
-    all: &'static [HealthCheck],
+    endpoint: &'static str,
+    available_checks: &'static [HealthCheck],
 ) -> Router<Member> {
-    let every = get(async move |State(member): State<Member>, RawQuery(query)| {
-        checks(&member, page, all, query).await
+    let combined_route = get(async move |State(member): State<Member>, RawQuery(query)| {
+        checks(&member, endpoint, available_checks, query).await
     });
-    all.iter().fold(router.route(&format!("/{page}"), get_only(every)), |router, check| {
-        let alone = get(async move |State(member): State<Member>, RawQuery(query): RawQuery| {
-            run(&member, page, &[*check], query.as_deref()).await
-        });
-        router.route(&format!("/{page}/{}", check.name()), get_only(alone))
-    })
+    available_checks.iter().fold(
+        router.route(&format!("/{endpoint}"), get_only(combined_route)),
+        |router, check| {
+            let single_route =
+                get(async move |State(member): State<Member>, RawQuery(query): RawQuery| {
+                    run(&member, endpoint, &[*check], query.as_deref()).await
+                });
+            router.route(&format!("/{endpoint}/{}", check.name()), get_only(single_route))
+        },
+    )
 }
 
 /// An individual health check.
@@ -106,15 +111,15 @@ impl HealthCheck {
 
 /// Reads a dummy key as a client would. Gives up after etcd's request timeout.
 async fn read(member: &Member, serializable: bool) -> Result<(), String> {
-    let text = |error: ApiError| error.text().to_owned();
+    let error_text = |error: ApiError| error.text().to_owned();
     if !serializable {
         let request_timeout = Duration::from_secs(5) + 2 * member.settings.election_timeout;
         let barrier = tokio::time::timeout(request_timeout, member.barrier());
-        barrier.await.map_err(|_| text(ApiError::TIMEOUT))?.map_err(text)?;
+        barrier.await.map_err(|_| error_text(ApiError::TIMEOUT))?.map_err(error_text)?;
     }
     let range = KeyRange { key: "\0".into(), end: bytes::Bytes::new() };
     let query = RangeQuery { range, limit: 1, keys_only: true, ..RangeQuery::default() };
-    member.state.range(&query).map_err(|error| text(error.into()))?;
+    member.state.range(&query).map_err(|error| error_text(error.into()))?;
     Ok(())
 }
 
@@ -153,13 +158,13 @@ async fn health(State(member): State<Member>, RawQuery(query): RawQuery) -> Resp
         }
         Err(reason) => {
             member.metrics.health_failures.inc();
-            unavailable(json!({ "health": "false", "reason": reason }).to_string())
+            unavailable_response(json!({ "health": "false", "reason": reason }).to_string())
         }
     }
 }
 
 /// Builds a 503 response with one line of text, like Go's `http.Error`.
-fn unavailable(body: String) -> Response {
+fn unavailable_response(body: String) -> Response {
     let headers = [
         (header::CONTENT_TYPE, "text/plain; charset=utf-8"),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
@@ -170,25 +175,31 @@ fn unavailable(body: String) -> Response {
 /// Runs all checks except those named in `?exclude=`.
 async fn checks(
     member: &Member,
-    page: &str,
-    all: &[HealthCheck],
+    endpoint: &str,
+    available_checks: &[HealthCheck],
     query: Option<String>,
 ) -> Response {
     let query = query.as_deref();
     let excluded =
         |check: &HealthCheck| parameter(query, "exclude").any(|name| name == check.name());
-    let chosen: Vec<HealthCheck> = all.iter().copied().filter(|check| !excluded(check)).collect();
-    run(member, page, &chosen, query).await
+    let chosen: Vec<HealthCheck> =
+        available_checks.iter().copied().filter(|check| !excluded(check)).collect();
+    run(member, endpoint, &chosen, query).await
 }
 
-async fn run(member: &Member, page: &str, checks: &[HealthCheck], query: Option<&str>) -> Response {
+async fn run(
+    member: &Member,
+    endpoint: &str,
+    checks: &[HealthCheck],
+    query: Option<&str>,
+) -> Response {
     let mut lines = String::new();
     let mut healthy = true;
     for check in checks {
-        let done = check.run(member).await;
-        member.metrics.checks.record(page, check.name(), done.is_ok());
+        let result = check.run(member).await;
+        member.metrics.checks.record(endpoint, check.name(), result.is_ok());
         // Writing to a string cannot fail.
-        let _ = match done {
+        let _ = match result {
             Ok(()) => writeln!(lines, "[+]{} ok", check.name()),
             Err(reason) => {
                 healthy = false;
@@ -197,7 +208,7 @@ async fn run(member: &Member, page: &str, checks: &[HealthCheck], query: Option<
         };
     }
     if !healthy {
-        return unavailable(lines);
+        return unavailable_response(lines);
     }
     if parameter(query, "verbose").next().is_none() {
         lines.clear();

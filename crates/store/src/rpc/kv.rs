@@ -26,8 +26,8 @@ impl KvService {
         request: Request<pb::RangeRequest>,
     ) -> Result<pb::RangeResponse, ApiError> {
         let serializable = request.get_ref().serializable;
-        let on = if serializable { ServedBy::All } else { ServedBy::Voters };
-        self.0.admit(request.metadata(), on)?;
+        let served_by = if serializable { ServedBy::All } else { ServedBy::Voters };
+        self.0.admit(request.metadata(), served_by)?;
         let credentials = Credentials::from_request(&request);
         let request = request.into_inner();
         check::range(&request)?;
@@ -37,7 +37,7 @@ impl KvService {
         let caller = self.0.caller_with(&credentials).await?;
         let query = convert::range(request);
         self.0.permit(|auth, _| auth.permit_read(caller.as_ref(), &query.range))?;
-        let result = self.0.metrics.requests.range(|| self.0.state.range(&query))?;
+        let result = self.0.metrics.requests.time_range(|| self.0.state.range(&query))?;
         self.0.check_auth_revision(caller.as_ref())?;
         let header = Some(self.0.header(result.revision));
         Ok(convert::range_response(result, header))
@@ -59,8 +59,8 @@ impl KvService {
         let query = convert::range(request);
         self.0.permit(|auth, _| auth.permit_read(caller.as_ref(), &query.range))?;
         let query = RangeQuery { target: SortTarget::Key, ..query };
-        let reading = self.0.state.reading(query)?;
-        Ok(RangeStreamer { member: self.0.clone(), caller, reading })
+        let cursor = self.0.state.range_cursor(query)?;
+        Ok(RangeStreamer { member: self.0.clone(), caller, cursor })
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<pb::PutResponse, ApiError> {
@@ -136,7 +136,7 @@ impl KvService {
         while physical && self.0.state.trim(TRIM_STEP) {
             tokio::task::yield_now().await;
         }
-        Ok(pb::CompactionResponse { header: Some(self.0.header_now()) })
+        Ok(pb::CompactionResponse { header: Some(self.0.current_header()) })
     }
 }
 
@@ -144,7 +144,7 @@ impl KvService {
 struct RangeStreamer {
     member: Member,
     caller: Option<Caller>,
-    reading: RangeCursor,
+    cursor: RangeCursor,
 }
 
 impl RangeStreamer {
@@ -152,7 +152,7 @@ impl RangeStreamer {
     /// the `Range` response.
     fn next(&mut self) -> Result<Option<pb::RangeStreamResponse>, ApiError> {
         self.member.check_auth_revision(self.caller.as_ref())?;
-        let response = match self.reading.next_part()? {
+        let response = match self.cursor.next_part()? {
             None => return Ok(None),
             Some(RangeChunk::Pairs(kvs)) => {
                 convert::range_response(RangeResult { kvs, ..RangeResult::default() }, None)
@@ -208,8 +208,8 @@ impl pb::kv_server::Kv for KvService {
         let messages = stream::unfold(Some(streamer), |streamer| async move {
             let mut streamer = streamer?;
             let message = streamer.send()?;
-            let left = message.is_ok().then_some(streamer);
-            Some((message, left))
+            let next_state = message.is_ok().then_some(streamer);
+            Some((message, next_state))
         });
         Ok(Response::new(messages.boxed()))
     }

@@ -69,7 +69,7 @@ impl LeaseService {
         let caller = self.0.state.auth_enabled().then(|| caller.unwrap_or_else(anonymous));
         let id = request.into_inner().id;
         self.0.propose(with_caller(caller, Command::LeaseRevoke { id })).await?;
-        Ok(pb::LeaseRevokeResponse { header: Some(self.0.header_now()) })
+        Ok(pb::LeaseRevokeResponse { header: Some(self.0.current_header()) })
     }
 
     async fn time_to_live(
@@ -89,7 +89,7 @@ impl LeaseService {
             self.0.check_auth_revision(caller)?;
         }
         Ok(pb::LeaseTimeToLiveResponse {
-            header: Some(self.0.header_now()),
+            header: Some(self.0.current_header()),
             id,
             ttl: view.ttl,
             granted_ttl: view.granted_ttl,
@@ -106,20 +106,20 @@ impl LeaseService {
         let caller = caller.as_ref();
         self.0.permit_authenticated(caller)?;
         let leases = self.0.state.leases();
-        self.0.permit(|auth, all| {
+        self.0.permit(|auth, lease_table| {
             let mut ids = leases.iter().map(|(id, _)| *id);
-            ids.try_for_each(|id| auth.permit_lease_keys(caller, all, id))
+            ids.try_for_each(|id| auth.permit_lease_keys(caller, lease_table, id))
         })?;
         let mut leases: Vec<_> = leases.into_iter().map(|(id, _)| id).collect();
         self.0.consensus.lease_sort(&mut leases);
         Ok(pb::LeaseLeasesResponse {
-            header: Some(self.0.header_now()),
+            header: Some(self.0.current_header()),
             leases: leases.into_iter().map(|id| pb::LeaseStatus { id }).collect(),
         })
     }
 
     /// Serves a keep-alive stream for gRPC or the gateway.
-    pub(crate) fn renewals(
+    pub(crate) fn serve_keep_alive(
         &self,
         request: Request<KeepAliveRequests>,
     ) -> Result<BoxStream<'static, Result<pb::LeaseKeepAliveResponse, Status>>, Status> {
@@ -147,7 +147,7 @@ async fn renew(
     credentials: &Credentials,
     id: LeaseId,
 ) -> Result<pb::LeaseKeepAliveResponse, ApiError> {
-    let header = Some(member.header_now());
+    let header = Some(member.current_header());
     let caller = member.caller_with(credentials).await?;
     member.permit(|auth, leases| auth.permit_renewal(caller.as_ref(), leases, id))?;
     let ttl = member.consensus.lease_renew(id).await?;
@@ -221,7 +221,7 @@ impl pb::lease_server::Lease for LeaseService {
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        self.renewals(request.map(StreamExt::boxed)).map(Response::new)
+        self.serve_keep_alive(request.map(StreamExt::boxed)).map(Response::new)
     }
 
     async fn lease_time_to_live(

@@ -69,8 +69,8 @@ impl Limits {
 
     /// Sets the maximum request size.
     pub fn set_request_bytes(&mut self, bytes: u64) -> Result<(), String> {
-        let fits = usize::try_from(bytes).ok().filter(|bytes| *bytes <= REQUEST_BYTES_CEILING);
-        self.request_bytes = fits.ok_or_else(|| {
+        let accepted = usize::try_from(bytes).ok().filter(|bytes| *bytes <= REQUEST_BYTES_CEILING);
+        self.request_bytes = accepted.ok_or_else(|| {
             format!(
                 "{bytes} is above {REQUEST_BYTES_CEILING}, the largest request that the \
                      log and the peer protocol support; split the request"

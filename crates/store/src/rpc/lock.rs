@@ -25,35 +25,35 @@ impl LockService {
         &self,
         request: Request<v3lockpb::LockRequest>,
     ) -> Result<v3lockpb::LockResponse, Status> {
-        let (recipe, v3lockpb::LockRequest { name, lease }) =
+        let (client, v3lockpb::LockRequest { name, lease }) =
             ConcurrencyClient::from_request(&self.0, request);
-        let lease = recipe.lease(lease).await?;
+        let lease = client.lease_or_grant(lease).await?;
         let prefix = prefix(&name);
-        let own_key = key(&prefix, lease);
+        let waiter_key = key(&prefix, lease);
         let owner = op(Op::RequestRange(first_created(&prefix)));
-        let put = pb::PutRequest { key: own_key.clone(), lease, ..Default::default() };
+        let put = pb::PutRequest { key: waiter_key.clone(), lease, ..Default::default() };
         let txn = pb::TxnRequest {
-            compare: vec![created_at(&own_key, 0)],
+            compare: vec![created_at(&waiter_key, 0)],
             success: vec![op(Op::RequestPut(put)), owner.clone()],
-            failure: vec![op(Op::RequestRange(get(&own_key))), owner],
+            failure: vec![op(Op::RequestRange(get(&waiter_key))), owner],
         };
-        let response = recipe.txn(txn).await?;
-        let guard = WaiterKeyGuard::hold(&recipe, &own_key);
-        let own_revision = match first_read(&response, 0) {
+        let response = client.txn(txn).await?;
+        let guard = WaiterKeyGuard::new(&client, &waiter_key);
+        let waiter_revision = match first_read(&response, 0) {
             Some(kv) if !response.succeeded => kv.create_revision,
             _ => revision(response.header.as_ref()),
         };
-        if first_read(&response, 1).is_none_or(|owner| owner.create_revision == own_revision) {
-            guard.keep();
-            return Ok(v3lockpb::LockResponse { header: response.header, key: own_key });
+        if first_read(&response, 1).is_none_or(|owner| owner.create_revision == waiter_revision) {
+            guard.disarm();
+            return Ok(v3lockpb::LockResponse { header: response.header, key: waiter_key });
         }
-        recipe.wait_for_older(&prefix, own_revision - 1).await?;
-        let found = recipe.range(get(&own_key)).await?;
-        if found.kvs.is_empty() {
+        client.wait_for_older(&prefix, waiter_revision - 1).await?;
+        let range_response = client.range(get(&waiter_key)).await?;
+        if range_response.kvs.is_empty() {
             return Err(Status::unknown("mutex: session is expired"));
         }
-        guard.keep();
-        Ok(v3lockpb::LockResponse { header: found.header, key: own_key })
+        guard.disarm();
+        Ok(v3lockpb::LockResponse { header: range_response.header, key: waiter_key })
     }
 }
 
@@ -70,9 +70,9 @@ impl lock_server::Lock for LockService {
         &self,
         request: Request<v3lockpb::UnlockRequest>,
     ) -> Result<Response<v3lockpb::UnlockResponse>, Status> {
-        let (recipe, v3lockpb::UnlockRequest { key }) =
+        let (client, v3lockpb::UnlockRequest { key }) =
             ConcurrencyClient::from_request(&self.0, request);
-        let deleted = recipe.delete(key).await;
+        let deleted = client.delete(key).await;
         let response = deleted.map(|deleted| v3lockpb::UnlockResponse { header: deleted.header });
         self.0.respond(Rpc::Unlock, response)
     }

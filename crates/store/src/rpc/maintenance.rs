@@ -48,7 +48,7 @@ impl MaintenanceService {
             format!("memberID:{member} alarm:{} ", alarm_type(*kind).as_str_name())
         });
         Ok(pb::StatusResponse {
-            header: Some(self.0.header_now()),
+            header: Some(self.0.current_header()),
             version: ETCD_API_VERSION.to_owned(),
             db_size: saturating_i64(size.total),
             leader: status.leader.unwrap_or(0),
@@ -86,7 +86,7 @@ impl MaintenanceService {
             (action, Some(kind)) => self.set_alarm(action, request.member_id, kind).await?,
         };
         Ok(pb::AlarmResponse {
-            header: Some(self.0.header_now()),
+            header: Some(self.0.current_header()),
             alarms: alarms.into_iter().map(alarm_member).collect(),
         })
     }
@@ -114,14 +114,14 @@ impl MaintenanceService {
     ) -> Result<pb::DefragmentResponse, Status> {
         self.0.admit(request.metadata(), ServedBy::Voters)?;
         self.0.permit_root(self.0.caller(&request).await?.as_ref())?;
-        let _in_progress = self.0.metrics.requests.defragment();
+        let _in_progress = self.0.metrics.requests.start_defragment();
         self.0.disk.defragment().await.map_err(|error| disk_error("defragment", &error))?;
         // etcd sends no header here or for a leader transfer.
         Ok(pb::DefragmentResponse { header: None })
     }
 
     /// Computes a hash on a blocking thread, because it scans the whole history.
-    async fn hash_of<T>(
+    async fn compute_hash<T>(
         &self,
         request: Request<T>,
         revision: i64,
@@ -139,7 +139,7 @@ impl MaintenanceService {
 
     async fn hash(&self, request: Request<pb::HashRequest>) -> Result<pb::HashResponse, ApiError> {
         let KeyHash { hash, revision, .. } =
-            self.hash_of(request, 0, &self.0.metrics.requests.hash_seconds).await?;
+            self.compute_hash(request, 0, &self.0.metrics.requests.hash_seconds).await?;
         Ok(pb::HashResponse { header: Some(self.0.header(revision)), hash })
     }
 
@@ -149,9 +149,9 @@ impl MaintenanceService {
     ) -> Result<pb::HashKvResponse, ApiError> {
         let revision = request.get_ref().revision;
         let seconds = &self.0.metrics.requests.hash_revision_seconds;
-        let hash = self.hash_of(request, revision, seconds).await?;
+        let hash = self.compute_hash(request, revision, seconds).await?;
         Ok(pb::HashKvResponse {
-            header: Some(self.0.header_now()),
+            header: Some(self.0.current_header()),
             hash: hash.hash,
             compact_revision: hash.compact_revision,
             hash_revision: hash.revision,
@@ -193,9 +193,9 @@ impl MaintenanceService {
 }
 
 /// Logs a local disk error and converts it to a status.
-fn disk_error(what: &str, error: &io::Error) -> Status {
-    tracing::error!(%error, "cannot {what}");
-    Status::internal(format!("etcdserver: cannot {what}: {error}"))
+fn disk_error(action: &str, error: &io::Error) -> Status {
+    tracing::error!(%error, "cannot {action}");
+    Status::internal(format!("etcdserver: cannot {action}: {error}"))
 }
 
 fn saturating_i64(bytes: u64) -> i64 {
@@ -208,7 +208,7 @@ struct SnapshotStreamer {
     member: Member,
     file: tokio::fs::File,
     /// The number of file bytes left to send.
-    left: u64,
+    remaining_bytes: u64,
     /// The number of padding bytes that follow the file.
     padding: u64,
     hash: Sha256,
@@ -219,22 +219,23 @@ struct SnapshotStreamer {
 
 impl SnapshotStreamer {
     fn new(member: Member, file: File, timer: HistogramTimer) -> io::Result<Self> {
-        let left = file.metadata()?.len();
-        let padding = left.next_multiple_of(SNAPSHOT_ALIGN_BYTES) - left;
+        let remaining_bytes = file.metadata()?.len();
+        let padding = remaining_bytes.next_multiple_of(SNAPSHOT_ALIGN_BYTES) - remaining_bytes;
         let file = tokio::fs::File::from_std(file);
         let hash = Sha256::new();
-        Ok(Self { member, file, left, padding, hash, finished: false, _timer: timer })
+        Ok(Self { member, file, remaining_bytes, padding, hash, finished: false, _timer: timer })
     }
 
     /// Returns the next chunk of the body, or `None` at its end.
     async fn next_chunk(&mut self) -> io::Result<Option<Bytes>> {
-        if self.left > 0 {
+        if self.remaining_bytes > 0 {
             let mut buffer = BytesMut::with_capacity(SNAPSHOT_CHUNK_BYTES);
-            let read = (&mut self.file).take(self.left).read_buf(&mut buffer).await?;
+            let read = (&mut self.file).take(self.remaining_bytes).read_buf(&mut buffer).await?;
             if read == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            self.left = self.left.saturating_sub(u64::try_from(read).unwrap_or(u64::MAX));
+            self.remaining_bytes =
+                self.remaining_bytes.saturating_sub(u64::try_from(read).unwrap_or(u64::MAX));
             return Ok(Some(buffer.freeze()));
         }
         let padding = usize::try_from(std::mem::take(&mut self.padding)).unwrap_or(0);
@@ -246,9 +247,9 @@ impl SnapshotStreamer {
             return None;
         }
         let blob = match self.next_chunk().await {
-            Ok(Some(piece)) => {
-                self.hash.update(&piece);
-                piece
+            Ok(Some(chunk)) => {
+                self.hash.update(&chunk);
+                chunk
             }
             Ok(None) => {
                 self.finished = true;
@@ -264,7 +265,7 @@ impl SnapshotStreamer {
         self.member.metrics.message_sent(Rpc::Snapshot);
         Some(Ok(pb::SnapshotResponse {
             header: None,
-            remaining_bytes: self.left + self.padding,
+            remaining_bytes: self.remaining_bytes + self.padding,
             blob,
             version: SNAPSHOT_VERSION.to_owned(),
         }))

@@ -139,7 +139,7 @@ impl Member {
     }
 
     /// Builds a response header for the current revision.
-    pub(crate) fn header_now(&self) -> ResponseHeader {
+    pub(crate) fn current_header(&self) -> ResponseHeader {
         self.header(self.state.revision())
     }
 
@@ -163,22 +163,22 @@ impl Member {
     /// Monitors whether a leader exists until the server stops. One task serves all streams, so
     /// that they do not each wake on every status change.
     pub(crate) async fn watch_leader(self) {
-        let mut checks_without = 0;
+        let mut leaderless_checks = 0;
         let mut leader = None;
         loop {
             tokio::select! {
                 () = tokio::time::sleep(self.settings.election_timeout) => {}
                 () = self.stop.cancelled() => return,
             }
-            let now = self.status.borrow().leader;
-            if now.is_some() && now != leader {
+            let current = self.status.borrow().leader;
+            if current.is_some() && current != leader {
                 self.metrics.leader_changes.inc();
             }
-            leader = now;
-            checks_without = if now.is_some() { 0 } else { checks_without + 1 };
-            let leaderless = checks_without >= LEADERLESS_CHECKS_MAX;
+            leader = current;
+            leaderless_checks = if current.is_some() { 0 } else { leaderless_checks + 1 };
+            let leaderless = leaderless_checks >= LEADERLESS_CHECKS_MAX;
             self.leaderless
-                .send_if_modified(|now| std::mem::replace(now, leaderless) != leaderless);
+                .send_if_modified(|current| std::mem::replace(current, leaderless) != leaderless);
         }
     }
 
@@ -193,7 +193,7 @@ impl Member {
         async move {
             tokio::select! {
                 () = stop.cancelled() => ApiError::STOPPED,
-                Ok(_) = leaderless.wait_for(|now| *now), if needs_leader => ApiError::NO_LEADER,
+                Ok(_) = leaderless.wait_for(|is_leaderless| *is_leaderless), if needs_leader => ApiError::NO_LEADER,
             }
         }
     }
@@ -248,11 +248,11 @@ impl Member {
                 () = tokio::time::sleep(SPACE_CHECK_INTERVAL) => {}
                 () = self.stop.cancelled() => return,
             }
-            let Some(why) = self.status.borrow().low_space.clone() else { continue };
+            let Some(reason) = self.status.borrow().low_space.clone() else { continue };
             match self.raise_no_space().await {
-                Ok(()) => tracing::debug!("the NOSPACE alarm is active: {why}"),
+                Ok(()) => tracing::debug!("the NOSPACE alarm is active: {reason}"),
                 Err(error) => {
-                    tracing::warn!("cannot raise the NOSPACE alarm ({why}): {}", error.text());
+                    tracing::warn!("cannot raise the NOSPACE alarm ({reason}): {}", error.text());
                 }
             }
         }
@@ -267,13 +267,13 @@ impl Member {
 
     /// Waits until a local read is linearizable.
     pub(crate) async fn barrier(&self) -> Result<(), ApiError> {
-        let done = self.consensus.read_barrier().await;
-        match &done {
+        let result = self.consensus.read_barrier().await;
+        match &result {
             Ok(()) | Err(ConsensusError::Stopped) => {}
             Err(ConsensusError::Timeout) => self.metrics.requests.reads_slow.inc(),
             Err(_) => self.metrics.requests.reads_failed.inc(),
         }
-        Ok(done?)
+        Ok(result?)
     }
 }
 

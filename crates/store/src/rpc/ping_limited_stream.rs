@@ -112,15 +112,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for PingLimitedStream<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        let before = buffer.filled().len();
+        let previous_len = buffer.filled().len();
         loop {
-            if let ConnectionPhase::Closing(end) = &mut this.phase
-                && end.as_mut().poll(cx).is_ready()
+            if let ConnectionPhase::Closing(grace_timer) = &mut this.phase
+                && grace_timer.as_mut().poll(cx).is_ready()
             {
                 return Poll::Ready(Err(too_many_pings()));
             }
             ready!(Pin::new(&mut this.stream).poll_read(cx, buffer))?;
-            let read = buffer.filled().get(before..).unwrap_or_default();
+            let read = buffer.filled().get(previous_len..).unwrap_or_default();
             if matches!(this.phase, ConnectionPhase::Closing(_)) {
                 if read.is_empty() {
                     return Poll::Ready(Err(too_many_pings()));
@@ -130,7 +130,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for PingLimitedStream<S> {
             } else {
                 return Poll::Ready(Ok(()));
             }
-            buffer.set_filled(before);
+            buffer.set_filled(previous_len);
         }
     }
 }
@@ -158,10 +158,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for PingLimitedStream<S> {
             return Poll::Ready(Ok(slices.iter().map(|slice| slice.len()).sum()));
         }
         let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, slices))?;
-        let mut left = written;
+        let mut remaining = written;
         for slice in slices {
-            let part = slice.get(..left.min(slice.len())).unwrap_or_default();
-            left -= part.len();
+            let part = slice.get(..remaining.min(slice.len())).unwrap_or_default();
+            remaining -= part.len();
             self.inspect_outgoing(part);
         }
         Poll::Ready(Ok(written))

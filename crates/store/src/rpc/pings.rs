@@ -5,7 +5,7 @@
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
-use super::frames::{FLAG_LOWEST, FrameHeader, kind};
+use super::frames::{FLAG_END_STREAM_OR_ACK, FrameHeader, kind};
 
 /// The number of strikes (pings that arrive too soon after the previous one) that are tolerated.
 const STRIKES_MAX: u32 = 2;
@@ -21,11 +21,11 @@ pub(super) struct PingPolicy {
     /// The stream IDs of active calls.
     calls: HashSet<u32>,
     /// The last stream that the client opened.
-    newest: u32,
+    last_stream_id: u32,
     last_ping: Option<Instant>,
     strikes: u32,
     /// Whether data or headers were sent to the client since its last ping.
-    answered: bool,
+    sent_since_ping: bool,
 }
 
 impl PingPolicy {
@@ -33,10 +33,10 @@ impl PingPolicy {
         Self {
             interval,
             calls: HashSet::new(),
-            newest: 0,
+            last_stream_id: 0,
             last_ping: None,
             strikes: 0,
-            answered: false,
+            sent_since_ping: false,
         }
     }
 
@@ -44,22 +44,24 @@ impl PingPolicy {
     /// for pings.
     pub(super) fn received(&mut self, head: FrameHeader, now: impl FnOnce() -> Instant) -> bool {
         match head.kind {
-            kind::HEADERS if head.stream > self.newest => {
-                self.newest = head.stream;
+            kind::HEADERS if head.stream > self.last_stream_id => {
+                self.last_stream_id = head.stream;
                 self.calls.insert(head.stream);
             }
             kind::RST_STREAM => {
                 self.calls.remove(&head.stream);
             }
-            kind::PING if head.flags & FLAG_LOWEST == 0 => return self.pinged(now()),
+            kind::PING if head.flags & FLAG_END_STREAM_OR_ACK == 0 => {
+                return self.record_ping(now());
+            }
             _ => {}
         }
         false
     }
 
-    fn pinged(&mut self, now: Instant) -> bool {
+    fn record_ping(&mut self, now: Instant) -> bool {
         let last = self.last_ping.replace(now);
-        if std::mem::take(&mut self.answered) {
+        if std::mem::take(&mut self.sent_since_ping) {
             self.strikes = 0;
             return false;
         }
@@ -72,18 +74,20 @@ impl PingPolicy {
 
     /// Records a frame sent to the client.
     pub(super) fn sent(&mut self, head: FrameHeader) {
-        let call = matches!(head.kind, kind::DATA | kind::HEADERS);
-        self.answered |= call;
-        if head.kind == kind::RST_STREAM || (call && head.flags & FLAG_LOWEST != 0) {
+        let is_call_frame = matches!(head.kind, kind::DATA | kind::HEADERS);
+        self.sent_since_ping |= is_call_frame;
+        if head.kind == kind::RST_STREAM
+            || (is_call_frame && head.flags & FLAG_END_STREAM_OR_ACK != 0)
+        {
             self.calls.remove(&head.stream);
         }
     }
 
     /// Builds the GOAWAY frame that disconnects the client.
     pub(super) fn goaway_frame(&self) -> Vec<u8> {
-        const WHY: &[u8] = b"too_many_pings";
-        let (newest, code) = (self.newest.to_be_bytes(), ENHANCE_YOUR_CALM.to_be_bytes());
-        let payload = [&newest[..], &code, WHY].concat();
+        const DEBUG_DATA: &[u8] = b"too_many_pings";
+        let (newest, code) = (self.last_stream_id.to_be_bytes(), ENHANCE_YOUR_CALM.to_be_bytes());
+        let payload = [&newest[..], &code, DEBUG_DATA].concat();
         let length = u8::try_from(payload.len()).unwrap_or_default();
         [&[0, 0, length, kind::GOAWAY, 0, 0, 0, 0, 0][..], &payload].concat()
     }
@@ -139,7 +143,7 @@ mod tests {
             judge.received(headers(1, 0), Instant::now);
             let reset = FrameHeader { kind: kind::RST_STREAM, flags: 0, stream: 1 };
             if sent {
-                judge.sent(headers(1, FLAG_LOWEST));
+                judge.sent(headers(1, FLAG_END_STREAM_OR_ACK));
                 // A sent frame resets the strikes on the next ping.
                 assert_eq!(pings(&mut judge, [0]), Some(0));
             } else {
@@ -157,6 +161,8 @@ mod tests {
             judge.sent(FrameHeader { kind: kind::DATA, flags: 0, stream: 1 });
             assert!(!judge.received(PING, Instant::now));
         }
-        assert!(!judge.received(FrameHeader { flags: FLAG_LOWEST, ..PING }, Instant::now));
+        assert!(
+            !judge.received(FrameHeader { flags: FLAG_END_STREAM_OR_ACK, ..PING }, Instant::now)
+        );
     }
 }

@@ -88,8 +88,9 @@ impl ClientListener {
         listeners: Vec<TcpListener>,
         tls: Option<&Arc<rustls::ServerConfig>>,
     ) -> Vec<Self> {
-        let entrance = |listener| Self { listener, tls: tls.cloned(), offer: ApiScope::Everything };
-        listeners.into_iter().map(entrance).collect()
+        let to_client_listener =
+            |listener| Self { listener, tls: tls.cloned(), offer: ApiScope::Everything };
+        listeners.into_iter().map(to_client_listener).collect()
     }
 }
 
@@ -218,14 +219,14 @@ where
     let stream = TokioIo::new(PingLimitedStream::new(stream, limits.ping_interval));
     let mut connection =
         std::pin::pin!(builder.serve_connection_with_upgrades(stream, api).into_owned());
-    let ended = tokio::select! {
-        ended = connection.as_mut() => ended,
+    let result = tokio::select! {
+        result = connection.as_mut() => result,
         () = shutdown.cancelled() => {
             connection.as_mut().graceful_shutdown();
             timeout(STOP_GRACE, connection).await.unwrap_or(Ok(()))
         }
     };
-    if let Err(error) = ended {
+    if let Err(error) = result {
         tracing::debug!(error, "a client connection failed");
     }
 }
@@ -267,7 +268,7 @@ struct Api {
     access: Arc<HttpAccess>,
     metrics: Arc<Metrics>,
     http: axum::Router,
-    offer: ApiScope,
+    scope: ApiScope,
     peer: ClientInfo,
     limits: Limits,
 }
@@ -310,13 +311,13 @@ impl Api {
             peer: ClientInfo::default(),
             limits,
             http: router(member),
-            offer: ApiScope::Everything,
+            scope: ApiScope::Everything,
         }
     }
 
     /// Returns a copy that serves only the monitoring routes.
     fn monitoring_only(&self, member: Member) -> Self {
-        Self { http: monitoring_router(member), offer: ApiScope::Observation, ..self.clone() }
+        Self { http: monitoring_router(member), scope: ApiScope::Observation, ..self.clone() }
     }
 
     /// Handles plain HTTP requests and calls to unknown gRPC services.
@@ -327,8 +328,8 @@ impl Api {
             let status = Status::unimplemented(format!("unknown service {service}"));
             return Box::pin(async { Ok(status.into_http()) });
         }
-        if let Some(host) = self.foreign_host(&request) {
-            let mut response = Response::new(Body::new(gateway::unknown_host(host)));
+        if let Some(host) = self.disallowed_host(&request) {
+            let mut response = Response::new(Body::new(gateway::unknown_host_body(host)));
             *response.status_mut() = StatusCode::MISDIRECTED_REQUEST;
             return Box::pin(async { Ok(response) });
         }
@@ -336,7 +337,7 @@ impl Api {
         let access = self.access.clone();
         let answer: ApiResponseFuture = if request.method() == Method::OPTIONS {
             Box::pin(async { Ok(Response::new(Body::default())) })
-        } else if self.offer == ApiScope::Everything
+        } else if self.scope == ApiScope::Everything
             && gateway::procedure(request.uri().path()).is_some()
         {
             let gateway = self.gateway.clone();
@@ -354,13 +355,14 @@ impl Api {
 
     /// Returns the requested host if it is not allowed. The check is skipped with TLS, where the
     /// client has verified the member's certificate.
-    fn foreign_host<'a>(&self, request: &'a Request<Incoming>) -> Option<&'a str> {
+    fn disallowed_host<'a>(&self, request: &'a Request<Incoming>) -> Option<&'a str> {
         if self.peer.tls {
             return None;
         }
-        let named = request.headers().get(http::header::HOST).and_then(|host| host.to_str().ok());
-        let host = gateway::host_name(named.or(request.uri().host()).unwrap_or_default());
-        (!self.access.admits(host)).then_some(host)
+        let host_header =
+            request.headers().get(http::header::HOST).and_then(|host| host.to_str().ok());
+        let host = gateway::host_name(host_header.or(request.uri().host()).unwrap_or_default());
+        (!self.access.allows_host(host)).then_some(host)
     }
 }
 
@@ -372,19 +374,19 @@ impl hyper::service::Service<Request<Incoming>> for Api {
     type Future = ApiResponseFuture;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
-        if self.offer == ApiScope::Observation {
+        if self.scope == ApiScope::Observation {
             return self.serve_fallback(request);
         }
         let version = request.headers().get("client-api-version");
         let version = version.and_then(|version| version.to_str().ok());
         let started_call = self.metrics.call_started(request.uri().path(), version);
-        let answer = self.serve_with_deadline(request);
+        let response = self.serve_with_deadline(request);
         match started_call {
-            None => answer,
+            None => response,
             Some(timer) => Box::pin(async move {
-                let answer = answer.await;
+                let response = response.await;
                 drop(timer);
-                answer
+                response
             }),
         }
     }
@@ -405,11 +407,11 @@ impl Api {
             return self.serve(request);
         };
         let json = gateway::procedure(request.uri().path()).is_some();
-        let answer = self.serve(request);
+        let response = self.serve(request);
         Box::pin(async move {
-            timeout(time_limit, answer).await.unwrap_or_else(|_| {
-                let over = deadline::exceeded();
-                Ok(if json { gateway::error_response(&over) } else { over.into_http() })
+            timeout(time_limit, response).await.unwrap_or_else(|_| {
+                let status = deadline::exceeded_status();
+                Ok(if json { gateway::error_response(&status) } else { status.into_http() })
             })
         })
     }

@@ -22,7 +22,8 @@ use super::pb::etcdserverpb::auth_client::AuthClient;
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Client-streaming calls, which cannot be replayed when a token turns out to have expired.
-const STREAMS: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
+const CLIENT_STREAMING_PATHS: [&str; 2] =
+    ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
 
 /// The errors after which etcd's client retries with a new token.
 const STALE_TOKEN_ERRORS: [ApiError; 3] =
@@ -69,9 +70,9 @@ impl CachedLogin {
         match &*token {
             Some(token) if stale.is_none_or(|stale| stale != token) => Ok(token.clone()),
             _ => {
-                let new = self.authenticate(channel).await?;
-                *token = Some(new.clone());
-                Ok(new)
+                let new_token = self.authenticate(channel).await?;
+                *token = Some(new_token.clone());
+                Ok(new_token)
             }
         }
     }
@@ -101,7 +102,7 @@ impl CachedLogin {
         request: Request<Body>,
     ) -> Result<Response<Body>, BoxError> {
         let token = self.token(&channel, None).await?;
-        if STREAMS.contains(&request.uri().path()) {
+        if CLIENT_STREAMING_PATHS.contains(&request.uri().path()) {
             return Ok(channel.call(with_token(request, &token)).await?);
         }
         let (parts, body) = request.into_parts();

@@ -42,13 +42,13 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         let reason = format!(
             "{} is version {newer}, newer than this program ({}), and is kept",
             args.path,
-            k3sup_rs_core::version::own()
+            k3sup_rs_core::version::current_version()
         );
         return Ok(ModulePlan { skipped: Some(reason), ..ModulePlan::default() });
     }
     let mut attributes = Attributes::from_input(input)?;
     attributes.mode = attributes.mode.or(Some(Mode::Bits(0o755)));
-    let wanted = DesiredFile {
+    let desired = DesiredFile {
         path: args.path,
         content: DesiredContent::CopyOf {
             path: facts.executor_path.clone(),
@@ -60,7 +60,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         force: true,
         validate: Vec::new(),
     };
-    content::plan(input, host_state, wanted)
+    content::plan(input, host_state, desired)
 }
 
 /// Returns the version of the binary at `path` if it is a different, newer build. An older control
@@ -68,12 +68,13 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
 fn newer(
     host_state: &HostState,
     path: &str,
-    own_sha256: &str,
+    executor_sha256: &str,
 ) -> Result<Option<String>, PlanError> {
     let existing = host_state.path(path, true)?;
-    let other =
-        existing.and_then(|facts| facts.sha256.as_deref()).is_some_and(|hash| hash != own_sha256);
-    if !other {
+    let is_different_build = existing
+        .and_then(|facts| facts.sha256.as_deref())
+        .is_some_and(|hash| hash != executor_sha256);
+    if !is_different_build {
         return Ok(None);
     }
     let read = Read::Command(CommandSpec {
@@ -91,6 +92,7 @@ fn newer(
         .as_ref()
         .and_then(|version_info| version_info.get("version"))
         .and_then(Json::as_str);
-    let version = version.filter(|version| skew::is_newer(version, k3sup_rs_core::version::own()));
+    let version = version
+        .filter(|version| skew::is_newer(version, k3sup_rs_core::version::current_version()));
     Ok(version.map(str::to_owned))
 }

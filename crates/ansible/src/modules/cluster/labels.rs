@@ -8,7 +8,7 @@ use crate::modules::host_commands::run;
 use crate::modules::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError};
 
 /// The module arguments and their chcon(1) options, in the order of a label's parts.
-const PARTS: [(&str, &str); 4] =
+const LABEL_PARTS: [(&str, &str); 4] =
     [("seuser", "--user"), ("serole", "--role"), ("setype", "--type"), ("selevel", "--range")];
 
 /// Returns the plan of `spec` for `input`, extended with the requested labels.
@@ -19,7 +19,7 @@ pub fn plan(
 ) -> Result<ModulePlan, PlanError> {
     let mut plan = (spec.plan)(input, host_state)?;
     let attributes = text(&input.args, &["attributes", "attr"]);
-    let parts = PARTS.map(|(key, option)| Some((option, text(&input.args, &[key])?)));
+    let parts = LABEL_PARTS.map(|(key, option)| Some((option, text(&input.args, &[key])?)));
     let is_requested = attributes.is_some() || parts.iter().any(Option::is_some);
     if !is_requested || !spec.keys.contains(&"setype") || plan.failed.is_some() {
         return Ok(plan);
@@ -36,10 +36,10 @@ pub fn plan(
             host_state.command_stdout(&["stat", "--format=%C", "--", &path])?
         };
         let current: Vec<&str> = current.as_deref().unwrap_or_default().splitn(4, ':').collect();
-        let differs = |(at, part): (usize, &Option<(&'static str, &str)>)| {
+        let differs = |(index, part): (usize, &Option<(&'static str, &str)>)| {
             // `_default` means the policy's label, which the file already has.
             let (option, wanted) = part.filter(|(_, wanted)| *wanted != "_default")?;
-            (current.get(at) != Some(&wanted)).then(|| format!("{option}={wanted}"))
+            (current.get(index) != Some(&wanted)).then(|| format!("{option}={wanted}"))
         };
         let options: Vec<String> = parts.iter().enumerate().filter_map(differs).collect();
         if !options.is_empty() {

@@ -118,14 +118,14 @@ fn member_api(data_dir: &str, supervisor: &str, k3s: Option<K3sNode>) -> Box<dyn
 
 /// Returns whether `member` belongs to `node`. A member's name is the node name plus eight hex
 /// digits.
-fn belongs(member: &MemberView, node: &str) -> bool {
+fn belongs_to_node(member: &MemberView, node: &str) -> bool {
     member.name.rsplit_once('-').is_some_and(|(name, _)| name == node)
 }
 
 /// Checks that the member of `node` is a voter and responds. The error is the unmet condition.
 pub(crate) fn is_voter(view: Option<&ClusterView>, node: &str) -> Result<(), String> {
     let view = view.ok_or("the node does not respond")?;
-    let node_members = view.members.iter().filter(|member| belongs(member, node));
+    let node_members = view.members.iter().filter(|member| belongs_to_node(member, node));
     match node_members.max_by_key(|member| (member.voter, member.healthy)) {
         None => Err(format!("no member of the cluster belongs to {node}")),
         Some(member) if !member.voter => Err(format!("{node} is not a voter yet")),
@@ -138,34 +138,36 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let args: Args = input.decode()?;
     let api = member_api(&args.data_dir, &args.supervisor, args.k3s);
     let read = api.read_cluster();
-    let seen = host_state.get(&read)?;
-    let ReadResult::Cluster(view) = seen else { return Err(unexpected_response(seen)) };
+    let observed = host_state.get(&read)?;
+    let ReadResult::Cluster(view) = observed else { return Err(unexpected_response(observed)) };
     let mut plan = ModulePlan::default();
     let node = || args.node.clone().ok_or_else(|| PlanError::failed("`node` is missing"));
     let timeout_ms = args.timeout.unwrap_or(300) * 1000;
-    let wait = |plan: &mut ModulePlan, seen: &ReadResult, what: &str, until: WaitCondition| {
-        if until.check(seen).is_err() {
-            let (what, read) = (what.to_owned(), read.clone());
-            plan.wait = Some(Wait::new(what, read, until, timeout_ms, 200));
-        }
-    };
+    let wait =
+        |plan: &mut ModulePlan, observed: &ReadResult, description: &str, until: WaitCondition| {
+            if until.check(observed).is_err() {
+                let (description, read) = (description.to_owned(), read.clone());
+                plan.wait = Some(Wait::new(description, read, until, timeout_ms, 200));
+            }
+        };
     match args.state {
         State::Voter => {
             let until = WaitCondition::Voter { node: node()? };
-            wait(&mut plan, seen, "the node's member to become a voter and respond", until);
+            wait(&mut plan, observed, "the node's member to become a voter and respond", until);
         }
         State::Spare => {
             let until = WaitCondition::Spare { node: node()? };
-            wait(&mut plan, seen, "the other servers to have quorum without this one", until);
+            wait(&mut plan, observed, "the other servers to have quorum without this one", until);
         }
         State::CaughtUp => {
             let until = WaitCondition::CaughtUp { node: node()? };
-            wait(&mut plan, seen, "the node to become a voter and catch up", until);
+            wait(&mut plan, observed, "the node to become a voter and catch up", until);
         }
         State::Forgotten => {
             let node = node()?;
-            let known = view.iter().flat_map(|view| &view.nodes).any(|seen| seen.name == node);
-            if known {
+            let is_registered =
+                view.iter().flat_map(|view| &view.nodes).any(|observed| observed.name == node);
+            if is_registered {
                 let change = Change::ForgetNode {
                     data_dir: args.data_dir.clone(),
                     supervisor: args.supervisor.clone(),
@@ -182,11 +184,11 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         }
         State::Absent => {
             let members = view.as_ref().map(|view| view.members.as_slice()).unwrap_or_default();
-            let named = members
-                .iter()
-                .filter(|member| args.node.as_deref().is_some_and(|node| belongs(member, node)));
-            let named: Vec<String> = named.map(|member| member.id.clone()).collect();
-            for id in args.ids.iter().cloned().chain(named) {
+            let node_members = members.iter().filter(|member| {
+                args.node.as_deref().is_some_and(|node| belongs_to_node(member, node))
+            });
+            let node_members: Vec<String> = node_members.map(|member| member.id.clone()).collect();
+            for id in args.ids.iter().cloned().chain(node_members) {
                 let Some(member) = members.iter().find(|member| member.id == id) else { continue };
                 let reason = format!("the member {} ({id}) is permanently lost", member.name);
                 plan.change(api.remove_member(id), reason);

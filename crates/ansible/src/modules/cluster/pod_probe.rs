@@ -38,11 +38,14 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let Some(node) = k3s.filter(|node| node.is_server) else {
         return Err(PlanError::failed("`pod_probe` must run on a K3s server"));
     };
-    let others: Vec<String> = if_stuck.into_iter().filter(|it| !targets.contains(it)).collect();
-    if !others.is_empty() {
+    let candidates: Vec<String> =
+        if_stuck.into_iter().filter(|name| !targets.contains(name)).collect();
+    if !candidates.is_empty() {
         match host_state.get(&Read::K3sSandboxFailures { node: node.clone() })? {
             ReadResult::Names(stuck) => {
-                targets.extend(stuck.iter().flatten().filter(|it| others.contains(it)).cloned());
+                targets.extend(
+                    stuck.iter().flatten().filter(|name| candidates.contains(name)).cloned(),
+                );
             }
             other => return Err(unexpected_response(other)),
         }
@@ -59,8 +62,8 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     Ok(plan)
 }
 
-fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
-    let [ChangeResult::PodProbes(probes)] = done else { return };
+fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, change_results: &[ChangeResult]) {
+    let [ChangeResult::PodProbes(probes)] = change_results else { return };
     for (node, probe) in probes {
         let (key, reason) = match probe {
             PodProbe::Started => continue,

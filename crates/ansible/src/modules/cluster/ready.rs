@@ -46,13 +46,19 @@ fn ready_read(data_dir: &str, supervisor: &str, k3s: Option<&K3sNode>, timeout_m
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let mut plan = ModulePlan::default();
-    let look =
+    let readiness_read =
         |timeout_ms| ready_read(&args.data_dir, &args.supervisor, args.k3s.as_ref(), timeout_ms);
-    let now = look(0);
-    if WaitCondition::Ready.check(host_state.get(&now)?).is_err() {
+    let immediate_read = readiness_read(0);
+    if WaitCondition::Ready.check(host_state.get(&immediate_read)?).is_err() {
         let timeout_ms = args.timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT) * 1000;
-        let what = format!("the node at {} to be ready", args.supervisor);
-        plan.wait = Some(Wait::new(what, look(timeout_ms), WaitCondition::Ready, timeout_ms, 0));
+        let description = format!("the node at {} to be ready", args.supervisor);
+        plan.wait = Some(Wait::new(
+            description,
+            readiness_read(timeout_ms),
+            WaitCondition::Ready,
+            timeout_ms,
+            0,
+        ));
     }
     Ok(plan)
 }

@@ -41,9 +41,10 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     if !args.k3s.is_some_and(|node| node.is_server) {
         return Err(PlanError::failed("`token` must run on a K3s server"));
     }
-    let wrong = |why: &str| PlanError::failed(format!("invalid new token: {why}"));
-    let token = Token::parse(args.value.expose()).map_err(|error| wrong(&error.to_string()))?;
-    check_new(&token).map_err(wrong)?;
+    let invalid_token = |reason: &str| PlanError::failed(format!("invalid new token: {reason}"));
+    let token =
+        Token::parse(args.value.expose()).map_err(|error| invalid_token(&error.to_string()))?;
+    check_new(&token).map_err(invalid_token)?;
     let mut plan = ModulePlan::default();
     match host_state.get(&token_hash_read(&args.data_dir))? {
         ReadResult::Text(hash) if *hash == short_hash(&token.password) => {}

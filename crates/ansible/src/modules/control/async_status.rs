@@ -39,7 +39,7 @@ pub fn in_background(command: &mut CommandSpec, id: &str, seconds: u32) {
     command.argv.splice(0..0, start);
 }
 
-fn script(text: &str, id: &str) -> CommandSpec {
+fn script_command(text: &str, id: &str) -> CommandSpec {
     CommandSpec {
         argv: ["/bin/sh", "-c", text, id].map(str::to_owned).to_vec(),
         timeout_ms: STATUS_TIMEOUT_MS,
@@ -48,7 +48,10 @@ fn script(text: &str, id: &str) -> CommandSpec {
 }
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
-    text(args, &["jid"]).map(|id| Read::Command(script(STATUS_SCRIPT, id))).into_iter().collect()
+    text(args, &["jid"])
+        .map(|id| Read::Command(script_command(STATUS_SCRIPT, id)))
+        .into_iter()
+        .collect()
 }
 
 #[derive(Deserialize)]
@@ -64,30 +67,30 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     plan.set_result("ansible_job_id", args.jid.as_str());
     if args.mode.as_deref() == Some("cleanup") {
         plan.change(
-            Change::Run(script(CLEANUP_SCRIPT, &args.jid)),
+            Change::Run(script_command(CLEANUP_SCRIPT, &args.jid)),
             "cleanup of the job was requested",
         );
         return Ok(plan);
     }
-    let output = match host_state.get(&Read::Command(script(STATUS_SCRIPT, &args.jid)))? {
+    let output = match host_state.get(&Read::Command(script_command(STATUS_SCRIPT, &args.jid)))? {
         ReadResult::Output(output) => &output.stdout,
         other => return Err(unexpected_response(other)),
     };
-    let all = String::from_utf8_lossy(output);
-    let (first, rest) = all.split_once('\n').unwrap_or((&all, ""));
-    let numbers = first.split_once(' ').and_then(|(status, length)| {
+    let text_output = String::from_utf8_lossy(output);
+    let (first, rest) = text_output.split_once('\n').unwrap_or((&text_output, ""));
+    let status_and_length = first.split_once(' ').and_then(|(status, length)| {
         Some((status.parse::<i64>().ok()?, length.trim().parse::<usize>().ok()?))
     });
     plan.set_result("started", true);
-    plan.set_result("finished", numbers.is_some());
-    let Some((status, length)) = numbers else {
+    plan.set_result("finished", status_and_length.is_some());
+    let Some((status, length)) = status_and_length else {
         if first != "runs" {
             plan.failed = Some(format!("job {} does not exist", args.jid));
         }
         return Ok(plan);
     };
-    let out = rest.get(..length).unwrap_or(rest);
-    for (name, text) in [("stdout", out), ("stderr", rest.get(length..).unwrap_or_default())] {
+    let stdout = rest.get(..length).unwrap_or(rest);
+    for (name, text) in [("stdout", stdout), ("stderr", rest.get(length..).unwrap_or_default())] {
         let text = text.trim_end_matches('\n');
         plan.set_result(name, text);
         plan.set_result(&format!("{name}_lines"), text.lines().collect::<Vec<_>>());

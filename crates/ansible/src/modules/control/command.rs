@@ -37,7 +37,7 @@ pub(crate) static COMMAND: ModuleSpec = ModuleSpec {
         ],
         &["cmd|argv|_raw_params"],
         observe,
-        command,
+        plan_command,
     )
 };
 
@@ -61,7 +61,7 @@ pub(crate) static SHELL: ModuleSpec = ModuleSpec {
         ],
         &["cmd|_raw_params"],
         observe,
-        shell,
+        plan_shell,
     )
 };
 
@@ -73,7 +73,7 @@ pub(crate) static RAW: ModuleSpec = ModuleSpec {
         &["cmd", "_raw_params", "executable"],
         &["cmd|_raw_params"],
         observe,
-        shell,
+        plan_shell,
     )
 };
 
@@ -112,11 +112,11 @@ struct CommandInvocation {
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
     let patterns = [text(args, &["creates"]), text(args, &["removes"])];
-    let full = patterns.into_iter().flatten().filter(|path| path.starts_with('/'));
-    full.map(|pattern| Read::Glob { pattern: pattern.to_owned() }).collect()
+    let absolute = patterns.into_iter().flatten().filter(|path| path.starts_with('/'));
+    absolute.map(|pattern| Read::Glob { pattern: pattern.to_owned() }).collect()
 }
 
-fn command(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan_command(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let argv = match (&args.cmd, &args.argv) {
         (Some(cmd), None) => shell_words::split(cmd)
@@ -137,7 +137,7 @@ fn command(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, Pl
     )
 }
 
-fn shell(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan_shell(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let line = args.cmd.clone().unwrap_or_default();
     if line.trim().is_empty() {
@@ -161,7 +161,7 @@ fn script(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, Pla
         return Err(PlanError::failed("the script is too large to send in one request"));
     };
     // As in Ansible, the shell parses the script's arguments, which exclude the script name.
-    let arguments = script_of(&line).1;
+    let arguments = split_script_line(&line).1;
     let line = match &args.executable {
         Some(program) => format!("exec {program} \"$0\" {arguments}"),
         None => format!("exec \"$0\" {arguments}"),
@@ -172,22 +172,22 @@ fn script(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, Pla
 }
 
 /// Splits the free-form line of `script` into the script path and its arguments.
-pub fn script_of(line: &str) -> (String, &str) {
+pub fn split_script_line(line: &str) -> (String, &str) {
     let line = line.trim();
     let mut quote = None;
-    let end = line.char_indices().find(|(_, each)| match (quote, each) {
+    let end = line.char_indices().find(|(_, c)| match (quote, c) {
         (None, '"' | '\'') => {
-            quote = Some(*each);
+            quote = Some(*c);
             false
         }
-        (Some(open), each) if open == *each => {
+        (Some(open), c) if open == *c => {
             quote = None;
             false
         }
-        (None, each) => each.is_whitespace(),
+        (None, c) => c.is_whitespace(),
         _ => false,
     });
-    let (name, rest) = line.split_at(end.map_or(line.len(), |(at, _)| at));
+    let (name, rest) = line.split_at(end.map_or(line.len(), |(index, _)| index));
     (name.trim_matches(['"', '\'']).to_owned(), rest.trim_start())
 }
 
@@ -195,7 +195,7 @@ fn plan(
     input: &ModuleInput,
     host_state: &HostState,
     args: Args,
-    run: CommandInvocation,
+    invocation: CommandInvocation,
 ) -> Result<ModulePlan, PlanError> {
     let mut plan = ModulePlan::default();
     let secret =
@@ -206,18 +206,18 @@ fn plan(
                  the host; pass it through `stdin` or a file",
         ));
     }
-    plan.set_result("cmd", run.cmd);
+    plan.set_result("cmd", invocation.cmd);
     let cwd = args.chdir.as_deref().map(|path| host_state.expand_path(input, path)).transpose()?;
-    for (pattern, wanted) in [(&args.creates, false), (&args.removes, true)] {
+    for (pattern, must_exist) in [(&args.creates, false), (&args.removes, true)] {
         let Some(pattern) = pattern else { continue };
-        if glob_matches(input, host_state, pattern, cwd.as_deref())? != wanted {
-            let what = if wanted { "does not exist" } else { "exists" };
-            let skipped = format!("skipped, since {pattern} {what}");
+        if glob_matches(input, host_state, pattern, cwd.as_deref())? != must_exist {
+            let condition = if must_exist { "does not exist" } else { "exists" };
+            let skipped = format!("skipped, since {pattern} {condition}");
             plan.set_result("stdout_lines", vec![skipped.as_str()]);
             plan.set_result("stdout", skipped);
             plan.set_result("stderr", "");
             plan.set_result("stderr_lines", Vec::<Json>::new());
-            plan.set_result("msg", format!("Did not run command since '{pattern}' {what}"));
+            plan.set_result("msg", format!("Did not run command since '{pattern}' {condition}"));
             plan.set_result("rc", 0);
             return Ok(plan);
         }
@@ -230,7 +230,10 @@ fn plan(
     };
     let timeout_ms = args.timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT) * 1000;
     let env = input.environment.clone();
-    plan.change(Change::Run(CommandSpec { stdin, env, cwd, timeout_ms, ..run.spec }), reason);
+    plan.change(
+        Change::Run(CommandSpec { stdin, env, cwd, timeout_ms, ..invocation.spec }),
+        reason,
+    );
     Ok(plan)
 }
 
@@ -252,24 +255,36 @@ fn glob_matches(
     }
 }
 
-pub(crate) fn conclude(input: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
-    let ends = text_of(input.args.get("strip_empty_ends")).to_lowercase();
-    set_exit_result(result, done, matches!(ends.as_str(), "false" | "no"));
+pub(crate) fn conclude(
+    input: &ModuleInput,
+    result: &mut Map<String, Json>,
+    change_results: &[ChangeResult],
+) {
+    let strip_empty_ends = text_or_empty(input.args.get("strip_empty_ends")).to_lowercase();
+    set_exit_result(result, change_results, matches!(strip_empty_ends.as_str(), "false" | "no"));
 }
 
 /// Builds the result for modules whose output is not trimmed.
-fn conclude_untrimmed(_: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
-    set_exit_result(result, done, true);
+fn conclude_untrimmed(
+    _: &ModuleInput,
+    result: &mut Map<String, Json>,
+    change_results: &[ChangeResult],
+) {
+    set_exit_result(result, change_results, true);
 }
 
-fn text_of(value: Option<&Json>) -> String {
+fn text_or_empty(value: Option<&Json>) -> String {
     value.map(plain_text).unwrap_or_default()
 }
 
 /// Adds a program's output and exit status to the result under Ansible's keys. With
 /// `keep_newlines`, trailing newlines are kept.
-fn set_exit_result(result: &mut Map<String, Json>, done: &[ChangeResult], keep_newlines: bool) {
-    let output = done.iter().find_map(|done| match done {
+fn set_exit_result(
+    result: &mut Map<String, Json>,
+    change_results: &[ChangeResult],
+    keep_newlines: bool,
+) {
+    let output = change_results.iter().find_map(|change_results| match change_results {
         ChangeResult::Output(output) => Some(output),
         _ => None,
     });
@@ -296,8 +311,8 @@ fn set_output_result(result: &mut Map<String, Json>, output: &Output, keep_newli
         set(name, text.into());
         set(&format!("{name}_lines"), text.lines().collect::<Vec<_>>().into());
     }
-    set("start", times::date(output.began_unix_us).into());
-    set("end", times::date(output.began_unix_us + output.took_us).into());
+    set("start", times::format_timestamp(output.began_unix_us).into());
+    set("end", times::format_timestamp(output.began_unix_us + output.took_us).into());
     set("delta", times::format_duration(output.took_us).into());
     if output.truncated {
         set("truncated", true.into());
@@ -306,7 +321,7 @@ fn set_output_result(result: &mut Map<String, Json>, output: &Output, keep_newli
 
 #[cfg(test)]
 mod tests {
-    use super::script_of;
+    use super::split_script_line;
 
     #[test]
     fn script_path_is_split_from_arguments() {
@@ -315,7 +330,7 @@ mod tests {
             ("'my script.sh' x", "my script.sh", "x"),
             ("a.sh", "a.sh", ""),
         ] {
-            assert_eq!(script_of(line), (name.to_owned(), arguments));
+            assert_eq!(split_script_line(line), (name.to_owned(), arguments));
         }
     }
 }

@@ -36,11 +36,11 @@ struct DebugVar {
 fn debug(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
     let args: DebugArgs = input.decode()?;
     let mut plan = ModulePlan { speaks: true, ..ModulePlan::default() };
-    if args.verbosity.is_some_and(|least| u64::from(input.verbosity) < least) {
+    if args.verbosity.is_some_and(|min_verbosity| u64::from(input.verbosity) < min_verbosity) {
         plan.skipped = Some("requires a higher verbosity (-v)".to_owned());
         return Ok(plan);
     }
-    match args.var.and_then(|mut each| each.pop()) {
+    match args.var.and_then(|mut variables| variables.pop()) {
         Some(evaluated) => plan.set_result(&evaluated.expression, evaluated.value),
         None => plan.set_result("msg", args.msg.unwrap_or_else(|| "Hello world!".into())),
     }
@@ -55,8 +55,8 @@ struct FailArgs {
 
 fn fail(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
     let args: FailArgs = input.decode()?;
-    let why = args.msg.unwrap_or_else(|| "Failed as requested from task".to_owned());
-    Ok(ModulePlan { failed: Some(why), ..ModulePlan::default() })
+    let reason = args.msg.unwrap_or_else(|| "Failed as requested from task".to_owned());
+    Ok(ModulePlan { failed: Some(reason), ..ModulePlan::default() })
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "the module table requires this signature")]

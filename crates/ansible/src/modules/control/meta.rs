@@ -64,8 +64,8 @@ fn pause(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
         Wait::new(prompt, Read::Facts, WaitCondition::Entered { echo }, 0, 0)
     } else {
         let seconds = args.seconds.unwrap_or(0) + 60 * args.minutes.unwrap_or(0);
-        let what = args.prompt.unwrap_or_else(|| format!("{seconds} seconds to pass"));
-        Wait::new(what, Read::Facts, WaitCondition::Elapsed, seconds * 1000, 0)
+        let description = args.prompt.unwrap_or_else(|| format!("{seconds} seconds to pass"));
+        Wait::new(description, Read::Facts, WaitCondition::Elapsed, seconds * 1000, 0)
     });
     Ok(plan)
 }

@@ -24,7 +24,7 @@ const TIMEOUT_MS: u64 = 24 * 3600 * 1000;
 
 /// A script that finds Python and runs the program. Its arguments are the interpreter from the
 /// inventory and the program.
-const LAUNCH: &str = r#"
+const LAUNCH_SCRIPT: &str = r#"
 for python in "$1" python3 /usr/bin/python3 /usr/libexec/platform-python python; do
   [ -n "$python" ] && command -v "$python" >/dev/null 2>&1 && exec "$python" -c "$2"
 done
@@ -32,7 +32,7 @@ echo "no Python on the host" >&2
 exit 127
 "#;
 
-/// The last line that [`LAUNCH`] prints if it finds no interpreter.
+/// The last line that [`LAUNCH_SCRIPT`] prints if it finds no interpreter.
 const NO_PYTHON: &str = "no Python on the host";
 
 /// Runs a module as Ansible does: as `__main__`, with its arguments where `AnsibleModule` expects
@@ -67,7 +67,7 @@ exec(compile(sent['source'], main.__file__, 'exec'), main.__dict__)
 ";
 
 /// A script that runs a program with the path of a file that contains its arguments.
-const WITH_FILE: &str = r#"
+const ARGS_FILE_SCRIPT: &str = r#"
 args=$(mktemp) || exit 1
 trap 'rm -f "$args"' EXIT
 cat >"$args"
@@ -80,8 +80,8 @@ static EXTERNAL_SPECS: Mutex<BTreeMap<String, &'static ModuleSpec>> = Mutex::new
 /// Returns the spec of the module `name`, which is not built in. The module is located only when it
 /// is used.
 pub fn external_module(name: &str) -> &'static ModuleSpec {
-    let mut known = EXTERNAL_SPECS.lock();
-    if let Some(spec) = known.get(name) {
+    let mut specs = EXTERNAL_SPECS.lock();
+    if let Some(spec) = specs.get(name) {
         return spec;
     }
     // Leak the spec: their number is bounded by the modules that playbooks name.
@@ -89,7 +89,7 @@ pub fn external_module(name: &str) -> &'static ModuleSpec {
     let spec =
         ModuleSpec { any_key: true, conclude, ..module_spec(name, &[], &[], no_reads, plan) };
     let spec: &'static ModuleSpec = Box::leak(Box::new(spec));
-    known.insert(name.to_owned(), spec);
+    specs.insert(name.to_owned(), spec);
     spec
 }
 
@@ -106,7 +106,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             return Ok(plan);
         }
         plan.change(
-            Change::Run(with_file(input, module)),
+            Change::Run(args_file_command(input, module)),
             "running a Python module, whose changes cannot be predicted",
         );
         return Ok(plan);
@@ -116,7 +116,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         // skipped.
         let archives: Vec<String> =
             module.archives.iter().map(|archive| STANDARD.encode(&archive.bytes)).collect();
-        let read = Read::Command(process(input, module, &[], &archives));
+        let read = Read::Command(python_command(input, module, &[], &archives));
         let output = host_state.output(&read)?;
         let mut result = Map::new();
         parse_result(&mut result, output);
@@ -138,7 +138,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         .iter()
         .map(|archive| format!("{directory}/{}.zip", archive.sha256))
         .collect();
-    host_state.need(archive_paths.iter().map(|path| path_read(path, true)))?;
+    host_state.require_reads(archive_paths.iter().map(|path| path_read(path, true)))?;
     for (archive, path) in module.archives.iter().zip(&archive_paths) {
         let existing_hash = host_state.path(path, true)?.and_then(|facts| facts.sha256.as_ref());
         if existing_hash == Some(&archive.sha256) {
@@ -163,7 +163,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             validate: Vec::new(),
         });
     }
-    let run = process(input, module, &archive_paths, &[]);
+    let run = python_command(input, module, &archive_paths, &[]);
     plan.change(Change::Run(run), "running a Python module, whose changes cannot be predicted");
     Ok(plan)
 }
@@ -179,7 +179,7 @@ impl PythonModule {
 }
 
 /// Builds the command that runs `module`, with its imports in `paths` or `archives`.
-fn process(
+fn python_command(
     input: &ModuleInput,
     module: &PythonModule,
     paths: &[String],
@@ -215,8 +215,9 @@ fn process(
         "archives": archives,
     });
     let interpreter = input.interpreter.as_deref().unwrap_or_default();
-    let argv =
-        ["/bin/sh", "-c", LAUNCH, "python", interpreter, PROGRAM].map(str::to_owned).to_vec();
+    let argv = ["/bin/sh", "-c", LAUNCH_SCRIPT, "python", interpreter, PROGRAM]
+        .map(str::to_owned)
+        .to_vec();
     CommandSpec {
         argv,
         stdin: Some(Bytes::from(payload.to_string())),
@@ -228,19 +229,19 @@ fn process(
 
 /// Builds the command for a module in another language. The module receives a file with its
 /// arguments: JSON if its source contains `WANT_JSON`, otherwise `key=value` pairs.
-fn with_file(input: &ModuleInput, module: &PythonModule) -> CommandSpec {
+fn args_file_command(input: &ModuleInput, module: &PythonModule) -> CommandSpec {
     let wants_json = module.source.windows(9).any(|window| window == b"WANT_JSON");
     let args = if wants_json {
         Json::Object(input.args.clone()).to_string()
     } else {
-        let word = |(key, value): (&String, &Json)| {
+        let format_pair = |(key, value): (&String, &Json)| {
             let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
             format!("{key}={}", shell_words::quote(&value))
         };
-        input.args.iter().map(word).collect::<Vec<_>>().join(" ")
+        input.args.iter().map(format_pair).collect::<Vec<_>>().join(" ")
     };
     CommandSpec {
-        argv: ["/bin/sh", "-c", WITH_FILE, "%s"].map(str::to_owned).to_vec(),
+        argv: ["/bin/sh", "-c", ARGS_FILE_SCRIPT, "%s"].map(str::to_owned).to_vec(),
         stdin: Some(Bytes::from(args)),
         env: input.environment.clone(),
         timeout_ms: TIMEOUT_MS,
@@ -249,8 +250,8 @@ fn with_file(input: &ModuleInput, module: &PythonModule) -> CommandSpec {
     }
 }
 
-fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
-    if let Some(output) = outputs(done).next_back() {
+fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, change_results: &[ChangeResult]) {
+    if let Some(output) = outputs(change_results).next_back() {
         parse_result(result, output);
     }
 }
@@ -260,15 +261,15 @@ fn parse_result(result: &mut Map<String, Json>, output: &Output) {
     let stdout_text = text(&output.stdout);
     let starts = stdout_text
         .match_indices('{')
-        .filter(|(at, _)| *at == 0 || stdout_text.as_bytes().get(at - 1) == Some(&b'\n'));
-    let found = starts.into_iter().find_map(|(at, _)| {
-        let rest = stdout_text.get(at..)?;
+        .filter(|(index, _)| *index == 0 || stdout_text.as_bytes().get(index - 1) == Some(&b'\n'));
+    let parsed = starts.into_iter().find_map(|(index, _)| {
+        let rest = stdout_text.get(index..)?;
         serde_json::Deserializer::from_str(rest).into_iter::<Map<String, Json>>().next()?.ok()
     });
-    let Some(mut found) = found else {
-        let errors = text(&output.stderr);
-        let last = errors.lines().last().unwrap_or_default();
-        let why = match output.status {
+    let Some(mut parsed) = parsed else {
+        let stderr_text = text(&output.stderr);
+        let last = stderr_text.lines().last().unwrap_or_default();
+        let reason = match output.status {
             127 if last == NO_PYTHON => {
                 "the module requires Python, which the host does not have: install \
                      python3 on the host"
@@ -276,23 +277,23 @@ fn parse_result(result: &mut Map<String, Json>, output: &Output) {
             }
             _ => format!("the module exited without a result: {last}"),
         };
-        result.insert("msg".to_owned(), why.into());
+        result.insert("msg".to_owned(), reason.into());
         result.insert("module_stdout".to_owned(), stdout_text.into());
-        result.insert("module_stderr".to_owned(), errors.into());
+        result.insert("module_stderr".to_owned(), stderr_text.into());
         result.insert("rc".to_owned(), output.status.into());
         result.insert("failed".to_owned(), true.into());
         return;
     };
-    found.remove("invocation");
-    found.entry("changed").or_insert(Json::Bool(false));
+    parsed.remove("invocation");
+    parsed.entry("changed").or_insert(Json::Bool(false));
     for name in ["stdout", "stderr"] {
-        let lines = found.get(name).and_then(Json::as_str);
+        let lines = parsed.get(name).and_then(Json::as_str);
         let lines = lines.map(|text| Json::from(text.lines().collect::<Vec<_>>()));
         if let Some(lines) = lines {
-            found.entry(format!("{name}_lines")).or_insert(lines);
+            parsed.entry(format!("{name}_lines")).or_insert(lines);
         }
     }
-    result.extend(found);
+    result.extend(parsed);
 }
 
 #[cfg(test)]
@@ -313,7 +314,7 @@ mod tests {
         let result = parsed_result(noisy, "", 0);
         assert_eq!((&result["greeting"], &result["changed"]), (&"hello".into(), &false.into()));
         assert!(!result.contains_key("invocation"));
-        assert!(LAUNCH.contains(NO_PYTHON));
+        assert!(LAUNCH_SCRIPT.contains(NO_PYTHON));
         let none = parsed_result("", "no Python on the host\n", 127);
         assert!(none["msg"].as_str().unwrap().contains("install python3"));
         let broken = parsed_result("", "Traceback\nImportError: No module named docker\n", 1);

@@ -6,7 +6,7 @@ use std::net::Ipv6Addr;
 use k3sup_rs_cluster::protocol::Facts;
 use serde_json::{Map, Value as Json, json};
 
-use super::{distribution, line, major, plain_text, sanitize_word};
+use super::{distribution, major_version, plain_text, sanitize_word, strip_control_chars};
 
 type Files = BTreeMap<String, String>;
 
@@ -33,8 +33,8 @@ const FIRMWARE: [&str; 17] = [
 
 pub(super) fn facts(facts: &Facts) -> Map<String, Json> {
     let files = &facts.machine.files;
-    let mut all = Map::new();
-    let mut set = |name: &str, value: Json| all.insert(format!("ansible_{name}"), value);
+    let mut variables = Map::new();
+    let mut set = |name: &str, value: Json| variables.insert(format!("ansible_{name}"), value);
     for name in FIRMWARE {
         let content = text(files, &format!("/sys/class/dmi/id/{}", name.replace("system", "sys")));
         set(name, if content.is_empty() { "NA".into() } else { plain_text(content).into() });
@@ -42,30 +42,34 @@ pub(super) fn facts(facts: &Facts) -> Map<String, Json> {
     for kind in ["dsa", "rsa", "ecdsa", "ed25519"] {
         let words = text(files, &format!("/etc/ssh/ssh_host_{kind}_key.pub")).split_whitespace();
         for (part, content) in ["public_keytype", "public"].into_iter().zip(words) {
-            set(&format!("ssh_host_key_{kind}_{part}"), line(content).into());
+            set(&format!("ssh_host_key_{kind}_{part}"), strip_control_chars(content).into());
         }
     }
     let load = text(files, "/proc/loadavg").split(' ').filter_map(|load| load.parse::<f64>().ok());
     set("loadavg", ["1m", "5m", "15m"].into_iter().zip(load).collect());
     set("fips", (text(files, "/proc/sys/crypto/fips_enabled") == "1").into());
-    set("memory_mb", memory(text(files, "/proc/meminfo")));
+    set("memory_mb", memory_facts(text(files, "/proc/meminfo")));
     set("lsb", lsb(facts));
     set(
         "devices",
         block_devices_in(files, "/sys/block")
-            .map(|name| (sanitize_word(name), disk(files, name)))
+            .map(|name| (sanitize_word(name), disk_facts(files, name)))
             .collect(),
     );
-    all
+    variables
 }
 
 /// Returns `addresses` plus the IPv6 link-local addresses, which playbooks use to detect that IPv6
 /// is enabled.
 pub(super) fn with_link_local(facts: &Facts, addresses: &[&str]) -> Vec<String> {
     let lines = text(&facts.machine.files, "/proc/net/if_inet6").lines();
-    let all = lines.filter_map(|line| u128::from_str_radix(line.get(..32)?, 16).ok());
-    let local = all.map(Ipv6Addr::from).filter(Ipv6Addr::is_unicast_link_local);
-    addresses.iter().map(ToString::to_string).chain(local.map(|it| it.to_string())).collect()
+    let all_addresses = lines.filter_map(|line| u128::from_str_radix(line.get(..32)?, 16).ok());
+    let local = all_addresses.map(Ipv6Addr::from).filter(Ipv6Addr::is_unicast_link_local);
+    addresses
+        .iter()
+        .map(ToString::to_string)
+        .chain(local.map(|address| address.to_string()))
+        .collect()
 }
 
 fn text<'a>(files: &'a Files, path: &str) -> &'a str {
@@ -74,18 +78,20 @@ fn text<'a>(files: &'a Files, path: &str) -> &'a str {
 
 /// Returns the rest of the line that starts with `name`.
 fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
-    text.lines().find_map(|line| line.strip_prefix(name)).map(|it| it.trim_matches([' ', '"']))
+    text.lines()
+        .find_map(|line| line.strip_prefix(name))
+        .map(|value| value.trim_matches([' ', '"']))
 }
 
-fn memory(info: &str) -> Json {
+fn memory_facts(info: &str) -> Json {
     let kib = |name| field(info, name)?.strip_suffix(" kB")?.parse::<i64>().ok();
     let mib = |name| kib(name).unwrap_or_default() / 1024;
     let (total, free) = (mib("MemTotal:"), mib("MemFree:"));
-    let spare = free + mib("Cached:") + mib("Buffers:");
+    let reclaimable = free + mib("Cached:") + mib("Buffers:");
     let (swap, swap_free) = (mib("SwapTotal:"), mib("SwapFree:"));
     json!({
         "real": { "total": total, "used": total - free, "free": free },
-        "nocache": { "free": spare, "used": total - spare },
+        "nocache": { "free": reclaimable, "used": total - reclaimable },
         "swap": { "total": swap, "free": swap_free, "used": swap - swap_free, "cached": mib("SwapCached:") },
     })
 }
@@ -100,7 +106,7 @@ fn lsb(facts: &Facts) -> Json {
         "id": field_or("DISTRIB_ID=", &distribution(&facts.os_id)),
         "description": field_or("DISTRIB_DESCRIPTION=", &facts.os_name),
         "codename": field_or("DISTRIB_CODENAME=", &facts.machine.codename),
-        "major_release": major(&release),
+        "major_release": major_version(&release),
         "release": release,
     })
 }
@@ -113,7 +119,7 @@ fn block_devices_in<'a>(files: &'a Files, directory: &'a str) -> impl Iterator<I
     files.keys().filter_map(name).filter(|name| !name.contains('/'))
 }
 
-fn disk(files: &Files, name: &str) -> Json {
+fn disk_facts(files: &Files, name: &str) -> Json {
     let directory = format!("/sys/block/{name}");
     let attribute =
         |file: &str| files.get(&format!("{directory}/{file}")).map(|text| plain_text(text));
@@ -121,7 +127,10 @@ fn disk(files: &Files, name: &str) -> Json {
     let partition = |name: &str| {
         let (start, sectors) =
             (attribute(&format!("{name}/start")), sectors(&format!("{name}/size")));
-        (sanitize_word(name), json!({ "start": start, "sectors": sectors, "size": size(sectors) }))
+        (
+            sanitize_word(name),
+            json!({ "start": start, "sectors": sectors, "size": format_size(sectors) }),
+        )
     };
     json!({
         "model": attribute("device/model"),
@@ -130,7 +139,7 @@ fn disk(files: &Files, name: &str) -> Json {
         "rotational": attribute("queue/rotational"),
         "sectorsize": attribute("queue/logical_block_size"),
         "sectors": sectors("size"),
-        "size": size(sectors("size")),
+        "size": format_size(sectors("size")),
         "partitions": block_devices_in(files, &directory).map(partition).collect::<Json>(),
     })
 }
@@ -138,7 +147,7 @@ fn disk(files: &Files, name: &str) -> Json {
 /// Formats a size given in sectors. The kernel always counts 512-byte sectors, whatever the disk's
 /// sector size.
 #[expect(clippy::cast_precision_loss, reason = "it is rounded anyway")]
-fn size(sectors: u64) -> String {
+fn format_size(sectors: u64) -> String {
     let bytes = sectors.saturating_mul(512);
     let units = [(50, "PB"), (40, "TB"), (30, "GB"), (20, "MB"), (10, "KB")];
     let (shift, unit) =

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use serde::Deserialize;
 
-use super::content::{self, DesiredContent, DesiredFile, validator};
+use super::content::{self, DesiredContent, DesiredFile, parse_validate_command};
 use super::edit::file_read;
 use super::paths::file_name;
 use crate::modules::args::{Attributes, file_keys};
@@ -49,20 +49,20 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let args: Args = input.decode()?;
     let regexp = args.regexp.as_ref().map(|text| Pattern::new(text, RegexFlags::default()));
     let regexp = regexp.transpose().map_err(PlanError::Failed)?;
-    let is_part = |name: &str| -> Result<bool, PlanError> {
-        let named = regexp.as_ref().map_or(Ok(true), |regexp| regexp.matches(name));
+    let is_fragment = |name: &str| -> Result<bool, PlanError> {
+        let name_matches = regexp.as_ref().map_or(Ok(true), |regexp| regexp.matches(name));
         let hidden = args.ignore_hidden && name.starts_with('.');
-        Ok(named.map_err(PlanError::Failed)? && !hidden)
+        Ok(name_matches.map_err(PlanError::Failed)? && !hidden)
     };
-    let mut parts: Vec<Bytes> = Vec::new();
+    let mut fragments: Vec<Bytes> = Vec::new();
     if let Some(tree) = &input.tree {
         for file in tree.files.iter().filter(|file| !file.path.contains('/')) {
-            if is_part(&file.path)? {
+            if is_fragment(&file.path)? {
                 match &file.content {
-                    LocalContent::Short(bytes) => parts.push(bytes.clone()),
+                    LocalContent::Short(bytes) => fragments.push(bytes.clone()),
                     LocalContent::Long(_) => {
-                        let why = format!("the fragment {} is too large", file.path);
-                        return Err(PlanError::Failed(why));
+                        let reason = format!("the fragment {} is too large", file.path);
+                        return Err(PlanError::Failed(reason));
                     }
                 }
             }
@@ -78,39 +78,39 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         };
         let mut files = Vec::new();
         for name in names {
-            if is_part(name)? {
+            if is_fragment(name)? {
                 files.push(format!("{}/{name}", src.trim_end_matches('/')));
             }
         }
-        host_state.need(files.iter().map(|path| file_read(path)))?;
+        host_state.require_reads(files.iter().map(|path| file_read(path)))?;
         for path in &files {
             // Subdirectories are skipped.
             if let Some(ReadResult::File(Some(bytes))) = host_state.peek(&file_read(path)) {
-                parts.push(bytes.clone());
+                fragments.push(bytes.clone());
             }
         }
     }
     let delimiter = args.delimiter.as_ref().map(|text| text.replace("\\n", "\n"));
     let dest = host_state.expand_path(input, &args.dest)?;
-    let wanted = DesiredFile {
+    let desired = DesiredFile {
         path: dest.clone(),
-        content: DesiredContent::Bytes(joined(&parts, delimiter.as_deref())),
+        content: DesiredContent::Bytes(join_fragments(&fragments, delimiter.as_deref())),
         attributes: Attributes::from_input(input)?,
         mode_new: 0o644,
         backup: args.backup,
         force: true,
-        validate: validator(args.validate.as_deref())?,
+        validate: parse_validate_command(args.validate.as_deref())?,
     };
-    let mut plan = content::plan(input, host_state, wanted)?;
+    let mut plan = content::plan(input, host_state, desired)?;
     plan.set_result("src", file_name(&args.src));
     Ok(plan)
 }
 
 /// Concatenates the fragments, each starting on a new line, with the optional delimiter between
 /// them.
-fn joined(parts: &[Bytes], delimiter: Option<&str>) -> Bytes {
+fn join_fragments(fragments: &[Bytes], delimiter: Option<&str>) -> Bytes {
     let mut content = Vec::new();
-    for part in parts {
+    for part in fragments {
         if !content.is_empty() && !content.ends_with(b"\n") {
             content.push(b'\n');
         }
@@ -131,8 +131,8 @@ mod tests {
 
     #[test]
     fn fragments_are_joined_with_the_delimiter() {
-        let parts = [Bytes::from_static(b"a"), Bytes::from_static(b"b\n")];
-        assert_eq!(joined(&parts, None), "a\nb\n");
-        assert_eq!(joined(&parts, Some("#--")), "a\n#--\nb\n");
+        let fragments = [Bytes::from_static(b"a"), Bytes::from_static(b"b\n")];
+        assert_eq!(join_fragments(&fragments, None), "a\nb\n");
+        assert_eq!(join_fragments(&fragments, Some("#--")), "a\n#--\nb\n");
     }
 }

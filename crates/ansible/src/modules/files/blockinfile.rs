@@ -60,20 +60,20 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     if args.insertafter.is_some() && args.insertbefore.is_some() {
         return Err(PlanError::failed("`insertafter` and `insertbefore` are mutually exclusive"));
     }
-    let Some(text) =
+    let Some(editable) =
         EditableFile::open_for_edit(input, host_state, &file, args.state, args.create)?
     else {
         let mut plan = ModulePlan::default();
         plan.set_result("msg", format!("File {} not present", file.path));
         return Ok(plan);
     };
-    let before = text.content.clone().unwrap_or_default();
+    let before = editable.content.clone().unwrap_or_default();
     let after = with_block(&before, &args).map_err(PlanError::Failed)?;
-    let is_new = text.content.is_none();
+    let is_new = editable.content.is_none();
     let mut plan = if after == before && !is_new {
-        text.plan_unchanged(input, host_state)?
+        editable.plan_unchanged(input, host_state)?
     } else {
-        text.plan_write(input, host_state, &file, after.clone())?
+        editable.plan_write(input, host_state, &file, after.clone())?
     };
     let message = match () {
         () if is_new => "File created",
@@ -101,21 +101,21 @@ fn with_block(text: &str, args: &Args) -> Result<String, String> {
         block.push(end.clone());
     }
     let mut lines = lines(text);
-    let last = |lines: &[String], mark: &str| lines.iter().rposition(|line| line == mark);
-    let mut index = match (last(&lines, &begin), last(&lines, &end)) {
+    let last_index_of = |lines: &[String], mark: &str| lines.iter().rposition(|line| line == mark);
+    let mut index = match (last_index_of(&lines, &begin), last_index_of(&lines, &end)) {
         (Some(one), Some(other)) => {
             let first = one.min(other);
             lines.drain(first..=one.max(other));
             first
         }
-        _ => insertion(text, &lines, args)?,
+        _ => insertion_index(text, &lines, args)?,
     };
     // Make sure that the line before the block ends with a newline.
     if let Some(previous) = lines.get_mut(..index) {
         ensure_final_newline(previous);
     }
     let is_blank = |line: Option<&String>| line.is_none_or(|line| line == "\n");
-    let before = index.checked_sub(1).and_then(|at| lines.get(at));
+    let before = index.checked_sub(1).and_then(|position| lines.get(position));
     if args.prepend_newline && present && !is_blank(before) {
         lines.insert(index, "\n".to_owned());
         index += 1;
@@ -129,7 +129,7 @@ fn with_block(text: &str, args: &Args) -> Result<String, String> {
 }
 
 /// Returns the line index at which a new block is inserted.
-fn insertion(text: &str, lines: &[String], args: &Args) -> Result<usize, String> {
+fn insertion_index(text: &str, lines: &[String], args: &Args) -> Result<usize, String> {
     let (anchor, offset) = match (&args.insertafter, &args.insertbefore) {
         (Some(anchor), _) if anchor != "EOF" => (anchor, 1),
         (None, Some(anchor)) if anchor == "BOF" => return Ok(0),
@@ -139,18 +139,22 @@ fn insertion(text: &str, lines: &[String], args: &Args) -> Result<usize, String>
     let pattern = Pattern::new(anchor, RegexFlags::default())?;
     if anchor.starts_with("(?m)") {
         // A multiline pattern may span several lines.
-        let found = pattern.search(text)?.and_then(|found| found.get(0));
-        let at = found.map(|found| if offset == 1 { found.end() } else { found.start() });
-        let line = at.map(|at| text.get(..at).unwrap_or_default().matches('\n').count());
+        let anchor_match = pattern.search(text)?.and_then(|anchor_match| anchor_match.get(0));
+        let position =
+            anchor_match.map(
+                |anchor_match| if offset == 1 { anchor_match.end() } else { anchor_match.start() },
+            );
+        let line =
+            position.map(|position| text.get(..position).unwrap_or_default().matches('\n').count());
         return Ok(line.map_or(lines.len(), |line| line + offset));
     }
-    let mut found = None;
-    for (at, line) in lines.iter().enumerate() {
+    let mut anchor_match = None;
+    for (position, line) in lines.iter().enumerate() {
         if pattern.matches(line)? {
-            found = Some(at + offset);
+            anchor_match = Some(position + offset);
         }
     }
-    Ok(found.unwrap_or(lines.len()))
+    Ok(anchor_match.unwrap_or(lines.len()))
 }
 
 #[cfg(test)]

@@ -53,7 +53,7 @@ impl DesiredContent {
         }
     }
 
-    fn side(&self) -> DiffSide {
+    fn diff_side(&self) -> DiffSide {
         match self {
             Self::Bytes(bytes) => DiffSide::from_bytes(bytes),
             Self::Secret(_) => DiffSide::Secret,
@@ -63,7 +63,7 @@ impl DesiredContent {
         }
     }
 
-    fn into_change(self) -> Result<FileContent, PlanError> {
+    fn into_file_content(self) -> Result<FileContent, PlanError> {
         Ok(match self {
             Self::Bytes(bytes) => FileContent::Bytes(bytes),
             Self::Secret(bytes) => match String::from_utf8(bytes.to_vec()) {
@@ -82,50 +82,55 @@ impl DesiredContent {
 pub(crate) fn plan(
     input: &ModuleInput,
     host_state: &HostState,
-    wanted: DesiredFile,
+    desired: DesiredFile,
 ) -> Result<ModulePlan, PlanError> {
     let mut plan = ModulePlan::default();
-    let sha256 = wanted.content.sha256();
-    let existing = host_state.path(&wanted.path, true)?;
+    let sha256 = desired.content.sha256();
+    let existing = host_state.path(&desired.path, true)?;
     if existing.is_some_and(|facts| facts.kind == PathKind::Directory) {
         return Err(PlanError::failed(format!(
             "{} is a directory, but a file is expected",
-            wanted.path
+            desired.path
         )));
     }
-    let mode = match (&wanted.attributes.mode, existing) {
+    let mode = match (&desired.attributes.mode, existing) {
         (Some(mode), Some(facts)) => mode.apply(facts.mode, false),
         (Some(mode), None) => mode.for_new(false),
         (None, Some(facts)) if facts.kind == PathKind::File => facts.mode,
-        (None, _) => wanted.mode_new,
+        (None, _) => desired.mode_new,
     };
-    set_file_result(&mut plan, &wanted, existing, mode);
-    let same = existing.is_some_and(|facts| facts.sha256.as_deref() == Some(sha256.as_str()));
-    if same || (existing.is_some() && !wanted.force) {
-        if let Some(facts) = existing.filter(|_| wanted.force) {
-            wanted.attributes.plan_correction(&mut plan, &wanted.path, facts);
+    set_file_result(&mut plan, &desired, existing, mode);
+    let is_same_content =
+        existing.is_some_and(|facts| facts.sha256.as_deref() == Some(sha256.as_str()));
+    if is_same_content || (existing.is_some() && !desired.force) {
+        if let Some(facts) = existing.filter(|_| desired.force) {
+            desired.attributes.plan_correction(&mut plan, &desired.path, facts);
         }
         return Ok(plan);
     }
     if input.diff {
-        let before = before(host_state, &wanted, mode, existing)?;
-        plan.diffs.push(Diff { path: wanted.path.clone(), before, after: wanted.content.side() });
+        let before = before(host_state, &desired, mode, existing)?;
+        plan.diffs.push(Diff {
+            path: desired.path.clone(),
+            before,
+            after: desired.content.diff_side(),
+        });
     }
     let reason = match existing {
-        None => format!("{} does not exist", wanted.path),
+        None => format!("{} does not exist", desired.path),
         Some(facts) if facts.kind != PathKind::File => {
-            format!("{} is not a regular file", wanted.path)
+            format!("{} is not a regular file", desired.path)
         }
-        Some(_) => format!("the content of {} differs", wanted.path),
+        Some(_) => format!("the content of {} differs", desired.path),
     };
     let change = Change::PutFile {
-        content: wanted.content.into_change()?,
+        content: desired.content.into_file_content()?,
         mode,
-        owner: wanted.attributes.owner().or(existing.map(|facts| facts.owner.clone())),
-        group: wanted.attributes.group().or(existing.map(|facts| facts.group.clone())),
-        backup: wanted.backup && existing.is_some(),
-        validate: wanted.validate,
-        path: wanted.path,
+        owner: desired.attributes.owner().or(existing.map(|facts| facts.owner.clone())),
+        group: desired.attributes.group().or(existing.map(|facts| facts.group.clone())),
+        backup: desired.backup && existing.is_some(),
+        validate: desired.validate,
+        path: desired.path,
     };
     plan.change(change, reason);
     Ok(plan)
@@ -134,33 +139,33 @@ pub(crate) fn plan(
 /// Adds the result fields that Ansible's `copy` and `template` report for the final file.
 fn set_file_result(
     plan: &mut ModulePlan,
-    wanted: &DesiredFile,
+    desired: &DesiredFile,
     existing: Option<&PathFacts>,
     mode: u32,
 ) {
-    plan.set_result("dest", wanted.path.as_str());
+    plan.set_result("dest", desired.path.as_str());
     plan.set_result("state", "file");
     plan.set_result("mode", format!("{mode:04o}"));
-    if let DesiredContent::Bytes(bytes) | DesiredContent::Secret(bytes) = &wanted.content {
+    if let DesiredContent::Bytes(bytes) | DesiredContent::Secret(bytes) = &desired.content {
         plan.set_result("checksum", hex::encode(sha1::Sha1::digest(bytes)));
         plan.set_result("size", bytes.len());
     }
-    if let Some(owner) = wanted.attributes.owner().or(existing.map(|facts| facts.owner.clone())) {
+    if let Some(owner) = desired.attributes.owner().or(existing.map(|facts| facts.owner.clone())) {
         plan.set_result("owner", owner);
     }
-    if let Some(group) = wanted.attributes.group().or(existing.map(|facts| facts.group.clone())) {
+    if let Some(group) = desired.attributes.group().or(existing.map(|facts| facts.group.clone())) {
         plan.set_result("group", group);
     }
 }
 
 fn before(
     host_state: &HostState,
-    wanted: &DesiredFile,
+    desired: &DesiredFile,
     mode: u32,
     existing: Option<&PathFacts>,
 ) -> Result<DiffSide, PlanError> {
     let Some(facts) = existing else { return Ok(DiffSide::Absent) };
-    match &wanted.content {
+    match &desired.content {
         DesiredContent::Secret(_) => return Ok(DiffSide::Secret),
         DesiredContent::CopyOf { .. } | DesiredContent::Local(_) => {
             let sha256 = facts.sha256.as_deref().unwrap_or("unknown");
@@ -176,7 +181,7 @@ fn before(
     if facts.mode & 0o044 == 0 && mode & 0o044 != 0 {
         return Ok(DiffSide::Secret);
     }
-    match host_state.get(&Read::File { path: wanted.path.clone(), bytes_max: DIFF_BYTES_MAX })? {
+    match host_state.get(&Read::File { path: desired.path.clone(), bytes_max: DIFF_BYTES_MAX })? {
         ReadResult::File(Some(bytes)) => Ok(DiffSide::from_bytes(bytes)),
         ReadResult::File(None) => Ok(DiffSide::Absent),
         other => Err(unexpected_response(other)),
@@ -185,7 +190,7 @@ fn before(
 
 /// Splits `validate` into arguments. As in Ansible, no shell is used, and `%s` is replaced by the
 /// file path.
-pub(crate) fn validator(text: Option<&str>) -> Result<Vec<String>, PlanError> {
+pub(crate) fn parse_validate_command(text: Option<&str>) -> Result<Vec<String>, PlanError> {
     let Some(text) = text else { return Ok(Vec::new()) };
     let words = shell_words::split(text)
         .map_err(|error| PlanError::failed(format!("argument `validate`: {error}")))?;

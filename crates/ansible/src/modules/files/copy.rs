@@ -5,7 +5,7 @@ use k3sup_rs_cluster::protocol::{Change, PathKind, Read};
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::content::{self, DesiredContent, DesiredFile, validator};
+use super::content::{self, DesiredContent, DesiredFile, parse_validate_command};
 use super::mode::Mode;
 use super::paths::file_name;
 use super::tree::{self, TreeCopyOptions, TreeSource};
@@ -81,15 +81,15 @@ struct Args {
 }
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
-    let plain = |key: &str| text(args, &[key]).filter(|path| path.starts_with('/'));
+    let absolute_path = |key: &str| text(args, &[key]).filter(|path| path.starts_with('/'));
     let mut reads = Vec::new();
-    if let Some(dest) = plain("dest") {
+    if let Some(dest) = absolute_path("dest") {
         reads.push(path_read(dest.trim_end_matches('/'), true));
         if let (true, Some(src)) = (dest.ends_with('/'), text(args, &["src"])) {
             reads.push(path_read(&format!("{dest}{}", file_name(src)), true));
         }
     }
-    if let (Some(src), Some(_)) = (plain("src"), args.get("remote_src")) {
+    if let (Some(src), Some(_)) = (absolute_path("src"), args.get("remote_src")) {
         reads.push(path_read(src.trim_end_matches('/'), true));
     }
     reads
@@ -124,8 +124,8 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let src = args.src.clone();
     let name = src.as_deref().map(file_name);
     let content = match (&args.content, &input.content, &input.local) {
-        (Some(content), ..) => local(Bytes::from(plain_text(content)), secret),
-        (None, Some(bytes), _) => local(bytes.clone(), secret),
+        (Some(content), ..) => content_from_bytes(Bytes::from(plain_text(content)), secret),
+        (None, Some(bytes), _) => content_from_bytes(bytes.clone(), secret),
         (None, None, Some(file)) => DesiredContent::Local(file.clone()),
         (None, None, None) => {
             return Err(PlanError::failed("either `content` or `src` is required"));
@@ -150,13 +150,13 @@ fn plan_file(
         attributes.mode = Some(Mode::Bits(input.local_mode.unwrap_or(mode_new)));
     }
     let trimmed = dest.trim_end_matches('/');
-    let (resolved, found) = host_state.resolve_links(trimmed, true)?;
-    let is_directory = found.is_some_and(|found| found.kind == PathKind::Directory);
+    let (resolved, existing) = host_state.resolve_links(trimmed, true)?;
+    let is_directory = existing.is_some_and(|existing| existing.kind == PathKind::Directory);
     let path = match name {
         Some(name) if is_directory || dest.ends_with('/') => format!("{trimmed}/{name}"),
         None if is_directory || dest.ends_with('/') => {
-            let why = format!("{dest} is a directory: `content` requires a file path");
-            return Err(PlanError::failed(why));
+            let reason = format!("{dest} is a directory: `content` requires a file path");
+            return Err(PlanError::failed(reason));
         }
         _ if args.follow => resolved,
         _ => trimmed.to_owned(),
@@ -168,7 +168,7 @@ fn plan_file(
         mode_new,
         backup: args.backup,
         force: args.force.unwrap_or(true),
-        validate: validator(args.validate.as_deref())?,
+        validate: parse_validate_command(args.validate.as_deref())?,
     };
     let world_accessible =
         wanted.attributes.mode.as_ref().is_some_and(|mode| mode.for_new(false) & 0o007 != 0);
@@ -179,19 +179,19 @@ fn plan_file(
         )));
     }
     let mut plan = content::plan(input, host_state, wanted)?;
-    if let (Some(wanted), Some(found)) = (&args.checksum, plan.result.get("checksum"))
-        && found.as_str() != Some(wanted)
+    if let (Some(wanted), Some(existing)) = (&args.checksum, plan.result.get("checksum"))
+        && existing.as_str() != Some(wanted)
     {
-        return Err(PlanError::failed(format!("the checksum is {found}, not {wanted}")));
+        return Err(PlanError::failed(format!("the checksum is {existing}, not {wanted}")));
     }
     if dest.ends_with('/') && !is_directory {
-        let make = Change::MakeDirectory {
+        let create_directory = Change::MakeDirectory {
             path: trimmed.to_owned(),
             mode: args.directory_mode.map_or(0o755, |mode| mode.for_new(true)),
             owner: None,
             group: None,
         };
-        plan.changes.insert(0, make);
+        plan.changes.insert(0, create_directory);
     }
     if let Some(src) = args.src {
         plan.set_result("src", src);
@@ -210,16 +210,16 @@ fn plan_remote_copy(
         return Err(PlanError::failed("`remote_src` needs `src`"));
     };
     let src = host_state.expand_login_path(input, src)?;
-    let (real, found) = host_state.resolve_links(src.trim_end_matches('/'), true)?;
-    let Some(found) = found else {
+    let (resolved_src, source_facts) = host_state.resolve_links(src.trim_end_matches('/'), true)?;
+    let Some(source_facts) = source_facts else {
         return Err(PlanError::failed(format!("{src} does not exist on the host")));
     };
-    if found.kind == PathKind::Directory {
+    if source_facts.kind == PathKind::Directory {
         let dest_exists = host_state.path(dest.trim_end_matches('/'), true)?.is_some();
-        let below = !src.ends_with('/') && (dest_exists || dest.ends_with('/'));
-        let name = if below { file_name(&src) } else { "" };
+        let into_subdirectory = !src.ends_with('/') && (dest_exists || dest.ends_with('/'));
+        let name = if into_subdirectory { file_name(&src) } else { "" };
         let dest = format!("{}/{name}", dest.trim_end_matches('/'));
-        let source = TreeSource::on_host(host_state, &real)?;
+        let source = TreeSource::on_host(host_state, &resolved_src)?;
         let options = TreeCopyOptions { directory_mode: args.directory_mode, delete: false };
         return tree::plan(
             input,
@@ -230,15 +230,15 @@ fn plan_remote_copy(
             &|_| false,
         );
     }
-    let Some(sha256) = found.sha256.clone() else {
+    let Some(sha256) = source_facts.sha256.clone() else {
         return Err(PlanError::failed(format!("{src} is not a file")));
     };
-    let mode = found.mode;
+    let mode = source_facts.mode;
     let input = ModuleInput { local_mode: Some(mode), ..input.clone() };
-    let content = DesiredContent::CopyOf { path: real, sha256 };
+    let content = DesiredContent::CopyOf { path: resolved_src, sha256 };
     plan_file(&input, host_state, args, dest, Some(file_name(&src)), content, mode)
 }
 
-fn local(bytes: Bytes, secret: bool) -> DesiredContent {
+fn content_from_bytes(bytes: Bytes, secret: bool) -> DesiredContent {
     if secret { DesiredContent::Secret(bytes) } else { DesiredContent::Bytes(bytes) }
 }

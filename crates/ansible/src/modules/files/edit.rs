@@ -7,7 +7,7 @@ use k3sup_rs_core::limits::OUTPUT_BYTES_MAX;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::content::{self, DesiredContent, DesiredFile, validator};
+use super::content::{self, DesiredContent, DesiredFile, parse_validate_command};
 use super::paths::parent;
 use crate::modules::args::{Attributes, State, text};
 use crate::modules::types::{
@@ -26,7 +26,7 @@ pub(crate) struct EditArgs {
 
 impl EditArgs {
     /// Returns the arguments for `path` with default options.
-    pub(crate) fn at(path: &str) -> Self {
+    pub(crate) fn for_path(path: &str) -> Self {
         Self { path: path.to_owned(), backup: false, validate: None }
     }
 }
@@ -62,21 +62,22 @@ impl EditableFile {
         state: State,
         create: bool,
     ) -> Result<Option<Self>, PlanError> {
-        let text = Self::open(host_state, &host_state.expand_path(input, &file.path)?)?;
-        match (&text.content, state) {
+        let editable = Self::open(host_state, &host_state.expand_path(input, &file.path)?)?;
+        match (&editable.content, state) {
             (None, State::Absent) => Ok(None),
             (None, State::Present) if !create => {
-                let why = format!("{} does not exist; set `create: true` to create it", text.path);
-                Err(PlanError::failed(why))
+                let reason =
+                    format!("{} does not exist; set `create: true` to create it", editable.path);
+                Err(PlanError::failed(reason))
             }
-            _ => Ok(Some(text)),
+            _ => Ok(Some(editable)),
         }
     }
 
     /// Reads the text file at `path`.
     pub(crate) fn open(host_state: &HostState, path: &str) -> Result<Self, PlanError> {
-        let (path, found) = host_state.resolve_links(path, true)?;
-        if found.is_some_and(|facts| facts.kind == PathKind::Directory) {
+        let (path, existing) = host_state.resolve_links(path, true)?;
+        if existing.is_some_and(|facts| facts.kind == PathKind::Directory) {
             return Err(PlanError::failed(format!("{path} is a directory")));
         }
         let bytes = match host_state.get(&file_read(&path))? {
@@ -114,7 +115,7 @@ impl EditableFile {
             .any(|key| input.is_secret(key));
         let is_new = self.content.is_none();
         let path = self.path.clone();
-        let wanted = DesiredFile {
+        let desired = DesiredFile {
             path: self.path,
             content: if secret {
                 DesiredContent::Secret(bytes)
@@ -125,14 +126,15 @@ impl EditableFile {
             mode_new: if secret && !input.ones_own { 0o600 } else { 0o644 },
             backup: args.backup,
             force: true,
-            validate: validator(args.validate.as_deref())?,
+            validate: parse_validate_command(args.validate.as_deref())?,
         };
-        let mut plan = content::plan(input, host_state, wanted)?;
+        let mut plan = content::plan(input, host_state, desired)?;
         plan.result.clear();
         if is_new && host_state.path(parent(&path), false)?.is_none() {
             let path = parent(&path).to_owned();
-            let make = Change::MakeDirectory { path, mode: 0o755, owner: None, group: None };
-            plan.changes.insert(0, make);
+            let create_directory =
+                Change::MakeDirectory { path, mode: 0o755, owner: None, group: None };
+            plan.changes.insert(0, create_directory);
         }
         Ok(plan)
     }

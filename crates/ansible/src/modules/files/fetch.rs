@@ -36,13 +36,13 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let src = host_state.expand_login_path(input, &args.src)?;
-    let (from, found) = host_state.resolve_links(&src, true)?;
+    let (from, existing) = host_state.resolve_links(&src, true)?;
     let mut plan = ModulePlan::default();
     plan.set_result("file", src.as_str());
-    let why = match found {
+    let reason = match existing {
         None => format!("{src} does not exist"),
-        Some(found) if found.kind != PathKind::File => format!("{src} is not a file"),
-        Some(found) => {
+        Some(existing) if existing.kind != PathKind::File => format!("{src} is not a file"),
+        Some(existing) => {
             // Each host gets its own directory, unless `flat` is set.
             let (dest, relative) = match (args.flat, args.dest.ends_with('/')) {
                 (true, false) => (args.dest.as_str(), String::new()),
@@ -60,7 +60,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
                 )));
             }
             let to = format!("{dest}{relative}");
-            let sha256 = found.sha256.clone().unwrap_or_default();
+            let sha256 = existing.sha256.clone().unwrap_or_default();
             plan.fetched.push(FetchItem {
                 from,
                 to,
@@ -71,9 +71,9 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         }
     };
     if args.fail_on_missing.unwrap_or(true) {
-        return Err(PlanError::Failed(why));
+        return Err(PlanError::Failed(reason));
     }
-    plan.set_result("msg", format!("{why}, not transferring, ignored"));
+    plan.set_result("msg", format!("{reason}, not transferring, ignored"));
     Ok(plan)
 }
 

@@ -101,13 +101,13 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     match state {
         State::Absent => {
             if let Some(existing) = existing {
-                remove(&mut plan, &path, existing);
+                plan_remove(&mut plan, &path, existing);
             }
             plan.set_result("path", path);
             plan.set_result("state", "absent");
             return Ok(plan);
         }
-        State::Link => link(host_state, &mut plan, &args, &path, existing)?,
+        State::Link => plan_symlink(host_state, &mut plan, &args, &path, existing)?,
         State::Hard => plan_hard_link(host_state, input, &mut plan, &args, &path, existing)?,
         State::File | State::Directory | State::Touch => {}
     }
@@ -116,8 +116,8 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         (path, existing) = host_state.resolve_links(&path, false)?;
     }
     match (state, existing) {
-        (State::Directory, None) => make_directory(&mut plan, &attributes, &path),
-        (State::Touch, None) => touch(&mut plan, &attributes, &path),
+        (State::Directory, None) => plan_directory(&mut plan, &attributes, &path),
+        (State::Touch, None) => plan_touch(&mut plan, &attributes, &path),
         (State::Directory, Some(existing)) if existing.kind != PathKind::Directory => {
             return Err(PlanError::failed(format!("{path} already exists and is not a directory")));
         }
@@ -137,23 +137,23 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         _ => {}
     }
     if args.recurse && existing.is_some() {
-        for (below, facts) in
-            host_state.tree(&path, false)?.iter().filter(|(below, _)| *below != path)
+        for (descendant, facts) in
+            host_state.tree(&path, false)?.iter().filter(|(descendant, _)| *descendant != path)
         {
-            attributes.plan_correction(&mut plan, below, facts);
+            attributes.plan_correction(&mut plan, descendant, facts);
         }
     }
-    times(&mut plan, &args, state, &path, existing)?;
+    plan_times(&mut plan, &args, state, &path, existing)?;
     plan.set_result(
         if matches!(state, State::Touch | State::Link | State::Hard) { "dest" } else { "path" },
         path,
     );
-    describe(&mut plan, &attributes, state, existing);
+    set_state_result(&mut plan, &attributes, state, existing);
     Ok(plan)
 }
 
 /// Adds the result fields that Ansible reports for the final state.
-fn describe(
+fn set_state_result(
     plan: &mut ModulePlan,
     attributes: &Attributes,
     state: State,
@@ -185,7 +185,7 @@ fn describe(
     }
 }
 
-fn remove(plan: &mut ModulePlan, path: &str, existing: &PathFacts) {
+fn plan_remove(plan: &mut ModulePlan, path: &str, existing: &PathFacts) {
     let kind = format!("{:?}", existing.kind).to_lowercase();
     plan.diffs.push(Diff {
         path: path.to_owned(),
@@ -195,18 +195,18 @@ fn remove(plan: &mut ModulePlan, path: &str, existing: &PathFacts) {
     plan.change(Change::Remove { path: path.to_owned() }, format!("{path} exists"));
 }
 
-fn make_directory(plan: &mut ModulePlan, attributes: &Attributes, path: &str) {
+fn plan_directory(plan: &mut ModulePlan, attributes: &Attributes, path: &str) {
     let change = Change::MakeDirectory {
         path: path.to_owned(),
         mode: attributes.mode.as_ref().map_or(0o755, |mode| mode.for_new(true)),
         owner: attributes.owner(),
         group: attributes.group(),
     };
-    plan.diffs.push(note(path, "directory"));
+    plan.diffs.push(creation_diff(path, "directory"));
     plan.change(change, format!("{path} does not exist"));
 }
 
-fn touch(plan: &mut ModulePlan, attributes: &Attributes, path: &str) {
+fn plan_touch(plan: &mut ModulePlan, attributes: &Attributes, path: &str) {
     let change = Change::PutFile {
         path: path.to_owned(),
         content: FileContent::Bytes(bytes::Bytes::new()),
@@ -216,11 +216,11 @@ fn touch(plan: &mut ModulePlan, attributes: &Attributes, path: &str) {
         backup: false,
         validate: Vec::new(),
     };
-    plan.diffs.push(note(path, "empty file"));
+    plan.diffs.push(creation_diff(path, "empty file"));
     plan.change(change, format!("{path} does not exist"));
 }
 
-fn link(
+fn plan_symlink(
     host_state: &HostState,
     plan: &mut ModulePlan,
     args: &Args,
@@ -255,9 +255,11 @@ fn link(
         ),
     };
     if !args.force {
-        let end = resolve_link_target(path, target);
-        if !target.contains("..") && host_state.path(&end, false)?.is_none() {
-            let why = format!("{end} does not exist; set `force: true` to create the link anyway");
+        let target_path = resolve_link_target(path, target);
+        if !target.contains("..") && host_state.path(&target_path, false)?.is_none() {
+            let why = format!(
+                "{target_path} does not exist; set `force: true` to create the link anyway"
+            );
             return Err(PlanError::failed(why));
         }
     }
@@ -280,12 +282,14 @@ fn set_link_attributes(
         return Ok(());
     }
     if args.follow.unwrap_or(true) {
-        let end = args
+        let target_path = args
             .src
             .as_ref()
             .map_or_else(|| path.to_owned(), |target| resolve_link_target(path, target));
-        if let (end, Some(facts)) = host_state.resolve_links(&normalize_path(end), false)? {
-            attributes.plan_correction(plan, &end, facts);
+        if let (target_path, Some(facts)) =
+            host_state.resolve_links(&normalize_path(target_path), false)?
+        {
+            attributes.plan_correction(plan, &target_path, facts);
         }
     } else if let Some(existing) = existing.filter(|_| plan.changes.is_empty()) {
         attributes.plan_correction(plan, path, existing);
@@ -345,7 +349,7 @@ fn plan_hard_link(
 
 /// Plans the requested access and modification times. For `touch`, they default to the current
 /// time, which is encoded as 0.
-fn times(
+fn plan_times(
     plan: &mut ModulePlan,
     args: &Args,
     state: State,
@@ -363,20 +367,23 @@ fn times(
     };
     let modified = wanted(&args.modification_time, &args.modification_time_format)?;
     let accessed = wanted(&args.access_time, &args.access_time_format)?;
-    let is = |wanted: Option<u64>, now: i64| {
-        wanted.is_none_or(|wanted| wanted != 0 && i64::try_from(wanted) == Ok(now / 1_000_000_000))
+    let time_matches = |wanted: Option<u64>, current_ns: i64| {
+        wanted.is_none_or(|wanted| {
+            wanted != 0 && i64::try_from(wanted) == Ok(current_ns / 1_000_000_000)
+        })
     };
-    let same = existing.map_or(modified.is_none() && accessed.is_none(), |existing| {
-        is(modified, existing.inode.modified_ns) && is(accessed, existing.inode.accessed_ns)
+    let is_unchanged = existing.map_or(modified.is_none() && accessed.is_none(), |existing| {
+        time_matches(modified, existing.inode.modified_ns)
+            && time_matches(accessed, existing.inode.accessed_ns)
     });
-    if !same {
+    if !is_unchanged {
         let change = Change::SetTimes { path: path.to_owned(), accessed, modified };
         plan.change(change, format!("the timestamps of {path} differ"));
     }
     Ok(())
 }
 
-fn note(path: &str, after: &str) -> Diff {
+fn creation_diff(path: &str, after: &str) -> Diff {
     Diff {
         path: path.to_owned(),
         before: DiffSide::Absent,

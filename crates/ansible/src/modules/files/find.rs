@@ -93,12 +93,12 @@ enum FileTypeFilter {
 }
 
 impl Args {
-    fn read(&self, path: &str) -> Read {
+    fn tree_read(&self, path: &str) -> Read {
         let depth = if self.recurse { self.depth.unwrap_or(DEPTH_MAX) } else { 1 };
         Read::Tree { path: path.to_owned(), depth, follow: self.follow, hash: false }
     }
 
-    fn digest(&self, path: &str) -> Read {
+    fn digest_read(&self, path: &str) -> Read {
         let algorithm = self.checksum_algorithm.clone().unwrap_or_else(|| "sha1".to_owned());
         Read::Digest { path: path.to_owned(), algorithm }
     }
@@ -111,8 +111,8 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     let Ok(args) = Args::deserialize(CoercingDeserializer(args.clone().into())) else {
         return Vec::new();
     };
-    let full = args.paths.iter().filter(|path| path.starts_with('/'));
-    full.map(|path| args.read(path)).collect()
+    let absolute = args.paths.iter().filter(|path| path.starts_with('/'));
+    absolute.map(|path| args.tree_read(path)).collect()
 }
 
 /// The criteria that a file must match.
@@ -127,21 +127,21 @@ struct FindCriteria {
 
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let names = |texts: &[String]| -> Result<Vec<Pattern>, PlanError> {
-        let read = |text: &String| {
-            let text = if args.use_regex { format!("^(?:{text})") } else { shell_pattern(text) };
+    let compile_patterns = |texts: &[String]| -> Result<Vec<Pattern>, PlanError> {
+        let compile = |text: &String| {
+            let text = if args.use_regex { format!("^(?:{text})") } else { glob_to_regex(text) };
             Pattern::new(&text, RegexFlags::default())
         };
-        texts.iter().map(read).collect::<Result<_, _>>().map_err(PlanError::Failed)
+        texts.iter().map(compile).collect::<Result<_, _>>().map_err(PlanError::Failed)
     };
     let now_ms = if args.age.is_some() { host_state.facts()?.clock_unix_ms } else { 0 };
     let contains = args.contains.as_ref().map(|text| {
         let text = if args.read_whole_file { text.clone() } else { format!("(?m)^(?:{text})") };
         Pattern::new(&text, RegexFlags::default())
     });
-    let wanted = FindCriteria {
-        patterns: names(&args.patterns)?,
-        excludes: names(&args.excludes)?,
+    let criteria = FindCriteria {
+        patterns: compile_patterns(&args.patterns)?,
+        excludes: compile_patterns(&args.excludes)?,
         contains: contains.transpose().map_err(PlanError::Failed)?,
         age: args
             .age
@@ -155,42 +155,43 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             .transpose()?,
         now_ns: i64::try_from(now_ms).unwrap_or(i64::MAX).saturating_mul(1_000_000),
     };
-    let mut found: Vec<(&str, &PathFacts)> = Vec::new();
+    let mut matches: Vec<(&str, &PathFacts)> = Vec::new();
     let mut examined = 0_usize;
     let mut skipped = Map::new();
     for path in &args.paths {
         let root = host_state.expand_path(input, path)?;
         let root = root.trim_end_matches('/');
-        let tree = match host_state.get(&args.read(if root.is_empty() { "/" } else { root }))? {
-            ReadResult::Tree(tree) => tree.as_deref().unwrap_or_default(),
-            other => return Err(unexpected_response(other)),
-        };
+        let tree =
+            match host_state.get(&args.tree_read(if root.is_empty() { "/" } else { root }))? {
+                ReadResult::Tree(tree) => tree.as_deref().unwrap_or_default(),
+                other => return Err(unexpected_response(other)),
+            };
         if tree.first().is_none_or(|(_, facts)| facts.kind != PathKind::Directory) {
             skipped.insert(path.clone(), format!("'{path}' is not a directory").into());
             continue;
         }
-        let below = tree.iter().filter(|(path, _)| path != root && path != "/");
-        for (path, facts) in below {
+        let descendants = tree.iter().filter(|(path, _)| path != root && path != "/");
+        for (path, facts) in descendants {
             examined += 1;
-            if wanted.fits(&args, path, facts)? {
-                found.push((path, facts));
+            if criteria.matches(&args, path, facts)? {
+                matches.push((path, facts));
             }
         }
     }
-    if let Some(pattern) = &wanted.contains {
-        found = containing(host_state, &found, pattern)?;
+    if let Some(pattern) = &criteria.contains {
+        matches = filter_by_content(host_state, &matches, pattern)?;
     }
-    found.truncate(args.limit.unwrap_or(usize::MAX));
+    matches.truncate(args.limit.unwrap_or(usize::MAX));
     if args.get_checksum {
-        host_state.need(found.iter().map(|(path, _)| args.digest(path)))?;
+        host_state.require_reads(matches.iter().map(|(path, _)| args.digest_read(path)))?;
     }
     let mut files = Vec::new();
-    for (path, facts) in found {
+    for (path, facts) in matches {
         let mut entry = stat_fields(path, facts);
         entry.remove("exists");
         if args.get_checksum
             && facts.kind == PathKind::File
-            && let ReadResult::Text(sum) = host_state.get(&args.digest(path))?
+            && let ReadResult::Text(sum) = host_state.get(&args.digest_read(path))?
         {
             entry.insert("checksum".to_owned(), sum.as_str().into());
         }
@@ -200,21 +201,21 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     plan.set_result("matched", files.len());
     plan.set_result("files", files);
     plan.set_result("examined", examined);
-    let all = skipped.is_empty();
+    let all_examined = skipped.is_empty();
     let message = "Not all paths examined, check warnings for details";
-    plan.set_result("msg", if all { "All paths examined" } else { message });
+    plan.set_result("msg", if all_examined { "All paths examined" } else { message });
     plan.set_result("skipped_paths", json!(skipped));
     Ok(plan)
 }
 
 /// Returns the files in `candidates` whose content matches `pattern`.
-fn containing<'a>(
+fn filter_by_content<'a>(
     host_state: &HostState,
-    found: &[(&'a str, &'a PathFacts)],
+    candidates: &[(&'a str, &'a PathFacts)],
     pattern: &Pattern,
 ) -> Result<Vec<(&'a str, &'a PathFacts)>, PlanError> {
-    let files = || found.iter().filter(|(_, facts)| facts.kind == PathKind::File);
-    host_state.need(files().map(|(path, _)| file_read(path)))?;
+    let files = || candidates.iter().filter(|(_, facts)| facts.kind == PathKind::File);
+    host_state.require_reads(files().map(|(path, _)| file_read(path)))?;
     let mut matching = Vec::new();
     for (path, facts) in files() {
         // Unreadable files do not match.
@@ -228,7 +229,7 @@ fn containing<'a>(
 }
 
 impl FindCriteria {
-    fn fits(&self, args: &Args, path: &str, facts: &PathFacts) -> Result<bool, PlanError> {
+    fn matches(&self, args: &Args, path: &str, facts: &PathFacts) -> Result<bool, PlanError> {
         let name = file_name(path);
         let is_kind = match args.file_type.unwrap_or(FileTypeFilter::File) {
             FileTypeFilter::Any => true,
@@ -239,7 +240,7 @@ impl FindCriteria {
         if !is_kind || (name.starts_with('.') && !args.hidden) {
             return Ok(false);
         }
-        let any = |patterns: &[Pattern]| -> Result<bool, PlanError> {
+        let matches_any = |patterns: &[Pattern]| -> Result<bool, PlanError> {
             for pattern in patterns {
                 if pattern.matches(name).map_err(PlanError::Failed)? {
                     return Ok(true);
@@ -247,8 +248,8 @@ impl FindCriteria {
             }
             Ok(false)
         };
-        let named = self.patterns.is_empty() || any(&self.patterns)?;
-        if !named || any(&self.excludes)? {
+        let name_matches = self.patterns.is_empty() || matches_any(&self.patterns)?;
+        if !name_matches || matches_any(&self.excludes)? {
             return Ok(false);
         }
         let stamp = match args.age_stamp.as_deref() {
@@ -257,11 +258,11 @@ impl FindCriteria {
             _ => facts.inode.modified_ns,
         };
         let age = (self.now_ns - stamp) / 1_000_000_000;
-        let beyond = |limit: Option<i64>, is: i64| {
-            limit.is_none_or(|limit| if limit < 0 { is <= -limit } else { is >= limit })
+        let satisfies_limit = |limit: Option<i64>, actual: i64| {
+            limit.is_none_or(|limit| if limit < 0 { actual <= -limit } else { actual >= limit })
         };
         let size = i64::try_from(facts.size).unwrap_or(i64::MAX);
-        let sized = facts.kind != PathKind::File || beyond(self.size, size);
+        let size_matches = facts.kind != PathKind::File || satisfies_limit(self.size, size);
         let mode = args.mode.as_ref().is_none_or(|mode| {
             let bits = mode.apply(0, false);
             if args.exact_mode.unwrap_or(true) {
@@ -270,18 +271,18 @@ impl FindCriteria {
                 facts.mode & bits != 0
             }
         });
-        Ok(sized && mode && beyond(self.age, age))
+        Ok(size_matches && mode && satisfies_limit(self.age, age))
     }
 }
 
 /// Parses an integer with an optional suffix from `units`, whose factors are in `multipliers`:
 /// `-3d` as seconds, `10m` as bytes.
-fn parse_with_unit(text: &str, units: &str, each: &[i64]) -> Result<i64, PlanError> {
+fn parse_with_unit(text: &str, units: &str, multipliers: &[i64]) -> Result<i64, PlanError> {
     let text = text.trim().to_lowercase();
     let unit = text.chars().last().and_then(|last| units.find(last));
     let number = if unit.is_some() { text.get(..text.len() - 1) } else { Some(text.as_str()) };
     let number: Option<i64> = number.and_then(|number| number.parse().ok());
-    let factor = unit.and_then(|unit| each.get(unit)).copied().unwrap_or(1);
+    let factor = unit.and_then(|unit| multipliers.get(unit)).copied().unwrap_or(1);
     number.and_then(|number| number.checked_mul(factor)).ok_or_else(|| {
         PlanError::failed(format!(
             "`{text}` is not a number with an optional unit (one of {units})"
@@ -290,11 +291,11 @@ fn parse_with_unit(text: &str, units: &str, each: &[i64]) -> Result<i64, PlanErr
 }
 
 /// Converts a shell glob to a regular expression that matches a whole name.
-pub(crate) fn shell_pattern(glob: &str) -> String {
+pub(crate) fn glob_to_regex(glob: &str) -> String {
     let mut out = String::from("(?s)^");
     let mut rest = glob.chars();
-    while let Some(each) = rest.next() {
-        match each {
+    while let Some(ch) = rest.next() {
+        match ch {
             '*' => out.push_str(".*"),
             '?' => out.push('.'),
             '[' => {
@@ -313,8 +314,8 @@ pub(crate) fn shell_pattern(glob: &str) -> String {
                 out.push(']');
                 rest = first.get(end + 1..).unwrap_or_default().chars();
             }
-            each if each.is_alphanumeric() || each == '_' => out.push(each),
-            each => out.extend(['\\', each]),
+            ch if ch.is_alphanumeric() || ch == '_' => out.push(ch),
+            ch => out.extend(['\\', ch]),
         }
     }
     out.push_str("\\Z");
@@ -328,7 +329,7 @@ mod tests {
     #[test]
     fn names_are_matched_as_a_shell_does() {
         let is = |glob: &str, name: &str| {
-            Pattern::new(&shell_pattern(glob), RegexFlags::default())
+            Pattern::new(&glob_to_regex(glob), RegexFlags::default())
                 .unwrap()
                 .matches(name)
                 .unwrap()

@@ -43,7 +43,7 @@ struct Args {
     values: Option<Vec<String>>,
     #[serde(default)]
     state: State,
-    #[serde(default = "yes")]
+    #[serde(default = "default_true")]
     exclusive: bool,
     #[serde(default)]
     no_extra_spaces: bool,
@@ -51,9 +51,9 @@ struct Args {
     ignore_spaces: bool,
     #[serde(default)]
     allow_no_value: bool,
-    #[serde(default = "yes")]
+    #[serde(default = "default_true")]
     create: bool,
-    #[serde(default = "yes")]
+    #[serde(default = "default_true")]
     modify_inactive_option: bool,
 }
 
@@ -66,7 +66,7 @@ struct SectionCondition {
     values: Vec<String>,
 }
 
-fn yes() -> bool {
+fn default_true() -> bool {
     true
 }
 
@@ -85,17 +85,17 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     if args.state == State::Present && !args.allow_no_value && values.is_empty() {
         return Err(PlanError::failed("`value` is required unless `allow_no_value: true` is set"));
     }
-    let text = EditableFile::open(host_state, &host_state.expand_path(input, &file.path)?)?;
-    if text.content.is_none() && !args.create {
-        return Err(PlanError::failed(format!("{} does not exist", text.path)));
+    let editable = EditableFile::open(host_state, &host_state.expand_path(input, &file.path)?)?;
+    if editable.content.is_none() && !args.create {
+        return Err(PlanError::failed(format!("{} does not exist", editable.path)));
     }
-    let before = text.content.clone().unwrap_or_default();
-    let (after, message) = edited(&before, &args, values);
-    let path = text.path.clone();
+    let before = editable.content.clone().unwrap_or_default();
+    let (after, message) = apply_edit(&before, &args, values);
+    let path = editable.path.clone();
     let mut plan = if after == before {
-        text.plan_unchanged(input, host_state)?
+        editable.plan_unchanged(input, host_state)?
     } else {
-        text.plan_write(input, host_state, &file, after)?
+        editable.plan_write(input, host_state, &file, after)?
     };
     plan.set_result("msg", message);
     plan.set_result("path", path);
@@ -103,7 +103,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
 }
 
 impl Args {
-    fn line(&self, option: &str, value: Option<&str>) -> String {
+    fn format_option(&self, option: &str, value: Option<&str>) -> String {
         match value {
             None => format!("{option}\n"),
             Some(value) if self.no_extra_spaces => format!("{option}={value}\n"),
@@ -115,9 +115,9 @@ impl Args {
         self.section_has_values.iter().all(|condition| {
             let wanted = || condition.values.iter().chain(&condition.value);
             section.iter().any(|line| {
-                let found = value_of(line, &condition.option, true);
-                found.is_some_and(|found| {
-                    wanted().next().is_none() || wanted().any(|value| value == found.value)
+                let option_line = parse_option_line(line, &condition.option, true);
+                option_line.is_some_and(|option_line| {
+                    wanted().next().is_none() || wanted().any(|value| value == option_line.value)
                 })
             })
         })
@@ -125,7 +125,7 @@ impl Args {
 }
 
 /// Returns the edited text and a message that describes the edit.
-fn edited(text: &str, args: &Args, values: Vec<String>) -> (String, &'static str) {
+fn apply_edit(text: &str, args: &Args, values: Vec<String>) -> (String, &'static str) {
     let mut lines = lines(text);
     // Ansible starts an empty file with an empty line.
     if lines.is_empty() {
@@ -137,18 +137,19 @@ fn edited(text: &str, args: &Args, values: Vec<String>) -> (String, &'static str
             return (text.to_owned(), "OK");
         }
         lines.push(format!("[{}]\n", args.section.as_deref().unwrap_or_default()));
-        let message = append(&mut lines, args, &values);
+        let message = append_options(&mut lines, args, &values);
         return (lines.concat(), message);
     };
     let mut section_lines: Vec<String> = lines.get(start..end).unwrap_or_default().to_vec();
     let message = match (&args.option, args.state) {
-        (Some(option), State::Present) => set(&mut section_lines, args, option, values),
+        (Some(option), State::Present) => set_option(&mut section_lines, args, option, values),
         (Some(option), State::Absent) => {
             let before = section_lines.len();
             section_lines.retain(|line| {
-                let found = value_of(line, option, false);
-                !found
-                    .is_some_and(|found| args.exclusive || values.iter().any(|v| v == found.value))
+                let option_line = parse_option_line(line, option, false);
+                !option_line.is_some_and(|option_line| {
+                    args.exclusive || values.iter().any(|v| v == option_line.value)
+                })
             });
             if section_lines.len() == before { "OK" } else { "option changed" }
         }
@@ -163,19 +164,19 @@ fn edited(text: &str, args: &Args, values: Vec<String>) -> (String, &'static str
 }
 
 /// Appends the options of a new section.
-fn append(lines: &mut Vec<String>, args: &Args, values: &[String]) -> &'static str {
+fn append_options(lines: &mut Vec<String>, args: &Args, values: &[String]) -> &'static str {
     for condition in &args.section_has_values {
         if Some(&condition.option) != args.option.as_ref() {
             for value in condition.values.iter().chain(&condition.value) {
-                lines.push(args.line(&condition.option, Some(value)));
+                lines.push(args.format_option(&condition.option, Some(value)));
             }
         }
     }
     let Some(option) = &args.option else { return "only section added" };
     if values.is_empty() {
-        lines.push(args.line(option, None));
+        lines.push(args.format_option(option, None));
     }
-    lines.extend(values.iter().map(|value| args.line(option, Some(value))));
+    lines.extend(values.iter().map(|value| args.format_option(option, Some(value))));
     "section and option added"
 }
 
@@ -192,16 +193,16 @@ fn section(lines: &[String], args: &Args) -> Option<(usize, usize)> {
             lines.iter().position(|line| line.starts_with('[')).unwrap_or(lines.len()),
         ));
     };
-    let is_title = |line: &String| {
+    let is_header = |line: &String| {
         let title = line.strip_prefix('[').and_then(|rest| rest.split_once(']'));
         title.is_some_and(|(title, _)| title.trim() == name.trim())
     };
-    let starts = lines.iter().enumerate().filter(|(_, line)| is_title(line));
+    let starts = lines.iter().enumerate().filter(|(_, line)| is_header(line));
     let sections = starts.map(|(start, _)| (start, end_of(start)));
-    let is_meant = |(start, end): &(usize, usize)| {
+    let is_selected = |(start, end): &(usize, usize)| {
         args.matches_section(lines.get(*start..*end).unwrap_or_default())
     };
-    sections.into_iter().find(is_meant)
+    sections.into_iter().find(is_selected)
 }
 
 /// The value of a line that sets the option.
@@ -210,22 +211,29 @@ struct IniOptionLine<'a> {
     commented: bool,
 }
 
-fn value_of<'a>(line: &'a str, option: &str, inactive: bool) -> Option<IniOptionLine<'a>> {
-    let blank = |each: char| each == ' ' || each == '\t';
-    let line = line.trim_end_matches(['\r', '\n']).trim_start_matches(blank);
+fn parse_option_line<'a>(
+    line: &'a str,
+    option: &str,
+    include_commented: bool,
+) -> Option<IniOptionLine<'a>> {
+    let is_blank = |c: char| c == ' ' || c == '\t';
+    let line = line.trim_end_matches(['\r', '\n']).trim_start_matches(is_blank);
     let active = line.strip_prefix(option);
-    let commented = line.strip_prefix(['#', ';']).filter(|_| inactive && active.is_none());
+    let commented = line.strip_prefix(['#', ';']).filter(|_| include_commented && active.is_none());
     let rest = match commented {
-        Some(rest) => rest.trim_start_matches(blank).strip_prefix(option)?,
+        Some(rest) => rest.trim_start_matches(is_blank).strip_prefix(option)?,
         None => active?,
     };
-    let rest = rest.trim_start_matches(blank);
+    let rest = rest.trim_start_matches(is_blank);
     let value = if rest.is_empty() { "" } else { rest.strip_prefix('=')? };
-    Some(IniOptionLine { value: value.trim_start_matches(blank), commented: commented.is_some() })
+    Some(IniOptionLine {
+        value: value.trim_start_matches(is_blank),
+        commented: commented.is_some(),
+    })
 }
 
 /// Sets `option` to `values` in `section_lines`. Returns a message that describes the edit.
-fn set(
+fn set_option(
     section_lines: &mut Vec<String>,
     args: &Args,
     option: &str,
@@ -234,44 +242,47 @@ fn set(
     let before = section_lines.clone();
     let mut missing = values;
     let without_value = missing.is_empty();
-    let mut done = vec![false; section_lines.len()];
-    let put = |line: &mut String, value: Option<&str>| {
-        let new = args.line(option, value);
-        let same = value_of(line, option, false).is_some_and(|found| {
-            args.ignore_spaces && !found.commented && Some(found.value) == value
+    let mut handled = vec![false; section_lines.len()];
+    let rewrite_line = |line: &mut String, value: Option<&str>| {
+        let new = args.format_option(option, value);
+        let same = parse_option_line(line, option, false).is_some_and(|option_line| {
+            args.ignore_spaces && !option_line.commented && Some(option_line.value) == value
         });
         if !same {
             *line = new;
         }
     };
     // First, keep the lines that already have a wanted value.
-    for (line, done) in section_lines.iter_mut().zip(&mut done) {
-        let Some(found) = value_of(line, option, args.modify_inactive_option) else { continue };
-        let known = missing.iter().position(|value| value == found.value);
-        if let Some(known) = known {
-            let value = missing.remove(known);
-            put(line, Some(&value));
-            *done = true;
+    for (line, handled) in section_lines.iter_mut().zip(&mut handled) {
+        let Some(option_line) = parse_option_line(line, option, args.modify_inactive_option) else {
+            continue;
+        };
+        let missing_index = missing.iter().position(|value| value == option_line.value);
+        if let Some(missing_index) = missing_index {
+            let value = missing.remove(missing_index);
+            rewrite_line(line, Some(&value));
+            *handled = true;
         } else if without_value && args.allow_no_value {
-            put(line, None);
+            rewrite_line(line, None);
             return if *section_lines == before { "OK" } else { "option changed" };
         }
     }
     // Then reuse the option's other lines for the missing values, and remove the rest.
     if args.exclusive && !args.allow_no_value {
-        let mut at = 0;
+        let mut index = 0;
         section_lines.retain_mut(|line| {
-            let is_done = done.get(at).copied().unwrap_or_default();
-            at += 1;
+            let is_handled = handled.get(index).copied().unwrap_or_default();
+            index += 1;
             // The section header is never an option, whatever its name.
-            let other = value_of(line, option, args.modify_inactive_option).is_some();
-            if is_done || !other {
+            let sets_option =
+                parse_option_line(line, option, args.modify_inactive_option).is_some();
+            if is_handled || !sets_option {
                 return true;
             }
             if missing.is_empty() {
                 return false;
             }
-            put(line, Some(&missing.remove(0)));
+            rewrite_line(line, Some(&missing.remove(0)));
             true
         });
     }
@@ -281,9 +292,10 @@ fn set(
         !line.is_empty() && !line.starts_with(['#', ';'])
     };
     let end = section_lines.iter().rposition(is_text).map_or(0, |last| last + 1);
-    let mut new: Vec<String> = missing.iter().map(|value| args.line(option, Some(value))).collect();
+    let mut new: Vec<String> =
+        missing.iter().map(|value| args.format_option(option, Some(value))).collect();
     if without_value && args.allow_no_value {
-        new.push(args.line(option, None));
+        new.push(args.format_option(option, None));
     }
     let added = !new.is_empty();
     section_lines.splice(end..end, new);

@@ -57,25 +57,25 @@ struct Args {
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let file: EditArgs = input.decode()?;
-    check(&args)?;
-    let Some(text) =
+    validate_args(&args)?;
+    let Some(editable) =
         EditableFile::open_for_edit(input, host_state, &file, args.state, args.create)?
     else {
         let mut plan = ModulePlan::default();
         plan.set_result("msg", "file not present");
         return Ok(plan);
     };
-    let mut lines = lines(text.content.as_deref().unwrap_or_default());
-    let target = LineMatcher::from_args(&args).map_err(PlanError::Failed)?;
+    let mut lines = lines(editable.content.as_deref().unwrap_or_default());
+    let matcher = LineMatcher::from_args(&args).map_err(PlanError::Failed)?;
     let before = lines.len();
     let message = match args.state {
-        State::Present => present(&mut lines, &args, &target),
-        State::Absent => absent(&mut lines, &args, &target),
+        State::Present => ensure_present(&mut lines, &args, &matcher),
+        State::Absent => ensure_absent(&mut lines, &args, &matcher),
     };
     let message = message.map_err(PlanError::Failed)?;
     let mut plan = match &message {
-        Some(_) => text.plan_write(input, host_state, &file, lines.concat())?,
-        None => text.plan_unchanged(input, host_state)?,
+        Some(_) => editable.plan_write(input, host_state, &file, lines.concat())?,
+        None => editable.plan_unchanged(input, host_state)?,
     };
     plan.set_result("msg", message.unwrap_or_default());
     plan.set_result("backup", "");
@@ -85,11 +85,11 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     Ok(plan)
 }
 
-fn check(args: &Args) -> Result<(), PlanError> {
-    let given = |one: &Option<String>, other: &Option<String>| one.is_some() && other.is_some();
-    let why = if given(&args.insertafter, &args.insertbefore) {
+fn validate_args(args: &Args) -> Result<(), PlanError> {
+    let both_set = |one: &Option<String>, other: &Option<String>| one.is_some() && other.is_some();
+    let reason = if both_set(&args.insertafter, &args.insertbefore) {
         "`insertafter` and `insertbefore` exclude each other"
-    } else if given(&args.regexp, &args.search_string) {
+    } else if both_set(&args.regexp, &args.search_string) {
         "`regexp` and `search_string` are mutually exclusive"
     } else if args.state == State::Present && args.line.is_none() {
         "`line` is missing"
@@ -100,7 +100,7 @@ fn check(args: &Args) -> Result<(), PlanError> {
     } else {
         return Ok(());
     };
-    Err(PlanError::failed(why))
+    Err(PlanError::failed(reason))
 }
 
 /// The criterion that selects the line to edit.
@@ -131,15 +131,15 @@ impl LineMatcher {
 
 /// Returns the index of the last line that satisfies `predicate`, or of the first if `first` is
 /// set.
-fn find(
+fn find_line(
     lines: &[String],
     first: bool,
-    mut is: impl FnMut(&str) -> Result<bool, String>,
+    mut predicate: impl FnMut(&str) -> Result<bool, String>,
 ) -> Result<Option<usize>, String> {
     let mut found = None;
-    for (at, line) in lines.iter().enumerate() {
-        if is(line)? {
-            found = Some(at);
+    for (index, line) in lines.iter().enumerate() {
+        if predicate(line)? {
+            found = Some(index);
             if first {
                 break;
             }
@@ -149,22 +149,22 @@ fn find(
 }
 
 /// Ensures that the line is in `lines`. Returns a message if anything changed.
-fn present(
+fn ensure_present(
     lines: &mut Vec<String>,
     args: &Args,
-    target: &LineMatcher,
+    matcher: &LineMatcher,
 ) -> Result<Option<String>, String> {
     let line = args.line.as_deref().unwrap_or_default();
-    let matched = find(lines, args.firstmatch, |each| target.matches_line(each))?;
+    let matched = find_line(lines, args.firstmatch, |candidate| matcher.matches_line(candidate))?;
     let position = match matched {
         Some(position) => Some(position),
-        None => find(lines, false, |each| Ok(trim_line_ending(each) == line))?,
+        None => find_line(lines, false, |candidate| Ok(trim_line_ending(candidate) == line))?,
     };
     if let Some(position) = position.and_then(|position| lines.get_mut(position)) {
-        let mut new = match target {
-            LineMatcher::Pattern(pattern) if args.backrefs && matched.is_some() => {
-                pattern.search(position)?.map_or_else(String::new, |found| expand(&found, line))
-            }
+        let mut new = match matcher {
+            LineMatcher::Pattern(pattern) if args.backrefs && matched.is_some() => pattern
+                .search(position)?
+                .map_or_else(String::new, |captures| expand(&captures, line)),
             _ => line.to_owned(),
         };
         if !new.ends_with('\n') {
@@ -180,16 +180,16 @@ fn present(
     if args.backrefs {
         return Ok(None);
     }
-    let at = insertion(lines, args)?;
-    if at == lines.len() {
+    let index = insertion_index(lines, args)?;
+    if index == lines.len() {
         ensure_final_newline(lines);
     }
-    lines.insert(at, format!("{line}\n"));
+    lines.insert(index, format!("{line}\n"));
     Ok(Some("line added".to_owned()))
 }
 
 /// Returns the index at which a new line is inserted.
-fn insertion(lines: &[String], args: &Args) -> Result<usize, String> {
+fn insertion_index(lines: &[String], args: &Args) -> Result<usize, String> {
     let (anchor, offset) = match (&args.insertafter, &args.insertbefore) {
         (Some(anchor), _) => (anchor, 1),
         (None, Some(anchor)) => (anchor, 0),
@@ -201,29 +201,29 @@ fn insertion(lines: &[String], args: &Args) -> Result<usize, String> {
         _ => {}
     }
     let anchor = Pattern::new(anchor, RegexFlags::default())?;
-    let found = find(lines, args.firstmatch, |line| anchor.matches(line))?;
-    Ok(found.map_or(lines.len(), |at| at + offset))
+    let found = find_line(lines, args.firstmatch, |line| anchor.matches(line))?;
+    Ok(found.map_or(lines.len(), |index| index + offset))
 }
 
 /// Removes the matching lines from `lines`. Returns a message if anything changed.
-fn absent(
+fn ensure_absent(
     lines: &mut Vec<String>,
     args: &Args,
-    target: &LineMatcher,
+    matcher: &LineMatcher,
 ) -> Result<Option<String>, String> {
     let line = args.line.as_deref().unwrap_or_default();
-    let mut kept = Vec::new();
-    for each in lines.iter() {
-        let is = match target {
-            LineMatcher::Whole => trim_line_ending(each) == line,
-            target => target.matches_line(each)?,
+    let mut remaining = Vec::new();
+    for candidate in lines.iter() {
+        let is_match = match matcher {
+            LineMatcher::Whole => trim_line_ending(candidate) == line,
+            matcher => matcher.matches_line(candidate)?,
         };
-        if !is {
-            kept.push(each.clone());
+        if !is_match {
+            remaining.push(candidate.clone());
         }
     }
-    let removed = lines.len() - kept.len();
-    *lines = kept;
+    let removed = lines.len() - remaining.len();
+    *lines = remaining;
     Ok((removed > 0).then(|| format!("{removed} line(s) removed")))
 }
 
@@ -268,13 +268,13 @@ mod tests {
 
     #[test]
     fn invalid_arguments_are_rejected() {
-        for (args, why) in [
+        for (args, reason) in [
             (json!({"state": "present"}), "`line`"),
             (json!({"line": "x", "backrefs": true}), "`regexp`"),
             (json!({"line": "x", "insertafter": "a", "insertbefore": "b"}), "exclude"),
             (json!({"line": "x", "regexp": "("}), "regular expression"),
         ] {
-            assert!(edited("lineinfile", args, "").unwrap_err().contains(why), "{why}");
+            assert!(edited("lineinfile", args, "").unwrap_err().contains(reason), "{reason}");
         }
     }
 }

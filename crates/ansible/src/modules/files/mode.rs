@@ -21,7 +21,7 @@ pub(crate) enum Mode {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ModeClause {
     /// The classes `u`, `g` and `o`. Empty means all of them, subject to the umask.
-    who: String,
+    classes: String,
     /// The operators (`+`, `-` or `=`), each with the letters that follow it.
     operations: Vec<(char, String)>,
 }
@@ -47,38 +47,38 @@ impl Mode {
 
 impl ModeClause {
     fn parse(text: &str) -> Option<Self> {
-        let at = text.find(['+', '-', '='])?;
-        let (who, mut rest) = text.split_at(at);
-        if !who.chars().all(|each| "ugoa".contains(each)) {
+        let index = text.find(['+', '-', '='])?;
+        let (who, mut rest) = text.split_at(index);
+        if !who.chars().all(|c| "ugoa".contains(c)) {
             return None;
         }
         let mut operations = Vec::new();
         while let Some(operator) = rest.chars().next() {
             let letters: String =
-                rest.chars().skip(1).take_while(|each| !"+-=".contains(*each)).collect();
-            if !letters.chars().all(|each| "rwxXstugo".contains(each)) {
+                rest.chars().skip(1).take_while(|c| !"+-=".contains(*c)).collect();
+            if !letters.chars().all(|c| "rwxXstugo".contains(c)) {
                 return None;
             }
             rest = rest.get(1 + letters.len()..).unwrap_or_default();
             operations.push((operator, letters));
         }
-        Some(Self { who: who.replace('a', "ugo"), operations })
+        Some(Self { classes: who.replace('a', "ugo"), operations })
     }
 
     fn apply(&self, mut bits: u32, is_directory: bool) -> u32 {
-        let everybody = self.who.is_empty();
-        let who = if everybody { "ugo" } else { &self.who };
+        let applies_to_all = self.classes.is_empty();
+        let who = if applies_to_all { "ugo" } else { &self.classes };
         for (operator, letters) in &self.operations {
             let before = bits;
-            for each in who.chars() {
-                let mut given = bits_from_letters(each, letters, before, is_directory);
-                if everybody {
-                    given &= !UMASK;
+            for class in who.chars() {
+                let mut letter_bits = bits_from_letters(class, letters, before, is_directory);
+                if applies_to_all {
+                    letter_bits &= !UMASK;
                 }
                 match operator {
-                    '+' => bits |= given,
-                    '-' => bits &= !given,
-                    _ => bits = bits & !class_mask(each) | given,
+                    '+' => bits |= letter_bits,
+                    '-' => bits &= !letter_bits,
+                    _ => bits = bits & !class_mask(class) | letter_bits,
                 }
             }
         }
@@ -87,29 +87,29 @@ impl ModeClause {
 }
 
 /// Returns the shift of the three permission bits of `who`, and the special bit of that class.
-fn class_bits(who: char) -> (u32, u32) {
-    match who {
+fn class_bits(class: char) -> (u32, u32) {
+    match class {
         'u' => (6, 0o4000),
         'g' => (3, 0o2000),
         _ => (0, 0o1000),
     }
 }
 
-fn class_mask(who: char) -> u32 {
-    let (shift, special) = class_bits(who);
+fn class_mask(class: char) -> u32 {
+    let (shift, special) = class_bits(class);
     0o7 << shift | special
 }
 
-fn bits_from_letters(who: char, letters: &str, before: u32, is_directory: bool) -> u32 {
-    let (shift, special) = class_bits(who);
+fn bits_from_letters(class: char, letters: &str, before: u32, is_directory: bool) -> u32 {
+    let (shift, special) = class_bits(class);
     letters.chars().fold(0, |bits, letter| {
         bits | match letter {
             'r' => 0o4 << shift,
             'w' => 0o2 << shift,
             'x' => 0o1 << shift,
             'X' if is_directory || before & 0o111 != 0 => 0o1 << shift,
-            's' if who != 'o' => special,
-            't' if who == 'o' => special,
+            's' if class != 'o' => special,
+            't' if class == 'o' => special,
             'u' | 'g' | 'o' => (before >> class_bits(letter).0 & 0o7) << shift,
             _ => 0,
         }

@@ -34,17 +34,18 @@ impl HostState {
         path: &str,
         source: HomeSource,
     ) -> Result<String, PlanError> {
-        let path = if path.contains('$') { self.with_variables(input, path)? } else { path.into() };
+        let path =
+            if path.contains('$') { self.expand_env_variables(input, path)? } else { path.into() };
         let Some(rest) = path.strip_prefix('~') else { return Ok(normalize_path(path)) };
         let (name, rest) = match rest.find('/') {
-            Some(at) => rest.split_at(at),
+            Some(index) => rest.split_at(index),
             None => (rest, ""),
         };
         let home = match (name, &input.user) {
             ("", None) => {
                 let machine = &self.facts()?.machine;
-                let set = machine.env.iter().find(|(name, _)| name == "HOME");
-                match set.filter(|_| source == HomeSource::Environment) {
+                let home_variable = machine.env.iter().find(|(name, _)| name == "HOME");
+                match home_variable.filter(|_| source == HomeSource::Environment) {
                     Some((_, home)) => home.clone(),
                     None => machine.home.clone(),
                 }
@@ -64,11 +65,11 @@ impl HostState {
         }
     }
 
-    fn with_variables(&self, input: &ModuleInput, path: &str) -> Result<String, PlanError> {
+    fn expand_env_variables(&self, input: &ModuleInput, path: &str) -> Result<String, PlanError> {
         let env = &self.facts()?.machine.env;
         let known = |name: &str| {
-            let own = input.environment.iter().chain(env).find(|(known, _)| known == name);
-            own.map(|(_, value)| value.clone())
+            let variable = input.environment.iter().chain(env).find(|(known, _)| known == name);
+            variable.map(|(_, value)| value.clone())
         };
         Ok(k3sup_rs_cluster::protocol::expand_variables(path, known))
     }
@@ -87,8 +88,8 @@ pub(crate) fn normalize_path(path: String) -> String {
             part => parts.push(part),
         }
     }
-    let end = if path.ends_with('/') && !parts.is_empty() { "/" } else { "" };
-    format!("/{}{end}", parts.join("/"))
+    let trailing_slash = if path.ends_with('/') && !parts.is_empty() { "/" } else { "" };
+    format!("/{}{trailing_slash}", parts.join("/"))
 }
 
 /// Returns whether `path`, appended to a directory, lexically stays inside it.

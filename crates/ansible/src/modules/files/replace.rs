@@ -35,14 +35,14 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let file: EditArgs = input.decode()?;
     let encoding = args.encoding.as_deref().unwrap_or("utf-8").to_lowercase();
     if !["utf-8", "utf8", "ascii", "latin-1", "iso-8859-1"].contains(&encoding.as_str()) {
-        let why = format!("the encoding {encoding} is not supported; use utf-8 or latin-1");
-        return Err(PlanError::failed(why));
+        let reason = format!("the encoding {encoding} is not supported; use utf-8 or latin-1");
+        return Err(PlanError::failed(reason));
     }
-    let text = EditableFile::open(host_state, &host_state.expand_path(input, &file.path)?)?;
-    let Some(before) = text.content.clone() else {
-        return Err(PlanError::failed(format!("{} does not exist", text.path)));
+    let editable = EditableFile::open(host_state, &host_state.expand_path(input, &file.path)?)?;
+    let Some(before) = editable.content.clone() else {
+        return Err(PlanError::failed(format!("{} does not exist", editable.path)));
     };
-    let Some((start, end)) = section(&before, &args).map_err(PlanError::Failed)? else {
+    let Some((start, end)) = section_range(&before, &args).map_err(PlanError::Failed)? else {
         let mut plan = ModulePlan::default();
         plan.set_result("msg", "`after` and `before` were not found in the file");
         return Ok(plan);
@@ -50,22 +50,22 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let (head, rest) = before.split_at(start);
     let (middle, tail) = rest.split_at(end - start);
     let flags = RegexFlags { multi_line: true, ..RegexFlags::default() };
-    let replaced =
-        Pattern::new(&args.regexp, flags).and_then(|all| all.replace_all(middle, &args.replace));
+    let replaced = Pattern::new(&args.regexp, flags)
+        .and_then(|pattern| pattern.replace_all(middle, &args.replace));
     let (new, count) = replaced.map_err(PlanError::Failed)?;
     if new == middle {
-        let mut plan = text.plan_unchanged(input, host_state)?;
+        let mut plan = editable.plan_unchanged(input, host_state)?;
         plan.set_result("msg", "");
         return Ok(plan);
     }
-    let mut plan = text.plan_write(input, host_state, &file, format!("{head}{new}{tail}"))?;
+    let mut plan = editable.plan_write(input, host_state, &file, format!("{head}{new}{tail}"))?;
     plan.set_result("msg", format!("{count} replacements made"));
     plan.set_result("rc", 0);
     Ok(plan)
 }
 
 /// Returns the range of `text` between `after` and `before`.
-fn section(text: &str, args: &Args) -> Result<Option<(usize, usize)>, String> {
+fn section_range(text: &str, args: &Args) -> Result<Option<(usize, usize)>, String> {
     let pattern = match (&args.after, &args.before) {
         (None, None) => return Ok(Some((0, text.len()))),
         (Some(after), Some(before)) => format!("{after}(?P<subsection>.*?){before}"),
@@ -74,8 +74,10 @@ fn section(text: &str, args: &Args) -> Result<Option<(usize, usize)>, String> {
     };
     let flags = RegexFlags { dot_all: true, ..RegexFlags::default() };
     let pattern = Pattern::new(&pattern, flags)?;
-    let found = pattern.search(text)?;
-    Ok(found.and_then(|found| found.name("subsection")).map(|part| (part.start(), part.end())))
+    let captures = pattern.search(text)?;
+    Ok(captures
+        .and_then(|captures| captures.name("subsection"))
+        .map(|part| (part.start(), part.end())))
 }
 
 #[cfg(test)]

@@ -54,7 +54,7 @@ fn path_read(path: &str, follow: bool) -> Read {
     Read::Path { path: path.to_owned(), follow, hash: false }
 }
 
-fn digest(path: &str, algorithm: &str) -> Read {
+fn digest_read(path: &str, algorithm: &str) -> Read {
     Read::Digest { path: path.to_owned(), algorithm: algorithm.to_owned() }
 }
 
@@ -64,8 +64,9 @@ fn observe_stat(args: &Map<String, Json>) -> Vec<Read> {
     match args {
         Ok(args) if args.path.starts_with('/') => {
             let algorithm = args.checksum_algorithm.as_deref().unwrap_or("sha1");
-            let sum = args.get_checksum.unwrap_or(true).then(|| digest(&args.path, algorithm));
-            std::iter::once(path_read(&args.path, args.follow)).chain(sum).collect()
+            let checksum_read =
+                args.get_checksum.unwrap_or(true).then(|| digest_read(&args.path, algorithm));
+            std::iter::once(path_read(&args.path, args.follow)).chain(checksum_read).collect()
         }
         _ => Vec::new(),
     }
@@ -74,8 +75,8 @@ fn observe_stat(args: &Map<String, Json>) -> Vec<Read> {
 fn stat(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: StatArgs = input.decode()?;
     let path = host_state.expand_path(input, &args.path)?;
-    let seen = host_state.get(&path_read(&path, args.follow))?;
-    let ReadResult::Path(facts) = seen else { return Err(unexpected_response(seen)) };
+    let observed = host_state.get(&path_read(&path, args.follow))?;
+    let ReadResult::Path(facts) = observed else { return Err(unexpected_response(observed)) };
     let mut plan = ModulePlan::default();
     let Some(facts) = facts else {
         plan.set_result("stat", json!({ "exists": false }));
@@ -85,8 +86,10 @@ fn stat(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let readable = facts.inode.allowed & 4 != 0;
     if facts.kind == PathKind::File && readable && args.get_checksum.unwrap_or(true) {
         let algorithm = args.checksum_algorithm.as_deref().unwrap_or("sha1");
-        match host_state.get(&digest(&path, algorithm))? {
-            ReadResult::Text(sum) => fields.insert("checksum".to_owned(), sum.as_str().into()),
+        match host_state.get(&digest_read(&path, algorithm))? {
+            ReadResult::Text(checksum) => {
+                fields.insert("checksum".to_owned(), checksum.as_str().into())
+            }
             other => return Err(unexpected_response(other)),
         };
     }
@@ -98,8 +101,8 @@ fn stat(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
 pub(crate) fn stat_fields(path: &str, facts: &PathFacts) -> Map<String, Json> {
     let inode = &facts.inode;
     // Type bits of inode(7).
-    let is = |kind: u32| inode.mode & 0o170_000 == kind;
-    let may = |bit: u32| facts.mode & bit != 0;
+    let is_type = |kind: u32| inode.mode & 0o170_000 == kind;
+    let has_bit = |bit: u32| facts.mode & bit != 0;
     let seconds = |ns: i64| {
         let (seconds, rest) = (ns.div_euclid(1_000_000_000), ns.rem_euclid(1_000_000_000));
         // As in Python, a float with a precision of a few hundred nanoseconds.
@@ -112,12 +115,12 @@ pub(crate) fn stat_fields(path: &str, facts: &PathFacts) -> Map<String, Json> {
         "isdir": facts.kind == PathKind::Directory,
         "isreg": facts.kind == PathKind::File,
         "islnk": facts.kind == PathKind::Link,
-        "isblk": is(0o060_000),
-        "ischr": is(0o020_000),
-        "isfifo": is(0o010_000),
-        "issock": is(0o140_000),
-        "isuid": may(0o4000),
-        "isgid": may(0o2000),
+        "isblk": is_type(0o060_000),
+        "ischr": is_type(0o020_000),
+        "isfifo": is_type(0o010_000),
+        "issock": is_type(0o140_000),
+        "isuid": has_bit(0o4000),
+        "isgid": has_bit(0o2000),
         "size": facts.size,
         "uid": inode.uid,
         "gid": inode.gid,
@@ -127,15 +130,15 @@ pub(crate) fn stat_fields(path: &str, facts: &PathFacts) -> Map<String, Json> {
         "atime": seconds(inode.accessed_ns),
         "mtime": seconds(inode.modified_ns),
         "ctime": seconds(inode.changed_ns),
-        "rusr": may(0o400),
-        "wusr": may(0o200),
-        "xusr": may(0o100),
-        "rgrp": may(0o040),
-        "wgrp": may(0o020),
-        "xgrp": may(0o010),
-        "roth": may(0o004),
-        "woth": may(0o002),
-        "xoth": may(0o001),
+        "rusr": has_bit(0o400),
+        "wusr": has_bit(0o200),
+        "xusr": has_bit(0o100),
+        "rgrp": has_bit(0o040),
+        "wgrp": has_bit(0o020),
+        "xgrp": has_bit(0o010),
+        "roth": has_bit(0o004),
+        "woth": has_bit(0o002),
+        "xoth": has_bit(0o001),
         "readable": inode.allowed & 4 != 0,
         "writeable": inode.allowed & 2 != 0,
         "executable": inode.allowed & 1 != 0,

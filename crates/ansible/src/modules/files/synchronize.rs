@@ -5,7 +5,7 @@ use std::path::Path;
 use k3sup_rs_cluster::protocol::PathKind;
 use serde::Deserialize;
 
-use super::find::shell_pattern;
+use super::find::glob_to_regex;
 use super::paths::{file_name, stays_below};
 use super::tree::{self, TreeCopyOptions, TreeSource};
 use crate::modules::types::{
@@ -69,11 +69,11 @@ enum SyncDirection {
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let excluded = excluded(&args.rsync_opts)?;
-    let is_excluded = |path: &str| excluded.iter().any(|each| each.matches(path));
+    let is_excluded = |path: &str| excluded.iter().any(|exclude| exclude.matches(path));
     // A trailing slash selects the directory's contents instead of the directory itself.
     let name = if args.src.ends_with('/') { "" } else { file_name(&args.src) };
     if args.mode == Some(SyncDirection::Pull) {
-        return pull(input, host_state, &args, name, &is_excluded);
+        return plan_pull(input, host_state, &args, name, &is_excluded);
     }
     let dest = host_state.expand_path(input, &args.dest)?;
     let Some(local) = &input.tree else {
@@ -85,17 +85,17 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let dest = format!("{}/{name}", dest.trim_end_matches('/'));
     let mut source = TreeSource::from_local(local, args.perms.unwrap_or(true));
     source.retain(|path| !is_excluded(path));
-    let wanted = TreeCopyOptions { directory_mode: None, delete: args.delete };
+    let options = TreeCopyOptions { directory_mode: None, delete: args.delete };
     // Here `mode` is the direction. Files keep their own permissions.
     let mut tree_input = input.clone();
     for key in ["mode", "owner", "group"] {
         tree_input.args.remove(key);
     }
-    tree::plan(&tree_input, host_state, &wanted, &source, dest.trim_end_matches('/'), &is_excluded)
+    tree::plan(&tree_input, host_state, &options, &source, dest.trim_end_matches('/'), &is_excluded)
 }
 
 /// Plans the copy of a file or directory from the host to the control node.
-fn pull(
+fn plan_pull(
     input: &ModuleInput,
     host_state: &HostState,
     args: &Args,
@@ -106,11 +106,11 @@ fn pull(
         return Err(PlanError::failed("`delete` is not supported with `mode: pull`"));
     }
     let src = host_state.expand_path(input, args.src.trim_end_matches('/'))?;
-    let (root, found) = host_state.resolve_links(&src, false)?;
-    let Some(found) = found else {
+    let (root, root_facts) = host_state.resolve_links(&src, false)?;
+    let Some(root_facts) = root_facts else {
         return Err(PlanError::failed(format!("{src} does not exist on the host")));
     };
-    let dest = match (found.kind, args.dest.strip_suffix('/')) {
+    let dest = match (root_facts.kind, args.dest.strip_suffix('/')) {
         (PathKind::Directory, _) | (_, Some(_)) => {
             format!("{}/{name}", args.dest.trim_end_matches('/'))
         }
@@ -121,14 +121,14 @@ fn pull(
     let mut plan =
         ModulePlan { mirror_root: Some(mirror_root.to_owned()), ..ModulePlan::default() };
     for (path, facts) in host_state.tree(&root, true)? {
-        let outside =
+        let escape_error =
             || PlanError::failed(format!("cannot pull {path}: it would lead out of {}", args.dest));
-        let below = path
+        let relative = path
             .strip_prefix(root.trim_end_matches('/'))
-            .filter(|below| below.is_empty() || below.starts_with('/'))
-            .filter(|below| stays_below(below) && stays_below(name))
-            .ok_or_else(outside)?;
-        if is_excluded(below.trim_start_matches('/')) {
+            .filter(|relative| relative.is_empty() || relative.starts_with('/'))
+            .filter(|relative| stays_below(relative) && stays_below(name))
+            .ok_or_else(escape_error)?;
+        if is_excluded(relative.trim_start_matches('/')) {
             continue;
         }
         let what = match (facts.kind, &facts.sha256, &facts.target) {
@@ -139,12 +139,12 @@ fn pull(
         };
         // A setuid or setgid program would run with the privileges of the operator, who owns the
         // copy.
-        let allowed = if what == FetchItemKind::Directory { 0o7777 } else { 0o777 };
-        let mode = args.perms.unwrap_or(true).then_some(facts.mode & allowed);
-        let to = format!("{dest}{below}");
+        let allowed_bits = if what == FetchItemKind::Directory { 0o7777 } else { 0o777 };
+        let mode = args.perms.unwrap_or(true).then_some(facts.mode & allowed_bits);
+        let to = format!("{dest}{relative}");
         // A link at `dest` itself is followed, so only the operator may create one there.
         if matches!(what, FetchItemKind::Link(_)) && Path::new(&to) == Path::new(mirror_root) {
-            return Err(outside());
+            return Err(escape_error());
         }
         plan.fetched.push(FetchItem { from: path.clone(), to, mode, what });
     }
@@ -161,10 +161,10 @@ struct ExcludePattern {
 
 impl ExcludePattern {
     fn matches(&self, path: &str) -> bool {
-        let mut top = String::new();
+        let mut prefix = String::new();
         path.split('/').any(|part| {
-            top = if top.is_empty() { part.to_owned() } else { format!("{top}/{part}") };
-            self.pattern.matches(if self.anchored { &top } else { part }).unwrap_or(false)
+            prefix = if prefix.is_empty() { part.to_owned() } else { format!("{prefix}/{part}") };
+            self.pattern.matches(if self.anchored { &prefix } else { part }).unwrap_or(false)
         })
     }
 }
@@ -178,13 +178,13 @@ fn excluded(options: &[String]) -> Result<Vec<ExcludePattern>, PlanError> {
             Some(("--exclude", value)) => value.to_owned(),
             None if option == "--exclude" => options.next().cloned().unwrap_or_default(),
             _ => {
-                let why =
+                let reason =
                     format!("the rsync option `{option}` is not supported; only --exclude is");
-                return Err(PlanError::failed(why));
+                return Err(PlanError::failed(reason));
             }
         };
         let value = value.trim_matches(['/', '"', '\'']);
-        let pattern = Pattern::new(&shell_pattern(value), RegexFlags::default());
+        let pattern = Pattern::new(&glob_to_regex(value), RegexFlags::default());
         let pattern = pattern.map_err(PlanError::Failed)?;
         excluded.push(ExcludePattern { anchored: value.contains('/'), pattern });
     }
@@ -203,7 +203,7 @@ mod tests {
     fn a_listing_of_the_host_stays_below_dest() {
         let file = file_facts("aa", 0o6755);
         let link = PathFacts { kind: PathKind::Link, target: Some("/x".into()), ..file.clone() };
-        let pull = |path: &str, facts: &PathFacts| {
+        let plan_pull = |path: &str, facts: &PathFacts| {
             let observe_host = |read: &Read| match read {
                 Read::Tree { .. } => ReadResult::Tree(Some(vec![(path.to_owned(), facts.clone())])),
                 _ => {
@@ -220,10 +220,10 @@ mod tests {
             ("/etc/a", &link),
             ("/etc/a/.", &link),
         ] {
-            let error = pull(path, facts).unwrap_err();
+            let error = plan_pull(path, facts).unwrap_err();
             assert!(format!("{error:?}").contains("lead out of out"), "{path}: {error:?}");
         }
-        assert_eq!(pull("/etc/a/b", &file).unwrap().fetched[0].mode, Some(0o755));
+        assert_eq!(plan_pull("/etc/a/b", &file).unwrap().fetched[0].mode, Some(0o755));
     }
 
     #[test]

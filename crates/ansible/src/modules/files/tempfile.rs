@@ -47,8 +47,8 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     Ok(plan)
 }
 
-fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
-    if let Some(output) = outputs(done).next() {
+fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, change_results: &[ChangeResult]) {
+    if let Some(output) = outputs(change_results).next() {
         result.insert("path".to_owned(), text(&output.stdout).into());
     }
 }

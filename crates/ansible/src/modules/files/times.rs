@@ -3,7 +3,7 @@
 use chrono::{DateTime, NaiveDateTime};
 
 /// Formats `unix_us` as in Ansible's results: `2026-01-31 12:00:00.123456`.
-pub(crate) fn date(unix_us: u64) -> String {
+pub(crate) fn format_timestamp(unix_us: u64) -> String {
     let time = i64::try_from(unix_us).ok().and_then(DateTime::from_timestamp_micros);
     time.unwrap_or_default().format("%Y-%m-%d %H:%M:%S%.6f").to_string()
 }
@@ -28,7 +28,7 @@ mod tests {
 
     #[test]
     fn time_formats_match_python() {
-        assert_eq!(date(1_700_000_000_000_012), "2023-11-14 22:13:20.000012");
+        assert_eq!(format_timestamp(1_700_000_000_000_012), "2023-11-14 22:13:20.000012");
         assert_eq!(format_duration(3_661_250_000), "1:01:01.250000");
         assert_eq!(seconds("202311142213.20", "%Y%m%d%H%M.%S"), Ok(1_700_000_000));
         assert!(seconds("now", "%Y").is_err());

@@ -50,8 +50,9 @@ impl TreeSource {
                 LocalContent::Short(bytes) => {
                     (hex::encode(Sha256::digest(bytes)), FileContent::Bytes(Bytes::clone(bytes)))
                 }
-                LocalContent::Long(long) => {
-                    let (path, sha256, size) = (long.path.clone(), long.sha256.clone(), long.size);
+                LocalContent::Long(local_file) => {
+                    let (path, sha256, size) =
+                        (local_file.path.clone(), local_file.sha256.clone(), local_file.size);
                     (sha256.clone(), FileContent::Local { path, sha256, size })
                 }
             };
@@ -66,10 +67,10 @@ impl TreeSource {
     }
 
     /// Retains only the paths for which `predicate` returns true.
-    pub(crate) fn retain(&mut self, keeps: impl Fn(&str) -> bool) {
-        self.directories.retain(|(path, _)| keeps(path));
-        self.files.retain(|file| keeps(&file.path));
-        self.links.retain(|(path, _)| keeps(path));
+    pub(crate) fn retain(&mut self, predicate: impl Fn(&str) -> bool) {
+        self.directories.retain(|(path, _)| predicate(path));
+        self.files.retain(|file| predicate(&file.path));
+        self.links.retain(|(path, _)| predicate(path));
     }
 
     /// Creates a source from the tree at `root` on the host.
@@ -103,7 +104,7 @@ impl HostState {
     pub(crate) fn tree(&self, root: &str, hash: bool) -> Result<&[(String, PathFacts)], PlanError> {
         let read = Read::Tree { path: root.to_owned(), depth: DEPTH_MAX, follow: false, hash };
         match self.get(&read)? {
-            ReadResult::Tree(found) => Ok(found.as_deref().unwrap_or_default()),
+            ReadResult::Tree(entries) => Ok(entries.as_deref().unwrap_or_default()),
             other => Err(unexpected_response(other)),
         }
     }
@@ -114,15 +115,15 @@ impl HostState {
 pub(crate) fn plan(
     input: &ModuleInput,
     host_state: &HostState,
-    args: &TreeCopyOptions,
+    options: &TreeCopyOptions,
     source: &TreeSource,
     dest: &str,
     is_protected: &dyn Fn(&str) -> bool,
 ) -> Result<ModulePlan, PlanError> {
     let attributes = Attributes::from_input(input)?;
-    let found: BTreeMap<&str, &PathFacts> =
+    let existing_paths: BTreeMap<&str, &PathFacts> =
         host_state.tree(dest, true)?.iter().map(|(path, facts)| (path.as_str(), facts)).collect();
-    let at = |name: &str| match name {
+    let dest_path = |name: &str| match name {
         "" => dest.to_owned(),
         name => format!("{}/{name}", dest.trim_end_matches('/')),
     };
@@ -130,30 +131,31 @@ pub(crate) fn plan(
     let root = (String::new(), None);
     let has_root = source.directories.iter().any(|(name, _)| name.is_empty());
     for (name, mode) in (!has_root).then_some(&root).into_iter().chain(&source.directories) {
-        let path = at(name);
-        let owners = Attributes { mode: args.directory_mode.clone(), ..attributes.clone() };
-        match found.get(path.as_str()) {
+        let path = dest_path(name);
+        let directory_attributes =
+            Attributes { mode: options.directory_mode.clone(), ..attributes.clone() };
+        match existing_paths.get(path.as_str()) {
             Some(facts) if facts.kind == PathKind::Directory => {
-                owners.plan_correction(&mut plan, &path, facts);
+                directory_attributes.plan_correction(&mut plan, &path, facts);
             }
             Some(_) => {
                 return Err(PlanError::failed(format!("{path} exists and is not a directory")));
             }
             None => {
-                let mode = args.directory_mode.as_ref().map(|mode| mode.for_new(true)).or(*mode);
-                let make = Change::MakeDirectory {
+                let mode = options.directory_mode.as_ref().map(|mode| mode.for_new(true)).or(*mode);
+                let create_directory = Change::MakeDirectory {
                     path: path.clone(),
                     mode: mode.unwrap_or(0o755),
-                    owner: owners.owner(),
-                    group: owners.group(),
+                    owner: directory_attributes.owner(),
+                    group: directory_attributes.group(),
                 };
-                plan.change(make, format!("{path} does not exist"));
+                plan.change(create_directory, format!("{path} does not exist"));
             }
         }
     }
     for file in &source.files {
-        let path = at(&file.path);
-        let existing = found.get(path.as_str()).copied();
+        let path = dest_path(&file.path);
+        let existing = existing_paths.get(path.as_str()).copied();
         let mut file_attributes = attributes.clone();
         if file_attributes.mode == Some(Mode::Preserve)
             || (file_attributes.mode.is_none() && file.keeps_mode)
@@ -176,7 +178,7 @@ pub(crate) fn plan(
             Some(_) => format!("the content of {path} differs"),
             None => format!("{path} does not exist"),
         };
-        let put = Change::PutFile {
+        let put_file = Change::PutFile {
             path,
             content: file.content.clone(),
             mode,
@@ -185,32 +187,34 @@ pub(crate) fn plan(
             backup: false,
             validate: Vec::new(),
         };
-        plan.change(put, reason);
+        plan.change(put_file, reason);
     }
     for (name, target) in &source.links {
-        let path = at(name);
-        if found.get(path.as_str()).is_none_or(|existing| existing.target.as_ref() != Some(target))
+        let path = dest_path(name);
+        if existing_paths
+            .get(path.as_str())
+            .is_none_or(|existing| existing.target.as_ref() != Some(target))
         {
             let reason = format!("{path} does not point to {target}");
             plan.change(Change::Link { path, target: target.clone() }, reason);
         }
     }
-    if args.delete {
-        remove(&mut plan, source, dest, found.keys().copied(), is_protected);
+    if options.delete {
+        plan_deletions(&mut plan, source, dest, existing_paths.keys().copied(), is_protected);
     }
     plan.set_result("dest", format!("{}/", dest.trim_end_matches('/')));
     Ok(plan)
 }
 
 /// Removes the paths in `dest` that are not in `source`. Directories are removed recursively.
-fn remove<'a>(
+fn plan_deletions<'a>(
     plan: &mut ModulePlan,
     source: &TreeSource,
     dest: &str,
-    found: impl Iterator<Item = &'a str>,
+    existing_paths: impl Iterator<Item = &'a str>,
     is_protected: &dyn Fn(&str) -> bool,
 ) {
-    let wanted: BTreeSet<&str> = source
+    let source_paths: BTreeSet<&str> = source
         .directories
         .iter()
         .map(|(path, _)| path.as_str())
@@ -218,13 +222,13 @@ fn remove<'a>(
         .chain(source.links.iter().map(|(path, _)| path.as_str()))
         .collect();
     let mut removed: Vec<&str> = Vec::new();
-    for path in found {
+    for path in existing_paths {
         let Some(name) = path.strip_prefix(dest).and_then(|name| name.strip_prefix('/')) else {
             continue;
         };
         let is_below =
             |removed: &&str| path.strip_prefix(*removed).is_some_and(|rest| rest.starts_with('/'));
-        if !wanted.contains(name) && !is_protected(name) && !removed.iter().any(is_below) {
+        if !source_paths.contains(name) && !is_protected(name) && !removed.iter().any(is_below) {
             removed.push(path);
             plan.change(
                 Change::Remove { path: path.to_owned() },

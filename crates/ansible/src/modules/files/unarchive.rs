@@ -17,7 +17,7 @@ use crate::modules::types::{
 /// the archive, the directory, `1` to remove the archive afterwards, the `tar --diff` pattern that
 /// marks a difference, the additional pattern for root, the owner, the mode, `1` to list the files,
 /// and further tar options.
-const TAR: &str = r#"
+const TAR_SCRIPT: &str = r#"
 archive=$1 dest=$2 gone=$3 differs=$4 owners=$5 owner=$6 mode=$7 list=$8
 shift 8
 [ "$gone" = 1 ] && trap 'rm -f "$archive"' EXIT
@@ -42,7 +42,7 @@ echo "${said:-unchanged}"
 
 /// The equivalent script for a zip archive. Its arguments are the same first three, the owner, the
 /// mode, the list flag and further options.
-const ZIP: &str = r#"
+const ZIP_SCRIPT: &str = r#"
 archive=$1 dest=$2 gone=$3 owner=$4 mode=$5 list=$6
 shift 6
 trial=$(mktemp -d) || exit 1
@@ -144,9 +144,9 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     };
     let is_zip = args.src.to_lowercase().ends_with(".zip");
     plan.set_result("handler", if is_zip { "ZipArchive" } else { "TgzArchive" });
-    let mut argv = vec!["/bin/sh", "-c", if is_zip { ZIP } else { TAR }, "unarchive"];
+    let mut argv = vec!["/bin/sh", "-c", if is_zip { ZIP_SCRIPT } else { TAR_SCRIPT }, "unarchive"];
     argv.extend([archive.path.as_str(), &dest, remove_archive]);
-    let (differs, owners) = differences(&attributes);
+    let (diff_pattern, owner_pattern) = tar_diff_patterns(&attributes);
     let excludes: Vec<String> =
         args.exclude.iter().map(|path| format!("--exclude={path}")).collect();
     if is_zip {
@@ -157,7 +157,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             argv.extend(args.exclude.iter().map(String::as_str));
         }
     } else {
-        argv.extend([differs.as_str(), &owners, &owner, &mode, list]);
+        argv.extend([diff_pattern.as_str(), &owner_pattern, &owner, &mode, list]);
         argv.extend(args.extra_opts.iter().chain(&excludes).map(String::as_str));
         argv.extend(args.keep_newer.then_some("--keep-newer-files"));
         // Member names are not options, so their position does not matter.
@@ -218,7 +218,7 @@ fn archive(
         (None, None) => return Err(PlanError::failed(format!("{} does not exist", args.src))),
     };
     let path = staging_path(file_name(&args.src));
-    let put = Change::PutFile {
+    let put_file = Change::PutFile {
         path: path.clone(),
         content,
         mode: 0o600,
@@ -227,30 +227,31 @@ fn archive(
         backup: false,
         validate: Vec::new(),
     };
-    Ok(StagedArchive { path, transfer: Some(put) })
+    Ok(StagedArchive { path, transfer: Some(put_file) })
 }
 
 /// Returns the `tar --diff` patterns that mark a differing file, excluding attributes that are set
 /// anyway. The second pattern applies only to root, which alone can change ownership.
-fn differences(attributes: &Attributes) -> (String, String) {
-    let mut differs = "Mod time differs|No such file|Symlink differs|Contents differ|Size differs\
+fn tar_diff_patterns(attributes: &Attributes) -> (String, String) {
+    let mut diff_pattern =
+        "Mod time differs|No such file|Symlink differs|Contents differ|Size differs\
                        |Invalid owner|Invalid group"
-        .to_owned();
+            .to_owned();
     if attributes.mode.is_none() {
-        differs.push_str("|Mode differs");
+        diff_pattern.push_str("|Mode differs");
     }
-    let mut owners = String::new();
+    let mut owner_pattern = String::new();
     if attributes.owner.is_none() {
-        owners.push_str("|Uid differs");
+        owner_pattern.push_str("|Uid differs");
     }
     if attributes.group.is_none() {
-        owners.push_str("|Gid differs");
+        owner_pattern.push_str("|Gid differs");
     }
-    (differs, owners)
+    (diff_pattern, owner_pattern)
 }
 
-fn conclude(input: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
-    conclude_self_reported(input, result, done);
+fn conclude(input: &ModuleInput, result: &mut Map<String, Json>, change_results: &[ChangeResult]) {
+    conclude_self_reported(input, result, change_results);
     let files = result.remove("stdout");
     if input.args.contains_key("list_files") {
         let files = files.as_ref().and_then(Json::as_str).unwrap_or_default();

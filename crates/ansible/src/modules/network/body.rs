@@ -30,7 +30,7 @@ pub(crate) enum BodyFormat {
 /// A request body and its content type.
 pub(crate) struct UriRequestBody {
     pub(crate) bytes: Bytes,
-    pub(crate) kind: Option<String>,
+    pub(crate) content_type: Option<String>,
 }
 
 /// Encodes `body` in `format`.
@@ -40,53 +40,55 @@ pub(crate) fn body(
     body: &Json,
     format: BodyFormat,
 ) -> Result<UriRequestBody, PlanError> {
-    let (text, kind) = match (body, format) {
-        (_, BodyFormat::FormMultipart) => return multipart(input, host_state, body),
+    let (text, content_type) = match (body, format) {
+        (_, BodyFormat::FormMultipart) => return encode_multipart(input, host_state, body),
         (_, BodyFormat::Raw) => (plain_text(body), None),
         (Json::String(text), BodyFormat::Json) => (text.clone(), Some("application/json")),
         (body, BodyFormat::Json) => (json_text(body), Some("application/json")),
         (body, BodyFormat::FormUrlencoded) => {
-            let text = body.as_str().map_or_else(|| form(body), |text| Ok(text.to_owned()))?;
+            let text =
+                body.as_str().map_or_else(|| encode_form(body), |text| Ok(text.to_owned()))?;
             (text, Some("application/x-www-form-urlencoded"))
         }
     };
-    Ok(UriRequestBody { bytes: Bytes::from(text), kind: kind.map(str::to_owned) })
+    Ok(UriRequestBody { bytes: Bytes::from(text), content_type: content_type.map(str::to_owned) })
 }
 
 /// Encodes names and values as a URL-encoded form.
-fn form(body: &Json) -> Result<String, PlanError> {
-    let wrong = || PlanError::failed("`body` must be a mapping or a list of pairs");
+fn encode_form(body: &Json) -> Result<String, PlanError> {
+    let invalid_body = || PlanError::failed("`body` must be a mapping or a list of pairs");
     let pairs: Vec<(&str, &Json)> = match body {
         Json::Object(map) => map.iter().map(|(name, value)| (name.as_str(), value)).collect(),
         Json::Array(items) => {
             let pairs = items.iter().map(|item| item.get(0)?.as_str().zip(item.get(1)));
-            pairs.collect::<Option<_>>().ok_or_else(wrong)?
+            pairs.collect::<Option<_>>().ok_or_else(invalid_body)?
         }
-        _ => return Err(wrong()),
+        _ => return Err(invalid_body()),
     };
-    let mut words = Vec::new();
+    let mut encoded_pairs = Vec::new();
     for (name, value) in pairs {
         let values = match value {
             Json::Array(values) => values.iter().collect(),
             Json::Null => Vec::new(),
             single => vec![single],
         };
-        let word = |value| format!("{}={}", quoted(name), quoted(&plain_text(value)));
-        words.extend(values.into_iter().map(word));
+        let encode_pair =
+            |value| format!("{}={}", form_encode(name), form_encode(&plain_text(value)));
+        encoded_pairs.extend(values.into_iter().map(encode_pair));
     }
-    Ok(words.join("&"))
+    Ok(encoded_pairs.join("&"))
 }
 
 /// Form-encodes `text`: spaces as `+`, special characters as `%XX`.
-fn quoted(text: &str) -> String {
-    let each = |byte: u8| match byte {
+fn form_encode(text: &str) -> String {
+    let encode_byte = |byte: u8| match byte {
         b' ' => "+".to_owned(),
         byte if byte.is_ascii_alphanumeric() || b"_.-~".contains(&byte) => {
             char::from(byte).to_string()
         }
         byte => format!("%{byte:02X}"),
     };
-    text.bytes().map(each).collect()
+    text.bytes().map(encode_byte).collect()
 }
 
 /// A multipart field that is a file or has a MIME type.
@@ -99,7 +101,7 @@ struct MultipartField {
 }
 
 /// Encodes a multipart form, with its fields sorted by name (RFC 7578).
-fn multipart(
+fn encode_multipart(
     input: &ModuleInput,
     host_state: &HostState,
     body: &Json,
@@ -123,8 +125,8 @@ fn multipart(
         bytes.put(&b"\r\n"[..]);
     }
     bytes.put(format!("--{boundary}--\r\n").as_bytes());
-    let kind = format!("multipart/form-data; boundary=\"{boundary}\"");
-    Ok(UriRequestBody { bytes: bytes.freeze(), kind: Some(kind) })
+    let content_type = format!("multipart/form-data; boundary=\"{boundary}\"");
+    Ok(UriRequestBody { bytes: bytes.freeze(), content_type: Some(content_type) })
 }
 
 /// Encodes one field with its headers.
@@ -134,10 +136,11 @@ fn part(
     name: &str,
     value: &Json,
 ) -> Result<Bytes, PlanError> {
-    let failed = |why: String| PlanError::failed(format!("the field `{name}` of `body`: {why}"));
+    let field_error =
+        |reason: String| PlanError::failed(format!("the field `{name}` of `body`: {reason}"));
     let field = match value {
         Json::Object(_) => {
-            MultipartField::deserialize(value).map_err(|error| failed(error.to_string()))?
+            MultipartField::deserialize(value).map_err(|error| field_error(error.to_string()))?
         }
         Json::String(text) => MultipartField {
             filename: None,
@@ -145,17 +148,17 @@ fn part(
             mime_type: Some("text/plain".to_owned()),
             multipart_encoding: None,
         },
-        _ => return Err(failed("must be a string or a mapping".to_owned())),
+        _ => return Err(field_error("must be a string or a mapping".to_owned())),
     };
     let guess = || {
-        let kind = mime_guess::from_path(field.filename.as_deref().unwrap_or_default());
-        kind.first_or_octet_stream().to_string()
+        let content_type = mime_guess::from_path(field.filename.as_deref().unwrap_or_default());
+        content_type.first_or_octet_stream().to_string()
     };
-    let kind = field.mime_type.clone().unwrap_or_else(guess);
+    let content_type = field.mime_type.clone().unwrap_or_else(guess);
     let mut headers = String::new();
     let content = match (field.content.filter(|text| !text.is_empty()), &field.filename) {
         (Some(text), _) => Bytes::from(text),
-        (None, None) => return Err(failed("needs `filename` or `content`".to_owned())),
+        (None, None) => return Err(field_error("needs `filename` or `content`".to_owned())),
         (None, Some(file)) => {
             let bytes = read_file_content(input, host_state, file)?;
             match field.multipart_encoding.as_deref().unwrap_or("base64") {
@@ -169,17 +172,17 @@ fn part(
                     let _ = write!(headers, "Content-Transfer-Encoding: {bits}\r\n");
                     bytes
                 }
-                other => return Err(failed(format!("unknown `multipart_encoding` {other}"))),
+                other => return Err(field_error(format!("unknown `multipart_encoding` {other}"))),
             }
         }
     };
     let _ = write!(
         headers,
-        "Content-Type: {kind}\r\nContent-Disposition: form-data; name=\"{}\"",
-        escaped(name)
+        "Content-Type: {content_type}\r\nContent-Disposition: form-data; name=\"{}\"",
+        escape_header_value(name)
     );
     if let Some(file) = &field.filename {
-        let _ = write!(headers, "; filename=\"{}\"", escaped(file_name(file)));
+        let _ = write!(headers, "; filename=\"{}\"", escape_header_value(file_name(file)));
     }
     headers.push_str("\r\n\r\n");
     Ok([Bytes::from(headers), content].concat().into())
@@ -191,8 +194,9 @@ fn read_file_content(
     host_state: &HostState,
     file: &str,
 ) -> Result<Bytes, PlanError> {
-    let sent = input.tree.iter().flat_map(|tree| &tree.files).find(|sent| sent.path == file);
-    if let Some(LocalContent::Short(bytes)) = sent.map(|sent| &sent.content) {
+    let local_file =
+        input.tree.iter().flat_map(|tree| &tree.files).find(|local_file| local_file.path == file);
+    if let Some(LocalContent::Short(bytes)) = local_file.map(|local_file| &local_file.content) {
         return Ok(bytes.clone());
     }
     match host_state.get(&file_read(&host_state.expand_path(input, file)?))? {
@@ -206,8 +210,8 @@ fn read_file_content(
 fn lines(bytes: &[u8]) -> String {
     let text = base64::engine::general_purpose::STANDARD.encode(bytes);
     let mut lines = String::with_capacity(text.len() + text.len() / BASE64_LINE_LENGTH * 2);
-    for (at, letter) in text.chars().enumerate() {
-        if at > 0 && at % BASE64_LINE_LENGTH == 0 {
+    for (index, letter) in text.chars().enumerate() {
+        if index > 0 && index % BASE64_LINE_LENGTH == 0 {
             lines.push_str("\r\n");
         }
         lines.push(letter);
@@ -216,7 +220,7 @@ fn lines(bytes: &[u8]) -> String {
     lines
 }
 
-fn escaped(text: &str) -> String {
+fn escape_header_value(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"").replace(['\r', '\n'], " ")
 }
 
@@ -238,16 +242,16 @@ mod tests {
         let input = ModuleInput { tree: Some(tree), ..ModuleInput::default() };
         let body = body(&input, &HostState::default(), value, format)?;
         let text = String::from_utf8(body.bytes.to_vec()).unwrap();
-        Ok(format!("{}|{text}", body.kind.unwrap_or_default()))
+        Ok(format!("{}|{text}", body.content_type.unwrap_or_default()))
     }
 
     #[test]
     fn each_format_writes_values_as_ansible_does() {
         let value = json!({ "a b": [1, true], "c": "ü&", "d": null });
-        let form = "application/x-www-form-urlencoded|a+b=1&a+b=True&c=%C3%BC%26";
-        assert_eq!(sent(&value, BodyFormat::FormUrlencoded).unwrap(), form);
+        let encode_form = "application/x-www-form-urlencoded|a+b=1&a+b=True&c=%C3%BC%26";
+        assert_eq!(sent(&value, BodyFormat::FormUrlencoded).unwrap(), encode_form);
         let pairs = json!([["a b", [1, true]], ["c", "ü&"]]);
-        assert_eq!(sent(&pairs, BodyFormat::FormUrlencoded).unwrap(), form);
+        assert_eq!(sent(&pairs, BodyFormat::FormUrlencoded).unwrap(), encode_form);
         let json = r#"application/json|{"a b": [1, true], "c": "\u00fc&", "d": null}"#;
         assert_eq!(sent(&value, BodyFormat::Json).unwrap(), json);
         assert!(sent(&json!(3), BodyFormat::FormUrlencoded).is_err());
@@ -258,8 +262,8 @@ mod tests {
         let value = json!({ "logo": { "filename": "files/logo.png" }, "by": "web",
             "note": { "content": "hi", "filename": "n.txt" } });
         let text = sent(&value, BodyFormat::FormMultipart).unwrap();
-        let (kind, text) = text.split_once('|').unwrap();
-        let boundary = kind.split('"').nth(1).unwrap();
+        let (content_type, text) = text.split_once('|').unwrap();
+        let boundary = content_type.split('"').nth(1).unwrap();
         let parts: Vec<&str> = text.split(&format!("--{boundary}")).collect();
         assert_eq!(
             parts,

@@ -99,30 +99,35 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         let program =
             if args.offline && !scope.is_empty() { "firewall-offline-cmd" } else { "firewall-cmd" };
         let scope = Some(*scope).filter(|scope| !scope.is_empty() && program == "firewall-cmd");
-        let head: Vec<&str> = [program].into_iter().chain(scope).chain(zone.as_deref()).collect();
+        let base_argv: Vec<&str> =
+            [program].into_iter().chain(scope).chain(zone.as_deref()).collect();
         for (name, value, wanted) in &rules {
             let option = |action: &str| match value {
                 Some(value) => format!("--{action}-{name}={value}"),
                 None => format!("--{action}-{name}"),
             };
-            let output =
-                host_state.output(&query_command(&[&head[..], &[&option("query")]].concat()))?;
+            let output = host_state
+                .output(&query_command(&[&base_argv[..], &[&option("query")]].concat()))?;
             // Exit status 1 means "no". A higher status is an error.
             if output.status > 1 {
                 return Err(PlanError::Failed(text(&output.stderr)));
             }
-            let is = output.status == 0;
-            if is == *wanted {
+            let is_enabled = output.status == 0;
+            if is_enabled == *wanted {
                 continue;
             }
             let action = if *wanted { "add" } else { "remove" };
-            let limit = format!("--timeout={}", args.timeout);
-            let limit = (args.timeout > 0 && scope.is_none() && *wanted).then_some(limit.as_str());
-            let shown = value.unwrap_or_default();
+            let timeout_option = format!("--timeout={}", args.timeout);
+            let timeout_option =
+                (args.timeout > 0 && scope.is_none() && *wanted).then_some(timeout_option.as_str());
+            let display_value = value.unwrap_or_default();
             let option = option(action);
-            let argv = [&head[..], &[&option], limit.as_slice()].concat();
-            let what = if is { "lets" } else { "does not let" };
-            plan.change(run(&argv), format!("the firewall {what} {name} {shown} through"));
+            let argv = [&base_argv[..], &[&option], timeout_option.as_slice()].concat();
+            let verdict = if is_enabled { "lets" } else { "does not let" };
+            plan.change(
+                run(&argv),
+                format!("the firewall {verdict} {name} {display_value} through"),
+            );
         }
     }
     Ok(plan)
@@ -140,11 +145,11 @@ fn zones(
     let zones = host_state
         .command_stdout(&["firewall-cmd", "--permanent", "--get-zones"])?
         .unwrap_or_default();
-    let is = zones.split_whitespace().any(|known| known == zone);
+    let exists = zones.split_whitespace().any(|existing_zone| existing_zone == zone);
     let wanted = args.state == State::Present;
-    if is != wanted {
+    if exists != wanted {
         let option = format!("--{}-zone={zone}", if wanted { "new" } else { "delete" });
-        let reason = format!("there is {} zone {zone}", if is { "a" } else { "no" });
+        let reason = format!("there is {} zone {zone}", if exists { "a" } else { "no" });
         plan.change(run(&["firewall-cmd", "--permanent", &option]), reason);
         plan.changes.push(run(&["firewall-cmd", "--reload"]));
     }

@@ -45,32 +45,32 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
 
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let connection: HttpArgs = input.decode()?;
+    let http_args: HttpArgs = input.decode()?;
     let attributes = Attributes::from_input(input)?;
     let dest = host_state.expand_path(input, &args.dest)?;
-    let (path, found) = host_state.resolve_links(dest.trim_end_matches('/'), true)?;
-    let is_directory = found.is_some_and(|found| found.kind == PathKind::Directory);
-    let found = found.filter(|_| !is_directory);
-    let mut request = connection.get(input, host_state, &connection.url)?;
-    request.timeout_ms = connection.timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT) * 1000;
+    let (path, existing) = host_state.resolve_links(dest.trim_end_matches('/'), true)?;
+    let is_directory = existing.is_some_and(|existing| existing.kind == PathKind::Directory);
+    let existing = existing.filter(|_| !is_directory);
+    let mut request = http_args.build_get_request(input, host_state, &http_args.url)?;
+    request.timeout_ms = http_args.timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT) * 1000;
     let mut plan = ModulePlan::default();
     plan.set_result("dest", dest.as_str());
     plan.set_result("url", request.url.as_str());
-    let digest = digest(input, host_state, &connection, &args.checksum)?;
-    if let (Some(found), false) = (found, connection.force) {
-        let same = if let Some((algorithm, wanted)) = &digest {
+    let digest = digest(input, host_state, &http_args, &args.checksum)?;
+    if let (Some(existing), false) = (existing, http_args.force) {
+        let checksum_matches = if let Some((algorithm, wanted)) = &digest {
             let read = Read::Digest { path: path.clone(), algorithm: algorithm.clone() };
             match host_state.get(&read)? {
-                ReadResult::Text(is) => is == wanted,
+                ReadResult::Text(actual) => actual == wanted,
                 other => return Err(unexpected_response(other)),
             }
         } else {
-            let since = http_date(found.inode.modified_ns);
+            let since = http_date(existing.inode.modified_ns);
             request.headers.push(("If-Modified-Since".to_owned(), since));
             false
         };
-        if same {
-            attributes.plan_correction(&mut plan, &path, found);
+        if checksum_matches {
+            attributes.plan_correction(&mut plan, &path, existing);
             plan.set_result("msg", "file already exists");
             return Ok(plan);
         }
@@ -78,8 +78,8 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     request.save = Some(DownloadTarget {
         path: if is_directory { format!("{path}/") } else { path.clone() },
         digest,
-        mode: attributes.mode.as_ref().map(|mode| match found {
-            Some(found) => mode.apply(found.mode, false),
+        mode: attributes.mode.as_ref().map(|mode| match existing {
+            Some(existing) => mode.apply(existing.mode, false),
             None => mode.for_new(false),
         }),
         owner: attributes.owner(),
@@ -87,13 +87,13 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         backup: args.backup,
         statuses: vec![200],
     });
-    let reason = match found {
+    let reason = match existing {
         Some(_) => format!("{path} may be outdated"),
         None => format!("{path} does not exist"),
     };
     plan.change(Change::Http(Box::new(request)), reason);
-    if let Some(found) = found {
-        attributes.plan_correction(&mut plan, &path, found);
+    if let Some(existing) = existing {
+        attributes.plan_correction(&mut plan, &path, existing);
     }
     Ok(plan)
 }
@@ -103,40 +103,40 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
 fn digest(
     input: &ModuleInput,
     host_state: &HostState,
-    connection: &HttpArgs,
+    http_args: &HttpArgs,
     checksum: &str,
 ) -> Result<Option<(String, String)>, PlanError> {
     if checksum.is_empty() {
         return Ok(None);
     }
     let Some((algorithm, hash)) = checksum.split_once(':') else {
-        let why = "`checksum` must be an algorithm, a colon and the hash: `sha256:…`";
-        return Err(PlanError::failed(why));
+        let reason = "`checksum` must be an algorithm, a colon and the hash: `sha256:…`";
+        return Err(PlanError::failed(reason));
     };
     let hash = if ["http://", "https://"].iter().any(|scheme| hash.starts_with(scheme)) {
-        let mut request = connection.get(input, host_state, hash)?;
-        request.timeout_ms = connection.timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT) * 1000;
+        let mut request = http_args.build_get_request(input, host_state, hash)?;
+        request.timeout_ms = http_args.timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT) * 1000;
         let response = match host_state.get(&Read::Http(Box::new(request)))? {
             ReadResult::Http(response) => response,
             other => return Err(unexpected_response(other)),
         };
         if response.status != 200 {
-            let why = format!("cannot read {hash}: {} {}", response.status, response.reason);
-            return Err(PlanError::Failed(why));
+            let reason = format!("cannot read {hash}: {} {}", response.status, response.reason);
+            return Err(PlanError::Failed(reason));
         }
-        let url = connection.url.split(['?', '#']).next().unwrap_or_default();
+        let url = http_args.url.split(['?', '#']).next().unwrap_or_default();
         let name = if url.ends_with('/') { "index.html" } else { file_name(url) };
         let sums = String::from_utf8_lossy(&response.body);
-        let Some(found) = find_checksum(&sums, name) else {
+        let Some(listed_hash) = find_checksum(&sums, name) else {
             return Err(PlanError::failed(format!("{hash} has no checksum for `{name}`")));
         };
-        found.to_owned()
+        listed_hash.to_owned()
     } else {
         hash.to_owned()
     };
     let hash: String = hash.chars().filter(char::is_ascii_alphanumeric).collect();
     let hash = hash.to_lowercase();
-    if hash.is_empty() || !hash.chars().all(|each| each.is_ascii_hexdigit()) {
+    if hash.is_empty() || !hash.chars().all(|c| c.is_ascii_hexdigit()) {
         return Err(PlanError::failed(format!("`{hash}` is not a hexadecimal hash")));
     }
     Ok(Some((algorithm.to_lowercase(), hash)))
@@ -159,8 +159,8 @@ fn find_checksum<'a>(sums: &'a str, name: &str) -> Option<&'a str> {
     })
 }
 
-fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
-    let response = done.iter().find_map(|done| match done {
+fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, change_results: &[ChangeResult]) {
+    let response = change_results.iter().find_map(|change_results| match change_results {
         ChangeResult::Http(response) => Some(response),
         _ => None,
     });
@@ -171,7 +171,7 @@ fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResul
         result.insert(key.to_owned(), fields.remove(key).unwrap_or_default());
     }
     result.insert("status_code".to_owned(), response.status.into());
-    result.insert("changed".to_owned(), (response.changed || done.len() > 1).into());
+    result.insert("changed".to_owned(), (response.changed || change_results.len() > 1).into());
     if let Some(path) = &response.path {
         result.insert("dest".to_owned(), path.as_str().into());
         result.insert("size".to_owned(), response.size.into());
@@ -179,13 +179,13 @@ fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResul
         result.insert("state".to_owned(), "file".into());
     }
     if !matches!(response.status, 200 | 304) {
-        let why = if response.status == -1 {
+        let reason = if response.status == -1 {
             response.reason.clone()
         } else {
             format!("Request failed: {} {}", response.status, response.reason)
         };
         result.insert("response".to_owned(), response.reason.as_str().into());
-        result.insert("msg".to_owned(), why.into());
+        result.insert("msg".to_owned(), reason.into());
         result.insert("failed".to_owned(), true.into());
     }
 }

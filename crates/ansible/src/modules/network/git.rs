@@ -132,9 +132,9 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         None if clone => return Err(PlanError::failed("`dest` is missing")),
         None => "/nonexistent".to_owned(),
     };
-    let flag = |is: bool| if is { "1" } else { "0" };
+    let flag = |enabled: bool| if enabled { "1" } else { "0" };
     let depth = args.depth.map(|depth| depth.to_string()).unwrap_or_default();
-    let words = [
+    let argv = [
         "/bin/sh",
         "-c",
         SCRIPT,
@@ -161,8 +161,8 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     } else if args.accept_hostkey {
         ssh.push_str(" -o StrictHostKeyChecking=no");
     }
-    if let Some(more) = &args.ssh_opts {
-        ssh = format!("{ssh} {more}");
+    if let Some(ssh_opts) = &args.ssh_opts {
+        ssh = format!("{ssh} {ssh_opts}");
     }
     let defaults =
         [("GIT_SSH_COMMAND", ssh), ("GIT_TERMINAL_PROMPT", "0".into()), ("LC_ALL", "C".into())];
@@ -170,12 +170,12 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let env = defaults.chain(input.environment.iter().cloned()).collect();
     let mut plan = ModulePlan::default();
     let reason = format!("{} may have new commits", args.repo);
-    plan.change(Change::Run(CommandSpec { env, ..change_command(&words) }), reason);
+    plan.change(Change::Run(CommandSpec { env, ..change_command(&argv) }), reason);
     Ok(plan)
 }
 
-fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
-    let Some(output) = outputs(done).next_back() else { return };
+fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, change_results: &[ChangeResult]) {
+    let Some(output) = outputs(change_results).next_back() else { return };
     let stdout = text(&output.stdout);
     let mut lines = stdout.lines().rev();
     let (after, before) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());

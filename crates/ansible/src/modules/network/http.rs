@@ -47,13 +47,13 @@ pub(crate) struct HttpArgs {
 
 impl HttpArgs {
     /// Builds a `GET` request for `url`.
-    pub(crate) fn get(
+    pub(crate) fn build_get_request(
         &self,
         input: &ModuleInput,
         host_state: &HostState,
         url: &str,
     ) -> Result<HttpRequest, PlanError> {
-        let (url, login) = split_credentials(url);
+        let (url, credentials) = split_credentials(url);
         let expand = |path: &Option<String>| match path {
             Some(path) => host_state.expand_path(input, path).map(Some),
             None => Ok(None),
@@ -64,22 +64,22 @@ impl HttpArgs {
         };
         let mut headers: Vec<(String, String)> =
             self.headers.iter().map(|(name, value)| (name.clone(), text(value))).collect();
-        let mut default = |name: &str, value: String| {
-            if !headers.iter().any(|(known, _)| known.eq_ignore_ascii_case(name)) {
+        let mut set_default_header = |name: &str, value: String| {
+            if !headers.iter().any(|(existing_name, _)| existing_name.eq_ignore_ascii_case(name)) {
                 headers.push((name.to_owned(), value));
             }
         };
         let agent = self.http_agent.as_deref().unwrap_or("ansible-httpget");
-        default("User-Agent", agent.to_owned());
+        set_default_header("User-Agent", agent.to_owned());
         if self.force {
-            default("Cache-Control", "no-cache".to_owned());
+            set_default_header("Cache-Control", "no-cache".to_owned());
         }
-        let login = login.or_else(|| {
+        let credentials = credentials.or_else(|| {
             let name = self.url_username.as_deref()?;
             Some(format!("{name}:{}", self.url_password.as_deref().unwrap_or_default()))
         });
-        if let Some(login) = login {
-            default("Authorization", format!("Basic {}", STANDARD.encode(login)));
+        if let Some(credentials) = credentials {
+            set_default_header("Authorization", format!("Basic {}", STANDARD.encode(credentials)));
         }
         Ok(HttpRequest {
             url,
@@ -104,10 +104,10 @@ impl HttpArgs {
 fn split_credentials(url: &str) -> (String, Option<String>) {
     let parts = url.split_once("://").and_then(|(scheme, rest)| {
         let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-        let (login, host) = authority.rsplit_once('@')?;
-        Some((format!("{scheme}://{host}{path}"), login.to_owned()))
+        let (credentials, host) = authority.rsplit_once('@')?;
+        Some((format!("{scheme}://{host}{path}"), credentials.to_owned()))
     });
-    parts.map_or_else(|| (url.to_owned(), None), |(url, login)| (url, Some(login)))
+    parts.map_or_else(|| (url.to_owned(), None), |(url, credentials)| (url, Some(credentials)))
 }
 
 /// Formats `ns` since the Unix epoch as an HTTP date.

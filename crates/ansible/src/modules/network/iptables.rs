@@ -137,39 +137,46 @@ struct IptablesRule(Vec<String>);
 impl IptablesRule {
     /// Appends an option with a value. A leading `!` in the value negates the option.
     #[expect(clippy::ref_option, reason = "callers pass the argument fields directly")]
-    fn with(&mut self, option: &str, value: &Option<String>) -> &mut Self {
+    fn push_option(&mut self, option: &str, value: &Option<String>) -> &mut Self {
         if let Some(value) = value {
-            let (not, value) = match value.strip_prefix('!') {
+            let (negation, value) = match value.strip_prefix('!') {
                 Some(rest) => (Some("!".to_owned()), rest.trim_start()),
                 None => (None, value.as_str()),
             };
-            self.0.extend(not);
+            self.0.extend(negation);
             self.0.extend([option.to_owned(), value.to_owned()]);
         }
         self
     }
 
     /// Appends a match module if it is `needed` and not already in `explicit_modules`.
-    fn module(&mut self, named: &[String], name: &str, needed: bool) -> &mut Self {
-        if needed && !named.iter().any(|known| known == name) {
+    fn push_match_module(
+        &mut self,
+        explicit_modules: &[String],
+        name: &str,
+        needed: bool,
+    ) -> &mut Self {
+        if needed && !explicit_modules.iter().any(|module_name| module_name == name) {
             self.0.extend(["-m".to_owned(), name.to_owned()]);
         }
         self
     }
 
-    fn list(&mut self, option: &str, values: &[String]) -> &mut Self {
+    fn push_list(&mut self, option: &str, values: &[String]) -> &mut Self {
         let value = (!values.is_empty()).then(|| values.join(","));
-        self.with(option, &value)
+        self.push_option(option, &value)
     }
 }
 
 impl Args {
     fn rule(&self, version: IpVersion) -> Vec<String> {
         let mut rule = IptablesRule(Vec::new());
-        let named = &self.matches;
-        rule.with("-p", &self.protocol).with("-s", &self.source).with("-d", &self.destination);
-        for name in named {
-            rule.with("-m", &Some(name.clone()));
+        let explicit_modules = &self.matches;
+        rule.push_option("-p", &self.protocol)
+            .push_option("-s", &self.source)
+            .push_option("-d", &self.destination);
+        for name in explicit_modules {
+            rule.push_option("-m", &Some(name.clone()));
         }
         if let Some(flags) = &self.tcp_flags {
             let flags = [flags.flags.join(","), flags.flags_set.join(",")];
@@ -182,46 +189,62 @@ impl Args {
             (None, None) if logs => Some("LOG".to_owned()),
             (jump, _) => jump.clone(),
         };
-        rule.with("-i", &self.in_interface)
-            .with("-o", &self.out_interface)
-            .module(named, "multiport", !self.destination_ports.is_empty())
-            .list("--dports", &self.destination_ports)
-            .with("--source-port", &self.source_port)
-            .with("--destination-port", &self.destination_port);
+        rule.push_option("-i", &self.in_interface)
+            .push_option("-o", &self.out_interface)
+            .push_match_module(explicit_modules, "multiport", !self.destination_ports.is_empty())
+            .push_list("--dports", &self.destination_ports)
+            .push_option("--source-port", &self.source_port)
+            .push_option("--destination-port", &self.destination_port);
         match self.syn.as_deref() {
             Some("match") => rule.0.push("--syn".to_owned()),
             Some("negate") => rule.0.extend(["!".to_owned(), "--syn".to_owned()]),
             _ => {}
         }
-        let old = named.iter().any(|name| name == "state");
-        rule.module(named, "conntrack", !self.ctstate.is_empty() && !old)
-            .list(if old { "--state" } else { "--ctstate" }, &self.ctstate)
-            .module(named, "iprange", self.src_range.is_some() || self.dst_range.is_some())
-            .with("--src-range", &self.src_range)
-            .with("--dst-range", &self.dst_range)
-            .module(named, "set", self.match_set.is_some())
-            .with("--match-set", &self.match_set);
+        let uses_state_module = explicit_modules.iter().any(|name| name == "state");
+        rule.push_match_module(
+            explicit_modules,
+            "conntrack",
+            !self.ctstate.is_empty() && !uses_state_module,
+        )
+        .push_list(if uses_state_module { "--state" } else { "--ctstate" }, &self.ctstate)
+        .push_match_module(
+            explicit_modules,
+            "iprange",
+            self.src_range.is_some() || self.dst_range.is_some(),
+        )
+        .push_option("--src-range", &self.src_range)
+        .push_option("--dst-range", &self.dst_range)
+        .push_match_module(explicit_modules, "set", self.match_set.is_some())
+        .push_option("--match-set", &self.match_set);
         rule.0.extend(self.match_set_flags.clone());
-        rule.module(named, "limit", self.limit.is_some() || self.limit_burst.is_some())
-            .with("--limit", &self.limit)
-            .with("--limit-burst", &self.limit_burst)
-            .module(named, "owner", self.uid_owner.is_some() || self.gid_owner.is_some())
-            .with("--uid-owner", &self.uid_owner)
-            .with("--gid-owner", &self.gid_owner)
-            .with(
-                if version == IpVersion::Ipv6 { "--icmpv6-type" } else { "--icmp-type" },
-                &self.icmp_type,
-            )
-            .module(named, "comment", self.comment.is_some())
-            .with("--comment", &self.comment)
-            .with("-j", &jump)
-            .with("--log-prefix", &self.log_prefix)
-            .with("--log-level", &self.log_level)
-            .with("--to-destination", &self.to_destination)
-            .with("--to-source", &self.to_source)
-            .with("--to-ports", &self.to_ports)
-            .with("--reject-with", &self.reject_with)
-            .with("-g", &self.goto);
+        rule.push_match_module(
+            explicit_modules,
+            "limit",
+            self.limit.is_some() || self.limit_burst.is_some(),
+        )
+        .push_option("--limit", &self.limit)
+        .push_option("--limit-burst", &self.limit_burst)
+        .push_match_module(
+            explicit_modules,
+            "owner",
+            self.uid_owner.is_some() || self.gid_owner.is_some(),
+        )
+        .push_option("--uid-owner", &self.uid_owner)
+        .push_option("--gid-owner", &self.gid_owner)
+        .push_option(
+            if version == IpVersion::Ipv6 { "--icmpv6-type" } else { "--icmp-type" },
+            &self.icmp_type,
+        )
+        .push_match_module(explicit_modules, "comment", self.comment.is_some())
+        .push_option("--comment", &self.comment)
+        .push_option("-j", &jump)
+        .push_option("--log-prefix", &self.log_prefix)
+        .push_option("--log-level", &self.log_level)
+        .push_option("--to-destination", &self.to_destination)
+        .push_option("--to-source", &self.to_source)
+        .push_option("--to-ports", &self.to_ports)
+        .push_option("--reject-with", &self.reject_with)
+        .push_option("-g", &self.goto);
         rule.0
     }
 }
@@ -240,14 +263,18 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     for version in versions {
         let program = if *version == IpVersion::Ipv6 { "ip6tables" } else { "iptables" };
         let wait = args.wait.as_deref().map_or(vec!["-w"], |wait| vec!["-w", wait]);
-        let head = [&[program], &wait[..], &["-t", table]].concat();
+        let base_argv = [&[program], &wait[..], &["-t", table]].concat();
         let build_argv = |command: &str, rest: &[&str]| -> Vec<String> {
             let chain = Some(chain).filter(|chain| !chain.is_empty());
-            let all =
-                head.iter().chain([&command]).copied().chain(chain).chain(rest.iter().copied());
+            let all = base_argv
+                .iter()
+                .chain([&command])
+                .copied()
+                .chain(chain)
+                .chain(rest.iter().copied());
             all.map(str::to_owned).collect()
         };
-        let mut act = |command: &str, rest: &[&str], reason: String| {
+        let mut add_change = |command: &str, rest: &[&str], reason: String| {
             let build_argv = build_argv(command, rest);
             plan.change(run(&build_argv.iter().map(String::as_str).collect::<Vec<_>>()), reason);
         };
@@ -261,17 +288,17 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         let rule = args.rule(*version);
         let rule: Vec<&str> = rule.iter().map(String::as_str).collect();
         if args.flush {
-            act("-F", &[], "a flush was requested".to_owned());
+            add_change("-F", &[], "a flush was requested".to_owned());
         } else if let Some(policy) = &args.policy {
-            let now = query("-S", &[])?.unwrap_or_default();
-            if !now.lines().any(|line| line == format!("-P {chain} {policy}")) {
-                act("-P", &[policy], format!("{chain} has a different policy"));
+            let current_rules = query("-S", &[])?.unwrap_or_default();
+            if !current_rules.lines().any(|line| line == format!("-P {chain} {policy}")) {
+                add_change("-P", &[policy], format!("{chain} has a different policy"));
             }
         } else if rule.is_empty() {
             let exists = query("-S", &[])?.is_some();
             if exists != present && args.chain_management {
                 let command = if present { "-N" } else { "-X" };
-                act(
+                add_change(
                     command,
                     &[],
                     format!("there is {} chain {chain}", if exists { "a" } else { "no" }),
@@ -284,8 +311,8 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
                 (true, Some(RulePosition::Insert)) => ("-I", [number.as_slice(), &rule].concat()),
                 (true, _) => ("-A", rule),
             };
-            let what = if present { "does not exist" } else { "exists" };
-            act(command, &rest, format!("the rule {what}"));
+            let status = if present { "does not exist" } else { "exists" };
+            add_change(command, &rest, format!("the rule {status}"));
         }
     }
     plan.set_result("table", table);

@@ -35,7 +35,7 @@ struct Args {
 struct KnownHostsEntry<'a> {
     marker: Option<&'a str>,
     names: &'a str,
-    kind: &'a str,
+    key_type: &'a str,
     key: &'a str,
 }
 
@@ -45,7 +45,7 @@ impl<'a> KnownHostsEntry<'a> {
         let first = words.next().filter(|first| !first.starts_with('#'))?;
         let marker = first.starts_with('@').then_some(first);
         let names = if marker.is_some() { words.next()? } else { first };
-        Some(Self { marker, names, kind: words.next()?, key: words.next()? })
+        Some(Self { marker, names, key_type: words.next()?, key: words.next()? })
     }
 
     fn matches_host(&self, host: &str) -> bool {
@@ -70,13 +70,13 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let host = args.name.to_lowercase();
     let path =
         host_state.expand_path(input, args.path.as_deref().unwrap_or("~/.ssh/known_hosts"))?;
-    let text = EditableFile::open(host_state, &path)?;
-    let before = text.content.clone().unwrap_or_default();
-    let after = edited(&before, &host, &args, present).map_err(PlanError::Failed)?;
+    let editable = EditableFile::open(host_state, &path)?;
+    let before = editable.content.clone().unwrap_or_default();
+    let after = apply_edit(&before, &host, &args, present).map_err(PlanError::Failed)?;
     let mut plan = if after == before {
         ModulePlan::default()
     } else {
-        text.plan_write(input, host_state, &EditArgs::at(&path), after)?
+        editable.plan_write(input, host_state, &EditArgs::for_path(&path), after)?
     };
     plan.set_result("name", args.name);
     plan.set_result("path", path);
@@ -84,7 +84,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     Ok(plan)
 }
 
-fn edited(text: &str, host: &str, args: &Args, present: bool) -> Result<String, String> {
+fn apply_edit(text: &str, host: &str, args: &Args, present: bool) -> Result<String, String> {
     let key = args.key.as_deref().map(str::trim);
     let wanted = match key {
         Some(key) => match KnownHostsEntry::parse(key) {
@@ -105,7 +105,7 @@ fn edited(text: &str, host: &str, args: &Args, present: bool) -> Result<String, 
     };
     let mut lines = lines(text);
     ensure_final_newline(&mut lines);
-    let mut found = false;
+    let mut is_key_present = false;
     lines.retain(|line| {
         let Some(entry) = KnownHostsEntry::parse(line).filter(|entry| entry.matches_host(host))
         else {
@@ -113,21 +113,23 @@ fn edited(text: &str, host: &str, args: &Args, present: bool) -> Result<String, 
         };
         match &wanted {
             None => false,
-            Some(wanted) if entry.kind != wanted.kind || entry.marker != wanted.marker => true,
+            Some(wanted) if entry.key_type != wanted.key_type || entry.marker != wanted.marker => {
+                true
+            }
             Some(wanted) if entry.key == wanted.key && present => {
-                let first = !found;
-                found = true;
+                let first = !is_key_present;
+                is_key_present = true;
                 first
             }
             Some(wanted) => !present && entry.key != wanted.key,
         }
     });
-    if let (true, false, Some(entry)) = (present, found, &wanted) {
+    if let (true, false, Some(entry)) = (present, is_key_present, &wanted) {
         let line = if args.hash_host {
             // The salt is public anyway. Derive it from the key so that the plan is deterministic.
             let salt = Sha1::digest(format!("{host} {}", entry.key));
             let name = format!("|1|{}|{}", STANDARD.encode(salt), hashed_name(&salt, host));
-            let words = entry.marker.into_iter().chain([name.as_str(), entry.kind, entry.key]);
+            let words = entry.marker.into_iter().chain([name.as_str(), entry.key_type, entry.key]);
             words.collect::<Vec<_>>().join(" ")
         } else {
             key.unwrap_or_default().to_owned()
@@ -146,7 +148,7 @@ mod tests {
     fn file(text: &str, args: Json) -> Result<String, String> {
         let Json::Object(args) = args else { panic!() };
         let args: Args = ModuleInput { args, ..ModuleInput::default() }.decode().unwrap();
-        edited(text, "git.lan", &args, args.state != Some(State::Absent))
+        apply_edit(text, "git.lan", &args, args.state != Some(State::Absent))
     }
 
     #[test]

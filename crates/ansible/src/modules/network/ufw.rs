@@ -109,26 +109,26 @@ enum State {
 fn plan(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let mut plan = ModulePlan::default();
-    let mut act = |words: &[&str]| {
+    let mut add_change = |words: &[&str]| {
         let argv = [&["/bin/sh", "-c", SCRIPT, "ufw"], words].concat();
         plan.change(Change::Run(change_command(&argv)), format!("ufw {}", words.join(" ")));
     };
     if let Some(level) = &args.logging {
-        act(&["logging", level]);
+        add_change(&["logging", level]);
     }
     if let Some(policy) = &args.default {
         let direction = args.direction.as_deref();
-        act(&[&["default", policy.as_str()], direction.as_slice()].concat());
+        add_change(&[&["default", policy.as_str()], direction.as_slice()].concat());
     }
     if let Some(rule) = &args.rule {
         let words = rule_args(&args, rule);
-        act(&words.iter().map(String::as_str).collect::<Vec<_>>());
+        add_change(&words.iter().map(String::as_str).collect::<Vec<_>>());
     }
     match args.state {
-        Some(State::Enabled) => act(&["--force", "enable"]),
-        Some(State::Disabled) => act(&["disable"]),
-        Some(State::Reloaded) => act(&["reload"]),
-        Some(State::Reset) => act(&["--force", "reset"]),
+        Some(State::Enabled) => add_change(&["--force", "enable"]),
+        Some(State::Disabled) => add_change(&["disable"]),
+        Some(State::Reloaded) => add_change(&["reload"]),
+        Some(State::Reset) => add_change(&["--force", "reset"]),
         None => {}
     }
     Ok(plan)
@@ -137,7 +137,7 @@ fn plan(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
 /// Builds the arguments of a rule in ufw's full syntax (ufw(8)).
 fn rule_args(args: &Args, rule: &str) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
-    let mut push = |given: &[&str]| words.extend(given.iter().map(ToString::to_string));
+    let mut push = |new_words: &[&str]| words.extend(new_words.iter().map(ToString::to_string));
     if args.route {
         push(&["route"]);
     }
@@ -162,17 +162,17 @@ fn rule_args(args: &Args, rule: &str) -> Vec<String> {
         push(&["log"]);
     }
     push(&["from", args.from_ip.as_deref().unwrap_or("any")]);
-    let mut pair = |word: &str, value: &Option<String>| {
+    let mut push_pair = |word: &str, value: &Option<String>| {
         if let Some(value) = value {
             push(&[word, value]);
         }
     };
-    pair("port", &args.from_port);
-    pair("to", &Some(args.to_ip.clone().unwrap_or_else(|| "any".to_owned())));
-    pair("port", &args.to_port);
-    pair("proto", &args.proto);
-    pair("app", &args.name);
-    pair("comment", &args.comment);
+    push_pair("port", &args.from_port);
+    push_pair("to", &Some(args.to_ip.clone().unwrap_or_else(|| "any".to_owned())));
+    push_pair("port", &args.to_port);
+    push_pair("proto", &args.proto);
+    push_pair("app", &args.name);
+    push_pair("comment", &args.comment);
     words
 }
 

@@ -72,25 +72,25 @@ impl Args {
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
     let paths = [text(args, &["creates"]), text(args, &["removes"]), text(args, &["dest"])];
-    let full = paths.into_iter().flatten().filter(|path| path.starts_with('/'));
-    full.map(|path| path_read(path, false)).collect()
+    let absolute = paths.into_iter().flatten().filter(|path| path.starts_with('/'));
+    absolute.map(|path| path_read(path, false)).collect()
 }
 
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let connection: HttpArgs = input.decode()?;
+    let http_args: HttpArgs = input.decode()?;
     let mut plan = ModulePlan { changed: Some(false), ..ModulePlan::default() };
-    for (path, wanted) in [(&args.creates, false), (&args.removes, true)] {
+    for (path, must_exist) in [(&args.creates, false), (&args.removes, true)] {
         let Some(path) = path else { continue };
-        if host_state.path(&host_state.expand_path(input, path)?, false)?.is_some() != wanted {
-            let what = if wanted { "does not exist" } else { "exists" };
-            plan.set_result("stdout", format!("skipped, since '{path}' {what}"));
+        if host_state.path(&host_state.expand_path(input, path)?, false)?.is_some() != must_exist {
+            let condition = if must_exist { "does not exist" } else { "exists" };
+            plan.set_result("stdout", format!("skipped, since '{path}' {condition}"));
             return Ok(plan);
         }
     }
-    let mut request = connection.get(input, host_state, &connection.url)?;
+    let mut request = http_args.build_get_request(input, host_state, &http_args.url)?;
     request.method = args.method.as_deref().unwrap_or("GET").to_uppercase();
-    request.timeout_ms = connection.timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT) * 1000;
+    request.timeout_ms = http_args.timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT) * 1000;
     let follow = match args.follow_redirects.as_deref().unwrap_or("safe") {
         "all" | "yes" | "True" => "all",
         "none" | "no" | "False" => "none",
@@ -104,21 +104,22 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     request.unix_socket.clone_from(&args.unix_socket);
     if let Some(body) = request_body(input, host_state, &args)? {
         request.body = Some(body.bytes);
-        let is_kind = |(name, _): &(String, String)| name.eq_ignore_ascii_case("content-type");
+        let is_content_type =
+            |(name, _): &(String, String)| name.eq_ignore_ascii_case("content-type");
         // Only the generated content type has the correct multipart boundary.
         if args.body_format == BodyFormat::FormMultipart {
-            request.headers.retain(|header| !is_kind(header));
+            request.headers.retain(|header| !is_content_type(header));
         }
-        let kind = body.kind.filter(|_| !request.headers.iter().any(is_kind));
+        let kind = body.content_type.filter(|_| !request.headers.iter().any(is_content_type));
         request.headers.extend(kind.map(|kind| ("Content-Type".to_owned(), kind)));
     }
     if let Some(dest) = &args.dest {
         let attributes = Attributes::from_input(input)?;
-        let (path, found) =
+        let (path, existing) =
             host_state.resolve_links(&host_state.expand_path(input, dest)?, false)?;
-        let is_directory = found.is_some_and(|found| found.kind == PathKind::Directory);
-        if let Some(found) = found.filter(|_| !is_directory && !connection.force) {
-            let since = http_date(found.inode.modified_ns);
+        let is_directory = existing.is_some_and(|existing| existing.kind == PathKind::Directory);
+        if let Some(existing) = existing.filter(|_| !is_directory && !http_args.force) {
+            let since = http_date(existing.inode.modified_ns);
             request.headers.push(("If-Modified-Since".to_owned(), since));
         }
         request.save = Some(DownloadTarget {
@@ -142,7 +143,8 @@ fn request_body(
     host_state: &HostState,
     args: &Args,
 ) -> Result<Option<UriRequestBody>, PlanError> {
-    let raw_body = |bytes: Option<Bytes>| bytes.map(|bytes| UriRequestBody { bytes, kind: None });
+    let raw_body =
+        |bytes: Option<Bytes>| bytes.map(|bytes| UriRequestBody { bytes, content_type: None });
     match (&args.src, &args.body) {
         (Some(_), _) if !args.remote_src => Ok(raw_body(input.content.clone())),
         (Some(src), _) => match host_state.get(&file_read(&host_state.expand_path(input, src)?))? {
@@ -155,23 +157,23 @@ fn request_body(
     }
 }
 
-fn conclude(input: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
-    let response = done.iter().find_map(|done| match done {
+fn conclude(input: &ModuleInput, result: &mut Map<String, Json>, change_results: &[ChangeResult]) {
+    let response = change_results.iter().find_map(|change_results| match change_results {
         ChangeResult::Http(response) => Some(response),
         _ => None,
     });
     let (Some(response), Ok(args)) = (response, input.decode::<Args>()) else { return };
     set_response_fields(result, response);
-    let sent_to = input.args.get("url").and_then(Json::as_str).unwrap_or_default();
-    result.insert("redirected".to_owned(), (response.url != sent_to).into());
-    cookies(result, response);
+    let request_url = input.args.get("url").and_then(Json::as_str).unwrap_or_default();
+    result.insert("redirected".to_owned(), (response.url != request_url).into());
+    set_cookie_fields(result, response);
     let statuses = args.statuses();
     let is_expected = statuses.iter().any(|status| i32::from(*status) == response.status);
-    let kind = header(response, "content-type").unwrap_or_default().to_lowercase();
-    let kind = kind.split(';').next().unwrap_or_default();
-    let is_json = ["/json", "+json", "/javascript", "/x-javascript"];
+    let content_type = header(response, "content-type").unwrap_or_default().to_lowercase();
+    let content_type = content_type.split(';').next().unwrap_or_default();
+    let json_suffixes = ["/json", "+json", "/javascript", "/x-javascript"];
     let text = String::from_utf8_lossy(&response.body);
-    if is_json.iter().any(|end| kind.ends_with(end))
+    if json_suffixes.iter().any(|end| content_type.ends_with(end))
         && let Ok(json) = serde_json::from_str::<Json>(&text)
     {
         result.insert("json".to_owned(), json);
@@ -184,21 +186,21 @@ fn conclude(input: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeR
         result.insert("changed".to_owned(), true.into());
     }
     if !is_expected {
-        let wanted: Vec<String> = statuses.iter().map(ToString::to_string).collect();
+        let expected: Vec<String> = statuses.iter().map(ToString::to_string).collect();
         let reason = match response.status {
             -1 => response.reason.clone(),
             status => format!("HTTP Error {status}: {}", response.reason),
         };
-        let wanted = wanted.join(", ");
-        let message = format!("Status code was {} and not [{wanted}]: {reason}", response.status);
+        let expected = expected.join(", ");
+        let message = format!("Status code was {} and not [{expected}]: {reason}", response.status);
         result.insert("msg".to_owned(), message.into());
         result.insert("failed".to_owned(), true.into());
     }
 }
 
 pub(crate) fn header<'a>(response: &'a HostHttpResponse, name: &str) -> Option<&'a str> {
-    let found = response.headers.iter().find(|(known, _)| known == name);
-    found.map(|(_, value)| value.as_str())
+    let entry = response.headers.iter().find(|(header_name, _)| header_name == name);
+    entry.map(|(_, value)| value.as_str())
 }
 
 /// Adds an HTTP response to the result under Ansible's keys.
@@ -218,9 +220,9 @@ pub(crate) fn set_response_fields(result: &mut Map<String, Json>, response: &Hos
     result.insert("changed".to_owned(), false.into());
 }
 
-fn cookies(result: &mut Map<String, Json>, response: &HostHttpResponse) {
-    let set = response.headers.iter().filter(|(name, _)| name == "set-cookie");
-    let pairs = set.filter_map(|(_, value)| value.split(';').next()?.split_once('='));
+fn set_cookie_fields(result: &mut Map<String, Json>, response: &HostHttpResponse) {
+    let cookie_headers = response.headers.iter().filter(|(name, _)| name == "set-cookie");
+    let pairs = cookie_headers.filter_map(|(_, value)| value.split(';').next()?.split_once('='));
     let pairs: Vec<(&str, &str)> = pairs.map(|(name, value)| (name.trim(), value)).collect();
     let text: Vec<String> = pairs.iter().map(|(name, value)| format!("{name}={value}")).collect();
     let pairs = pairs.into_iter().map(|(name, value)| (name.to_owned(), value.into()));

@@ -42,7 +42,7 @@ pub(crate) static WAIT_FOR_CONNECTION: ModuleSpec = module_spec(
     &["timeout", "connect_timeout", "delay", "sleep"],
     &[],
     no_reads,
-    connection,
+    plan_wait_for_connection,
 );
 
 #[derive(Deserialize)]
@@ -72,7 +72,7 @@ enum State {
 }
 
 impl State {
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Started => "started",
             Self::Present => "present",
@@ -85,8 +85,9 @@ impl State {
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
     let args = Args::deserialize(CoercingDeserializer(args.clone().into()));
-    let is_full = |args: &Args| args.path.as_ref().is_none_or(|path| path.starts_with('/'));
-    let wait = args.ok().filter(is_full).and_then(|args| {
+    let has_absolute_path =
+        |args: &Args| args.path.as_ref().is_none_or(|path| path.starts_with('/'));
+    let wait = args.ok().filter(has_absolute_path).and_then(|args| {
         let path = args.path.clone();
         wait(args, path).ok()
     });
@@ -100,7 +101,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let args: Args = input.decode()?;
     let mut plan = ModulePlan::default();
     let path = args.path.as_deref().map(|path| host_state.expand_path(input, path)).transpose()?;
-    plan.set_result("state", args.state.unwrap_or(State::Started).word());
+    plan.set_result("state", args.state.unwrap_or(State::Started).as_str());
     plan.set_result("port", args.port);
     plan.set_result("path", path.clone());
     plan.set_result("search_regex", args.search_regex.clone());
@@ -110,8 +111,8 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let wait = wait(args, path)?;
     // Do not poll if the condition already holds.
     match host_state.peek(&wait.read).filter(|_| wait.delay_ms == 0) {
-        Some(seen) if wait.until.check(seen).is_ok() => {
-            plan.result.extend(wait.until.result_fields(seen));
+        Some(observed) if wait.until.check(observed).is_ok() => {
+            plan.result.extend(wait.until.result_fields(observed));
         }
         _ => plan.wait = Some(wait),
     }
@@ -129,15 +130,19 @@ fn wait(args: Args, path: Option<String>) -> Result<Wait, PlanError> {
     if let Some(pattern) = &pattern {
         Pattern::new(pattern, RegexFlags::default()).map_err(PlanError::Failed)?;
     }
-    let (read, until, what) = match (path, args.port, pattern) {
+    let (read, until, description) = match (path, args.port, pattern) {
         (Some(_), Some(_), _) => return Err(PlanError::failed("specify either `port` or `path`")),
         (Some(path), None, Some(pattern)) => {
-            let what = format!("`{pattern}` in {path}");
-            (file_read(&path), WaitCondition::Matches { pattern }, what)
+            let description = format!("`{pattern}` in {path}");
+            (file_read(&path), WaitCondition::Matches { pattern }, description)
         }
         (Some(path), None, None) => {
-            let what = if wanted { "to exist" } else { "to be removed" };
-            (path_read(&path, false), WaitCondition::Present(wanted), format!("{path} {what}"))
+            let description = if wanted { "to exist" } else { "to be removed" };
+            (
+                path_read(&path, false),
+                WaitCondition::Present(wanted),
+                format!("{path} {description}"),
+            )
         }
         (None, Some(port), _) if state == State::Drained => {
             let table = if host.contains(':') { "/proc/net/tcp6" } else { "/proc/net/tcp" };
@@ -145,15 +150,15 @@ fn wait(args: Args, path: Option<String>) -> Result<Wait, PlanError> {
             (file_read(table), until, format!("the connections to port {port} to end"))
         }
         (None, Some(port), Some(pattern)) => {
-            let what = format!("`{pattern}` from {host}:{port}");
+            let description = format!("`{pattern}` from {host}:{port}");
             let read = Read::TcpText { host, port, timeout_ms: probe_ms };
-            (read, WaitCondition::Matches { pattern }, what)
+            (read, WaitCondition::Matches { pattern }, description)
         }
         (None, Some(port), None) => {
-            let what = if wanted { "to accept connections" } else { "to be closed" };
-            let what = format!("{host}:{port} {what}");
+            let description = if wanted { "to accept connections" } else { "to be closed" };
+            let description = format!("{host}:{port} {description}");
             let read = Read::TcpProbe { host, port, timeout_ms: probe_ms };
-            (read, WaitCondition::Reachable(wanted), what)
+            (read, WaitCondition::Reachable(wanted), description)
         }
         (None, None, _) => {
             (Read::Facts, WaitCondition::Elapsed, format!("{seconds} seconds to pass"))
@@ -163,7 +168,7 @@ fn wait(args: Args, path: Option<String>) -> Result<Wait, PlanError> {
     Ok(Wait {
         delay_ms: args.delay.unwrap_or(0) * 1000,
         message: args.msg,
-        ..Wait::new(what, read, until, seconds * 1000, interval_ms)
+        ..Wait::new(description, read, until, seconds * 1000, interval_ms)
     })
 }
 
@@ -174,7 +179,7 @@ struct WaitForConnectionArgs {
     sleep: Option<u64>,
 }
 
-fn connection(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan_wait_for_connection(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
     let args: WaitForConnectionArgs = input.decode()?;
     let mut plan = ModulePlan::default();
     plan.set_result("elapsed", 0);

@@ -124,8 +124,8 @@ impl Args {
     fn base_argv(&self) -> Vec<String> {
         let mut words = vec!["apt-get".to_owned(), "--quiet".to_owned(), "--yes".to_owned()];
         let mut option = |text: String| words.extend(["-o".to_owned(), text]);
-        for each in self.dpkg_options.as_deref().unwrap_or(DPKG_OPTIONS).split(',') {
-            option(format!("Dpkg::Options::=--{each}"));
+        for dpkg_option in self.dpkg_options.as_deref().unwrap_or(DPKG_OPTIONS).split(',') {
+            option(format!("Dpkg::Options::=--{dpkg_option}"));
         }
         option(format!("DPkg::Lock::Timeout={}", self.lock_timeout.unwrap_or(60)));
         let flags = [
@@ -138,7 +138,9 @@ impl Args {
             (self.autoremove, "--auto-remove"),
             (self.purge, "--purge"),
         ];
-        words.extend(flags.iter().filter(|(is, _)| *is).map(|(_, flag)| (*flag).to_owned()));
+        words.extend(
+            flags.iter().filter(|(enabled, _)| *enabled).map(|(_, flag)| (*flag).to_owned()),
+        );
         if let Some(release) = &self.default_release {
             words.extend(["--target-release".to_owned(), release.clone()]);
         }
@@ -150,17 +152,17 @@ pub(crate) fn plan(input: &ModuleInput, host_state: &HostState) -> Result<Module
     let args: Args = input.decode()?;
     let request: PackageArgs<State> = input.decode()?;
     let state = request.state.unwrap_or(State::Present);
-    let update = request.update_cache && !is_fresh(host_state, args.cache_valid_time)?;
+    let update = request.update_cache && !is_cache_fresh(host_state, args.cache_valid_time)?;
     let mut plan = ModulePlan::default();
-    let mut fetched = false;
-    let mut act = |plan: &mut ModulePlan, subcommand: &[&str], names: &[String], reason: String| {
-        let mut argv_words = args.base_argv();
-        argv_words.extend(subcommand.iter().map(ToString::to_string));
-        argv_words.extend(names.iter().cloned());
+    let mut lists_updated = false;
+    let mut run = |plan: &mut ModulePlan, subcommand: &[&str], names: &[String], reason: String| {
+        let mut argv = args.base_argv();
+        argv.extend(subcommand.iter().map(ToString::to_string));
+        argv.extend(names.iter().cloned());
         // Update the package lists only once.
-        let first = if update && !fetched { "1" } else { "0" };
-        fetched = true;
-        plan.change(run(input, first, &argv_words), reason);
+        let update_flag = if update && !lists_updated { "1" } else { "0" };
+        lists_updated = true;
+        plan.change(apt_change(input, update_flag, &argv), reason);
     };
     if let Some(upgrade) =
         args.upgrade.as_deref().filter(|upgrade| !matches!(*upgrade, "no" | "False"))
@@ -169,12 +171,12 @@ pub(crate) fn plan(input: &ModuleInput, host_state: &HostState) -> Result<Module
             "dist" | "full" => &["dist-upgrade"],
             _ => &["upgrade", "--with-new-pkgs"],
         };
-        act(&mut plan, subcommand, &[], "packages may be outdated".to_owned());
+        run(&mut plan, subcommand, &[], "packages may be outdated".to_owned());
     }
     if let Some(deb) = &args.deb {
         let names = [deb.clone()];
         if !is_deb_installed(host_state, deb)? {
-            act(&mut plan, &["install"], &names, format!("{deb} is not installed"));
+            run(&mut plan, &["install"], &names, format!("{deb} is not installed"));
         }
     }
     let names: Vec<String> = request.names().into_iter().map(str::to_owned).collect();
@@ -182,21 +184,21 @@ pub(crate) fn plan(input: &ModuleInput, host_state: &HostState) -> Result<Module
     if !has_no_names {
         let installed = installed(host_state, &names)?;
         let is_installed =
-            |name: &String| installed.iter().any(|each| each.fits(name, "installed"));
+            |name: &String| installed.iter().any(|package| package.matches(name, "installed"));
         match state {
             State::Present => {
                 let missing: Vec<String> =
                     names.into_iter().filter(|name| !is_installed(name)).collect();
                 if !missing.is_empty() {
                     let reason = format!("{} is not installed", missing.join(", "));
-                    act(&mut plan, &["install"], &missing, reason);
+                    run(&mut plan, &["install"], &missing, reason);
                 }
             }
             State::Latest => {
-                act(&mut plan, &["install"], &names, "there may be a newer version".to_owned());
+                run(&mut plan, &["install"], &names, "there may be a newer version".to_owned());
             }
             State::BuildDep => {
-                act(
+                run(
                     &mut plan,
                     &["build-dep"],
                     &names,
@@ -204,7 +206,7 @@ pub(crate) fn plan(input: &ModuleInput, host_state: &HostState) -> Result<Module
                 );
             }
             State::Fixed => {
-                act(
+                run(
                     &mut plan,
                     &["--fix-broken", "install"],
                     &names,
@@ -212,55 +214,64 @@ pub(crate) fn plan(input: &ModuleInput, host_state: &HostState) -> Result<Module
                 );
             }
             State::Absent => {
-                let left = |name: &String| {
-                    args.purge && installed.iter().any(|each| each.fits(name, "config-files"))
+                let has_leftover_config = |name: &String| {
+                    args.purge
+                        && installed.iter().any(|package| package.matches(name, "config-files"))
                 };
-                let to_remove: Vec<String> =
-                    names.into_iter().filter(|name| is_installed(name) || left(name)).collect();
+                let to_remove: Vec<String> = names
+                    .into_iter()
+                    .filter(|name| is_installed(name) || has_leftover_config(name))
+                    .collect();
                 if !to_remove.is_empty() {
                     let reason = format!("{} is installed", to_remove.join(", "));
-                    act(&mut plan, &["remove"], &to_remove, reason);
+                    run(&mut plan, &["remove"], &to_remove, reason);
                 }
             }
         }
     } else if args.autoremove {
-        act(&mut plan, &["autoremove"], &[], "some packages may no longer be needed".to_owned());
+        run(&mut plan, &["autoremove"], &[], "some packages may no longer be needed".to_owned());
     }
     if args.clean || args.autoclean {
         let subcommand = if args.clean { "clean" } else { "autoclean" };
-        act(&mut plan, &[subcommand], &[], "the cache may contain downloaded packages".to_owned());
+        run(&mut plan, &[subcommand], &[], "the cache may contain downloaded packages".to_owned());
     }
     if update && has_no_names && plan.changes.is_empty() {
-        let argv_words = ["apt-get", "--quiet", "update"].map(str::to_owned);
-        plan.change(run(input, "0", &argv_words), "the package lists may be outdated");
+        let argv = ["apt-get", "--quiet", "update"].map(str::to_owned);
+        plan.change(apt_change(input, "0", &argv), "the package lists may be outdated");
     }
     plan.set_result("cache_updated", update && !plan.changes.is_empty());
     Ok(plan)
 }
 
-fn run(input: &ModuleInput, update: &str, words: &[String]) -> Change {
+fn apt_change(input: &ModuleInput, update: &str, words: &[String]) -> Change {
     let mut argv = vec!["/bin/sh", "-c", SCRIPT, "apt", update];
     argv.extend(words.iter().map(String::as_str));
-    let work = change_command(&argv);
+    let command = change_command(&argv);
     let defaults =
         [("DEBIAN_FRONTEND", "noninteractive")].map(|(name, value)| (name.into(), value.into()));
-    let env =
-        work.env.iter().cloned().chain(defaults).chain(input.environment.iter().cloned()).collect();
-    Change::Run(CommandSpec { env, ..work })
+    let env = command
+        .env
+        .iter()
+        .cloned()
+        .chain(defaults)
+        .chain(input.environment.iter().cloned())
+        .collect();
+    Change::Run(CommandSpec { env, ..command })
 }
 
 /// Returns whether the package lists were updated less than `seconds` ago.
-fn is_fresh(host_state: &HostState, seconds: u64) -> Result<bool, PlanError> {
+fn is_cache_fresh(host_state: &HostState, seconds: u64) -> Result<bool, PlanError> {
     if seconds == 0 {
         return Ok(false);
     }
     let now = host_state.facts()?.clock_unix_ms / 1000;
     let paths = ["/var/lib/apt/periodic/update-success-stamp", "/var/lib/apt/lists"];
-    host_state.need(paths.iter().map(|path| path_read(path, false)))?;
+    host_state.require_reads(paths.iter().map(|path| path_read(path, false)))?;
     for path in paths {
         if let Some(facts) = host_state.path(path, false)? {
-            let when = u64::try_from(facts.inode.modified_ns / 1_000_000_000).unwrap_or_default();
-            return Ok(when + seconds > now);
+            let updated_at =
+                u64::try_from(facts.inode.modified_ns / 1_000_000_000).unwrap_or_default();
+            return Ok(updated_at + seconds > now);
         }
     }
     Ok(false)
@@ -277,7 +288,7 @@ struct DpkgPackage {
 impl DpkgPackage {
     /// Returns whether the package has `status` and matches `wanted`, a name with an optional
     /// architecture and version.
-    fn fits(&self, wanted: &str, status: &str) -> bool {
+    fn matches(&self, wanted: &str, status: &str) -> bool {
         let (name, version) = wanted.split_once('=').map_or((wanted, "*"), |pair| pair);
         let (name, architecture) = name.split_once(':').map_or((name, None), |(a, b)| (a, Some(b)));
         self.status == status
@@ -295,13 +306,14 @@ fn wildcard_matches(pattern: &str, text: &str) -> bool {
         return true;
     }
     rest.char_indices()
-        .any(|(at, _)| rest.get(at..).is_some_and(|rest| wildcard_matches(tail, rest)))
+        .any(|(index, _)| rest.get(index..).is_some_and(|rest| wildcard_matches(tail, rest)))
 }
 
 fn installed(host_state: &HostState, names: &[String]) -> Result<Vec<DpkgPackage>, PlanError> {
     let format = "--showformat=${db:Status-Status}\\t${Package}\\t${Architecture}\\t${Version}\\n";
-    let plain = names.iter().map(|name| name.split('=').next().unwrap_or_default());
-    let argv: Vec<&str> = ["dpkg-query", "--show", format, "--"].into_iter().chain(plain).collect();
+    let unversioned = names.iter().map(|name| name.split('=').next().unwrap_or_default());
+    let argv: Vec<&str> =
+        ["dpkg-query", "--show", format, "--"].into_iter().chain(unversioned).collect();
     // A non-zero exit status only means that a package is unknown.
     let output = text(&host_state.output(&query_command(&argv))?.stdout);
     let packages = output.lines().filter_map(|line| {
@@ -322,7 +334,7 @@ fn is_deb_installed(host_state: &HostState, path: &str) -> Result<bool, PlanErro
     };
     Ok(installed(host_state, std::slice::from_ref(&name))?
         .iter()
-        .any(|each| each.fits(&name, "installed")))
+        .any(|package| package.matches(&name, "installed")))
 }
 
 #[cfg(test)]

@@ -57,7 +57,7 @@ fn source(line: &str) -> Option<(bool, String)> {
 }
 
 /// Returns the file name that Ansible uses for a source: its URL, reduced to letters and digits.
-fn list_name(source: &str) -> String {
+fn list_file_name(source: &str) -> String {
     let source = match (source.find('['), source.find(']')) {
         (Some(from), Some(to)) if from < to => {
             let rest = source.get(to + 1..).unwrap_or_default();
@@ -69,7 +69,7 @@ fn list_name(source: &str) -> String {
     let address = address.unwrap_or_default();
     let address = address.split_once("://").map_or(address, |(_, rest)| rest);
     let address = address.split_once('@').map_or(address, |(_, rest)| rest);
-    let words = address.split(|each: char| !each.is_ascii_alphanumeric());
+    let words = address.split(|c: char| !c.is_ascii_alphanumeric());
     words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("_")
 }
 
@@ -96,18 +96,18 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         return Ok(plan);
     }
     let Some((_, wanted)) = source(&args.repo).filter(|(enabled, _)| *enabled) else {
-        let why =
+        let reason =
             format!("`{}` is not a valid source: expected `deb URL SUITE COMPONENT…`", args.repo);
-        return Err(PlanError::failed(why));
+        return Err(PlanError::failed(reason));
     };
     let matching_source = |line: &str| source(line).filter(|(_, source)| *source == wanted);
-    let mut found = false;
+    let mut is_listed = false;
     for (path, text) in &lists {
         let mut lines: Vec<String> = Vec::new();
         for line in text.lines() {
             match matching_source(line) {
                 Some(_) if present => {
-                    found = true;
+                    is_listed = true;
                     lines.push(wanted.clone());
                 }
                 Some((true, _)) => {}
@@ -124,23 +124,23 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
                 continue;
             }
             let after: Vec<String> = lines.iter().map(|line| format!("{line}\n")).collect();
-            let edited = EditableFile::open(host_state, path)?.plan_write(
+            let file_plan = EditableFile::open(host_state, path)?.plan_write(
                 input,
                 host_state,
-                &EditArgs::at(path),
+                &EditArgs::for_path(path),
                 after.concat(),
             )?;
-            plan.merge(edited);
+            plan.merge(file_plan);
         }
     }
-    if present && !found {
-        let name = args.filename.unwrap_or_else(|| list_name(&wanted));
+    if present && !is_listed {
+        let name = args.filename.unwrap_or_else(|| list_file_name(&wanted));
         let path = if name.starts_with('/') { name } else { format!("{SOURCES}.d/{name}") };
         let path = format!("{}.list", path.trim_end_matches(".list"));
         let file = EditableFile::open(host_state, &path)?;
         let after = format!("{}{wanted}\n", file.content.clone().unwrap_or_default());
-        let edited = file.plan_write(input, host_state, &EditArgs::at(&path), after)?;
-        plan.merge(edited);
+        let file_plan = file.plan_write(input, host_state, &EditArgs::for_path(&path), after)?;
+        plan.merge(file_plan);
     }
     if !plan.changes.is_empty() && args.update_cache.unwrap_or(true) {
         plan.changes.push(run(&["apt-get", "--quiet", "update"]));
@@ -156,7 +156,7 @@ fn lists(host_state: &HostState) -> Result<Vec<(String, String)>, PlanError> {
         other => return Err(unexpected_response(other)),
     };
     let paths: Vec<String> = std::iter::once(SOURCES.to_owned()).chain(names).collect();
-    host_state.need(paths.iter().map(|path| file_read(path)))?;
+    host_state.require_reads(paths.iter().map(|path| file_read(path)))?;
     let text = |path: String| match host_state.peek(&file_read(&path)) {
         Some(ReadResult::File(Some(bytes))) => {
             Some((path, String::from_utf8_lossy(bytes).into_owned()))
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn a_source_gets_a_file_named_after_its_address() {
         let docker = "deb [arch=amd64 signed-by=/k.asc]  https://download.docker.com/linux/debian bookworm stable";
-        assert_eq!(list_name(&source(docker).unwrap().1), "download_docker_com_linux_debian");
+        assert_eq!(list_file_name(&source(docker).unwrap().1), "download_docker_com_linux_debian");
         assert_eq!(
             source("# deb http://a b c # off"),
             Some((false, "deb http://a b c".to_owned()))

@@ -124,7 +124,9 @@ impl Args {
             (self.cacheonly, "--cacheonly"),
             (self.sslverify == Some(false), "--setopt=sslverify=False"),
         ];
-        words.extend(flags.iter().filter(|(is, _)| *is).map(|(_, flag)| (*flag).to_owned()));
+        words.extend(
+            flags.iter().filter(|(enabled, _)| *enabled).map(|(_, flag)| (*flag).to_owned()),
+        );
         words
     }
 }
@@ -133,23 +135,24 @@ pub(crate) fn plan(input: &ModuleInput, host_state: &HostState) -> Result<Module
     let args: Args = input.decode()?;
     let request: PackageArgs = input.decode()?;
     let mut plan = ModulePlan::default();
-    let act = |plan: &mut ModulePlan, subcommand: &str, names: &[&str], reason: String| {
+    let run = |plan: &mut ModulePlan, subcommand: &str, names: &[&str], reason: String| {
         let options = args.options();
         let mut argv = vec!["/bin/sh", "-c", SCRIPT, "dnf"];
         argv.extend(options.iter().map(String::as_str));
         argv.push(subcommand);
         argv.extend(names);
-        let work = change_command(&argv);
-        let env = work.env.iter().chain(&input.environment).cloned().collect();
-        plan.change(Change::Run(CommandSpec { env, ..work }), reason);
+        let command = change_command(&argv);
+        let env = command.env.iter().chain(&input.environment).cloned().collect();
+        plan.change(Change::Run(CommandSpec { env, ..command }), reason);
     };
     let names = request.names();
     // Groups, files and URLs are left to the package manager to check.
     let is_plain =
         |name: &&str| !name.starts_with('@') && !name.contains(['/', '*', '?', '>', '<', '=']);
-    let known: Vec<&str> = names.iter().copied().filter(is_plain).collect();
-    let installed = installed(host_state, &known)?;
-    let is_installed = |name: &&str| is_plain(name) && installed.iter().any(|known| known == name);
+    let queryable: Vec<&str> = names.iter().copied().filter(is_plain).collect();
+    let installed = installed(host_state, &queryable)?;
+    let is_installed =
+        |name: &&str| is_plain(name) && installed.iter().any(|queryable| queryable == name);
     let state =
         request.state.unwrap_or(if args.autoremove { State::Absent } else { State::Present });
     match state {
@@ -158,7 +161,7 @@ pub(crate) fn plan(input: &ModuleInput, host_state: &HostState) -> Result<Module
                 names.iter().copied().filter(|name| !is_installed(name)).collect();
             if !missing.is_empty() {
                 if request.update_cache {
-                    act(
+                    run(
                         &mut plan,
                         "makecache",
                         &[],
@@ -167,28 +170,34 @@ pub(crate) fn plan(input: &ModuleInput, host_state: &HostState) -> Result<Module
                 }
                 let reason = format!("{} is not installed", missing.join(", "));
                 let subcommand = if args.update_only { "upgrade" } else { "install" };
-                act(&mut plan, subcommand, &missing, reason);
+                run(&mut plan, subcommand, &missing, reason);
                 if args.allow_downgrade && missing.iter().any(|name| name.contains('-')) {
                     plan.reasons.push("an older version may have been requested".to_owned());
                 }
             } else if request.update_cache && names.is_empty() {
-                act(&mut plan, "makecache", &[], "the package lists may be outdated".to_owned());
+                run(&mut plan, "makecache", &[], "the package lists may be outdated".to_owned());
                 plan.changed = Some(false);
             }
         }
         State::Latest => {
-            let new: Vec<&str> = names
+            let to_install: Vec<&str> = names
                 .iter()
                 .copied()
                 .filter(|name| !is_installed(name) && *name != "*" && !args.update_only)
                 .collect();
-            if !new.is_empty() {
-                act(&mut plan, "install", &new, format!("{} may not be installed", new.join(", ")));
+            if !to_install.is_empty() {
+                run(
+                    &mut plan,
+                    "install",
+                    &to_install,
+                    format!("{} may not be installed", to_install.join(", ")),
+                );
             }
-            let old: Vec<&str> = names.iter().copied().filter(|name| !new.contains(name)).collect();
-            if !old.is_empty() {
-                let old: &[&str] = if old.contains(&"*") { &[] } else { &old };
-                act(&mut plan, "upgrade", old, "there may be a newer version".to_owned());
+            let to_upgrade: Vec<&str> =
+                names.iter().copied().filter(|name| !to_install.contains(name)).collect();
+            if !to_upgrade.is_empty() {
+                let to_upgrade: &[&str] = if to_upgrade.contains(&"*") { &[] } else { &to_upgrade };
+                run(&mut plan, "upgrade", to_upgrade, "there may be a newer version".to_owned());
             }
         }
         State::Absent => {
@@ -198,7 +207,7 @@ pub(crate) fn plan(input: &ModuleInput, host_state: &HostState) -> Result<Module
                 .filter(|name| is_installed(name) || !is_plain(name))
                 .collect();
             if !to_remove.is_empty() {
-                act(
+                run(
                     &mut plan,
                     "remove",
                     &to_remove,
@@ -206,7 +215,7 @@ pub(crate) fn plan(input: &ModuleInput, host_state: &HostState) -> Result<Module
                 );
             }
             if args.autoremove {
-                act(
+                run(
                     &mut plan,
                     "autoremove",
                     &[],
@@ -226,13 +235,13 @@ fn installed(host_state: &HostState, names: &[&str]) -> Result<Vec<String>, Plan
     let argv = [&["rpm", "--query", "--whatprovides", "--"], names].concat();
     let output = text(&host_state.output(&query_command(&argv))?.stdout);
     // rpm prints one line per name, in order: the providing package, or that there is none.
-    let missing = |name: &&&str| {
+    let is_missing = |name: &&&str| {
         output.lines().any(|line| {
             line == format!("no package provides {name}")
                 || line == format!("package {name} is not installed")
         })
     };
-    Ok(names.iter().filter(|name| !missing(name)).map(ToString::to_string).collect())
+    Ok(names.iter().filter(|name| !is_missing(name)).map(ToString::to_string).collect())
 }
 
 #[cfg(test)]

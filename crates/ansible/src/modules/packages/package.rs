@@ -66,7 +66,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     if names.is_empty() {
         return Err(PlanError::failed("argument `name` is empty"));
     }
-    let (action, want_installed, what) = match request.state {
+    let (action, want_installed, status) = match request.state {
         Some(State::Absent) => (PackageAction::Remove, false, "is installed"),
         Some(State::Present | State::Latest) | None => {
             (PackageAction::Install, true, "is not installed")
@@ -80,22 +80,26 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     }
     if facts.manager.is_none() {
         return Err(PlanError::failed(format!(
-            "{} {what}, and the host has none of apt, dnf and apk",
+            "{} {status}, and the host has none of apt, dnf and apk",
             names.join(", ")
         )));
     }
-    let reason = format!("{} {what}", names.join(", "));
+    let reason = format!("{} {status}", names.join(", "));
     plan.change(Change::Packages { names, action, update_cache: request.update_cache }, reason);
     Ok(plan)
 }
 
 /// Sets `changed` from the summary that apt or dnf prints.
-pub(crate) fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
+pub(crate) fn conclude(
+    _: &ModuleInput,
+    result: &mut Map<String, Json>,
+    change_results: &[ChangeResult],
+) {
     let mut changed = None;
-    for output in outputs(done) {
+    for output in outputs(change_results) {
         let stdout = text(&output.stdout);
-        if let Some(is) = is_changed(&stdout) {
-            changed = Some(changed.unwrap_or(false) || is);
+        if let Some(output_changed) = is_changed(&stdout) {
+            changed = Some(changed.unwrap_or(false) || output_changed);
         }
         result.insert("stdout".to_owned(), stdout.into());
         result.insert("stderr".to_owned(), text(&output.stderr).into());
@@ -108,10 +112,10 @@ pub(crate) fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, done: &[
 
 fn is_changed(stdout: &str) -> Option<bool> {
     // `1 upgraded, 2 newly installed, 0 to remove and 7 not upgraded.`
-    let counted = |line: &&str| line.contains(" upgraded, ") && line.contains(" to remove");
-    let sums: Vec<&str> = stdout.lines().filter(counted).collect();
-    if !sums.is_empty() {
-        let acted = |line: &&str| {
+    let is_summary = |line: &&str| line.contains(" upgraded, ") && line.contains(" to remove");
+    let summaries: Vec<&str> = stdout.lines().filter(is_summary).collect();
+    if !summaries.is_empty() {
+        let has_changes = |line: &&str| {
             let parts = line.split([',', '.']).flat_map(|part| part.split(" and "));
             let counts = parts.filter(|part| !part.contains("not "));
             let number = |part: &str| {
@@ -119,11 +123,12 @@ fn is_changed(stdout: &str) -> Option<bool> {
             };
             counts.filter_map(number).any(|count| count > 0)
         };
-        return Some(sums.iter().any(acted));
+        return Some(summaries.iter().any(has_changes));
     }
-    let idle = stdout.lines().filter(|line| line.starts_with("Nothing to do")).count();
-    let ended = stdout.lines().filter(|line| line.starts_with("Complete!")).count();
-    (idle + ended > 0).then_some(stdout.contains("Transaction Summary") || ended > idle)
+    let no_op_count = stdout.lines().filter(|line| line.starts_with("Nothing to do")).count();
+    let complete_count = stdout.lines().filter(|line| line.starts_with("Complete!")).count();
+    (no_op_count + complete_count > 0)
+        .then_some(stdout.contains("Transaction Summary") || complete_count > no_op_count)
 }
 
 #[cfg(test)]

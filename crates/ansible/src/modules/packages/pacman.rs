@@ -31,18 +31,18 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let args: Args = input.decode()?;
     let request: PackageArgs = input.decode()?;
     let names = request.names();
-    let more = shell_words::split(&args.more)
+    let extra_args = shell_words::split(&args.more)
         .map_err(|error| PlanError::failed(format!("argument `extra_args`: {error}")))?;
     let mut plan = ModulePlan::default();
-    let act = |plan: &mut ModulePlan, operation: &[&str], names: &[&str], reason: String| {
-        let more: Vec<&str> = more.iter().map(String::as_str).collect();
+    let add_change = |plan: &mut ModulePlan, operation: &[&str], names: &[&str], reason: String| {
+        let extra_args: Vec<&str> = extra_args.iter().map(String::as_str).collect();
         plan.change(
-            run(&[&["pacman"], operation, &["--noconfirm"], &more, names].concat()),
+            run(&[&["pacman"], operation, &["--noconfirm"], &extra_args, names].concat()),
             reason,
         );
     };
     if request.update_cache {
-        act(
+        add_change(
             &mut plan,
             &["--sync", "--refresh"],
             &[],
@@ -50,7 +50,12 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         );
     }
     if args.upgrade {
-        act(&mut plan, &["--sync", "--sysupgrade"], &[], "packages may be outdated".to_owned());
+        add_change(
+            &mut plan,
+            &["--sync", "--sysupgrade"],
+            &[],
+            "packages may be outdated".to_owned(),
+        );
     }
     if names.is_empty() {
         return Ok(plan);
@@ -62,17 +67,27 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     );
     let is_installed = |name: &&str| installed.lines().any(|line| line == *name);
     let is_absent = request.state == Some(State::Absent);
-    let differ: Vec<&str> =
+    let to_change: Vec<&str> =
         names.iter().copied().filter(|name| is_installed(name) == is_absent).collect();
-    if is_absent && !differ.is_empty() {
+    if is_absent && !to_change.is_empty() {
         let operation: &[&str] =
             if args.force { &["--remove", "--nodeps", "--nodeps"] } else { &["--remove"] };
-        act(&mut plan, operation, &differ, format!("{} is installed", differ.join(", ")));
+        add_change(
+            &mut plan,
+            operation,
+            &to_change,
+            format!("{} is installed", to_change.join(", ")),
+        );
     } else if request.state == Some(State::Latest) {
-        act(&mut plan, &["--sync", "--needed"], &names, "there may be a newer version".to_owned());
-    } else if !differ.is_empty() {
-        let reason = format!("{} is not installed", differ.join(", "));
-        act(&mut plan, &["--sync", "--needed"], &differ, reason);
+        add_change(
+            &mut plan,
+            &["--sync", "--needed"],
+            &names,
+            "there may be a newer version".to_owned(),
+        );
+    } else if !to_change.is_empty() {
+        let reason = format!("{} is not installed", to_change.join(", "));
+        add_change(&mut plan, &["--sync", "--needed"], &to_change, reason);
     }
     Ok(plan)
 }

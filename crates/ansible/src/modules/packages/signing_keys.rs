@@ -13,7 +13,7 @@ use crate::modules::types::{
 
 /// The `apt_key` script. Its arguments are `present` or `absent`, the key ID, a key server and a
 /// keyring. It reads the key from stdin.
-const APT: &str = r#"
+const APT_KEY_SCRIPT: &str = r#"
 state=$1 id=$2 server=$3 ring=$4
 command -v apt-key >/dev/null || {
   echo "apt-key is not on the host any more: put the key into /etc/apt/keyrings and name it in the source with signed-by" >&2
@@ -38,7 +38,7 @@ if [ "$(list "$@")" = "$before" ]; then echo unchanged; else echo changed; fi
 
 /// The `rpm_key` script. Its arguments are `present` or `absent`, and the key ID if only the ID was
 /// given.
-const RPM: &str = r#"
+const RPM_KEY_SCRIPT: &str = r#"
 state=$1 id=$2
 if [ -z "$id" ]; then
   file=$(mktemp) || exit 1
@@ -67,13 +67,13 @@ pub(crate) static APT_KEY: ModuleSpec = ModuleSpec {
         &["id", "url", "data", "file", "keyring", "keyserver", "state", "validate_certs"],
         &["id|url|data|file"],
         no_reads,
-        apt,
+        plan_apt_key,
     )
 };
 
 pub(crate) static RPM_KEY: ModuleSpec = ModuleSpec {
     conclude: conclude_self_reported,
-    ..module_spec("rpm_key", &["key", "state", "validate_certs"], &["key"], no_reads, rpm)
+    ..module_spec("rpm_key", &["key", "state", "validate_certs"], &["key"], no_reads, plan_rpm_key)
 };
 
 #[derive(Deserialize)]
@@ -120,8 +120,8 @@ fn download(
     match host_state.get(&Read::Http(Box::new(request)))? {
         ReadResult::Http(response) if response.status == 200 => Ok(response.body.clone()),
         ReadResult::Http(response) => {
-            let why = format!("cannot read {url}: {} {}", response.status, response.reason);
-            Err(PlanError::Failed(why))
+            let reason = format!("cannot read {url}: {} {}", response.status, response.reason);
+            Err(PlanError::Failed(reason))
         }
         other => Err(unexpected_response(other)),
     }
@@ -136,7 +136,7 @@ fn file(input: &ModuleInput, host_state: &HostState, path: &str) -> Result<Bytes
     }
 }
 
-fn apt(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan_apt_key(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let state = args.state()?;
     let key = match (&args.data, &args.url, &args.file) {
@@ -148,20 +148,21 @@ fn apt(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanEr
     };
     let id = args.id.as_deref().unwrap_or_default();
     let server = args.keyserver.as_deref().unwrap_or_default();
-    let ring = args.keyring.as_deref().unwrap_or_default();
-    let spec = change_command(&["/bin/sh", "-c", APT, "apt_key", state, id, server, ring]);
+    let keyring = args.keyring.as_deref().unwrap_or_default();
+    let spec =
+        change_command(&["/bin/sh", "-c", APT_KEY_SCRIPT, "apt_key", state, id, server, keyring]);
     let mut plan = ModulePlan::default();
     let change = Change::Run(CommandSpec { stdin: key, ..spec });
     plan.change(change, "the host's trusted keys may differ");
     Ok(plan)
 }
 
-fn rpm(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
+fn plan_rpm_key(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let state = args.state()?;
     let key = args.key.as_deref().unwrap_or_default();
     let hex = key.trim_start_matches("0x");
-    let is_id = hex.len() >= 8 && hex.chars().all(|each| each.is_ascii_hexdigit() || each == ' ');
+    let is_id = hex.len() >= 8 && hex.chars().all(|c| c.is_ascii_hexdigit() || c == ' ');
     let (stdin, id) = match key {
         _ if is_id && state == "present" => {
             return Err(PlanError::failed("`key` must be a file or a URL for state: present"));
@@ -172,7 +173,7 @@ fn rpm(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanEr
         }
         key => (Some(file(input, host_state, key)?), String::new()),
     };
-    let spec = change_command(&["/bin/sh", "-c", RPM, "rpm_key", state, &id]);
+    let spec = change_command(&["/bin/sh", "-c", RPM_KEY_SCRIPT, "rpm_key", state, &id]);
     let mut plan = ModulePlan::default();
     plan.change(Change::Run(CommandSpec { stdin, ..spec }), "the host's trusted keys may differ");
     Ok(plan)

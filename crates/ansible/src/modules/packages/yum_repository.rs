@@ -120,12 +120,12 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let directory = args.reposdir.as_deref().unwrap_or("/etc/yum.repos.d");
     let file = args.file.as_deref().unwrap_or(&args.name);
     let path = format!("{}/{file}.repo", directory.trim_end_matches('/'));
-    let text = EditableFile::open(host_state, &path)?;
-    let before = text.content.clone().unwrap_or_default();
+    let editable = EditableFile::open(host_state, &path)?;
+    let before = editable.content.clone().unwrap_or_default();
     let section = present.then(|| section(&args, &input.args));
     let after = with_section(&before, &args.name, section.as_deref());
     let mut plan = if after == before {
-        text.plan_unchanged(input, host_state)?
+        editable.plan_unchanged(input, host_state)?
     } else if after.trim().is_empty() {
         let mut plan = ModulePlan::default();
         plan.change(
@@ -134,20 +134,20 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         );
         plan
     } else {
-        text.plan_write(input, host_state, &EditArgs::at(&path), after)?
+        editable.plan_write(input, host_state, &EditArgs::for_path(&path), after)?
     };
     plan.set_result("repo", args.name);
     plan.set_result("state", if present { "present" } else { "absent" });
     Ok(plan)
 }
 
-fn section(args: &Args, given: &Map<String, Json>) -> String {
+fn section(args: &Args, raw_args: &Map<String, Json>) -> String {
     let value = |key: &str| {
         let value = match key {
             "name" => return args.description.clone(),
-            "exclude" => given.get(key).or(given.get("excludepkgs")),
-            "sslverify" => given.get(key).or(given.get("validate_certs")),
-            key => given.get(key),
+            "exclude" => raw_args.get(key).or(raw_args.get("excludepkgs")),
+            "sslverify" => raw_args.get(key).or(raw_args.get("validate_certs")),
+            key => raw_args.get(key),
         };
         Some(match value? {
             Json::Bool(value) => u8::from(*value).to_string(),
@@ -172,18 +172,18 @@ fn section(args: &Args, given: &Map<String, Json>) -> String {
 
 /// Returns `text` with the section moved to the end or removed, unless it already matches `wanted`.
 fn with_section(text: &str, name: &str, wanted: Option<&str>) -> String {
-    let title = format!("[{name}]");
-    let mut own = String::new();
+    let header = format!("[{name}]");
+    let mut current_section = String::new();
     let mut rest = String::new();
-    let mut inside = false;
+    let mut in_section = false;
     for line in text.split_inclusive('\n') {
         if line.starts_with('[') {
-            inside = line.trim_end() == title;
+            in_section = line.trim_end() == header;
         }
-        if inside { &mut own } else { &mut rest }.push_str(line);
+        if in_section { &mut current_section } else { &mut rest }.push_str(line);
     }
     match wanted {
-        Some(wanted) if own.trim() == wanted.trim() => text.to_owned(),
+        Some(wanted) if current_section.trim() == wanted.trim() => text.to_owned(),
         Some(wanted) => format!("{rest}{wanted}"),
         None => rest,
     }

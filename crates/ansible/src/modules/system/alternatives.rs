@@ -56,11 +56,11 @@ impl AlternativesStatus {
     fn parse(text: &str) -> Self {
         let mut current = Self::default();
         for line in text.lines() {
-            let plain = line.trim();
-            if let Some(path) = plain.strip_prefix("link currently points to ") {
+            let trimmed = line.trim();
+            if let Some(path) = trimmed.strip_prefix("link currently points to ") {
                 current.path = Some(path.to_owned());
             } else if let Some((_, link)) =
-                plain.strip_prefix("link ").and_then(|rest| rest.split_once(" is "))
+                trimmed.strip_prefix("link ").and_then(|rest| rest.split_once(" is "))
             {
                 current.link = Some(link.to_owned());
             } else if line.starts_with('/')
@@ -68,7 +68,7 @@ impl AlternativesStatus {
             {
                 let priority = priority.rsplit(' ').next().and_then(|number| number.parse().ok());
                 current.choices.push((path.to_owned(), priority.unwrap_or_default()));
-            } else if plain.ends_with("manual mode") || plain.ends_with("status is manual.") {
+            } else if trimmed.ends_with("manual mode") || trimmed.ends_with("status is manual.") {
                 current.manual = true;
             }
         }
@@ -115,8 +115,8 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         };
         let priority = priority.to_string();
         let mut argv = vec!["update-alternatives", "--install", link, name, path, &priority];
-        for each in &args.subcommands {
-            argv.extend(["--slave", &each.link, &each.name, &each.path]);
+        for subcommand in &args.subcommands {
+            argv.extend(["--slave", &subcommand.link, &subcommand.name, &subcommand.path]);
         }
         plan.change(
             run(&argv),

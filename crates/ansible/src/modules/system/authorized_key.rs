@@ -66,16 +66,16 @@ impl AuthorizedKey {
         let mut quoted = false;
         let mut start = 0;
         let mut kind = None;
-        for (at, each) in line.char_indices().chain([(line.len(), ' ')]) {
-            if each == '"' {
+        for (index, c) in line.char_indices().chain([(line.len(), ' ')]) {
+            if c == '"' {
                 quoted = !quoted;
-            } else if each.is_whitespace() && !quoted {
-                let word = line.get(start..at).unwrap_or_default();
-                if KEY_TYPE_PREFIXES.iter().any(|known| word.starts_with(known)) {
+            } else if c.is_whitespace() && !quoted {
+                let word = line.get(start..index).unwrap_or_default();
+                if KEY_TYPE_PREFIXES.iter().any(|prefix| word.starts_with(prefix)) {
                     kind = Some(start);
                     break;
                 }
-                start = at + each.len_utf8();
+                start = index + c.len_utf8();
             }
         }
         let (options, rest) = line.split_at(kind?);
@@ -88,7 +88,7 @@ impl AuthorizedKey {
         })
     }
 
-    fn line(&self) -> String {
+    fn to_line(&self) -> String {
         let parts = [&self.options, &self.type_and_data, &self.comment];
         let parts: Vec<&str> =
             parts.into_iter().map(String::as_str).filter(|part| !part.is_empty()).collect();
@@ -111,15 +111,15 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         None => format!("{}/.ssh/authorized_keys", user.home.trim_end_matches('/')),
     };
     let wanted = keys(input, host_state, &args)?;
-    let text = EditableFile::open(host_state, &path)?;
-    let before = text.content.clone().unwrap_or_default();
+    let editable = EditableFile::open(host_state, &path)?;
+    let before = editable.content.clone().unwrap_or_default();
     let present = args.state != Some(State::Absent);
-    let after = edited(&before, &wanted, &args, present);
+    let after = apply_edit(&before, &wanted, &args, present);
     let mut plan = ModulePlan::default();
     if after != before {
-        let is_new = text.content.is_none();
-        let real = text.path.clone();
-        plan = text.plan_write(input, host_state, &EditArgs::at(&path), after)?;
+        let is_new = editable.content.is_none();
+        let resolved_path = editable.path.clone();
+        plan = editable.plan_write(input, host_state, &EditArgs::for_path(&path), after)?;
         let owner = Some(args.user.clone());
         let group = Some(user.group.clone()).filter(|group| !group.is_empty());
         for change in &mut plan.changes {
@@ -138,8 +138,8 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
                 _ => {}
             }
         }
-        plan.set_result("keyfile", real.as_str());
-        plan.set_result("directory", parent(&real));
+        plan.set_result("keyfile", resolved_path.as_str());
+        plan.set_result("directory", parent(&resolved_path));
     }
     plan.set_result("user", args.user.as_str());
     plan.set_result("key", args.key.as_str());
@@ -169,9 +169,9 @@ fn keys(
                 String::from_utf8_lossy(&response.body).into_owned()
             }
             ReadResult::Http(response) => {
-                let why =
+                let reason =
                     format!("cannot read {}: {} {}", args.key, response.status, response.reason);
-                return Err(PlanError::Failed(why));
+                return Err(PlanError::Failed(reason));
             }
             other => return Err(unexpected_response(other)),
         }
@@ -181,8 +181,8 @@ fn keys(
     let mut keys = Vec::new();
     for line in text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
         let Some(mut key) = AuthorizedKey::parse(line) else {
-            let shown: String = line.chars().take(40).collect();
-            return Err(PlanError::failed(format!("`{shown}` is not a public key")));
+            let truncated_line: String = line.chars().take(40).collect();
+            return Err(PlanError::failed(format!("`{truncated_line}` is not a public key")));
         };
         if let Some(options) = &args.key_options {
             key.options.clone_from(options);
@@ -195,7 +195,7 @@ fn keys(
     Ok(keys)
 }
 
-fn edited(text: &str, wanted: &[AuthorizedKey], args: &Args, present: bool) -> String {
+fn apply_edit(text: &str, wanted: &[AuthorizedKey], args: &Args, present: bool) -> String {
     let mut lines = lines(text);
     ensure_final_newline(&mut lines);
     let find = |key: &AuthorizedKey| {
@@ -210,9 +210,9 @@ fn edited(text: &str, wanted: &[AuthorizedKey], args: &Args, present: bool) -> S
             Some(existing) => match find(&existing) {
                 Some(key) if present && !seen.contains(&key) => {
                     seen.push(key);
-                    let same = key.options == existing.options
+                    let is_unchanged = key.options == existing.options
                         && (key.comment == existing.comment || args.comment.is_none());
-                    out.push(if same { line } else { key.line() });
+                    out.push(if is_unchanged { line } else { key.to_line() });
                 }
                 Some(_) => {}
                 None if args.exclusive && present => {}
@@ -222,7 +222,7 @@ fn edited(text: &str, wanted: &[AuthorizedKey], args: &Args, present: bool) -> S
     }
     if present {
         let missing = wanted.iter().filter(|key| !seen.contains(key));
-        out.extend(missing.map(AuthorizedKey::line));
+        out.extend(missing.map(AuthorizedKey::to_line));
     }
     out.concat()
 }
@@ -239,7 +239,7 @@ mod tests {
         let input = ModuleInput { args, ..ModuleInput::default() };
         let args: Args = input.decode().unwrap();
         let wanted = keys(&input, &HostState::default(), &args).unwrap();
-        edited(text, &wanted, &args, args.state != Some(State::Absent))
+        apply_edit(text, &wanted, &args, args.state != Some(State::Absent))
     }
 
     #[test]
@@ -260,6 +260,6 @@ mod tests {
         let line = "command=\"ssh-rsa x\" ssh-rsa AAA c d";
         let key = AuthorizedKey::parse(line).unwrap();
         assert_eq!((key.options.as_str(), key.comment.as_str()), ("command=\"ssh-rsa x\"", "c d"));
-        assert_eq!(key.line().trim_end(), line);
+        assert_eq!(key.to_line().trim_end(), line);
     }
 }

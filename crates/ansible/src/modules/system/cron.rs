@@ -12,7 +12,7 @@ use crate::modules::types::{
 };
 
 /// The prefix of the comment line that names the job below it.
-const MARK: &str = "#Ansible: ";
+const MARKER_PREFIX: &str = "#Ansible: ";
 
 pub(crate) static CRON: ModuleSpec = module_spec(
     "cron",
@@ -113,7 +113,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         let path = if file.starts_with('/') { file.clone() } else { format!("/etc/cron.d/{file}") };
         let table = EditableFile::open(host_state, &path)?;
         let before = table.content.clone().unwrap_or_default();
-        let after = edited(&before, &args, present).map_err(PlanError::Failed)?;
+        let after = apply_edit(&before, &args, present).map_err(PlanError::Failed)?;
         if after == before {
             ModulePlan::default()
         } else if !present && after.trim().is_empty() {
@@ -121,7 +121,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             plan.change(Change::Remove { path: path.clone() }, format!("{path} has no other job"));
             plan
         } else {
-            let file = EditArgs { backup: args.backup, ..EditArgs::at(&path) };
+            let file = EditArgs { backup: args.backup, ..EditArgs::for_path(&path) };
             table.plan_write(input, host_state, &file, after)?
         }
     } else {
@@ -138,7 +138,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         }
         let before =
             if output.status == 0 { String::from_utf8_lossy(&output.stdout) } else { "".into() };
-        let after = edited(&before, &args, present).map_err(PlanError::Failed)?;
+        let after = apply_edit(&before, &args, present).map_err(PlanError::Failed)?;
         let mut plan = ModulePlan::default();
         if after != before {
             let write = change_command(&[&argv[..], &["-"]].concat());
@@ -152,10 +152,10 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
 }
 
 /// Returns `text` with the job or variable in its desired state.
-fn edited(text: &str, args: &Args, present: bool) -> Result<String, String> {
+fn apply_edit(text: &str, args: &Args, present: bool) -> Result<String, String> {
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     if args.env {
-        variable(&mut lines, args, present)?;
+        edit_variable(&mut lines, args, present)?;
     } else {
         job(&mut lines, args, present);
     }
@@ -166,24 +166,24 @@ fn edited(text: &str, args: &Args, present: bool) -> Result<String, String> {
 }
 
 fn job(lines: &mut Vec<String>, args: &Args, present: bool) {
-    let mark = format!("{MARK}{}", args.name);
+    let marker = format!("{MARKER_PREFIX}{}", args.name);
     let line = args.line();
-    match lines.iter().position(|line| *line == mark) {
-        Some(at) if !present => drop(lines.drain(at..(at + 2).min(lines.len()))),
-        Some(at) => match lines.get_mut(at + 1) {
+    match lines.iter().position(|line| *line == marker) {
+        Some(position) if !present => drop(lines.drain(position..(position + 2).min(lines.len()))),
+        Some(position) => match lines.get_mut(position + 1) {
             Some(old) => *old = line,
             None => lines.push(line),
         },
         None if !present => {}
         // Adopt an identical job that was added manually by labelling it.
         None => match lines.iter().position(|old| *old == line) {
-            Some(at) => lines.insert(at, mark),
-            None => lines.extend([mark, line]),
+            Some(position) => lines.insert(position, marker),
+            None => lines.extend([marker, line]),
         },
     }
 }
 
-fn variable(lines: &mut Vec<String>, args: &Args, present: bool) -> Result<(), String> {
+fn edit_variable(lines: &mut Vec<String>, args: &Args, present: bool) -> Result<(), String> {
     let find = |lines: &[String], name: &str| {
         lines
             .iter()
@@ -191,17 +191,17 @@ fn variable(lines: &mut Vec<String>, args: &Args, present: bool) -> Result<(), S
     };
     let new = format!("{}=\"{}\"", args.name, args.job.as_deref().unwrap_or_default());
     match (find(lines, &args.name), present) {
-        (Some(at), false) => drop(lines.remove(at)),
+        (Some(position), false) => drop(lines.remove(position)),
         (None, false) => {}
-        (Some(at), true) => {
-            if let Some(old) = lines.get_mut(at) {
+        (Some(position), true) => {
+            if let Some(old) = lines.get_mut(position) {
                 *old = new;
             }
         }
         (None, true) => {
             let index = match (&args.insertafter, &args.insertbefore) {
-                (Some(other), _) => find(lines, other).map(|at| at + 1),
-                (None, Some(other)) => find(lines, other),
+                (Some(anchor), _) => find(lines, anchor).map(|position| position + 1),
+                (None, Some(anchor)) => find(lines, anchor),
                 (None, None) => Some(0),
             };
             lines.insert(
@@ -225,7 +225,7 @@ mod tests {
         let Json::Object(args) = args else { panic!() };
         let input = ModuleInput { args, ..ModuleInput::default() };
         let args: Args = input.decode().unwrap();
-        edited(text, &args, args.state != Some(State::Absent)).unwrap()
+        apply_edit(text, &args, args.state != Some(State::Absent)).unwrap()
     }
 
     #[test]

@@ -46,8 +46,9 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let key = args.key.as_deref().unwrap_or_default();
     match output.status {
         0 => {
-            let colons = ["passwd", "shadow", "group", "gshadow"].contains(&args.database.as_str());
-            let split = args.split.as_deref().or(colons.then_some(":"));
+            let is_colon_separated =
+                ["passwd", "shadow", "group", "gshadow"].contains(&args.database.as_str());
+            let split = args.split.as_deref().or(is_colon_separated.then_some(":"));
             for line in text(&output.stdout).lines() {
                 let words: Vec<&str> = match split {
                     Some(split) => line.split(split).collect(),
@@ -61,9 +62,9 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         2 if !args.fail_key.unwrap_or(true) => drop(entries.insert(key.to_owned(), Json::Null)),
         2 => return Err(PlanError::failed(format!("{} has no `{key}`", args.database))),
         _ => {
-            let why = text(&output.stderr);
+            let reason = text(&output.stderr);
             return Err(PlanError::failed(format!(
-                "cannot query the {} database: {why}",
+                "cannot query the {} database: {reason}",
                 args.database
             )));
         }

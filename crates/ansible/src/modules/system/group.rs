@@ -40,13 +40,13 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
 
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let found = host_state.getent_entry("group", &args.name)?;
+    let entry = host_state.getent_entry("group", &args.name)?;
     let name = args.name.as_str();
     let mut plan = ModulePlan::default();
     plan.set_result("name", name);
     plan.set_result("system", args.system);
-    let current_gid = found.as_ref().and_then(|fields| fields.get(2)).cloned();
-    let wanted = args.gid.map(|gid| gid.to_string());
+    let current_gid = entry.as_ref().and_then(|fields| fields.get(2)).cloned();
+    let desired_gid = args.gid.map(|gid| gid.to_string());
     let mut argv = Vec::new();
     match (&current_gid, args.state) {
         (None, Some(State::Absent)) => {}
@@ -60,12 +60,12 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             argv.push("groupadd");
             argv.extend(args.system.then_some("--system"));
             argv.extend(args.non_unique.then_some("--non-unique"));
-            argv.extend(wanted.iter().flat_map(|gid| ["--gid", gid]));
+            argv.extend(desired_gid.iter().flat_map(|gid| ["--gid", gid]));
             argv.extend(["--", name]);
             plan.change(run(&argv), format!("the group {name} does not exist"));
         }
         (Some(current_gid), _) => {
-            if let Some(gid) = wanted.as_ref().filter(|gid| *gid != current_gid) {
+            if let Some(gid) = desired_gid.as_ref().filter(|gid| *gid != current_gid) {
                 argv.extend(["groupmod", "--gid", gid]);
                 argv.extend(args.non_unique.then_some("--non-unique"));
                 argv.extend(["--", name]);
@@ -78,7 +78,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     }
     let absent = args.state == Some(State::Absent);
     plan.set_result("state", if absent { "absent" } else { "present" });
-    if let Some(gid) = wanted.or(current_gid).and_then(|gid| gid.parse::<u32>().ok()) {
+    if let Some(gid) = desired_gid.or(current_gid).and_then(|gid| gid.parse::<u32>().ok()) {
         plan.set_result("gid", gid);
     }
     Ok(plan)

@@ -38,14 +38,14 @@ fn observe_name(_: &Map<String, Json>) -> Vec<Read> {
     vec![file_read(STATIC_HOSTNAME_PATH), file_read(CURRENT_HOSTNAME_PATH), Read::Facts]
 }
 
-fn line(host_state: &HostState, path: &str) -> Result<String, PlanError> {
+fn read_trimmed(host_state: &HostState, path: &str) -> Result<String, PlanError> {
     match host_state.get(&file_read(path))? {
         ReadResult::File(bytes) => Ok(text(bytes.as_deref().unwrap_or_default())),
         other => Err(unexpected_response(other)),
     }
 }
 
-fn put(path: &str, text: String) -> Change {
+fn write_file_change(path: &str, text: String) -> Change {
     Change::PutFile {
         path: path.to_owned(),
         content: FileContent::Bytes(Bytes::from(text)),
@@ -59,16 +59,22 @@ fn put(path: &str, text: String) -> Change {
 
 fn hostname(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let name = input.decode::<HostnameArgs>()?.name;
-    let (static_name, now) =
-        (line(host_state, STATIC_HOSTNAME_PATH)?, line(host_state, CURRENT_HOSTNAME_PATH)?);
+    let (static_name, current_name) = (
+        read_trimmed(host_state, STATIC_HOSTNAME_PATH)?,
+        read_trimmed(host_state, CURRENT_HOSTNAME_PATH)?,
+    );
     let mut plan = ModulePlan::default();
     plan.set_result("name", name.as_str());
-    if static_name != name || now != name {
-        let reason = format!("the host name is {now}, and the static host name is {static_name}");
+    if static_name != name || current_name != name {
+        let reason =
+            format!("the host name is {current_name}, and the static host name is {static_name}");
         if host_state.facts()?.service_manager == "systemd" {
             plan.change(run(&["hostnamectl", "set-hostname", &name]), reason);
         } else {
-            plan.change(put(STATIC_HOSTNAME_PATH, format!("{name}\n")), reason.clone());
+            plan.change(
+                write_file_change(STATIC_HOSTNAME_PATH, format!("{name}\n")),
+                reason.clone(),
+            );
             plan.change(run(&["hostname", &name]), reason);
         }
     }
@@ -119,8 +125,9 @@ fn timezone(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, P
         }
         let link =
             host_state.path("/etc/localtime", false)?.and_then(|facts| facts.target.as_deref());
-        let now = link.and_then(|link| link.split_once("zoneinfo/")).map_or("", |(_, now)| now);
-        if now != name {
+        let current =
+            link.and_then(|link| link.split_once("zoneinfo/")).map_or("", |(_, current)| current);
+        if current != name {
             // Create the link as timedatectl(1) does. A regular file at that path is a copy of a
             // zone.
             let target = format!("../usr/share/zoneinfo/{name}");
@@ -128,20 +135,20 @@ fn timezone(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, P
             if link.is_none() && host_state.path(&path, false)?.is_some() {
                 plan.changes.push(Change::Remove { path: path.clone() });
             }
-            let reason = format!("the time zone is {now}, should be {name}");
+            let reason = format!("the time zone is {current}, should be {name}");
             plan.change(Change::Link { path, target }, reason);
         }
-        let written = line(host_state, "/etc/timezone")?;
-        if !written.is_empty() && written != *name {
+        let timezone_file = read_trimmed(host_state, "/etc/timezone")?;
+        if !timezone_file.is_empty() && timezone_file != *name {
             plan.change(
-                put("/etc/timezone", format!("{name}\n")),
-                format!("/etc/timezone contains {written}"),
+                write_file_change("/etc/timezone", format!("{name}\n")),
+                format!("/etc/timezone contains {timezone_file}"),
             );
         }
     }
     if let Some(clock) = args.hwclock {
-        let now = line(host_state, "/etc/adjtime")?.lines().nth(2) == Some("LOCAL");
-        if now != (clock == HardwareClock::Local) {
+        let current = read_trimmed(host_state, "/etc/adjtime")?.lines().nth(2) == Some("LOCAL");
+        if current != (clock == HardwareClock::Local) {
             let local = if clock == HardwareClock::Local { "1" } else { "0" };
             plan.change(
                 run(&["timedatectl", "set-local-rtc", local]),

@@ -11,7 +11,7 @@ use crate::modules::types::{
 };
 
 /// A script that lists the installed packages with the available package manager.
-const PACKAGES: &str = r#"
+const LIST_PACKAGES_SCRIPT: &str = r#"
 if command -v dpkg-query >/dev/null && [ -s /var/lib/dpkg/status ]; then
   echo apt
   exec dpkg-query --show --showformat='${db:Status-Status}\t${Package}\t${Version}\t${Architecture}\t${Section}\n'
@@ -31,7 +31,7 @@ exit 1
 
 /// A script that lists services with systemd, OpenRC or `SysV` init. Each line starts with a word
 /// that identifies its source.
-const SERVICES: &str = r"
+const LIST_SERVICES_SCRIPT: &str = r"
 if [ -d /run/systemd/system ]; then
   systemctl list-units --no-pager --no-legend --type service --all --plain | sed 's/^/unit /'
   systemctl list-unit-files --no-pager --no-legend --type service --all | sed 's/^/file /'
@@ -51,11 +51,11 @@ pub(crate) static SERVICE_FACTS: ModuleSpec =
     module_spec("service_facts", &[], &[], observe_services, services);
 
 fn observe_packages(_: &Map<String, Json>) -> Vec<Read> {
-    vec![query_command(&["/bin/sh", "-c", PACKAGES])]
+    vec![query_command(&["/bin/sh", "-c", LIST_PACKAGES_SCRIPT])]
 }
 
 fn observe_services(_: &Map<String, Json>) -> Vec<Read> {
-    vec![query_command(&["/bin/sh", "-c", SERVICES])]
+    vec![query_command(&["/bin/sh", "-c", LIST_SERVICES_SCRIPT])]
 }
 
 #[derive(Deserialize)]
@@ -82,12 +82,12 @@ fn facts(name: &str, value: Map<String, Json>) -> ModulePlan {
 
 fn packages(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: PackageFactsArgs = input.decode()?;
-    let output = script_output(host_state, PACKAGES)?;
+    let output = script_output(host_state, LIST_PACKAGES_SCRIPT)?;
     let (manager, list) = output.split_once('\n').unwrap_or((&output, ""));
-    let wanted = args.manager.iter().any(|name| name == "auto" || name == manager);
-    if !args.manager.is_empty() && !wanted {
-        let why = format!("the host has {manager}, not {}", args.manager.join(", "));
-        return Err(PlanError::Failed(why));
+    let is_requested = args.manager.iter().any(|name| name == "auto" || name == manager);
+    if !args.manager.is_empty() && !is_requested {
+        let reason = format!("the host has {manager}, not {}", args.manager.join(", "));
+        return Err(PlanError::Failed(reason));
     }
     Ok(facts("packages", parse_packages(manager, list)))
 }
@@ -117,8 +117,8 @@ fn parse_packages(manager: &str, list: &str) -> Map<String, Json> {
             }
             // `musl-1.2.5-r0 x86_64 {musl} (MIT) [installed]`
             ("apk", [line]) => {
-                let full = line.split(' ').next().unwrap_or_default();
-                let mut parts = full.rsplitn(3, '-');
+                let name_and_version = line.split(' ').next().unwrap_or_default();
+                let mut parts = name_and_version.rsplitn(3, '-');
                 let (release, version) = (parts.next(), parts.next());
                 let (Some(release), Some(version), Some(name)) = (release, version, parts.next())
                 else {
@@ -138,7 +138,7 @@ fn parse_packages(manager: &str, list: &str) -> Map<String, Json> {
 }
 
 fn services(_: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
-    Ok(facts("services", parse_services(&script_output(host_state, SERVICES)?)))
+    Ok(facts("services", parse_services(&script_output(host_state, LIST_SERVICES_SCRIPT)?)))
 }
 
 /// Unit states that the unit file's status does not override.
@@ -162,9 +162,10 @@ fn parse_services(output: &str) -> Map<String, Json> {
             }
             // The columns are name, load state, active state and sub-state.
             ("unit", [name, load, active, sub, ..]) => {
-                let bad = [load, active, sub].into_iter().find(|word| ERROR_STATES.contains(word));
+                let error_state =
+                    [load, active, sub].into_iter().find(|word| ERROR_STATES.contains(word));
                 let state = if *sub == "running" { "running" } else { "stopped" };
-                let service = json!({ "name": name, "state": state, "status": bad.unwrap_or(active),
+                let service = json!({ "name": name, "state": state, "status": error_state.unwrap_or(active),
                                       "source": "systemd" });
                 services.insert((*name).to_owned(), service);
             }
@@ -172,11 +173,13 @@ fn parse_services(output: &str) -> Map<String, Json> {
                 let service = services.entry(*name).or_insert_with(|| {
                     json!({ "name": name, "state": "inactive", "status": "", "source": "systemd" })
                 });
-                let is = service.get_mut("status");
-                if let Some(is) =
-                    is.filter(|is| !is.as_str().is_some_and(|is| ERROR_STATES.contains(&is)))
-                {
-                    *is = (*status).into();
+                let current_status = service.get_mut("status");
+                if let Some(current_status) = current_status.filter(|current_status| {
+                    !current_status
+                        .as_str()
+                        .is_some_and(|current_status| ERROR_STATES.contains(&current_status))
+                }) {
+                    *current_status = (*status).into();
                 }
             }
             _ => {}

@@ -75,8 +75,8 @@ fn is_loaded(host_state: &HostState, name: &str) -> Result<bool, PlanError> {
         ReadResult::File(bytes) => Ok(text(bytes.as_deref().unwrap_or_default())),
         other => Err(unexpected_response(other)),
     };
-    let loaded = format!("{} ", name.replace('-', "_"));
-    if read("/proc/modules")?.lines().any(|line| line.starts_with(&loaded)) {
+    let line_prefix = format!("{} ", name.replace('-', "_"));
+    if read("/proc/modules")?.lines().any(|line| line.starts_with(&line_prefix)) {
         return Ok(true);
     }
     let kernel = &host_state.facts()?.kernel;
@@ -95,7 +95,7 @@ fn read_directory_files(
         other => return Err(unexpected_response(other)),
     };
     let paths: Vec<String> = names.iter().map(|name| format!("{directory}/{name}")).collect();
-    host_state.need(paths.iter().map(|path| file_read(path)))?;
+    host_state.require_reads(paths.iter().map(|path| file_read(path)))?;
     let read = |path: String| match host_state.peek(&file_read(&path)) {
         Some(ReadResult::File(Some(bytes))) => {
             Some((path, String::from_utf8_lossy(bytes).into_owned()))
@@ -111,25 +111,27 @@ fn plan_persistence(
     host_state: &HostState,
     plan: &mut ModulePlan,
     args: &Args,
-    wanted: bool,
+    load_at_boot: bool,
 ) -> Result<(), PlanError> {
     let name = args.name.as_str();
-    let bare = |line: &str| line.split(['#', ';']).next().unwrap_or_default().trim().to_owned();
+    let strip_comment =
+        |line: &str| line.split(['#', ';']).next().unwrap_or_default().trim().to_owned();
     let option = |line: &str| {
         let mut words = line.split_whitespace();
-        let is_own = words.next() == Some("options") && words.next() == Some(name);
-        is_own.then(|| words.next().unwrap_or_default().to_owned())
+        let is_for_module = words.next() == Some("options") && words.next() == Some(name);
+        is_for_module.then(|| words.next().unwrap_or_default().to_owned())
     };
-    let loads = read_directory_files(host_state, MODULES_LOAD_DIR)?;
+    let load_files = read_directory_files(host_state, MODULES_LOAD_DIR)?;
     let options = read_directory_files(host_state, MODPROBE_DIR)?;
-    let is_loaded = loads.iter().any(|(_, text)| text.lines().any(|line| bare(line) == name));
-    let mut set: Vec<String> =
+    let is_loaded =
+        load_files.iter().any(|(_, text)| text.lines().any(|line| strip_comment(line) == name));
+    let mut current_params: Vec<String> =
         options.iter().flat_map(|(_, text)| text.lines()).filter_map(option).collect();
     let mut params: Vec<String> = args.params.split_whitespace().map(str::to_owned).collect();
-    if !wanted {
+    if !load_at_boot {
         params.clear();
     }
-    let put = |path: String, text: String| Change::PutFile {
+    let write_file = |path: String, text: String| Change::PutFile {
         path,
         content: FileContent::Bytes(Bytes::from(text)),
         mode: 0o644,
@@ -138,31 +140,35 @@ fn plan_persistence(
         backup: false,
         validate: Vec::new(),
     };
-    let without = |text: &str, is_own: &dyn Fn(&str) -> bool| -> String {
-        let line = |line: &str| if is_own(line) { format!("#{line}") } else { line.to_owned() };
+    let comment_out = |text: &str, is_for_module: &dyn Fn(&str) -> bool| -> String {
+        let line =
+            |line: &str| if is_for_module(line) { format!("#{line}") } else { line.to_owned() };
         text.split_inclusive('\n').map(line).collect()
     };
-    if wanted && !is_loaded {
+    if load_at_boot && !is_loaded {
         let reason = format!("{name} is not loaded at boot");
-        plan.change(put(format!("{MODULES_LOAD_DIR}/{name}.conf"), format!("{name}\n")), reason);
-    } else if !wanted && is_loaded {
-        for (path, text) in &loads {
-            let new = without(text, &|line| bare(line) == name);
+        plan.change(
+            write_file(format!("{MODULES_LOAD_DIR}/{name}.conf"), format!("{name}\n")),
+            reason,
+        );
+    } else if !load_at_boot && is_loaded {
+        for (path, text) in &load_files {
+            let new = comment_out(text, &|line| strip_comment(line) == name);
             if new != *text {
-                plan.change(put(path.clone(), new), format!("{path} loads {name} at boot"));
+                plan.change(write_file(path.clone(), new), format!("{path} loads {name} at boot"));
             }
         }
     }
-    set.sort();
+    current_params.sort();
     params.sort();
-    if set == params {
+    if current_params == params {
         return Ok(());
     }
     for (path, text) in &options {
-        let new = without(text, &|line| option(line).is_some());
+        let new = comment_out(text, &|line| option(line).is_some());
         if new != *text {
             plan.change(
-                put(path.clone(), new),
+                write_file(path.clone(), new),
                 format!("{path} sets different parameters for {name}"),
             );
         }
@@ -171,7 +177,7 @@ fn plan_persistence(
         let params = args.params.split_whitespace();
         let lines: Vec<String> = params.map(|param| format!("options {name} {param}\n")).collect();
         let reason = format!("the parameters of {name} differ");
-        plan.change(put(format!("{MODPROBE_DIR}/{name}.conf"), lines.concat()), reason);
+        plan.change(write_file(format!("{MODPROBE_DIR}/{name}.conf"), lines.concat()), reason);
     }
     Ok(())
 }

@@ -71,8 +71,8 @@ impl MountEntry {
         (!line.starts_with('#') && fields.len() >= 3).then_some(Self { fields })
     }
 
-    fn field(&self, at: usize) -> &str {
-        self.fields.get(at).map_or("", String::as_str)
+    fn field(&self, index: usize) -> &str {
+        self.fields.get(index).map_or("", String::as_str)
     }
 }
 
@@ -81,7 +81,7 @@ fn unescape_field(text: &str) -> String {
     text.replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\")
 }
 
-fn escaped(text: &str) -> String {
+fn escape_field(text: &str) -> String {
     text.replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011")
 }
 
@@ -89,9 +89,9 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let args: Args = input.decode()?;
     let path = host_state.expand_path(input, &args.path)?;
     let mount_point = if path.len() > 1 { path.trim_end_matches('/') } else { &path };
-    let kind = args.fstype.clone().unwrap_or_default();
+    let fstype = args.fstype.clone().unwrap_or_default();
     let in_fstab = matches!(args.state, State::Present | State::Mounted);
-    if (in_fstab || args.state == State::Ephemeral) && (args.src.is_none() || kind.is_empty()) {
+    if (in_fstab || args.state == State::Ephemeral) && (args.src.is_none() || fstype.is_empty()) {
         return Err(PlanError::failed("this state requires `src` and `fstype`"));
     }
     let table = match host_state.get(&file_read("/proc/mounts"))? {
@@ -107,23 +107,24 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let src = args.src.clone().unwrap_or_default();
     let mut plan = ModulePlan::default();
     let fstab = args.fstab.as_deref().unwrap_or("/etc/fstab");
-    let mut rewritten = false;
+    let mut fstab_changed = false;
     if in_fstab || matches!(args.state, State::Absent | State::AbsentFromFstab) {
         let file = EditableFile::open(host_state, fstab)?;
         let before = file.content.clone().unwrap_or_default();
         let dump = args.dump.as_deref().unwrap_or("0");
         let passno = args.passno.as_deref().unwrap_or("0");
-        let wanted = [&src, mount_point, &kind, &options, dump, passno].map(escaped).join(" ");
-        let after = edit_fstab(&before, &src, mount_point, &kind, in_fstab.then_some(&*wanted));
-        rewritten = after != before;
-        if rewritten {
-            let edited = EditArgs { backup: args.backup, ..EditArgs::at(fstab) };
-            plan = file.plan_write(input, host_state, &edited, after)?;
+        let wanted =
+            [&src, mount_point, &fstype, &options, dump, passno].map(escape_field).join(" ");
+        let after = edit_fstab(&before, &src, mount_point, &fstype, in_fstab.then_some(&*wanted));
+        fstab_changed = after != before;
+        if fstab_changed {
+            let edit_args = EditArgs { backup: args.backup, ..EditArgs::for_path(fstab) };
+            plan = file.plan_write(input, host_state, &edit_args, after)?;
         }
     }
     plan.set_result("name", mount_point);
     plan.set_result("src", src.as_str());
-    plan.set_result("fstype", kind.as_str());
+    plan.set_result("fstype", fstype.as_str());
     plan.set_result("opts", options.as_str());
     plan.set_result("fstab", fstab);
     let mounted_reason = format!("{mount_point} is mounted");
@@ -133,7 +134,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         }
         State::Present | State::AbsentFromFstab | State::Unmounted => {}
         State::Mounted | State::Ephemeral if is_mounted => {
-            if rewritten && kind != "swap" {
+            if fstab_changed && fstype != "swap" {
                 let reason = format!("{mount_point} is mounted with its old settings");
                 plan.change(run(&["mount", "-o", "remount", mount_point]), reason);
             }
@@ -150,7 +151,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             }
             let reason = format!("{mount_point} is not mounted");
             let change = if args.state == State::Ephemeral {
-                run(&["mount", "-t", &kind, "-o", &options, &src, mount_point])
+                run(&["mount", "-t", &fstype, "-o", &options, &src, mount_point])
             } else if fstab == "/etc/fstab" {
                 run(&["mount", mount_point])
             } else {
@@ -180,27 +181,27 @@ fn edit_fstab(
     text: &str,
     src: &str,
     mount_point: &str,
-    kind: &str,
+    fstype: &str,
     wanted: Option<&str>,
 ) -> String {
-    let is_own = |line: &str| {
+    let is_target_entry = |line: &str| {
         MountEntry::parse(line).is_some_and(|line| {
             line.field(1) == mount_point
-                && (kind != "swap" || mount_point != "none" || line.field(0) == src)
+                && (fstype != "swap" || mount_point != "none" || line.field(0) == src)
         })
     };
     let mut found = false;
     let mut out = String::new();
     for line in text.lines() {
-        if !is_own(line) {
+        if !is_target_entry(line) {
             out.push_str(line);
         } else if let Some(wanted) = wanted {
             found = true;
-            let is: Vec<&str> = line.split_whitespace().collect();
-            let mut full = is.clone();
-            full.extend(["0"; 2].iter().take(6_usize.saturating_sub(is.len())));
+            let fields: Vec<&str> = line.split_whitespace().collect();
+            let mut padded_fields = fields.clone();
+            padded_fields.extend(["0"; 2].iter().take(6_usize.saturating_sub(fields.len())));
             // Keep the original formatting of an equivalent line.
-            out.push_str(if full.join(" ") == wanted { line } else { wanted });
+            out.push_str(if padded_fields.join(" ") == wanted { line } else { wanted });
         } else {
             continue;
         }
@@ -230,6 +231,6 @@ mod tests {
             set("/new", Some("/dev/d /new ext4 ro 0 0")),
             format!("{text}/dev/d /new ext4 ro 0 0\n")
         );
-        assert_eq!(escaped("/a b"), "/a\\040b");
+        assert_eq!(escape_field("/a b"), "/a\\040b");
     }
 }

@@ -86,7 +86,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             1000,
         )
     };
-    let up = Wait::new(
+    let boot_wait = Wait::new(
         "the host to come back up",
         file_read(BOOT_ID_PATH),
         WaitCondition::Rebooted { boot },
@@ -97,7 +97,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         delay_ms: args.pre_reboot_delay.max(1) * 1000,
         through_cuts: true,
         then: Some(Box::new(test)),
-        ..up
+        ..boot_wait
     });
     Ok(plan)
 }

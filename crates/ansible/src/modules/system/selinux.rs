@@ -47,7 +47,7 @@ enum State {
 }
 
 impl State {
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Enforcing => "enforcing",
             Self::Permissive => "permissive",
@@ -69,35 +69,35 @@ fn selinux(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, Pl
             "{path} does not exist: SELinux is not installed on the host"
         )));
     };
-    let mut after = with_setting(&before, "SELINUX", args.state.word());
+    let mut after = with_setting(&before, "SELINUX", args.state.as_str());
     if let Some(policy) = &args.policy {
         after = with_setting(&after, "SELINUXTYPE", policy);
     }
-    let now = match host_state.get(&file_read(ENFORCE_PATH))? {
-        ReadResult::File(now) => now.as_ref().map(|now| text(now) == "1"),
+    let enforcing = match host_state.get(&file_read(ENFORCE_PATH))? {
+        ReadResult::File(enforcing) => enforcing.as_ref().map(|enforcing| text(enforcing) == "1"),
         other => return Err(unexpected_response(other)),
     };
     let mut plan = if after == before {
         ModulePlan::default()
     } else {
-        file.plan_write(input, host_state, &EditArgs::at(path), after)?
+        file.plan_write(input, host_state, &EditArgs::for_path(path), after)?
     };
     // Enabling or disabling SELinux requires a reboot.
-    let mut reboot = now.is_some() == (args.state == State::Disabled);
-    match (now, args.state) {
+    let mut reboot_required = enforcing.is_some() == (args.state == State::Disabled);
+    match (enforcing, args.state) {
         (Some(false), State::Enforcing) => {
             plan.change(run(&["setenforce", "1"]), "SELinux is permissive");
         }
         (Some(true), State::Permissive | State::Disabled) => {
             plan.change(run(&["setenforce", "0"]), "SELinux is enforcing");
         }
-        (None, State::Disabled) => reboot = false,
+        (None, State::Disabled) => reboot_required = false,
         _ => {}
     }
-    plan.set_result("state", args.state.word());
+    plan.set_result("state", args.state.as_str());
     plan.set_result("configfile", path);
     plan.set_result("policy", args.policy);
-    plan.set_result("reboot_required", reboot);
+    plan.set_result("reboot_required", reboot_required);
     Ok(plan)
 }
 
@@ -106,8 +106,9 @@ fn with_setting(text: &str, name: &str, value: &str) -> String {
     let mut lines = lines(text);
     ensure_final_newline(&mut lines);
     let new = format!("{name}={value}\n");
-    let is = |line: &String| line.strip_prefix(name).is_some_and(|rest| rest.starts_with('='));
-    match lines.iter_mut().find(|line| is(line)) {
+    let is_setting =
+        |line: &String| line.strip_prefix(name).is_some_and(|rest| rest.starts_with('='));
+    match lines.iter_mut().find(|line| is_setting(line)) {
         Some(line) => *line = new,
         None => lines.push(new),
     }
@@ -134,12 +135,12 @@ fn seboolean(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, 
         if args.ignore_selinux_state {
             return Ok(plan);
         }
-        let why = format!("SELinux is disabled on the host, or has no boolean {}", args.name);
-        return Err(PlanError::Failed(why));
+        let reason = format!("SELinux is disabled on the host, or has no boolean {}", args.name);
+        return Err(PlanError::Failed(reason));
     };
-    let now = output.trim_end().ends_with("on");
-    let mut is = now == args.state;
-    if args.persistent && is {
+    let is_enabled = output.trim_end().ends_with("on");
+    let mut is_up_to_date = is_enabled == args.state;
+    if args.persistent && is_up_to_date {
         // `name (on , off) …` shows the current and the persistent value.
         let listed =
             host_state.command_stdout(&["semanage", "boolean", "--list", "--noheading"])?;
@@ -151,13 +152,13 @@ fn seboolean(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, 
         let persisted = line
             .and_then(|line| line.split(['(', ')']).nth(1))
             .map(|pair| pair.split(',').nth(1).is_some_and(|persisted| persisted.trim() == "on"));
-        is = persisted.is_none_or(|persisted| persisted == args.state);
+        is_up_to_date = persisted.is_none_or(|persisted| persisted == args.state);
     }
-    if !is {
+    if !is_up_to_date {
         let value = if args.state { "on" } else { "off" };
-        let keep = args.persistent.then_some("-P");
+        let persist_flag = args.persistent.then_some("-P");
         let argv: Vec<&str> =
-            ["setsebool"].into_iter().chain(keep).chain([&*args.name, value]).collect();
+            ["setsebool"].into_iter().chain(persist_flag).chain([&*args.name, value]).collect();
         plan.change(run(&argv), format!("{} is not {value}", args.name));
     }
     Ok(plan)

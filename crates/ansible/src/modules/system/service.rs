@@ -71,10 +71,10 @@ enum State {
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
     let name = text(args, &["name", "service", "unit"]);
-    name.map(|name| Read::Service { name: unit(name) }).into_iter().collect()
+    name.map(|name| Read::Service { name: unit_name(name) }).into_iter().collect()
 }
 
-fn unit(name: &str) -> String {
+fn unit_name(name: &str) -> String {
     name.strip_suffix(".service").unwrap_or(name).to_owned()
 }
 
@@ -91,10 +91,10 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         let reason = "a daemon re-execution was requested";
         plan.change(run(&["systemctl", "daemon-reexec"]), reason);
     }
-    let Some(name) = args.name.as_deref().map(unit) else { return Ok(plan) };
+    let Some(name) = args.name.as_deref().map(unit_name) else { return Ok(plan) };
     let facts = host_state.service(&name)?;
     plan.set_result("name", name.as_str());
-    plan.set_result("status", status(facts));
+    plan.set_result("status", status_properties(facts));
     plan.set_result("enabled", args.enabled);
     let needs_service = args.state.is_some() || args.enabled.is_some();
     if let Some(masked) = args.masked {
@@ -115,32 +115,38 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         return Err(PlanError::failed(format!("there is no service `{name}` on the host")));
     }
     let timeout_ms = args.timeout.unwrap_or(TIMEOUT_SECONDS_DEFAULT) * 1000;
-    let mut act = |action, reason: String| {
+    let mut add_change = |action, reason: String| {
         let name = name.clone();
         plan.change(Change::Service { name, action, timeout_ms }, reason);
     };
     if let Some(enabled) = args.enabled
         && enabled != facts.enabled
     {
-        let (action, what) = if enabled {
+        let (action, condition) = if enabled {
             (ServiceAction::Enable, "does not start at boot")
         } else {
             (ServiceAction::Disable, "starts at boot")
         };
-        act(action, format!("{name} {what}"));
+        add_change(action, format!("{name} {condition}"));
     }
     let running = facts.active || facts.starting;
     match args.state {
         Some(State::Started) if !facts.active => {
-            let what = if facts.failed { "has failed" } else { "is not running" };
-            act(ServiceAction::Start, format!("{name} {what}"));
+            let condition = if facts.failed { "has failed" } else { "is not running" };
+            add_change(ServiceAction::Start, format!("{name} {condition}"));
         }
         Some(State::Restarted | State::Reloaded) if !running => {
-            act(ServiceAction::Start, format!("{name} is not running"));
+            add_change(ServiceAction::Start, format!("{name} is not running"));
         }
-        Some(State::Stopped) if running => act(ServiceAction::Stop, format!("{name} is running")),
-        Some(State::Restarted) => act(ServiceAction::Restart, "a restart was requested".to_owned()),
-        Some(State::Reloaded) => act(ServiceAction::Reload, "a reload was requested".to_owned()),
+        Some(State::Stopped) if running => {
+            add_change(ServiceAction::Stop, format!("{name} is running"));
+        }
+        Some(State::Restarted) => {
+            add_change(ServiceAction::Restart, "a restart was requested".to_owned());
+        }
+        Some(State::Reloaded) => {
+            add_change(ServiceAction::Reload, "a reload was requested".to_owned());
+        }
         Some(State::Started | State::Stopped) | None => {}
     }
     // Enabling a service already reloads the units.
@@ -153,7 +159,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
 }
 
 /// Returns the service's state as systemd properties.
-fn status(facts: &ServiceFacts) -> Json {
+fn status_properties(facts: &ServiceFacts) -> Json {
     let active = match () {
         () if facts.active => "active",
         () if facts.starting => "activating",
@@ -177,13 +183,13 @@ fn plan_user_service(host_state: &HostState, args: &Args) -> Result<ModulePlan, 
         plan.change(reload, "a daemon reload was requested");
     }
     let Some(name) = args.name.as_deref() else { return Ok(plan) };
-    let reports = |subcommand: &str, word: &str| -> Result<bool, PlanError> {
+    let output_equals = |subcommand: &str, word: &str| -> Result<bool, PlanError> {
         let output =
             host_state.output(&query_command(&["systemctl", &scope, subcommand, "--", name]))?;
         Ok(text_of(&output.stdout) == word)
     };
     if let Some(enabled) = args.enabled
-        && reports("is-enabled", "enabled")? != enabled
+        && output_equals("is-enabled", "enabled")? != enabled
     {
         let subcommand = if enabled { "enable" } else { "disable" };
         plan.change(
@@ -195,8 +201,8 @@ fn plan_user_service(host_state: &HostState, args: &Args) -> Result<ModulePlan, 
         None => None,
         Some(State::Restarted) => Some("restart"),
         Some(State::Reloaded) => Some("reload-or-restart"),
-        Some(State::Started) => (!reports("is-active", "active")?).then_some("start"),
-        Some(State::Stopped) => reports("is-active", "active")?.then_some("stop"),
+        Some(State::Started) => (!output_equals("is-active", "active")?).then_some("start"),
+        Some(State::Stopped) => output_equals("is-active", "active")?.then_some("stop"),
     };
     if let Some(subcommand) = subcommand {
         plan.change(

@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use crate::modules::facts::facts;
-use crate::modules::files::find::shell_pattern;
+use crate::modules::files::find::glob_to_regex;
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, ModuleSpec, PlanError, module_spec,
 };
@@ -32,13 +32,16 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let mut facts = facts(host_state.facts()?);
     let mut patterns = Vec::new();
     for filter in args.filter.iter().filter(|filter| !filter.is_empty()) {
-        let pattern = Pattern::new(&shell_pattern(filter), RegexFlags::default());
+        let pattern = Pattern::new(&glob_to_regex(filter), RegexFlags::default());
         patterns.push(pattern.map_err(PlanError::Failed)?);
     }
     if !patterns.is_empty() {
         // A filter matches names with or without the `ansible_` prefix.
-        let fits = |name: &str| patterns.iter().any(|pattern| pattern.matches(name) == Ok(true));
-        facts.retain(|name, _| fits(name) || name.strip_prefix("ansible_").is_some_and(fits));
+        let matches_filter =
+            |name: &str| patterns.iter().any(|pattern| pattern.matches(name) == Ok(true));
+        facts.retain(|name, _| {
+            matches_filter(name) || name.strip_prefix("ansible_").is_some_and(matches_filter)
+        });
     }
     let mut plan = ModulePlan::default();
     plan.set_result("ansible_facts", Json::Object(facts.clone()));

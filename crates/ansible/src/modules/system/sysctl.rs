@@ -12,7 +12,7 @@ use crate::modules::types::{
 };
 
 /// The default file of parameters that are applied at boot.
-const FILE: &str = "/etc/sysctl.conf";
+const DEFAULT_SYSCTL_FILE: &str = "/etc/sysctl.conf";
 
 pub(crate) static SYSCTL: ModuleSpec = module_spec(
     "sysctl",
@@ -50,7 +50,7 @@ struct Args {
 /// Returns the `/proc/sys` path of a parameter. Dots become slashes, and slashes become dots for
 /// components that contain dots (sysctl(8)).
 fn proc_path(name: &str) -> String {
-    let first = name.find(['.', '/']).and_then(|at| name.get(at..=at));
+    let first = name.find(['.', '/']).and_then(|index| name.get(index..=index));
     let name = match first {
         Some("/") => name.to_owned(),
         _ => name.replace('/', "\0").replace('.', "/").replace('\0', "."),
@@ -60,7 +60,7 @@ fn proc_path(name: &str) -> String {
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
     let Some(name) = text(args, &["name", "key"]) else { return Vec::new() };
-    let file = text(args, &["sysctl_file"]).unwrap_or(FILE);
+    let file = text(args, &["sysctl_file"]).unwrap_or(DEFAULT_SYSCTL_FILE);
     let mut reads = observe_file(&Map::from_iter([("path".to_owned(), file.into())]));
     reads.push(file_read(&proc_path(name.trim())));
     reads
@@ -81,32 +81,33 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     if !absent && value.is_empty() {
         return Err(PlanError::failed("`value` is missing"));
     }
-    let file = host_state.expand_path(input, args.sysctl_file.as_deref().unwrap_or(FILE))?;
+    let file = host_state
+        .expand_path(input, args.sysctl_file.as_deref().unwrap_or(DEFAULT_SYSCTL_FILE))?;
     let text = EditableFile::open(host_state, &file)?;
     let before = text.content.clone().unwrap_or_default();
     let after = with_parameter(&before, name, (!absent).then_some(&*value));
     // The kernel has the actual value. The file holds only the value for the next boot.
-    let now = match host_state.get(&file_read(&proc_path(name)))? {
-        ReadResult::File(now) => now.as_ref().map(|now| plain_text(now)),
+    let current = match host_state.get(&file_read(&proc_path(name)))? {
+        ReadResult::File(current) => current.as_ref().map(|current| plain_text(current)),
         other => return Err(unexpected_response(other)),
     };
-    let same = |now: &String| now.split_whitespace().eq(value.split_whitespace());
-    let is_set = now.as_ref().is_some_and(same);
+    let equals_desired = |current: &String| current.split_whitespace().eq(value.split_whitespace());
+    let is_set = current.as_ref().is_some_and(equals_desired);
     let reload = args.reload.unwrap_or(true);
     let mut plan = ModulePlan::default();
     if configured_value(&before, name) != (!absent).then_some(value.clone()) {
-        plan = text.plan_write(input, host_state, &EditArgs::at(&file), after)?;
+        plan = text.plan_write(input, host_state, &EditArgs::for_path(&file), after)?;
     }
     let ignore = args.ignoreerrors.then_some("-e");
     if args.sysctl_set && !absent && !is_set {
         let pair = format!("{name}={value}");
         let argv: Vec<&str> = ["sysctl"].into_iter().chain(ignore).chain(["-w", &pair]).collect();
-        plan.change(run(&argv), format!("{name} is {}", now.as_deref().unwrap_or("unknown")));
+        plan.change(run(&argv), format!("{name} is {}", current.as_deref().unwrap_or("unknown")));
     }
     let changed = !plan.changes.is_empty();
     if reload && (changed || (!absent && !is_set)) {
         let argv: Vec<&str> = ["sysctl"].into_iter().chain(ignore).chain(["-p", &file]).collect();
-        plan.change(run(&argv), format!("{name} is {}", now.as_deref().unwrap_or("unknown")));
+        plan.change(run(&argv), format!("{name} is {}", current.as_deref().unwrap_or("unknown")));
     }
     Ok(plan)
 }
@@ -120,7 +121,7 @@ fn pair(line: &str) -> Option<(&str, &str)> {
 
 /// Returns the last value that the file sets for the parameter.
 fn configured_value(text: &str, name: &str) -> Option<String> {
-    let mut values = text.lines().rev().filter_map(pair).filter(|(known, _)| *known == name);
+    let mut values = text.lines().rev().filter_map(pair).filter(|(key, _)| *key == name);
     values.next().map(|(_, value)| value.to_owned())
 }
 
@@ -130,17 +131,17 @@ fn with_parameter(text: &str, name: &str, value: Option<&str>) -> String {
     let mut seen: Vec<&str> = Vec::new();
     let mut out = String::new();
     for line in text.lines() {
-        let Some((known, is)) = pair(line) else {
+        let Some((key, existing_value)) = pair(line) else {
             out.push_str(line.trim());
             out.push('\n');
             continue;
         };
-        if seen.contains(&known) {
+        if seen.contains(&key) {
             continue;
         }
-        seen.push(known);
-        if let Some(value) = if known == name { value } else { Some(is) } {
-            out.extend([known, "=", value, "\n"]);
+        seen.push(key);
+        if let Some(value) = if key == name { value } else { Some(existing_value) } {
+            out.extend([key, "=", value, "\n"]);
         }
     }
     if let Some(value) = value.filter(|_| !seen.contains(&name)) {

@@ -140,34 +140,38 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             plan.set_result("force", args.force);
         }
         Some(existing) => {
-            modify(host_state, &mut plan, &args, existing)?;
+            plan_usermod(host_state, &mut plan, &args, existing)?;
             set_user_fields(&mut plan.result, existing);
         }
         None => {
-            let home = args.create_home.unwrap_or(true);
+            let create_home = args.create_home.unwrap_or(true);
             plan.change(
-                create(host_state, &args, home)?,
+                useradd_change(host_state, &args, create_home)?,
                 format!("user {} does not exist", args.name),
             );
-            plan.set_result("create_home", home);
+            plan.set_result("create_home", create_home);
             plan.set_result("system", args.system);
         }
     }
     if present {
-        passwords(host_state, &mut plan, &args, existing.is_some())?;
+        plan_password(host_state, &mut plan, &args, existing.is_some())?;
         if args.generate_ssh_key {
             key(host_state, &mut plan, &args, existing)?;
         }
         if !plan.changes.is_empty() {
             // Read the resulting account back from the host.
-            let ask = change_command(&["getent", "passwd", &args.name]);
-            plan.changes.push(Change::Run(ask));
+            let read_back = change_command(&["getent", "passwd", &args.name]);
+            plan.changes.push(Change::Run(read_back));
         }
     }
     Ok(plan)
 }
 
-fn create(host_state: &HostState, args: &Args, home: bool) -> Result<Change, PlanError> {
+fn useradd_change(
+    host_state: &HostState,
+    args: &Args,
+    create_home: bool,
+) -> Result<Change, PlanError> {
     let uid = args.uid.map(|uid| uid.to_string());
     let groups = args.groups.as_ref().map(|groups| groups.join(","));
     let umask = args.umask.as_ref().map(|umask| format!("UMASK={umask}"));
@@ -178,7 +182,7 @@ fn create(host_state: &HostState, args: &Args, home: bool) -> Result<Change, Pla
     if args.group.is_none() && host_state.getent_entry("group", &args.name)?.is_some() {
         argv.push("--no-user-group");
     }
-    argv.push(if home { "--create-home" } else { "--no-create-home" });
+    argv.push(if create_home { "--create-home" } else { "--no-create-home" });
     let options = [
         ("--uid", uid.as_deref()),
         ("--gid", args.group.as_deref()),
@@ -186,8 +190,8 @@ fn create(host_state: &HostState, args: &Args, home: bool) -> Result<Change, Pla
         ("--comment", args.comment.as_deref()),
         ("--home-dir", args.home.as_deref()),
         ("--shell", args.shell.as_deref()),
-        ("--skel", args.skeleton.as_deref().filter(|_| home)),
-        ("--key", umask.as_deref().filter(|_| home)),
+        ("--skel", args.skeleton.as_deref().filter(|_| create_home)),
+        ("--key", umask.as_deref().filter(|_| create_home)),
     ];
     for (option, value) in options {
         argv.extend(value.into_iter().flat_map(|value| [option, value]));
@@ -196,37 +200,37 @@ fn create(host_state: &HostState, args: &Args, home: bool) -> Result<Change, Pla
     Ok(run(&argv))
 }
 
-fn modify(
+fn plan_usermod(
     host_state: &HostState,
     plan: &mut ModulePlan,
     args: &Args,
     existing: &UserFacts,
 ) -> Result<(), PlanError> {
-    let mut words: Vec<String> = Vec::new();
+    let mut options: Vec<String> = Vec::new();
     let mut reasons = Vec::new();
-    let mut differs = |option: &str, what: &str, is: &str, wanted: &str| {
-        words.extend([option.to_owned(), wanted.to_owned()]);
-        reasons.push(format!("{what} is {is:?}, should be {wanted:?}"));
+    let mut record_difference = |option: &str, label: &str, current: &str, wanted: &str| {
+        options.extend([option.to_owned(), wanted.to_owned()]);
+        reasons.push(format!("{label} is {current:?}, should be {wanted:?}"));
     };
     if let Some(uid) = args.uid.filter(|uid| *uid != existing.uid) {
-        differs("--uid", "the UID", &existing.uid.to_string(), &uid.to_string());
+        record_difference("--uid", "the UID", &existing.uid.to_string(), &uid.to_string());
     }
     if let Some(group) = &args.group
         && *group != existing.group
         && *group != existing.gid.to_string()
     {
-        differs("--gid", "the group", &existing.group, group);
+        record_difference("--gid", "the group", &existing.group, group);
     }
     if let Some(comment) = args.comment.as_ref().filter(|comment| **comment != existing.comment) {
-        differs("--comment", "the comment", &existing.comment, comment);
+        record_difference("--comment", "the comment", &existing.comment, comment);
     }
     if let Some(shell) = args.shell.as_ref().filter(|shell| **shell != existing.shell) {
-        differs("--shell", "the shell", &existing.shell, shell);
+        record_difference("--shell", "the shell", &existing.shell, shell);
     }
     if let Some(home) = &args.home
         && home.trim_end_matches('/') != existing.home.trim_end_matches('/')
     {
-        differs("--home", "the home directory", &existing.home, home);
+        record_difference("--home", "the home directory", &existing.home, home);
     }
     if let Some(wanted) = &args.groups {
         let mut wanted: Vec<String> =
@@ -245,7 +249,7 @@ fn modify(
         wanted.sort();
         wanted.dedup();
         if wanted != existing.groups {
-            differs(
+            record_difference(
                 "--groups",
                 "the supplementary group list",
                 &existing.groups.join(","),
@@ -255,7 +259,7 @@ fn modify(
     }
     if !reasons.is_empty() {
         let mut argv = vec!["usermod"];
-        argv.extend(words.iter().map(String::as_str));
+        argv.extend(options.iter().map(String::as_str));
         let moves = args.move_home && argv.contains(&"--home");
         argv.extend(moves.then_some("--move-home"));
         argv.extend(args.non_unique.then_some("--non-unique"));
@@ -266,7 +270,7 @@ fn modify(
 }
 
 /// Plans the password, its lock, and the expiry of the password and the account.
-fn passwords(
+fn plan_password(
     host_state: &HostState,
     plan: &mut ModulePlan,
     args: &Args,
@@ -275,16 +279,16 @@ fn passwords(
     let needs_shadow =
         args.password.is_some() || args.password_lock.is_some() || args.expires.is_some();
     let line = if needs_shadow && exists { shadow(host_state, &args.name)? } else { Vec::new() };
-    let field = |at: usize| line.get(at).map_or("", String::as_str);
+    let field = |index: usize| line.get(index).map_or("", String::as_str);
     let name = args.name.as_str();
-    let always = args.update_password.as_deref() != Some("on_create") || !exists;
-    if let Some(password) = args.password.as_ref().filter(|_| always)
+    let should_update = args.update_password.as_deref() != Some("on_create") || !exists;
+    if let Some(password) = args.password.as_ref().filter(|_| should_update)
         && field(1).trim_start_matches('!') != password.trim_start_matches('!')
     {
         // Use standard input, because all users can read a command's arguments.
         let stdin = Some(Bytes::from(format!("{name}:{password}\n")));
-        let set = CommandSpec { stdin, ..change_command(&["chpasswd", "--encrypted"]) };
-        plan.change(Change::Run(set), format!("{name} has a different password"));
+        let change = CommandSpec { stdin, ..change_command(&["chpasswd", "--encrypted"]) };
+        plan.change(Change::Run(change), format!("{name} has a different password"));
     }
     let is_locked = field(1).starts_with('!');
     match args.password_lock {
@@ -307,20 +311,20 @@ fn passwords(
             let date = DateTime::from_timestamp(days * 86_400, 0).unwrap_or_default();
             let date = date.format("%Y-%m-%d").to_string();
             let date = if expires < 0.0 { "" } else { &date };
-            let set = run(&["usermod", "--expiredate", date, "--", name]);
-            plan.change(set, format!("{name} has a different expiry date"));
+            let change = run(&["usermod", "--expiredate", date, "--", name]);
+            plan.change(change, format!("{name} has a different expiry date"));
         }
     }
-    for (option, wanted, at) in [
+    for (option, wanted, index) in [
         ("--mindays", args.password_expire_min, 3),
         ("--maxdays", args.password_expire_max, 4),
         ("--warndays", args.password_expire_warn, 5),
     ] {
         let Some(wanted) = wanted.map(|days| days.to_string()) else { continue };
         let line = if exists { shadow(host_state, name)? } else { Vec::new() };
-        if line.get(at) != Some(&wanted) {
-            let set = run(&["chage", option, &wanted, "--", name]);
-            plan.change(set, format!("the password of {name} has different aging limits"));
+        if line.get(index) != Some(&wanted) {
+            let change = run(&["chage", option, &wanted, "--", name]);
+            plan.change(change, format!("the password of {name} has different aging limits"));
         }
     }
     Ok(())
@@ -330,8 +334,8 @@ fn passwords(
 fn shadow(host_state: &HostState, name: &str) -> Result<Vec<String>, PlanError> {
     match host_state.get(&file_read(SHADOW))? {
         ReadResult::File(bytes) => {
-            let all = text(bytes.as_deref().unwrap_or_default());
-            let line = all.lines().find(|line| line.split(':').next() == Some(name));
+            let content = text(bytes.as_deref().unwrap_or_default());
+            let line = content.lines().find(|line| line.split(':').next() == Some(name));
             Ok(line.unwrap_or_default().split(':').map(str::to_owned).collect())
         }
         other => Err(unexpected_response(other)),
@@ -372,7 +376,7 @@ fn key(
     let comment = args.ssh_key_comment.as_deref().unwrap_or("ansible-generated");
     let mut argv = vec!["ssh-keygen", "-q", "-t", kind, "-C", comment, "-f", &path];
     argv.extend(bits.iter().flat_map(|bits| ["-b", bits.as_str()]));
-    let make = match args.ssh_key_passphrase.as_deref().filter(|secret| !secret.is_empty()) {
+    let keygen = match args.ssh_key_passphrase.as_deref().filter(|secret| !secret.is_empty()) {
         None => {
             argv.extend(["-N", ""]);
             change_command(&argv)
@@ -386,7 +390,7 @@ fn key(
             CommandSpec { script: Some(Bytes::from(askpass)), ..change_command(&askpass_argv) }
         }
     };
-    plan.change(Change::Run(make), format!("{path} does not exist"));
+    plan.change(Change::Run(keygen), format!("{path} does not exist"));
     for path in [&path, &public] {
         let (path, owner) = (path.clone(), owner.clone());
         plan.changes.push(Change::SetAttributes { path, mode: None, owner, group: None });
@@ -404,9 +408,9 @@ fn set_user_fields(result: &mut Map<String, Json>, user: &UserFacts) {
     set("comment", user.comment.as_str().into());
 }
 
-fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, done: &[ChangeResult]) {
-    let printed: Vec<String> = outputs(done).map(|output| text(&output.stdout)).collect();
-    for output_line in &printed {
+fn conclude(_: &ModuleInput, result: &mut Map<String, Json>, change_results: &[ChangeResult]) {
+    let stdouts: Vec<String> = outputs(change_results).map(|output| text(&output.stdout)).collect();
+    for output_line in &stdouts {
         let fields: Vec<&str> = output_line.split(':').collect();
         if let [_, _, uid, gid, comment, home, shell] = fields.as_slice() {
             let user = UserFacts {

@@ -18,7 +18,10 @@ impl FilterArgs {
 
     /// Takes the next positional argument, or else the keyword argument `name`. The value may be
     /// undefined.
-    pub(in crate::template) fn any(&mut self, name: &str) -> Result<Option<Value>, Error> {
+    pub(in crate::template) fn next_or_undefined(
+        &mut self,
+        name: &str,
+    ) -> Result<Option<Value>, Error> {
         match self.positional.next() {
             Some(value) => Ok(Some(value)),
             None if self.named.has(name) => self.named.get::<Value>(name).map(Some),
@@ -29,23 +32,23 @@ impl FilterArgs {
     /// Takes the next positional argument, or else the keyword argument `name`. An undefined value
     /// is an error.
     pub(in crate::template) fn next(&mut self, name: &str) -> Result<Option<Value>, Error> {
-        match self.any(name)? {
+        match self.next_or_undefined(name)? {
             Some(value) if value.is_undefined() => {
-                let why = format!("the argument `{name}` is undefined");
-                Err(Error::new(ErrorKind::UndefinedError, why))
+                let message = format!("the argument `{name}` is undefined");
+                Err(Error::new(ErrorKind::UndefinedError, message))
             }
             value => Ok(value),
         }
     }
 
     /// Takes a required argument.
-    pub(in crate::template) fn need(&mut self, name: &str) -> Result<Value, Error> {
+    pub(in crate::template) fn required(&mut self, name: &str) -> Result<Value, Error> {
         self.next(name)?.ok_or_else(|| invalid(format!("the argument `{name}` is missing")))
     }
 
     /// Takes a required string argument.
-    pub(in crate::template) fn need_text(&mut self, name: &str) -> Result<String, Error> {
-        super::text_of(&self.need(name)?)
+    pub(in crate::template) fn required_text(&mut self, name: &str) -> Result<String, Error> {
+        super::text_of(&self.required(name)?)
     }
 
     /// Takes an optional string argument. `none` counts as absent.
@@ -71,8 +74,8 @@ impl FilterArgs {
             ValueKind::String => value.as_str().and_then(|text| text.trim().parse().ok()),
             _ => value.as_i64(),
         };
-        let wrong = || invalid(format!("the argument `{name}` must be an integer"));
-        number.map(Some).ok_or_else(wrong)
+        let type_error = || invalid(format!("the argument `{name}` must be an integer"));
+        number.map(Some).ok_or_else(type_error)
     }
 
     /// Takes all remaining positional arguments.
@@ -87,7 +90,7 @@ impl FilterArgs {
     }
 
     /// Checks that no arguments are left.
-    pub(in crate::template) fn end(&mut self) -> Result<(), Error> {
+    pub(in crate::template) fn finish(&mut self) -> Result<(), Error> {
         if self.positional.next().is_some() {
             return Err(Error::from(ErrorKind::TooManyArguments));
         }

@@ -14,15 +14,18 @@ const OCCURRENCES_MAX: usize = 11_000;
 const SPAN_DAYS_MAX: i64 = 9 * 366;
 
 pub(super) fn register(env: &mut Environment<'static>) {
-    add_filter(env, "cron_gap", |schedule, _| gap(&text_of(schedule)?).map(Value::from));
+    add_filter(env, "cron_gap", |schedule, _| {
+        longest_gap_minutes(&text_of(schedule)?).map(Value::from)
+    });
 }
 
 /// Returns the longest interval between two occurrences of a schedule, in minutes.
-fn gap(schedule: &str) -> Result<i64, Error> {
-    let wrong = |why: &str| invalid(format!("`{schedule}` is not a schedule: {why}"));
+fn longest_gap_minutes(schedule: &str) -> Result<i64, Error> {
+    let schedule_error =
+        |reason: &str| invalid(format!("`{schedule}` is not a schedule: {reason}"));
     let times = Schedule::parse(schedule).map_err(invalid)?;
     let next = |after: &DateTime<Utc>| times.next(after);
-    let first = next(&DateTime::UNIX_EPOCH).ok_or_else(|| wrong("it never fires"))?;
+    let first = next(&DateTime::UNIX_EPOCH).ok_or_else(|| schedule_error("it never fires"))?;
     let end = first + TimeDelta::days(SPAN_DAYS_MAX);
     let times = std::iter::successors(Some(first), next)
         .take(OCCURRENCES_MAX)
@@ -30,7 +33,7 @@ fn gap(schedule: &str) -> Result<i64, Error> {
     let times: Vec<DateTime<Utc>> = times.collect();
     let gaps =
         times.windows(2).filter_map(|pair| Some((*pair.last()? - *pair.first()?).num_minutes()));
-    gaps.max().ok_or_else(|| wrong("it fires only once"))
+    gaps.max().ok_or_else(|| schedule_error("it fires only once"))
 }
 
 #[cfg(test)]
@@ -50,8 +53,8 @@ mod tests {
             ("@every 6h", 360),
             ("CRON_TZ=Asia/Tokyo @midnight", 1440),
         ] {
-            assert_eq!(gap(schedule).unwrap(), minutes, "{schedule}");
+            assert_eq!(longest_gap_minutes(schedule).unwrap(), minutes, "{schedule}");
         }
-        assert!(gap("every day").is_err());
+        assert!(longest_gap_minutes("every day").is_err());
     }
 }

@@ -8,18 +8,18 @@ use minijinja::value::{Object, ObjectRepr, Rest, Value};
 use minijinja::{Error, ErrorKind, State};
 
 pub(super) fn cycler(items: Rest<Value>) -> Value {
-    Value::from_object(Cycler { items: items.0, turn: AtomicUsize::new(0) })
+    Value::from_object(Cycler { items: items.0, position: AtomicUsize::new(0) })
 }
 
 #[derive(Debug)]
 struct Cycler {
     items: Vec<Value>,
-    turn: AtomicUsize,
+    position: AtomicUsize,
 }
 
 impl Cycler {
-    fn at(&self, turn: usize) -> Option<Value> {
-        self.items.get(turn.checked_rem(self.items.len())?).cloned()
+    fn item_at(&self, position: usize) -> Option<Value> {
+        self.items.get(position.checked_rem(self.items.len())?).cloned()
     }
 }
 
@@ -29,7 +29,7 @@ impl Object for Cycler {
     }
 
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
-        self.at(self.turn.load(Relaxed)).filter(|_| key.as_str() == Some("current"))
+        self.item_at(self.position.load(Relaxed)).filter(|_| key.as_str() == Some("current"))
     }
 
     fn call_method(
@@ -39,9 +39,9 @@ impl Object for Cycler {
         _: &[Value],
     ) -> Result<Value, Error> {
         match method {
-            "next" => Ok(self.at(self.turn.fetch_add(1, Relaxed)).unwrap_or_default()),
+            "next" => Ok(self.item_at(self.position.fetch_add(1, Relaxed)).unwrap_or_default()),
             "reset" => {
-                self.turn.store(0, Relaxed);
+                self.position.store(0, Relaxed);
                 Ok(Value::from(()))
             }
             _ => Err(Error::from(ErrorKind::UnknownMethod)),

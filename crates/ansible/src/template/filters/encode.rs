@@ -22,8 +22,8 @@ pub(super) fn register(env: &mut Environment<'static>) {
                 return Err(invalid(format!("unknown encoding `{other}`; use utf-8 or utf-16-le")));
             }
         };
-        let safe = args.flag("urlsafe", false)?;
-        Ok(Value::from(if safe { URL_SAFE.encode(bytes) } else { STANDARD.encode(bytes) }))
+        let url_safe = args.flag("urlsafe", false)?;
+        Ok(Value::from(if url_safe { URL_SAFE.encode(bytes) } else { STANDARD.encode(bytes) }))
     });
     add_filter(env, "b64decode", b64decode);
     add_filter(env, "to_json", |value, args| json_text(value, args, false));
@@ -53,11 +53,11 @@ pub(super) fn register(env: &mut Environment<'static>) {
         })
     });
     add_filter(env, "from_yaml", |value, _| match value.as_str() {
-        Some(text) => parsed(text),
+        Some(text) => parse_yaml(text),
         None => Ok(value.clone()),
     });
     add_filter(env, "from_yaml_all", |value, _| match value.as_str() {
-        Some(text) => documents(text).into_iter().map(|part| parsed(&part)).collect(),
+        Some(text) => split_documents(text).into_iter().map(|part| parse_yaml(&part)).collect(),
         None => Ok(value.clone()),
     });
 }
@@ -73,9 +73,9 @@ fn encoding(args: &mut FilterArgs) -> Result<String, Error> {
 fn b64decode(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let text = text_of(value)?;
     let encoding = encoding(args)?;
-    let safe = args.flag("urlsafe", false)?;
+    let url_safe = args.flag("urlsafe", false)?;
     let text: String = text.split_whitespace().collect();
-    let bytes = if safe { URL_SAFE.decode(text) } else { STANDARD.decode(text) };
+    let bytes = if url_safe { URL_SAFE.decode(text) } else { STANDARD.decode(text) };
     let bytes = bytes.map_err(|_| invalid("the text is not base64"))?;
     let decoded = if encoding == "utf-16-le" {
         let (pairs, _) = bytes.as_chunks();
@@ -135,20 +135,20 @@ fn yaml_text(
     yaml::dump(&to_json(value)?, style).map(Value::from).map_err(invalid)
 }
 
-fn parsed(text: &str) -> Result<Value, Error> {
+fn parse_yaml(text: &str) -> Result<Value, Error> {
     yaml::parse("text", text)
         .map(|document| from_json(&document.root().to_json()))
-        .map_err(|findings| invalid(yaml::report(&findings)))
+        .map_err(|diagnostics| invalid(yaml::report(&diagnostics)))
 }
 
 /// Splits a YAML stream into its documents.
-fn documents(text: &str) -> Vec<String> {
+fn split_documents(text: &str) -> Vec<String> {
     let mut parts = vec![String::new()];
     for line in text.split_inclusive('\n') {
-        let mark = line.trim_end();
-        if mark == "---" || mark.starts_with("--- ") {
-            parts.push(mark.get(3..).unwrap_or_default().to_owned());
-        } else if mark != "..."
+        let trimmed = line.trim_end();
+        if trimmed == "---" || trimmed.starts_with("--- ") {
+            parts.push(trimmed.get(3..).unwrap_or_default().to_owned());
+        } else if trimmed != "..."
             && let Some(last) = parts.last_mut()
         {
             last.push_str(line);

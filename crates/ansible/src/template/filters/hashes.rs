@@ -9,7 +9,7 @@ use sha1::{Digest, Sha1};
 use sha2::{Sha224, Sha256, Sha384, Sha512};
 
 use super::{FilterArgs, add_filter, invalid, text_of};
-use crate::template::scope::{current, outside};
+use crate::template::scope::{current_scope, lookup_context};
 
 /// The default namespace of Ansible's `to_uuid`.
 const NAMESPACE: &str = "361E6D51-FAEC-444A-9079-341386DA8E2E";
@@ -19,10 +19,10 @@ const CRYPT_ALPHABET: &[u8; 64] =
     b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
 /// The number of rounds that a password hash implies when it has no `rounds=` field.
-const ROUNDS: u32 = 5_000;
+const IMPLICIT_ROUNDS: u32 = 5_000;
 
 /// The default bcrypt cost.
-const COST: u32 = 12;
+const BCRYPT_COST_DEFAULT: u32 = 12;
 
 pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "hash", |value, args| {
@@ -34,8 +34,8 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "checksum", |value, _| hash(&text_of(value)?, "sha1").map(Value::from));
     add_filter(env, "to_uuid", to_uuid);
     add_filter(env, "password_hash", password_hash);
-    add_filter(env, "vault", seal);
-    add_filter(env, "unvault", open);
+    add_filter(env, "vault", vault_encrypt);
+    add_filter(env, "unvault", vault_decrypt);
 }
 
 /// Returns the hex-encoded hash of `text`.
@@ -48,8 +48,8 @@ fn hash(text: &str, kind: &str) -> Result<String, Error> {
         "sha384" => hex::encode(Sha384::digest(text)),
         "sha512" => hex::encode(Sha512::digest(text)),
         other => {
-            let known = "md5, sha1, sha224, sha256, sha384, sha512";
-            return Err(invalid(format!("unknown hash `{other}`; use one of {known}")));
+            let supported = "md5, sha1, sha224, sha256, sha384, sha512";
+            return Err(invalid(format!("unknown hash `{other}`; use one of {supported}")));
         }
     })
 }
@@ -62,9 +62,9 @@ fn to_uuid(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
         .filter(|bytes| bytes.len() == 16)
         .ok_or_else(|| invalid("`namespace` is not a UUID"))?;
     let mut bytes = Sha1::new().chain_update(namespace).chain_update(text_of(value)?).finalize();
-    for (at, keep, version) in [(6, 0x0f, 0x50), (8, 0x3f, 0x80)] {
-        if let Some(byte) = bytes.get_mut(at) {
-            *byte = *byte & keep | version;
+    for (index, mask, version) in [(6, 0x0f, 0x50), (8, 0x3f, 0x80)] {
+        if let Some(byte) = bytes.get_mut(index) {
+            *byte = *byte & mask | version;
         }
     }
     let digits = hex::encode(bytes);
@@ -86,7 +86,7 @@ fn password_hash(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     }
     let salt = match salt {
         Some(salt) => salt,
-        None => random_text(size.min(16))?,
+        None => random_salt(size.min(16))?,
     };
     if salt.len() > 16 || !salt.bytes().all(|byte| CRYPT_ALPHABET.contains(&byte)) {
         return Err(invalid("a salt must consist of at most 16 letters, digits, dots and slashes"));
@@ -99,17 +99,17 @@ fn bcrypt_hash(password: &str, salt: Option<&str>, cost: Option<u32>) -> Result<
         return Err(invalid("a custom salt is supported only for sha512 and sha256"));
     }
     let mut salt = [0; 16];
-    outside()?.random(&mut salt).map_err(invalid)?;
-    let parts = bcrypt::hash_with_salt(password, cost.unwrap_or(COST), salt);
+    lookup_context()?.random(&mut salt).map_err(invalid)?;
+    let parts = bcrypt::hash_with_salt(password, cost.unwrap_or(BCRYPT_COST_DEFAULT), salt);
     parts
         .map(|parts| parts.format_for_version(bcrypt::Version::TwoB))
         .map_err(|error| invalid(error.to_string()))
 }
 
 /// Returns a random string from the password hash alphabet.
-pub(in crate::template) fn random_text(length: usize) -> Result<String, Error> {
+pub(in crate::template) fn random_salt(length: usize) -> Result<String, Error> {
     let mut bytes = vec![0; length];
-    outside()?.random(&mut bytes).map_err(invalid)?;
+    lookup_context()?.random(&mut bytes).map_err(invalid)?;
     let letter =
         |byte: u8| CRYPT_ALPHABET.get(usize::from(byte % 64)).copied().map_or('.', char::from);
     Ok(bytes.into_iter().map(letter).collect())
@@ -121,8 +121,8 @@ pub(in crate::template) fn crypt(
     salt: &str,
     rounds: Option<u32>,
 ) -> Result<String, Error> {
-    let long = if kind.starts_with("sha512") { 656_000 } else { 535_000 };
-    let rounds = rounds.unwrap_or(long);
+    let default_rounds = if kind.starts_with("sha512") { 656_000 } else { 535_000 };
+    let rounds = rounds.unwrap_or(default_rounds);
     let params = sha_crypt::Params::new(rounds)
         .map_err(|_| invalid("`rounds` must be from 1000 to 999999999"))?;
     let (password, bytes) = (password.as_bytes(), salt.as_bytes());
@@ -130,24 +130,35 @@ pub(in crate::template) fn crypt(
         "sha512" | "sha512_crypt" => {
             let hash = sha_crypt::sha512_crypt(password, bytes, params);
             // Byte triples whose indexes advance by 22, followed by the last byte.
-            (6, crypt_letters(&hash, 21, |n| [n * 22 % 63, (n * 22 + 21) % 63, (n * 22 + 42) % 63]))
+            (
+                6,
+                encode_crypt_base64(&hash, 21, |n| {
+                    [n * 22 % 63, (n * 22 + 21) % 63, (n * 22 + 42) % 63]
+                }),
+            )
         }
         "sha256" | "sha256_crypt" => {
             let hash = sha_crypt::sha256_crypt(password, bytes, params);
-            (5, crypt_letters(&hash, 10, |n| [n * 21 % 30, (n * 21 + 10) % 30, (n * 21 + 20) % 30]))
+            (
+                5,
+                encode_crypt_base64(&hash, 10, |n| {
+                    [n * 21 % 30, (n * 21 + 10) % 30, (n * 21 + 20) % 30]
+                }),
+            )
         }
         other => {
             return Err(invalid(format!("unknown password hash `{other}`; use sha512 or sha256")));
         }
     };
-    let rounds_field = if rounds == ROUNDS { String::new() } else { format!("rounds={rounds}$") };
+    let rounds_field =
+        if rounds == IMPLICIT_ROUNDS { String::new() } else { format!("rounds={rounds}$") };
     Ok(format!("${id}${rounds_field}{salt}${digits}"))
 }
 
 /// Encodes a hash in the crypt alphabet: groups of three bytes at the indexes from `order`, then
 /// the remaining bytes.
-fn crypt_letters(hash: &[u8], groups: usize, order: impl Fn(usize) -> [usize; 3]) -> String {
-    let byte = |at: usize| hash.get(at).copied().map_or(0, u32::from);
+fn encode_crypt_base64(hash: &[u8], groups: usize, order: impl Fn(usize) -> [usize; 3]) -> String {
+    let byte = |index: usize| hash.get(index).copied().map_or(0, u32::from);
     let mut out = String::new();
     let mut put = |mut bits: u32, letters: usize| {
         for _ in 0..letters {
@@ -165,9 +176,9 @@ fn crypt_letters(hash: &[u8], groups: usize, order: impl Fn(usize) -> [usize; 3]
     out
 }
 
-fn seal(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
+fn vault_encrypt(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let plain = Secret::new(text_of(value)?);
-    let password = Secret::new(args.need_text("secret")?);
+    let password = Secret::new(args.required_text("secret")?);
     let salt = args.text("salt")?;
     let label = args.text("vault_id")?.filter(|label| label != "filter_default");
     args.flag("wrap_object", false)?;
@@ -176,15 +187,15 @@ fn seal(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
         salt.into_bytes()
     } else {
         let mut salt = vec![0; 32];
-        outside()?.random(&mut salt).map_err(invalid)?;
+        lookup_context()?.random(&mut salt).map_err(invalid)?;
         salt
     };
     Ok(Value::from(vault::seal(&plain, &password, &salt, label.as_deref())))
 }
 
-fn open(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
+fn vault_decrypt(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let text = text_of(value)?;
-    let password = Secret::new(args.need_text("secret")?);
+    let password = Secret::new(args.required_text("secret")?);
     args.text("vault_id")?;
     args.text("vaultid")?;
     if !vault::is_encrypted(text.as_bytes()) {
@@ -193,6 +204,6 @@ fn open(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let mut keys = vault::Vault::default();
     keys.add("default", password);
     let plain = keys.open(&text).map_err(|error| invalid(error.to_string()))?;
-    current()?.run.mark_secret();
+    current_scope()?.state.mark_secret();
     Ok(Value::from(plain.expose()))
 }

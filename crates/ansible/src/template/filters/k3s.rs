@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use k3sup_rs_cluster::k3s::installed;
 use k3sup_rs_cluster::rolling::skew::{Version, store_refusal};
-use k3sup_rs_core::version::of_k3s;
+use k3sup_rs_core::version::k3s_binary_version;
 use minijinja::value::Value;
 use minijinja::{Environment, Error};
 use serde_json::{Map, Value as Json};
@@ -14,35 +14,37 @@ use super::super::json::{from_json, to_json};
 use super::{add_filter, invalid, items_of, text_of};
 
 pub(super) fn register(env: &mut Environment<'static>) {
-    add_filter(env, "k3s_settings", |arguments, _| of_arguments(arguments));
-    add_filter(env, "k3s_changes", |wanted, args| changes(wanted, &args.need("there")?));
+    add_filter(env, "k3s_settings", |arguments, _| settings_from_arguments(arguments));
+    add_filter(env, "k3s_changes", |desired, args| {
+        changed_settings(desired, &args.required("there")?)
+    });
     add_filter(env, "without_flags", |text, args| {
-        without_flags(&text_of(text)?, &args.need("names")?).map(Value::from)
+        without_flags(&text_of(text)?, &args.required("names")?).map(Value::from)
     });
     add_filter(env, "with_environment", |text, args| {
-        with_environment(&text_of(text)?, &args.need("variables")?).map(Value::from)
+        with_environment(&text_of(text)?, &args.required("variables")?).map(Value::from)
     });
-    add_filter(env, "assignments", |list, _| assignments(list));
+    add_filter(env, "assignments", |list, _| parse_assignments(list));
     add_filter(env, "k3s_since", |output, args| {
         let releases: Result<Vec<String>, Error> =
-            items_of(&args.need("releases")?)?.iter().map(text_of).collect();
-        is_since(&text_of(output)?, &releases?).map(Value::from)
+            items_of(&args.required("releases")?)?.iter().map(text_of).collect();
+        has_change_from(&text_of(output)?, &releases?).map(Value::from)
     });
     add_filter(env, "k3s_data_refusal", |from, args| {
-        Ok(Value::from(data_refusal(&text_of(from)?, &args.need_text("to")?)))
+        Ok(Value::from(data_incompatibility(&text_of(from)?, &args.required_text("to")?)))
     });
 }
 
 /// Converts K3s command-line arguments to a mapping of settings.
-fn of_arguments(arguments: &Value) -> Result<Value, Error> {
-    Ok(from_json(&Json::Object(installed::of_arguments(&text_of(arguments)?))))
+fn settings_from_arguments(arguments: &Value) -> Result<Value, Error> {
+    Ok(from_json(&Json::Object(installed::config_from_arguments(&text_of(arguments)?))))
 }
 
 /// Returns the `wanted` settings that differ from the host's `current` settings.
-fn changes(wanted: &Value, current: &Value) -> Result<Value, Error> {
+fn changed_settings(desired: &Value, current: &Value) -> Result<Value, Error> {
     let current: installed::Settings = serde_json::from_value(to_json(current)?)
         .map_err(|_| invalid("the host's settings are not lists of strings"))?;
-    Ok(from_json(&Json::Object(installed::changes(&mapping(wanted)?, &current))))
+    Ok(from_json(&Json::Object(installed::changes(&to_json_map(desired)?, &current))))
 }
 
 /// Removes the named flags from the command line in a unit file.
@@ -53,7 +55,7 @@ fn without_flags(text: &str, names: &Value) -> Result<String, Error> {
 
 /// Sets `variables` in the text of an environment file.
 fn with_environment(text: &str, variables: &Value) -> Result<String, Error> {
-    let variables = mapping(variables)?;
+    let variables = to_json_map(variables)?;
     let text_of = |value: &Json| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let variables: BTreeMap<String, String> =
         variables.iter().map(|(name, value)| (name.clone(), text_of(value))).collect();
@@ -61,19 +63,19 @@ fn with_environment(text: &str, variables: &Value) -> Result<String, Error> {
 }
 
 /// Converts a list of `NAME=value` strings to a mapping.
-fn assignments(list: &Value) -> Result<Value, Error> {
-    let mut found = Map::new();
+fn parse_assignments(list: &Value) -> Result<Value, Error> {
+    let mut variables = Map::new();
     for item in items_of(list)? {
         let text = text_of(&item)?;
         let Some((name, value)) = text.split_once('=') else {
             return Err(invalid("an item is not `NAME=value`"));
         };
-        found.insert(name.trim().to_owned(), value.into());
+        variables.insert(name.trim().to_owned(), value.into());
     }
-    Ok(from_json(&Json::Object(found)))
+    Ok(from_json(&Json::Object(variables)))
 }
 
-fn mapping(value: &Value) -> Result<Map<String, Json>, Error> {
+fn to_json_map(value: &Value) -> Result<Map<String, Json>, Error> {
     match to_json(value)? {
         Json::Object(map) => Ok(map),
         Json::Null => Ok(Map::new()),
@@ -83,26 +85,28 @@ fn mapping(value: &Value) -> Result<Map<String, Json>, Error> {
 
 /// Returns the reason that one K3s version cannot use a server's data from another, given the
 /// `--version` output of both. Empty if no incompatibility is known.
-fn data_refusal(from: &str, to: &str) -> String {
-    let versions = of_k3s(from.as_bytes()).zip(of_k3s(to.as_bytes()));
+fn data_incompatibility(from: &str, to: &str) -> String {
+    let versions = k3s_binary_version(from.as_bytes()).zip(k3s_binary_version(to.as_bytes()));
     versions.and_then(|(from, to)| store_refusal(&from, &to)).unwrap_or_default()
 }
 
 /// Returns whether the K3s that printed `output` for `--version` has a change that first appeared in
 /// `releases`, one for each minor version that received it. Later minor versions have the change, and a
 /// build whose version cannot be read is assumed to have it.
-fn is_since(output: &str, releases: &[String]) -> Result<bool, Error> {
-    let firsts: Option<Vec<Version>> = releases.iter().map(|text| Version::parse(text)).collect();
-    let firsts = firsts.ok_or_else(|| invalid("a release is not a version such as 1.30.11"))?;
-    let Some(text) = of_k3s(output.as_bytes()) else { return Ok(true) };
+fn has_change_from(output: &str, releases: &[String]) -> Result<bool, Error> {
+    let first_versions: Option<Vec<Version>> =
+        releases.iter().map(|text| Version::parse(text)).collect();
+    let first_versions =
+        first_versions.ok_or_else(|| invalid("a release is not a version such as 1.30.11"))?;
+    let Some(text) = k3s_binary_version(output.as_bytes()) else { return Ok(true) };
     let Some(version) = Version::parse(&text) else { return Ok(true) };
     let is_same_minor = |release: &str| {
         let minor = |text: &str| text.split('.').nth(1).map(str::to_owned);
         minor(release) == minor(&text)
     };
-    Ok(match releases.iter().zip(&firsts).find(|(release, _)| is_same_minor(release)) {
+    Ok(match releases.iter().zip(&first_versions).find(|(release, _)| is_same_minor(release)) {
         Some((_, first)) => version >= *first,
-        None => firsts.iter().all(|first| version > *first),
+        None => first_versions.iter().all(|first| version > *first),
     })
 }
 
@@ -123,14 +127,14 @@ mod tests {
             ("dev", true),
         ] {
             let output = format!("k3s version {version} (ab)\ngo version go1.24");
-            assert_eq!(is_since(&output, &releases).unwrap(), expected, "{version}");
+            assert_eq!(has_change_from(&output, &releases).unwrap(), expected, "{version}");
         }
-        assert!(is_since("", &["soon".to_owned()]).is_err());
+        assert!(has_change_from("", &["soon".to_owned()]).is_err());
     }
 
     #[test]
     fn etcd_downgrades_are_refused_unless_versions_are_unknown() {
-        let refusal = |from: &str, to: &str| data_refusal(from, to);
+        let refusal = |from: &str, to: &str| data_incompatibility(from, to);
         assert_eq!(
             refusal(
                 "k3s version v1.33.11+k3s1 (ab)\ngo version go1.24",

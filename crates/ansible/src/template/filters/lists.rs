@@ -20,16 +20,16 @@ pub(super) fn register(env: &mut Environment<'static>) {
     });
     add_filter(env, "intersect", |left, args| {
         let right = other(args)?;
-        Ok(as_set(distinct(kept(items_of(left)?, |item| right.contains(item)))))
+        Ok(as_set(distinct(filter_items(items_of(left)?, |item| right.contains(item)))))
     });
     add_filter(env, "difference", |left, args| {
         let right = other(args)?;
-        Ok(as_set(distinct(kept(items_of(left)?, |item| !right.contains(item)))))
+        Ok(as_set(distinct(filter_items(items_of(left)?, |item| !right.contains(item)))))
     });
     add_filter(env, "symmetric_difference", |left, args| {
         let (left, right) = (items_of(left)?, other(args)?);
-        let mut all = kept(left.clone(), |item| !right.contains(item));
-        all.extend(kept(right, |item| !left.contains(item)));
+        let mut all = filter_items(left.clone(), |item| !right.contains(item));
+        all.extend(filter_items(right, |item| !left.contains(item)));
         Ok(as_set(distinct(all)))
     });
     add_filter(env, "flatten", |list, args| {
@@ -55,7 +55,8 @@ pub(super) fn register(env: &mut Environment<'static>) {
         Ok(tuples(permute(&items, length, false)?))
     });
     add_filter(env, "combinations", |list, args| {
-        let length = args.need("r")?.as_usize().ok_or_else(|| invalid("`r` must be an integer"))?;
+        let length =
+            args.required("r")?.as_usize().ok_or_else(|| invalid("`r` must be an integer"))?;
         Ok(tuples(permute(&items_of(list)?, length, true)?))
     });
     add_filter(env, "zip", |list, args| zip(list, args, false));
@@ -65,22 +66,22 @@ pub(super) fn register(env: &mut Environment<'static>) {
 
 /// Takes the second list of a set operation.
 fn other(args: &mut FilterArgs) -> Result<Vec<Value>, Error> {
-    items_of(&args.need("b")?)
+    items_of(&args.required("b")?)
 }
 
-fn kept(items: Vec<Value>, wanted: impl Fn(&Value) -> bool) -> Vec<Value> {
-    items.into_iter().filter(wanted).collect()
+fn filter_items(items: Vec<Value>, predicate: impl Fn(&Value) -> bool) -> Vec<Value> {
+    items.into_iter().filter(predicate).collect()
 }
 
 /// Removes duplicates, keeping the first occurrence of each item.
 pub(in crate::template) fn distinct(items: Vec<Value>) -> Vec<Value> {
-    let mut kept: Vec<Value> = Vec::with_capacity(items.len());
+    let mut unique_items: Vec<Value> = Vec::with_capacity(items.len());
     for item in items {
-        if !kept.contains(&item) {
-            kept.push(item);
+        if !unique_items.contains(&item) {
+            unique_items.push(item);
         }
     }
-    kept
+    unique_items
 }
 
 /// Orders `items` like the Python set that Ansible builds. Small integers are sorted in such a set.
@@ -96,7 +97,7 @@ fn unique(list: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let case_sensitive = args.flag("case_sensitive", false)?;
     let attribute = args.text("attribute")?;
     let mut seen: Vec<Value> = Vec::new();
-    let mut kept = Vec::new();
+    let mut unique_items = Vec::new();
     for item in items_of(list)? {
         let mut key = match &attribute {
             Some(path) => attribute_of(&item, path)?,
@@ -107,10 +108,10 @@ fn unique(list: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
         }
         if !seen.contains(&key) {
             seen.push(key);
-            kept.push(item);
+            unique_items.push(item);
         }
     }
-    Ok(Value::from(kept))
+    Ok(Value::from(unique_items))
 }
 
 /// Resolves a dotted path such as `a.b.0` in `value`.
@@ -145,7 +146,7 @@ fn tuples(lists: Vec<Vec<Value>>) -> Value {
     lists.into_iter().map(|list| Value::from(Tuple::new(list))).collect()
 }
 
-fn too_many() -> Error {
+fn too_many_items() -> Error {
     invalid(format!("the result has more than {ITEMS_MAX} items"))
 }
 
@@ -153,12 +154,12 @@ fn product(lists: &[Vec<Value>]) -> Result<Value, Error> {
     let mut all: Vec<Vec<Value>> = vec![Vec::new()];
     for list in lists {
         if all.len().saturating_mul(list.len()) > ITEMS_MAX {
-            return Err(too_many());
+            return Err(too_many_items());
         }
-        let longer = all.iter().flat_map(|start| {
+        let extended = all.iter().flat_map(|start| {
             list.iter().map(move |item| start.iter().chain([item]).cloned().collect())
         });
-        all = longer.collect();
+        all = extended.collect();
     }
     Ok(tuples(all))
 }
@@ -172,17 +173,17 @@ pub(in crate::template) fn permute(
 ) -> Result<Vec<Vec<Value>>, Error> {
     let mut all: Vec<Vec<usize>> = vec![Vec::new()];
     for _ in 0..length {
-        let mut longer = Vec::new();
+        let mut extended = Vec::new();
         for chosen in &all {
             let first = if ordered { chosen.last().map_or(0, |last| last + 1) } else { 0 };
             for index in (first..items.len()).filter(|index| !chosen.contains(index)) {
-                longer.push(chosen.iter().copied().chain([index]).collect());
+                extended.push(chosen.iter().copied().chain([index]).collect());
             }
-            if longer.len() > ITEMS_MAX {
-                return Err(too_many());
+            if extended.len() > ITEMS_MAX {
+                return Err(too_many_items());
             }
         }
-        all = longer;
+        all = extended;
     }
     let values =
         |indexes: Vec<usize>| indexes.into_iter().filter_map(|index| items.get(index).cloned());
@@ -194,25 +195,25 @@ fn zip(list: &Value, args: &mut FilterArgs, longest: bool) -> Result<Value, Erro
     for other in args.rest() {
         lists.push(items_of(&other)?);
     }
-    let missing =
+    let fill_value =
         if longest { args.next("fillvalue")? } else { None }.unwrap_or_else(|| Value::from(()));
-    Ok(tuples(zip_lists(&lists, longest, &missing)))
+    Ok(tuples(zip_lists(&lists, longest, &fill_value)))
 }
 
 /// Zips `lists`, to the length of the shortest or, with `longest`, of the longest.
 pub(in crate::template) fn zip_lists(
     lists: &[Vec<Value>],
     longest: bool,
-    missing: &Value,
+    fill_value: &Value,
 ) -> Vec<Vec<Value>> {
     let lengths = lists.iter().map(Vec::len);
     let length = if longest { lengths.max() } else { lengths.min() }.unwrap_or(0);
-    let item = |list: &Vec<Value>, at: usize| list.get(at).unwrap_or(missing).clone();
-    (0..length).map(|at| lists.iter().map(|list| item(list, at)).collect()).collect()
+    let item = |list: &Vec<Value>, index: usize| list.get(index).unwrap_or(fill_value).clone();
+    (0..length).map(|index| lists.iter().map(|list| item(list, index)).collect()).collect()
 }
 
 fn subelements(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
-    let path = args.need("subelements")?;
+    let path = args.required("subelements")?;
     let skip_missing = args.flag("skip_missing", false)?;
     let path = match path.as_str() {
         Some(path) => path.to_owned(),
@@ -231,7 +232,7 @@ pub(in crate::template) fn subelement_pairs(
     path: &str,
     skip_missing: bool,
 ) -> Result<Vec<Vec<Value>>, Error> {
-    let mut found = Vec::new();
+    let mut pairs = Vec::new();
     for element in elements {
         let list = attribute_of(&element, path).unwrap_or_default();
         if list.is_undefined() {
@@ -243,7 +244,7 @@ pub(in crate::template) fn subelement_pairs(
         if !matches!(list.kind(), ValueKind::Seq | ValueKind::Iterable) {
             return Err(invalid(format!("`{path}` must be a list, found a {}", list.kind())));
         }
-        found.extend(items_of(&list)?.into_iter().map(|item| vec![element.clone(), item]));
+        pairs.extend(items_of(&list)?.into_iter().map(|item| vec![element.clone(), item]));
     }
-    Ok(found)
+    Ok(pairs)
 }

@@ -24,7 +24,8 @@ pub(super) fn register(env: &mut Environment<'static>) {
         let value_name = args.text("value_name")?.unwrap_or_else(|| "value".to_owned());
         let mut pairs = Vec::new();
         for item in items_of(list)? {
-            let (key, value) = (part_of(&item, &key_name)?, part_of(&item, &value_name)?);
+            let (key, value) =
+                (get_key_or_index(&item, &key_name)?, get_key_or_index(&item, &value_name)?);
             if key.is_undefined() || value.is_undefined() {
                 return Err(invalid(format!("an item has no `{key_name}` or no `{value_name}`")));
             }
@@ -38,7 +39,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
 }
 
 /// Returns the key `name` of a mapping, or that index of a list.
-fn part_of(item: &Value, name: &str) -> Result<Value, Error> {
+fn get_key_or_index(item: &Value, name: &str) -> Result<Value, Error> {
     match name.parse::<usize>() {
         Ok(index) if item.kind() == ValueKind::Seq => item.get_item_by_index(index),
         _ => item.get_attr(name),
@@ -76,7 +77,7 @@ enum ListMerge {
 }
 
 impl ListMerge {
-    fn named(name: &str) -> Result<Self, Error> {
+    fn from_name(name: &str) -> Result<Self, Error> {
         Ok(match name {
             "replace" => Self::Replace,
             "keep" => Self::Keep,
@@ -85,8 +86,10 @@ impl ListMerge {
             "append_rp" => Self::AppendNew,
             "prepend_rp" => Self::PrependNew,
             _ => {
-                let known = "replace, keep, append, prepend, append_rp, prepend_rp";
-                return Err(invalid(format!("`list_merge` must be one of {known}, not `{name}`")));
+                let supported = "replace, keep, append, prepend, append_rp, prepend_rp";
+                return Err(invalid(format!(
+                    "`list_merge` must be one of {supported}, not `{name}`"
+                )));
             }
         })
     }
@@ -113,8 +116,8 @@ impl ListMerge {
 fn combine(base: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let others = args.rest();
     let recursive = args.flag("recursive", false)?;
-    let lists =
-        ListMerge::named(&args.text("list_merge")?.unwrap_or_else(|| "replace".to_owned()))?;
+    let list_merge =
+        ListMerge::from_name(&args.text("list_merge")?.unwrap_or_else(|| "replace".to_owned()))?;
     let mut result: Vec<(Value, Value)> = Vec::new();
     for source in std::iter::once(base).chain(&others) {
         // A list of mappings is merged item by item.
@@ -123,7 +126,7 @@ fn combine(base: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
             _ => vec![source.clone()],
         };
         for mapping in mappings.iter().filter(|mapping| !mapping.is_none()) {
-            merge(&mut result, mapping, recursive, lists, DEPTH_MAX)?;
+            merge(&mut result, mapping, recursive, list_merge, DEPTH_MAX)?;
         }
     }
     Ok(Value::from_pairs(result))
@@ -133,22 +136,22 @@ fn merge(
     into: &mut Vec<(Value, Value)>,
     from: &Value,
     recursive: bool,
-    lists: ListMerge,
+    list_merge: ListMerge,
     depth: usize,
 ) -> Result<(), Error> {
     let depth = depth.checked_sub(1).ok_or_else(|| invalid("the mapping is nested too deeply"))?;
     let is_list = |value: &Value| matches!(value.kind(), ValueKind::Seq | ValueKind::Iterable);
     for (key, value) in pairs_of(from)? {
-        let Some((_, old)) = into.iter_mut().find(|(known, _)| *known == key) else {
+        let Some((_, old)) = into.iter_mut().find(|(existing_key, _)| *existing_key == key) else {
             into.push((key, value));
             continue;
         };
         *old = if recursive && old.kind() == ValueKind::Map && value.kind() == ValueKind::Map {
             let mut merged = pairs_of(old)?;
-            merge(&mut merged, &value, recursive, lists, depth)?;
+            merge(&mut merged, &value, recursive, list_merge, depth)?;
             Value::from_pairs(merged)
         } else if is_list(old) && is_list(&value) {
-            lists.merge(old, &value)?
+            list_merge.merge(old, &value)?
         } else {
             value
         };
@@ -165,7 +168,7 @@ pub(in crate::template) fn pairs_of(value: &Value) -> Result<Vec<(Value, Value)>
 }
 
 fn rekey(data: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
-    let key = args.need_text("key")?;
+    let key = args.required_text("key")?;
     let overwrite = match args.text("duplicates")?.as_deref() {
         None | Some("error") => false,
         Some("overwrite") => true,
@@ -183,7 +186,7 @@ fn rekey(data: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
         if name.is_undefined() {
             return Err(invalid(format!("an item has no `{key}`")));
         }
-        match pairs.iter_mut().find(|(known, _)| *known == name) {
+        match pairs.iter_mut().find(|(existing_key, _)| *existing_key == name) {
             Some((_, old)) if overwrite => *old = item,
             Some(_) => return Err(invalid(format!("duplicate key `{name}`"))),
             None => pairs.push((name, item)),
@@ -194,17 +197,17 @@ fn rekey(data: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
 
 /// Implements `extract`, as in `'web1' | extract(hostvars, 'ip')`.
 fn extract(item: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
-    let container = args.need("container")?;
-    let more = args.next("morekeys")?.filter(|more| !more.is_none());
-    let more = match more {
-        Some(more) if matches!(more.kind(), ValueKind::Seq | ValueKind::Iterable) => {
-            items_of(&more)?
+    let container = args.required("container")?;
+    let more_keys = args.next("morekeys")?.filter(|more_keys| !more_keys.is_none());
+    let more_keys = match more_keys {
+        Some(more_keys) if matches!(more_keys.kind(), ValueKind::Seq | ValueKind::Iterable) => {
+            items_of(&more_keys)?
         }
-        Some(more) => vec![more],
+        Some(more_keys) => vec![more_keys],
         None => Vec::new(),
     };
     let mut value = container;
-    for key in std::iter::once(item).chain(&more) {
+    for key in std::iter::once(item).chain(&more_keys) {
         value = value.get_item(key)?;
         if value.is_undefined() {
             break;

@@ -21,21 +21,21 @@ mod time;
 use std::sync::Arc;
 
 pub(super) use args::{FilterArgs, is_yes};
-pub(super) use hashes::{crypt, random_text};
+pub(super) use hashes::{crypt, random_salt};
 pub(super) use lists::{subelement_pairs, zip_lists};
 pub(super) use maps::pairs_of;
 use minijinja::value::{Kwargs, Rest, Value, ValueKind};
 use minijinja::{Environment, Error, ErrorKind};
 pub(super) use paths::{dirname, expand_home, join, normalize};
 
-use super::engine::attempt;
+use super::engine::evaluate_or_undefined;
 use super::error::TemplateError;
 use super::json::{from_json, to_json};
-use super::lenient::{ATTEMPT, GROWING, PERCENT};
+use super::lenient::{ATTEMPT, PERCENT, TO_MUTABLE};
 use super::lookup_context::PluginKind;
 use super::lookups;
 use super::mutable::to_mutable;
-use super::scope::{TemplateScope, current};
+use super::scope::{TemplateScope, current_scope};
 
 /// Adds all filters, tests and functions, each also under its collection's name
 /// (`ansible.builtin.…`).
@@ -57,15 +57,15 @@ pub(super) fn register(env: &mut Environment<'static>) {
     time::register(env);
     lookups::register(env);
     env.add_function(ATTEMPT, |expression: &str, names: Value| {
-        attempt(&current()?, expression, &names)
+        evaluate_or_undefined(&current_scope()?, expression, &names)
             .map_err(|error| Error::new(ErrorKind::InvalidOperation, error.message))
     });
-    env.add_function(GROWING, |value: Value| to_mutable(&value));
+    env.add_function(TO_MUTABLE, |value: Value| to_mutable(&value));
     env.add_function("cycler", cycler::cycler);
     env.add_function("joiner", minijinja_contrib::globals::joiner);
     env.add_function("undef", |hint: Option<String>| {
-        let why = hint.unwrap_or_else(|| "the value is explicitly undefined".to_owned());
-        Err::<Value, _>(Error::new(ErrorKind::UndefinedError, why))
+        let message = hint.unwrap_or_else(|| "the value is explicitly undefined".to_owned());
+        Err::<Value, _>(Error::new(ErrorKind::UndefinedError, message))
     });
     env.add_function(PERCENT, |format: &str, operand: Value| {
         let operands =
@@ -86,8 +86,9 @@ fn printf(format: &str, mut operands: Vec<Value>) -> Result<String, Error> {
     if operands.iter().any(Value::is_undefined) {
         return Err(undefined());
     }
-    let places = format.replace("%%", "");
-    let kinds = places.split('%').skip(1).map(|rest| rest.chars().find(char::is_ascii_alphabetic));
+    let unescaped = format.replace("%%", "");
+    let kinds =
+        unescaped.split('%').skip(1).map(|rest| rest.chars().find(char::is_ascii_alphabetic));
     for (operand, kind) in operands.iter_mut().zip(kinds) {
         if matches!(kind, Some('d' | 'i')) && operand.is_number() && !operand.is_integer() {
             *operand = i64::try_from(Value::from(f64::try_from(operand.clone())?.trunc()))?.into();
@@ -110,12 +111,12 @@ pub(super) fn with_missing_plugin(
         Some(name) => (PluginKind::Filter, name),
         None => (PluginKind::Test, name("unknown test: test ")?),
     };
-    let outside = Arc::clone(scope.vars.outside()?);
-    if !outside.has_plugin(kind, &name) {
+    let context = Arc::clone(scope.vars.outside()?);
+    if !context.has_plugin(kind, &name) {
         return None;
     }
     let mut env = Environment::clone(&scope.env);
-    let called = name.clone();
+    let plugin_name = name.clone();
     let call = move |input: Value, rest: Rest<Value>, named: Kwargs| {
         let mut arguments = vec![to_json(&input)?];
         for value in &rest.0 {
@@ -126,9 +127,9 @@ pub(super) fn with_missing_plugin(
             options.insert(name, to_json(&value)?);
         }
         // A plugin may read anything.
-        current()?.run.mark_untrusted();
-        let given = outside.plugin(kind, &called, &arguments, &options).map_err(invalid)?;
-        Ok::<_, Error>(from_json(&given))
+        current_scope()?.state.mark_untrusted();
+        let result = context.plugin(kind, &plugin_name, &arguments, &options).map_err(invalid)?;
+        Ok::<_, Error>(from_json(&result))
     };
     match kind {
         PluginKind::Test => env.add_test(name, call),
@@ -148,7 +149,7 @@ fn add_filter(env: &mut Environment<'static>, name: &'static str, filter: Filter
         }
         let mut args = FilterArgs::new(rest.0, named);
         let value = filter(&input, &mut args)?;
-        args.end()?;
+        args.finish()?;
         Ok(value)
     };
     env.add_filter(format!("ansible.builtin.{name}"), call);
@@ -164,9 +165,9 @@ fn add_test(env: &mut Environment<'static>, name: &'static str, test: Test) {
             return Err(undefined());
         }
         let mut args = FilterArgs::new(rest.0, named);
-        let holds = test(&input, &mut args)?;
-        args.end()?;
-        Ok::<_, Error>(holds)
+        let passed = test(&input, &mut args)?;
+        args.finish()?;
+        Ok::<_, Error>(passed)
     };
     env.add_test(format!("ansible.builtin.{name}"), call);
     env.add_test(name, call);

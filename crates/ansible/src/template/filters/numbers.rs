@@ -24,7 +24,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
         let fallback = args.next("default")?.unwrap_or_else(|| Value::from(0.0));
         let number = match value.as_str() {
             Some(text) => text.trim().replace('_', "").parse().ok(),
-            None => number_of(value),
+            None => as_number(value),
         };
         Ok(number.map_or(fallback, Value::from))
     });
@@ -38,7 +38,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
         }))
     });
     add_filter(env, "pow", |value, args| {
-        Ok(Value::from(number(value)?.powf(number(&args.need("y")?)?)))
+        Ok(Value::from(number(value)?.powf(number(&args.required("y")?)?)))
     });
     add_filter(env, "root", |value, args| {
         let number = number(value)?;
@@ -68,7 +68,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "human_to_bytes", human_to_bytes);
 }
 
-fn number_of(value: &Value) -> Option<f64> {
+fn as_number(value: &Value) -> Option<f64> {
     match value.kind() {
         ValueKind::Bool => Some(f64::from(u8::from(value.is_true()))),
         ValueKind::Number => f64::try_from(value.clone()).ok(),
@@ -77,7 +77,7 @@ fn number_of(value: &Value) -> Option<f64> {
 }
 
 fn number(value: &Value) -> Result<f64, Error> {
-    number_of(value).ok_or_else(|| invalid(format!("expected a number, found a {}", value.kind())))
+    as_number(value).ok_or_else(|| invalid(format!("expected a number, found a {}", value.kind())))
 }
 
 /// Implements Jinja's `int(default=0, base=10)`. A value that is not a number yields the default.
@@ -108,12 +108,12 @@ fn int(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
         return Ok(Value::from(number));
     }
     let integer = digits.parse::<f64>().ok().filter(|_| base == 10);
-    Ok(integer.and_then(truncated).map_or(default, Value::from))
+    Ok(integer.and_then(truncate_to_i64).map_or(default, Value::from))
 }
 
 /// Returns the integer part of `number`, if it is small enough to be exact.
 #[expect(clippy::cast_possible_truncation, reason = "the range is checked")]
-fn truncated(number: f64) -> Option<i64> {
+fn truncate_to_i64(number: f64) -> Option<i64> {
     (number.abs() < 9e15).then_some(number as i64)
 }
 
@@ -140,27 +140,30 @@ fn human_to_bytes(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> 
     let text = text_of(value)?;
     let fallback = args.text("default_unit")?;
     let bits = args.flag("isbits", false)?;
-    let wrong = || invalid(format!("`{text}` is not a valid size"));
-    let start = text.trim();
-    let end = start.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(start.len());
-    let (digits, unit) = start.split_at(end);
-    let number: f64 = digits.parse().map_err(|_| wrong())?;
+    let invalid_size = || invalid(format!("`{text}` is not a valid size"));
+    let trimmed = text.trim();
+    let end = trimmed.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(trimmed.len());
+    let (digits, unit) = trimmed.split_at(end);
+    let number: f64 = digits.parse().map_err(|_| invalid_size())?;
     let unit = match unit.trim() {
         "" => fallback.unwrap_or_default(),
         unit => unit.to_owned(),
     };
     let Some(first) = unit.chars().next().map(|first| first.to_ascii_uppercase()) else {
-        return truncated(number.round_ties_even()).map(Value::from).ok_or_else(wrong);
+        return truncate_to_i64(number.round_ties_even()).map(Value::from).ok_or_else(invalid_size);
     };
-    let (_, shift, name) = UNITS.iter().find(|(letter, ..)| *letter == first).ok_or_else(wrong)?;
+    let (_, shift, name) =
+        UNITS.iter().find(|(letter, ..)| *letter == first).ok_or_else(invalid_size)?;
     let (short, long) = if bits { ("b", "bit") } else { ("B", "byte") };
-    let shown = if *shift == 0 { short.to_owned() } else { format!("{first}{short}") };
-    let is_named =
-        unit.len() == 1 || unit == shown || unit.to_lowercase() == format!("{name}{long}");
-    if !is_named {
+    let symbol = if *shift == 0 { short.to_owned() } else { format!("{first}{short}") };
+    let is_valid_unit =
+        unit.len() == 1 || unit == symbol || unit.to_lowercase() == format!("{name}{long}");
+    if !is_valid_unit {
         return Err(invalid(format!(
-            "`{text}`: the unit must be `{shown}` or `{first}`, not `{unit}`"
+            "`{text}`: the unit must be `{symbol}` or `{first}`, not `{unit}`"
         )));
     }
-    truncated((number * 2_f64.powi(*shift)).round_ties_even()).map(Value::from).ok_or_else(wrong)
+    truncate_to_i64((number * 2_f64.powi(*shift)).round_ties_even())
+        .map(Value::from)
+        .ok_or_else(invalid_size)
 }

@@ -6,25 +6,25 @@ use minijinja::value::{Kwargs, Rest, Value};
 use minijinja::{Environment, Error, ErrorKind, State};
 
 pub(super) fn register(env: &mut Environment<'static>) {
-    env.add_filter("sort", sorted);
-    env.add_filter("dictsort", sorted_pairs);
+    env.add_filter("sort", sort_filter);
+    env.add_filter("dictsort", dictsort_filter);
 }
 
-fn sorted(
+fn sort_filter(
     state: &State<'_, '_>,
     list: Value,
     positional: Rest<Value>,
     named: Kwargs,
 ) -> Result<Value, Error> {
-    sort(state, list, by_name(&["reverse", "case_sensitive", "attribute"], positional, named)?)
+    sort(state, list, to_kwargs(&["reverse", "case_sensitive", "attribute"], positional, named)?)
 }
 
-fn sorted_pairs(map: &Value, positional: Rest<Value>, named: Kwargs) -> Result<Value, Error> {
-    dictsort(map, by_name(&["case_sensitive", "by", "reverse"], positional, named)?)
+fn dictsort_filter(map: &Value, positional: Rest<Value>, named: Kwargs) -> Result<Value, Error> {
+    dictsort(map, to_kwargs(&["case_sensitive", "by", "reverse"], positional, named)?)
 }
 
 /// Converts all arguments to keyword arguments, assigning `names` to the positional ones in order.
-fn by_name(names: &[&str], positional: Rest<Value>, named: Kwargs) -> Result<Kwargs, Error> {
+fn to_kwargs(names: &[&str], positional: Rest<Value>, named: Kwargs) -> Result<Kwargs, Error> {
     if positional.0.is_empty() {
         return Ok(named);
     }

@@ -6,7 +6,7 @@ use minijinja::value::{Tuple, Value};
 use minijinja::{Environment, Error};
 
 use super::{FilterArgs, add_filter, invalid, items_of, text_of};
-use crate::template::scope::outside;
+use crate::template::scope::lookup_context;
 
 pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "basename", |path, _| {
@@ -15,8 +15,8 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "dirname", |path, _| text_of(path).map(|path| Value::from(dirname(&path))));
     add_filter(env, "splitext", |path, _| {
         let path = text_of(path)?;
-        let (root, ending) = splitext(&path);
-        Ok(pair(root, ending))
+        let (root, extension) = splitext(&path);
+        Ok(pair(root, extension))
     });
     add_filter(env, "normpath", |path, _| text_of(path).map(|path| Value::from(normalize(&path))));
     add_filter(env, "path_join", |paths, _| {
@@ -29,8 +29,8 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "commonpath", commonpath);
     add_filter(env, "relpath", relpath);
     add_filter(env, "realpath", |path, _| {
-        let path = absolute(&text_of(path)?)?;
-        Ok(Value::from(outside()?.real(Path::new(&path)).display().to_string()))
+        let path = to_absolute(&text_of(path)?)?;
+        Ok(Value::from(lookup_context()?.real(Path::new(&path)).display().to_string()))
     });
     add_filter(env, "expanduser", |path, _| {
         text_of(path).and_then(|path| expand_home(&path)).map(Value::from)
@@ -39,9 +39,9 @@ pub(super) fn register(env: &mut Environment<'static>) {
         text_of(text).and_then(|text| expand_variables(&text)).map(Value::from)
     });
     add_filter(env, "fileglob", |pattern, _| {
-        let outside = outside()?;
-        let found = outside.glob(&text_of(pattern)?).into_iter();
-        let files = found.filter(|path| outside.look(path).is_some_and(|entry| entry.is_file));
+        let context = lookup_context()?;
+        let matches = context.glob(&text_of(pattern)?).into_iter();
+        let files = matches.filter(|path| context.look(path).is_some_and(|entry| entry.is_file));
         Ok(files.map(|path| Value::from(path.display().to_string())).collect())
     });
     add_filter(env, "win_basename", |path, _| {
@@ -52,7 +52,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "win_dirname", |path, _| {
         let path = text_of(path)?;
         let (drive, rest) = drive(&path);
-        let end = rest.rfind(['\\', '/']).map_or(0, |at| at + 1);
+        let end = rest.rfind(['\\', '/']).map_or(0, |index| index + 1);
         let head = rest.get(..end).unwrap_or_default();
         let bare = head.trim_end_matches(['\\', '/']);
         Ok(Value::from(format!("{drive}{}", if bare.is_empty() { head } else { bare })))
@@ -129,11 +129,11 @@ pub(in crate::template) fn normalize(path: &str) -> String {
 }
 
 /// Makes `path` absolute, relative to the working directory.
-fn absolute(path: &str) -> Result<String, Error> {
+fn to_absolute(path: &str) -> Result<String, Error> {
     if path.starts_with('/') {
         return Ok(normalize(path));
     }
-    let cwd = outside()?.real(Path::new("."));
+    let cwd = lookup_context()?.real(Path::new("."));
     Ok(normalize(&join(&cwd.display().to_string(), path)))
 }
 
@@ -149,8 +149,8 @@ fn commonpath(paths: &Value, _: &mut FilterArgs) -> Result<Value, Error> {
     let mut common = split(first);
     for path in &paths {
         let parts = split(path);
-        let same = common.iter().zip(&parts).take_while(|(a, b)| a == b).count();
-        common.truncate(same);
+        let common_len = common.iter().zip(&parts).take_while(|(a, b)| a == b).count();
+        common.truncate(common_len);
     }
     let root = if first.starts_with('/') { "/" } else { "" };
     Ok(Value::from(format!("{root}{}", common.join("/"))))
@@ -160,21 +160,21 @@ fn relpath(path: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let start = args.text("start")?.unwrap_or_else(|| ".".to_owned());
     let (path, start) = (text_of(path)?, start);
     // Two relative paths share the same base.
-    let both = |text: &str| {
+    let resolve = |text: &str| {
         if path.starts_with('/') || start.starts_with('/') {
-            absolute(text)
+            to_absolute(text)
         } else {
             Ok(normalize(&join("/", text)))
         }
     };
-    let (to, from) = (both(&path)?, both(&start)?);
+    let (to, from) = (resolve(&path)?, resolve(&start)?);
     let split = |path: &str| -> Vec<String> {
         path.split('/').filter(|part| !part.is_empty()).map(str::to_owned).collect()
     };
     let (to, from) = (split(&to), split(&from));
-    let same = to.iter().zip(&from).take_while(|(a, b)| a == b).count();
-    let up = std::iter::repeat_n("..", from.len() - same);
-    let parts: Vec<&str> = up.chain(to.iter().skip(same).map(String::as_str)).collect();
+    let common_len = to.iter().zip(&from).take_while(|(a, b)| a == b).count();
+    let up = std::iter::repeat_n("..", from.len() - common_len);
+    let parts: Vec<&str> = up.chain(to.iter().skip(common_len).map(String::as_str)).collect();
     Ok(Value::from(if parts.is_empty() { ".".to_owned() } else { parts.join("/") }))
 }
 
@@ -182,7 +182,7 @@ fn relpath(path: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
 pub(in crate::template) fn expand_home(path: &str) -> Result<String, Error> {
     match path.strip_prefix('~') {
         Some(rest) if rest.is_empty() || rest.starts_with('/') => {
-            let home = outside()?.environment("HOME");
+            let home = lookup_context()?.environment("HOME");
             Ok(home.map_or_else(
                 || path.to_owned(),
                 |home| format!("{}{rest}", home.trim_end_matches('/')),
@@ -197,7 +197,7 @@ fn expand_variables(text: &str) -> Result<String, Error> {
     if !text.contains('$') {
         return Ok(text.to_owned());
     }
-    let outside = outside()?;
+    let context = lookup_context()?;
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('$') {
@@ -208,12 +208,12 @@ fn expand_variables(text: &str) -> Result<String, Error> {
             let end = end.unwrap_or(after.len());
             (after.get(..end).unwrap_or_default(), end)
         };
-        let (name, whole) = braced.map_or_else(bare, |(name, _)| (name, name.len() + 2));
-        match outside.environment(name).filter(|_| !name.is_empty()) {
+        let (name, reference_len) = braced.map_or_else(bare, |(name, _)| (name, name.len() + 2));
+        match context.environment(name).filter(|_| !name.is_empty()) {
             Some(value) => out.push_str(&value),
-            None => out.extend(["$", after.get(..whole).unwrap_or_default()]),
+            None => out.extend(["$", after.get(..reference_len).unwrap_or_default()]),
         }
-        rest = after.get(whole..).unwrap_or_default();
+        rest = after.get(reference_len..).unwrap_or_default();
     }
     out.push_str(rest);
     Ok(out)

@@ -13,12 +13,12 @@ pub(super) fn register(env: &mut Environment<'static>) {
         let pattern = compile(&pattern.unwrap_or_default(), args)?;
         let max_count =
             args.integer("count")?.and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
-        let wanted = args.integer("mandatory_count")?.unwrap_or(0);
+        let expected_count = args.integer("mandatory_count")?.unwrap_or(0);
         let (replaced, count) =
             replace(&pattern, &text, &replacement.unwrap_or_default(), max_count)?;
-        if wanted != 0 && usize::try_from(wanted) != Ok(count) {
+        if expected_count != 0 && usize::try_from(expected_count) != Ok(count) {
             return Err(invalid(format!(
-                "the pattern should match {wanted} times, but matches {count} times"
+                "the pattern should match {expected_count} times, but matches {count} times"
             )));
         }
         Ok(Value::from(replaced))
@@ -67,7 +67,8 @@ fn matches(value: &Value, args: &mut FilterArgs, kind: Option<&str>) -> Result<b
         None => args.text("match_type")?.unwrap_or_else(|| "search".to_owned()),
     };
     let found = pattern.search(&text).map_err(invalid)?;
-    let found = found.and_then(|found| found.get(0).map(|all| (all.start(), all.end())));
+    let found = found
+        .and_then(|found| found.get(0).map(|full_match| (full_match.start(), full_match.end())));
     Ok(match kind.as_str() {
         "match" => found.is_some_and(|(start, _)| start == 0),
         "fullmatch" => found == Some((0, text.len())),
@@ -86,15 +87,15 @@ fn replace(
     if max_count == 0 {
         return pattern.replace_all(text, replacement).map_err(invalid);
     }
-    let found = pattern.find_all(text).map_err(invalid)?;
+    let all_captures = pattern.find_all(text).map_err(invalid)?;
     let mut out = String::with_capacity(text.len());
     let mut last = 0;
     let mut count = 0;
-    for captures in found.iter().take(max_count) {
-        let Some(all) = captures.get(0) else { continue };
-        out.push_str(text.get(last..all.start()).unwrap_or_default());
+    for captures in all_captures.iter().take(max_count) {
+        let Some(full_match) = captures.get(0) else { continue };
+        out.push_str(text.get(last..full_match.start()).unwrap_or_default());
         out.push_str(&crate::pattern::expand(captures, replacement));
-        last = all.end();
+        last = full_match.end();
         count += 1;
     }
     out.push_str(text.get(last..).unwrap_or_default());
@@ -105,14 +106,14 @@ fn replace(
 /// match.
 fn search(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let text = text_of(value)?;
-    let pattern = args.need_text("regex")?;
+    let pattern = args.required_text("regex")?;
     let groups = args.rest();
     let pattern = compile(&pattern, args)?;
-    let Some(found) = pattern.search(&text).map_err(invalid)? else {
+    let Some(captures) = pattern.search(&text).map_err(invalid)? else {
         return Ok(Value::from(()));
     };
     if groups.is_empty() {
-        return Ok(Value::from(found.get(0).map_or("", |all| all.as_str())));
+        return Ok(Value::from(captures.get(0).map_or("", |full_match| full_match.as_str())));
     }
     let mut texts = Vec::new();
     for group in &groups {
@@ -123,8 +124,10 @@ fn search(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
         let name = name.strip_prefix("g<").map_or(name, |name| name.trim_end_matches('>'));
         let count = pattern.groups().count();
         let part = match name.parse::<usize>() {
-            Ok(index) if index < count => found.get(index),
-            Err(_) if pattern.groups().flatten().any(|known| known == name) => found.name(name),
+            Ok(index) if index < count => captures.get(index),
+            Err(_) if pattern.groups().flatten().any(|group_name| group_name == name) => {
+                captures.name(name)
+            }
             _ => return Err(invalid(format!("the regular expression has no group `{name}`"))),
         };
         texts.push(part.map_or_else(|| Value::from(()), |part| Value::from(part.as_str())));
@@ -135,7 +138,7 @@ fn search(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
 /// Returns all matches: strings for a pattern with at most one group, otherwise tuples of strings.
 fn find_all(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let text = text_of(value)?;
-    let pattern = args.need_text("regex")?;
+    let pattern = args.required_text("regex")?;
     let multi_line = args.flag("multiline", false)?;
     let ignore_case = args.flag("ignorecase", false)?;
     let flags = RegexFlags { multi_line, ignore_case, dot_all: false };

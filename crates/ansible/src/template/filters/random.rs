@@ -7,7 +7,7 @@ use rand_mt::Mt;
 use sha2::{Digest as _, Sha512};
 
 use super::{FilterArgs, add_filter, invalid, items_of, text_of};
-use crate::template::scope::outside;
+use crate::template::scope::lookup_context;
 
 pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "shuffle", |list, args| {
@@ -30,12 +30,12 @@ fn random(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     if let Some(end) = value.as_i64().filter(|_| value.is_integer()) {
         let start = start.unwrap_or(0);
         let count = usize::try_from((end - start + step - step.signum()) / step).unwrap_or(0);
-        let chosen = i64::try_from(rng.below(count)?).unwrap_or(0);
-        return Ok(Value::from(start + chosen * step));
+        let index = i64::try_from(rng.below(count)?).unwrap_or(0);
+        return Ok(Value::from(start + index * step));
     }
     let items = items_of(value)?;
-    let chosen = rng.below(items.len())?;
-    Ok(items.get(chosen).cloned().unwrap_or_default())
+    let index = rng.below(items.len())?;
+    Ok(items.get(index).cloned().unwrap_or_default())
 }
 
 /// A random number generator: Python's Mersenne Twister if there is a seed, otherwise the system's.
@@ -68,7 +68,7 @@ impl PythonRandom {
         let mut bytes = [0; 4];
         match &mut self.0 {
             Some(seeded) => bytes = seeded.next_u32().to_le_bytes(),
-            None => outside()?.random(&mut bytes).map_err(invalid)?,
+            None => lookup_context()?.random(&mut bytes).map_err(invalid)?,
         }
         Ok(u64::from(u32::from_le_bytes(bytes) >> (32 - count)))
     }

@@ -9,7 +9,7 @@ use minijinja::{Environment, Error};
 
 use super::{FilterArgs, add_test, invalid, is_yes, items_of, text_of};
 use crate::template::lookup_context::PathMetadata;
-use crate::template::scope::outside;
+use crate::template::scope::lookup_context;
 use crate::template::version::{compare_loose, compare_python, compare_semantic};
 
 pub(super) fn register(env: &mut Environment<'static>) {
@@ -27,17 +27,17 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_test(env, "callable", |_, _| Ok(false));
     add_test(env, "falsy", |value, args| truthy(value, args).map(|truthy| !truthy));
     add_test(env, "contains", |list, args| {
-        let item = args.need("value")?;
+        let item = args.required("value")?;
         match (list.as_str(), item.as_str()) {
             (Some(text), Some(part)) => Ok(text.contains(part)),
             _ => items_of(list).map(|items| items.contains(&item)),
         }
     });
     for name in ["subset", "issubset"] {
-        add_test(env, name, |left, args| contains_all(&args.need("b")?, left));
+        add_test(env, name, |left, args| contains_all(&args.required("b")?, left));
     }
     for name in ["superset", "issuperset"] {
-        add_test(env, name, |left, args| contains_all(left, &args.need("b")?));
+        add_test(env, name, |left, args| contains_all(left, &args.required("b")?));
     }
     add_test(env, "all", |list, _| items_of(list).map(|list| list.iter().all(Value::is_true)));
     add_test(env, "any", |list, _| items_of(list).map(|list| list.iter().any(Value::is_true)));
@@ -51,7 +51,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     });
     add_test(env, "vaulted_file", |path, _| {
         let path = text_of(path)?;
-        let bytes = outside()?.read(Path::new(&path)).map_err(invalid)?;
+        let bytes = lookup_context()?.read(Path::new(&path)).map_err(invalid)?;
         let bytes = bytes.ok_or_else(|| invalid(format!("{path} does not exist")))?;
         Ok(vault::is_encrypted(&bytes))
     });
@@ -126,8 +126,8 @@ fn files(env: &mut Environment<'static>) {
     }
     for name in ["same_file", "is_same_file"] {
         add_test(env, name, |path, args| {
-            let other = args.need_text("other")?;
-            let outside = outside()?;
+            let other = args.required_text("other")?;
+            let outside = lookup_context()?;
             let id = |path: &str| outside.look(Path::new(path)).map(|entry| entry.id);
             Ok(id(&text_of(path)?).is_some_and(|one| id(&other) == Some(one)))
         });
@@ -135,7 +135,7 @@ fn files(env: &mut Environment<'static>) {
 }
 
 fn at(path: &Value, holds: impl Fn(&PathMetadata) -> bool) -> Result<bool, Error> {
-    Ok(outside()?.look(Path::new(&text_of(path)?)).is_some_and(|entry| holds(&entry)))
+    Ok(lookup_context()?.look(Path::new(&text_of(path)?)).is_some_and(|entry| holds(&entry)))
 }
 
 fn truthy(value: &Value, args: &mut FilterArgs) -> Result<bool, Error> {
@@ -175,7 +175,7 @@ fn address(value: &Value, args: &mut FilterArgs, any: bool) -> Result<bool, Erro
 }
 
 fn version(value: &Value, args: &mut FilterArgs) -> Result<bool, Error> {
-    let other = args.need_text("version")?;
+    let other = args.required_text("version")?;
     let operator = args.text("operator")?.unwrap_or_else(|| "==".to_owned());
     let strict = args.flag("strict", false)?;
     let kind = args.text("version_type")?;

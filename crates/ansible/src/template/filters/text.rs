@@ -14,7 +14,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "bool", |value, _| Ok(Value::from(to_bool(value))));
     add_filter(env, "ternary", |value, args| {
         // The branch that is not chosen may be undefined.
-        let both = args.any("true_val")?.zip(args.any("false_val")?);
+        let both = args.next_or_undefined("true_val")?.zip(args.next_or_undefined("false_val")?);
         let (yes, no) = both.ok_or_else(|| invalid("`ternary` needs two values"))?;
         let none = args.next("none_val")?.filter(|none| !none.is_none());
         Ok(match none {
@@ -25,7 +25,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
     });
     add_filter(env, "quote", |value, _| {
         let text = if value.is_none() { String::new() } else { text_of(value)? };
-        quoted(&text).map(Value::from)
+        shell_quote(&text).map(Value::from)
     });
     add_filter(env, "type_debug", |value, _| Ok(Value::from(type_name(value))));
     add_filter(env, "comment", comment);
@@ -40,10 +40,10 @@ pub(super) fn register(env: &mut Environment<'static>) {
         let text = text_of(value)?;
         let width =
             args.integer("width")?.and_then(|width| usize::try_from(width).ok()).unwrap_or(80);
-        let missing = width.saturating_sub(text.chars().count());
+        let padding = width.saturating_sub(text.chars().count());
         // Python puts the odd space on the left if the width is odd.
-        let left = missing / 2 + (missing & width & 1);
-        Ok(Value::from(format!("{}{text}{}", " ".repeat(left), " ".repeat(missing - left))))
+        let left = padding / 2 + (padding & width & 1);
+        Ok(Value::from(format!("{}{text}{}", " ".repeat(left), " ".repeat(padding - left))))
     });
     add_filter(env, "truncate", truncate);
     add_filter(env, "wordwrap", wordwrap);
@@ -78,17 +78,17 @@ pub(super) fn register(env: &mut Environment<'static>) {
         add_filter(env, name, |value, _| text_of(value).map(|text| Value::from(escaped(&text))));
     }
     add_filter(env, "replace", |value, args| {
-        let (old, new) = (args.need_text("old")?, args.need_text("new")?);
+        let (old, new) = (args.required_text("old")?, args.required_text("new")?);
         let count = args.integer("count")?.and_then(|count| usize::try_from(count).ok());
         Ok(Value::from(text_of(value)?.replacen(&old, &new, count.unwrap_or(usize::MAX))))
     });
     add_filter(env, "indent", indent);
     add_filter(env, "urldecode", |value, _| {
-        text_of(value).map(|text| Value::from(url_decoded(&text)))
+        text_of(value).map(|text| Value::from(url_decode(&text)))
     });
     add_filter(env, "urlencode", |value, _| {
         if let Some(text) = value.as_str() {
-            return Ok(Value::from(url_encoded(text, false)));
+            return Ok(Value::from(url_encode(text, false)));
         }
         let pairs = match value.kind() {
             ValueKind::Map => super::pairs_of(value)?,
@@ -97,9 +97,9 @@ pub(super) fn register(env: &mut Environment<'static>) {
                     |pair: Value| Ok((pair.get_item_by_index(0)?, pair.get_item_by_index(1)?));
                 value.try_iter()?.map(pair).collect::<Result<_, Error>>()?
             }
-            _ => return Ok(Value::from(url_encoded(&text_of(value)?, false))),
+            _ => return Ok(Value::from(url_encode(&text_of(value)?, false))),
         };
-        let part = |value: &Value| text_of(value).map(|text| url_encoded(&text, true));
+        let part = |value: &Value| text_of(value).map(|text| url_encode(&text, true));
         let pairs = pairs.iter().map(|(key, value)| Ok(format!("{}={}", part(key)?, part(value)?)));
         Ok(Value::from(pairs.collect::<Result<Vec<_>, Error>>()?.join("&")))
     });
@@ -110,19 +110,19 @@ pub(super) fn register(env: &mut Environment<'static>) {
 fn indent(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let width = args.next("width")?.unwrap_or_else(|| Value::from(4));
     let (first, blank) = (args.flag("first", false)?, args.flag("blank", false)?);
-    let before = match width.as_str() {
+    let prefix = match width.as_str() {
         Some(text) => text.to_owned(),
         None => " ".repeat(width.as_usize().unwrap_or(4).min(1000)),
     };
     let text = text_of(value)?;
     let mut out = String::with_capacity(text.len());
-    for (at, line) in text.split('\n').enumerate() {
-        if at > 0 {
+    for (index, line) in text.split('\n').enumerate() {
+        if index > 0 {
             out.push('\n');
         }
-        let is_moved = if at == 0 { first } else { blank || !line.is_empty() };
-        if is_moved {
-            out.push_str(&before);
+        let is_indented = if index == 0 { first } else { blank || !line.is_empty() };
+        if is_indented {
+            out.push_str(&prefix);
         }
         out.push_str(line);
     }
@@ -133,11 +133,11 @@ fn indent(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
 fn default(value: Value, rest: Rest<Value>, named: Kwargs) -> Result<Value, Error> {
     let mut args = FilterArgs::new(rest.0, named);
     // The fallback may be undefined as long as it is not used.
-    let other = args.any("default_value")?;
+    let fallback = args.next_or_undefined("default_value")?;
     let also_empty = args.flag("boolean", false)?;
-    args.end()?;
+    args.finish()?;
     let is_missing = value.is_undefined() || (also_empty && !value.is_true());
-    Ok(if is_missing { other.unwrap_or_else(|| Value::from("")) } else { value })
+    Ok(if is_missing { fallback.unwrap_or_else(|| Value::from("")) } else { value })
 }
 
 fn mandatory(value: Value, message: Option<String>) -> Result<Value, Error> {
@@ -160,7 +160,7 @@ fn to_bool(value: &Value) -> bool {
 }
 
 /// Quotes `text` as one POSIX shell word, like Python's `shlex.quote`.
-pub(in crate::template) fn quoted(text: &str) -> Result<String, Error> {
+pub(in crate::template) fn shell_quote(text: &str) -> Result<String, Error> {
     if text.contains('\0') {
         return Err(invalid("an argument cannot contain a NUL byte"));
     }
@@ -198,15 +198,15 @@ pub(in crate::template) fn split(
     if let Some(separator) = separator.filter(|separator| !separator.is_empty()) {
         return text.splitn(pieces, separator).map(str::to_owned).collect();
     }
-    let mut found = Vec::new();
+    let mut parts = Vec::new();
     let mut rest = text.trim_start();
     while !rest.is_empty() {
-        let end = rest.find(char::is_whitespace).filter(|_| found.len() + 1 < pieces);
+        let end = rest.find(char::is_whitespace).filter(|_| parts.len() + 1 < pieces);
         let (word, tail) = rest.split_at(end.unwrap_or(rest.len()));
-        found.push(word.to_owned());
+        parts.push(word.to_owned());
         rest = tail.trim_start();
     }
-    found
+    parts
 }
 
 /// Formats text as a comment in the style of a language.
@@ -276,12 +276,12 @@ fn truncate(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     if text.chars().count() <= length + leeway {
         return Ok(Value::from(text));
     }
-    let kept: String = text.chars().take(length.saturating_sub(end.chars().count())).collect();
-    let kept = match kept.rsplit_once(' ') {
+    let truncated: String = text.chars().take(length.saturating_sub(end.chars().count())).collect();
+    let truncated = match truncated.rsplit_once(' ') {
         Some((words, _)) if !kill_words => words,
-        _ => &kept,
+        _ => &truncated,
     };
-    Ok(Value::from(format!("{kept}{end}")))
+    Ok(Value::from(format!("{truncated}{end}")))
 }
 
 /// Implements Jinja's `wordwrap(width=79, break_long_words=true, wrapstring='\n')`.
@@ -333,7 +333,7 @@ fn escaped(text: &str) -> String {
 }
 
 /// Percent-encodes `text` for a URL. In a query, `/` is also escaped and a space becomes `+`.
-fn url_encoded(text: &str, in_query: bool) -> String {
+fn url_encode(text: &str, in_query: bool) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {
         match byte {
@@ -351,19 +351,19 @@ fn url_encoded(text: &str, in_query: bool) -> String {
 }
 
 /// Decodes percent escapes such as `%20`, and `+`.
-fn url_decoded(text: &str) -> String {
+fn url_decode(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while let Some(byte) = bytes.get(at) {
-        let escaped = bytes.get(at + 1..at + 3).filter(|_| *byte == b'%');
+    let mut index = 0;
+    while let Some(byte) = bytes.get(index) {
+        let escaped = bytes.get(index + 1..index + 3).filter(|_| *byte == b'%');
         let escaped = escaped.and_then(|digits| std::str::from_utf8(digits).ok());
         if let Some(byte) = escaped.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
             out.push(byte);
-            at += 3;
+            index += 3;
         } else {
             out.push(if *byte == b'+' { b' ' } else { *byte });
-            at += 1;
+            index += 1;
         }
     }
     String::from_utf8_lossy(&out).into_owned()
@@ -412,11 +412,11 @@ fn urlsplit(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
         ("username", text(user)),
     ];
     match args.text("query")?.filter(|part| !part.is_empty()) {
-        Some(wanted) => {
-            let found = parts.into_iter().find(|(name, _)| *name == wanted);
-            found
+        Some(component) => {
+            let entry = parts.into_iter().find(|(name, _)| *name == component);
+            entry
                 .map(|(_, value)| value)
-                .ok_or_else(|| invalid(format!("unknown URL component `{wanted}`")))
+                .ok_or_else(|| invalid(format!("unknown URL component `{component}`")))
         }
         None => Ok(Value::from_pairs(parts)),
     }

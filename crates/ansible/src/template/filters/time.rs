@@ -12,7 +12,7 @@ use minijinja::{Environment, Error, ErrorKind, State};
 
 use super::{FilterArgs, add_filter, invalid, text_of};
 use crate::template::lenient::MINUS;
-use crate::template::scope::outside;
+use crate::template::scope::lookup_context;
 
 pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "strftime", |format, args| {
@@ -28,27 +28,28 @@ pub(super) fn register(env: &mut Environment<'static>) {
             None => now.to_utc(),
         };
         let offset = if utc { Utc.fix() } else { *now.offset() };
-        formatted(&text_of(format)?, time.with_timezone(&offset)).map(Value::from)
+        format_time(&text_of(format)?, time.with_timezone(&offset)).map(Value::from)
     });
     add_filter(env, "to_datetime", |value, args| {
         let format = args.text("format")?.unwrap_or_else(|| "%Y-%m-%d %H:%M:%S".to_owned());
         let text = text_of(value)?;
-        let whole = DateTime::parse_from_str(&text, &format).map(|time| time.naive_local());
-        let time = whole.or_else(|_| NaiveDateTime::parse_from_str(&text, &format)).or_else(|_| {
-            NaiveDate::parse_from_str(&text, &format)
-                .map(|day| day.and_time(chrono::NaiveTime::MIN))
-        });
+        let with_offset = DateTime::parse_from_str(&text, &format).map(|time| time.naive_local());
+        let time =
+            with_offset.or_else(|_| NaiveDateTime::parse_from_str(&text, &format)).or_else(|_| {
+                NaiveDate::parse_from_str(&text, &format)
+                    .map(|day| day.and_time(chrono::NaiveTime::MIN))
+            });
         time.map(|time| Value::from_object(DateTimeValue(time)))
             .map_err(|_| invalid(format!("`{text}` does not match the time format `{format}`")))
     });
     env.add_function("now", |named: Kwargs| {
         let mut args = FilterArgs::new(Vec::new(), named);
         let (utc, format) = (args.flag("utc", false)?, args.text("fmt")?);
-        args.end()?;
+        args.finish()?;
         let now = now()?;
         let now = if utc { now.with_timezone(&Utc.fix()) } else { now };
         match format {
-            Some(format) => formatted(&format, now).map(Value::from),
+            Some(format) => format_time(&format, now).map(Value::from),
             None => Ok(Value::from_object(DateTimeValue(now.naive_local()))),
         }
     });
@@ -67,7 +68,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
 }
 
 fn now() -> Result<DateTime<FixedOffset>, Error> {
-    outside()?.now().ok_or_else(|| invalid("the clock is not available here"))
+    lookup_context()?.now().ok_or_else(|| invalid("the clock is not available here"))
 }
 
 #[expect(
@@ -78,7 +79,7 @@ fn moment(seconds: f64) -> Option<DateTime<Utc>> {
     DateTime::from_timestamp_millis((seconds * 1000.0) as i64)
 }
 
-fn formatted(format: &str, time: DateTime<FixedOffset>) -> Result<String, Error> {
+fn format_time(format: &str, time: DateTime<FixedOffset>) -> Result<String, Error> {
     let items: Vec<Item<'_>> = StrftimeItems::new(format).collect();
     if items.contains(&Item::Error) {
         return Err(invalid(format!("`{format}` is not a valid time format")));
@@ -128,7 +129,7 @@ impl Object for DateTimeValue {
     ) -> Result<Value, Error> {
         match (method, args) {
             ("strftime", [format]) => {
-                formatted(&text_of(format)?, self.0.and_utc().fixed_offset()).map(Value::from)
+                format_time(&text_of(format)?, self.0.and_utc().fixed_offset()).map(Value::from)
             }
             ("isoformat", []) => Ok(Value::from(format!("{self:?}").replace(' ', "T"))),
             ("timestamp", []) => {

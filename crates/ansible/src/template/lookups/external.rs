@@ -6,11 +6,11 @@ use k3sup_rs_core::secret::Secret;
 use minijinja::Error;
 use minijinja::value::Value;
 
-use super::files::base;
-use super::{FilterArgs, LookupCall, invalid, items_of, outside};
+use super::files::base_dir;
+use super::{FilterArgs, LookupCall, invalid, items_of, lookup_context};
 use crate::pattern::{Pattern, RegexFlags};
 use crate::template::filters::{
-    crypt, expand_home, join, normalize, pairs_of, random_text, text_of,
+    crypt, expand_home, join, normalize, pairs_of, random_salt, text_of,
 };
 use crate::template::lookup_context::UrlLookupRequest;
 
@@ -19,29 +19,29 @@ const PASSWORD_CHARS: &str = "ascii_letters,digits,.,:-_";
 
 pub(super) fn env(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Vec<Value>, Error> {
     let default = args.next("default")?.unwrap_or_else(|| Value::from(""));
-    let outside = outside()?;
+    let context = lookup_context()?;
     let value = |name: String| {
         let name = name.split_whitespace().next().unwrap_or_default().to_owned();
-        outside.environment(&name).map_or_else(|| default.clone(), Value::from)
+        context.environment(&name).map_or_else(|| default.clone(), Value::from)
     };
     Ok(call.texts()?.into_iter().map(value).collect())
 }
 
 pub(super) fn pipe(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Value>, Error> {
-    let outside = outside()?;
+    let context = lookup_context()?;
     let commands = call.texts()?.into_iter();
     commands
-        .map(|command| Ok(Value::from(outside.run(&command).map_err(invalid)?.trim_end())))
+        .map(|command| Ok(Value::from(context.run(&command).map_err(invalid)?.trim_end())))
         .collect()
 }
 
 pub(super) fn lines(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Value>, Error> {
-    let outside = outside()?;
-    let mut found = Vec::new();
+    let context = lookup_context()?;
+    let mut results = Vec::new();
     for command in call.texts()? {
-        found.extend(outside.run(&command).map_err(invalid)?.lines().map(Value::from));
+        results.extend(context.run(&command).map_err(invalid)?.lines().map(Value::from));
     }
-    Ok(found)
+    Ok(results)
 }
 
 pub(super) fn url(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Vec<Value>, Error> {
@@ -64,42 +64,43 @@ pub(super) fn url(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Vec<Va
     if let (Some(user), password) = login {
         request.login = Some((user, Secret::new(password.unwrap_or_default())));
     }
-    let mut found = Vec::new();
+    let mut results = Vec::new();
     for url in call.texts()? {
-        let response =
-            outside()?.fetch(&UrlLookupRequest { url, ..request.clone() }).map_err(invalid)?;
+        let response = lookup_context()?
+            .fetch(&UrlLookupRequest { url, ..request.clone() })
+            .map_err(invalid)?;
         let text = String::from_utf8_lossy(&response).into_owned();
         if split {
-            found.extend(text.lines().map(Value::from));
+            results.extend(text.lines().map(Value::from));
         } else {
-            found.push(Value::from(text));
+            results.push(Value::from(text));
         }
     }
-    Ok(found)
+    Ok(results)
 }
 
 pub(super) fn vars(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Vec<Value>, Error> {
     let default = args.next("default")?;
     let value = |name: String| {
         call.scope.look_up(&name).or_else(|| default.clone()).ok_or_else(|| {
-            let why = format!("the variable `{name}` is not defined");
-            Error::new(minijinja::ErrorKind::UndefinedError, why)
+            let message = format!("the variable `{name}` is not defined");
+            Error::new(minijinja::ErrorKind::UndefinedError, message)
         })
     };
     call.texts()?.into_iter().map(value).collect()
 }
 
 pub(super) fn varnames(call: &LookupCall<'_>) -> Result<Vec<Value>, Error> {
-    let mut found = Vec::new();
+    let mut results = Vec::new();
     for term in call.texts()? {
         let pattern = Pattern::new(&term, RegexFlags::default()).map_err(invalid)?;
         for name in call.scope.vars.names() {
             if pattern.matches(name).map_err(invalid)? {
-                found.push(Value::from(name));
+                results.push(Value::from(name));
             }
         }
     }
-    Ok(found)
+    Ok(results)
 }
 
 /// Reads a password from a file, generating and storing it on first use.
@@ -116,11 +117,14 @@ pub(super) fn password(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<V
         Some(chars) => text_of(&chars)?,
         None => PASSWORD_CHARS.to_owned(),
     };
-    let mut found = Vec::new();
+    let mut results = Vec::new();
     for term in call.texts()? {
-        let (path, options) = LookupCall::options(&term)?;
+        let (path, options) = LookupCall::split_options(&term)?;
         let inline_option = |name: &str| {
-            options.iter().find(|(known, _)| known == name).map(|(_, value)| value.clone())
+            options
+                .iter()
+                .find(|(option_name, _)| option_name == name)
+                .map(|(_, value)| value.clone())
         };
         if let Some((name, _)) = options.iter().find(|(name, _)| {
             !["length", "chars", "encrypt", "seed", "ident"].contains(&name.as_str())
@@ -131,16 +135,16 @@ pub(super) fn password(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<V
             inline_option("length").and_then(|length| length.parse().ok()).or(length).unwrap_or(20);
         let length = usize::try_from(length).unwrap_or(20).clamp(1, 4096);
         let chars = inline_option("chars").unwrap_or_else(|| chars.clone());
-        let path = normalize(&join(&base(call.scope), &expand_home(&path.join(" "))?));
-        found.push(load_or_create_password(
+        let path = normalize(&join(&base_dir(call.scope), &expand_home(&path.join(" "))?));
+        results.push(load_or_create_password(
             &path,
             length,
             &chars,
             inline_option("encrypt").or_else(|| encrypt.clone()).as_deref(),
         )?);
     }
-    call.scope.run.mark_secret();
-    Ok(found.into_iter().map(Value::from).collect())
+    call.scope.state.mark_secret();
+    Ok(results.into_iter().map(Value::from).collect())
 }
 
 fn load_or_create_password(
@@ -149,11 +153,11 @@ fn load_or_create_password(
     chars: &str,
     encrypt: Option<&str>,
 ) -> Result<String, Error> {
-    let outside = outside()?;
+    let context = lookup_context()?;
     let is_stored = path != "/dev/null";
-    let old = if is_stored { outside.read(Path::new(path)).map_err(invalid)? } else { None };
-    let old = old.map(|bytes| String::from_utf8_lossy(&bytes).trim_end().to_owned());
-    let (plain, salt) = match &old {
+    let stored = if is_stored { context.read(Path::new(path)).map_err(invalid)? } else { None };
+    let stored = stored.map(|bytes| String::from_utf8_lossy(&bytes).trim_end().to_owned());
+    let (plain, salt) = match &stored {
         Some(text) => {
             let text = text.split(" ident=").next().unwrap_or(text);
             text.rsplit_once(" salt=")
@@ -163,15 +167,15 @@ fn load_or_create_password(
     };
     let has_salt = salt.is_some();
     let salt = match (salt, encrypt) {
-        (None, Some(_)) => Some(random_text(16)?),
+        (None, Some(_)) => Some(random_salt(16)?),
         (salt, _) => salt,
     };
-    if is_stored && (old.is_none() || (!has_salt && salt.is_some())) {
+    if is_stored && (stored.is_none() || (!has_salt && salt.is_some())) {
         let line = match &salt {
             Some(salt) => format!("{plain} salt={salt}\n"),
             None => format!("{plain}\n"),
         };
-        outside.write(Path::new(path), &line).map_err(invalid)?;
+        context.write(Path::new(path), &line).map_err(invalid)?;
     }
     match (encrypt, &salt) {
         (Some(kind), Some(salt)) => crypt(&plain, kind, salt, None),
@@ -206,14 +210,15 @@ fn random_password(length: usize, letters: &[char]) -> Result<String, Error> {
         return Err(invalid("`chars` must specify between 1 and 256 characters"));
     }
     // Reject bytes above the last full multiple, which would bias the distribution.
-    let fair = 256 / letters.len() * letters.len();
+    let unbiased_limit = 256 / letters.len() * letters.len();
     let mut password = String::new();
     while password.chars().count() < length {
         let mut bytes = vec![0; length];
-        outside()?.random(&mut bytes).map_err(invalid)?;
-        let chosen = bytes.into_iter().map(usize::from).filter(|byte| *byte < fair);
+        lookup_context()?.random(&mut bytes).map_err(invalid)?;
+        let accepted = bytes.into_iter().map(usize::from).filter(|byte| *byte < unbiased_limit);
         let missing = length - password.chars().count();
-        password.extend(chosen.take(missing).filter_map(|byte| letters.get(byte % letters.len())));
+        password
+            .extend(accepted.take(missing).filter_map(|byte| letters.get(byte % letters.len())));
     }
     Ok(password)
 }

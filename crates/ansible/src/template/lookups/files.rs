@@ -8,7 +8,7 @@ use k3sup_rs_core::vault;
 use minijinja::Error;
 use minijinja::value::{Value, ValueKind};
 
-use super::{FilterArgs, LookupCall, invalid, items_of, outside};
+use super::{FilterArgs, LookupCall, invalid, items_of, lookup_context};
 use crate::template::file::{TemplateFile, render};
 use crate::template::filters::{dirname, expand_home, join, normalize, pairs_of, text_of};
 use crate::template::header::Syntax;
@@ -20,25 +20,26 @@ use crate::template::vars::Var;
 pub(in crate::template) fn search_path(scope: &TemplateScope) -> Vec<String> {
     let path = scope.look_up("ansible_search_path").and_then(|path| items_of(&path).ok());
     let mut path: Vec<String> = path.into_iter().flatten().map(|part| part.to_string()).collect();
-    let more = ["role_path", "playbook_dir"].into_iter().filter_map(|name| scope.look_up(name));
-    for more in more.map(|part| part.to_string()) {
-        if !path.contains(&more) {
-            path.push(more);
+    let extra_dir =
+        ["role_path", "playbook_dir"].into_iter().filter_map(|name| scope.look_up(name));
+    for extra_dir in extra_dir.map(|part| part.to_string()) {
+        if !path.contains(&extra_dir) {
+            path.push(extra_dir);
         }
     }
     if path.is_empty() { vec![".".to_owned()] } else { path }
 }
 
 /// Returns the base directory for relative paths that are not searched for.
-pub(super) fn base(scope: &TemplateScope) -> String {
+pub(super) fn base_dir(scope: &TemplateScope) -> String {
     scope.look_up("playbook_dir").map_or_else(|| ".".to_owned(), |path| path.to_string())
 }
 
 /// Finds the first existing path for `name`. `kind` is `files` or `templates`.
-fn find(scope: &TemplateScope, kind: &str, name: &str) -> Result<Option<String>, Error> {
-    let outside = outside()?;
+fn find_file(scope: &TemplateScope, kind: &str, name: &str) -> Result<Option<String>, Error> {
+    let context = lookup_context()?;
     let exists =
-        |path: &String| outside.look(Path::new(path)).is_some_and(|entry| entry.id != (0, 0));
+        |path: &String| context.look(Path::new(path)).is_some_and(|entry| entry.id != (0, 0));
     if name.starts_with(['/', '~']) {
         return Ok(Some(normalize(&expand_home(name)?)).filter(exists));
     }
@@ -54,7 +55,7 @@ fn find(scope: &TemplateScope, kind: &str, name: &str) -> Result<Option<String>,
 
 /// Reads a text file. An encrypted file is decrypted and marks the result as secret.
 pub(in crate::template) fn text(scope: &TemplateScope, path: &str) -> Result<String, Error> {
-    let bytes = outside()?.read(Path::new(path)).map_err(invalid)?;
+    let bytes = lookup_context()?.read(Path::new(path)).map_err(invalid)?;
     let bytes = bytes.ok_or_else(|| invalid(format!("{path} does not exist")))?;
     let text =
         String::from_utf8(bytes).map_err(|_| invalid(format!("{path} is not UTF-8 text")))?;
@@ -67,35 +68,39 @@ pub(in crate::template) fn text(scope: &TemplateScope, path: &str) -> Result<Str
 }
 
 /// Finds and reads the file `name`.
-pub(super) fn found_text(scope: &TemplateScope, kind: &str, name: &str) -> Result<String, Error> {
-    text(scope, &found_path(scope, kind, name)?)
+pub(super) fn find_and_read(
+    scope: &TemplateScope,
+    kind: &str,
+    name: &str,
+) -> Result<String, Error> {
+    text(scope, &require_file(scope, kind, name)?)
 }
 
 /// Returns the path of the file `name`, or an error if it is not found.
-fn found_path(scope: &TemplateScope, kind: &str, name: &str) -> Result<String, Error> {
-    if let Some(path) = find(scope, kind, name)? {
+fn require_file(scope: &TemplateScope, kind: &str, name: &str) -> Result<String, Error> {
+    if let Some(path) = find_file(scope, kind, name)? {
         return Ok(path);
     }
-    let places = search_path(scope).join(", ");
+    let dirs = search_path(scope).join(", ");
     Err(invalid(format!(
-        "cannot find the file `{name}` in {places} or their `{kind}/` subdirectories"
+        "cannot find the file `{name}` in {dirs} or their `{kind}/` subdirectories"
     )))
 }
 
 pub(super) fn file(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Vec<Value>, Error> {
-    let (left, right) = (args.flag("lstrip", false)?, args.flag("rstrip", true)?);
-    let mut found = Vec::new();
+    let (lstrip, rstrip) = (args.flag("lstrip", false)?, args.flag("rstrip", true)?);
+    let mut results = Vec::new();
     for name in call.texts()? {
-        let text = found_text(call.scope, "files", &name)?;
-        let text = if left { text.trim_start() } else { &text };
-        found.push(Value::from(if right { text.trim_end() } else { text }));
+        let text = find_and_read(call.scope, "files", &name)?;
+        let text = if lstrip { text.trim_start() } else { &text };
+        results.push(Value::from(if rstrip { text.trim_end() } else { text }));
     }
-    Ok(found)
+    Ok(results)
 }
 
 pub(super) fn unvault(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Value>, Error> {
     let texts = call.texts()?.into_iter();
-    texts.map(|name| found_text(call.scope, "files", &name).map(Value::from)).collect()
+    texts.map(|name| find_and_read(call.scope, "files", &name).map(Value::from)).collect()
 }
 
 pub(super) fn template(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Vec<Value>, Error> {
@@ -111,29 +116,31 @@ pub(super) fn template(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<V
             syntax.set(name, &value).map_err(|error| invalid(error.message))?;
         }
     }
-    let more = args.next("template_vars")?;
+    let extra_vars = args.next("template_vars")?;
     for ignored in ["convert_data", "jinja2_native"] {
         args.next(ignored)?;
     }
     let mut template_vars = BTreeMap::new();
-    for (name, value) in more.map(|more| pairs_of(&more)).transpose()?.unwrap_or_default() {
+    for (name, value) in
+        extra_vars.map(|extra_vars| pairs_of(&extra_vars)).transpose()?.unwrap_or_default()
+    {
         template_vars.insert(text_of(&name)?, Var::Plain(to_json(&value)?));
     }
-    let mut found = Vec::new();
+    let mut results = Vec::new();
     for name in call.texts()? {
-        let path = found_path(call.scope, "templates", &name)?;
+        let path = require_file(call.scope, "templates", &name)?;
         let file = TemplateFile { name: &name, path: &path, text: &text(call.scope, &path)? };
         let mut scope = call.scope.clone();
         scope.vars.push(template_vars.clone());
         let text = render(scope, file, syntax.clone());
-        found.push(text.map_err(|error| invalid(format!("{name}: {}", error.message)))?.into());
+        results.push(text.map_err(|error| invalid(format!("{name}: {}", error.message)))?.into());
     }
-    Ok(found)
+    Ok(results)
 }
 
 pub(super) fn fileglob(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Value>, Error> {
-    let outside = outside()?;
-    let mut found = Vec::new();
+    let context = lookup_context()?;
+    let mut results = Vec::new();
     for term in call.texts()? {
         let pattern = term.rsplit('/').next().unwrap_or_default();
         let directories = match dirname(&term) {
@@ -141,20 +148,22 @@ pub(super) fn fileglob(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<
                 let path = search_path(call.scope);
                 path.iter().flat_map(|path| [join(path, "files"), path.clone()]).collect()
             }
-            directory => find(call.scope, "files", &directory)?.into_iter().collect::<Vec<_>>(),
+            directory => {
+                find_file(call.scope, "files", &directory)?.into_iter().collect::<Vec<_>>()
+            }
         };
         for directory in directories {
-            let paths = outside.glob(&join(&directory, pattern)).into_iter();
-            let files = paths.filter(|path| outside.look(path).is_some_and(|entry| entry.is_file));
+            let paths = context.glob(&join(&directory, pattern)).into_iter();
+            let files = paths.filter(|path| context.look(path).is_some_and(|entry| entry.is_file));
             let files: Vec<Value> =
                 files.map(|path| Value::from(path.display().to_string())).collect();
             if !files.is_empty() {
-                found.extend(files);
+                results.extend(files);
                 break;
             }
         }
     }
-    Ok(found)
+    Ok(results)
 }
 
 /// The candidates of `first_found`: each file combined with each path.
@@ -169,7 +178,7 @@ impl FirstFoundSearch {
         match term.kind() {
             ValueKind::Map => {
                 let list =
-                    |name: &str, separators: &[char]| listed(&term.get_attr(name)?, separators);
+                    |name: &str, separators: &[char]| split_list(&term.get_attr(name)?, separators);
                 let paths = list("paths", &[',', ':', ';'])?;
                 for file in list("files", &[',', ';'])? {
                     self.add(&Value::from(file), &paths)?;
@@ -195,7 +204,7 @@ impl FirstFoundSearch {
 }
 
 /// Returns the strings of a list or a single string, split at `separators`.
-fn listed(value: &Value, separators: &[char]) -> Result<Vec<String>, Error> {
+fn split_list(value: &Value, separators: &[char]) -> Result<Vec<String>, Error> {
     let texts = match value.kind() {
         ValueKind::Undefined | ValueKind::None => return Ok(Vec::new()),
         ValueKind::Seq | ValueKind::Iterable => {
@@ -213,8 +222,8 @@ pub(super) fn first_found(
     args: &mut FilterArgs,
 ) -> Result<Vec<Value>, Error> {
     let none = Value::from(());
-    let paths = listed(&args.next("paths")?.unwrap_or_else(|| none.clone()), &[',', ':', ';'])?;
-    let files = listed(&args.next("files")?.unwrap_or(none), &[',', ';'])?;
+    let paths = split_list(&args.next("paths")?.unwrap_or_else(|| none.clone()), &[',', ':', ';'])?;
+    let files = split_list(&args.next("files")?.unwrap_or(none), &[',', ';'])?;
     let skip = args.flag("skip", false)?;
     let mut search = FirstFoundSearch::default();
     for term in &call.terms {
@@ -228,7 +237,7 @@ pub(super) fn first_found(
         if call.is_loop { &["files", "templates", "vars", "tasks"] } else { &["files"] };
     for file in &search.files {
         for kind in kinds {
-            if let Some(path) = find(call.scope, kind, file)? {
+            if let Some(path) = find_file(call.scope, kind, file)? {
                 return Ok(vec![Value::from(path)]);
             }
         }

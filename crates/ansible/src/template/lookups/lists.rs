@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use minijinja::Error;
 use minijinja::value::{Tuple, Value, ValueKind};
 
-use super::{FilterArgs, LookupCall, invalid, items_of, outside};
+use super::{FilterArgs, LookupCall, invalid, items_of, lookup_context};
 use crate::template::filters::{pairs_of, subelement_pairs, text_of, zip_lists};
 
 fn is_list(value: &Value) -> bool {
@@ -13,16 +13,16 @@ fn is_list(value: &Value) -> bool {
 }
 
 /// Flattens `terms` by one level.
-fn flat(terms: &[Value]) -> Result<Vec<Value>, Error> {
-    let mut found = Vec::new();
+fn flatten_once(terms: &[Value]) -> Result<Vec<Value>, Error> {
+    let mut results = Vec::new();
     for term in terms {
-        if is_list(term) { found.extend(items_of(term)?) } else { found.push(term.clone()) }
+        if is_list(term) { results.extend(items_of(term)?) } else { results.push(term.clone()) }
     }
-    Ok(found)
+    Ok(results)
 }
 
 pub(super) fn items(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Value>, Error> {
-    flat(&call.terms)
+    flatten_once(&call.terms)
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "all lookups share one signature")]
@@ -31,28 +31,29 @@ pub(super) fn list(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Valu
 }
 
 pub(super) fn flattened(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Value>, Error> {
-    let mut found = call.terms.clone();
-    while found.iter().any(is_list) {
-        found = flat(&found)?;
+    let mut results = call.terms.clone();
+    while results.iter().any(is_list) {
+        results = flatten_once(&results)?;
     }
-    Ok(found)
+    Ok(results)
 }
 
 pub(super) fn dict(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Value>, Error> {
-    let mut found = Vec::new();
+    let mut results = Vec::new();
     for term in &call.terms {
         let pairs = pairs_of(term)?.into_iter();
-        found.extend(pairs.map(|(key, value)| Value::from_pairs([("key", key), ("value", value)])));
+        results
+            .extend(pairs.map(|(key, value)| Value::from_pairs([("key", key), ("value", value)])));
     }
-    Ok(found)
+    Ok(results)
 }
 
 pub(super) fn indexed_items(
     call: &LookupCall<'_>,
     _: &mut FilterArgs,
 ) -> Result<Vec<Value>, Error> {
-    let items = flat(&call.terms)?.into_iter().enumerate();
-    Ok(items.map(|(at, item)| Value::from(Tuple::new(vec![Value::from(at), item]))).collect())
+    let items = flatten_once(&call.terms)?.into_iter().enumerate();
+    Ok(items.map(|(index, item)| Value::from(Tuple::new(vec![Value::from(index), item]))).collect())
 }
 
 pub(super) fn nested(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Value>, Error> {
@@ -62,17 +63,17 @@ pub(super) fn nested(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Va
         if all.len().saturating_mul(items.len()) > 100_000 {
             return Err(invalid("the result has more than 100000 items"));
         }
-        let longer = all.iter().flat_map(|start| {
+        let extended = all.iter().flat_map(|start| {
             items.iter().map(move |item| {
-                let more = if is_list(item) {
+                let suffix = if is_list(item) {
                     items_of(item).unwrap_or_default()
                 } else {
                     vec![item.clone()]
                 };
-                start.iter().cloned().chain(more).collect()
+                start.iter().cloned().chain(suffix).collect()
             })
         });
-        all = longer.collect();
+        all = extended.collect();
     }
     Ok(all.into_iter().map(Value::from).collect())
 }
@@ -87,9 +88,9 @@ pub(super) fn random_choice(
     _: &mut FilterArgs,
 ) -> Result<Vec<Value>, Error> {
     let mut bytes = [0; 4];
-    outside()?.random(&mut bytes).map_err(invalid)?;
-    let chosen = u32::from_le_bytes(bytes) as usize % call.terms.len().max(1);
-    Ok(call.terms.get(chosen).cloned().into_iter().collect())
+    lookup_context()?.random(&mut bytes).map_err(invalid)?;
+    let index = u32::from_le_bytes(bytes) as usize % call.terms.len().max(1);
+    Ok(call.terms.get(index).cloned().into_iter().collect())
 }
 
 pub(super) fn subelements(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Value>, Error> {
@@ -105,14 +106,14 @@ pub(super) fn subelements(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<V
         _ => items_of(elements)?,
     };
     let path = text_of(path)?;
-    let mut found = Vec::new();
+    let mut results = Vec::new();
     for pair in subelement_pairs(elements, &path, skip_missing)? {
         let [element, item] = pair.as_slice() else { continue };
         // Remove the sublist from its element.
         let rest = pairs_of(element)?.into_iter().filter(|(key, _)| key.as_str() != Some(&path));
-        found.push(Value::from(Tuple::new(vec![Value::from_pairs(rest), item.clone()])));
+        results.push(Value::from(Tuple::new(vec![Value::from_pairs(rest), item.clone()])));
     }
-    Ok(found)
+    Ok(results)
 }
 
 pub(super) fn inventory_hostnames(
@@ -127,10 +128,11 @@ pub(super) fn inventory_hostnames(
     }
     let all = members.get("all").cloned().unwrap_or_default();
     let hosts: Vec<&str> = all.iter().map(String::as_str).collect();
-    let pattern = flat(&call.terms)?.iter().map(text_of).collect::<Result<Vec<_>, _>>()?.join(",");
+    let pattern =
+        flatten_once(&call.terms)?.iter().map(text_of).collect::<Result<Vec<_>, _>>()?.join(",");
     // A pattern that matches nothing yields an empty list.
-    let found = crate::inventory::select(&pattern, &hosts, &members).unwrap_or_default();
-    Ok(found.into_iter().map(Value::from).collect())
+    let results = crate::inventory::select(&pattern, &hosts, &members).unwrap_or_default();
+    Ok(results.into_iter().map(Value::from).collect())
 }
 
 /// The parameters of `sequence`: `start=1 end=5 stride=2 format=web%02d`, `1-5/2:web%02d`, or
@@ -145,7 +147,7 @@ struct Sequence {
 }
 
 pub(super) fn sequence(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Vec<Value>, Error> {
-    let given = Sequence {
+    let keyword_args = Sequence {
         start: args.integer("start")?,
         end: args.integer("end")?,
         count: args.integer("count")?,
@@ -153,22 +155,22 @@ pub(super) fn sequence(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<V
         format: args.text("format")?,
     };
     let terms = if call.terms.is_empty() { vec![String::new()] } else { call.texts()? };
-    let mut found = Vec::new();
+    let mut results = Vec::new();
     for term in terms {
-        let inline = Sequence::read(&term)?;
+        let inline = Sequence::parse(&term)?;
         let sequence_args = Sequence {
-            start: inline.start.or(given.start),
-            end: inline.end.or(given.end),
-            count: inline.count.or(given.count),
-            stride: inline.stride.or(given.stride),
-            format: inline.format.or_else(|| given.format.clone()),
+            start: inline.start.or(keyword_args.start),
+            end: inline.end.or(keyword_args.end),
+            count: inline.count.or(keyword_args.count),
+            stride: inline.stride.or(keyword_args.stride),
+            format: inline.format.or_else(|| keyword_args.format.clone()),
         };
-        found.extend(sequence_args.items()?);
+        results.extend(sequence_args.items()?);
     }
-    Ok(found)
+    Ok(results)
 }
 
-fn number(text: &str) -> Result<i64, Error> {
+fn parse_integer(text: &str) -> Result<i64, Error> {
     let digits = text.trim();
     let parsed = match digits.strip_prefix("0x") {
         Some(digits) => i64::from_str_radix(digits, 16),
@@ -181,19 +183,19 @@ fn number(text: &str) -> Result<i64, Error> {
 }
 
 impl Sequence {
-    fn read(term: &str) -> Result<Self, Error> {
+    fn parse(term: &str) -> Result<Self, Error> {
         let mut sequence_args = Self::default();
         if term.contains('=') {
-            let (rest, options) = LookupCall::options(term)?;
+            let (rest, options) = LookupCall::split_options(term)?;
             if let Some(word) = rest.first() {
                 return Err(invalid(format!("`{word}` is not `name=value`")));
             }
             for (name, value) in options {
                 match name.as_str() {
-                    "start" => sequence_args.start = Some(number(&value)?),
-                    "end" => sequence_args.end = Some(number(&value)?),
-                    "count" => sequence_args.count = Some(number(&value)?),
-                    "stride" => sequence_args.stride = Some(number(&value)?),
+                    "start" => sequence_args.start = Some(parse_integer(&value)?),
+                    "end" => sequence_args.end = Some(parse_integer(&value)?),
+                    "count" => sequence_args.count = Some(parse_integer(&value)?),
+                    "stride" => sequence_args.stride = Some(parse_integer(&value)?),
                     "format" => sequence_args.format = Some(value),
                     _ => return Err(invalid(format!("unknown sequence option `{name}`"))),
                 }
@@ -206,9 +208,9 @@ impl Sequence {
         let (term, format) = term.split_once(':').map_or((term, None), |(a, b)| (a, Some(b)));
         let (term, stride) = term.split_once('/').map_or((term, None), |(a, b)| (a, Some(b)));
         let (start, end) = term.split_once('-').map_or((None, term), |(a, b)| (Some(a), b));
-        sequence_args.start = start.map(number).transpose()?;
-        sequence_args.end = Some(number(end)?);
-        sequence_args.stride = stride.map(number).transpose()?;
+        sequence_args.start = start.map(parse_integer).transpose()?;
+        sequence_args.end = Some(parse_integer(end)?);
+        sequence_args.stride = stride.map(parse_integer).transpose()?;
         sequence_args.format = format.map(str::to_owned);
         Ok(sequence_args)
     }
@@ -235,8 +237,8 @@ impl Sequence {
         let format = self.format.as_deref().unwrap_or("%d");
         let style = minijinja::formatting::FormatStyle::Printf;
         (0..length)
-            .map(|at| Value::from(start + at * stride))
-            .map(|number| minijinja::formatting::format(style, format, &[number]).map(Value::from))
+            .map(|index| Value::from(start + index * stride))
+            .map(|value| minijinja::formatting::format(style, format, &[value]).map(Value::from))
             .collect()
     }
 }

@@ -15,7 +15,7 @@ use super::error::{ErrorKind, TemplateError};
 use super::filters::{FilterArgs, invalid, items_of};
 use super::json::{from_json, to_json};
 use super::lookup_context::PluginKind;
-use super::scope::{TemplateScope, current, outside};
+use super::scope::{TemplateScope, current_scope, lookup_context};
 
 /// One invocation of a lookup.
 struct LookupCall<'a> {
@@ -60,7 +60,7 @@ const LOOKUPS: [(&str, Lookup); 24] = [
 
 /// Lookups whose results come only from their terms or from variables. The results of all others
 /// are untrusted: a file may have been fetched from a host, and a command may query one.
-const KEEP_TRUST: [&str; 11] = [
+const TRUST_PRESERVING_LOOKUPS: [&str; 11] = [
     "dict",
     "flattened",
     "indexed_items",
@@ -77,10 +77,10 @@ const KEEP_TRUST: [&str; 11] = [
 pub(super) fn register(env: &mut Environment<'static>) {
     env.add_function("lookup", |name: &str, terms: Rest<Value>, named: Kwargs| {
         let want_list = named.get::<Option<bool>>("wantlist")?.unwrap_or(false);
-        let found = call_lookup(name, terms.0, named)?;
-        Ok::<_, Error>(match found {
-            Some(found) if want_list => Value::from(found),
-            Some(found) => joined(found),
+        let results = call_lookup(name, terms.0, named)?;
+        Ok::<_, Error>(match results {
+            Some(results) if want_list => Value::from(results),
+            Some(results) => join_results(results),
             None if want_list => Value::from(Vec::<Value>::new()),
             None => Value::from(()),
         })
@@ -94,14 +94,14 @@ pub(super) fn register(env: &mut Environment<'static>) {
 }
 
 /// Returns a single result as it is, and joins several strings with commas.
-fn joined(mut found: Vec<Value>) -> Value {
-    if found.len() == 1 {
-        return found.pop().unwrap_or_default();
+fn join_results(mut results: Vec<Value>) -> Value {
+    if results.len() == 1 {
+        return results.pop().unwrap_or_default();
     }
-    let texts: Option<Vec<&str>> = found.iter().map(Value::as_str).collect();
+    let texts: Option<Vec<&str>> = results.iter().map(Value::as_str).collect();
     match texts {
         Some(texts) if !texts.is_empty() => Value::from(texts.join(",")),
-        _ => Value::from(found),
+        _ => Value::from(results),
     }
 }
 
@@ -109,7 +109,7 @@ fn joined(mut found: Vec<Value>) -> Value {
 fn call_lookup(name: &str, terms: Vec<Value>, named: Kwargs) -> Result<Option<Vec<Value>>, Error> {
     let ignores_errors =
         matches!(named.get::<Option<String>>("errors")?.as_deref(), Some("ignore" | "warn"));
-    let scope = current()?;
+    let scope = current_scope()?;
     let terms = terms
         .into_iter()
         .map(|term| render_literal_term(&scope, term))
@@ -134,28 +134,31 @@ fn render_literal_term(scope: &TemplateScope, term: Value) -> Result<Value, Erro
 
 fn run(name: &str, call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Vec<Value>, Error> {
     let prefixes = ["ansible.builtin.", "community.general."];
-    let short = prefixes.iter().find_map(|prefix| name.strip_prefix(prefix)).unwrap_or(name);
-    if !KEEP_TRUST.contains(&short) {
-        call.scope.run.mark_untrusted();
+    let short_name = prefixes.iter().find_map(|prefix| name.strip_prefix(prefix)).unwrap_or(name);
+    if !TRUST_PRESERVING_LOOKUPS.contains(&short_name) {
+        call.scope.state.mark_untrusted();
     }
-    if let Some((_, lookup)) = LOOKUPS.iter().find(|(known, _)| *known == short) {
-        let found = lookup(call, args)?;
-        args.end()?;
-        return Ok(found);
+    if let Some((_, lookup)) = LOOKUPS.iter().find(|(lookup_names, _)| *lookup_names == short_name)
+    {
+        let results = lookup(call, args)?;
+        args.finish()?;
+        return Ok(results);
     }
-    if short == "varnames" {
+    if short_name == "varnames" {
         return external::varnames(call);
     }
-    let outside = call.scope.vars.outside();
-    let of_project = outside.filter(|outside| outside.has_plugin(PluginKind::Lookup, name));
-    let Some(plugin) = of_project else {
-        let known: Vec<&str> = LOOKUPS.iter().map(|(name, _)| *name).collect();
+    let context = call.scope.vars.outside();
+    let plugin_context = context.filter(|context| context.has_plugin(PluginKind::Lookup, name));
+    let Some(plugin) = plugin_context else {
+        let lookup_names: Vec<&str> = LOOKUPS.iter().map(|(name, _)| *name).collect();
         return Err(invalid(
-            match k3sup_rs_core::yaml::did_you_mean(short, known.iter().copied()) {
-                Some(near) => format!("unknown lookup `{name}`; did you mean `{near}`?"),
+            match k3sup_rs_core::yaml::did_you_mean(short_name, lookup_names.iter().copied()) {
+                Some(suggestion) => {
+                    format!("unknown lookup `{name}`; did you mean `{suggestion}`?")
+                }
                 None => format!(
                     "unknown lookup `{name}`; the available lookups are {}",
-                    known.join(", ")
+                    lookup_names.join(", ")
                 ),
             },
         ));
@@ -165,31 +168,31 @@ fn run(name: &str, call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Vec<V
     for (name, value) in args.all_named()? {
         named.insert(name, to_json(&value)?);
     }
-    let found = plugin.plugin(PluginKind::Lookup, name, &terms, &named).map_err(invalid)?;
-    items_of(&from_json(&found))
+    let results = plugin.plugin(PluginKind::Lookup, name, &terms, &named).map_err(invalid)?;
+    items_of(&from_json(&results))
 }
 
 /// Returns the items of a `with_NAME: terms` loop.
-pub(super) fn with(
+pub(super) fn loop_items(
     scope: &TemplateScope,
     name: &str,
     terms: &Json,
 ) -> Result<Vec<Json>, TemplateError> {
-    let failed = |error: Error| scope.run.explain(&error);
+    let explain = |error: Error| scope.state.explain(&error);
     let terms = match terms {
         // Undefined entries in a list of candidate files are skipped.
         Json::Array(items) if name.ends_with("first_found") => {
-            let mut kept = Vec::new();
+            let mut candidates = Vec::new();
             for item in items {
                 match evaluate_json(scope, item) {
-                    Ok(item) => kept.push(item),
+                    Ok(item) => candidates.push(item),
                     Err(error) if error.kind == ErrorKind::Undefined => {
-                        scope.run.clear_undefined_causes();
+                        scope.state.clear_undefined_causes();
                     }
                     Err(error) => return Err(error),
                 }
             }
-            Value::from(kept)
+            Value::from(candidates)
         }
         terms => evaluate_json(scope, terms)?,
     };
@@ -197,13 +200,13 @@ pub(super) fn with(
         return Ok(Vec::new());
     }
     let terms = match terms.kind() {
-        ValueKind::Seq | ValueKind::Iterable => items_of(&terms).map_err(failed)?,
+        ValueKind::Seq | ValueKind::Iterable => items_of(&terms).map_err(explain)?,
         _ => vec![terms],
     };
     let call = LookupCall { scope, terms, is_loop: true };
     let named: Kwargs = std::iter::empty::<(&str, Value)>().collect();
-    let found = run(name, &call, &mut FilterArgs::new(Vec::new(), named)).map_err(failed)?;
-    found.iter().map(to_json).collect::<Result<_, _>>().map_err(failed)
+    let results = run(name, &call, &mut FilterArgs::new(Vec::new(), named)).map_err(explain)?;
+    results.iter().map(to_json).collect::<Result<_, _>>().map_err(explain)
 }
 
 impl LookupCall<'_> {
@@ -213,7 +216,7 @@ impl LookupCall<'_> {
 
     /// Splits a term into its plain words and its `key=value` options, as written in older
     /// playbooks.
-    fn options(term: &str) -> Result<(Vec<String>, TermOptions), Error> {
+    fn split_options(term: &str) -> Result<(Vec<String>, TermOptions), Error> {
         let words = shell_words::split(term).map_err(|_| invalid("unclosed quote"))?;
         let mut rest = Vec::new();
         let mut options = Vec::new();

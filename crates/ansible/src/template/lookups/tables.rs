@@ -3,7 +3,7 @@
 use minijinja::Error;
 use minijinja::value::Value;
 
-use super::files::found_text;
+use super::files::find_and_read;
 use super::{FilterArgs, LookupCall, invalid};
 use crate::ini::Dialect;
 use crate::pattern::{Pattern, RegexFlags};
@@ -13,17 +13,18 @@ struct InlineOptions(Vec<(String, String)>);
 
 impl InlineOptions {
     fn get(&self, args_value: Option<&String>, name: &str, default: &str) -> String {
-        let inline = self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value);
+        let inline =
+            self.0.iter().find(|(option_name, _)| option_name == name).map(|(_, value)| value);
         inline.or(args_value).cloned().unwrap_or_else(|| default.to_owned())
     }
 }
 
 /// Splits a term into its key and options.
-fn key_of(term: &str) -> Result<(String, InlineOptions), Error> {
+fn split_term(term: &str) -> Result<(String, InlineOptions), Error> {
     if !term.contains('=') {
         return Ok((term.to_owned(), InlineOptions(Vec::new())));
     }
-    let (rest, options) = LookupCall::options(term)?;
+    let (rest, options) = LookupCall::split_options(term)?;
     let key = rest.first().ok_or_else(|| invalid("there is no key to look up"))?;
     Ok((key.clone(), InlineOptions(options)))
 }
@@ -34,9 +35,9 @@ pub(super) fn csvfile(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Ve
         ["file", "delimiter", "col", "keycol"].map(|name| args.text(name));
     let (file, delimiter, col, keycol) = (file?, delimiter?, col?, keycol?);
     args.text("encoding")?;
-    let mut found = Vec::new();
+    let mut results = Vec::new();
     for term in call.texts()? {
-        let (key, inline) = key_of(&term)?;
+        let (key, inline) = split_term(&term)?;
         let file = inline.get(file.as_ref(), "file", "ansible.csv");
         let delimiter = match inline.get(delimiter.as_ref(), "delimiter", "TAB").as_str() {
             "TAB" | "\\t" => b'\t',
@@ -47,7 +48,7 @@ pub(super) fn csvfile(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Ve
         };
         let value_column = column(inline.get(col.as_ref(), "col", "1"))?;
         let key_column = column(inline.get(keycol.as_ref(), "keycol", "0"))?;
-        let text = found_text(call.scope, "files", &file)?;
+        let text = find_and_read(call.scope, "files", &file)?;
         let mut rows = csv::ReaderBuilder::new()
             .delimiter(delimiter)
             .has_headers(false)
@@ -65,9 +66,9 @@ pub(super) fn csvfile(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Ve
                 break;
             }
         }
-        found.extend(value);
+        results.extend(value);
     }
-    Ok(found)
+    Ok(results)
 }
 
 pub(super) fn ini(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Vec<Value>, Error> {
@@ -82,14 +83,14 @@ pub(super) fn ini(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Vec<Va
     args.flag("interpolation", true)?;
     let mut found = Vec::new();
     for term in call.texts()? {
-        let (key, inline) = key_of(&term)?;
+        let (key, inline) = split_term(&term)?;
         let file = inline.get(file.as_ref(), "file", "ansible.ini");
         let section = match inline.get(kind.as_ref(), "type", "ini").as_str() {
             "properties" => String::new(),
             _ => inline.get(section.as_ref(), "section", "global"),
         };
         let by_pattern = by_pattern || inline.get(None, "re", "").eq_ignore_ascii_case("true");
-        let text = found_text(call.scope, "files", &file)?;
+        let text = find_and_read(call.scope, "files", &file)?;
         let entries = entries(&text, &section, case_sensitive);
         let entries =
             entries.ok_or_else(|| invalid(format!("{file} has no section `{section}`")))?;
@@ -103,8 +104,8 @@ pub(super) fn ini(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Vec<Va
             }
             continue;
         }
-        let wanted = if case_sensitive { key } else { key.to_lowercase() };
-        let value = entries.into_iter().rev().find(|(name, _)| *name == wanted);
+        let lookup_key = if case_sensitive { key } else { key.to_lowercase() };
+        let value = entries.into_iter().rev().find(|(name, _)| *name == lookup_key);
         found.push(value.map_or_else(|| default.clone(), |(_, value)| Value::from(value)));
     }
     Ok(found)
@@ -112,11 +113,12 @@ pub(super) fn ini(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Vec<Va
 
 /// Returns the entries of a section as Python's `configparser` reads them. The empty name selects a
 /// file without sections.
-fn entries(text: &str, wanted: &str, case_sensitive: bool) -> Option<Vec<(String, String)>> {
+fn entries(text: &str, section_name: &str, case_sensitive: bool) -> Option<Vec<(String, String)>> {
     // Entries of `DEFAULT` apply to every section.
-    let applies = |name: Option<&str>| [wanted, "DEFAULT"].contains(&name.unwrap_or_default());
+    let applies =
+        |name: Option<&str>| [section_name, "DEFAULT"].contains(&name.unwrap_or_default());
     let sections = Dialect::lookup(case_sensitive).parse_matching(text, applies);
-    let exists = sections.iter().any(|section| section.name.unwrap_or_default() == wanted);
+    let exists = sections.iter().any(|section| section.name.unwrap_or_default() == section_name);
     exists.then(|| sections.into_iter().flat_map(|section| section.entries).collect())
 }
 

@@ -21,7 +21,7 @@ const YES: ProbeOutcome = ProbeOutcome::Yes { rtt_us: 300 };
 fn required_ports_depend_on_the_roles() {
     let ports = |distribution, external, from, to| -> String {
         let wiring = NetworkTopology { distribution, external };
-        let needs = wiring.needs(from, to, 6443).into_iter();
+        let needs = wiring.required_ports(from, to, 6443).into_iter();
         let text = |need: RequiredPort| format!("{}{}", need.port, if need.udp { "u" } else { "" });
         needs.map(text).collect::<Vec<_>>().join(" ")
     };

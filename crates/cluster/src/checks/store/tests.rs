@@ -154,7 +154,7 @@ fn lag_is_judged_by_etcds_limits_with_its_cause() {
         let found = found(&cluster_facts(Some(view(vec![behind]))), Check::Lag).remove(0);
         assert_eq!(found.severity, expected, "{lag}");
     }
-    let slow = Finding::warning(Check::DiskSpeed, "", "its disk is slow").on("s2");
+    let slow = Finding::warning(Check::DiskSpeed, "", "its disk is slow").for_host("s2");
     let found = check_lag("s2", 2_000, &Symptoms(&[slow]));
     assert_eq!(found.message, "its member is 2000 entries behind; likely because its disk is slow");
 }

@@ -61,7 +61,7 @@ const ALIASES: &[(&str, &str)] = &[
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ShellWord {
     text: String,
-    at: Range<usize>,
+    range: Range<usize>,
 }
 
 /// A flag, its value, and the range of words that it occupies.
@@ -78,15 +78,15 @@ pub(super) struct CommandLine<'a> {
     text: &'a str,
     words: Vec<ShellWord>,
     /// The index of the first flag, after the program and its subcommand.
-    flags_at: usize,
+    first_flag_index: usize,
 }
 
 impl<'a> CommandLine<'a> {
     /// Parses the last command line of a unit or drop-in. Returns `None` if there is none, and an
     /// empty command if the file resets an earlier `ExecStart=`.
     pub(super) fn from_unit(text: &'a str) -> Option<Self> {
-        let at = assignments(text, "ExecStart=").pop()?;
-        Some(Self { text, words: words(text, at), flags_at: 2 })
+        let range = assignment_ranges(text, "ExecStart=").pop()?;
+        Some(Self { text, words: words(text, range), first_flag_index: 2 })
     }
 
     /// Parses the command line of an OpenRC script: `command` and `command_args`, up to the output
@@ -101,31 +101,31 @@ impl<'a> CommandLine<'a> {
         let is_redirection = |word: &ShellWord| word.text.starts_with(['>', '<']);
         let mut words = value("command")?;
         words.extend(arguments.into_iter().take_while(|word| !is_redirection(word)));
-        Some(Self { text, words, flags_at: 2 })
+        Some(Self { text, words, first_flag_index: 2 })
     }
 
     /// Parses bare arguments, as a user types them.
     pub(super) fn from_arguments(text: &'a str) -> Self {
-        Self { text, words: words(text, 0..text.len()), flags_at: 0 }
+        Self { text, words: words(text, 0..text.len()), first_flag_index: 0 }
     }
 
     /// Wraps arguments that are already split into words.
     pub(super) fn from_words(arguments: &[String]) -> Self {
-        let word = |text: &String| ShellWord { text: text.clone(), at: 0..0 };
-        Self { text: "", words: arguments.iter().map(word).collect(), flags_at: 0 }
+        let word = |text: &String| ShellWord { text: text.clone(), range: 0..0 };
+        Self { text: "", words: arguments.iter().map(word).collect(), first_flag_index: 0 }
     }
 
     /// Returns the words after the program and its subcommand.
     pub(super) fn arguments(&self) -> Vec<String> {
-        self.words.iter().skip(self.flags_at).map(|word| word.text.clone()).collect()
+        self.words.iter().skip(self.first_flag_index).map(|word| word.text.clone()).collect()
     }
 
     /// Returns all words except the flags of these names and their values.
     pub(super) fn words_without(&self, names: &[&str]) -> Vec<String> {
         let mut removed = self.flags();
         removed.retain(|flag| names.contains(&flag.name.as_str()));
-        let is_kept = |at: &usize| !removed.iter().any(|flag| flag.words.contains(at));
-        let words = self.words.iter().enumerate().filter(|(at, _)| is_kept(at));
+        let is_kept = |index: &usize| !removed.iter().any(|flag| flag.words.contains(index));
+        let words = self.words.iter().enumerate().filter(|(index, _)| is_kept(index));
         words.map(|(_, word)| word.text.clone()).collect()
     }
 
@@ -150,23 +150,24 @@ impl<'a> CommandLine<'a> {
     /// Returns the flags under their current names, in order. Other words are skipped.
     pub(super) fn flags(&self) -> Vec<Flag> {
         let mut flags = Vec::new();
-        let mut at = self.flags_at;
-        while let Some(word) = self.words.get(at) {
-            let first = at;
-            at += 1;
+        let mut index = self.first_flag_index;
+        while let Some(word) = self.words.get(index) {
+            let first = index;
+            index += 1;
             let Some(name) = word.text.strip_prefix('-') else { continue };
             let name = name.strip_prefix('-').unwrap_or(name);
-            let (name, given) = name.split_once('=').map_or((name, None), |(a, b)| (a, Some(b)));
+            let (name, inline_value) =
+                name.split_once('=').map_or((name, None), |(a, b)| (a, Some(b)));
             let name = ALIASES.iter().find(|(old, _)| *old == name).map_or(name, |(_, new)| new);
-            let value = match (given, self.words.get(at)) {
+            let value = match (inline_value, self.words.get(index)) {
                 (Some(value), _) => value.to_owned(),
                 (None, Some(next)) if takes_value(name, &next.text) => {
-                    at += 1;
+                    index += 1;
                     next.text.clone()
                 }
                 _ => "true".to_owned(),
             };
-            flags.push(Flag { name: name.to_owned(), value, words: first..at });
+            flags.push(Flag { name: name.to_owned(), value, words: first..index });
         }
         flags
     }
@@ -174,19 +175,19 @@ impl<'a> CommandLine<'a> {
     /// Returns the source text without the flags that match `is_unwanted`. Everything else is
     /// preserved verbatim.
     fn without(&self, is_unwanted: impl Fn(&str) -> bool) -> String {
-        let mut kept = String::new();
+        let mut output = String::new();
         let mut from = 0;
         for flag in self.flags().into_iter().filter(|flag| is_unwanted(&flag.name)) {
-            let before = flag.words.start.checked_sub(1).and_then(|at| self.words.get(at));
-            let last = flag.words.end.checked_sub(1).and_then(|at| self.words.get(at));
+            let before = flag.words.start.checked_sub(1).and_then(|index| self.words.get(index));
+            let last = flag.words.end.checked_sub(1).and_then(|index| self.words.get(index));
             let (Some(before), Some(last)) = (before, last) else { continue };
             // Also remove the preceding whitespace, so that the next word takes the flag's
             // position.
-            kept.push_str(self.text.get(from..before.at.end.max(from)).unwrap_or_default());
-            from = last.at.end;
+            output.push_str(self.text.get(from..before.range.end.max(from)).unwrap_or_default());
+            from = last.range.end;
         }
-        kept.push_str(self.text.get(from..).unwrap_or_default());
-        kept
+        output.push_str(self.text.get(from..).unwrap_or_default());
+        output
     }
 }
 
@@ -212,51 +213,51 @@ pub fn without_flags(text: &str, names: &[String]) -> String {
 
 /// Returns the byte ranges of the values that a unit assigns to `key`, which must end with `=`. A
 /// trailing `\` continues the line.
-pub(super) fn assignments(text: &str, key: &str) -> Vec<Range<usize>> {
-    let mut found = Vec::new();
-    let mut open: Option<usize> = None;
-    let mut at = 0;
+pub(super) fn assignment_ranges(text: &str, key: &str) -> Vec<Range<usize>> {
+    let mut ranges = Vec::new();
+    let mut pending_start: Option<usize> = None;
+    let mut offset = 0;
     for line in text.split_inclusive('\n') {
-        let end = at + line.len();
+        let end = offset + line.len();
         let continues = line.trim_end().ends_with('\\');
         let indent = line.len() - line.trim_start().len();
-        let start =
-            open.or_else(|| line.trim_start().starts_with(key).then_some(at + indent + key.len()));
-        open = start.filter(|_| continues);
-        if let (Some(start), None) = (start, open) {
-            found.push(start..end);
+        let start = pending_start
+            .or_else(|| line.trim_start().starts_with(key).then_some(offset + indent + key.len()));
+        pending_start = start.filter(|_| continues);
+        if let (Some(start), None) = (start, pending_start) {
+            ranges.push(start..end);
         }
-        at = end;
+        offset = end;
     }
-    found.extend(open.map(|start| start..at));
-    found
+    ranges.extend(pending_start.map(|start| start..offset));
+    ranges
 }
 
 /// Returns the index of the closing double quote.
 fn closing_quote(text: &str) -> Option<usize> {
     let mut escaped = false;
-    text.char_indices().find_map(|(at, letter)| {
+    text.char_indices().find_map(|(index, letter)| {
         let ends = letter == '"' && !escaped;
         escaped = letter == '\\' && !escaped;
-        ends.then_some(at)
+        ends.then_some(index)
     })
 }
 
 /// Splits a part of `text` into words, with shell rules for quotes and backslashes.
 fn words(text: &str, part: Range<usize>) -> Vec<ShellWord> {
     let mut words = Vec::new();
-    let mut open: Option<ShellWord> = None;
+    let mut current_word: Option<ShellWord> = None;
     let mut quote = None;
     let offset = part.start;
     let mut letters = text.get(part).unwrap_or_default().char_indices().peekable();
-    while let Some((at, letter)) = letters.next() {
-        let at = offset + at;
-        let mut end = at + letter.len_utf8();
+    while let Some((position, letter)) = letters.next() {
+        let position = offset + position;
+        let mut end = position + letter.len_utf8();
         let added = match (letter, quote) {
             ('\\', None | Some('"')) => match letters.next() {
                 // A line continuation.
                 Some((_, '\n')) if quote.is_none() => {
-                    words.extend(open.take());
+                    words.extend(current_word.take());
                     continue;
                 }
                 Some((_, '\n')) | None => continue,
@@ -269,21 +270,22 @@ fn words(text: &str, part: Range<usize>) -> Vec<ShellWord> {
                 quote = Some(letter);
                 None
             }
-            (_, Some(mark)) if mark == letter => {
+            (_, Some(open_quote)) if open_quote == letter => {
                 quote = None;
                 None
             }
             (_, None) if letter.is_whitespace() => {
-                words.extend(open.take());
+                words.extend(current_word.take());
                 continue;
             }
             _ => Some(letter),
         };
-        let word = open.get_or_insert_with(|| ShellWord { text: String::new(), at: at..end });
+        let word = current_word
+            .get_or_insert_with(|| ShellWord { text: String::new(), range: position..end });
         word.text.extend(added);
-        word.at.end = end;
+        word.range.end = end;
     }
-    words.extend(open);
+    words.extend(current_word);
     words
 }
 

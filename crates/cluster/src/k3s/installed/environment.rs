@@ -9,20 +9,20 @@ use super::command::CommandLine;
 pub fn with_variables(text: &str, variables: &BTreeMap<String, String>) -> String {
     let mut remaining = variables.clone();
     let mut lines = Vec::new();
-    let mut changes = false;
+    let mut is_changed = false;
     for line in text.lines() {
         let is_comment = line.trim_start().starts_with('#');
         let existing =
             CommandLine::from_arguments(line.trim()).pairs().pop().filter(|_| !is_comment);
         match existing.and_then(|(name, value)| Some((remaining.remove(&name)?, name, value))) {
-            Some((wanted, name, value)) if wanted != value => {
-                changes = true;
-                lines.push(assignment(&name, &wanted));
+            Some((desired, name, value)) if desired != value => {
+                is_changed = true;
+                lines.push(assignment(&name, &desired));
             }
             _ => lines.push(line.to_owned()),
         }
     }
-    if !changes && remaining.is_empty() {
+    if !is_changed && remaining.is_empty() {
         return text.to_owned();
     }
     lines.extend(remaining.iter().map(|(name, value)| assignment(name, value)));

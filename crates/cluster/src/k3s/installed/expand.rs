@@ -19,22 +19,22 @@ pub(super) fn arguments(
         Some(name) if !name.is_empty() && !name.starts_with(['{', '$']) => {
             CommandLine::from_arguments(value(name)).arguments()
         }
-        _ => vec![with_variables(&with_specifiers(word, specifiers), value)],
+        _ => vec![expand_variables(&expand_specifiers(word, specifiers), value)],
     };
     words.iter().flat_map(expand).collect()
 }
 
-fn with_specifiers(word: &str, specifiers: &[(char, &str)]) -> String {
+fn expand_specifiers(word: &str, specifiers: &[(char, &str)]) -> String {
     let replace = |part: &str| {
-        let one = |text: String, (letter, value): &(char, &str)| {
+        let substitute = |text: String, (letter, value): &(char, &str)| {
             text.replace(&format!("%{letter}"), value)
         };
-        specifiers.iter().fold(part.to_owned(), one)
+        specifiers.iter().fold(part.to_owned(), substitute)
     };
     word.split("%%").map(replace).collect::<Vec<_>>().join("%")
 }
 
-fn with_variables<'a>(word: &str, value: impl Fn(&str) -> &'a str) -> String {
+fn expand_variables<'a>(word: &str, value: impl Fn(&str) -> &'a str) -> String {
     let replace = |mut rest: &str| {
         let mut text = String::new();
         while let Some((before, after)) = rest.split_once("${")

@@ -18,7 +18,7 @@ use command::CommandLine;
 pub use command::without_flags;
 pub use environment::with_variables;
 use serde::{Deserialize, Serialize};
-pub use settings::{Settings, as_config, changes, of_arguments};
+pub use settings::{Settings, as_config, changes, config_from_arguments};
 
 use super::super::layout::Role;
 
@@ -117,10 +117,11 @@ impl K3sInstallation {
 /// Finds all K3s installations on a host, those with the default service names first. `root` is
 /// prepended to K3s's default paths; it is a lab host's directory, or else empty.
 pub fn find(files: &dyn Files, root: &str, hostname: &str) -> Vec<K3sInstallation> {
-    let machine = InstallationScanner { files, root, hostname };
-    let mut found: Vec<K3sInstallation> = machine.units().chain(machine.scripts()).collect();
-    found.sort_by_key(|installed| (installed.service.len(), installed.service.clone()));
-    found
+    let scanner = InstallationScanner { files, root, hostname };
+    let mut installations: Vec<K3sInstallation> =
+        scanner.scan_units().chain(scanner.scan_init_scripts()).collect();
+    installations.sort_by_key(|installed| (installed.service.len(), installed.service.clone()));
+    installations
 }
 
 struct InstallationScanner<'a> {
@@ -130,7 +131,7 @@ struct InstallationScanner<'a> {
 }
 
 impl InstallationScanner<'_> {
-    fn units(&self) -> impl Iterator<Item = K3sInstallation> {
+    fn scan_units(&self) -> impl Iterator<Item = K3sInstallation> {
         let mut units: BTreeMap<String, String> = BTreeMap::new();
         for directory in UNIT_DIRS {
             let directory = format!("{}{directory}", self.root);
@@ -142,29 +143,30 @@ impl InstallationScanner<'_> {
                 }
             }
         }
-        units.into_iter().filter_map(move |(service, path)| self.unit(&service, path))
+        units.into_iter().filter_map(move |(service, path)| self.scan_unit(&service, path))
     }
 
-    fn unit(&self, service: &str, path: String) -> Option<K3sInstallation> {
+    fn scan_unit(&self, service: &str, path: String) -> Option<K3sInstallation> {
         let mut texts = vec![(path.clone(), self.files.text(&path)?)];
         texts.extend(self.drop_ins(service));
-        let own = texts.first().is_some_and(|(_, text)| is_own(text));
+        let is_managed = texts.first().is_some_and(|(_, text)| is_own(text));
         // Use the last file that sets the command line.
         let sets_command = |(_, text): &&(String, String)| CommandLine::from_unit(text).is_some();
         let command = texts.iter().rfind(sets_command)?.clone();
         let mut environment = BTreeMap::new();
         for (_, text) in &texts {
-            for at in command::assignments(text, "Environment=") {
-                let words = text.get(at).unwrap_or_default();
+            for range in command::assignment_ranges(text, "Environment=") {
+                let words = text.get(range).unwrap_or_default();
                 environment.extend(CommandLine::from_arguments(words).pairs());
             }
         }
         for (_, text) in &texts {
-            for at in command::assignments(text, "EnvironmentFile=") {
-                let file = text.get(at).unwrap_or_default().trim().trim_start_matches('-');
+            for range in command::assignment_ranges(text, "EnvironmentFile=") {
+                let file = text.get(range).unwrap_or_default().trim().trim_start_matches('-');
                 let file = file.replace("%N", service).replace("%p", service);
-                environment
-                    .extend(self.environment(&file.replace("%n", &format!("{service}.service"))));
+                environment.extend(
+                    self.read_environment_file(&file.replace("%n", &format!("{service}.service"))),
+                );
             }
         }
         let parsed = CommandLine::from_unit(&command.1)?;
@@ -173,10 +175,10 @@ impl InstallationScanner<'_> {
             [('n', unit.as_str()), ('N', service), ('p', service), ('H', self.hostname)];
         let arguments = expand::arguments(&parsed.arguments(), &specifiers, &environment);
         let environment_file = format!("{path}.env");
-        self.installed(
+        self.build_installation(
             service,
             path,
-            own,
+            is_managed,
             (&command, &parsed),
             (arguments, environment),
             environment_file,
@@ -199,33 +201,41 @@ impl InstallationScanner<'_> {
         drop_ins.into_values().filter_map(read)
     }
 
-    fn scripts(&self) -> impl Iterator<Item = K3sInstallation> {
+    fn scan_init_scripts(&self) -> impl Iterator<Item = K3sInstallation> {
         let directory = format!("{}/etc/init.d", self.root);
         let names = self.files.names(&directory);
         names.into_iter().filter_map(move |name| {
             let service = service_name(&name).filter(|name| !name.contains('.'))?;
             let path = format!("{directory}/{name}");
             let text = self.files.text(&path)?;
-            let own = is_own(&text);
+            let is_managed = is_own(&text);
             let environment_file = format!("{}/etc/rancher/k3s/{service}.env", self.root);
-            let mut environment = self.environment(&format!("{}/etc/environment", self.root));
-            environment.extend(self.environment(&environment_file));
+            let mut environment =
+                self.read_environment_file(&format!("{}/etc/environment", self.root));
+            environment.extend(self.read_environment_file(&environment_file));
             let command = (path.clone(), text);
             let parsed = CommandLine::from_script(&command.1)?;
             let launch = (parsed.arguments(), environment);
-            self.installed(service, path, own, (&command, &parsed), launch, environment_file)
+            self.build_installation(
+                service,
+                path,
+                is_managed,
+                (&command, &parsed),
+                launch,
+                environment_file,
+            )
         })
     }
 
     /// Parses an environment file as described in systemd.exec(5).
-    fn environment(&self, path: &str) -> BTreeMap<String, String> {
+    fn read_environment_file(&self, path: &str) -> BTreeMap<String, String> {
         let text = self.files.text(path).unwrap_or_default();
         let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
         let lines = lines.map(|line| line.strip_prefix("export ").unwrap_or(line));
         lines.flat_map(|line| CommandLine::from_arguments(line).pairs()).collect()
     }
 
-    fn installed(
+    fn build_installation(
         &self,
         service: &str,
         unit_file: String,
@@ -242,11 +252,12 @@ impl InstallationScanner<'_> {
             return None;
         }
         let flags = CommandLine::from_words(&arguments).flags();
-        let given = flags.iter().find(|flag| flag.name == "config").map(|flag| flag.value.clone());
+        let config_flag =
+            flags.iter().find(|flag| flag.name == "config").map(|flag| flag.value.clone());
         let config_file = environment
             .get("K3S_CONFIG_FILE")
             .cloned()
-            .or(given)
+            .or(config_flag)
             .unwrap_or_else(|| format!("{}/etc/rancher/k3s/config.yaml", self.root));
         let mut settings = self.settings_from_files(&config_file, is_own);
         settings::add_flags(&mut settings, &flags);
@@ -271,7 +282,7 @@ impl InstallationScanner<'_> {
         Some(installed)
     }
 
-    fn settings_from_files(&self, config_file: &str, with_own: bool) -> Settings {
+    fn settings_from_files(&self, config_file: &str, include_generated: bool) -> Settings {
         let drop_ins = format!("{config_file}.d");
         let mut names = self.files.names(&drop_ins);
         names.retain(|name| has_extension(name, &["yaml", "yml"]));
@@ -280,7 +291,8 @@ impl InstallationScanner<'_> {
         let read = |path: String| self.files.text(&path).map(|text| (path, text));
         let mut texts: Vec<(String, String)> = paths.into_iter().filter_map(read).collect();
         // Drop-ins written by k3sup-rs only reflect an earlier inventory.
-        texts.retain(|(path, text)| with_own || path == config_file || !self::is_own(text));
+        texts
+            .retain(|(path, text)| include_generated || path == config_file || !self::is_own(text));
         settings::from_files(texts.iter().map(|(path, text)| (path.as_str(), text.as_str())))
     }
 
@@ -305,9 +317,9 @@ fn service_name(name: &str) -> Option<&str> {
 }
 
 /// Returns whether a file name has one of these extensions, ignoring case.
-fn has_extension(name: &str, endings: &[&str]) -> bool {
-    let found = name.rsplit_once('.').map(|(_, ending)| ending.to_ascii_lowercase());
-    found.is_some_and(|found| endings.contains(&found.as_str()))
+fn has_extension(name: &str, extensions: &[&str]) -> bool {
+    let extension = name.rsplit_once('.').map(|(_, suffix)| suffix.to_ascii_lowercase());
+    extension.is_some_and(|extension| extensions.contains(&extension.as_str()))
 }
 
 fn is_own(text: &str) -> bool {

@@ -102,10 +102,10 @@ pub(super) fn from_files<'a>(files: impl Iterator<Item = (&'a str, &'a str)>) ->
 
 /// Adds the flags of a command line.
 pub(super) fn add_flags(settings: &mut Settings, flags: &[Flag]) {
-    for (at, flag) in flags.iter().enumerate() {
+    for (index, flag) in flags.iter().enumerate() {
         let values = settings.entry(flag.name.clone()).or_default();
         // A repeated flag of a newer K3s is treated as a list, so that no value is lost.
-        let is_repeated = flags.iter().take(at).any(|earlier| earlier.name == flag.name);
+        let is_repeated = flags.iter().take(index).any(|earlier| earlier.name == flag.name);
         let is_new_list = is_repeated && unknown_setting_warning(&flag.name).is_some();
         if !LISTS.contains(&flag.name.as_str()) && !is_new_list {
             values.clear();
@@ -124,7 +124,7 @@ pub(super) fn add_environment(settings: &mut Settings, environment: &BTreeMap<St
 }
 
 /// Parses user-typed arguments into the form of `config`.
-pub fn of_arguments(arguments: &str) -> Map<String, Json> {
+pub fn config_from_arguments(arguments: &str) -> Map<String, Json> {
     let mut settings = Settings::new();
     add_flags(&mut settings, &CommandLine::from_arguments(arguments).flags());
     as_config(&settings)
@@ -165,15 +165,15 @@ pub fn changes(wanted: &Map<String, Json>, settings: &Settings) -> Map<String, J
 
 /// Normalizes values so that equivalent ones compare equal.
 fn canonical(name: &str, values: &[String]) -> Vec<String> {
-    let commas = COMMA_SEPARATED.contains(&name);
-    let mut items: Vec<&str> = if commas {
+    let is_comma_separated = COMMA_SEPARATED.contains(&name);
+    let mut items: Vec<&str> = if is_comma_separated {
         values.iter().flat_map(|value| value.split(',')).map(str::trim).collect()
     } else {
         values.iter().map(String::as_str).collect()
     };
     // A switch at its default equals an unset one. Only `tls-san-security` is on by default.
-    let off = if name == "tls-san-security" { "true" } else { "false" };
-    items.retain(|item| !item.is_empty() && *item != off);
+    let default_value = if name == "tls-san-security" { "true" } else { "false" };
+    items.retain(|item| !item.is_empty() && *item != default_value);
     if name == "write-kubeconfig-mode" {
         items = items.iter().map(|item| item.trim_start_matches('0')).collect();
     }
@@ -246,14 +246,15 @@ mod tests {
 
     #[test]
     fn a_repeated_flag_of_a_newer_k3s_keeps_all_values() {
-        let config = of_arguments("--future a --future=b --snapshotter x --snapshotter y");
+        let config = config_from_arguments("--future a --future=b --snapshotter x --snapshotter y");
         assert_eq!(config, map(json!({ "future": ["a", "b"], "snapshotter": "y" })));
     }
 
     #[test]
     fn typed_arguments_are_settings() {
-        let config =
-            of_arguments("--disable traefik --disable=servicelb --flannel-iface eth1 --selinux");
+        let config = config_from_arguments(
+            "--disable traefik --disable=servicelb --flannel-iface eth1 --selinux",
+        );
         let expected = json!({ "disable": ["traefik", "servicelb"], "flannel-iface": "eth1", "selinux": true });
         assert_eq!(config, map(expected));
     }

@@ -37,7 +37,7 @@ impl SupportedFlags {
 
     /// Returns this version's name for a server setting. Before October 2021 the names lack the
     /// prefix: `--s3-bucket`, `--dir`. Before July 2024 `--etcd-server` is `--server`.
-    fn name_of<'a>(&self, setting: &'a str) -> Option<&'a str> {
+    fn flag_for_setting<'a>(&self, setting: &'a str) -> Option<&'a str> {
         let short = ["etcd-snapshot-", "etcd-"].map(|prefix| setting.strip_prefix(prefix));
         [setting].into_iter().chain(short.into_iter().flatten()).find(|name| self.has(name))
     }
@@ -63,7 +63,7 @@ impl Invocation {
         installed: &K3sInstallation,
         s3: Option<&S3Settings>,
     ) -> Self {
-        let mut call = Self::default();
+        let mut invocation = Self::default();
         let url = supervisor_url(installed);
         let flags = [
             ("data-dir", Some(node.data_dir.as_str())),
@@ -76,25 +76,25 @@ impl Invocation {
             ("etcd-s3-retention", s3.map(|_| "0")),
         ];
         for (setting, value) in flags {
-            if let (Some(name), Some(value)) = (supported.name_of(setting), value) {
-                call.flags.push(format!("--{name}={value}"));
+            if let (Some(name), Some(value)) = (supported.flag_for_setting(setting), value) {
+                invocation.flags.push(format!("--{name}={value}"));
             }
         }
         let mut config = serde_json::Map::new();
         for (setting, value) in s3.into_iter().flat_map(S3Settings::iter) {
-            let Some(name) = supported.name_of(setting) else { continue };
+            let Some(name) = supported.flag_for_setting(setting) else { continue };
             let variable = SECRET_VARIABLES.iter().find(|(secret, _)| *secret == setting);
             if supported.has("config") {
                 config.insert(name.to_owned(), value.into());
             } else if let Some((_, variable)) = variable {
-                call.env.push(((*variable).to_owned(), value.to_owned()));
+                invocation.env.push(((*variable).to_owned(), value.to_owned()));
             } else {
-                call.flags.push(format!("--{name}={value}"));
+                invocation.flags.push(format!("--{name}={value}"));
             }
         }
         let lines = config.iter().map(|(name, value)| format!("{name}: {value}\n"));
-        call.config = supported.has("config").then(|| lines.collect());
-        call
+        invocation.config = supported.has("config").then(|| lines.collect());
+        invocation
     }
 }
 
@@ -103,8 +103,9 @@ impl Invocation {
 fn supervisor_url(installed: &K3sInstallation) -> String {
     let port = |name| installed.setting(name)?.parse::<u16>().ok().filter(|port| *port != 0);
     let port = port("supervisor-port").or(port("https-listen-port")).unwrap_or(SUPERVISOR_PORT);
-    let bound = installed.setting("bind-address").and_then(|text| text.parse::<IpAddr>().ok());
-    let address = match bound {
+    let bind_address =
+        installed.setting("bind-address").and_then(|text| text.parse::<IpAddr>().ok());
+    let address = match bind_address {
         Some(address) if !address.is_unspecified() => address,
         Some(IpAddr::V6(_)) => std::net::Ipv6Addr::LOCALHOST.into(),
         _ => std::net::Ipv4Addr::LOCALHOST.into(),
@@ -136,7 +137,7 @@ mod tests {
         }
     }
 
-    fn call(help: &str) -> Invocation {
+    fn invocation(help: &str) -> Invocation {
         let node = Layout::new(Distribution::K3s, Role::Server, None).k3s_node(Role::Server, "s1");
         let installed = installed(&[
             ("etcd-s3", "true"),
@@ -153,7 +154,7 @@ mod tests {
 
     #[test]
     fn an_old_k3s_gets_only_its_own_flags_and_keys_in_the_environment() {
-        let call = call(HELP_1_21);
+        let call = invocation(HELP_1_21);
         let expected = "--data-dir=/var/lib/rancher/k3s --dir=/backups --s3=true --s3-bucket=b";
         assert_eq!(call.flags.join(" "), expected);
         assert_eq!(call.env, [("AWS_SECRET_ACCESS_KEY".to_owned(), "hunter2".to_owned())]);
@@ -162,7 +163,7 @@ mod tests {
 
     #[test]
     fn a_new_k3s_prunes_nothing_and_reads_keys_from_a_file() {
-        let call = call(HELP_1_33);
+        let call = invocation(HELP_1_33);
         let expected = "--etcd-server=https://127.0.0.1:6443 --etcd-s3=true --etcd-s3-retention=0";
         assert_eq!(call.flags.join(" "), expected);
         assert_eq!(

@@ -18,7 +18,7 @@ use regex::Regex;
 use s3::S3Settings;
 pub use status::snapshot_status;
 
-use super::settings::effective;
+use super::settings::effective_installation;
 
 /// The timeout for one `k3s etcd-snapshot` call, including its upload.
 const TIMEOUT_MS: u64 = 900_000;
@@ -37,16 +37,16 @@ pub async fn save(
     if let Some(s3) = S3Settings::from_installation(&command.installed) {
         let saved = match s3.resolve(node).await {
             Ok(s3) => command.save(base, Some(&s3)).await,
-            Err(why) => Err(why),
+            Err(reason) => Err(reason),
         };
         match saved {
             Ok(saved) => return Ok(saved),
             // K3s saves nothing if it cannot reach S3 (`handleSave` in `pkg/etcd/snapshot_handler.go`).
-            Err(why) => s3_error = Some(why),
+            Err(reason) => s3_error = Some(reason),
         }
     }
     let saved = command.save(base, None).await;
-    let saved = saved.map_err(|why| HostError::other(format!("nothing was saved: {why}")))?;
+    let saved = saved.map_err(|reason| HostError::other(format!("nothing was saved: {reason}")))?;
     Ok(SavedSnapshot { s3_error, ..saved })
 }
 
@@ -91,31 +91,36 @@ impl<'a> Subcommand<'a> {
 
     /// Runs the subcommand with `last` as its last argument. Returns whether it succeeded, and its
     /// output.
-    async fn run(&self, last: &str, s3: Option<&S3Settings>) -> HostResult<(bool, String)> {
+    async fn run(
+        &self,
+        last_argument: &str,
+        s3: Option<&S3Settings>,
+    ) -> HostResult<(bool, String)> {
         let Invocation { mut flags, env, config } =
             Invocation::new(&self.supported, self.node, &self.installed, s3);
         // The directory is private because K3s also reads drop-ins next to the file.
-        let failed = |error| HostError::io("write", "a temporary configuration for K3s", &error);
+        let write_error =
+            |error| HostError::io("write", "a temporary configuration for K3s", &error);
         let private = std::fs::Permissions::from_mode(0o700);
         let directory = tempfile::Builder::new().prefix("k3sup-").permissions(private).tempdir();
-        let directory = directory.map_err(failed)?;
+        let directory = directory.map_err(write_error)?;
         if let Some(config) = config {
             let path = directory.path().join("config.yaml");
-            std::fs::write(&path, config).map_err(failed)?;
+            std::fs::write(&path, config).map_err(write_error)?;
             flags.extend(["--config".to_owned(), path.to_string_lossy().into_owned()]);
         }
-        flags.push(last.to_owned());
+        flags.push(last_argument.to_owned());
         execute(self.node, self.name, flags, env).await
     }
 
     async fn save(&self, base: &str, s3: Option<&S3Settings>) -> Result<SavedSnapshot, String> {
-        let ran = self.run(&format!("--name={base}"), s3).await;
-        let (succeeded, log) = ran.map_err(|error| error.message)?;
+        let result = self.run(&format!("--name={base}"), s3).await;
+        let (succeeded, log) = result.map_err(|error| error.message)?;
         let directory = directory(self.node, &self.installed);
         // Old K3s releases log the name before saving, and without the archive's extension.
-        let paths = saved_name(&log)
-            .into_iter()
-            .flat_map(|name| ["", ".zip"].map(|ending| format!("{directory}/{name}{ending}")));
+        let paths = saved_name(&log).into_iter().flat_map(|name| {
+            ["", ".zip"].map(|extension| format!("{directory}/{name}{extension}"))
+        });
         let Some(path) = paths.into_iter().find(|path| Path::new(path).is_file()) else {
             return Err(log_excerpt(&log, ERROR_LINES));
         };
@@ -132,7 +137,7 @@ impl<'a> Subcommand<'a> {
 
 async fn settings(lab_root: Option<&Path>, node: &K3sNode) -> HostResult<K3sInstallation> {
     let (lab_root, node) = (lab_root.map(Path::to_owned), node.clone());
-    blocking(move || effective(lab_root.as_deref(), &node)).await
+    blocking(move || effective_installation(lab_root.as_deref(), &node)).await
 }
 
 /// Returns the directory of the server's snapshots.
@@ -161,8 +166,8 @@ async fn execute(
 /// Returns the name in `Snapshot NAME saved.`; before April 2024 K3s logs only the path.
 fn saved_name(log: &str) -> Option<&str> {
     let pattern = r#"Snapshot (\S+) saved\.|Saving etcd snapshot to [^\s"]*/([^/\s"]+)"#;
-    let found = Regex::new(pattern).ok()?.captures(log)?;
-    Some(found.get(1).or_else(|| found.get(2))?.as_str())
+    let captures = Regex::new(pattern).ok()?.captures(log)?;
+    Some(captures.get(1).or_else(|| captures.get(2))?.as_str())
 }
 
 /// Returns whether the snapshot reached S3. Since April 2024 a failed upload does not fail the

@@ -37,13 +37,14 @@ impl S3Settings {
     pub(super) fn client_config(&self, timeout: Duration) -> S3Config {
         let get = |name: &str| self.0.get(&format!("etcd-s3-{name}")).cloned();
         let text = |name: &str| get(name).unwrap_or_default();
-        let is_on = |name: &str| matches!(text(name).to_lowercase().as_str(), "true" | "t" | "1");
+        let is_enabled =
+            |name: &str| matches!(text(name).to_lowercase().as_str(), "true" | "t" | "1");
         let default = S3Config::default();
         S3Config {
             endpoint: get("endpoint").unwrap_or(default.endpoint),
             endpoint_ca: text("endpoint-ca"),
-            skip_ssl_verify: is_on("skip-ssl-verify"),
-            insecure: is_on("insecure"),
+            skip_ssl_verify: is_enabled("skip-ssl-verify"),
+            insecure: is_enabled("insecure"),
             access_key: text("access-key"),
             secret_key: WireSecret(Secret::new(text("secret-key"))),
             session_token: WireSecret(Secret::new(text("session-token"))),
@@ -100,12 +101,14 @@ fn is_s3_setting(name: &str) -> bool {
 
 /// Fetches an object from the `kube-system` namespace.
 async fn object(node: &K3sNode, kind: &str, name: &str) -> Result<Json, String> {
-    let failed = |why: String| format!("cannot read the S3 settings in the {kind} {name}: {why}");
+    let describe_error =
+        |reason: String| format!("cannot read the S3 settings in the {kind} {name}: {reason}");
     let metadata = json!({ "name": name, "namespace": "kube-system" });
-    let wanted = json!({ "apiVersion": "v1", "kind": kind, "metadata": metadata }).to_string();
+    let manifest = json!({ "apiVersion": "v1", "kind": kind, "metadata": metadata }).to_string();
     let get = ["get", "--filename=-", "--output=json"];
-    let text = kubectl_with_input(node, &get, Some(wanted.into())).await.map_err(failed)?;
-    serde_json::from_str(&text).map_err(|error| failed(error.to_string()))
+    let text =
+        kubectl_with_input(node, &get, Some(manifest.into())).await.map_err(describe_error)?;
+    serde_json::from_str(&text).map_err(|error| describe_error(error.to_string()))
 }
 
 fn entries<'a>(object: &'a Json, field: &str) -> impl Iterator<Item = (&'a str, &'a str)> {

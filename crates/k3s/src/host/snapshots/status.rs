@@ -33,10 +33,10 @@ pub async fn snapshot_status(
 ) -> HostResult<Option<ServerSnapshotStatus>> {
     // K3s writes this file once, when the server becomes a member of etcd.
     let name_file = Path::new(&node.data_dir).join("server/db/etcd/name");
-    let Ok(joined) = std::fs::metadata(name_file).and_then(|file| file.modified()) else {
+    let Ok(joined_at) = std::fs::metadata(name_file).and_then(|file| file.modified()) else {
         return Ok(None);
     };
-    let joined_s = joined.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let joined_s = joined_at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let installed = super::settings(lab_root, node).await?;
     let newest = newest_local(&super::directory(node, &installed))?;
     let now_s = k3sup_rs_executor::files::unix_ms() / 1000;
@@ -45,7 +45,7 @@ pub async fn snapshot_status(
     if let Some(s3) = S3Settings::from_installation(&installed) {
         match list_bucket(s3, node, &installed).await {
             Ok(uploaded) => add_uploads(&mut snapshot_status, &uploaded, now_s),
-            Err(why) => snapshot_status.s3_error = Some(why),
+            Err(reason) => snapshot_status.s3_error = Some(reason),
         }
     }
     Ok(Some(snapshot_status))
@@ -87,8 +87,8 @@ fn local_status(
 }
 
 fn add_uploads(snapshot_status: &mut ServerSnapshotStatus, uploaded: &[SnapshotName], now_s: u64) {
-    let own = uploaded.iter().filter(|name| name.is_of_node(&snapshot_status.node));
-    snapshot_status.uploaded_unix_s = own.map(|name| name.unix_s).max();
+    let node_uploads = uploaded.iter().filter(|name| name.is_of_node(&snapshot_status.node));
+    snapshot_status.uploaded_unix_s = node_uploads.map(|name| name.unix_s).max();
     // K3s prunes S3 across all servers, so a newer snapshot from another server also counts.
     let is_missing = |last: u64| {
         now_s > last.saturating_add(GRACE_S) && uploaded.iter().all(|name| name.unix_s < last)
@@ -112,13 +112,13 @@ async fn list_bucket(
             line.trim().trim_start_matches("export ").split_at_checked(variable.len())?;
         name.eq_ignore_ascii_case(variable).then(|| value.trim_matches(['"', '\'']).to_owned())
     });
-    let proxied = proxy.filter(|_| config.proxy.is_empty());
-    let proxied = proxied.map(|proxy| S3Config { proxy, ..config.clone() });
-    let attempts = [config].into_iter().chain(proxied);
+    let proxied_config = proxy.filter(|_| config.proxy.is_empty());
+    let proxied_config = proxied_config.map(|proxy| S3Config { proxy, ..config.clone() });
+    let attempts = [config].into_iter().chain(proxied_config);
     let attempts =
         attempts.map(|config| Box::pin(async move { Bucket::open(&config)?.names().await }));
-    let listed = futures::future::select_ok(attempts).await;
-    listed.map(|(names, _)| names).map_err(|error| chain(&error))
+    let result = futures::future::select_ok(attempts).await;
+    result.map(|(names, _)| names).map_err(|error| chain(&error))
 }
 
 #[cfg(test)]

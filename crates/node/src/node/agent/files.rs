@@ -20,17 +20,17 @@ pub(super) struct AgentFiles {
     /// The secret that the health server's status endpoint requires.
     pub(super) local_token: Secret,
     /// The path of the secret that proves ownership of the node name.
-    pub(super) password: PathBuf,
+    pub(super) password_path: PathBuf,
 }
 
 impl AgentFiles {
     /// Creates the directory with mode 0700, and the local token if it does not exist.
     pub(super) fn open(data_dir: &Path) -> io::Result<Self> {
         let data = DataDir::new(data_dir);
-        files::private_directory(data.path())?;
+        files::create_private_directory(data.path())?;
         let dir = data.agent();
-        files::private_directory(&dir)?;
-        files::private_directory(&dir.join("etc"))?;
+        files::create_private_directory(&dir)?;
+        files::create_private_directory(&dir.join("etc"))?;
         let path = dir.join(LOCAL_TOKEN_FILE);
         let existing = files::read_private(&path)?.filter(|text| !text.trim().is_empty());
         let local_token = if let Some(text) = existing {
@@ -40,21 +40,21 @@ impl AgentFiles {
             files::write_private(&path, generated.expose().as_bytes())?;
             generated
         };
-        Ok(Self { dir, local_token, password: data.node_password() })
+        Ok(Self { dir, local_token, password_path: data.node_password() })
     }
 
     /// Returns the path of the saved server list.
-    pub(super) fn servers(&self) -> PathBuf {
+    pub(super) fn server_list_path(&self) -> PathBuf {
         self.dir.join("etc/k3sup-agent-load-balancer.json")
     }
 
     /// Reads the cluster's previously verified CA.
-    pub(super) fn ca(&self) -> io::Result<Option<String>> {
+    pub(super) fn read_ca(&self) -> io::Result<Option<String>> {
         files::read_private(&self.dir.join(CA))
     }
 
     /// Reads the certificate and its key.
-    pub(super) fn pair(&self) -> io::Result<Option<KeyPairPem>> {
+    pub(super) fn read_key_pair(&self) -> io::Result<Option<KeyPairPem>> {
         let certificate = files::read_private(&self.dir.join(CERTIFICATE))?;
         let key = files::read_private(&self.dir.join(KEY))?;
         Ok(certificate

@@ -76,7 +76,7 @@ async fn readyz(State(shared): State<Arc<AgentState>>) -> Response {
 }
 
 /// Returns whether the caller presented the secret from the data directory.
-fn is_local(shared: &AgentState, headers: &HeaderMap) -> bool {
+fn has_local_token(shared: &AgentState, headers: &HeaderMap) -> bool {
     let offered = headers
         .get(header::AUTHORIZATION)
         .and_then(|value| value.to_str().ok())
@@ -89,24 +89,24 @@ fn unauthorized() -> Response {
 }
 
 async fn status(State(shared): State<Arc<AgentState>>, headers: HeaderMap) -> Response {
-    if !is_local(&shared, &headers) {
+    if !has_local_token(&shared, &headers) {
         return unauthorized();
     }
-    axum::Json(view(&shared).await).into_response()
+    axum::Json(cluster_view(&shared).await).into_response()
 }
 
 async fn rotate(State(shared): State<Arc<AgentState>>, headers: HeaderMap) -> Response {
-    if !is_local(&shared, &headers) {
+    if !has_local_token(&shared, &headers) {
         return unauthorized();
     }
-    match shared.certify(true).await {
+    match shared.reissue_certificate(true).await {
         Ok(()) => axum::Json(()).into_response(),
         Err(failure) => (StatusCode::SERVICE_UNAVAILABLE, failure.message).into_response(),
     }
 }
 
 /// Returns a server's view of the cluster, with this node's own readiness.
-async fn view(shared: &AgentState) -> ClusterView {
+async fn cluster_view(shared: &AgentState) -> ClusterView {
     let response = shared.request("GET", "/v1-k3sup/status").await;
     let server_view = response.ok().filter(|response| response.status == 200);
     let server_view = server_view.and_then(|response| response.json::<ClusterView>().ok());
@@ -114,11 +114,11 @@ async fn view(shared: &AgentState) -> ClusterView {
         Some(_) => shared.readiness(),
         None => Err("no server responds".to_owned()),
     };
-    let certificate = shared.files.certificate_info().map(|facts| CertificateView {
+    let certificate = shared.files.certificate_info().map(|info| CertificateView {
         file: "agent/client.crt".to_owned(),
-        subject: facts.common_name,
-        issuer: facts.issuer,
-        not_after_unix_s: facts.not_after_unix_s,
+        subject: info.common_name,
+        issuer: info.issuer,
+        not_after_unix_s: info.not_after_unix_s,
     });
     ClusterView {
         member_id: String::new(),

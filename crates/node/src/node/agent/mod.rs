@@ -81,33 +81,33 @@ impl Agent {
 
     async fn start_inner(config: AgentConfig) -> Result<Self, Failure> {
         let files = AgentFiles::open(&config.node.data_dir).map_err(|error| to_failure(&error))?;
-        host::check_ports(&ports(&config))?;
-        let known = balancer::load(&files.servers(), &url(&config));
+        host::check_ports(&listen_addresses(&config))?;
+        let saved_servers = balancer::load(&files.server_list_path(), &url(&config));
         let default = config.node.server.as_ref().map(|server| server.host.as_str());
-        let pool = Arc::new(ServerPool::new(hosts(&known), default));
-        let trust = SharedProbeConnector::default();
-        let mut balancer = match known.iter().find_map(|authority| port_of(authority)) {
-            Some(port) => Some(start_balancer(&config, port, &pool, &trust).await?),
+        let pool = Arc::new(ServerPool::new(hosts(&saved_servers), default));
+        let probe_connector = SharedProbeConnector::default();
+        let mut balancer = match saved_servers.iter().find_map(|authority| port_of(authority)) {
+            Some(port) => Some(start_balancer(&config, port, &pool, &probe_connector).await?),
             None => None,
         };
-        let registration = register::register(&config, &files, &known).await?;
-        *trust.lock() = Some(anonymous_connector(&registration.ca)?);
+        let registration = register::register(&config, &files, &saved_servers).await?;
+        *probe_connector.lock() = Some(anonymous_connector(&registration.ca)?);
 
         let supervisors = &registration.servers.supervisors;
         let reported_port =
-            supervisors.iter().chain(&known).find_map(|authority| port_of(authority));
-        let configured = config.node.server.as_ref().map(|server| server.port);
-        let port = reported_port.or(configured).unwrap_or(SUPERVISOR_PORT);
+            supervisors.iter().chain(&saved_servers).find_map(|authority| port_of(authority));
+        let configured_port = config.node.server.as_ref().map(|server| server.port);
+        let port = reported_port.or(configured_port).unwrap_or(SUPERVISOR_PORT);
         let balancer = match balancer.take() {
             Some(balancer) => balancer,
-            None => start_balancer(&config, port, &pool, &trust).await?,
+            None => start_balancer(&config, port, &pool, &probe_connector).await?,
         };
         let shared = Arc::new(AgentState {
             connector: Mutex::new(connector(&registration.ca, &registration.pair)?),
             last_heartbeat: Mutex::new(Some(Instant::now())),
             port,
             ca: Mutex::new(registration.ca),
-            probe_connector: trust,
+            probe_connector,
             ca_fingerprint: Mutex::new(registration.servers.trust.clone()),
             pool,
             files,
@@ -118,8 +118,8 @@ impl Agent {
         let listener = health::bind(health_address(shared.config.bind_address)).await?;
         tasks.spawn(health::serve(listener, Arc::clone(&shared), stop.clone()));
         tasks.spawn(run_heartbeats(Arc::clone(&shared), stop.clone()));
-        let (renewed, stopped) = (Arc::clone(&shared), stop.clone());
-        tasks.spawn(async move { stopped.run_until_cancelled(renew(&renewed)).await });
+        let (renewal_state, renewal_stop) = (Arc::clone(&shared), stop.clone());
+        tasks.spawn(async move { renewal_stop.run_until_cancelled(renew(&renewal_state)).await });
         Ok(Self { shared, balancer, stop, tasks })
     }
 
@@ -141,18 +141,18 @@ impl AgentState {
     /// Sends a request to the servers in the balancer's order until one responds.
     async fn request(&self, method: &str, path: &str) -> Result<SupervisorResponse, HttpError> {
         let connector = self.connector.lock().clone();
-        let mut last = HttpError::Broken("no server is known".to_owned());
+        let mut last_error = HttpError::Broken("no server is known".to_owned());
         for host in self.pool.candidates() {
             let authority = authority(&host, self.port);
             match connector.ask(&authority, method, path, None, b"").await {
-                Ok(answer) if answer.status < 500 => return Ok(answer),
-                Ok(answer) => {
-                    last = HttpError::Broken(format!("{authority}: {}", answer.text()));
+                Ok(response) if response.status < 500 => return Ok(response),
+                Ok(response) => {
+                    last_error = HttpError::Broken(format!("{authority}: {}", response.text()));
                 }
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     /// Updates the server list, and saves it to disk if it changed.
@@ -161,7 +161,7 @@ impl AgentState {
             return;
         }
         self.pool.set_servers(&hosts(&servers.supervisors));
-        let (path, url) = (self.files.servers(), url(&self.config));
+        let (path, url) = (self.files.server_list_path(), url(&self.config));
         if balancer::load(&path, &url) == servers.supervisors {
             return;
         }
@@ -175,7 +175,7 @@ impl AgentState {
     /// Returns `Ok` if the agent is ready, or else the reason.
     fn readiness(&self) -> Result<(), String> {
         match *self.last_heartbeat.lock() {
-            Some(heard) if heard.elapsed() <= STALE_AFTER => Ok(()),
+            Some(last_heartbeat) if last_heartbeat.elapsed() <= STALE_AFTER => Ok(()),
             _ => Err("no server responds to its heartbeats".to_owned()),
         }
     }
@@ -194,14 +194,14 @@ impl AgentState {
 
     /// Obtains a new certificate if the current one expires soon.
     async fn renew(&self) -> Result<(), Failure> {
-        if !register::is_due(&self.files) {
+        if !register::is_renewal_due(&self.files) {
             return Ok(());
         }
-        self.certify(false).await
+        self.reissue_certificate(false).await
     }
 
     /// Obtains a new certificate and the current CAs.
-    async fn certify(&self, rekey: bool) -> Result<(), Failure> {
+    async fn reissue_certificate(&self, rekey: bool) -> Result<(), Failure> {
         let servers = self.authorities();
         let registration = register::renew(&self.config, &self.files, &servers, rekey).await?;
         self.apply_registration(&registration)
@@ -220,24 +220,24 @@ impl AgentState {
     }
 
     async fn send_heartbeat(&self) -> Result<(), String> {
-        let answer = self.request("POST", "/v1-k3sup/heartbeat").await;
-        let answer = answer.map_err(|error| error.to_string())?;
-        match answer.status {
+        let response = self.request("POST", "/v1-k3sup/heartbeat").await;
+        let response = response.map_err(|error| error.to_string())?;
+        match response.status {
             200 => {
-                let servers: SupervisorList = answer.json().map_err(|error| error.to_string())?;
+                let servers: SupervisorList = response.json().map_err(|error| error.to_string())?;
                 self.update_servers(&servers);
                 let cas_changed =
                     !servers.trust.is_empty() && *self.ca_fingerprint.lock() != servers.trust;
                 if cas_changed {
                     tracing::info!("the cluster's CAs have changed: registering again");
-                    self.certify(false).await.map_err(|failure| failure.message)?;
+                    self.reissue_certificate(false).await.map_err(|failure| failure.message)?;
                 }
             }
             401 | 403 | 410 => self.reregister().await.map_err(|failure| failure.message)?,
             status => {
                 return Err(format!(
                     "the server responded with status {status}: {}",
-                    answer.text()
+                    response.text()
                 ));
             }
         }
@@ -248,7 +248,7 @@ impl AgentState {
 
 /// Sends heartbeats until `stop` is cancelled.
 async fn run_heartbeats(shared: Arc<AgentState>, stop: CancellationToken) {
-    let work = async {
+    let heartbeat_loop = async {
         let mut wait = HEARTBEAT_INTERVAL;
         loop {
             tokio::time::sleep(wait).await;
@@ -262,7 +262,7 @@ async fn run_heartbeats(shared: Arc<AgentState>, stop: CancellationToken) {
         }
     };
     tokio::select! {
-        () = work => {}
+        () = heartbeat_loop => {}
         () = stop.cancelled() => {}
     }
 }
@@ -282,26 +282,26 @@ async fn start_balancer(
     config: &AgentConfig,
     port: u16,
     pool: &Arc<ServerPool>,
-    trust: &SharedProbeConnector,
+    probe_connector: &SharedProbeConnector,
 ) -> Result<Balancer, Failure> {
     let listen = |port| SocketAddr::new(config.bind_address, port);
     let forwards = [
         PortForward { listen: listen(config.lb_server_port), server_port: port },
         PortForward { listen: listen(CLIENT_PORT), server_port: CLIENT_PORT },
     ];
-    let ask = readiness_probe(port, SharedProbeConnector::clone(trust));
-    Balancer::start(&forwards, Arc::clone(pool), ask).await.map_err(|error| to_failure(&error))
+    let probe = readiness_probe(port, SharedProbeConnector::clone(probe_connector));
+    Balancer::start(&forwards, Arc::clone(pool), probe).await.map_err(|error| to_failure(&error))
 }
 
 /// Returns a probe of a server's `/readyz`. Until the CA is known, servers cannot be probed and all
 /// count as ready.
-fn readiness_probe(port: u16, trust: SharedProbeConnector) -> HealthProbe {
+fn readiness_probe(port: u16, probe_connector: SharedProbeConnector) -> HealthProbe {
     Arc::new(move |host| {
-        let connector = trust.lock().clone();
+        let connector = probe_connector.lock().clone();
         Box::pin(async move {
             let Some(connector) = connector else { return BackendHealth::Ready };
             match connector.ask(&authority(&host, port), "GET", "/readyz", None, b"").await {
-                Ok(answer) if answer.status == 200 => BackendHealth::Ready,
+                Ok(response) if response.status == 200 => BackendHealth::Ready,
                 Ok(_) => BackendHealth::Unready,
                 Err(_) => BackendHealth::Silent,
             }
@@ -326,9 +326,13 @@ fn url(config: &AgentConfig) -> String {
 }
 
 /// Returns all addresses that the agent will listen on.
-fn ports(config: &AgentConfig) -> [SocketAddr; 3] {
-    let at = |port| SocketAddr::new(config.bind_address, port);
-    [at(config.lb_server_port), at(CLIENT_PORT), health_address(config.bind_address)]
+fn listen_addresses(config: &AgentConfig) -> [SocketAddr; 3] {
+    let address_for = |port| SocketAddr::new(config.bind_address, port);
+    [
+        address_for(config.lb_server_port),
+        address_for(CLIENT_PORT),
+        health_address(config.bind_address),
+    ]
 }
 
 /// Returns the health endpoint's address. It uses plain HTTP, so it stays on loopback regardless of

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use http::HeaderValue;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_core::pki::authority::{fresh_key, public_key};
+use k3sup_rs_core::pki::authority::{generate_key, public_key};
 use k3sup_rs_core::pki::inspect::CertificateInfo;
 use k3sup_rs_core::pki::token::{AGENT_USER, SERVER_USER};
 use k3sup_rs_core::pki::tree::RENEW_DAYS;
@@ -44,14 +44,14 @@ struct RegistrationCredentials {
 /// The reason that registration with one server failed.
 enum RegisterAttemptError {
     /// A retry, or another server, may succeed.
-    Again(String),
+    Retryable(String),
     /// No server will accept the agent.
-    Final(Failure),
+    Fatal(Failure),
 }
 
 impl From<Failure> for RegisterAttemptError {
     fn from(failure: Failure) -> Self {
-        Self::Final(failure)
+        Self::Fatal(failure)
     }
 }
 
@@ -60,21 +60,22 @@ impl From<Failure> for RegisterAttemptError {
 pub(super) async fn register(
     config: &AgentConfig,
     files: &AgentFiles,
-    known: &[String],
+    saved_servers: &[String],
 ) -> Result<AgentRegistration, Failure> {
     let configured = config.node.server.as_ref().map(ServerUrl::authority);
-    let mut candidates = known.to_vec();
-    candidates.extend(configured.filter(|server| !known.contains(server)));
+    let mut candidates = saved_servers.to_vec();
+    candidates.extend(configured.filter(|server| !saved_servers.contains(server)));
     let mut tries = 0_u32;
     loop {
         // Read the token on every attempt, because it may be rotated in the meantime.
         let token = token(config)?;
         let saved = saved_credentials(files, token.as_ref())?;
         for authority in &candidates {
-            match try_one(config, files, authority, token.as_ref(), saved.as_ref()).await {
+            match register_at_server(config, files, authority, token.as_ref(), saved.as_ref()).await
+            {
                 Ok(registration) => return Ok(registration),
-                Err(RegisterAttemptError::Final(failure)) => return Err(failure),
-                Err(RegisterAttemptError::Again(message)) => {
+                Err(RegisterAttemptError::Fatal(failure)) => return Err(failure),
+                Err(RegisterAttemptError::Retryable(message)) => {
                     if tries.is_multiple_of(10) {
                         tracing::info!("Waiting for {authority}: {message}");
                     }
@@ -103,8 +104,8 @@ pub(super) async fn reregister(
 }
 
 /// Returns whether the certificate on disk is due for renewal.
-pub(super) fn is_due(files: &AgentFiles) -> bool {
-    files.certificate_info().is_some_and(|facts| facts.days_left(unix_now()) < RENEW_DAYS)
+pub(super) fn is_renewal_due(files: &AgentFiles) -> bool {
+    files.certificate_info().is_some_and(|info| info.days_left(unix_now()) < RENEW_DAYS)
 }
 
 /// Registers again with the current certificate to obtain a new one, for a new key if `rekey` is
@@ -128,17 +129,17 @@ async fn register_at_any(
     servers: &[String],
     credentials: &RegistrationCredentials,
 ) -> Result<AgentRegistration, Failure> {
-    let mut last = Failure::new(ExitCode::Error, "no server is known");
+    let mut last_error = Failure::new(ExitCode::Error, "no server is known");
     for authority in servers {
         match send(config, files, authority, credentials).await {
             Ok(registration) => return Ok(registration),
-            Err(RegisterAttemptError::Final(failure)) => return Err(failure),
-            Err(RegisterAttemptError::Again(message)) => {
-                last = Failure::new(ExitCode::Error, message);
+            Err(RegisterAttemptError::Fatal(failure)) => return Err(failure),
+            Err(RegisterAttemptError::Retryable(message)) => {
+                last_error = Failure::new(ExitCode::Error, message);
             }
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
 fn token(config: &AgentConfig) -> Result<Option<Token>, Failure> {
@@ -151,13 +152,14 @@ fn saved_credentials(
     files: &AgentFiles,
     token: Option<&Token>,
 ) -> Result<Option<RegistrationCredentials>, Failure> {
-    let ca = files.ca().map_err(|error| to_failure(&error))?;
-    let pair = files.pair().map_err(|error| to_failure(&error))?;
+    let ca = files.read_ca().map_err(|error| to_failure(&error))?;
+    let pair = files.read_key_pair().map_err(|error| to_failure(&error))?;
     let Some((ca, pair)) = ca.zip(pair) else { return Ok(None) };
     // A short token has no hash, so it cannot contradict a previously verified CA.
-    let wrong = |token: &Token| matches!(token.check_any_ca(&ca), Err(TokenError::WrongCa { .. }));
-    let other = token.is_some_and(wrong);
-    if other {
+    let has_wrong_ca =
+        |token: &Token| matches!(token.check_any_ca(&ca), Err(TokenError::WrongCa { .. }));
+    let is_other_cluster = token.is_some_and(has_wrong_ca);
+    if is_other_cluster {
         return Ok(None);
     }
     let config = tls::client(&ca, Some(&pair), &[]).map_err(|error| to_failure(&error))?;
@@ -165,7 +167,7 @@ fn saved_credentials(
     Ok(Some(RegistrationCredentials { ca, connector, authorization: Vec::new(), rekey: false }))
 }
 
-async fn try_one(
+async fn register_at_server(
     config: &AgentConfig,
     files: &AgentFiles,
     authority: &str,
@@ -175,7 +177,7 @@ async fn try_one(
     if let Some(credentials) = saved_credentials {
         match send(config, files, authority, credentials).await {
             // The node was deleted or its certificate has expired, but the token may still work.
-            Err(RegisterAttemptError::Final(_)) if token.is_some() => {}
+            Err(RegisterAttemptError::Fatal(_)) if token.is_some() => {}
             other => return other,
         }
     }
@@ -185,7 +187,7 @@ async fn try_one(
     let trusted = match trust::establish(authority, token).await {
         Ok(trusted) => trusted,
         Err(error) if error.is_transient() => {
-            return Err(RegisterAttemptError::Again(error.to_string()));
+            return Err(RegisterAttemptError::Retryable(error.to_string()));
         }
         Err(TrustError::Pin(error)) => {
             let message = format!("{authority}: {error}");
@@ -217,34 +219,35 @@ async fn send(
     credentials: &RegistrationCredentials,
 ) -> Result<AgentRegistration, RegisterAttemptError> {
     let (key, public_key) = if credentials.rekey {
-        fresh_key().map_err(|error| to_failure(&error))?
+        generate_key().map_err(|error| to_failure(&error))?
     } else {
         key(files)?
     };
     let request = RegisterRequest {
         protocol: PROTOCOL,
-        about: host::about(&config.node),
-        password: WireSecret(host::node_password(&files.password)?),
+        about: host::node_info(&config.node),
+        password: WireSecret(host::node_password(&files.password_path)?),
         public_key,
     };
     let body = Secret::new(serde_json::to_string(&request).map_err(|error| to_failure(&error))?);
-    let answer = match post_registration(authority, credentials, &body).await {
-        Ok(answer) if answer.status == 200 => answer,
-        Ok(answer) if answer.status >= 500 => {
-            return Err(RegisterAttemptError::Again(answer.text()));
+    let response = match post_registration(authority, credentials, &body).await {
+        Ok(response) if response.status == 200 => response,
+        Ok(response) if response.status >= 500 => {
+            return Err(RegisterAttemptError::Retryable(response.text()));
         }
-        Ok(answer) => {
-            let message = format!("{authority} refuses: {}", answer.text());
+        Ok(response) => {
+            let message = format!("{authority} refuses: {}", response.text());
             return Err(Failure::new(ExitCode::Error, message).into());
         }
-        Err(error) => return Err(RegisterAttemptError::Again(error.to_string())),
+        Err(error) => return Err(RegisterAttemptError::Retryable(error.to_string())),
     };
-    let answer: RegisterResponse = answer.json().map_err(|error| to_failure(&error))?;
-    let pair = KeyPairPem { certificate: answer.certificate, key };
+    let response: RegisterResponse = response.json().map_err(|error| to_failure(&error))?;
+    let pair = KeyPairPem { certificate: response.certificate, key };
     // The new CA arrived over a connection verified with the previous one.
-    let ca = Some(answer.ca).filter(|ca| !ca.is_empty()).unwrap_or_else(|| credentials.ca.clone());
+    let ca =
+        Some(response.ca).filter(|ca| !ca.is_empty()).unwrap_or_else(|| credentials.ca.clone());
     files.save_credentials(&ca, &pair).map_err(|error| to_failure(&error))?;
-    Ok(AgentRegistration { ca, pair, servers: answer.servers })
+    Ok(AgentRegistration { ca, pair, servers: response.servers })
 }
 
 async fn post_registration(
@@ -260,9 +263,9 @@ async fn post_registration(
         return post(None).await;
     };
     for value in others {
-        let answer = post(Some(value)).await?;
-        if answer.status != 401 {
-            return Ok(answer);
+        let response = post(Some(value)).await?;
+        if response.status != 401 {
+            return Ok(response);
         }
     }
     post(Some(last)).await
@@ -271,15 +274,15 @@ async fn post_registration(
 /// Returns a private key and its public key: the key on disk unless its certificate is due for
 /// renewal, or else a new one.
 fn key(files: &AgentFiles) -> Result<(Secret, String), Failure> {
-    let pair = files.pair().map_err(|error| to_failure(&error))?;
-    let lasts = |pair: &KeyPairPem| {
-        let facts = CertificateInfo::from_pem(&pair.certificate);
-        facts.is_ok_and(|facts| facts.days_left(unix_now()) >= RENEW_DAYS)
+    let pair = files.read_key_pair().map_err(|error| to_failure(&error))?;
+    let is_long_lived = |pair: &KeyPairPem| {
+        let info = CertificateInfo::from_pem(&pair.certificate);
+        info.is_ok_and(|info| info.days_left(unix_now()) >= RENEW_DAYS)
     };
-    if let Some(pair) = pair.filter(lasts)
+    if let Some(pair) = pair.filter(is_long_lived)
         && let Ok(public) = public_key(&pair.key)
     {
         return Ok((pair.key, public));
     }
-    fresh_key().map_err(|error| to_failure(&error))
+    generate_key().map_err(|error| to_failure(&error))
 }

@@ -134,16 +134,16 @@ async fn accept(listener: TcpListener, port: u16, pool: Arc<ServerPool>) {
 async fn proxy_connection(mut client: TcpStream, port: u16, pool: Arc<ServerPool>) {
     for server in pool.candidates() {
         let Some(mut upstream) = dial(&server, port).await else {
-            pool.failed(&server);
+            pool.mark_failed(&server);
             continue;
         };
-        let ended: CancellationToken = pool.succeeded(&server);
+        let disconnect: CancellationToken = pool.record_connection(&server);
         // Disable Nagle's algorithm to avoid delaying small requests. A failure only costs latency.
         let _ = (client.set_nodelay(true), upstream.set_nodelay(true));
         tokio::select! {
             // Connection errors concern only the two endpoints.
             _ = copy_bidirectional(&mut client, &mut upstream) => {}
-            () = ended.cancelled() => {}
+            () = disconnect.cancelled() => {}
         }
         return;
     }
@@ -160,7 +160,7 @@ async fn check_connectivity(pool: Arc<ServerPool>, port: u16) {
         let servers = pool.candidates();
         let checks = servers.iter().map(|server| async move { dial(server, port).await.is_some() });
         for (server, alive) in servers.iter().zip(join_all(checks).await) {
-            if alive { pool.healthy(server) } else { pool.failed(server) }
+            if alive { pool.mark_healthy(server) } else { pool.mark_failed(server) }
         }
     }
 }
@@ -171,8 +171,8 @@ async fn probe_health(pool: Arc<ServerPool>, probe: HealthProbe) {
     loop {
         tokio::time::sleep(PROBE_INTERVAL).await;
         let servers = pool.servers();
-        let answers = join_all(servers.iter().map(|server| probe(server.clone()))).await;
-        let results: Vec<_> = servers.into_iter().zip(answers).collect();
+        let healths = join_all(servers.iter().map(|server| probe(server.clone()))).await;
+        let results: Vec<_> = servers.into_iter().zip(healths).collect();
         pool.apply_health(&results);
     }
 }

@@ -26,7 +26,7 @@ struct PooledServer {
     /// Whether the server can be dialed.
     healthy: bool,
     /// Whether no other server reports better health.
-    fit: bool,
+    has_best_health: bool,
     /// Closes the connections to this server when cancelled.
     connections: CancellationToken,
 }
@@ -34,7 +34,7 @@ struct PooledServer {
 impl PooledServer {
     fn new(name: &str) -> Self {
         let connections = CancellationToken::new();
-        Self { name: name.to_owned(), healthy: true, fit: true, connections }
+        Self { name: name.to_owned(), healthy: true, has_best_health: true, connections }
     }
 
     fn fail(&mut self) {
@@ -65,13 +65,13 @@ impl ServerPool {
         let mut inner = self.inner.lock();
         let mut old = std::mem::take(&mut inner.servers);
         for name in names {
-            let known = old.iter().position(|server| server.name == *name);
+            let old_index = old.iter().position(|server| server.name == *name);
             let server =
-                known.map_or_else(|| PooledServer::new(name), |index| old.swap_remove(index));
+                old_index.map_or_else(|| PooledServer::new(name), |index| old.swap_remove(index));
             inner.servers.push(server);
         }
-        for mut gone in old {
-            gone.fail();
+        for mut removed_server in old {
+            removed_server.fail();
         }
         if inner.active.as_ref().is_some_and(|active| !names.contains(active)) {
             inner.active = None;
@@ -95,8 +95,8 @@ impl ServerPool {
         let is_active = |server: &&PooledServer| inner.active.as_ref() == Some(&server.name);
         let active = inner.servers.iter().filter(is_active);
         let rest = || inner.servers.iter().filter(|server| !is_active(server));
-        let healthy = rest().filter(|server| server.healthy && server.fit);
-        let failed = rest().filter(|server| !(server.healthy && server.fit));
+        let healthy = rest().filter(|server| server.healthy && server.has_best_health);
+        let failed = rest().filter(|server| !(server.healthy && server.has_best_health));
         let mut names: Vec<String> =
             active.chain(healthy).chain(failed).map(|server| server.name.clone()).collect();
         if let Some(default) = inner.default.as_ref().filter(|d| !names.contains(&d.name)) {
@@ -107,14 +107,14 @@ impl ServerPool {
 
     /// Records a successful connection and makes the server active. The returned token is cancelled
     /// when the connection must close.
-    pub(super) fn succeeded(&self, name: &str) -> CancellationToken {
+    pub(super) fn record_connection(&self, name: &str) -> CancellationToken {
         let mut inner = self.inner.lock();
         let Some(server) = inner.find(name) else {
             // The server was removed from the list while being dialed, so close the connection
             // immediately.
-            let gone = CancellationToken::new();
-            gone.cancel();
-            return gone;
+            let cancelled_token = CancellationToken::new();
+            cancelled_token.cancel();
+            return cancelled_token;
         };
         server.healthy = true;
         let token = server.connections.child_token();
@@ -123,7 +123,7 @@ impl ServerPool {
     }
 
     /// Records a successful connection check.
-    pub(super) fn healthy(&self, name: &str) {
+    pub(super) fn mark_healthy(&self, name: &str) {
         if let Some(server) = self.inner.lock().find(name) {
             server.healthy = true;
         }
@@ -139,8 +139,8 @@ impl ServerPool {
         let mut inner = self.inner.lock();
         for (name, health) in results {
             let Some(server) = inner.find(name) else { continue };
-            server.fit = *health == best;
-            if server.fit {
+            server.has_best_health = *health == best;
+            if server.has_best_health {
                 continue;
             }
             server.disconnect();
@@ -151,7 +151,7 @@ impl ServerPool {
     }
 
     /// Records a failed dial: the server's connections are closed and another server takes over.
-    pub(super) fn failed(&self, name: &str) {
+    pub(super) fn mark_failed(&self, name: &str) {
         let mut inner = self.inner.lock();
         if let Some(server) = inner.find(name) {
             server.fail();

@@ -48,12 +48,12 @@ fn probe_results(answers: &[(&str, BackendHealth)]) -> Vec<(String, BackendHealt
 fn hung_server_is_replaced_by_a_ready_one() {
     use BackendHealth::{Ready, Silent, Unready};
     let pool = ServerPool::new(["a", "b", "c"], None);
-    let connection = pool.succeeded("a");
+    let connection = pool.record_connection("a");
     pool.apply_health(&probe_results(&[("a", Silent), ("b", Silent), ("c", Silent)]));
     assert!(!connection.is_cancelled(), "no server responds, so the fault may be local");
     pool.apply_health(&probe_results(&[("a", Silent), ("b", Unready), ("c", Ready)]));
     assert!(connection.is_cancelled());
-    pool.healthy("a");
+    pool.mark_healthy("a");
     assert_eq!(pool.candidates(), ["c", "a", "b"], "being dialable is not enough");
     pool.apply_health(&probe_results(&[("a", Ready), ("b", Ready), ("c", Ready)]));
     assert_eq!(pool.candidates(), ["a", "b", "c"]);
@@ -63,7 +63,7 @@ fn hung_server_is_replaced_by_a_ready_one() {
 fn without_a_ready_server_those_that_answer_are_kept() {
     use BackendHealth::{Silent, Unready};
     let pool = ServerPool::new(["a", "b"], None);
-    let connection = pool.succeeded("b");
+    let connection = pool.record_connection("b");
     pool.apply_health(&probe_results(&[("a", Silent), ("b", Unready)]));
     assert!(!connection.is_cancelled());
     assert_eq!(pool.candidates(), ["b", "a"]);

@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use k3sup_rs_cluster::snapshots::schedule::duration;
+use k3sup_rs_cluster::snapshots::schedule::parse_duration;
 use k3sup_rs_core::limits::QUOTA_BYTES_DEFAULT;
 use k3sup_rs_store::rpc::Limits;
+
+#[doc(hidden)]
+pub use crate::compat::node_config_etcd::*;
 
 /// The maximum election timeout, as in etcd (`server/embed/config.go`, `maxElectionMs`).
 const ELECTION_MS_MAX: u64 = 50_000;
@@ -48,12 +51,14 @@ impl EtcdArgs {
             .split_once('=')
             .ok_or_else(|| format!("invalid etcd-arg `{argument}`: write key=value"))?;
         let number = || {
-            let found = value.trim().parse::<u64>().ok().filter(|number| *number > 0);
-            found.ok_or_else(|| format!("etcd-arg {key} must be a number above 0, found `{value}`"))
+            let parsed = value.trim().parse::<u64>().ok().filter(|number| *number > 0);
+            parsed
+                .ok_or_else(|| format!("etcd-arg {key} must be a number above 0, found `{value}`"))
         };
-        let span = || duration(value.trim()).map_err(|error| format!("etcd-arg {key}: {error}"));
+        let span =
+            || parse_duration(value.trim()).map_err(|error| format!("etcd-arg {key}: {error}"));
         let with_key =
-            |set: Result<(), String>| set.map_err(|why| format!("etcd-arg {key}: {why}"));
+            |set: Result<(), String>| set.map_err(|reason| format!("etcd-arg {key}: {reason}"));
         match key.trim_start_matches('-') {
             "heartbeat-interval" => self.heartbeat_interval = Duration::from_millis(number()?),
             "election-timeout" => self.election_timeout = Duration::from_millis(number()?),
@@ -118,21 +123,21 @@ impl EtcdArgs {
 
 /// Returns one message for each `etcd-arg` setting that must be equal on all servers but differs,
 /// listing the servers and their values. Unsupported settings are reported elsewhere.
-pub fn differences(servers: &[(&str, Vec<String>)]) -> Vec<String> {
+pub fn critical_mismatches(servers: &[(&str, Vec<String>)]) -> Vec<String> {
     let mut values: BTreeMap<String, BTreeMap<String, Vec<&str>>> = BTreeMap::new();
     for (server, settings) in servers {
-        let mut own = EtcdArgs::default();
+        let mut args = EtcdArgs::default();
         for setting in settings {
             // An invalid setting is reported with its position when the node reads its
             // configuration.
-            let _ = own.set(setting);
+            let _ = args.set(setting);
         }
-        for (flag, value) in own.critical() {
+        for (flag, value) in args.critical() {
             values.entry(flag).or_default().entry(value).or_default().push(server);
         }
     }
-    let differs = values.into_iter().filter(|(_, by_value)| by_value.len() > 1);
-    differs
+    let mismatches = values.into_iter().filter(|(_, by_value)| by_value.len() > 1);
+    mismatches
         .map(|(flag, by_value)| {
             let parts =
                 by_value.iter().map(|(value, names)| format!("{value} on {}", names.join(", ")));
@@ -185,15 +190,17 @@ mod tests {
     fn settings_that_servers_do_not_share_are_named_with_their_values() {
         let set = |settings: &[&str]| settings.iter().map(ToString::to_string).collect::<Vec<_>>();
         let slow = set(&["heartbeat-interval=500", "election-timeout=5000"]);
-        assert!(differences(&[("s1", slow.clone()), ("s2", slow.clone())]).is_empty());
+        assert!(critical_mismatches(&[("s1", slow.clone()), ("s2", slow.clone())]).is_empty());
         assert!(
-            differences(&[("s1", set(&["heartbeat-interval=100"])), ("s2", set(&[]))]).is_empty()
+            critical_mismatches(&[("s1", set(&["heartbeat-interval=100"])), ("s2", set(&[]))])
+                .is_empty()
         );
         assert!(
-            differences(&[("s1", set(&["snapshot-count=5"])), ("s2", set(&["no"]))]).is_empty()
+            critical_mismatches(&[("s1", set(&["snapshot-count=5"])), ("s2", set(&["no"]))])
+                .is_empty()
         );
         assert_eq!(
-            differences(&[("s1", slow), ("s2", set(&[])), ("s3", set(&[]))]),
+            critical_mismatches(&[("s1", slow), ("s2", set(&[])), ("s3", set(&[]))]),
             [
                 "`etcd-arg=election-timeout` must be equal on all servers: 1000 on s2, s3; 5000 on s1",
                 "`etcd-arg=heartbeat-interval` must be equal on all servers: 100 on s2, s3; 500 on s1",

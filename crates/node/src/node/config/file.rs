@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use k3sup_rs_core::yaml;
 use k3sup_rs_core::yaml::{Entry, Node, SourceDiagnostic, SourcePosition, Value, did_you_mean};
 
-use super::schema::{FLAGS, K3S_ONLY, NodeCommand, NodeFlag, NodeFlagKind, refusal};
+use super::schema::{
+    FLAGS, K3S_ONLY, NodeCommand, NodeFlag, NodeFlagKind, unsupported_key_message,
+};
 use super::source::{ConfigOrigin, ConfigValues, SourcedValue};
 
 /// Reads `path` and `path.d/*.yaml`. If `required` is set, the file or a drop-in must exist;
@@ -20,25 +22,25 @@ pub fn read(
     command: NodeCommand,
     required: bool,
 ) -> Result<ConfigValues, Vec<SourceDiagnostic>> {
-    let drop_ins = drop_ins(path).map_err(|error| unreadable(path, &error))?;
+    let drop_ins = drop_ins(path).map_err(|error| read_error_diagnostics(path, &error))?;
     let mut values = ConfigValues::default();
-    let mut findings = Vec::new();
+    let mut diagnostics = Vec::new();
     match std::fs::read(path) {
-        Ok(bytes) => merge(&mut values, &mut findings, path, &bytes, command),
+        Ok(bytes) => merge(&mut values, &mut diagnostics, path, &bytes, command),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             if required && drop_ins.is_empty() {
-                return Err(unreadable(path, &error));
+                return Err(read_error_diagnostics(path, &error));
             }
         }
-        Err(error) => return Err(unreadable(path, &error)),
+        Err(error) => return Err(read_error_diagnostics(path, &error)),
     }
     for file in drop_ins {
         match std::fs::read(&file) {
-            Ok(bytes) => merge(&mut values, &mut findings, &file, &bytes, command),
-            Err(error) => findings.extend(unreadable(&file, &error)),
+            Ok(bytes) => merge(&mut values, &mut diagnostics, &file, &bytes, command),
+            Err(error) => diagnostics.extend(read_error_diagnostics(&file, &error)),
         }
     }
-    if findings.is_empty() { Ok(values) } else { Err(findings) }
+    if diagnostics.is_empty() { Ok(values) } else { Err(diagnostics) }
 }
 
 /// Returns `<path>.d/*.yaml` and `*.yml` (extensions in any case), sorted by name.
@@ -63,7 +65,7 @@ fn drop_ins(path: &Path) -> io::Result<Vec<PathBuf>> {
 
 fn merge(
     values: &mut ConfigValues,
-    findings: &mut Vec<SourceDiagnostic>,
+    diagnostics: &mut Vec<SourceDiagnostic>,
     path: &Path,
     bytes: &[u8],
     command: NodeCommand,
@@ -71,15 +73,15 @@ fn merge(
     let name = path.display().to_string();
     let root = match yaml::parse_bytes(&name, bytes) {
         Ok(document) => document.into_root(),
-        Err(errors) => return findings.extend(errors),
+        Err(errors) => return diagnostics.extend(errors),
     };
     let entries = match root.expect_map("the configuration") {
         Ok(entries) => entries,
-        Err(error) => return findings.push(error),
+        Err(error) => return diagnostics.push(error),
     };
     for entry in entries {
-        if let Err(finding) = apply_entry(values, entry, command) {
-            findings.push(finding);
+        if let Err(diagnostic) = apply_entry(values, entry, command) {
+            diagnostics.push(diagnostic);
         }
     }
 }
@@ -94,13 +96,13 @@ fn apply_entry(
         None => (&*entry.key, false),
     };
     let Some(flag) = command.flag(key) else {
-        return Err(unknown(command, key, &entry.key_mark));
+        return Err(unknown_key_diagnostic(command, key, &entry.key_mark));
     };
-    let given = entry_values(flag, &entry.value)?;
+    let new_values = entry_values(flag, &entry.value)?;
     if !appends {
-        values.set(flag.name, given);
+        values.set(flag.name, new_values);
     } else if matches!(flag.kind, NodeFlagKind::List | NodeFlagKind::Repeated) {
-        values.append(flag.name, given);
+        values.append(flag.name, new_values);
     } else {
         let message = format!("`{key}+` appends, but `{key}` takes one value");
         return Err(entry.key_mark.finding(message).hint(format!("write `{key}:`")));
@@ -108,15 +110,19 @@ fn apply_entry(
     Ok(())
 }
 
-fn unknown(command: NodeCommand, key: &str, mark: &SourcePosition) -> SourceDiagnostic {
-    let finding = mark.finding(refusal(command, key));
+fn unknown_key_diagnostic(
+    command: NodeCommand,
+    key: &str,
+    position: &SourcePosition,
+) -> SourceDiagnostic {
+    let diagnostic = position.finding(unsupported_key_message(command, key));
     if K3S_ONLY.contains(&key) {
-        return finding.hint("remove it; it has no effect on this node");
+        return diagnostic.hint("remove it; it has no effect on this node");
     }
-    let known = FLAGS.iter().filter(|flag| command.has(flag)).map(|flag| flag.name);
-    match did_you_mean(key, known) {
-        Some(near) => finding.hint(format!("did you mean `{near}`?")),
-        None => finding,
+    let flag_names = FLAGS.iter().filter(|flag| command.has(flag)).map(|flag| flag.name);
+    match did_you_mean(key, flag_names) {
+        Some(suggestion) => diagnostic.hint(format!("did you mean `{suggestion}`?")),
+        None => diagnostic,
     }
 }
 
@@ -132,13 +138,13 @@ fn entry_values(flag: &NodeFlag, node: &Node) -> Result<Vec<SourcedValue>, Sourc
         Value::Null => return Ok(Vec::new()),
         _ => std::slice::from_ref(node),
     };
-    let given = |node: &Node| {
+    let to_sourced_value = |node: &Node| {
         scalar(flag, node).map(|text| SourcedValue {
             text: text.into(),
             origin: ConfigOrigin::File(node.mark.clone()),
         })
     };
-    nodes.iter().map(given).collect()
+    nodes.iter().map(to_sourced_value).collect()
 }
 
 fn scalar(flag: &NodeFlag, node: &Node) -> Result<String, SourceDiagnostic> {
@@ -157,7 +163,7 @@ fn scalar(flag: &NodeFlag, node: &Node) -> Result<String, SourceDiagnostic> {
     }
 }
 
-fn unreadable(path: &Path, error: &io::Error) -> Vec<SourceDiagnostic> {
-    let mark = SourcePosition::new(path.display().to_string(), 1, 1);
-    vec![mark.finding(format!("cannot be read: {error}"))]
+fn read_error_diagnostics(path: &Path, error: &io::Error) -> Vec<SourceDiagnostic> {
+    let position = SourcePosition::new(path.display().to_string(), 1, 1);
+    vec![position.finding(format!("cannot be read: {error}"))]
 }

@@ -128,9 +128,9 @@ impl ServerConfig {
             std::net::Ipv4Addr::LOCALHOST.into()
         };
         let mut addresses = vec![SocketAddr::new(loopback, port)];
-        let own = SocketAddr::new(self.node.ip(), port);
-        if !addresses.contains(&own) {
-            addresses.push(own);
+        let node_address = SocketAddr::new(self.node.ip(), port);
+        if !addresses.contains(&node_address) {
+            addresses.push(node_address);
         }
         addresses
     }
@@ -191,18 +191,18 @@ pub fn default_file() -> PathBuf {
 
 /// Merges the sources for `command`, and returns the values and the file's path. `config` is the
 /// `--config` flag; as in K3s, `K3S_CONFIG_FILE` overrides it.
-pub fn gather(
+pub fn merge_sources(
     command: NodeCommand,
     command_line: ConfigValues,
     config: Option<&Path>,
     environment: impl Fn(&str) -> Option<String>,
 ) -> Result<(ConfigValues, PathBuf), ConfigError> {
-    let named = environment("K3S_CONFIG_FILE")
+    let explicit_path = environment("K3S_CONFIG_FILE")
         .filter(|path| !path.is_empty())
         .map(PathBuf::from)
         .or_else(|| config.map(Path::to_path_buf));
-    let required = named.is_some();
-    let path = named.unwrap_or_else(default_file);
+    let required = explicit_path.is_some();
+    let path = explicit_path.unwrap_or_else(default_file);
     if ["http://", "https://"].iter().any(|scheme| path.to_string_lossy().starts_with(scheme)) {
         let message = format!(
             "{}: unlike K3s, this node cannot read its configuration from a URL",
@@ -210,11 +210,11 @@ pub fn gather(
         );
         return Err(ConfigError(vec![message]));
     }
-    let file = file::read(&path, command, required).map_err(|findings| {
-        ConfigError(yaml::report(&findings).lines().map(str::to_owned).collect())
+    let file = file::read(&path, command, required).map_err(|diagnostics| {
+        ConfigError(yaml::report(&diagnostics).lines().map(str::to_owned).collect())
     })?;
     let environment = ConfigValues::from_environment(command, environment);
-    Ok((command_line.over(file).over(environment), path))
+    Ok((command_line.with_fallback(file).with_fallback(environment), path))
 }
 
 impl ServerConfig {
@@ -244,7 +244,7 @@ impl ServerConfig {
             node,
         };
         if config.cluster_reset_restore_path.is_some() && !config.cluster_reset {
-            reader.refuse(
+            reader.add_error(
                 "invalid flag use; --cluster-reset required with --cluster-reset-restore-path"
                     .to_owned(),
             );
@@ -260,10 +260,10 @@ impl AgentConfig {
         let mut reader = parse::ConfigValueReader::new(values);
         let node = reader.node();
         if node.token.is_none() && !registered {
-            reader.refuse("--token is required".to_owned());
+            reader.add_error("--token is required".to_owned());
         }
         if node.server.is_none() {
-            reader.refuse("--server is required".to_owned());
+            reader.add_error("--server is required".to_owned());
         }
         let bind_address = reader.address("bind-address");
         let config = Self {

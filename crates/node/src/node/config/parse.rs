@@ -34,12 +34,12 @@ impl ServerUrl {
         let Some(rest) = text.strip_prefix("https://") else {
             return Err(format!("only https:// URLs are supported, invalid scheme: {text}"));
         };
-        let wrong = || format!("invalid server URL {text}: write https://host:port");
-        let uri: http::Uri = text.parse().map_err(|_| wrong())?;
-        let host = uri.host().filter(|host| !host.is_empty()).ok_or_else(wrong)?;
+        let invalid_url = || format!("invalid server URL {text}: write https://host:port");
+        let uri: http::Uri = text.parse().map_err(|_| invalid_url())?;
+        let host = uri.host().filter(|host| !host.is_empty()).ok_or_else(invalid_url)?;
         let plain = matches!(uri.path(), "" | "/") && uri.query().is_none() && !rest.contains('@');
         if !plain {
-            return Err(wrong());
+            return Err(invalid_url());
         }
         Ok(Self {
             host: host.trim_start_matches('[').trim_end_matches(']').to_owned(),
@@ -79,12 +79,12 @@ impl<'a> ConfigValueReader<'a> {
         if self.errors.is_empty() { Ok(config) } else { Err(ConfigError(self.errors)) }
     }
 
-    pub(super) fn refuse(&mut self, message: String) {
+    pub(super) fn add_error(&mut self, message: String) {
         self.errors.push(message);
     }
 
-    fn refuse_at(&mut self, given: &SourcedValue, message: &str) {
-        self.errors.push(format!("{}: {message}", given.origin));
+    fn add_error_at(&mut self, setting: &SourcedValue, message: &str) {
+        self.errors.push(format!("{}: {message}", setting.origin));
     }
 
     pub(super) fn node(&mut self) -> NodeConfig {
@@ -108,27 +108,27 @@ impl<'a> ConfigValueReader<'a> {
     }
 
     /// Returns the last value. As in K3s, an empty value counts as unset.
-    fn text(&self, name: &str) -> Option<&'a SourcedValue> {
-        self.values.last(name).filter(|given| !given.text.is_empty())
+    fn last_value(&self, name: &str) -> Option<&'a SourcedValue> {
+        self.values.last(name).filter(|setting| !setting.text.is_empty())
     }
 
     pub(super) fn path(&self, name: &str) -> Option<PathBuf> {
-        self.text(name).map(|given| PathBuf::from(given.text.expose()))
+        self.last_value(name).map(|setting| PathBuf::from(setting.text.expose()))
     }
 
     /// Returns the last value as a string.
     pub(super) fn string(&self, name: &str) -> Option<String> {
-        self.text(name).map(|given| given.text.expose().to_owned())
+        self.last_value(name).map(|setting| setting.text.expose().to_owned())
     }
 
     /// Reads a non-negative integer.
     pub(super) fn count(&mut self, name: &str) -> Option<usize> {
-        let given = self.text(name)?;
-        let parsed = given.text.expose().parse().ok();
+        let setting = self.last_value(name)?;
+        let parsed = setting.text.expose().parse().ok();
         if parsed.is_none() {
-            let text = given.text.expose();
-            self.refuse_at(
-                given,
+            let text = setting.text.expose();
+            self.add_error_at(
+                setting,
                 &format!("--{name} must be a non-negative number, found `{text}`"),
             );
         }
@@ -137,31 +137,34 @@ impl<'a> ConfigValueReader<'a> {
 
     pub(super) fn list(&self, name: &str) -> Vec<String> {
         let flag = FLAGS.iter().find(|flag| flag.name == name);
-        let texts = self.values.all(name).iter().map(|given| given.text.expose());
+        let texts = self.values.all(name).iter().map(|setting| setting.text.expose());
         texts
             .flat_map(|text| flag.map_or_else(|| vec![text.to_owned()], |flag| split(flag, text)))
             .collect()
     }
 
     pub(super) fn switch(&mut self, name: &str) -> bool {
-        let Some(given) = self.text(name) else { return false };
-        match given.text.expose() {
+        let Some(setting) = self.last_value(name) else { return false };
+        match setting.text.expose() {
             "true" | "1" | "t" | "T" | "TRUE" | "True" => true,
             "false" | "0" | "f" | "F" | "FALSE" | "False" => false,
             other => {
-                self.refuse_at(given, &format!("--{name} must be true or false, found `{other}`"));
+                self.add_error_at(
+                    setting,
+                    &format!("--{name} must be true or false, found `{other}`"),
+                );
                 false
             }
         }
     }
 
     pub(super) fn port(&mut self, name: &str, default: u16) -> u16 {
-        let Some(given) = self.text(name) else { return default };
-        let parsed = given.text.expose().parse().ok().filter(|port| *port != 0);
+        let Some(setting) = self.last_value(name) else { return default };
+        let parsed = setting.text.expose().parse().ok().filter(|port| *port != 0);
         parsed.unwrap_or_else(|| {
-            let text = given.text.expose();
-            self.refuse_at(
-                given,
+            let text = setting.text.expose();
+            self.add_error_at(
+                setting,
                 &format!("--{name} must be a port from 1 to 65535, found `{text}`"),
             );
             default
@@ -169,77 +172,77 @@ impl<'a> ConfigValueReader<'a> {
     }
 
     pub(super) fn address(&mut self, name: &str) -> Option<IpAddr> {
-        let given = self.text(name)?;
-        let parsed = given.text.expose().parse().ok();
+        let setting = self.last_value(name)?;
+        let parsed = setting.text.expose().parse().ok();
         if parsed.is_none() {
-            let text = given.text.expose();
-            self.refuse_at(given, &format!("--{name} must be an IP address, found `{text}`"));
+            let text = setting.text.expose();
+            self.add_error_at(setting, &format!("--{name} must be an IP address, found `{text}`"));
         }
         parsed
     }
 
     /// Reads permission bits in octal.
     pub(super) fn mode(&mut self, name: &str, default: u32) -> u32 {
-        let Some(given) = self.text(name) else { return default };
-        let text = given.text.expose().trim_start_matches("0o");
+        let Some(setting) = self.last_value(name) else { return default };
+        let text = setting.text.expose().trim_start_matches("0o");
         let parsed = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
         parsed.unwrap_or_else(|| {
-            self.refuse_at(given, &format!("--{name} must be an octal mode such as 0600"));
+            self.add_error_at(setting, &format!("--{name} must be an octal mode such as 0600"));
             default
         })
     }
 
     /// Reads a secret given directly or in a file. As in K3s, the file takes precedence.
     pub(super) fn secret(&mut self, name: &str, file: &str) -> Option<Secret> {
-        if let Some(given) = self.text(file) {
-            let path = PathBuf::from(given.text.expose());
+        if let Some(setting) = self.last_value(file) {
+            let path = PathBuf::from(setting.text.expose());
             let content = match std::fs::read_to_string(&path) {
                 Ok(content) => zeroize::Zeroizing::new(content),
                 Err(error) => {
                     let message = format!("--{file} {}: {error}", path.display());
-                    self.refuse_at(given, &message);
+                    self.add_error_at(setting, &message);
                     return None;
                 }
             };
             let secret = Secret::new(content.trim());
             if secret.is_empty() {
-                self.refuse_at(given, &format!("--{file} {}: it is empty", path.display()));
+                self.add_error_at(setting, &format!("--{file} {}: it is empty", path.display()));
                 return None;
             }
             return Some(secret);
         }
-        self.text(name).map(|given| Secret::new(given.text.expose().trim()))
+        self.last_value(name).map(|setting| Secret::new(setting.text.expose().trim()))
     }
 
     pub(super) fn etcd(&mut self) -> EtcdArgs {
         let mut args = EtcdArgs::default();
-        for given in self.values.all("etcd-arg") {
-            if let Err(message) = args.set(given.text.expose()) {
-                self.refuse_at(given, &message);
+        for setting in self.values.all("etcd-arg") {
+            if let Err(message) = args.set(setting.text.expose()) {
+                self.add_error_at(setting, &message);
             }
         }
         if let Err(message) = args.check() {
-            self.refuse(message);
+            self.add_error(message);
         }
         args
     }
 
     fn server(&mut self) -> Option<ServerUrl> {
-        let given = self.text("server")?;
-        match ServerUrl::parse(given.text.expose()) {
+        let setting = self.last_value("server")?;
+        match ServerUrl::parse(setting.text.expose()) {
             Ok(url) => Some(url),
             Err(message) => {
-                self.refuse_at(given, &message);
+                self.add_error_at(setting, &message);
                 None
             }
         }
     }
 
     fn node_name(&mut self) -> String {
-        let given = self.text("node-name");
-        let name = given.map_or_else(
+        let setting = self.last_value("node-name");
+        let name = setting.map_or_else(
             || rustix::system::uname().nodename().to_string_lossy().into_owned(),
-            |given| given.text.expose().to_owned(),
+            |setting| setting.text.expose().to_owned(),
         );
         let name = name.to_lowercase();
         if !is_node_name(&name) {
@@ -247,9 +250,9 @@ impl<'a> ConfigValueReader<'a> {
                 "invalid node name `{name}`: use only lower-case letters, digits, `-` and \
                      `.`, and start and end with a letter or digit"
             );
-            match given {
-                Some(given) => self.refuse_at(given, &message),
-                None => self.refuse(format!("{message}; set --node-name")),
+            match setting {
+                Some(setting) => self.add_error_at(setting, &message),
+                None => self.add_error(format!("{message}; set --node-name")),
             }
         }
         name
@@ -260,11 +263,15 @@ impl<'a> ConfigValueReader<'a> {
         for text in self.list("node-ip") {
             match text.parse() {
                 Ok(ip) => ips.push(ip),
-                Err(_) => self.refuse(format!("--node-ip must be an IP address, found `{text}`")),
+                Err(_) => {
+                    self.add_error(format!("--node-ip must be an IP address, found `{text}`"));
+                }
             }
         }
         if ips.is_empty() {
-            let bind = self.text("bind-address").and_then(|given| given.text.expose().parse().ok());
+            let bind = self
+                .last_value("bind-address")
+                .and_then(|setting| setting.text.expose().parse().ok());
             let specific = bind.filter(|address: &IpAddr| !address.is_unspecified());
             ips.push(specific.unwrap_or_else(default_route_address));
         }
@@ -273,12 +280,12 @@ impl<'a> ConfigValueReader<'a> {
 
     fn labels(&mut self) -> BTreeMap<String, String> {
         let mut labels = BTreeMap::new();
-        for given in self.values.all("node-label") {
-            match given.text.expose().split_once('=') {
+        for setting in self.values.all("node-label") {
+            match setting.text.expose().split_once('=') {
                 Some((key, value)) if !key.trim().is_empty() => {
                     labels.insert(key.trim().to_owned(), value.trim().to_owned());
                 }
-                _ => self.refuse_at(given, "--node-label must be key=value"),
+                _ => self.add_error_at(setting, "--node-label must be key=value"),
             }
         }
         labels
@@ -286,8 +293,8 @@ impl<'a> ConfigValueReader<'a> {
 
     fn taints(&mut self) -> Vec<String> {
         let mut taints = Vec::new();
-        for given in self.values.all("node-taint") {
-            let text = given.text.expose();
+        for setting in self.values.all("node-taint") {
+            let text = setting.text.expose();
             let valid = text
                 .rsplit_once(':')
                 .is_some_and(|(key, effect)| !key.is_empty() && EFFECTS.contains(&effect));
@@ -295,8 +302,8 @@ impl<'a> ConfigValueReader<'a> {
                 taints.push(text.to_owned());
             } else {
                 let effects = EFFECTS.join(", ");
-                self.refuse_at(
-                    given,
+                self.add_error_at(
+                    setting,
                     &format!("--node-taint must be key=value:effect ({effects})"),
                 );
             }
@@ -307,12 +314,12 @@ impl<'a> ConfigValueReader<'a> {
 
 /// Returns whether `name` is a valid Kubernetes node name (RFC 1123).
 fn is_node_name(name: &str) -> bool {
-    let inner = |letter: u8| letter.is_ascii_lowercase() || letter.is_ascii_digit();
+    let is_alphanumeric = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let bytes = name.as_bytes();
     name.len() <= NAME_LENGTH_MAX
-        && bytes.first().is_some_and(|letter| inner(*letter))
-        && bytes.last().is_some_and(|letter| inner(*letter))
-        && bytes.iter().all(|letter| inner(*letter) || matches!(letter, b'-' | b'.'))
+        && bytes.first().is_some_and(|byte| is_alphanumeric(*byte))
+        && bytes.last().is_some_and(|byte| is_alphanumeric(*byte))
+        && bytes.iter().all(|byte| is_alphanumeric(*byte) || matches!(byte, b'-' | b'.'))
 }
 
 /// Returns the address of the default route's interface, or loopback if there is none. Only looks

@@ -260,7 +260,7 @@ pub fn server_keys() -> impl Iterator<Item = &'static str> {
 }
 
 /// Returns the error message for a `key` that the command does not accept.
-pub fn refusal(command: NodeCommand, key: &str) -> String {
+pub fn unsupported_key_message(command: NodeCommand, key: &str) -> String {
     if K3S_ONLY.binary_search(&key).is_ok() {
         return format!("--{key} is a K3s flag that this node does not have");
     }

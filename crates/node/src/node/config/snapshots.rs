@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use k3sup_rs_cluster::snapshots::check_base;
 use k3sup_rs_cluster::snapshots::endpoint::is_plain_http;
-use k3sup_rs_cluster::snapshots::schedule::{Schedule, duration};
+use k3sup_rs_cluster::snapshots::schedule::{Schedule, parse_duration};
 use k3sup_rs_core::secret::Secret;
 use serde::{Deserialize, Serialize};
 
@@ -118,13 +118,13 @@ impl SnapshotConfig {
             None => default.schedule,
             Some(Ok(schedule)) => Some(schedule),
             Some(Err(error)) => {
-                reader.refuse(format!("--etcd-snapshot-schedule-cron: {error}"));
+                reader.add_error(format!("--etcd-snapshot-schedule-cron: {error}"));
                 None
             }
         };
         let name = reader.string("etcd-snapshot-name").unwrap_or(default.name);
         if let Err(error) = check_base(&name) {
-            reader.refuse(format!("--etcd-snapshot-name `{name}` {error}"));
+            reader.add_error(format!("--etcd-snapshot-name `{name}` {error}"));
         }
         let local_retention = reader.count("etcd-snapshot-retention");
         let s3 = reader.switch("etcd-s3").then(|| S3Config::read(reader, local_retention));
@@ -144,12 +144,12 @@ impl S3Config {
     /// retention, as in K3s.
     fn read(reader: &mut ConfigValueReader<'_>, local_retention: Option<usize>) -> Self {
         let default = Self::default();
-        let text = |reader: &ConfigValueReader<'_>, name: &str, or: &str| {
-            reader.string(name).unwrap_or_else(|| or.to_owned())
+        let text = |reader: &ConfigValueReader<'_>, name: &str, fallback: &str| {
+            reader.string(name).unwrap_or_else(|| fallback.to_owned())
         };
-        let timeout = reader.string("etcd-s3-timeout").map(|text| duration(&text));
+        let timeout = reader.string("etcd-s3-timeout").map(|text| parse_duration(&text));
         let timeout = timeout.transpose().unwrap_or_else(|error| {
-            reader.refuse(format!("--etcd-s3-timeout: {error}"));
+            reader.add_error(format!("--etcd-s3-timeout: {error}"));
             None
         });
         let retention = reader.count("etcd-s3-retention").or(local_retention);
@@ -173,7 +173,7 @@ impl S3Config {
             timeout: timeout.unwrap_or(default.timeout),
         };
         if let Err(error) = config.check() {
-            reader.refuse(format!("--etcd-s3-{error}"));
+            reader.add_error(format!("--etcd-s3-{error}"));
         }
         config
     }
@@ -192,8 +192,10 @@ impl S3Config {
             return Err("bucket is required with S3".to_owned());
         }
         if !matches!(self.bucket_lookup_type.as_str(), "auto" | "dns" | "path") {
-            let found = &self.bucket_lookup_type;
-            return Err(format!("bucket-lookup-type must be auto, dns or path, found `{found}`"));
+            let lookup_type = &self.bucket_lookup_type;
+            return Err(format!(
+                "bucket-lookup-type must be auto, dns or path, found `{lookup_type}`"
+            ));
         }
         if self.access_key.is_empty() != self.secret_key.0.is_empty() {
             return Err("access-key and secret-key must be set together: one is missing".to_owned());

@@ -26,7 +26,7 @@ impl fmt::Display for ConfigOrigin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::CommandLine => f.write_str("command line"),
-            Self::File(mark) => mark.fmt(f),
+            Self::File(position) => position.fmt(f),
             Self::Environment(name) => write!(f, "environment variable {name}"),
         }
     }
@@ -91,9 +91,9 @@ impl ConfigValues {
             if let Some(name) = flag.env
                 && let Some(text) = read(name).filter(|text| !text.is_empty())
             {
-                let given =
+                let sourced_value =
                     SourcedValue { text: text.into(), origin: ConfigOrigin::Environment(name) };
-                values.set(flag.name, vec![given]);
+                values.set(flag.name, vec![sourced_value]);
             }
         }
         values
@@ -101,7 +101,7 @@ impl ConfigValues {
 
     /// Layers `self` over `lower`. For each flag, the upper source's values replace the lower ones
     /// entirely, even for lists.
-    pub fn over(mut self, lower: Self) -> Self {
+    pub fn with_fallback(mut self, lower: Self) -> Self {
         for (name, values) in lower.0 {
             self.0.entry(name).or_insert(values);
         }

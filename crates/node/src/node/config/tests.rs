@@ -25,7 +25,7 @@ fn merged(
     let read = |name: &str| {
         environment.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned())
     };
-    gather(NodeCommand::Server, line, Some(&file), read).map(|(values, _)| values)
+    merge_sources(NodeCommand::Server, line, Some(&file), read).map(|(values, _)| values)
 }
 
 fn texts(values: &ConfigValues, name: &str) -> Vec<String> {

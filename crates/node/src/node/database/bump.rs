@@ -13,13 +13,13 @@ use std::os::unix::fs::FileExt as _;
 use k3sup_rs_store::store::bolt::{Database, Writer};
 use k3sup_rs_store::store::types::Revision;
 
-use super::{DatabaseError, HashCheck, body, hash, schema};
+use super::{DatabaseError, HashCheck, find_extent, hash, schema};
 
 /// Copies the snapshot `from` into the empty file `to`, with a revision of at least `minimum` that is marked as
 /// compacted, and appends the hash of the copy. Keys, values and their own revisions do not change. Returns the new
 /// revision.
 pub fn bump_revision(from: &File, to: &File, minimum: Revision) -> Result<Revision, DatabaseError> {
-    let mut database = Database::open(from, body(from, HashCheck::IfThere)?.bytes)?;
+    let mut database = Database::open(from, find_extent(from, HashCheck::IfThere)?.bytes)?;
     let mut buckets: BTreeMap<String, _> = database
         .buckets()?
         .into_iter()

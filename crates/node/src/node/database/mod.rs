@@ -95,7 +95,7 @@ pub struct DatabaseExtent {
 }
 
 /// Finds the database in a file and checks its hash.
-pub fn body(file: &File, check: HashCheck) -> Result<DatabaseExtent, DatabaseError> {
+pub fn find_extent(file: &File, check: HashCheck) -> Result<DatabaseExtent, DatabaseError> {
     let bytes = file.metadata()?.len();
     match bytes % ALIGN {
         0 if check == HashCheck::Needed => Err(DatabaseError::NoHash),
@@ -120,10 +120,10 @@ pub fn body(file: &File, check: HashCheck) -> Result<DatabaseExtent, DatabaseErr
 pub(crate) fn hash(file: &File, bytes: u64) -> io::Result<[u8; 32]> {
     let mut hasher = Sha256::new();
     let mut chunk = vec![0; CHUNK_BYTES];
-    let mut at = 0;
-    while at < bytes {
-        let want = usize::try_from(bytes - at).unwrap_or(usize::MAX).min(chunk.len());
-        let read = file.read_at(chunk.get_mut(..want).unwrap_or_default(), at)?;
+    let mut offset = 0;
+    while offset < bytes {
+        let chunk_len = usize::try_from(bytes - offset).unwrap_or(usize::MAX).min(chunk.len());
+        let read = file.read_at(chunk.get_mut(..chunk_len).unwrap_or_default(), offset)?;
         if read == 0 {
             return Err(io::Error::new(
                 io::ErrorKind::UnexpectedEof,
@@ -131,7 +131,7 @@ pub(crate) fn hash(file: &File, bytes: u64) -> io::Result<[u8; 32]> {
             ));
         }
         hasher.update(chunk.get(..read).unwrap_or_default());
-        at += read as u64;
+        offset += read as u64;
     }
     Ok(hasher.finalize().into())
 }

@@ -17,7 +17,7 @@ use k3sup_rs_store::store::state::{AppliedPosition, DecodedRecord, Header, State
 use k3sup_rs_store::store::types::{ClusterId, MemberRecord, Revision};
 
 use super::schema::{self, LeaseRecord, RoleRecord, UserRecord};
-use super::{DatabaseError, HashCheck, body};
+use super::{DatabaseError, HashCheck, find_extent};
 
 /// The largest accepted number, which leaves headroom for future terms and log entries.
 const NUMBER_MAX: u64 = u64::MAX / 2;
@@ -25,22 +25,22 @@ const NUMBER_MAX: u64 = u64::MAX / 2;
 /// Reads a whole database: keys with all their revisions, leases, users and alarms. Only the IDs of
 /// the members are kept, so that a reset knows which ones to remove. Blocks on disk I/O.
 pub(crate) fn load(file: &File, check: HashCheck) -> Result<LoadedState, DatabaseError> {
-    let body = body(file, check)?;
-    let mut database = Database::open(file, body.bytes)?;
+    let extent = find_extent(file, check)?;
+    let mut database = Database::open(file, extent.bytes)?;
     let mut loader = DatabaseLoader::new();
     let mut has_keys = false;
     for bucket in database.buckets()? {
         let name = std::str::from_utf8(&bucket.name).unwrap_or_default();
         let handler: PairHandler = match name {
-            schema::KEY => DatabaseLoader::key,
-            schema::META => DatabaseLoader::meta,
-            schema::LEASE => DatabaseLoader::lease,
-            schema::ALARM => DatabaseLoader::alarm,
-            schema::MEMBERS => DatabaseLoader::member,
+            schema::KEY => DatabaseLoader::load_key,
+            schema::META => DatabaseLoader::load_meta,
+            schema::LEASE => DatabaseLoader::load_lease,
+            schema::ALARM => DatabaseLoader::load_alarm,
+            schema::MEMBERS => DatabaseLoader::load_member,
             schema::AUTH => DatabaseLoader::auth,
-            schema::USERS => DatabaseLoader::user,
-            schema::ROLES => DatabaseLoader::role,
-            schema::K3SUP => DatabaseLoader::k3sup_record,
+            schema::USERS => DatabaseLoader::load_user,
+            schema::ROLES => DatabaseLoader::load_role,
+            schema::K3SUP => DatabaseLoader::load_k3sup_record,
             _ => continue,
         };
         has_keys |= name == schema::KEY;
@@ -53,8 +53,8 @@ pub(crate) fn load(file: &File, check: HashCheck) -> Result<LoadedState, Databas
 }
 
 /// Creates the error for an invalid entry in `bucket`.
-fn content_error(bucket: &'static str, why: impl Into<String>) -> DatabaseError {
-    DatabaseError::Content { bucket, why: why.into() }
+fn content_error(bucket: &'static str, reason: impl Into<String>) -> DatabaseError {
+    DatabaseError::Content { bucket, why: reason.into() }
 }
 
 fn number(bucket: &'static str, value: &[u8]) -> Result<u64, DatabaseError> {
@@ -80,7 +80,7 @@ type PairHandler = fn(&mut DatabaseLoader, &[u8], &[u8]) -> Result<(), DatabaseE
 
 /// The partial state built while reading a database.
 struct DatabaseLoader {
-    assembly: StateBuilder,
+    builder: StateBuilder,
     auth: Auth,
     /// The newest revision of any key, or 1 if there are no keys, as in etcd.
     revision: Revision,
@@ -92,7 +92,7 @@ struct DatabaseLoader {
 impl DatabaseLoader {
     fn new() -> Self {
         Self {
-            assembly: StateBuilder::default(),
+            builder: StateBuilder::default(),
             auth: Auth::default(),
             revision: 1,
             compact_revision: -1,
@@ -101,10 +101,10 @@ impl DatabaseLoader {
         }
     }
 
-    fn key(&mut self, at: &[u8], value: &[u8]) -> Result<(), DatabaseError> {
-        let bad = |why: &str| content_error(schema::KEY, why);
-        let (modified, sub, is_tombstone) =
-            schema::parse_revision(at).ok_or_else(|| bad("a key is not a revision"))?;
+    fn load_key(&mut self, revision_key: &[u8], value: &[u8]) -> Result<(), DatabaseError> {
+        let key_error = |reason: &str| content_error(schema::KEY, reason);
+        let (modified, sub, is_tombstone) = schema::parse_revision(revision_key)
+            .ok_or_else(|| key_error("a key is not a revision"))?;
         self.revision = self.revision.max(modified);
         // `etcdutl snapshot restore --bump-revision` leaves a revision without a pair.
         if value.is_empty() {
@@ -112,28 +112,30 @@ impl DatabaseLoader {
         }
         let pair: mvccpb::KeyValue = message(schema::KEY, value)?;
         if is_tombstone {
-            let numbers = VersionMeta::tombstone(modified, sub);
-            self.assembly.add(DecodedRecord::Version(pair.key, numbers, Bytes::new()));
+            let version_meta = VersionMeta::tombstone(modified, sub);
+            self.builder.add(DecodedRecord::Version(pair.key, version_meta, Bytes::new()));
             return Ok(());
         }
-        let is_right = pair.mod_revision == modified
+        let is_consistent = pair.mod_revision == modified
             && (1..=modified).contains(&pair.create_revision)
             && (1..=modified).contains(&pair.version);
-        if !is_right {
-            return Err(bad(&format!("revision {modified} holds an entry of another revision")));
+        if !is_consistent {
+            return Err(key_error(&format!(
+                "revision {modified} holds an entry of another revision"
+            )));
         }
-        let numbers = VersionMeta {
+        let version_meta = VersionMeta {
             modified,
             sub,
             created: pair.create_revision,
             number: pair.version,
             lease: pair.lease,
         };
-        self.assembly.add(DecodedRecord::Version(pair.key, numbers, pair.value));
+        self.builder.add(DecodedRecord::Version(pair.key, version_meta, pair.value));
         Ok(())
     }
 
-    fn meta(&mut self, name: &[u8], value: &[u8]) -> Result<(), DatabaseError> {
+    fn load_meta(&mut self, name: &[u8], value: &[u8]) -> Result<(), DatabaseError> {
         let bounded = |value| {
             let number = number(schema::META, value)?;
             if number <= NUMBER_MAX {
@@ -158,28 +160,28 @@ impl DatabaseLoader {
         Ok(())
     }
 
-    fn lease(&mut self, _: &[u8], value: &[u8]) -> Result<(), DatabaseError> {
+    fn load_lease(&mut self, _: &[u8], value: &[u8]) -> Result<(), DatabaseError> {
         let LeaseRecord { id, ttl, remaining } = message(schema::LEASE, value)?;
         let seconds = 0..=LEASE_TTL_SECONDS_MAX;
         if id == 0 || !seconds.contains(&ttl) || !seconds.contains(&remaining) {
             return Err(content_error(schema::LEASE, format!("lease {id:x} lasts {ttl} seconds")));
         }
-        self.assembly.add(DecodedRecord::Lease(id, Lease::new(ttl, remaining)));
+        self.builder.add(DecodedRecord::Lease(id, Lease::new(ttl, remaining)));
         Ok(())
     }
 
-    fn alarm(&mut self, key: &[u8], _: &[u8]) -> Result<(), DatabaseError> {
-        let found: etcdserverpb::AlarmMember = message(schema::ALARM, key)?;
-        if let Some(kind) = convert::alarm_kind(found.alarm()) {
-            self.assembly.add(DecodedRecord::Alarm(found.member_id, kind));
+    fn load_alarm(&mut self, key: &[u8], _: &[u8]) -> Result<(), DatabaseError> {
+        let alarm: etcdserverpb::AlarmMember = message(schema::ALARM, key)?;
+        if let Some(kind) = convert::alarm_kind(alarm.alarm()) {
+            self.builder.add(DecodedRecord::Alarm(alarm.member_id, kind));
         }
         Ok(())
     }
 
-    fn member(&mut self, key: &[u8], _: &[u8]) -> Result<(), DatabaseError> {
+    fn load_member(&mut self, key: &[u8], _: &[u8]) -> Result<(), DatabaseError> {
         let id = std::str::from_utf8(key).ok().and_then(|hex| u64::from_str_radix(hex, 16).ok());
         let id = id.ok_or_else(|| content_error(schema::MEMBERS, "a member has an invalid ID"))?;
-        self.assembly.add(DecodedRecord::Member(MemberRecord { id, ..MemberRecord::default() }));
+        self.builder.add(DecodedRecord::Member(MemberRecord { id, ..MemberRecord::default() }));
         Ok(())
     }
 
@@ -194,7 +196,7 @@ impl DatabaseLoader {
         Ok(())
     }
 
-    fn user(&mut self, _: &[u8], value: &[u8]) -> Result<(), DatabaseError> {
+    fn load_user(&mut self, _: &[u8], value: &[u8]) -> Result<(), DatabaseError> {
         let user: UserRecord = message(schema::USERS, value)?;
         let has_password = !user.options.is_some_and(|options| options.no_password);
         let password = text(schema::USERS, user.password)?;
@@ -204,7 +206,7 @@ impl DatabaseLoader {
         Ok(())
     }
 
-    fn role(&mut self, _: &[u8], value: &[u8]) -> Result<(), DatabaseError> {
+    fn load_role(&mut self, _: &[u8], value: &[u8]) -> Result<(), DatabaseError> {
         let role: RoleRecord = message(schema::ROLES, value)?;
         let permissions: Option<Vec<_>> =
             role.permissions.into_iter().map(convert::permission).collect();
@@ -215,26 +217,26 @@ impl DatabaseLoader {
         Ok(())
     }
 
-    fn k3sup_record(&mut self, key: &[u8], value: &[u8]) -> Result<(), DatabaseError> {
+    fn load_k3sup_record(&mut self, key: &[u8], value: &[u8]) -> Result<(), DatabaseError> {
         let key = text(schema::K3SUP, key.to_vec())?;
         if key == schema::K3SUP_CLUSTER {
             self.cluster = number(schema::K3SUP, value)?;
         } else if let Some(name) = key.strip_prefix(schema::K3SUP_SYSTEM) {
             let value = Bytes::copy_from_slice(value);
-            self.assembly.add(DecodedRecord::System(name.to_owned(), value));
+            self.builder.add(DecodedRecord::System(name.to_owned(), value));
         }
         Ok(())
     }
 
     fn finish(mut self) -> Result<LoadedState, DatabaseError> {
-        self.assembly.add(DecodedRecord::Auth(Box::new(self.auth)));
+        self.builder.add(DecodedRecord::Auth(Box::new(self.auth)));
         // As in etcd, the revision is at least the compacted revision.
         let revision = self.revision.max(self.compact_revision);
         let compact_revision = self.compact_revision;
         let term = self.applied.term;
         let header = Header { revision, compact_revision, applied: self.applied, membership: None };
-        self.assembly.add(DecodedRecord::Header(header));
-        let state = Arc::new(self.assembly.finish()?);
+        self.builder.add(DecodedRecord::Header(header));
+        let state = Arc::new(self.builder.finish()?);
         Ok(LoadedState { state, cluster: self.cluster, term })
     }
 }

@@ -22,8 +22,8 @@ pub struct DatabaseStatus {
 }
 
 /// Reads a whole database and returns its status. Blocks on disk I/O.
-pub fn status(file: &File, body: DatabaseExtent) -> Result<DatabaseStatus, DatabaseError> {
-    let mut database = Database::open(file, body.bytes)?;
+pub fn status(file: &File, extent: DatabaseExtent) -> Result<DatabaseStatus, DatabaseError> {
+    let mut database = Database::open(file, extent.bytes)?;
     let mut status =
         DatabaseStatus { hash: 0, revision: 0, total_keys: 0, bytes: database.bytes() };
     for bucket in database.buckets()? {

@@ -43,23 +43,23 @@ const NODES: &[u8] = b"/registry/minions/";
 /// records in `wanted`.
 pub(crate) fn summarize(
     file: &File,
-    body: DatabaseExtent,
-    wanted: &[&str],
+    extent: DatabaseExtent,
+    record_names: &[&str],
 ) -> Result<DatabaseSummary, DatabaseError> {
-    let mut database = Database::open(file, body.bytes)?;
+    let mut database = Database::open(file, extent.bytes)?;
     let buckets = database.buckets()?;
     let find = |name: &str| buckets.iter().find(|bucket| bucket.name == name.as_bytes());
     let mut summary = DatabaseSummary::default();
     read_keys(&mut database, find(schema::KEY).ok_or(DatabaseError::NoKeys)?, &mut summary)?;
-    if let Some(own) = find(schema::K3SUP) {
-        database.pairs(own, |key, value| {
+    if let Some(k3sup_bucket) = find(schema::K3SUP) {
+        database.pairs(k3sup_bucket, |key, value| {
             let number = || value.try_into().ok().map(u64::from_be_bytes);
             match std::str::from_utf8(key).unwrap_or_default() {
                 schema::K3SUP_CLUSTER => summary.cluster = number(),
                 schema::K3SUP_CREATED => summary.created_unix_ms = number(),
                 key => {
                     let name = key.strip_prefix(schema::K3SUP_SYSTEM);
-                    if let Some(name) = name.filter(|name| wanted.contains(name)) {
+                    if let Some(name) = name.filter(|name| record_names.contains(name)) {
                         summary.system.insert(name.to_owned(), Bytes::copy_from_slice(value));
                     }
                 }
@@ -75,19 +75,19 @@ fn read_keys(
     bucket: &Bucket,
     summary: &mut DatabaseSummary,
 ) -> Result<(), DatabaseError> {
-    let wrong = |why: String| DatabaseError::Content { bucket: schema::KEY, why };
+    let key_error = |reason: String| DatabaseError::Content { bucket: schema::KEY, why: reason };
     let mut live: HashMap<u64, bool> = HashMap::new();
     let mut bootstrap: HashMap<Vec<u8>, bool> = HashMap::new();
     let mut nodes: HashMap<Vec<u8>, Bytes> = HashMap::new();
-    database.pairs(bucket, |at, value| {
-        let revision = schema::parse_revision(at);
+    database.pairs(bucket, |revision_key, value| {
+        let revision = schema::parse_revision(revision_key);
         let (revision, _, is_deletion) =
-            revision.ok_or_else(|| wrong("a key is not a revision".to_owned()))?;
+            revision.ok_or_else(|| key_error("a key is not a revision".to_owned()))?;
         summary.revision = summary.revision.max(revision);
         if value.is_empty() {
             return Ok(());
         }
-        let pair = mvccpb::KeyValue::decode(value).map_err(|error| wrong(error.to_string()))?;
+        let pair = mvccpb::KeyValue::decode(value).map_err(|error| key_error(error.to_string()))?;
         let mut hasher = DefaultHasher::new();
         pair.key.hash(&mut hasher);
         live.insert(hasher.finish(), !is_deletion);
@@ -100,11 +100,13 @@ fn read_keys(
         Ok::<_, DatabaseError>(())
     })?;
     summary.keys = live.values().filter(|is_live| **is_live).count() as u64;
-    let named = bootstrap.into_iter().filter(|(_, is_live)| *is_live);
-    summary.bootstrap = named.map(|(key, _)| String::from_utf8_lossy(&key).into_owned()).collect();
+    let live_bootstrap = bootstrap.into_iter().filter(|(_, is_live)| *is_live);
+    summary.bootstrap =
+        live_bootstrap.map(|(key, _)| String::from_utf8_lossy(&key).into_owned()).collect();
     summary.bootstrap.sort();
     // Agents are never newer than servers.
-    let versions = nodes.values().filter_map(|node| k3sup_rs_core::version::of_k3s(node));
+    let versions =
+        nodes.values().filter_map(|node| k3sup_rs_core::version::k3s_binary_version(node));
     summary.k3s = versions.max_by_key(|version| Version::parse(version));
     Ok(())
 }

@@ -23,7 +23,7 @@ fn load(file: &File) -> Result<k3sup_rs_store::raft::reset::LoadedState, Databas
 }
 
 fn body(file: &File) -> Result<DatabaseExtent, DatabaseError> {
-    super::body(file, HashCheck::IfThere)
+    super::find_extent(file, HashCheck::IfThere)
 }
 
 fn put(key: &str, value: &str, lease: i64) -> Put {
@@ -120,7 +120,7 @@ fn assert_same(one: &State, other: &State) {
     }
     assert_eq!(one.alarms(), other.alarms());
     assert_eq!(one.system_prefix(""), other.system_prefix(""));
-    one.rights(|auth, _| other.rights(|found, _| assert_eq!(auth, found)));
+    one.with_auth(|auth, _| other.with_auth(|found, _| assert_eq!(auth, found)));
     for revision in one.compact_revision().max(1)..=one.revision() {
         let query = RangeQuery { range: all.clone(), revision, ..RangeQuery::default() };
         assert_eq!(one.range(&query), other.range(&query), "at {revision}");

@@ -33,15 +33,16 @@ pub(crate) fn write(file: File, cluster: ClusterId, dump: &Dump) -> io::Result<(
     let version = schema::CLUSTER_VERSION_WRITTEN.as_bytes();
     out.put(schema::CLUSTER_VERSION.as_bytes(), version)?;
     out.put(schema::DOWNGRADE.as_bytes(), schema::NO_DOWNGRADE.as_bytes())?;
-    k3sup_bucket(&mut out, cluster, dump)?;
+    write_k3sup_bucket(&mut out, cluster, dump)?;
     out.bucket(schema::KEY)?;
     dump.versions(|version| {
-        let at = schema::revision_key(version.modified, version.sub, version.is_tombstone());
-        out.put(&at, &schema::pair(version).encode_to_vec())
+        let revision_key =
+            schema::revision_key(version.modified, version.sub, version.is_tombstone());
+        out.put(&revision_key, &schema::pair(version).encode_to_vec())
     })?;
-    leases(&mut out, dump)?;
+    write_leases(&mut out, dump)?;
     members(&mut out, dump, &membership)?;
-    meta(&mut out, dump, &membership)?;
+    write_meta(&mut out, dump, &membership)?;
     out.finish()?;
     Ok(())
 }
@@ -85,7 +86,7 @@ fn user_record(name: &str, user: &User) -> UserRecord {
 }
 
 /// Writes the k3sup-rs bucket, which etcd ignores.
-fn k3sup_bucket(out: &mut Database, cluster: ClusterId, dump: &Dump) -> io::Result<()> {
+fn write_k3sup_bucket(out: &mut Database, cluster: ClusterId, dump: &Dump) -> io::Result<()> {
     out.bucket(schema::K3SUP)?;
     out.put(schema::K3SUP_CLUSTER.as_bytes(), &cluster.to_be_bytes())?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -97,7 +98,7 @@ fn k3sup_bucket(out: &mut Database, cluster: ClusterId, dump: &Dump) -> io::Resu
     Ok(())
 }
 
-fn leases(out: &mut Database, dump: &Dump) -> io::Result<()> {
+fn write_leases(out: &mut Database, dump: &Dump) -> io::Result<()> {
     out.bucket(schema::LEASE)?;
     let lease = |&(id, ttl, remaining): &(i64, i64, i64)| {
         (id.to_be_bytes().to_vec(), LeaseRecord { id, ttl, remaining }.encode_to_vec())
@@ -124,7 +125,7 @@ fn members(out: &mut Database, dump: &Dump, membership: &MembershipSummary) -> i
     put_all(out, membership.removed.iter().map(removed).collect())
 }
 
-fn meta(out: &mut Database, dump: &Dump, membership: &MembershipSummary) -> io::Result<()> {
+fn write_meta(out: &mut Database, dump: &Dump, membership: &MembershipSummary) -> io::Result<()> {
     out.bucket(schema::META)?;
     let (index, term) = dump.applied;
     let MembershipSummary { voters, learners, .. } = membership;

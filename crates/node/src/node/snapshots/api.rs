@@ -84,8 +84,8 @@ pub struct SnapshotList {
 ///
 /// # Errors
 /// Returns the error of the underlying operation.
-pub async fn answer(
-    keeper: &SnapshotManager,
+pub async fn handle_request(
+    manager: &SnapshotManager,
     request: SnapshotRequest,
     status: &RaftStatus,
 ) -> Result<Json, SnapshotManagerError> {
@@ -102,13 +102,13 @@ pub async fn answer(
     let options = SnapshotOptions { base, dir, compress: request.compress, s3 };
     let outcome = match request.operation {
         SnapshotOperation::List => {
-            let (snapshots, problems) = keeper.list(&options).await?;
+            let (snapshots, problems) = manager.list(&options).await?;
             return to_json(&list(snapshots, problems));
         }
         // As in K3s, saving never prunes, even if a retention is given.
-        SnapshotOperation::Save => keeper.save(&options, status).await?,
-        SnapshotOperation::Prune => keeper.prune(request.retention, &options).await?,
-        SnapshotOperation::Delete => keeper.delete(&request.name, &options).await?,
+        SnapshotOperation::Save => manager.save(&options, status).await?,
+        SnapshotOperation::Prune => manager.prune(request.retention, &options).await?,
+        SnapshotOperation::Delete => manager.delete(&request.name, &options).await?,
     };
     let SnapshotOutcome { created, deleted, problems } = outcome;
     let mut names: Vec<String> = created.iter().map(|view| view.name.clone()).collect();

@@ -131,12 +131,12 @@ pub fn seal(
 ) -> Result<(), BundleError> {
     let encryptor = encryptor(key)?;
     let file = create_private_file(path)?;
-    let sealed = write_encrypted(file, encryptor, manifest, snapshot);
-    if sealed.is_err() {
+    let result = write_encrypted(file, encryptor, manifest, snapshot);
+    if result.is_err() {
         // Report the original error, not a cleanup failure.
         let _ = std::fs::remove_file(path);
     }
-    sealed?;
+    result?;
     Ok(sync_dir(parent(path))?)
 }
 
@@ -155,8 +155,8 @@ fn write_encrypted(
     out.write_all(&text)?;
     let written = io::copy(snapshot, &mut out)?;
     if written != manifest.snapshot.bytes {
-        let why = format!("received {written} of {} bytes", manifest.snapshot.bytes);
-        return Err(BundleError::Content(why));
+        let reason = format!("received {written} of {} bytes", manifest.snapshot.bytes);
+        return Err(BundleError::Content(reason));
     }
     let file = out.finish()?.into_inner().map_err(io::IntoInnerError::into_error)?;
     Ok(file.sync_all()?)
@@ -208,22 +208,24 @@ fn decrypt<R: io::BufRead>(
     decryptor: Decryptor<R>,
     key: &BundleCryptoKey,
 ) -> Result<age::stream::StreamReader<R>, BundleError> {
-    let sealed = |error: age::DecryptError| BundleError::Sealed(error.to_string());
+    let to_bundle_error = |error: age::DecryptError| BundleError::Sealed(error.to_string());
     match (key, decryptor.is_scrypt()) {
         (BundleCryptoKey::Passphrase(text), true) => {
             let identity = scrypt::Identity::new(SecretString::from(text.expose().to_owned()));
-            decryptor.decrypt(std::iter::once(&identity as &dyn age::Identity)).map_err(sealed)
+            decryptor
+                .decrypt(std::iter::once(&identity as &dyn age::Identity))
+                .map_err(to_bundle_error)
         }
         (BundleCryptoKey::Keys(lines), false) => {
-            let own = lines.iter().map(|line| line.expose().trim());
-            let own = own.filter(|line| !line.is_empty() && !line.starts_with('#'));
-            let identities = own.map(|line| {
+            let key_lines = lines.iter().map(|line| line.expose().trim());
+            let key_lines = key_lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
+            let identities = key_lines.map(|line| {
                 // Do not include the line in the error, because it is a secret.
                 x25519::Identity::from_str(line).map_err(|_| BundleError::Key("…".to_owned()))
             });
             let identities = identities.collect::<Result<Vec<_>, _>>()?;
             let identities = identities.iter().map(|key| -> &dyn age::Identity { key });
-            decryptor.decrypt(identities).map_err(sealed)
+            decryptor.decrypt(identities).map_err(to_bundle_error)
         }
         (_, true) => Err(BundleError::Sealed("it requires a passphrase".to_owned())),
         (_, false) => Err(BundleError::Sealed("it requires an age identity".to_owned())),
@@ -274,8 +276,8 @@ fn copy(
         file.write_all(bytes)?;
         written += bytes.len() as u64;
     }
-    let found = hex::encode(hash.finalize());
-    if written != expected || manifest.snapshot.sha256.as_ref() != Some(&found) {
+    let actual_hash = hex::encode(hash.finalize());
+    if written != expected || manifest.snapshot.sha256.as_ref() != Some(&actual_hash) {
         return Err(BundleError::Content("its snapshot does not match its manifest".to_owned()));
     }
     Ok(file.sync_all()?)

@@ -35,7 +35,7 @@ const FREE_BYTES_KEPT: u64 = 64 * 1024 * 1024;
 pub fn read_metadata(path: &Path) -> io::Result<SnapshotView> {
     let (file, mut view) = open(path)?;
     if !view.compressed
-        && let Err(problem) = describe(&file, path, &mut view)
+        && let Err(problem) = read_header(&file, path, &mut view)
     {
         view.problem = Some(problem);
     }
@@ -99,7 +99,7 @@ fn open(path: &Path) -> io::Result<(File, SnapshotView)> {
 }
 
 /// Reads the header of an uncompressed file into `view`.
-fn describe(file: &File, path: &Path, view: &mut SnapshotView) -> Result<(), String> {
+fn read_header(file: &File, path: &Path, view: &mut SnapshotView) -> Result<(), String> {
     if database::is_bolt_file(file) {
         view.format = SnapshotFormat::Etcd;
         return Ok(());
@@ -113,9 +113,9 @@ fn apply_header(view: &mut SnapshotView, header: &SnapshotHeader) {
     view.format = SnapshotFormat::Embedded;
     view.cluster_id = format!("{:x}", header.cluster_id);
     view.revision = header.revision;
-    let taken = u64::try_from(header.created_unix_ms / 1000).unwrap_or(0);
-    if taken > 0 {
-        view.created_unix_s = taken;
+    let created_unix_s = u64::try_from(header.created_unix_ms / 1000).unwrap_or(0);
+    if created_unix_s > 0 {
+        view.created_unix_s = created_unix_s;
     }
 }
 
@@ -136,9 +136,9 @@ fn check(file: &File, path: &Path, view: &mut SnapshotView) -> Result<(), String
 /// Reads and verifies a whole etcd database.
 fn check_etcd(file: &File, view: &mut SnapshotView) -> Result<(), String> {
     view.format = SnapshotFormat::Etcd;
-    let body = database::body(file, HashCheck::IfThere).map_err(|error| chain(&error))?;
-    view.unhashed = !body.is_hashed;
-    let summary = database::summarize(file, body, &[SETTINGS]).map_err(|error| chain(&error))?;
+    let extent = database::find_extent(file, HashCheck::IfThere).map_err(|error| chain(&error))?;
+    view.unhashed = !extent.is_hashed;
+    let summary = database::summarize(file, extent, &[SETTINGS]).map_err(|error| chain(&error))?;
     view.revision = summary.revision;
     view.keys = Some(summary.keys);
     view.bootstrap_keys = summary.bootstrap;
@@ -158,14 +158,14 @@ fn token_hash(settings: Option<&Bytes>) -> Option<String> {
 
 /// Unpacks the single file of an archive, if the disk has enough space.
 fn unpack(file: &File, path: &Path) -> Result<File, String> {
-    let damaged = |error: &dyn std::fmt::Display| format!("it is a damaged zip archive: {error}");
+    let zip_error = |error: &dyn std::fmt::Display| format!("it is a damaged zip archive: {error}");
     let mut file = file;
     file.rewind().map_err(|error| error.to_string())?;
-    let mut archive = ZipArchive::new(file).map_err(|error| damaged(&error))?;
+    let mut archive = ZipArchive::new(file).map_err(|error| zip_error(&error))?;
     if archive.len() != 1 {
         return Err(format!("the zip archive holds {} files instead of one", archive.len()));
     }
-    let mut entry = archive.by_index(0).map_err(|error| damaged(&error))?;
+    let mut entry = archive.by_index(0).map_err(|error| zip_error(&error))?;
     let (directory, free_bytes) = unpack_dir(path);
     let size = entry.size();
     if size > free_bytes {
@@ -178,9 +178,9 @@ fn unpack(file: &File, path: &Path) -> Result<File, String> {
     let mut content = tempfile::tempfile_in(directory).map_err(|error| error.to_string())?;
     // Count the actual bytes instead of trusting the declared size.
     let copied = io::copy(&mut entry.by_ref().take(size.saturating_add(1)), &mut content);
-    let copied = copied.map_err(|error| damaged(&error))?;
+    let copied = copied.map_err(|error| zip_error(&error))?;
     if copied != size {
-        return Err(damaged(&"its size differs from the declared size"));
+        return Err(zip_error(&"its size differs from the declared size"));
     }
     content.flush().map_err(|error| error.to_string())?;
     Ok(content)
@@ -188,10 +188,10 @@ fn unpack(file: &File, path: &Path) -> Result<File, String> {
 
 /// Returns a directory for unpacking `path`, and the number of bytes available there.
 fn unpack_dir(path: &Path) -> (std::path::PathBuf, u64) {
-    let beside = parent(path);
-    let writable = rustix::fs::access(beside, rustix::fs::Access::WRITE_OK).is_ok();
-    let directory = if writable { beside.to_owned() } else { std::env::temp_dir() };
+    let parent_dir = parent(path);
+    let writable = rustix::fs::access(parent_dir, rustix::fs::Access::WRITE_OK).is_ok();
+    let directory = if writable { parent_dir.to_owned() } else { std::env::temp_dir() };
     let free = rustix::fs::statvfs(&directory)
-        .map_or(0, |found| found.f_bavail.saturating_mul(found.f_frsize));
+        .map_or(0, |stats| stats.f_bavail.saturating_mul(stats.f_frsize));
     (directory, free.saturating_sub(FREE_BYTES_KEPT))
 }

@@ -119,7 +119,7 @@ impl SnapshotManager {
             schedule: config.schedule.as_ref().map(ToString::to_string).unwrap_or_default(),
             ..ServerSnapshotStatus::default()
         };
-        let keeper = Self {
+        let manager = Self {
             node: node.to_owned(),
             cluster,
             state,
@@ -132,12 +132,12 @@ impl SnapshotManager {
             pending_uploads: Lock::default(),
             failures: std::sync::atomic::AtomicU64::new(0),
         };
-        let newest = keeper.local(&keeper.dir).unwrap_or_default().into_iter();
+        let newest = manager.list_local(&manager.dir).unwrap_or_default().into_iter();
         let newest = newest.filter(|view| view.problem.is_none() && view.verified_unix_s.is_some());
         if let Some(newest) = newest.max_by_key(|view| view.created_unix_s) {
-            keeper.record_success(&newest);
+            manager.record_success(&newest);
         }
-        keeper
+        manager
     }
 
     /// Returns the snapshot settings.
@@ -174,7 +174,7 @@ impl SnapshotManager {
         status: &RaftStatus,
     ) -> Result<SnapshotOutcome, SnapshotManagerError> {
         let base = options.base.as_deref().unwrap_or("on-demand");
-        let saved = self.take(base, options, status).await;
+        let saved = self.take_snapshot(base, options, status).await;
         if let Err(error) = &saved
             && !matches!(error, SnapshotManagerError::Busy | SnapshotManagerError::Request(_))
         {
@@ -184,8 +184,8 @@ impl SnapshotManager {
         let mut outcome =
             SnapshotOutcome { created: vec![view.clone()], ..SnapshotOutcome::default() };
         if let Some(bucket) = self.bucket(options) {
-            let is_own = options.s3.is_none();
-            match self.copy(bucket, &view, is_own).await {
+            let is_configured_bucket = options.s3.is_none();
+            match self.upload_new_snapshot(bucket, &view, is_configured_bucket).await {
                 Ok(copy) => outcome.created.push(copy),
                 Err(problem) => outcome.problems.push(problem),
             }
@@ -193,14 +193,15 @@ impl SnapshotManager {
         Ok(outcome)
     }
 
-    async fn take(
+    async fn take_snapshot(
         &self,
         base: &str,
         options: &SnapshotOptions,
         status: &RaftStatus,
     ) -> Result<SnapshotView, SnapshotManagerError> {
-        check_base(base)
-            .map_err(|why| SnapshotManagerError::Request(format!("the name `{base}` {why}")))?;
+        check_base(base).map_err(|reason| {
+            SnapshotManagerError::Request(format!("the name `{base}` {reason}"))
+        })?;
         if status.is_learner() {
             return Err(SnapshotManagerError::Learner);
         }
@@ -225,8 +226,9 @@ impl SnapshotManager {
     fn directory(&self, options: &SnapshotOptions) -> Result<PathBuf, SnapshotManagerError> {
         match options.dir.as_ref().filter(|dir| **dir != self.dir) {
             Some(dir) if !dir.is_absolute() || !dir.is_dir() => {
-                let why = format!("{} is not a directory (give an absolute path)", dir.display());
-                Err(SnapshotManagerError::Request(why))
+                let reason =
+                    format!("{} is not a directory (give an absolute path)", dir.display());
+                Err(SnapshotManagerError::Request(reason))
             }
             Some(dir) => Ok(dir.clone()),
             None => {
@@ -247,7 +249,7 @@ impl SnapshotManager {
         options: &SnapshotOptions,
     ) -> Result<(Vec<SnapshotView>, Vec<String>), SnapshotManagerError> {
         let dir = options.dir.clone().unwrap_or_else(|| self.dir.clone());
-        let mut views = self.local(&dir)?;
+        let mut views = self.list_local(&dir)?;
         let mut problems = Vec::new();
         if let Some(bucket) = self.bucket(options) {
             let listed = async { bucket?.list().await };
@@ -261,7 +263,7 @@ impl SnapshotManager {
     }
 
     /// Lists the snapshots in a directory. A missing directory is treated as empty.
-    pub(super) fn local(&self, dir: &Path) -> io::Result<Vec<SnapshotView>> {
+    pub(super) fn list_local(&self, dir: &Path) -> io::Result<Vec<SnapshotView>> {
         let entries = match std::fs::read_dir(dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             other => other?,
@@ -274,10 +276,10 @@ impl SnapshotManager {
                 continue;
             }
             let Ok(mut view) = read_metadata(&entry.path()) else { continue };
-            if let Some(note) = read_recorded_metadata(&self.metadata.join(&name))
-                .filter(|note| view.matches_record(note))
+            if let Some(metadata) = read_recorded_metadata(&self.metadata.join(&name))
+                .filter(|metadata| view.matches_record(metadata))
             {
-                view.complete(note);
+                view.complete(metadata);
             }
             views.push(view);
         }
@@ -301,11 +303,11 @@ impl SnapshotManager {
                 )));
             }
         }
-        let (known, mut problems) = self.list(options).await?;
+        let (snapshots, mut problems) = self.list(options).await?;
         let mut outcome = SnapshotOutcome::default();
         for name in names {
             let locations: Vec<&SnapshotView> =
-                known.iter().filter(|view| view.name == *name).collect();
+                snapshots.iter().filter(|view| view.name == *name).collect();
             if locations.is_empty() {
                 problems.push(format!("Snapshot {name} not found."));
                 continue;
@@ -351,7 +353,7 @@ impl SnapshotManager {
         options: &SnapshotOptions,
     ) -> Result<SnapshotOutcome, SnapshotManagerError> {
         let base = options.base.as_deref().unwrap_or(&self.config.name);
-        let (known, mut problems) = self.list(options).await?;
+        let (snapshots, mut problems) = self.list(options).await?;
         let mut outcome = SnapshotOutcome::default();
         let s3 = options.s3.clone().unwrap_or_else(|| self.config.s3.clone());
         let locations = [
@@ -359,12 +361,12 @@ impl SnapshotManager {
             ("s3://", keep.or(s3.map(|s3| s3.retention)).unwrap_or(0)),
         ];
         for (scheme, keep) in locations {
-            let here: Vec<&SnapshotView> =
-                known.iter().filter(|view| view.location.starts_with(scheme)).collect();
-            let names = here.iter().map(|view| view.name.as_str());
+            let stored_snapshots: Vec<&SnapshotView> =
+                snapshots.iter().filter(|view| view.location.starts_with(scheme)).collect();
+            let names = stored_snapshots.iter().map(|view| view.name.as_str());
             for name in expired(names, base, &self.node, keep) {
                 let location: Vec<&SnapshotView> =
-                    here.iter().copied().filter(|view| view.name == name).collect();
+                    stored_snapshots.iter().copied().filter(|view| view.name == name).collect();
                 match self.remove(&name, &location, options).await {
                     Ok(()) => outcome.deleted.push(name),
                     Err(error) => problems.push(error),
@@ -380,7 +382,7 @@ impl SnapshotManager {
             SnapshotOptions { base: Some(self.config.name.clone()), ..SnapshotOptions::default() };
         let saved = self.save(&options, status).await?;
         if saved.problems.is_empty() {
-            self.catch_up().await;
+            self.retry_uploads().await;
         }
         // Each location has its own retention, so local pruning does not depend on S3.
         let pruned = self.prune(None, &options).await?;

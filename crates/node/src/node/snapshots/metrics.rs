@@ -11,7 +11,7 @@ use super::manager::SnapshotManager;
 
 /// A collector that reads the snapshot manager on each scrape.
 pub(crate) struct SnapshotMetrics {
-    keeper: Arc<SnapshotManager>,
+    manager: Arc<SnapshotManager>,
     last: IntGauge,
     uploaded: IntGauge,
     overdue: IntGauge,
@@ -24,10 +24,10 @@ impl SnapshotMetrics {
     ///
     /// # Errors
     /// Never fails in practice, because the metric names are fixed.
-    pub(crate) fn new(keeper: Arc<SnapshotManager>) -> prometheus::Result<Self> {
+    pub(crate) fn new(manager: Arc<SnapshotManager>) -> prometheus::Result<Self> {
         let gauge = |name: &str, help: &str| IntGauge::with_opts(Opts::new(name, help));
         Ok(Self {
-            keeper,
+            manager,
             last: gauge(
                 "k3sup_snapshot_last_success_timestamp_seconds",
                 "When the newest good snapshot on this server's disk was taken; 0 when there is none.",
@@ -62,13 +62,13 @@ impl Collector for SnapshotMetrics {
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
-        let status = self.keeper.snapshot_status();
+        let status = self.manager.snapshot_status();
         let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
         self.last.set(number(status.last_unix_s.unwrap_or(0)));
         self.uploaded.set(number(status.uploaded_unix_s.unwrap_or(0)));
         self.overdue.set(i64::from(status.overdue));
         self.missing.set(i64::from(status.not_in_s3.is_some()));
-        self.failures.set(number(self.keeper.failures()));
+        self.failures.set(number(self.manager.failures()));
         self.gauges().into_iter().flat_map(Collector::collect).collect()
     }
 }

@@ -31,8 +31,8 @@ const METADATA_BYTES_MAX: u64 = 64 * 1024;
 
 /// Reads the recorded metadata of a snapshot from its metadata file. Returns `None` if the file is
 /// missing or unreadable.
-pub fn read_recorded_metadata(note: &Path) -> Option<SnapshotView> {
+pub fn read_recorded_metadata(path: &Path) -> Option<SnapshotView> {
     let mut text = Vec::new();
-    std::fs::File::open(note).ok()?.take(METADATA_BYTES_MAX).read_to_end(&mut text).ok()?;
+    std::fs::File::open(path).ok()?.take(METADATA_BYTES_MAX).read_to_end(&mut text).ok()?;
     serde_json::from_slice(&text).ok()
 }

@@ -22,13 +22,13 @@ const UPLOAD_RETRY_SECONDS: u64 = 600;
 /// The time that a snapshot may take before it counts as overdue, in seconds.
 const GRACE_SECONDS: u64 = 600;
 
-fn local(unix_s: u64) -> Option<DateTime<Local>> {
+fn to_local_time(unix_s: u64) -> Option<DateTime<Local>> {
     DateTime::from_timestamp(i64::try_from(unix_s).ok()?, 0).map(|time| time.with_timezone(&Local))
 }
 
 /// Returns the next scheduled time after `now_unix_s`, in seconds since the Unix epoch.
 pub(crate) fn next(schedule: &Schedule, now_unix_s: u64) -> Option<u64> {
-    u64::try_from(schedule.next(&local(now_unix_s)?)?.timestamp()).ok()
+    u64::try_from(schedule.next(&to_local_time(now_unix_s)?)?.timestamp()).ok()
 }
 
 /// Returns whether a snapshot was due after `since_unix_s` and its grace period has passed.
@@ -38,10 +38,10 @@ pub(crate) fn is_overdue(schedule: &Schedule, since_unix_s: u64, now_unix_s: u64
 
 /// Takes scheduled snapshots until the future is dropped. Returns immediately if there is no
 /// schedule.
-pub(crate) async fn run_schedule(keeper: Arc<SnapshotManager>, consensus: Arc<dyn Consensus>) {
-    let Some(schedule) = keeper.config().schedule.clone() else { return };
+pub(crate) async fn run_schedule(manager: Arc<SnapshotManager>, consensus: Arc<dyn Consensus>) {
+    let Some(schedule) = manager.config().schedule.clone() else { return };
     // Upload any snapshots that the server did not upload before it stopped.
-    keeper.catch_up().await;
+    manager.retry_uploads().await;
     let mut next_retry = unix_now() + UPLOAD_RETRY_SECONDS;
     loop {
         let Some(due) = next(&schedule, unix_now()) else {
@@ -49,17 +49,17 @@ pub(crate) async fn run_schedule(keeper: Arc<SnapshotManager>, consensus: Arc<dy
             return;
         };
         while unix_now() < due {
-            if keeper.has_pending_uploads() && unix_now() >= next_retry {
-                keeper.catch_up().await;
+            if manager.has_pending_uploads() && unix_now() >= next_retry {
+                manager.retry_uploads().await;
                 next_retry = unix_now() + UPLOAD_RETRY_SECONDS;
             }
-            let left = Duration::from_secs(due.saturating_sub(unix_now()));
-            tokio::time::sleep(left.min(CLOCK_POLL_INTERVAL)).await;
+            let remaining = Duration::from_secs(due.saturating_sub(unix_now()));
+            tokio::time::sleep(remaining.min(CLOCK_POLL_INTERVAL)).await;
         }
         let jitter = rand::random_range(0..JITTER_MS);
         tokio::time::sleep(Duration::from_millis(jitter)).await;
         let status = consensus.status().borrow().clone();
-        match keeper.tick(&status).await {
+        match manager.tick(&status).await {
             Ok(()) => {}
             Err(error @ (SnapshotManagerError::Busy | SnapshotManagerError::Learner)) => {
                 tracing::info!("scheduled snapshot skipped: {error}");

@@ -18,7 +18,7 @@ use crate::node::records::unix_now;
 
 /// The disk space to leave free after a snapshot, because the server's Raft log is often on the
 /// same disk.
-const FREE_BYTES_KEPT: u64 = 256 * 1024 * 1024;
+const RESERVED_FREE_BYTES: u64 = 256 * 1024 * 1024;
 
 /// The parameters of one snapshot, which is taken on a blocking thread.
 pub(super) struct SnapshotJob {
@@ -33,8 +33,8 @@ pub(super) struct SnapshotJob {
 
 impl SnapshotJob {
     pub(super) fn run(self) -> Result<SnapshotView, SnapshotManagerError> {
-        self.check_room()?;
-        let path = self.free_name();
+        self.check_free_space()?;
+        let path = self.unused_path();
         if self.compress {
             self.write_zip(&path)?;
         } else {
@@ -47,13 +47,13 @@ impl SnapshotJob {
         }
         view.node.clone_from(&self.node);
         create_private_dir(&self.metadata)?;
-        let note = serde_json::to_vec(&view).map_err(io::Error::other)?;
-        write_atomic(&self.metadata.join(&view.name), &note)?;
+        let metadata_json = serde_json::to_vec(&view).map_err(io::Error::other)?;
+        write_atomic(&self.metadata.join(&view.name), &metadata_json)?;
         Ok(view)
     }
 
     /// Returns the first unused name, counting up from the current second.
-    fn free_name(&self) -> PathBuf {
+    fn unused_path(&self) -> PathBuf {
         let mut unix_s = unix_now();
         loop {
             let name = SnapshotName::new(&self.base, &self.node, unix_s, self.compress);
@@ -65,10 +65,10 @@ impl SnapshotJob {
         }
     }
 
-    fn check_room(&self) -> Result<(), SnapshotManagerError> {
-        let found = rustix::fs::statvfs(&self.dir).map_err(io::Error::from)?;
-        let free = found.f_bavail.saturating_mul(found.f_frsize);
-        let wanted = self.state.size_bytes().total.saturating_add(FREE_BYTES_KEPT);
+    fn check_free_space(&self) -> Result<(), SnapshotManagerError> {
+        let stats = rustix::fs::statvfs(&self.dir).map_err(io::Error::from)?;
+        let free = stats.f_bavail.saturating_mul(stats.f_frsize);
+        let wanted = self.state.size_bytes().total.saturating_add(RESERVED_FREE_BYTES);
         if free >= wanted {
             return Ok(());
         }
@@ -79,11 +79,11 @@ impl SnapshotJob {
     /// verification.
     fn write_zip(&self, path: &Path) -> Result<(), SnapshotManagerError> {
         // The directory is removed on every exit path.
-        let work = tempfile::Builder::new().prefix(".snapshot-").tempdir_in(&self.dir)?;
+        let temp_dir = tempfile::Builder::new().prefix(".snapshot-").tempdir_in(&self.dir)?;
         let name = path.file_stem().unwrap_or_default();
-        let plain = work.path().join(name);
+        let plain = temp_dir.path().join(name);
         snapfile::write(&plain, self.cluster, self.state.export())?;
-        let part = work.path().join("archive");
+        let part = temp_dir.path().join("archive");
         let file = k3sup_rs_core::fs::create_private_file(&part)?;
         let mut archive = zip::ZipWriter::new(io::BufWriter::new(file));
         let options = SimpleFileOptions::default().large_file(true).unix_permissions(0o600);

@@ -12,20 +12,20 @@ use super::s3::{Bucket, S3Error};
 impl SnapshotManager {
     /// Uploads a snapshot that was just taken. `is_configured_bucket` is set for the server's
     /// configured bucket, which should hold all its snapshots.
-    pub(super) async fn copy(
+    pub(super) async fn upload_new_snapshot(
         &self,
         bucket: Result<Bucket, S3Error>,
         view: &SnapshotView,
-        is_own: bool,
+        is_configured_bucket: bool,
     ) -> Result<SnapshotView, String> {
-        let sent = async {
+        let upload = async {
             let bucket = bucket?;
             send(&bucket, view).await?;
             Ok::<_, S3Error>(SnapshotView { location: bucket.location(&view.name), ..view.clone() })
         };
-        match sent.await {
+        match upload.await {
             Ok(copy) => {
-                if is_own {
+                if is_configured_bucket {
                     self.record_upload(view);
                 }
                 Ok(copy)
@@ -36,7 +36,7 @@ impl SnapshotManager {
                     "cannot upload snapshot {}, so it exists only locally: {problem}",
                     view.name
                 );
-                if is_own {
+                if is_configured_bucket {
                     self.count_failure();
                     self.pending_uploads.lock().insert(view.name.clone());
                     self.snapshot_status.lock().not_in_s3 = Some(problem.clone());
@@ -55,7 +55,7 @@ impl SnapshotManager {
 
     /// Uploads the snapshots that S3 lacks: this server's newest scheduled ones, up to the S3
     /// retention, and those whose upload failed.
-    pub(crate) async fn catch_up(&self) {
+    pub(crate) async fn retry_uploads(&self) {
         if let Err(error) = self.send_missing().await {
             let problem = chain(&error);
             tracing::error!("snapshots are missing in S3: {problem}");
@@ -65,23 +65,23 @@ impl SnapshotManager {
 
     async fn send_missing(&self) -> Result<(), S3Error> {
         let Some(config) = &self.config.s3 else { return Ok(()) };
-        let mut local = self.local(&self.dir)?;
+        let mut local = self.list_local(&self.dir)?;
         local.sort_by_key(|view| std::cmp::Reverse(view.created_unix_s));
         let keep = if config.retention == 0 { usize::MAX } else { config.retention };
         let scheduled = local.iter().filter(|view| {
             SnapshotName::parse(&view.name)
                 .is_some_and(|name| name.is_of(&self.config.name, &self.node))
         });
-        let mut wanted: Vec<&SnapshotView> = scheduled.take(keep).collect();
+        let mut expected: Vec<&SnapshotView> = scheduled.take(keep).collect();
         let pending = self.pending_uploads.lock().clone();
-        wanted.extend(local.iter().filter(|view| pending.contains(&view.name)));
-        if wanted.is_empty() {
+        expected.extend(local.iter().filter(|view| pending.contains(&view.name)));
+        if expected.is_empty() {
             self.snapshot_status.lock().not_in_s3 = None;
             return Ok(());
         }
         let bucket = Bucket::open(config)?;
         let remote = bucket.list().await?;
-        for view in wanted {
+        for view in expected {
             if !remote.iter().any(|copy| copy.name == view.name) {
                 send(&bucket, view).await?;
                 tracing::info!("Snapshot {} is in S3 now.", view.name);

@@ -92,19 +92,19 @@ pub(super) async fn identify(
     origin: &RequestOrigin,
     headers: &HeaderMap,
 ) -> Result<Caller, SupervisorError> {
-    if let Some(caller) = origin.certificate.as_deref().and_then(by_certificate) {
+    if let Some(caller) = origin.certificate.as_deref().and_then(caller_from_certificate) {
         return Ok(caller);
     }
     let Some(value) = headers.get(header::AUTHORIZATION) else { return Ok(Caller::Anonymous) };
-    let Some((user, password)) = value.to_str().ok().and_then(basic) else {
-        return Err(denied(context, origin).await);
+    let Some((user, password)) = value.to_str().ok().and_then(parse_basic_auth) else {
+        return Err(reject_after_delay(context, origin).await);
     };
     let Some(settings) = context.records.settings() else {
         let message = "the cluster has not written its settings yet";
         return Err(SupervisorError::new(StatusCode::SERVICE_UNAVAILABLE, message));
     };
     // Hashing takes milliseconds, so keep it off the async worker threads.
-    let found = tokio::task::spawn_blocking(move || {
+    let verification = tokio::task::spawn_blocking(move || {
         let is_server = secrets::matches(&settings.server_secret, &password);
         let agent = settings.agent_secret.as_ref();
         match user.as_str() {
@@ -116,34 +116,35 @@ pub(super) async fn identify(
             _ => None,
         }
     });
-    match found.await.ok().flatten() {
+    match verification.await.ok().flatten() {
         Some(caller) => {
-            context.guard.succeeded(origin.source);
+            context.guard.record_success(origin.source);
             Ok(caller)
         }
-        None => Err(denied(context, origin).await),
+        None => Err(reject_after_delay(context, origin).await),
     }
 }
 
-async fn denied(context: &ServerContext, origin: &RequestOrigin) -> SupervisorError {
-    let delay = context.guard.failed(origin.source, Instant::now());
+async fn reject_after_delay(context: &ServerContext, origin: &RequestOrigin) -> SupervisorError {
+    let delay = context.guard.record_failure(origin.source, Instant::now());
     tracing::warn!(source = %origin.source, "a wrong token was offered");
     tokio::time::sleep(delay).await;
     SupervisorError::new(StatusCode::UNAUTHORIZED, "the token is not valid for this cluster")
 }
 
-fn by_certificate(facts: &CertificateInfo) -> Option<Caller> {
-    match facts.organization.as_str() {
+fn caller_from_certificate(certificate: &CertificateInfo) -> Option<Caller> {
+    match certificate.organization.as_str() {
         ADMIN_GROUP => Some(Caller::Admin),
         SERVER_GROUP => Some(Caller::Server),
-        NODE_GROUP => {
-            facts.common_name.strip_prefix(NODE_PREFIX).map(|name| Caller::Node(name.to_owned()))
-        }
+        NODE_GROUP => certificate
+            .common_name
+            .strip_prefix(NODE_PREFIX)
+            .map(|name| Caller::Node(name.to_owned())),
         _ => None,
     }
 }
 
-fn basic(value: &str) -> Option<(String, Secret)> {
+fn parse_basic_auth(value: &str) -> Option<(String, Secret)> {
     let encoded = value.strip_prefix("Basic ")?;
     let decoded = Zeroizing::new(STANDARD.decode(encoded.trim()).ok()?);
     let (user, password) = std::str::from_utf8(&decoded).ok()?.split_once(':')?;

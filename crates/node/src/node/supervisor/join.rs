@@ -45,7 +45,7 @@ pub(super) async fn admit(
     let existing = context.records.node(&name);
     check_name(context, &request, existing.as_ref())?;
 
-    add(context, &request).await?;
+    add_learner(context, &request).await?;
 
     let mut node = record(request.about, request.password.0, existing.as_ref()).await?;
     node.member_id = format!("{:x}", request.member_id);
@@ -88,8 +88,9 @@ async fn check_critical(
     if let Some(token) = &request.agent_token {
         let token = token.0.clone();
         let hash = settings.agent_secret.unwrap_or(settings.server_secret);
-        let same = tokio::task::spawn_blocking(move || secrets::matches(&hash, &token)).await;
-        if !same.unwrap_or(false) {
+        let token_matches =
+            tokio::task::spawn_blocking(move || secrets::matches(&hash, &token)).await;
+        if !token_matches.unwrap_or(false) {
             mismatches.push("critical configuration mismatched: agent-token".to_owned());
         }
     }
@@ -108,17 +109,17 @@ fn check_name(
     existing: Option<&NodeRecord>,
 ) -> Result<(), SupervisorError> {
     let name = &request.about.name;
-    let refuse = |who: String| {
-        Err(SupervisorError::new(StatusCode::CONFLICT, format!("{DUPLICATE}: {who}")))
+    let refuse = |detail: String| {
+        Err(SupervisorError::new(StatusCode::CONFLICT, format!("{DUPLICATE}: {detail}")))
     };
-    let belongs = |member: &MemberRecord| {
+    let has_node_name = |member: &MemberRecord| {
         let node = member.name.rsplit_once('-').map(|(node, _)| node);
         let recorded = existing.is_some_and(|node| node.member_id == format!("{:x}", member.id));
         recorded || node == Some(name)
     };
     let members = context.state.members();
     if let Some(other) =
-        members.iter().find(|member| belongs(member) && member.id != request.member_id)
+        members.iter().find(|member| has_node_name(member) && member.id != request.member_id)
     {
         return refuse(format!(
             "{name} is member {:x} ({}); if that server's data is lost, remove the member first",
@@ -133,17 +134,24 @@ fn check_name(
     }
 }
 
-async fn add(context: &ServerContext, request: &JoinRequest) -> Result<(), SupervisorError> {
+async fn add_learner(
+    context: &ServerContext,
+    request: &JoinRequest,
+) -> Result<(), SupervisorError> {
     let member = MemberRecord {
         id: request.member_id,
         name: request.member_name.clone(),
         peer_urls: request.peer_urls.clone(),
         client_urls: request.client_urls.clone(),
     };
-    if let Some(known) = context.state.member(member.id) {
-        let same = known.peer_urls == member.peer_urls;
-        let other = "the member ID is already in use with another address";
-        return if same { Ok(()) } else { Err(SupervisorError::new(StatusCode::GONE, other)) };
+    if let Some(existing) = context.state.member(member.id) {
+        let has_same_urls = existing.peer_urls == member.peer_urls;
+        let message = "the member ID is already in use with another address";
+        return if has_same_urls {
+            Ok(())
+        } else {
+            Err(SupervisorError::new(StatusCode::GONE, message))
+        };
     }
     let id = format!("{:x}", member.id);
     tracing::info!(

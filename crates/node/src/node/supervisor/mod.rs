@@ -128,20 +128,20 @@ impl SupervisorService {
             builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(service));
         tokio::pin!(connection);
         let mut stopping = false;
-        let end = tokio::time::sleep(CONNECTION_TIMEOUT);
-        tokio::pin!(end);
+        let deadline = tokio::time::sleep(CONNECTION_TIMEOUT);
+        tokio::pin!(deadline);
         loop {
             tokio::select! {
-                done = connection.as_mut() => return done.map_err(|error| error.to_string()),
+                result = connection.as_mut() => return result.map_err(|error| error.to_string()),
                 () = self.stop.cancelled(), if !stopping => {
                     stopping = true;
                     connection.as_mut().graceful_shutdown();
                 }
-                () = end.as_mut() => {
+                () = deadline.as_mut() => {
                     if !long_requests.any_in_flight() {
                         return Err("the connection exceeded its maximum lifetime".to_owned());
                     }
-                    end.as_mut().reset(tokio::time::Instant::now() + CONNECTION_TIMEOUT);
+                    deadline.as_mut().reset(tokio::time::Instant::now() + CONNECTION_TIMEOUT);
                 }
             }
         }

@@ -38,22 +38,23 @@ pub(super) struct NodeDelete {
 }
 
 /// Validates the protocol version and the size of a node's information.
-pub(super) fn validate_node_info(protocol: u32, about: &NodeInfo) -> Result<(), SupervisorError> {
-    let bad = |message: String| SupervisorError::new(StatusCode::BAD_REQUEST, message);
+pub(super) fn validate_node_info(protocol: u32, info: &NodeInfo) -> Result<(), SupervisorError> {
+    let bad_request = |message: String| SupervisorError::new(StatusCode::BAD_REQUEST, message);
     if protocol != PROTOCOL {
-        let other = &about.version;
-        return Err(bad(format!(
-            "this server uses protocol {PROTOCOL}, but {other} uses {protocol}: run the \
+        let node_version = &info.version;
+        return Err(bad_request(format!(
+            "this server uses protocol {PROTOCOL}, but {node_version} uses {protocol}: run the \
                  same version on both"
         )));
     }
-    let long = [&about.name, &about.version, &about.internal_ip, &about.os_image, &about.kernel]
-        .iter()
-        .any(|text| text.len() > TEXT_BYTES_MAX);
-    let many = about.labels.len() > LABELS_MAX || about.taints.len() > LABELS_MAX;
-    let named = !about.name.is_empty() && !about.name.contains('/');
-    if long || many || !named {
-        return Err(bad("the node's name, labels or taints are not valid".to_owned()));
+    let has_long_field =
+        [&info.name, &info.version, &info.internal_ip, &info.os_image, &info.kernel]
+            .iter()
+            .any(|text| text.len() > TEXT_BYTES_MAX);
+    let has_too_many_entries = info.labels.len() > LABELS_MAX || info.taints.len() > LABELS_MAX;
+    let has_valid_name = !info.name.is_empty() && !info.name.contains('/');
+    if has_long_field || has_too_many_entries || !has_valid_name {
+        return Err(bad_request("the node's name, labels or taints are not valid".to_owned()));
     }
     Ok(())
 }
@@ -61,7 +62,7 @@ pub(super) fn validate_node_info(protocol: u32, about: &NodeInfo) -> Result<(), 
 /// Builds a node's record from its current information. A node that registered before keeps its
 /// creation time.
 pub(super) async fn record(
-    about: NodeInfo,
+    info: NodeInfo,
     password: Secret,
     existing: Option<&NodeRecord>,
 ) -> Result<NodeRecord, SupervisorError> {
@@ -73,18 +74,18 @@ pub(super) async fn record(
         member_id: String::new(),
         supervisor_url: String::new(),
         password,
-        version: about.version,
-        internal_ip: about.internal_ip,
+        version: info.version,
+        internal_ip: info.internal_ip,
         created_unix_s: existing.map_or_else(unix_now, |node| node.created_unix_s),
-        os_image: about.os_image,
-        kernel: about.kernel,
-        labels: about.labels,
-        taints: about.taints,
+        os_image: info.os_image,
+        kernel: info.kernel,
+        labels: info.labels,
+        taints: info.taints,
     })
 }
 
 /// Returns whether `password` is the one that this name was registered with.
-pub(super) async fn owns(node: &NodeRecord, password: &Secret) -> bool {
+pub(super) async fn verify_node_password(node: &NodeRecord, password: &Secret) -> bool {
     matches(node.password.clone(), password.clone()).await
 }
 
@@ -112,7 +113,7 @@ pub(super) async fn register(
     let name = request.about.name.clone();
     let allowed = match caller {
         Caller::AgentToken | Caller::ServerToken => true,
-        Caller::Node(own) => *own == name,
+        Caller::Node(caller_name) => *caller_name == name,
         _ => false,
     };
     if !allowed {
@@ -137,7 +138,7 @@ pub(super) async fn register(
 
     let existing = context.records.node(&name);
     if let Some(node) = &existing {
-        let duplicate = node.is_server() || !owns(node, &request.password.0).await;
+        let duplicate = node.is_server() || !verify_node_password(node, &request.password.0).await;
         if duplicate {
             tracing::warn!(node = name, "unable to verify password for node");
             return Err(SupervisorError::new(StatusCode::FORBIDDEN, PASSWORD_REJECTED));
@@ -207,7 +208,7 @@ pub(super) async fn remove_member(
 }
 
 /// Transfers leadership to another voter if this member is the leader.
-pub(super) async fn hand_over(context: &ServerContext) -> Result<(), SupervisorError> {
+pub(super) async fn transfer_leadership(context: &ServerContext) -> Result<(), SupervisorError> {
     match context.consensus.transfer_leader(None).await {
         Ok(()) | Err(ConsensusError::NotLeader) => Ok(()),
         Err(error) => Err(unavailable(error)),

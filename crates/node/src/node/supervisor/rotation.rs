@@ -48,7 +48,7 @@ pub(crate) struct CaStep {
 }
 
 /// Reissues all certificates of this server.
-pub(super) async fn certificates(context: &ServerContext) -> Result<(), SupervisorError> {
+pub(super) async fn rotate_certificates(context: &ServerContext) -> Result<(), SupervisorError> {
     let keys = std::sync::Arc::clone(&context.keys);
     blocking(move || keys.rotate()).await
 }
@@ -59,33 +59,34 @@ pub(super) async fn token(
     context: &ServerContext,
     request: TokenRotate,
 ) -> Result<(), SupervisorError> {
-    let bad = |error: k3sup_rs_core::pki::TokenError| {
+    let invalid_token = |error: k3sup_rs_core::pki::TokenError| {
         SupervisorError::new(StatusCode::BAD_REQUEST, format!("the new token is invalid: {error}"))
     };
-    let token = Token::parse(request.new_token.0.expose()).map_err(bad)?;
+    let token = Token::parse(request.new_token.0.expose()).map_err(invalid_token)?;
     if token.ca_hash.is_some() {
-        token.check_ca(context.keys.authorities().server.certificate()).map_err(bad)?;
+        token.check_ca(context.keys.authorities().server.certificate()).map_err(invalid_token)?;
     }
     context.consensus.read_barrier().await.map_err(|error| unavailable(&error.into()))?;
-    let Some(seen) = context.records.settings() else {
+    let Some(current_settings) = context.records.settings() else {
         let message = "the cluster has not written its settings yet";
         return Err(SupervisorError::new(StatusCode::SERVICE_UNAVAILABLE, message));
     };
-    let (known, password) = (seen.server_secret.clone(), token.password.clone());
+    let (current_hash, password) = (current_settings.server_secret.clone(), token.password.clone());
     let hashed = tokio::task::spawn_blocking(move || {
-        if secrets::matches(&known, &password) {
+        if secrets::matches(&current_hash, &password) {
             Ok(None)
         } else {
             secrets::hash(&password).map(Some)
         }
     });
-    let hashed = hashed.await.map_err(|error| internal_error(error.to_string()))?.map_err(bad)?;
+    let hashed =
+        hashed.await.map_err(|error| internal_error(error.to_string()))?.map_err(invalid_token)?;
     if let Some(server_secret) = hashed {
-        let mut settings = seen.clone();
+        let mut settings = current_settings.clone();
         settings.server_secret = server_secret;
         context
             .records
-            .replace_settings(&settings, &seen)
+            .replace_settings(&settings, &current_settings)
             .await
             .map_err(|error| unavailable(&error))?;
         tracing::warn!("the cluster's token was replaced");
@@ -102,7 +103,9 @@ pub(super) fn rollover_status(
 }
 
 /// Returns the new CAs, which other servers may not have yet.
-pub(super) fn upcoming(context: &ServerContext) -> Result<WireAuthorities, SupervisorError> {
+pub(super) fn next_authorities(
+    context: &ServerContext,
+) -> Result<WireAuthorities, SupervisorError> {
     let tree = context.keys.tree();
     let next = tree.next().map_err(|error| internal_error(chain(&error)))?;
     let signed = tree.previous().map_err(|error| internal_error(chain(&error)))?.is_some();
@@ -114,21 +117,21 @@ pub(super) fn upcoming(context: &ServerContext) -> Result<WireAuthorities, Super
 }
 
 /// Performs a rollover stage.
-pub(super) async fn step(
+pub(super) async fn perform_stage(
     context: &ServerContext,
     stage: CaRolloverStage,
 ) -> Result<CaRolloverStatus, SupervisorError> {
-    let others = fetch_peer_statuses(context).await?;
-    let mine = rollover_status(context)?;
+    let peer_statuses = fetch_peer_statuses(context).await?;
+    let local_status = rollover_status(context)?;
     let keys = std::sync::Arc::clone(&context.keys);
-    match choose_action(stage, &mine, &others)? {
+    match choose_action(stage, &local_status, &peer_statuses)? {
         RolloverAction::Nothing => {}
         RolloverAction::Trust { from } => {
-            let given = match from {
-                Some(server) => Some(fetch(context, &server).await?),
+            let next_cas = match from {
+                Some(server) => Some(fetch_next_authorities(context, &server).await?),
                 None => None,
             };
-            blocking(move || keys.trust_next(given.as_ref())).await?;
+            blocking(move || keys.trust_next(next_cas.as_ref())).await?;
         }
         RolloverAction::Sign => blocking(move || keys.sign_with_next()).await?,
         RolloverAction::Forget => blocking(move || keys.forget_previous()).await?,
@@ -151,44 +154,50 @@ enum RolloverAction {
 /// Chooses the action from the rollover status of this and all other servers. Performs no I/O.
 fn choose_action(
     stage: CaRolloverStage,
-    mine: &CaRolloverStatus,
-    fetch_peer_statuses: &[(String, CaRolloverStatus)],
+    local_status: &CaRolloverStatus,
+    peer_statuses: &[(String, CaRolloverStatus)],
 ) -> Result<RolloverAction, SupervisorError> {
     let refuse = |message: String| Err(SupervisorError::new(StatusCode::CONFLICT, message));
     // The rollover is complete here, but others have not dropped the old CAs yet.
-    let done = fetch_peer_statuses.iter().any(|(_, other)| {
-        other.previous.is_some() && other.signing == mine.signing && mine.next.is_none()
+    let is_complete = peer_statuses.iter().any(|(_, other)| {
+        other.previous.is_some()
+            && other.signing == local_status.signing
+            && local_status.next.is_none()
     });
     match stage {
-        CaRolloverStage::Trust | CaRolloverStage::Sign if mine.previous.is_some() || done => {
+        CaRolloverStage::Trust | CaRolloverStage::Sign
+            if local_status.previous.is_some() || is_complete =>
+        {
             Ok(RolloverAction::Nothing)
         }
-        CaRolloverStage::Trust if mine.next.is_some() => Ok(RolloverAction::Trust { from: None }),
+        CaRolloverStage::Trust if local_status.next.is_some() => {
+            Ok(RolloverAction::Trust { from: None })
+        }
         CaRolloverStage::Trust => {
-            let ahead = |(_, other): &&(String, CaRolloverStatus)| {
+            let has_started = |(_, other): &&(String, CaRolloverStatus)| {
                 other.next.is_some() || other.previous.is_some()
             };
             Ok(RolloverAction::Trust {
-                from: fetch_peer_statuses.iter().find(ahead).map(|(server, _)| server.clone()),
+                from: peer_statuses.iter().find(has_started).map(|(server, _)| server.clone()),
             })
         }
         CaRolloverStage::Sign => {
-            let Some(next) = &mine.next else {
+            let Some(next) = &local_status.next else {
                 return refuse(
                     "there are no new CAs yet: the stage `trust` comes first".to_owned(),
                 );
             };
-            match fetch_peer_statuses.iter().find(|(_, other)| !other.trusts(next)) {
+            match peer_statuses.iter().find(|(_, other)| !other.trusts(next)) {
                 Some((server, _)) => refuse(format!("{server} does not trust the new CAs yet")),
                 None => Ok(RolloverAction::Sign),
             }
         }
-        CaRolloverStage::Drop if mine.next.is_some() => {
+        CaRolloverStage::Drop if local_status.next.is_some() => {
             refuse("this server does not sign with the new CAs yet".to_owned())
         }
-        CaRolloverStage::Drop if mine.previous.is_none() => Ok(RolloverAction::Nothing),
+        CaRolloverStage::Drop if local_status.previous.is_none() => Ok(RolloverAction::Nothing),
         CaRolloverStage::Drop => {
-            match fetch_peer_statuses.iter().find(|(_, other)| other.signing != mine.signing) {
+            match peer_statuses.iter().find(|(_, other)| other.signing != local_status.signing) {
                 Some((server, _)) => refuse(format!("{server} does not sign with the new CAs yet")),
                 None => Ok(RolloverAction::Forget),
             }
@@ -200,40 +209,45 @@ fn choose_action(
 async fn fetch_peer_statuses(
     context: &ServerContext,
 ) -> Result<Vec<(String, CaRolloverStatus)>, SupervisorError> {
-    let mut found = Vec::new();
+    let mut statuses = Vec::new();
     for (name, node) in context.records.nodes() {
         let Some(authority) = node.supervisor_url.strip_prefix("https://") else { continue };
         if name == context.node_name {
             continue;
         }
-        let unreachable = |why: String| {
+        let unreachable = |reason: String| {
             let message = format!(
-                "{name} ({authority}) does not answer: {why}; all servers must be reachable"
+                "{name} ({authority}) does not answer: {reason}; all servers must be reachable"
             );
             SupervisorError::new(StatusCode::SERVICE_UNAVAILABLE, message)
         };
         let request = context.peers.ask(authority, "GET", "/v1-k3sup/ca", None, b"").await;
-        let answer = request.map_err(|error| unreachable(error.to_string()))?;
-        let status = answer.json().map_err(|error| unreachable(error.to_string()))?;
-        found.push((authority.to_owned(), status));
+        let response = request.map_err(|error| unreachable(error.to_string()))?;
+        let status = response.json().map_err(|error| unreachable(error.to_string()))?;
+        statuses.push((authority.to_owned(), status));
     }
-    Ok(found)
+    Ok(statuses)
 }
 
-async fn fetch(context: &ServerContext, server: &str) -> Result<Authorities, SupervisorError> {
+async fn fetch_next_authorities(
+    context: &ServerContext,
+    server: &str,
+) -> Result<Authorities, SupervisorError> {
     let request = context.peers.ask(server, "GET", "/v1-k3sup/ca-next", None, b"").await;
-    let sent = request.and_then(|answer| answer.json::<WireAuthorities>());
-    let sent = sent.map_err(|error| {
+    let authorities = request.and_then(|response| response.json::<WireAuthorities>());
+    let authorities = authorities.map_err(|error| {
         let message = format!("cannot fetch the new CAs from {server}: {error}");
         SupervisorError::new(StatusCode::SERVICE_UNAVAILABLE, message)
     })?;
-    sent.try_into().map_err(|error: k3sup_rs_core::pki::PkiError| internal_error(chain(&error)))
+    authorities
+        .try_into()
+        .map_err(|error: k3sup_rs_core::pki::PkiError| internal_error(chain(&error)))
 }
 
 async fn blocking(
-    work: impl FnOnce() -> Result<(), KeysError> + Send + 'static,
+    task: impl FnOnce() -> Result<(), KeysError> + Send + 'static,
 ) -> Result<(), SupervisorError> {
-    match tokio::task::spawn_blocking(work).await {
+    match tokio::task::spawn_blocking(task).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => Err(internal_error(chain(&error))),
         Err(error) => Err(internal_error(error.to_string())),
@@ -329,15 +343,15 @@ mod tests {
         let ready = rollover_status("old", Some("new"), None);
         let signed = rollover_status("new", None, Some("old"));
         let other = |standing: &CaRolloverStatus| vec![("server2".to_owned(), standing.clone())];
-        for (stage, mine, fetch_peer_statuses) in [
+        for (stage, local_status, fetch_peer_statuses) in [
             (CaRolloverStage::Sign, &old, other(&old)),
             (CaRolloverStage::Sign, &ready, other(&old)),
             (CaRolloverStage::Drop, &ready, other(&signed)),
             (CaRolloverStage::Drop, &signed, other(&ready)),
         ] {
             assert!(
-                choose_action(stage, mine, &fetch_peer_statuses).is_err(),
-                "{stage:?} {mine:?} {fetch_peer_statuses:?}"
+                choose_action(stage, local_status, &fetch_peer_statuses).is_err(),
+                "{stage:?} {local_status:?} {fetch_peer_statuses:?}"
             );
         }
         assert_eq!(

@@ -113,14 +113,14 @@ async fn authenticate(
     }
 }
 
-fn allow(allowed: bool) -> Result<(), SupervisorError> {
+fn authorize(allowed: bool) -> Result<(), SupervisorError> {
     let refused = || {
         SupervisorError::new(StatusCode::FORBIDDEN, "these credentials do not permit this request")
     };
     if allowed { Ok(()) } else { Err(refused()) }
 }
 
-fn body<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, SupervisorError> {
+fn parse_body<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, SupervisorError> {
     // The parser's message may quote a secret from the input, so report only the position.
     serde_json::from_slice(bytes).map_err(|error| {
         let position = format!("line {} column {}", error.line(), error.column());
@@ -152,7 +152,7 @@ async fn status(
     State(context): ContextState,
     Extension(caller): Extension<Caller>,
 ) -> JsonResult<k3sup_rs_cluster::view::ClusterView> {
-    allow(caller.can_read())?;
+    authorize(caller.can_read())?;
     Ok(Json(view::cluster(&context).await))
 }
 
@@ -160,7 +160,7 @@ async fn members(
     State(context): ContextState,
     Extension(caller): Extension<Caller>,
 ) -> JsonResult<Vec<k3sup_rs_cluster::view::MemberView>> {
-    allow(caller.can_read())?;
+    authorize(caller.can_read())?;
     Ok(Json(view::members(&context).await))
 }
 
@@ -168,7 +168,7 @@ async fn node_list(
     State(context): ContextState,
     Extension(caller): Extension<Caller>,
 ) -> JsonResult<Vec<k3sup_rs_cluster::view::NodeView>> {
-    allow(caller.can_read())?;
+    authorize(caller.can_read())?;
     Ok(Json(context.records.views(unix_now())))
 }
 
@@ -176,7 +176,7 @@ async fn member_self(
     State(context): ContextState,
     Extension(caller): Extension<Caller>,
 ) -> JsonResult<super::super::wire::MemberStatusReport> {
-    allow(caller.can_read())?;
+    authorize(caller.can_read())?;
     Ok(Json(view::own_status(&context)))
 }
 
@@ -185,8 +185,8 @@ async fn join_server(
     Extension(caller): Extension<Caller>,
     bytes: Bytes,
 ) -> JsonResult<super::super::wire::JoinResponse> {
-    allow(caller == Caller::ServerToken)?;
-    join::admit(&context, body(&bytes)?).await.map(Json)
+    authorize(caller == Caller::ServerToken)?;
+    join::admit(&context, parse_body(&bytes)?).await.map(Json)
 }
 
 async fn register(
@@ -194,7 +194,7 @@ async fn register(
     Extension(caller): Extension<Caller>,
     bytes: Bytes,
 ) -> JsonResult<super::super::wire::RegisterResponse> {
-    nodes::register(&context, &caller, body(&bytes)?).await.map(Json)
+    nodes::register(&context, &caller, parse_body(&bytes)?).await.map(Json)
 }
 
 async fn heartbeat(
@@ -210,15 +210,15 @@ async fn snapshot(
     Extension(origin): Extension<RequestOrigin>,
     bytes: Bytes,
 ) -> JsonResult<serde_json::Value> {
-    allow(caller.can_administer())?;
-    let Some(keeper) = &context.snapshots else {
+    authorize(caller.can_administer())?;
+    let Some(manager) = &context.snapshots else {
         let message = "this server takes no snapshots";
         return Err(SupervisorError::new(StatusCode::NOT_IMPLEMENTED, message));
     };
     let _long = origin.long_requests.register();
     let status = context.consensus.status().borrow().clone();
-    let done = snapshots::api::answer(keeper, body(&bytes)?, &status).await;
-    done.map(Json).map_err(|error| {
+    let result = snapshots::api::handle_request(manager, parse_body(&bytes)?, &status).await;
+    result.map(Json).map_err(|error| {
         let status = match &error {
             SnapshotManagerError::Request(_) | SnapshotManagerError::Learner => {
                 StatusCode::BAD_REQUEST
@@ -238,16 +238,16 @@ async fn member_remove(
     Extension(caller): Extension<Caller>,
     bytes: Bytes,
 ) -> JsonResult<()> {
-    allow(caller.can_administer())?;
-    nodes::remove_member(&context, body(&bytes)?).await.map(Json)
+    authorize(caller.can_administer())?;
+    nodes::remove_member(&context, parse_body(&bytes)?).await.map(Json)
 }
 
 async fn leader_hand_over(
     State(context): ContextState,
     Extension(caller): Extension<Caller>,
 ) -> JsonResult<()> {
-    allow(caller.can_administer())?;
-    nodes::hand_over(&context).await.map(Json)
+    authorize(caller.can_administer())?;
+    nodes::transfer_leadership(&context).await.map(Json)
 }
 
 async fn node_delete(
@@ -255,16 +255,16 @@ async fn node_delete(
     Extension(caller): Extension<Caller>,
     bytes: Bytes,
 ) -> JsonResult<()> {
-    allow(caller.can_administer())?;
-    nodes::delete_node(&context, body(&bytes)?).await.map(Json)
+    authorize(caller.can_administer())?;
+    nodes::delete_node(&context, parse_body(&bytes)?).await.map(Json)
 }
 
 async fn certificate_rotate(
     State(context): ContextState,
     Extension(caller): Extension<Caller>,
 ) -> JsonResult<()> {
-    allow(caller.can_administer())?;
-    rotation::certificates(&context).await.map(Json)
+    authorize(caller.can_administer())?;
+    rotation::rotate_certificates(&context).await.map(Json)
 }
 
 async fn token_rotate(
@@ -272,15 +272,15 @@ async fn token_rotate(
     Extension(caller): Extension<Caller>,
     bytes: Bytes,
 ) -> JsonResult<()> {
-    allow(caller.can_administer())?;
-    rotation::token(&context, body(&bytes)?).await.map(Json)
+    authorize(caller.can_administer())?;
+    rotation::token(&context, parse_body(&bytes)?).await.map(Json)
 }
 
 async fn ca_status(
     State(context): ContextState,
     Extension(caller): Extension<Caller>,
 ) -> JsonResult<super::super::keys::CaRolloverStatus> {
-    allow(caller.can_read())?;
+    authorize(caller.can_read())?;
     rotation::rollover_status(&context).map(Json)
 }
 
@@ -289,8 +289,8 @@ async fn ca_next(
     State(context): ContextState,
     Extension(caller): Extension<Caller>,
 ) -> JsonResult<super::super::wire::WireAuthorities> {
-    allow(matches!(caller, Caller::Server | Caller::ServerToken))?;
-    rotation::upcoming(&context).map(Json)
+    authorize(matches!(caller, Caller::Server | Caller::ServerToken))?;
+    rotation::next_authorities(&context).map(Json)
 }
 
 async fn ca_step(
@@ -298,7 +298,7 @@ async fn ca_step(
     Extension(caller): Extension<Caller>,
     bytes: Bytes,
 ) -> JsonResult<super::super::keys::CaRolloverStatus> {
-    allow(caller.can_administer())?;
-    let step: rotation::CaStep = body(&bytes)?;
-    rotation::step(&context, step.stage).await.map(Json)
+    authorize(caller.can_administer())?;
+    let step: rotation::CaStep = parse_body(&bytes)?;
+    rotation::perform_stage(&context, step.stage).await.map(Json)
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use http::HeaderValue;
 use k3sup_rs_cluster::view::ClusterView;
-use k3sup_rs_core::pki::authority::fresh_key;
+use k3sup_rs_core::pki::authority::generate_key;
 use k3sup_rs_core::pki::{KeyPairPem, TlsDirectory, Token, TokenError, tls};
 use k3sup_rs_core::secret::Secret;
 use parking_lot::Mutex;
@@ -110,7 +110,7 @@ fn join(name: &str, id: u64) -> JoinRequest {
 }
 
 fn registration(name: &str, password: &str) -> (String, Secret) {
-    let (key, public_key) = fresh_key().unwrap();
+    let (key, public_key) = generate_key().unwrap();
     let request = RegisterRequest {
         protocol: PROTOCOL,
         about: about(name),

@@ -32,7 +32,8 @@ impl LoopbackCluster {
         match self.start(number, &[]).await {
             Err(refused) => refused,
             Ok(server) => {
-                let ended = tokio::time::timeout(TEST_TIMEOUT, server.ended()).await.unwrap();
+                let ended =
+                    tokio::time::timeout(TEST_TIMEOUT, server.wait_for_failure()).await.unwrap();
                 server.stop().await;
                 ended
             }
@@ -151,7 +152,7 @@ async fn superseded_running_member_stops() {
     // The second server keeps running without a quorum while the first one is reset.
     cluster.reset(1, &[]).unwrap();
     let one = cluster.start(1, &[]).await.unwrap();
-    let ended = tokio::time::timeout(TEST_TIMEOUT, two.ended()).await.unwrap();
+    let ended = tokio::time::timeout(TEST_TIMEOUT, two.wait_for_failure()).await.unwrap();
     assert_eq!(ended.code, ExitCode::Refused, "{ended}");
     assert!(fence::read(&cluster.data(2)).unwrap().unwrap().is_closed());
     two.stop().await;

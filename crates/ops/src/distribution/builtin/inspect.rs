@@ -24,7 +24,7 @@ impl Inspect for Builtin {
     async fn add_snapshot_status(
         &self,
         _inventory: &Inventory,
-        _reach: &InventoryConnector,
+        _connector: &InventoryConnector,
         _view: &mut ClusterView,
     ) {
     }

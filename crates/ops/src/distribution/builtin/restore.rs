@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::template::Vars;
-use k3sup_rs_cluster::fence::{FENCE, Fence, FenceOperation, backup_dir_name};
+use k3sup_rs_cluster::fence::{FENCE_PATH, Fence, FenceOperation, backup_dir_name};
 use k3sup_rs_cluster::protocol::{Change, CommandSpec, Read};
 use k3sup_rs_cluster::restore::{RestoreIntent, RestoreServerState};
 use k3sup_rs_cluster::snapshots::SnapshotView;
@@ -14,7 +14,7 @@ use k3sup_rs_runner::NodeLocation;
 use super::Builtin;
 use crate::distribution::restore::{RestoreChecks, RestoreState, RestoreSteps};
 use crate::playbook_run::PlaybookOutcome;
-use crate::restore::execution::{Execution, RESET_MS};
+use crate::restore::execution::{Execution, RESET_TIMEOUT_MS};
 use crate::restore::job::RestoreJob;
 use crate::restore::server::RestoreServer;
 use crate::restore::servers::RestoreServers;
@@ -25,7 +25,7 @@ impl RestoreChecks for Builtin {
         &self,
         _job: &RestoreJob<'_>,
         _servers: &mut RestoreServers<'_>,
-        _seen: &[RestoreServerState],
+        _states: &[RestoreServerState],
         _first: &str,
         _is_recovery: bool,
     ) -> Result<(), Failure> {
@@ -41,7 +41,7 @@ impl RestoreChecks for Builtin {
         &self,
         _job: &RestoreJob<'_>,
         _servers: &mut RestoreServers<'_>,
-        _seen: &[RestoreServerState],
+        _states: &[RestoreServerState],
         _snapshot: &SnapshotView,
     ) -> Result<(), Failure> {
         Ok(())
@@ -51,7 +51,7 @@ impl RestoreChecks for Builtin {
         &self,
         _job: &RestoreJob<'_>,
         _servers: &mut RestoreServers<'_>,
-        _seen: &[RestoreServerState],
+        _states: &[RestoreServerState],
     ) -> Result<(), Failure> {
         Ok(())
     }
@@ -66,7 +66,7 @@ impl RestoreChecks for Builtin {
 
 #[async_trait(?Send)]
 impl RestoreState for Builtin {
-    fn apply_inventory(&self, _place: &mut NodeLocation, _vars: &Vars) {}
+    fn apply_inventory(&self, _location: &mut NodeLocation, _vars: &Vars) {}
 
     fn runs_store(&self, _server: &RestoreServer) -> bool {
         true
@@ -76,13 +76,13 @@ impl RestoreState for Builtin {
         None
     }
 
-    fn identify_cluster(&self, _server: &RestoreServer, _seen: &mut RestoreServerState) {}
+    fn identify_cluster(&self, _server: &RestoreServer, _state: &mut RestoreServerState) {}
 
     async fn record_old_cluster(
         &self,
         _servers: &mut RestoreServers<'_>,
         _intent: &RestoreIntent,
-        _seen: &[RestoreServerState],
+        _states: &[RestoreServerState],
         _fence: &mut Fence,
     ) {
     }
@@ -117,12 +117,12 @@ impl RestoreState for Builtin {
 
     fn current_token(
         &self,
-        on_servers: Option<Token>,
-        known: Option<Token>,
+        server_token: Option<Token>,
+        known_token: Option<Token>,
         is_in_inventory: bool,
     ) -> Option<Token> {
         // The node stores its token in the datastore, so the token file may be stale.
-        on_servers.filter(|_| is_in_inventory).or(known)
+        server_token.filter(|_| is_in_inventory).or(known_token)
     }
 
     fn playbook_token(&self, token: &Token) -> Secret {
@@ -136,7 +136,7 @@ impl RestoreSteps for Builtin {
         &self,
         _execution: &Execution<'_>,
         _servers: &mut RestoreServers<'_>,
-        _seen: &[RestoreServerState],
+        _states: &[RestoreServerState],
         _has_snapshot: bool,
     ) -> Result<(), Failure> {
         Ok(())
@@ -147,14 +147,14 @@ impl RestoreSteps for Builtin {
     }
 
     async fn close_fence(&self, server: &mut RestoreServer, fence: &Fence) -> Result<(), Failure> {
-        server.fence(fence, FENCE).await
+        server.write_fence(fence, FENCE_PATH).await
     }
 
     async fn reset_store(
         &self,
         execution: &Execution<'_>,
         servers: &mut RestoreServers<'_>,
-        _seen: &[RestoreServerState],
+        _states: &[RestoreServerState],
         name: &str,
     ) -> Result<(), Failure> {
         // A server that recovers from its own data is installed already.
@@ -162,7 +162,7 @@ impl RestoreSteps for Builtin {
             execution.install(servers, name, None).await?;
         }
         let server = servers.get(name)?;
-        server.command(reset_command(execution, server)).await
+        server.run_command(reset_command(execution, server)).await
     }
 
     async fn set_aside(&self, server: &mut RestoreServer, fence: &Fence) -> Result<(), Failure> {
@@ -173,17 +173,17 @@ impl RestoreSteps for Builtin {
         &self,
         execution: &Execution<'_>,
         server: &mut RestoreServer,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
     ) -> Result<(), Failure> {
-        let host = seen.iter().find(|host| host.name == server.name);
+        let host = states.iter().find(|host| host.name == server.name);
         if host.is_some_and(|host| host.disk.is_some()) {
             let now = crate::journal::now_unix_s();
             server.move_store(&format!("etcd-undone-{}-{now}", execution.fence.stamp())).await?;
         }
         if host.is_some_and(|host| host.aside) {
-            let from =
-                server.data(&format!("server/db/{}", backup_dir_name(execution.fence.stamp())));
-            let to = server.data("server/db/etcd");
+            let from = server
+                .data_path(&format!("server/db/{}", backup_dir_name(execution.fence.stamp())));
+            let to = server.data_path("server/db/etcd");
             server.change(vec![Change::Move { from, to }]).await?;
         }
         Ok(())
@@ -195,7 +195,7 @@ impl RestoreSteps for Builtin {
         server: &mut RestoreServer,
         _first_url: Option<&str>,
     ) -> Result<(), Failure> {
-        server.fence(&execution.opened_fence(), FENCE).await
+        server.write_fence(&execution.opened_fence(), FENCE_PATH).await
     }
 
     async fn join_nodes(
@@ -203,7 +203,7 @@ impl RestoreSteps for Builtin {
         execution: &Execution<'_>,
         servers: &mut RestoreServers<'_>,
     ) -> Result<PlaybookOutcome, Failure> {
-        execution.bring_up(servers, execution.all_taking_part(), None).await
+        execution.bring_up(servers, execution.participants_pattern(), None).await
     }
 
     fn cleanup(&self, _execution: &Execution<'_>, _server: &RestoreServer) -> Vec<Change> {
@@ -239,5 +239,5 @@ fn reset_command(execution: &Execution<'_>, server: &RestoreServer) -> CommandSp
         add("--cluster-reset-restore-path", &execution.fence.path);
     }
     argv.push("--cluster-reset".to_owned());
-    CommandSpec { argv, timeout_ms: RESET_MS, ..CommandSpec::default() }
+    CommandSpec { argv, timeout_ms: RESET_TIMEOUT_MS, ..CommandSpec::default() }
 }

@@ -35,7 +35,7 @@ impl Snapshots for Builtin {
         })]
     }
 
-    fn forget_snapshot_request(&self, _place: &NodeLocation, _name: &str) -> Option<Change> {
+    fn forget_snapshot_request(&self, _location: &NodeLocation, _name: &str) -> Option<Change> {
         None
     }
 }

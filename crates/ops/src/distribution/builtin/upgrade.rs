@@ -19,13 +19,13 @@ impl Upgrade for Builtin {
         inventory: &mut Inventory,
         to: Option<&str>,
     ) -> Result<UpgradeTarget, Failure> {
-        let own = k3sup_rs_core::version::own();
+        let own_version = k3sup_rs_core::version::current_version();
         let version = match to {
             Some(binary) => select_binary(inventory, binary)?,
-            None => own.to_owned(),
+            None => own_version.to_owned(),
         };
-        let follow_up =
-            (version != own).then(|| FollowUp::UpdateControlNode { version: version.clone() });
+        let follow_up = (version != own_version)
+            .then(|| FollowUp::UpdateControlNode { version: version.clone() });
         Ok(UpgradeTarget { version: Some(version), follow_up })
     }
 
@@ -37,7 +37,7 @@ impl Upgrade for Builtin {
         &self,
         _context: &Context,
         _inventory: &Inventory,
-        _reach: &InventoryConnector,
+        _connector: &InventoryConnector,
     ) -> Result<(), Failure> {
         Ok(())
     }
@@ -45,21 +45,21 @@ impl Upgrade for Builtin {
 
 /// Makes the playbook install the build at the path `to`, and returns its version.
 fn select_binary(inventory: &mut Inventory, to: &str) -> Result<String, Failure> {
-    let bad = |why: String| Failure::new(ExitCode::BadInput, why);
+    let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
     let path = match std::fs::canonicalize(to) {
         Ok(path) => path,
         Err(_) if Version::parse(to).is_some() => {
-            return Err(bad(format!(
+            return Err(bad_input(format!(
                 "cannot download version {to}: the built-in node has no release source"
             ))
             .hint("specify the binary: `--to ./k3sup-rs`"));
         }
-        Err(error) => return Err(bad(format!("{to}: {error}"))),
+        Err(error) => return Err(bad_input(format!("{to}: {error}"))),
     };
-    let version = k3sup_rs_core::version::of_file(&path)
-        .map_err(|error| bad(format!("{to}: {error}")))?
-        .ok_or_else(|| bad(format!("{to} is not a k3sup-rs binary")))?;
-    let path = path.to_str().ok_or_else(|| bad(format!("{to}: the path is not UTF-8")))?;
+    let version = k3sup_rs_core::version::file_version(&path)
+        .map_err(|error| bad_input(format!("{to}: {error}")))?
+        .ok_or_else(|| bad_input(format!("{to} is not a k3sup-rs binary")))?;
+    let path = path.to_str().ok_or_else(|| bad_input(format!("{to}: the path is not UTF-8")))?;
     inventory.set_extra("upgrade_to", path);
     Ok(version)
 }

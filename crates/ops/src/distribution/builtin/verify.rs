@@ -49,7 +49,7 @@ impl Verify for Builtin {
         &self,
         inventory: &Inventory,
         view: &ClusterView,
-        _reach: &InventoryConnector,
+        _connector: &InventoryConnector,
     ) -> Result<Box<dyn Workload>, Failure> {
         let by_node: BTreeMap<&str, &[String]> = view
             .members
@@ -100,7 +100,7 @@ impl Workload for EtcdWorkload {
     async fn watch_leader(
         &self,
         _inventory: &Inventory,
-        _reach: &InventoryConnector,
+        _connector: &InventoryConnector,
         state: DrillState,
     ) -> Result<BoxFuture<'static, ()>, Failure> {
         let servers = self.endpoints.servers.iter();
@@ -111,14 +111,14 @@ impl Workload for EtcdWorkload {
     async fn compare_members(
         &self,
         _inventory: &Inventory,
-        _reach: &InventoryConnector,
+        _connector: &InventoryConnector,
         view: &ClusterView,
     ) -> Result<Comparison, String> {
         let mut members = MemberHashes::default();
         for (name, urls) in self.replicas(view) {
             let client = EtcdClient::new(&urls, &self.tls).map_err(|failure| failure.message)?;
             let (revision, hash) = match client.0.hash_at(members.revision).await {
-                Some(Ok(answer)) => answer,
+                Some(Ok(revision_and_hash)) => revision_and_hash,
                 Some(Err(status)) => return Err(format!("{name}: {}", status.message())),
                 None => return Err(format!("{name}: no answer")),
             };
@@ -156,25 +156,27 @@ impl StoreClient for EtcdClient {
     }
 
     async fn all(&self) -> Result<BTreeMap<String, String>, String> {
-        let mut found = BTreeMap::new();
-        let mut from: Vec<u8> = PREFIX.into();
+        let mut markers = BTreeMap::new();
+        let mut start_key: Vec<u8> = PREFIX.into();
         loop {
             let request = RangeRequest {
-                key: from.clone().into(),
+                key: start_key.clone().into(),
                 range_end: PREFIX_END.into(),
                 limit: PAGE_SIZE,
                 ..RangeRequest::default()
             };
             let mut kv = self.0.kv.clone();
-            let answer = call_with_timeout(kv.range(request)).await?;
-            for pair in &answer.kvs {
+            let response = call_with_timeout(kv.range(request)).await?;
+            for pair in &response.kvs {
                 let name = String::from_utf8_lossy(&pair.key);
                 let value = String::from_utf8_lossy(&pair.value).into_owned();
-                found.insert(name.trim_start_matches(PREFIX).to_owned(), value);
+                markers.insert(name.trim_start_matches(PREFIX).to_owned(), value);
             }
-            let Some(last) = answer.kvs.last().filter(|_| answer.more) else { return Ok(found) };
-            from = last.key.to_vec();
-            from.push(0);
+            let Some(last) = response.kvs.last().filter(|_| response.more) else {
+                return Ok(markers);
+            };
+            start_key = last.key.to_vec();
+            start_key.push(0);
         }
     }
 
@@ -195,8 +197,8 @@ async fn watch_leader(members: Vec<EtcdClient>, state: DrillState) {
         for member in &members {
             let mut maintenance = member.0.maintenance.clone();
             let response = timeout(LEADER_INTERVAL, maintenance.status(StatusRequest {})).await;
-            let Ok(Ok(answer)) = response else { continue };
-            let status = answer.into_inner();
+            let Ok(Ok(status_response)) = response else { continue };
+            let status = status_response.into_inner();
             if status.leader != 0 {
                 state.record_leader(status.raft_term, format!("{:x}", status.leader));
             }
@@ -209,7 +211,7 @@ async fn call_with_timeout<T>(
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T, String> {
     match timeout(VERIFY_TIMEOUT, call).await {
-        Ok(Ok(answer)) => Ok(answer.into_inner()),
+        Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(status.message().to_owned()),
         Err(_) => Err("no answer".to_owned()),
     }

@@ -24,7 +24,7 @@ impl Credentials for K3s {
         &self,
         outcome: &PlaybookOutcome,
     ) -> Result<ClientCredentials, Failure> {
-        kubeconfig::keep(&outcome.inventory, &outcome.reach)
+        kubeconfig::save_to_state_dir(&outcome.inventory, &outcome.reach)
             .await
             .map(ClientCredentials::Kubeconfig)
     }
@@ -72,10 +72,12 @@ impl Credentials for K3s {
         inventory: &Inventory,
         new_token: Option<&Secret>,
     ) -> Result<(), Failure> {
-        let bad = |why: &str| Failure::new(ExitCode::BadInput, format!("invalid new token: {why}"));
+        let invalid_token =
+            |reason: &str| Failure::new(ExitCode::BadInput, format!("invalid new token: {reason}"));
         if let Some(text) = new_token.or(inventory.token.as_ref()) {
-            let token = Token::parse(text.expose()).map_err(|error| bad(&error.to_string()))?;
-            check_new(&token).map_err(bad)?;
+            let token =
+                Token::parse(text.expose()).map_err(|error| invalid_token(&error.to_string()))?;
+            check_new(&token).map_err(invalid_token)?;
         }
         if context.options.limit.is_some() {
             let message =

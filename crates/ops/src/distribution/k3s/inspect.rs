@@ -36,12 +36,13 @@ impl Inspect for K3s {
     async fn add_snapshot_status(
         &self,
         inventory: &Inventory,
-        reach: &InventoryConnector,
+        connector: &InventoryConnector,
         view: &mut ClusterView,
     ) {
         if !view.members.is_empty() {
-            let each = inventory.servers().map(|host| newest_snapshots(inventory, reach, host));
-            view.snapshots = join_all(each).await.into_iter().flatten().collect();
+            let queries =
+                inventory.servers().map(|host| newest_snapshots(inventory, connector, host));
+            view.snapshots = join_all(queries).await.into_iter().flatten().collect();
         }
     }
 }
@@ -50,18 +51,18 @@ impl Inspect for K3s {
 /// respond.
 async fn newest_snapshots(
     inventory: &Inventory,
-    reach: &InventoryConnector,
+    connector: &InventoryConnector,
     host: &Host,
 ) -> Option<ServerSnapshotStatus> {
-    let ask = async {
-        let mut server = ServerSession::open(inventory, reach, host).await.ok()?;
+    let query = async {
+        let mut server = ServerSession::open(inventory, connector, host).await.ok()?;
         let node = server.location.k3s.clone()?;
         server.measure(MeasureRequest::K3sSnapshots(node)).await.ok()
     };
-    let MeasureResult::Snapshots(standing) =
-        tokio::time::timeout(SNAPSHOTS_TIMEOUT, ask).await.ok()??
+    let MeasureResult::Snapshots(status) =
+        tokio::time::timeout(SNAPSHOTS_TIMEOUT, query).await.ok()??
     else {
         return None;
     };
-    Some(ServerSnapshotStatus { node: host.name.clone(), ..*standing? })
+    Some(ServerSnapshotStatus { node: host.name.clone(), ..*status? })
 }

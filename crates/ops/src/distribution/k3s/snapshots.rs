@@ -17,7 +17,7 @@ impl Snapshots for K3s {
         host_and_port(endpoint).map(drop)
     }
 
-    fn snapshot_metadata_dir(&self, _place: &NodeLocation, root: &str) -> String {
+    fn snapshot_metadata_dir(&self, _location: &NodeLocation, root: &str) -> String {
         // K3s reads the metadata next to its snapshots, and has a format of its own for it.
         format!("{root}/var/lib/k3sup-rs/snapshots")
     }

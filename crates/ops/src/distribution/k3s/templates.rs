@@ -36,13 +36,14 @@ impl Templates for K3s {
 
 /// Returns the K3s settings of a host, as they are written to its configuration file.
 fn k3s_config(host: &Host) -> Result<Var, Failure> {
-    let bad = |why: String| Failure::new(ExitCode::BadInput, format!("{}: {why}", host.name));
+    let bad_input =
+        |reason: String| Failure::new(ExitCode::BadInput, format!("{}: {reason}", host.name));
     let config = Engine::new()
         .evaluate(&json!("{{ config | default({}) }}"), &host.vars)
-        .map_err(|error| bad(error.to_string()))?;
+        .map_err(|error| bad_input(error.to_string()))?;
     let Some(settings) = config.value.as_object() else {
-        return Err(bad("`config` must be a mapping of K3s's settings".to_owned()));
+        return Err(bad_input("`config` must be a mapping of K3s's settings".to_owned()));
     };
-    let settings = flags::of_role(host.role().unwrap_or(Role::Server), settings);
+    let settings = flags::settings_for_role(host.role().unwrap_or(Role::Server), settings);
     Ok(Var::data(settings.into(), config.secret))
 }

@@ -8,7 +8,7 @@ use k3sup_rs_ansible::template::{Engine, Var};
 use k3sup_rs_cluster::rolling::skew;
 use k3sup_rs_cluster::rolling::skew::{SkewDatastore, Version};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_k3s::{PinnedK3s, k3s_named, k3s_newest};
+use k3sup_rs_k3s::{PinnedK3s, pinned_k3s, resolve_k3s_channel};
 use k3sup_rs_runner::k3s_versions;
 use k3sup_rs_runner::reach::InventoryConnector;
 use serde_json::Value as Json;
@@ -34,7 +34,7 @@ impl Upgrade for K3s {
         let sources = ["k3s_version", "k3s_binary", "k3s_bin_dir"];
         let is_pinned =
             sources.iter().any(|name| eval_server_var(inventory, name) != Ok(Json::Null));
-        if to.is_some() && names_old_images(inventory) {
+        if to.is_some() && has_stale_airgap_images(inventory) {
             context.warning(
                 "warning: --to names only the binary, and the inventory's air-gap images may be those \
                  of the old K3s; give the new ones with `-e k3s_airgap_images=FILE`",
@@ -56,9 +56,9 @@ impl Upgrade for K3s {
         &self,
         context: &Context,
         inventory: &Inventory,
-        reach: &InventoryConnector,
+        connector: &InventoryConnector,
     ) -> Result<(), Failure> {
-        let job = read_only_job(inventory, None, reach)?;
+        let job = read_only_job(inventory, None, connector)?;
         let (store, nodes) = k3s_versions(job, &mut WarningSink(context)).await?;
         skew::check_version_skew(store, &nodes)
             .map_err(|finding| refused(&finding).hint("nothing was changed"))
@@ -66,7 +66,7 @@ impl Upgrade for K3s {
 }
 
 /// Returns whether the inventory has air-gap images that the command line does not replace.
-fn names_old_images(inventory: &Inventory) -> bool {
+fn has_stale_airgap_images(inventory: &Inventory) -> bool {
     let is_given = |name: &&str| inventory.extra.contains_key(*name);
     if ["k3s_airgap_images", "k3s_bin_dir"].iter().any(is_given) {
         return false;
@@ -97,32 +97,34 @@ async fn select_release(
     to: Option<&str>,
 ) -> Result<Option<String>, Failure> {
     let Some(to) = to else { return resolve_inventory_version(inventory).await };
-    let bad = |why: String| Failure::new(ExitCode::BadInput, why);
+    let bad_input = |reason: String| Failure::new(ExitCode::BadInput, reason);
     if Path::new(to).is_file() {
-        let path = std::fs::canonicalize(to).map_err(|error| bad(format!("{to}: {error}")))?;
-        let path = path.to_str().ok_or_else(|| bad(format!("{to}: the path is not UTF-8")))?;
-        for other in ["k3s_version", "k3s_channel", "k3s_bin_dir", "k3s_download"] {
-            inventory.set_extra(other, Json::Null);
+        let path =
+            std::fs::canonicalize(to).map_err(|error| bad_input(format!("{to}: {error}")))?;
+        let path =
+            path.to_str().ok_or_else(|| bad_input(format!("{to}: the path is not UTF-8")))?;
+        for variable in ["k3s_version", "k3s_channel", "k3s_bin_dir", "k3s_download"] {
+            inventory.set_extra(variable, Json::Null);
         }
         inventory.set_extra("k3s_binary", path);
-        let bytes = std::fs::read(path).map_err(|error| bad(format!("{to}: {error}")))?;
-        return Ok(k3sup_rs_core::version::of_k3s(&bytes));
+        let bytes = std::fs::read(path).map_err(|error| bad_input(format!("{to}: {error}")))?;
+        return Ok(k3sup_rs_core::version::k3s_binary_version(&bytes));
     }
     let minor = to.strip_prefix('v').and_then(|rest| rest.split_once('.'));
     let is_minor = minor
         .is_some_and(|(major, minor)| major.parse::<u32>().is_ok() && minor.parse::<u32>().is_ok());
     let is_channel = is_minor || CHANNELS.contains(&to);
     if Version::parse(to).is_none() && !is_channel {
-        return Err(bad(format!("{to} is neither a file nor a version of K3s")).hint(
+        return Err(bad_input(format!("{to} is neither a file nor a version of K3s")).hint(
             "versions are written like v1.36.3+k3s1, channels are `stable`, `latest` or `v1.36`",
         ));
     }
-    for other in ["k3s_binary", "k3s_channel"] {
-        inventory.set_extra(other, Json::Null);
+    for variable in ["k3s_binary", "k3s_channel"] {
+        inventory.set_extra(variable, Json::Null);
     }
     if is_channel {
-        for other in ["k3s_bin_dir", "k3s_version"] {
-            inventory.set_extra(other, Json::Null);
+        for variable in ["k3s_bin_dir", "k3s_version"] {
+            inventory.set_extra(variable, Json::Null);
         }
         inventory.set_extra("k3s_channel", to);
         return resolve_inventory_version(inventory).await;
@@ -140,13 +142,13 @@ async fn resolve_inventory_version(inventory: &mut Inventory) -> Result<Option<S
         _ => eval_server_var(inventory, name),
     };
     // The hosts' architecture is not known yet; the binary for it has the same version.
-    match k3s_named(lookup, std::env::consts::ARCH) {
+    match pinned_k3s(lookup, std::env::consts::ARCH) {
         Ok(PinnedK3s::File(version)) => return Ok(version),
         Ok(PinnedK3s::Release(version)) => return Ok(Some(version)),
         Ok(PinnedK3s::Nothing) => {}
         Err(_) => return Ok(None),
     }
-    let version = k3s_newest(lookup).await?;
+    let version = resolve_k3s_channel(lookup).await?;
     inventory.set_extra("k3s_channel", Json::Null);
     inventory.set_extra("k3s_version", version.as_str());
     Ok(Some(version))

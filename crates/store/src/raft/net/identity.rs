@@ -141,7 +141,7 @@ impl PeerContext {
         let Some(identify) = self.tls.as_ref().and_then(|tls| tls.identify.as_ref()) else {
             return Ok(());
         };
-        let refuse = |why: String| Err(HandshakeRefusal::Certificate(why));
+        let refuse = |reason: String| Err(HandshakeRefusal::Certificate(reason));
         let Some(leaf) = certificates.and_then(<[_]>::first) else {
             return refuse("no certificate was presented".to_owned());
         };
@@ -155,13 +155,13 @@ impl PeerContext {
         }
         let Some(claimed) = claim.name else { return Ok(()) };
         let roster = self.roster.load();
-        let known = roster.nodes.get(&id).map_or("", |node| node.name.as_str());
-        for expected in [name, known] {
+        let roster_name = roster.nodes.get(&id).map_or("", |node| node.name.as_str());
+        for expected in [name, roster_name] {
             if !expected.is_empty() && !name_matches(&claimed, expected) {
                 return refuse(format!("it was issued to {claimed}, not to {expected}"));
             }
         }
-        if name.is_empty() && known.is_empty() {
+        if name.is_empty() && roster_name.is_empty() {
             return refuse("the member did not send its name".to_owned());
         }
         Ok(())

@@ -64,7 +64,7 @@ pub(crate) type CallResult = Result<Bytes, CallError>;
 struct QueuedCall {
     id: u64,
     frame: Bytes,
-    reply: oneshot::Sender<CallResult>,
+    response_sender: oneshot::Sender<CallResult>,
 }
 
 /// A handle on the connection; dropping it closes the connection.
@@ -95,7 +95,7 @@ impl Link {
     }
 
     /// Returns whether the link uses the current addresses of `node`.
-    pub(crate) fn leads_to(&self, node: &MemberNode) -> bool {
+    pub(crate) fn has_addresses_of(&self, node: &MemberNode) -> bool {
         self.node.addresses == node.addresses
     }
 
@@ -107,9 +107,10 @@ impl Link {
     /// Queues a frame built with an ID from [`Self::next_id`]. Frames are sent in call order. The
     /// receiver fails only if the link was dropped.
     pub(crate) fn send(&self, id: u64, frame: Bytes) -> oneshot::Receiver<CallResult> {
-        let (reply, response) = oneshot::channel();
-        if let Err(unsent) = self.calls.send(QueuedCall { id, frame, reply }) {
-            let _ = unsent.0.reply.send(Err(CallError::NotSent("the link is closed".into())));
+        let (response_sender, response) = oneshot::channel();
+        if let Err(unsent) = self.calls.send(QueuedCall { id, frame, response_sender }) {
+            let _ =
+                unsent.0.response_sender.send(Err(CallError::NotSent("the link is closed".into())));
         }
         response
     }
@@ -126,7 +127,7 @@ impl Link {
     }
 
     /// Makes sure that the connection is open or being opened.
-    pub(crate) fn warm(&self) {
+    pub(crate) fn ensure_connected(&self) {
         let id = self.next_id();
         drop(self.send(id, wire::frame_raw(PeerFrameKind::Ping, id, &[])));
     }
@@ -154,11 +155,11 @@ impl Dialer {
                 }
                 Err(error) => {
                     tracing::debug!(peer = self.target, lane = ?self.lane, %error, "cannot connect to peer");
-                    let why: Arc<str> =
+                    let reason: Arc<str> =
                         format!("member {:x} cannot be reached: {error}", self.target).into();
                     let refuse = |call: QueuedCall| {
                         self.context.traffic.send_failed(self.target);
-                        let _ = call.reply.send(Err(CallError::NotSent(why.clone())));
+                        let _ = call.response_sender.send(Err(CallError::NotSent(reason.clone())));
                     };
                     refuse(first);
                     let wait = timeout(backoff, self.context.peer_connected.notified());
@@ -179,20 +180,21 @@ impl Dialer {
     }
 
     async fn connect(&self) -> io::Result<Stream> {
-        let mut last =
+        let mut last_error =
             io::Error::new(io::ErrorKind::AddrNotAvailable, "the member has no peer address");
         for address in &self.addresses {
             match timeout(CONNECT_TIMEOUT, self.connect_to(address)).await {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(error)) => {
-                    last = io::Error::new(error.kind(), format!("{address}: {error}"));
+                    last_error = io::Error::new(error.kind(), format!("{address}: {error}"));
                 }
                 Err(_) => {
-                    last = io::Error::new(io::ErrorKind::TimedOut, format!("{address}: timed out"));
+                    last_error =
+                        io::Error::new(io::ErrorKind::TimedOut, format!("{address}: timed out"));
                 }
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     async fn connect_to(&self, address: &str) -> io::Result<Stream> {
@@ -289,8 +291,8 @@ pub(crate) async fn probe(context: &Arc<PeerContext>, peers: Vec<(MemberId, Vec<
 /// The requests that await a response, and the send time of the outstanding ping.
 #[derive(Default)]
 struct PendingCalls {
-    replies: Mutex<HashMap<u64, oneshot::Sender<CallResult>>>,
-    pinged: Mutex<Option<Instant>>,
+    response_senders: Mutex<HashMap<u64, oneshot::Sender<CallResult>>>,
+    ping_sent_at: Mutex<Option<Instant>>,
 }
 
 impl Dialer {
@@ -312,9 +314,9 @@ impl Dialer {
             traffic.received(self.target, bytes);
             last_received_ms.store(elapsed(), Ordering::Relaxed);
         };
-        let on_ping = |took: Duration| {
+        let on_ping = |round_trip_time: Duration| {
             if self.lane == Lane::Urgent {
-                traffic.round_trip(self.target, took);
+                traffic.round_trip(self.target, round_trip_time);
             }
         };
         let result = tokio::select! {
@@ -324,9 +326,9 @@ impl Dialer {
                 Err(io::Error::new(io::ErrorKind::TimedOut, "the peer stopped responding"))
             }
         };
-        for (_, reply) in pending.replies.into_inner() {
+        for (_, response_sender) in pending.response_senders.into_inner() {
             traffic.send_failed(self.target);
-            let _ = reply.send(Err(CallError::Lost));
+            let _ = response_sender.send(Err(CallError::Lost));
         }
         result.err().unwrap_or_else(|| {
             io::Error::new(io::ErrorKind::UnexpectedEof, "the connection was closed")
@@ -361,12 +363,14 @@ async fn read(
         let frame = wire::parse(bytes?)?;
         on_frame(frame.length());
         if frame.id == PING_ID {
-            if let Some(pinged) = pending.pinged.lock().take() {
-                on_ping(pinged.elapsed());
+            if let Some(sent_at) = pending.ping_sent_at.lock().take() {
+                on_ping(sent_at.elapsed());
             }
             continue;
         }
-        let Some(reply) = pending.replies.lock().remove(&frame.id) else { continue };
+        let Some(response_sender) = pending.response_senders.lock().remove(&frame.id) else {
+            continue;
+        };
         let response = match frame.kind {
             PeerFrameKind::Reply => Ok(frame.body),
             PeerFrameKind::Failed => {
@@ -374,7 +378,7 @@ async fn read(
             }
             _ => return Err(io::Error::new(io::ErrorKind::InvalidData, "expected a reply frame")),
         };
-        let _ = reply.send(response);
+        let _ = response_sender.send(response);
     }
     Ok(())
 }
@@ -384,7 +388,7 @@ async fn write(
     first: QueuedCall,
     calls: &mut mpsc::UnboundedReceiver<QueuedCall>,
     pending: &PendingCalls,
-    sent: impl Fn(usize),
+    on_sent: impl Fn(usize),
 ) -> io::Result<()> {
     let mut ping = interval(PING_INTERVAL);
     ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -397,19 +401,19 @@ async fn write(
                 call = calls.recv() => next = call,
                 _ = ping.tick() => {
                     let frame = wire::frame_raw(PeerFrameKind::Ping, PING_ID, &[]);
-                    pending.pinged.lock().get_or_insert_with(Instant::now);
+                    pending.ping_sent_at.lock().get_or_insert_with(Instant::now);
                     outbox.push(&frame).await?;
-                    sent(outbox.flush().await?);
+                    on_sent(outbox.flush().await?);
                     continue;
                 }
             }
         }
         let Some(call) = next.take() else { return Ok(()) };
-        pending.replies.lock().insert(call.id, call.reply);
+        pending.response_senders.lock().insert(call.id, call.response_sender);
         outbox.push(&call.frame).await?;
         next = calls.try_recv().ok();
         if next.is_none() || outbox.is_full() {
-            sent(outbox.flush().await?);
+            on_sent(outbox.flush().await?);
         }
     }
 }

@@ -29,7 +29,7 @@ impl Links {
         let node = roster.nodes.get(&target).unwrap_or(node);
         let mut open = self.open.lock();
         if let Some(link) = open.get(&(target, lane))
-            && link.leads_to(node)
+            && link.has_addresses_of(node)
         {
             return link.clone();
         }
@@ -39,7 +39,7 @@ impl Links {
     }
 
     /// Returns the link to a member of the roster.
-    pub(crate) fn to(&self, target: MemberId, lane: Lane) -> Option<Arc<Link>> {
+    pub(crate) fn link_to(&self, target: MemberId, lane: Lane) -> Option<Arc<Link>> {
         let roster = self.context.roster.load();
         let node = roster.nodes.get(&target)?;
         Some(self.get(target, node, lane))
@@ -52,8 +52,8 @@ impl Links {
         self.open.lock().retain(|(target, _), _| roster.nodes.contains_key(target));
         for (target, node) in &roster.nodes {
             if *target != self.context.id {
-                self.get(*target, node, Lane::Urgent).warm();
-                self.get(*target, node, Lane::Client).warm();
+                self.get(*target, node, Lane::Urgent).ensure_connected();
+                self.get(*target, node, Lane::Client).ensure_connected();
             }
         }
     }

@@ -81,9 +81,10 @@ impl Peer {
     ) -> Result<A, RpcError> {
         let link = self.link(Lane::Urgent);
         let id = link.next_id();
-        let frame = wire::encode_frame(kind, id, request).map_err(|error| malformed(&error))?;
+        let frame =
+            wire::encode_frame(kind, id, request).map_err(|error| malformed_frame_error(&error))?;
         let body = link.call(id, frame).await.map_err(|error| to_rpc_error(&error))?;
-        wire::decode_body(&body).map_err(|error| malformed(&error))
+        wire::decode_body(&body).map_err(|error| malformed_frame_error(&error))
     }
 
     async fn send_snapshot(
@@ -101,23 +102,23 @@ impl Peer {
         let head = SnapshotHead { vote, meta: snapshot.meta, length };
         let head = postcard::to_stdvec(&head).map_err(WireError::Body)?;
         call(PeerFrameKind::SnapshotBegin, &head).await?;
-        let mut sent = VecDeque::new();
+        let mut in_flight = VecDeque::new();
         let mut offset = 0;
         while offset < length {
-            if sent.len() == SNAPSHOT_WINDOW
-                && let Some(oldest) = sent.pop_front()
+            if in_flight.len() == SNAPSHOT_WINDOW
+                && let Some(oldest) = in_flight.pop_front()
             {
                 await_response(oldest).await?;
             }
-            let left = usize::try_from(length - offset).unwrap_or(usize::MAX);
-            let chunk = file.read(offset, left.min(SNAPSHOT_CHUNK_BYTES)).await?;
+            let remaining_bytes = usize::try_from(length - offset).unwrap_or(usize::MAX);
+            let chunk = file.read(offset, remaining_bytes.min(SNAPSHOT_CHUNK_BYTES)).await?;
             offset += chunk.len() as u64;
             let id = link.next_id();
-            sent.push_back(
+            in_flight.push_back(
                 link.send(id, wire::frame_raw(PeerFrameKind::SnapshotChunk, id, &chunk)),
             );
         }
-        for queued in sent {
+        for queued in in_flight {
             await_response(queued).await?;
         }
         let body = call(PeerFrameKind::SnapshotEnd, &[]).await?;
@@ -135,9 +136,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
         let link = self.link(self.append_lane);
         let id = link.next_id();
-        let frame = wire::append_frame(id, &rpc).map_err(|error| malformed(&error))?;
+        let frame = wire::append_frame(id, &rpc).map_err(|error| malformed_frame_error(&error))?;
         let body = link.call(id, frame).await.map_err(|error| to_rpc_error(&error))?;
-        wire::decode_body(&body).map_err(|error| malformed(&error))
+        wire::decode_body(&body).map_err(|error| malformed_frame_error(&error))
     }
 
     /// Keeps up to [`APPEND_WINDOW`] requests in flight. Frames are sent and responses are yielded
@@ -160,11 +161,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             let id = link.next_id();
             let queued = wire::append_frame(id, &request).map(|frame| link.send(id, frame));
             async move {
-                let body = await_response(queued.map_err(|error| malformed(&error))?)
+                let body = await_response(queued.map_err(|error| malformed_frame_error(&error))?)
                     .await
                     .map_err(|error| to_rpc_error(&error))?;
                 let response: AppendEntriesResponse<TypeConfig> =
-                    wire::decode_body(&body).map_err(|error| malformed(&error))?;
+                    wire::decode_body(&body).map_err(|error| malformed_frame_error(&error))?;
                 stream_result(response, previous, last)
             }
         });
@@ -195,7 +196,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let passage = SnapshotTransfer::start(
+        let transfer = SnapshotTransfer::start(
             &self.links.context.traffic,
             self.target,
             TrafficDirection::Out,
@@ -204,7 +205,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = self.send_snapshot(vote, snapshot) => match sent {
                 Ok(vote) => {
-                    passage.arrived();
+                    transfer.succeeded();
                     Ok(SnapshotResponse::new(vote))
                 }
                 Err(error) => Err(error.into()),
@@ -240,7 +241,7 @@ impl From<SnapshotSendError> for StreamingError<TypeConfig> {
                 openraft::errors::ErrorSource::from_error(&error),
             )),
             SnapshotSendError::Call(error) => to_rpc_error(&error).into(),
-            SnapshotSendError::Wire(error) => malformed(&error).into(),
+            SnapshotSendError::Wire(error) => malformed_frame_error(&error).into(),
         }
     }
 }
@@ -274,11 +275,11 @@ fn to_rpc_error(error: &CallError) -> RpcError {
     }
 }
 
-fn malformed(error: &WireError) -> RpcError {
+fn malformed_frame_error(error: &WireError) -> RpcError {
     Unreachable::from_string(error.to_string()).into()
 }
 
 /// Builds a reply frame.
-pub(crate) fn reply<T: Serialize>(id: u64, value: &T) -> Result<Bytes, WireError> {
+pub(crate) fn reply_frame<T: Serialize>(id: u64, value: &T) -> Result<Bytes, WireError> {
     wire::encode_frame(PeerFrameKind::Reply, id, value)
 }

@@ -10,14 +10,14 @@ use super::wire::WRITE_BYTES;
 /// A write buffer for frames.
 pub(super) struct Outbox<W> {
     writer: W,
-    gathered: BytesMut,
+    buffer: BytesMut,
     /// Bytes since the last flush.
     unflushed_bytes: usize,
 }
 
 impl<W: AsyncWrite + Unpin> Outbox<W> {
     pub(super) fn new(writer: W) -> Self {
-        Self { writer, gathered: BytesMut::new(), unflushed_bytes: 0 }
+        Self { writer, buffer: BytesMut::new(), unflushed_bytes: 0 }
     }
 
     /// Adds a frame. Large frames are not copied, because the buffer would keep its enlarged
@@ -25,10 +25,10 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
     pub(super) async fn push(&mut self, frame: &Bytes) -> io::Result<()> {
         self.unflushed_bytes += frame.len();
         if frame.len() < WRITE_BYTES {
-            self.gathered.extend_from_slice(frame);
+            self.buffer.extend_from_slice(frame);
             return Ok(());
         }
-        self.write_gathered().await?;
+        self.write_buffer().await?;
         self.writer.write_all(frame).await
     }
 
@@ -39,14 +39,14 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
 
     /// Sends all added frames and returns their size in bytes.
     pub(super) async fn flush(&mut self) -> io::Result<usize> {
-        self.write_gathered().await?;
+        self.write_buffer().await?;
         self.writer.flush().await?;
         Ok(std::mem::take(&mut self.unflushed_bytes))
     }
 
-    async fn write_gathered(&mut self) -> io::Result<()> {
-        self.writer.write_all(&self.gathered).await?;
-        self.gathered.clear();
+    async fn write_buffer(&mut self) -> io::Result<()> {
+        self.writer.write_all(&self.buffer).await?;
+        self.buffer.clear();
         Ok(())
     }
 }
@@ -72,6 +72,6 @@ mod tests {
         }
         assert_eq!(outbox.flush().await.unwrap(), 3 * WRITE_BYTES);
         assert_eq!(outbox.writer, frames.concat());
-        assert!(outbox.gathered.capacity() < 4 * WRITE_BYTES);
+        assert!(outbox.buffer.capacity() < 4 * WRITE_BYTES);
     }
 }

@@ -22,7 +22,7 @@ use super::super::shared::RaftShared;
 use super::super::snapshot::IncomingSnapshot;
 use super::super::types::{SnapshotMeta, Vote};
 use super::identity::PeerContext;
-use super::network::reply;
+use super::network::reply_frame;
 use super::outbox::Outbox;
 use super::traffic::{SnapshotTransfer, TrafficDirection};
 use super::wire::{self, ClusterInfo, Frame, Hello, Lane, PeerFrameKind};
@@ -48,20 +48,20 @@ pub(crate) struct SnapshotHead {
 
 type Stream = Either<TcpStream, TlsStream<TcpStream>>;
 type Frames = FramedRead<ReadHalf<Stream>, tokio_util::codec::LengthDelimitedCodec>;
-type Replies = mpsc::Sender<Bytes>;
+type ResponseFrameSender = mpsc::Sender<Bytes>;
 
 /// Serves only handshakes until the future is dropped. Members that start at the same time probe
 /// each other for a replaced cluster, and must not wait for each other's startup to finish.
 pub(crate) async fn serve_handshakes(listener: &TcpListener, context: &PeerContext, state: &State) {
     let acceptor = acceptor(context);
-    let mut greetings = FuturesUnordered::new();
+    let mut handshakes = FuturesUnordered::new();
     loop {
         tokio::select! {
-            accepted = accept(listener), if greetings.len() < HANDSHAKES_MAX => {
-                let greeting = handshake(accepted.0, acceptor.as_ref(), context, state);
-                greetings.push(timeout(HANDSHAKE_TIMEOUT, greeting));
+            accepted = accept(listener), if handshakes.len() < HANDSHAKES_MAX => {
+                let pending_handshake = handshake(accepted.0, acceptor.as_ref(), context, state);
+                handshakes.push(timeout(HANDSHAKE_TIMEOUT, pending_handshake));
             }
-            Some(_) = greetings.next() => {}
+            Some(_) = handshakes.next() => {}
         }
     }
 }
@@ -87,35 +87,36 @@ async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
 /// Serves connections until the future is dropped.
 pub(crate) async fn serve(listener: TcpListener, shared: Arc<RaftShared>) {
     let acceptor = acceptor(&shared.links.context);
-    let greetings = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+    let handshake_permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
-        let Ok(permit) = greetings.clone().acquire_owned().await else { return };
+        let Ok(permit) = handshake_permits.clone().acquire_owned().await else { return };
         let (tcp, peer) = accept(&listener).await;
         let (acceptor, shared) = (acceptor.clone(), shared.clone());
         connections.spawn(async move {
-            let greeting = handshake(tcp, acceptor.as_ref(), &shared.links.context, &shared.state);
-            let greeted = timeout(HANDSHAKE_TIMEOUT, greeting).await;
+            let pending_handshake =
+                handshake(tcp, acceptor.as_ref(), &shared.links.context, &shared.state);
+            let handshake_result = timeout(HANDSHAKE_TIMEOUT, pending_handshake).await;
             drop(permit);
-            let result = match greeted {
+            let result = match handshake_result {
                 Ok(Ok(Some((hello, frames, writer)))) => {
                     let (from, traffic) = (hello.from, shared.links.context.traffic.clone());
-                    let talked = serve_connection(hello, frames, writer, shared).await;
-                    talked.inspect_err(|_| traffic.receive_failed(from))
+                    let served = serve_connection(hello, frames, writer, shared).await;
+                    served.inspect_err(|_| traffic.receive_failed(from))
                 }
                 Ok(Ok(None)) => Ok(()),
                 Ok(Err(error)) => Err(error),
                 Err(_) => Err(io::ErrorKind::TimedOut.into()),
             };
             if let Err(error) = result {
-                log_end(peer, &error);
+                log_connection_error(peer, &error);
             }
         });
     }
 }
 
-fn log_end(peer: SocketAddr, error: &io::Error) {
+fn log_connection_error(peer: SocketAddr, error: &io::Error) {
     if error.kind() == io::ErrorKind::PermissionDenied {
         tracing::warn!(%peer, %error, "refused a peer");
     } else {
@@ -144,8 +145,8 @@ async fn handshake(
     let mut frames = FramedRead::new(reader, wire::codec());
     let frame = next(&mut frames).await?.ok_or(io::ErrorKind::UnexpectedEof)?;
     if frame.kind == PeerFrameKind::WhoIsThere {
-        let about = ClusterInfo { cluster: context.cluster, members: state.members() };
-        writer.write_all(&reply(frame.id, &about)?).await?;
+        let cluster_info = ClusterInfo { cluster: context.cluster, members: state.members() };
+        writer.write_all(&reply_frame(frame.id, &cluster_info)?).await?;
         writer.flush().await?;
         return Ok(None);
     }
@@ -157,11 +158,11 @@ async fn handshake(
     }
     let hello: Hello = wire::decode_body(&frame.body)?;
     let admitted = context.admit(&hello, certificates.as_deref());
-    let answer = match &admitted {
+    let response = match &admitted {
         Ok(welcome) => wire::encode_frame(PeerFrameKind::Welcome, 0, welcome)?,
         Err(refusal) => wire::encode_frame(PeerFrameKind::Refused, 0, refusal)?,
     };
-    writer.write_all(&answer).await?;
+    writer.write_all(&response).await?;
     writer.flush().await?;
     match admitted {
         Ok(_) => Ok(Some((hello, frames, writer))),
@@ -186,13 +187,13 @@ async fn serve_connection(
     shared: Arc<RaftShared>,
 ) -> io::Result<()> {
     shared.links.context.peer_connected.notify_waiters();
-    let (replies, outgoing) = mpsc::channel(IN_FLIGHT_MAX);
+    let (responses, outgoing) = mpsc::channel(IN_FLIGHT_MAX);
     let traffic = shared.links.context.traffic.clone();
     let serving = async {
         if hello.lane == Lane::Snapshot {
-            receive_snapshots(hello.from, frames, &shared, replies).await
+            receive_snapshots(hello.from, frames, &shared, responses).await
         } else {
-            serve_requests(hello.from, frames, &shared, replies).await
+            serve_requests(hello.from, frames, &shared, responses).await
         }
     };
     tokio::select! {
@@ -204,7 +205,7 @@ async fn serve_connection(
 async fn write(
     writer: impl AsyncWrite + Unpin,
     mut outgoing: mpsc::Receiver<Bytes>,
-    sent: impl Fn(usize),
+    on_sent: impl Fn(usize),
 ) -> io::Result<()> {
     let mut outbox = Outbox::new(writer);
     while let Some(frame) = outgoing.recv().await {
@@ -214,7 +215,7 @@ async fn write(
         {
             outbox.push(&frame).await?;
         }
-        sent(outbox.flush().await?);
+        on_sent(outbox.flush().await?);
     }
     Ok(())
 }
@@ -225,21 +226,21 @@ async fn serve_requests(
     from: MemberId,
     mut frames: Frames,
     shared: &Arc<RaftShared>,
-    replies: Replies,
+    responses: ResponseFrameSender,
 ) -> io::Result<()> {
-    let mut working = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     loop {
         tokio::select! {
-            Some(done) = working.next() => {
-                let frame: Bytes = done;
-                if replies.send(frame).await.is_err() {
+            Some(response) = in_flight.next() => {
+                let frame: Bytes = response;
+                if responses.send(frame).await.is_err() {
                     return Ok(());
                 }
             }
-            frame = next(&mut frames), if working.len() < IN_FLIGHT_MAX => {
+            frame = next(&mut frames), if in_flight.len() < IN_FLIGHT_MAX => {
                 let Some(frame) = frame? else { return Ok(()) };
                 record_frame(shared, from, &frame)?;
-                working.push(answer(shared, frame));
+                in_flight.push(handle_request(shared, frame));
             }
         }
     }
@@ -258,7 +259,7 @@ fn record_frame(shared: &RaftShared, from: MemberId, frame: &Frame) -> io::Resul
     Ok(())
 }
 
-async fn answer(shared: &Arc<RaftShared>, frame: Frame) -> Bytes {
+async fn handle_request(shared: &Arc<RaftShared>, frame: Frame) -> Bytes {
     let id = frame.id;
     match try_handle_request(shared, frame).await {
         Ok(reply) => reply,
@@ -277,15 +278,19 @@ async fn try_handle_request(
         PeerFrameKind::Append => {
             let request = wire::read_append(body)?;
             shared.contact.record(request.vote.leader_id.term, Instant::now());
-            reply(id, &raft.append_entries(request).await?)?
+            reply_frame(id, &raft.append_entries(request).await?)?
         }
-        PeerFrameKind::Vote => reply(id, &raft.vote(wire::decode_body(&body)?).await?)?,
-        PeerFrameKind::PreVote => reply(id, &raft.pre_vote(wire::decode_body(&body)?).await?)?,
+        PeerFrameKind::Vote => reply_frame(id, &raft.vote(wire::decode_body(&body)?).await?)?,
+        PeerFrameKind::PreVote => {
+            reply_frame(id, &raft.pre_vote(wire::decode_body(&body)?).await?)?
+        }
         PeerFrameKind::Transfer => {
-            reply(id, &raft.handle_transfer_leader(wire::decode_body(&body)?).await?)?
+            reply_frame(id, &raft.handle_transfer_leader(wire::decode_body(&body)?).await?)?
         }
-        PeerFrameKind::Propose => reply(id, &shared.serve_propose(body).await)?,
-        PeerFrameKind::Call => reply(id, &shared.serve_call(wire::decode_body(&body)?).await)?,
+        PeerFrameKind::Propose => reply_frame(id, &shared.serve_propose(body).await)?,
+        PeerFrameKind::Call => {
+            reply_frame(id, &shared.serve_call(wire::decode_body(&body)?).await)?
+        }
         other => return Err(format!("{other:?} is not a request on this lane").into()),
     })
 }
@@ -295,7 +300,7 @@ async fn receive_snapshots(
     from: MemberId,
     mut frames: Frames,
     shared: &Arc<RaftShared>,
-    replies: Replies,
+    responses: ResponseFrameSender,
 ) -> io::Result<()> {
     let mut receiving = None;
     while let Some(frame) = next(&mut frames).await? {
@@ -309,7 +314,7 @@ async fn receive_snapshots(
                 wire::frame_raw(PeerFrameKind::Failed, id, error.to_string().as_bytes())
             }
         };
-        if replies.send(frame).await.is_err() {
+        if responses.send(frame).await.is_err() {
             return Ok(());
         }
     }
@@ -322,7 +327,7 @@ async fn receive_snapshot_frame(
     receiving: &mut Option<(SnapshotHead, IncomingSnapshot, SnapshotTransfer)>,
     frame: Frame,
 ) -> io::Result<Bytes> {
-    let misplaced =
+    let no_transfer_error =
         || io::Error::new(io::ErrorKind::InvalidData, "no snapshot transfer is in progress");
     match frame.kind {
         PeerFrameKind::Ping => {}
@@ -334,19 +339,19 @@ async fn receive_snapshot_frame(
             *receiving = Some((head, file, transfer));
         }
         PeerFrameKind::SnapshotChunk => {
-            let (_, file, _) = receiving.as_mut().ok_or_else(misplaced)?;
+            let (_, file, _) = receiving.as_mut().ok_or_else(no_transfer_error)?;
             file.write(&frame.body).await?;
         }
         PeerFrameKind::SnapshotEnd => {
-            let (head, file, transfer) = receiving.take().ok_or_else(misplaced)?;
+            let (head, file, transfer) = receiving.take().ok_or_else(no_transfer_error)?;
             let file = file.finish(&shared.snapshots, head.meta.clone()).await?;
             let snapshot = openraft::Snapshot { meta: head.meta, snapshot: file };
             let installed = shared.raft.install_full_snapshot(head.vote, snapshot).await;
             let response = installed.map_err(io::Error::other)?;
-            transfer.arrived();
-            return Ok(reply(frame.id, &response.vote)?);
+            transfer.succeeded();
+            return Ok(reply_frame(frame.id, &response.vote)?);
         }
-        _ => return Err(misplaced()),
+        _ => return Err(no_transfer_error()),
     }
     Ok(wire::frame_raw(PeerFrameKind::Reply, frame.id, &[]))
 }

@@ -30,11 +30,16 @@ pub trait Traffic: Send + Sync {
     /// Called when an incoming connection from the peer breaks.
     fn receive_failed(&self, from: MemberId);
     /// Called with the round-trip time of a ping.
-    fn round_trip(&self, to: MemberId, took: Duration);
+    fn round_trip(&self, to: MemberId, duration: Duration);
     /// Called when a snapshot transfer starts.
     fn snapshot_begins(&self, peer: MemberId, direction: TrafficDirection);
     /// Called when a snapshot transfer ends, with its duration, or `None` if it failed.
-    fn snapshot_ends(&self, peer: MemberId, direction: TrafficDirection, took: Option<Duration>);
+    fn snapshot_ends(
+        &self,
+        peer: MemberId,
+        direction: TrafficDirection,
+        duration: Option<Duration>,
+    );
 }
 
 /// An observer that does nothing.
@@ -56,7 +61,7 @@ pub(crate) struct SnapshotTransfer {
     peer: MemberId,
     direction: TrafficDirection,
     started_at: Instant,
-    arrived: bool,
+    succeeded: bool,
 }
 
 impl SnapshotTransfer {
@@ -68,18 +73,18 @@ impl SnapshotTransfer {
     ) -> Self {
         traffic.snapshot_begins(peer, direction);
         let traffic = Arc::clone(traffic);
-        Self { traffic, peer, direction, started_at: Instant::now(), arrived: false }
+        Self { traffic, peer, direction, started_at: Instant::now(), succeeded: false }
     }
 
     /// Reports that the transfer succeeded.
-    pub(crate) fn arrived(mut self) {
-        self.arrived = true;
+    pub(crate) fn succeeded(mut self) {
+        self.succeeded = true;
     }
 }
 
 impl Drop for SnapshotTransfer {
     fn drop(&mut self) {
-        let took = self.arrived.then(|| self.started_at.elapsed());
-        self.traffic.snapshot_ends(self.peer, self.direction, took);
+        let duration = self.succeeded.then(|| self.started_at.elapsed());
+        self.traffic.snapshot_ends(self.peer, self.direction, duration);
     }
 }

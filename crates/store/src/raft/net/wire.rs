@@ -167,9 +167,9 @@ impl Frame {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WireError {
     #[error("truncated frame")]
-    Short,
+    Truncated,
     #[error("unknown frame kind {0}")]
-    PeerFrameKind(u8),
+    UnknownKind(u8),
     #[error("cannot decode a frame body: {0}")]
     Body(#[from] postcard::Error),
     #[error(transparent)]
@@ -229,11 +229,11 @@ pub(crate) fn frame_raw(kind: PeerFrameKind, id: u64, body: &[u8]) -> Bytes {
 pub(crate) fn parse(bytes: BytesMut) -> Result<Frame, WireError> {
     let mut bytes = bytes.freeze();
     if bytes.len() < HEADER_BYTES - 4 {
-        return Err(WireError::Short);
+        return Err(WireError::Truncated);
     }
     let byte = bytes.get_u8();
     let id = bytes.get_u64_le();
-    let kind = PeerFrameKind::from_byte(byte).ok_or(WireError::PeerFrameKind(byte))?;
+    let kind = PeerFrameKind::from_byte(byte).ok_or(WireError::UnknownKind(byte))?;
     Ok(Frame { kind, id, body: bytes })
 }
 
@@ -272,18 +272,18 @@ pub(crate) fn append_frame(
 
 /// Reads an append request.
 pub(crate) fn read_append(mut body: Bytes) -> Result<AppendEntriesRequest<TypeConfig>, WireError> {
-    let head: AppendHead = decode_body(&take(&mut body)?)?;
+    let head: AppendHead = decode_body(&take_field(&mut body)?)?;
     let count = usize::try_from(head.count).unwrap_or(usize::MAX);
     let mut entries = Vec::with_capacity(count.min(body.len() / 4));
     for index in (head.first..).take(count) {
-        let mut bytes = take(&mut body)?;
+        let mut bytes = take_field(&mut body)?;
         if bytes.len() <= COPY_BYTES_MAX {
             bytes = Bytes::copy_from_slice(&bytes);
         }
         entries.push(entry::decode(index, bytes)?);
     }
     if !body.is_empty() {
-        return Err(WireError::Short);
+        return Err(WireError::Truncated);
     }
     Ok(AppendEntriesRequest {
         vote: head.vote,
@@ -294,13 +294,13 @@ pub(crate) fn read_append(mut body: Bytes) -> Result<AppendEntriesRequest<TypeCo
 }
 
 /// Splits off a length-prefixed field.
-fn take(body: &mut Bytes) -> Result<Bytes, WireError> {
+fn take_field(body: &mut Bytes) -> Result<Bytes, WireError> {
     if body.len() < 4 {
-        return Err(WireError::Short);
+        return Err(WireError::Truncated);
     }
     let length = usize::try_from(body.get_u32_le()).unwrap_or(usize::MAX);
     if body.len() < length {
-        return Err(WireError::Short);
+        return Err(WireError::Truncated);
     }
     Ok(body.split_to(length))
 }

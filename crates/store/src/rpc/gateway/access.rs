@@ -28,9 +28,9 @@ impl Default for HttpAccess {
 
 impl HttpAccess {
     /// Returns whether a request without TLS is allowed for this host.
-    pub(crate) fn admits(&self, host: &str) -> bool {
-        let lists = |name: &str| self.host_whitelist.contains(name);
-        self.host_whitelist.is_empty() || lists(ALL) || lists(host)
+    pub(crate) fn allows_host(&self, host: &str) -> bool {
+        let is_listed = |name: &str| self.host_whitelist.contains(name);
+        self.host_whitelist.is_empty() || is_listed(ALL) || is_listed(host)
     }
 
     /// Adds CORS headers to the response if the origin is allowed.
@@ -39,11 +39,11 @@ impl HttpAccess {
         origin: Option<&HeaderValue>,
         response_headers: &mut HeaderMap,
     ) {
-        let named =
+        let listed_origin =
             origin.filter(|origin| origin.to_str().is_ok_and(|origin| self.cors.contains(origin)));
-        let all = (self.cors.is_empty() || self.cors.contains(ALL))
+        let wildcard = (self.cors.is_empty() || self.cors.contains(ALL))
             .then(|| HeaderValue::from_static(ALL));
-        let Some(allowed) = all.or_else(|| named.cloned()) else { return };
+        let Some(allowed) = wildcard.or_else(|| listed_origin.cloned()) else { return };
         let methods = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
         response_headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
         response_headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, allowed);
@@ -63,7 +63,7 @@ pub(crate) fn host_name(host: &str) -> &str {
 }
 
 /// Returns the response body for a request with an unknown host.
-pub(crate) fn unknown_host(host: &str) -> String {
+pub(crate) fn unknown_host_body(host: &str) -> String {
     format!(
         "\nThis member received the request, but does not answer to the name in its Host \
              header.\n\nUse TLS, or allow the name with --host-whitelist {host:?}. This check \
@@ -78,12 +78,12 @@ mod tests {
     #[test]
     fn hosts_and_origins_are_allowed_by_name() {
         let all = HttpAccess::default();
-        assert!(all.admits("anything"));
+        assert!(all.allows_host("anything"));
         let some = HttpAccess {
             cors: BTreeSet::from(["https://page".to_owned()]),
             host_whitelist: BTreeSet::from(["etcd.local".to_owned()]),
         };
-        assert!(some.admits("etcd.local") && !some.admits("evil"));
+        assert!(some.allows_host("etcd.local") && !some.allows_host("evil"));
         let allowed = |access: &HttpAccess, origin: &'static str| {
             let mut response_headers = HeaderMap::new();
             access.allow_origin(Some(&HeaderValue::from_static(origin)), &mut response_headers);

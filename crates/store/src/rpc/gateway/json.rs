@@ -57,7 +57,7 @@ where
 {
     let (head, body) = split(request)?;
     let body = Limited::new(body, BodyLimit::from_request(&head)).collect().await;
-    let body = body.map_err(|error| invalid(&error))?.to_bytes();
+    let body = body.map_err(|error| invalid_argument_status(&error))?.to_bytes();
     let mut messages = JsonDecoder::default();
     messages.push(&body);
     let message: Option<Q> = messages.next(true)?;
@@ -78,14 +78,14 @@ pub(super) fn split(request: Request<Body>) -> Result<(tonic::Request<()>, Body)
 
 /// Builds gRPC metadata from the `authorization` header and the headers with the metadata prefix.
 fn metadata(headers: &HeaderMap) -> MetadataMap {
-    let named = headers.iter().filter_map(|(name, value)| {
+    let entries = headers.iter().filter_map(|(name, value)| {
         let name = match name.as_str() {
             "authorization" => "authorization",
             other => other.strip_prefix(METADATA_PREFIX)?,
         };
         Some((http::HeaderName::try_from(name).ok()?, value.clone()))
     });
-    MetadataMap::from_headers(named.collect())
+    MetadataMap::from_headers(entries.collect())
 }
 
 /// An incremental decoder for a sequence of JSON values.
@@ -107,13 +107,16 @@ impl JsonDecoder {
 
     /// Returns the next message if it is complete. If `last` is set, an incomplete message is an
     /// error.
-    pub(super) fn next<Q: DeserializeOwned>(&mut self, last: bool) -> Result<Option<Q>, Status> {
+    pub(super) fn next<Q: DeserializeOwned>(
+        &mut self,
+        is_end_of_body: bool,
+    ) -> Result<Option<Q>, Status> {
         let mut values = serde_json::Deserializer::from_slice(&self.unread).into_iter::<Value>();
         let mut value = match values.next() {
             None => return Ok(None),
             Some(Ok(value)) => value,
-            Some(Err(error)) if error.is_eof() && !last => return Ok(None),
-            Some(Err(error)) => return Err(invalid(&error)),
+            Some(Err(error)) if error.is_eof() && !is_end_of_body => return Ok(None),
+            Some(Err(error)) => return Err(invalid_argument_status(&error)),
         };
         let read = values.byte_offset();
         self.unread.drain(..read);
@@ -121,7 +124,7 @@ impl JsonDecoder {
         if !value.is_object() {
             return Err(Status::invalid_argument("the request is not a JSON object"));
         }
-        serde_json::from_value(value).map(Some).map_err(|error| invalid(&error))
+        serde_json::from_value(value).map(Some).map_err(|error| invalid_argument_status(&error))
     }
 }
 
@@ -137,7 +140,7 @@ fn drop_nulls(value: &mut Value) {
     }
 }
 
-fn invalid(error: &dyn std::fmt::Display) -> Status {
+fn invalid_argument_status(error: &dyn std::fmt::Display) -> Status {
     Status::invalid_argument(error.to_string())
 }
 

@@ -20,7 +20,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 pub use self::access::HttpAccess;
-pub(crate) use self::access::{host_name, unknown_host};
+pub(crate) use self::access::{host_name, unknown_host_body};
 pub(in crate::rpc) use self::json::error_response;
 use self::json::{BodyLimit, unary};
 use self::stream::{bidirectional, server_streaming};
@@ -101,7 +101,7 @@ impl Gateway {
             }
             Some(("kv", name)) => self.kv(name, request).await,
             Some(("lease", "keepalive")) => {
-                bidirectional(request, |requests| self.lease.renewals(requests)).await
+                bidirectional(request, |requests| self.lease.serve_keep_alive(requests)).await
             }
             Some(("lease", "grant")) => {
                 unary(request, |message| self.lease.lease_grant(message)).await

@@ -41,21 +41,21 @@ type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
 /// Returns whether the headers request a WebSocket upgrade.
 pub(super) fn is_upgrade_request(headers: &HeaderMap) -> bool {
-    let lists = |name: header::HeaderName, wanted: &str| {
+    let header_contains = |name: header::HeaderName, expected: &str| {
         let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
         values
             .flat_map(|value| value.split(','))
-            .any(|word| word.trim().eq_ignore_ascii_case(wanted))
+            .any(|word| word.trim().eq_ignore_ascii_case(expected))
     };
-    lists(header::CONNECTION, "upgrade") && lists(header::UPGRADE, "websocket")
+    header_contains(header::CONNECTION, "upgrade") && header_contains(header::UPGRADE, "websocket")
 }
 
 /// Responds to an upgrade request and spawns a task that serves the WebSocket.
 pub(super) fn open(gateway: Gateway, mut request: Request<Incoming>) -> Response<Body> {
-    let accepted = match accept(&request) {
-        Ok(accepted) => accepted,
-        Err(why) => {
-            let mut response = Response::new(Body::new(format!("{why}\n")));
+    let accept_value = match accept(&request) {
+        Ok(accept_value) => accept_value,
+        Err(reason) => {
+            let mut response = Response::new(Body::new(format!("{reason}\n")));
             *response.status_mut() = StatusCode::BAD_REQUEST;
             return response;
         }
@@ -65,7 +65,7 @@ pub(super) fn open(gateway: Gateway, mut request: Request<Incoming>) -> Response
     let headers = response.headers_mut();
     headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
-    headers.insert(header::SEC_WEBSOCKET_ACCEPT, accepted);
+    headers.insert(header::SEC_WEBSOCKET_ACCEPT, accept_value);
     if protocol(request.headers()).is_some_and(|protocol| protocol.starts_with(TOKEN_PROTOCOL)) {
         let protocol = HeaderValue::from_static(TOKEN_PROTOCOL);
         headers.insert(header::SEC_WEBSOCKET_PROTOCOL, protocol);
@@ -102,12 +102,17 @@ fn protocol(headers: &HeaderMap) -> Option<&str> {
 /// Builds an `Authorization` value from the token in a cookie or the subprotocol, since browsers
 /// cannot set that header.
 fn token(headers: &HeaderMap) -> Option<HeaderValue> {
-    let cookies = headers.get_all(header::COOKIE).into_iter().filter_map(|all| all.to_str().ok());
-    let mut pairs = cookies.flat_map(|all| all.split(';')).filter_map(|one| one.split_once('='));
+    let cookies = headers
+        .get_all(header::COOKIE)
+        .into_iter()
+        .filter_map(|header_value| header_value.to_str().ok());
+    let mut pairs = cookies
+        .flat_map(|header_value| header_value.split(';'))
+        .filter_map(|pair| pair.split_once('='));
     let cookie = pairs.find(|(name, _)| name.trim() == "token").map(|(_, value)| value.trim());
-    let shown = protocol(headers).and_then(|protocol| protocol.split_once(','));
-    let named = shown.filter(|(name, _)| name.trim() == TOKEN_PROTOCOL);
-    let token = cookie.or(named.map(|(_, token)| token.trim()))?;
+    let protocol_parts = protocol(headers).and_then(|protocol| protocol.split_once(','));
+    let bearer = protocol_parts.filter(|(name, _)| name.trim() == TOKEN_PROTOCOL);
+    let token = cookie.or(bearer.map(|(_, token)| token.trim()))?;
     HeaderValue::try_from(format!("{TOKEN_PROTOCOL} {token}")).ok()
 }
 

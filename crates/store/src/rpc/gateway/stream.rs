@@ -75,8 +75,8 @@ where
 /// The unread part of a request body and the bytes not yet decoded.
 struct RequestBodyReader {
     body: Body,
-    messages: JsonDecoder,
-    ended: bool,
+    decoder: JsonDecoder,
+    body_ended: bool,
     failed: bool,
     bytes_max: usize,
 }
@@ -84,20 +84,20 @@ struct RequestBodyReader {
 impl RequestBodyReader {
     async fn next<Q: DeserializeOwned>(&mut self) -> Option<Result<Q, Status>> {
         while !self.failed {
-            match self.messages.next(self.ended) {
+            match self.decoder.next(self.body_ended) {
                 Ok(Some(message)) => return Some(Ok(message)),
-                Ok(None) if self.ended => return None,
+                Ok(None) if self.body_ended => return None,
                 Ok(None) => {}
                 Err(status) => return Some(self.fail(status)),
             }
-            if self.messages.unread() > self.bytes_max {
+            if self.decoder.unread() > self.bytes_max {
                 return Some(self.fail(Status::invalid_argument("the message is too large")));
             }
             match self.body.frame().await {
-                None => self.ended = true,
+                None => self.body_ended = true,
                 Some(Ok(frame)) => {
                     if let Some(bytes) = frame.data_ref() {
-                        self.messages.push(bytes);
+                        self.decoder.push(bytes);
                     }
                 }
                 Some(Err(error)) => {
@@ -119,9 +119,10 @@ where
     Q: DeserializeOwned + Send + 'static,
 {
     let messages = JsonDecoder::default();
-    let rest = RequestBodyReader { body, messages, ended: false, failed: false, bytes_max };
-    let next = |mut rest: RequestBodyReader| async move { Some((rest.next().await?, rest)) };
-    stream::unfold(rest, next).boxed()
+    let reader =
+        RequestBodyReader { body, decoder: messages, body_ended: false, failed: false, bytes_max };
+    let next = |mut reader: RequestBodyReader| async move { Some((reader.next().await?, reader)) };
+    stream::unfold(reader, next).boxed()
 }
 
 /// Encodes each message as one line, so that a client can read them one by one.

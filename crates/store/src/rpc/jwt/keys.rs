@@ -37,9 +37,9 @@ pub(super) fn load(
     private: Option<&JwtKeyFile<'_>>,
     public: Option<&JwtKeyFile<'_>>,
 ) -> Result<JwtKeys, JwtError> {
-    let unfit = |(path, _): &JwtKeyFile<'_>, why: String| JwtError::Unfit {
+    let unsuitable_key = |(path, _): &JwtKeyFile<'_>, reason: String| JwtError::Unfit {
         path: (*path).to_owned(),
-        why,
+        why: reason,
         method,
         takes: method.accepted_keys(),
     };
@@ -52,23 +52,25 @@ pub(super) fn load(
         None => None,
         Some(file) => {
             let key = PrivateKeyDer::from_pem_slice(&file.1);
-            let key =
-                key.map_err(|error| unfit(file, format!("no private key in PEM: {error}")))?;
-            Some(signer(method, &key).map_err(|why| unfit(file, why))?)
+            let key = key
+                .map_err(|error| unsuitable_key(file, format!("no private key in PEM: {error}")))?;
+            Some(signer(method, &key).map_err(|reason| unsuitable_key(file, reason))?)
         }
     };
-    let given = match public {
+    let public_key = match public {
         None => None,
-        Some(file) => Some((file, public_point(&file.1).map_err(|why| unfit(file, why))?)),
+        Some(file) => {
+            Some((file, raw_public_key(&file.1).map_err(|reason| unsuitable_key(file, reason))?))
+        }
     };
-    let (sign, point) = match (signer, given) {
+    let (sign, point) = match (signer, public_key) {
         (Some((_, derived)), Some(((path, _), point))) if derived != point => {
             let private = private.map(|(path, _)| (*path).to_owned()).unwrap_or_default();
             return Err(JwtError::Mismatch((*path).to_owned(), private));
         }
         (Some((sign, derived)), _) => (Some(sign), derived),
         (None, Some((file, point))) => {
-            check_public(method, &point).map_err(|why| unfit(file, why))?;
+            check_public(method, &point).map_err(|reason| unsuitable_key(file, reason))?;
             (None, point)
         }
         (None, None) => {
@@ -97,7 +99,7 @@ fn hmac_keys(hash: Hash, secret: &[u8]) -> JwtKeys {
 
 /// Extracts the raw public key, without its algorithm identifier, from a PEM public key or
 /// certificate.
-fn public_point(pem: &[u8]) -> Result<Vec<u8>, String> {
+fn raw_public_key(pem: &[u8]) -> Result<Vec<u8>, String> {
     if let Ok(key) = SubjectPublicKeyInfoDer::from_pem_slice(pem) {
         let (_, info) = SubjectPublicKeyInfo::from_der(&key)
             .map_err(|error| format!("invalid public key: {error}"))?;

@@ -47,7 +47,7 @@ const METHODS: [(Method, &str); 12] = [
 impl Method {
     /// Looks up a method by name.
     pub fn find(name: &str) -> Option<Self> {
-        METHODS.iter().find(|(_, known)| *known == name).map(|(method, _)| *method)
+        METHODS.iter().find(|(_, method_name)| *method_name == name).map(|(method, _)| *method)
     }
 
     /// Returns the name of the method.

@@ -87,7 +87,7 @@ impl Jwt {
     }
 
     /// Returns whether tokens can only be verified, because there is no private key.
-    pub fn only_checks(&self) -> bool {
+    pub fn is_verify_only(&self) -> bool {
         self.keys.sign.is_none()
     }
 
@@ -100,10 +100,10 @@ impl Jwt {
     ) -> Result<String, ApiError> {
         let sign = self.keys.sign.as_ref().ok_or(ApiError::VERIFY_ONLY)?;
         let head = json!({ "alg": self.method.name(), "typ": "JWT" });
-        let until = (now + self.ttl).duration_since(SystemTime::UNIX_EPOCH);
-        let until = until.map_or(0, |until| until.as_secs());
+        let expires_at = (now + self.ttl).duration_since(SystemTime::UNIX_EPOCH);
+        let expires_at = expires_at.map_or(0, |expires_at| expires_at.as_secs());
         // Claims are sorted by name, as Go writes them.
-        let claims = json!({ "exp": until, "revision": revision, "username": user });
+        let claims = json!({ "exp": expires_at, "revision": revision, "username": user });
         let part = |value: &Value| BASE64_URL_SAFE_NO_PAD.encode(value.to_string());
         let signed = format!("{}.{}", part(&head), part(&claims));
         let signature = sign(signed.as_bytes()).ok_or(ApiError::UNSIGNED)?;
@@ -112,16 +112,16 @@ impl Jwt {
 
     /// Returns the caller if the token is valid, and logs the reason otherwise.
     pub(crate) fn caller(&self, token: &str, now: SystemTime) -> Option<Caller> {
-        match self.read(token, now) {
+        match self.verify(token, now) {
             Ok(caller) => Some(caller),
-            Err(why) => {
-                tracing::warn!("failed to parse a JWT token: {why}");
+            Err(reason) => {
+                tracing::warn!("failed to parse a JWT token: {reason}");
                 None
             }
         }
     }
 
-    fn read(&self, token: &str, now: SystemTime) -> Result<Caller, &'static str> {
+    fn verify(&self, token: &str, now: SystemTime) -> Result<Caller, &'static str> {
         let (signed, signature) =
             token.rsplit_once('.').ok_or("the token does not have three parts")?;
         let (head, claims) = signed.split_once('.').ok_or("the token does not have three parts")?;
@@ -137,7 +137,7 @@ impl Jwt {
             return Err("signature is invalid");
         }
         let claims = object(claims).ok_or("the claims are not a JSON object")?;
-        check_times(&claims, seconds(now))?;
+        check_times(&claims, unix_seconds(now))?;
         let user = claims.get("username").and_then(Value::as_str).ok_or("no username claim")?;
         let revision = claims.get("revision").and_then(Value::as_f64).ok_or("no revision claim")?;
         Ok(Caller { user: user.to_owned(), revision: truncate_to_u64(revision) })
@@ -157,10 +157,11 @@ fn read(path: &Path) -> Result<Option<(&Path, Vec<u8>)>, JwtError> {
 /// and an expiry of 0 means none.
 fn check_times(claims: &Map<String, Value>, now: f64) -> Result<(), &'static str> {
     // A non-numeric claim becomes NaN and fails every comparison.
-    let time = |name: &str| claims.get(name).map_or(0.0, |at| at.as_f64().unwrap_or(f64::NAN));
+    let time =
+        |name: &str| claims.get(name).map_or(0.0, |claim| claim.as_f64().unwrap_or(f64::NAN));
     let is_past = |time: f64| time == 0.0 || now >= time;
-    let end = time("exp");
-    let is_valid = end == 0.0 || now < end;
+    let expiry = time("exp");
+    let is_valid = expiry == 0.0 || now < expiry;
     if !is_valid {
         return Err("token is expired");
     }
@@ -180,7 +181,7 @@ fn truncate_to_u64(number: f64) -> u64 {
     number as u64
 }
 
-fn seconds(time: SystemTime) -> f64 {
+fn unix_seconds(time: SystemTime) -> f64 {
     time.duration_since(SystemTime::UNIX_EPOCH).map_or(0.0, |since| since.as_secs_f64())
 }
 

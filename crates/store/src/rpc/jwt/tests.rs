@@ -68,7 +68,7 @@ fn every_method_signs_and_checks() {
         assert!(both.caller(body, now()).is_none(), "{method}");
         let Some(public) = public else { continue };
         let checks = open(method, None, Some(public)).unwrap();
-        assert!(checks.only_checks());
+        assert!(checks.is_verify_only());
         assert_eq!(checks.caller(&token, now()).unwrap(), caller, "{method}");
         assert_eq!(checks.issue("alice", 7, now()), Err(ApiError::VERIFY_ONLY));
     }

@@ -177,7 +177,7 @@ fn per_procedure(
 
 /// Returns the version reported by an etcd client (`3.5`), or `unknown` if it is missing or
 /// invalid.
-fn known_version(reported: Option<&str>) -> &str {
+fn version_label(reported: Option<&str>) -> &str {
     let is_version = |text: &&str| {
         let is_version_byte = |byte: u8| byte.is_ascii_digit() || byte == b'.';
         (1..=VERSION_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_version_byte)
@@ -251,7 +251,7 @@ impl RpcMetrics {
         self.started.get(rpc as usize)?.inc();
         let procedure = RPCS.get(rpc as usize)?;
         let kind = if procedure.is_unary() { "unary" } else { "stream" };
-        self.requests.with_label_values(&[kind, known_version(version)]).inc();
+        self.requests.with_label_values(&[kind, version_label(version)]).inc();
         if procedure.has_one_request() {
             self.message_received(rpc);
         }
@@ -290,10 +290,10 @@ mod tests {
 
     #[test]
     fn invalid_version_is_reported_as_unknown() {
-        assert_eq!(known_version(Some("3.5")), "3.5");
-        assert_eq!(known_version(None), UNKNOWN_VERSION);
+        assert_eq!(version_label(Some("3.5")), "3.5");
+        assert_eq!(version_label(None), UNKNOWN_VERSION);
         for text in ["", "3.5-mine", "1.2.3.4.5"] {
-            assert_eq!(known_version(Some(text)), UNKNOWN_VERSION, "{text}");
+            assert_eq!(version_label(Some(text)), UNKNOWN_VERSION, "{text}");
         }
     }
 

@@ -7,20 +7,20 @@ use super::{counters, gauges};
 
 /// Check results by endpoint, check name and outcome.
 pub(crate) struct HealthChecks {
-    last: IntGaugeVec,
-    all: IntCounterVec,
+    last_result: IntGaugeVec,
+    totals: IntCounterVec,
 }
 
 impl HealthChecks {
     pub(super) fn new(registry: &Registry) -> prometheus::Result<Self> {
         Ok(Self {
-            last: gauges(
+            last_result: gauges(
                 registry,
                 "etcd_server_healthcheck",
                 "The result of each kind of healthcheck.",
                 &["type", "name"],
             )?,
-            all: counters(
+            totals: counters(
                 registry,
                 "etcd_server_healthchecks_total",
                 "The total number of each kind of healthcheck.",
@@ -31,8 +31,8 @@ impl HealthChecks {
 
     /// Records the result of a check.
     pub(crate) fn record(&self, endpoint: &str, name: &str, passed: bool) {
-        self.last.with_label_values(&[endpoint, name]).set(i64::from(passed));
+        self.last_result.with_label_values(&[endpoint, name]).set(i64::from(passed));
         let status = if passed { "success" } else { "error" };
-        self.all.with_label_values(&[endpoint, name, status]).inc();
+        self.totals.with_label_values(&[endpoint, name, status]).inc();
     }
 }

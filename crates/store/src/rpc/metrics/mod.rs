@@ -152,25 +152,25 @@ impl Metrics {
     ///
     /// # Errors
     /// Fails if they are already registered.
-    pub fn of_member(&self, local: MemberId) -> prometheus::Result<PeerMetrics> {
-        let one = |name: &str, help: &str, label: &str, value: &str| {
+    pub fn register_member(&self, local: MemberId) -> prometheus::Result<PeerMetrics> {
+        let register_info_gauge = |name: &str, help: &str, label: &str, value: &str| {
             let gauge = IntGauge::with_opts(Opts::new(name, help).const_label(label, value))?;
             gauge.set(1);
             self.register(gauge)
         };
-        one(
+        register_info_gauge(
             "etcd_server_id",
             "Server or member ID in hexadecimal format. 1 for 'server_id' label with current ID.",
             "server_id",
             &format!("{local:x}"),
         )?;
-        one(
+        register_info_gauge(
             "etcd_server_version",
             "Which version is running. 1 for 'server_version' label with current version.",
             "server_version",
             ETCD_API_VERSION,
         )?;
-        one(
+        register_info_gauge(
             "etcd_cluster_version",
             "Which version is running. 1 for 'cluster_version' label with current cluster version",
             "cluster_version",
@@ -212,8 +212,8 @@ impl Metrics {
     /// Refreshes the gauges and renders all metrics in the Prometheus text format.
     pub(crate) fn render(&self, member: &Member) -> prometheus::Result<Vec<u8>> {
         self.process.refresh();
-        self.state.set(member);
-        self.work.set(&member.state);
+        self.state.refresh(member);
+        self.work.refresh(&member.state);
         let mut text = Vec::with_capacity(64 * 1024);
         TextEncoder::new().encode(&self.registry.gather(), &mut text)?;
         Ok(text)
@@ -309,20 +309,20 @@ impl StateGauges {
         })
     }
 
-    fn set(&self, member: &Member) {
-        let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
+    fn refresh(&self, member: &Member) {
+        let saturating_i64 = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
         let status = member.status.borrow().clone();
         let size = member.size();
         self.has_leader.set(i64::from(status.leader.is_some()));
         self.is_leader.set(i64::from(status.is_leader()));
         self.is_learner.set(i64::from(status.is_learner()));
-        self.committed.set(number(status.committed_index));
-        self.applied.set(number(status.applied_index));
+        self.committed.set(saturating_i64(status.committed_index));
+        self.applied.set(saturating_i64(status.applied_index));
         self.revision.set(member.state.revision());
         self.compacted.set(member.state.compact_revision());
-        self.size.set(number(size.total));
-        self.size_in_use.set(number(size.in_use));
-        self.quota.set(number(member.settings.quota_bytes));
+        self.size.set(saturating_i64(size.total));
+        self.size_in_use.set(saturating_i64(size.in_use));
+        self.quota.set(saturating_i64(member.settings.quota_bytes));
         self.alarms.reset();
         for (member_id, kind) in member.state.alarms() {
             let member_id = format!("{member_id:x}");

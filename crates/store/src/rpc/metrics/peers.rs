@@ -126,10 +126,10 @@ impl PeerMetricFamilies {
     }
 
     fn peer(&self, local: &str, remote: &str) -> SinglePeerMetrics {
-        let both = &[local, remote];
+        let labels = &[local, remote];
         SinglePeerMetrics {
-            active: self.active.with_label_values(both),
-            disconnected: self.disconnected.with_label_values(both),
+            active: self.active.with_label_values(labels),
+            disconnected: self.disconnected.with_label_values(labels),
             sent: self.sent.with_label_values(&[remote]),
             send_failures: self.send_failures.with_label_values(&[remote]),
             received: self.received.with_label_values(&[remote]),
@@ -142,22 +142,30 @@ impl PeerMetricFamilies {
 }
 
 impl SnapshotFamilies {
-    fn new(registry: &Registry, verb: &str, verbs: &str, label: &str) -> prometheus::Result<Self> {
-        let name = |what: &str| format!("etcd_network_snapshot_{verb}_{what}");
-        let count = |what: &str, help: &str| counters(registry, &name(what), help, &[label]);
+    fn new(
+        registry: &Registry,
+        operation: &str,
+        operation_plural: &str,
+        label: &str,
+    ) -> prometheus::Result<Self> {
+        let name = |suffix: &str| format!("etcd_network_snapshot_{operation}_{suffix}");
+        let count = |suffix: &str, help: &str| counters(registry, &name(suffix), help, &[label]);
         Ok(Self {
-            success: count("success", &format!("Total number of successful snapshot {verbs}"))?,
-            failures: count("failures", &format!("Total number of snapshot {verb} failures"))?,
+            success: count(
+                "success",
+                &format!("Total number of successful snapshot {operation_plural}"),
+            )?,
+            failures: count("failures", &format!("Total number of snapshot {operation} failures"))?,
             in_flight: gauges(
                 registry,
                 &name("inflights_total"),
-                &format!("Total number of inflight snapshot {verbs}"),
+                &format!("Total number of inflight snapshot {operation_plural}"),
                 &[label],
             )?,
             seconds: histograms(
                 registry,
                 &name("total_duration_seconds"),
-                &format!("Total latency distributions of v3 snapshot {verbs}"),
+                &format!("Total latency distributions of v3 snapshot {operation_plural}"),
                 label,
                 // From 0.1 s to 51 s.
                 exponential_buckets(0.1, 2.0, 10)?,
@@ -211,22 +219,27 @@ impl Traffic for PeerMetrics {
         self.peer(from).receive_failures.inc();
     }
 
-    fn round_trip(&self, to: MemberId, took: Duration) {
-        self.peer(to).round_trip.observe(took.as_secs_f64());
+    fn round_trip(&self, to: MemberId, duration: Duration) {
+        self.peer(to).round_trip.observe(duration.as_secs_f64());
     }
 
     fn snapshot_begins(&self, peer: MemberId, direction: TrafficDirection) {
         self.peer(peer).snapshots(direction).in_flight.inc();
     }
 
-    fn snapshot_ends(&self, peer: MemberId, direction: TrafficDirection, took: Option<Duration>) {
+    fn snapshot_ends(
+        &self,
+        peer: MemberId,
+        direction: TrafficDirection,
+        duration: Option<Duration>,
+    ) {
         let peer = self.peer(peer);
         let snapshots = peer.snapshots(direction);
         snapshots.in_flight.dec();
-        match took {
-            Some(took) => {
+        match duration {
+            Some(duration) => {
                 snapshots.success.inc();
-                snapshots.seconds.observe(took.as_secs_f64());
+                snapshots.seconds.observe(duration.as_secs_f64());
             }
             None => snapshots.failures.inc(),
         }

@@ -21,16 +21,16 @@ const GAUGES: [(&str, &str, GaugeReader); 6] = [
     ("process_max_fds", "Maximum number of open file descriptors.", || {
         getrlimit(Resource::Nofile).current?.try_into().ok()
     }),
-    ("process_virtual_memory_bytes", "Virtual memory size in bytes.", || stat(23)),
+    ("process_virtual_memory_bytes", "Virtual memory size in bytes.", || read_stat_field(23)),
     ("process_resident_memory_bytes", "Resident memory size in bytes.", || {
         Some(read_named_value("/proc/self/status", "VmRSS:")? * 1024)
     }),
     (
         "process_start_time_seconds",
         "Start time of the process since unix epoch in seconds.",
-        || Some(read_named_value("/proc/stat", "btime")? + stat(22)? / TICKS_PER_SECOND),
+        || Some(read_named_value("/proc/stat", "btime")? + read_stat_field(22)? / TICKS_PER_SECOND),
     ),
-    ("process_threads", "Number of OS threads in the process.", || stat(20)),
+    ("process_threads", "Number of OS threads in the process.", || read_stat_field(20)),
 ];
 
 /// The metrics of this process.
@@ -55,14 +55,15 @@ impl ProcessMetrics {
             gauge.set(read().unwrap_or(0));
         }
         let cpu = self.cpu.lock();
-        let seconds = [14, 15].into_iter().filter_map(stat).sum::<i64>() / TICKS_PER_SECOND;
+        let seconds =
+            [14, 15].into_iter().filter_map(read_stat_field).sum::<i64>() / TICKS_PER_SECOND;
         cpu.inc_by(seconds.unsigned_abs().saturating_sub(cpu.get()));
     }
 }
 
 /// Reads a field of `/proc/self/stat` by its number in proc(5). Field 2 is a name and may contain
 /// spaces.
-fn stat(field: usize) -> Option<i64> {
+fn read_stat_field(field: usize) -> Option<i64> {
     let text = fs::read_to_string("/proc/self/stat").ok()?;
     text.rsplit_once(')')?.1.split_whitespace().nth(field.checked_sub(3)?)?.parse().ok()
 }
@@ -78,11 +79,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_numbers_fit_this_process() {
-        let [open, most, all, resident, started, threads] =
+    fn process_gauges_have_plausible_values() {
+        let [open, max_fds, virtual_bytes, resident, started, threads] =
             GAUGES.map(|(_, _, read)| read().unwrap());
-        assert!((3..=most).contains(&open), "{open} of {most}");
-        assert!((1 << 20..all).contains(&resident), "{resident} of {all}");
+        assert!((3..=max_fds).contains(&open), "{open} of {max_fds}");
+        assert!((1 << 20..virtual_bytes).contains(&resident), "{resident} of {virtual_bytes}");
         let age = time::OffsetDateTime::now_utc().unix_timestamp() - started;
         assert!((-2..86_400).contains(&age), "{age}");
         assert!((1..10_000).contains(&threads), "{threads}");

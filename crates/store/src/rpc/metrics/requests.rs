@@ -106,17 +106,17 @@ impl RequestMetrics {
     }
 
     /// Times a read of a range.
-    pub(crate) fn range<T, E>(&self, read: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+    pub(crate) fn time_range<T, E>(&self, read: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
         let started_at = Instant::now();
         let result = read();
-        let [read, refused] = &self.range_seconds;
-        let seconds = if result.is_ok() { read } else { refused };
+        let [read, failure_histogram] = &self.range_seconds;
+        let seconds = if result.is_ok() { read } else { failure_histogram };
         seconds.observe(started_at.elapsed().as_secs_f64());
         result
     }
 
     /// Records the start of a defragmentation.
-    pub(crate) fn defragment(&self) -> DefragmentGuard {
+    pub(crate) fn start_defragment(&self) -> DefragmentGuard {
         self.defragmenting.set(1);
         let in_progress = self.defragmenting.clone();
         DefragmentGuard { in_progress, _timer: self.defragment_seconds.start_timer() }
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn defragmentation_is_in_progress_until_the_guard_drops() {
         let metrics = RequestMetrics::new(&Registry::new()).unwrap();
-        let in_progress = metrics.defragment();
+        let in_progress = metrics.start_defragment();
         assert_eq!(
             (metrics.defragmenting.get(), metrics.defragment_seconds.get_sample_count()),
             (1, 0)

@@ -56,9 +56,10 @@ pub(super) struct WorkCounters {
 
 impl WorkCounters {
     pub(super) fn new(r: &Registry) -> prometheus::Result<Self> {
-        let made = COUNTERS.into_iter().map(|(name, help, get)| Ok((counter(r, name, help)?, get)));
+        let registered =
+            COUNTERS.into_iter().map(|(name, help, get)| Ok((counter(r, name, help)?, get)));
         Ok(Self {
-            counters: Mutex::new(made.collect::<prometheus::Result<_>>()?),
+            counters: Mutex::new(registered.collect::<prometheus::Result<_>>()?),
             put_bytes: gauge(
                 r,
                 "etcd_debugging_mvcc_total_put_size_in_bytes",
@@ -78,16 +79,16 @@ impl WorkCounters {
         })
     }
 
-    pub(super) fn set(&self, state: &State) {
+    pub(super) fn refresh(&self, state: &State) {
         let counters = self.counters.lock();
-        let work = state.work();
+        let activity = state.activity();
         for (counter, get) in counters.iter() {
-            counter.inc_by(get(&work).saturating_sub(counter.get()));
+            counter.inc_by(get(&activity).saturating_sub(counter.get()));
         }
-        let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-        self.put_bytes.set(number(work.keys.put_bytes));
-        self.keys.set(number(state.key_count()));
-        self.watchers_behind.set(number(state.watchers_behind()));
-        self.auth_revision.set(number(state.rights(|auth, _| auth.revision)));
+        let saturating_i64 = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
+        self.put_bytes.set(saturating_i64(activity.keys.put_bytes));
+        self.keys.set(saturating_i64(state.key_count()));
+        self.watchers_behind.set(saturating_i64(state.watchers_behind()));
+        self.auth_revision.set(saturating_i64(state.with_auth(|auth, _| auth.revision)));
     }
 }

@@ -35,7 +35,7 @@ impl From<WatchResponse> for EncodedWatchResponse {
 
 impl EncodedWatchResponse {
     /// Converts the response into an ordinary message.
-    pub(crate) fn message(self) -> Result<WatchResponse, Status> {
+    pub(crate) fn into_message(self) -> Result<WatchResponse, Status> {
         let mut message = self.head;
         for event in self.events {
             message.merge(event).map_err(|error| Status::internal(error.to_string()))?;
@@ -86,13 +86,13 @@ impl Encoder for WatchCodec {
 
     fn encode(
         &mut self,
-        reply: EncodedWatchResponse,
+        response: EncodedWatchResponse,
         buffer: &mut EncodeBuf<'_>,
     ) -> Result<(), Status> {
-        buffer.reserve(reply.encoded_len());
+        buffer.reserve(response.encoded_len());
         let to_status = |error: prost::EncodeError| Status::internal(error.to_string());
-        reply.head.encode(buffer).map_err(to_status)?;
-        for event in &reply.events {
+        response.head.encode(buffer).map_err(to_status)?;
+        for event in &response.events {
             buffer.put_slice(event);
         }
         Ok(())

@@ -46,11 +46,11 @@ impl WatchService {
         &self,
         request: tonic::Request<WatchRequests>,
     ) -> Result<BoxStream<'static, Result<WatchResponse, Status>>, Status> {
-        let replies = self.replies(request)?;
-        Ok(replies.map(|reply| reply.and_then(EncodedWatchResponse::message)).boxed())
+        let responses = self.responses(request)?;
+        Ok(responses.map(|response| response.and_then(EncodedWatchResponse::into_message)).boxed())
     }
 
-    fn replies(
+    fn responses(
         &self,
         request: tonic::Request<WatchRequests>,
     ) -> Result<BoxStream<'static, Result<EncodedWatchResponse, Status>>, Status> {
@@ -60,10 +60,10 @@ impl WatchService {
             return Err(refusal.into());
         }
         let session = WatchSession::new(member, request);
-        let replies = stream::unfold(session, |mut session| async move {
-            session.next().await.map(|reply| (reply, session))
+        let responses = stream::unfold(session, |mut session| async move {
+            session.next().await.map(|response| (response, session))
         });
-        Ok(replies.boxed())
+        Ok(responses.boxed())
     }
 }
 
@@ -73,7 +73,7 @@ impl StreamingService<WatchRequest> for WatchService {
     type Future = BoxFuture<'static, Result<tonic::Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: tonic::Request<Streaming<WatchRequest>>) -> Self::Future {
-        let replies = self.replies(request.map(StreamExt::boxed));
-        Box::pin(async { replies.map(tonic::Response::new) })
+        let responses = self.responses(request.map(StreamExt::boxed));
+        Box::pin(async { responses.map(tonic::Response::new) })
     }
 }

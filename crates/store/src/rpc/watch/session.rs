@@ -43,19 +43,19 @@ pub(super) struct WatchSession {
     requests_closed: bool,
     watchers: WatchStream,
     /// The queued responses, in order.
-    replies: VecDeque<EncodedWatchResponse>,
+    responses: VecDeque<EncodedWatchResponse>,
     /// The watchers that requested progress notifications, and whether each has been idle since the
     /// last tick.
-    quiet: BTreeMap<WatchId, bool>,
+    idle_watchers: BTreeMap<WatchId, bool>,
     tick: Interval,
     /// The watchers that accept fragmented responses.
     fragmented: BTreeSet<WatchId>,
     /// Whether the client requested the progress of the whole stream.
-    progress_wanted: bool,
+    progress_requested: bool,
     /// Becomes ready when the member ends the stream.
     end: BoxFuture<'static, ApiError>,
     /// The status code with which the stream ended.
-    ended: Option<Code>,
+    end_code: Option<Code>,
 }
 
 impl WatchSession {
@@ -74,28 +74,28 @@ impl WatchSession {
             requests: request.into_inner(),
             member,
             requests_closed: false,
-            replies: VecDeque::new(),
-            quiet: BTreeMap::new(),
+            responses: VecDeque::new(),
+            idle_watchers: BTreeMap::new(),
             tick,
             fragmented: BTreeSet::new(),
-            progress_wanted: false,
+            progress_requested: false,
             end: Box::pin(end),
-            ended: None,
+            end_code: None,
         }
     }
 
     /// Returns the next response, or `None` after the last.
     pub(super) async fn next(&mut self) -> Option<Result<EncodedWatchResponse, Status>> {
         loop {
-            if let Some(reply) = self.replies.pop_front() {
+            if let Some(response) = self.responses.pop_front() {
                 self.member.metrics.message_sent(Rpc::Watch);
-                return Some(Ok(reply));
+                return Some(Ok(response));
             }
-            if self.ended.is_some() {
+            if self.end_code.is_some() {
                 return None;
             }
             if let Err(status) = self.step().await {
-                self.ended = Some(status.code());
+                self.end_code = Some(status.code());
                 return Some(Err(status));
             }
         }
@@ -117,29 +117,29 @@ impl WatchSession {
                     self.deliver(delivery);
                 }
             }
-            _ = self.tick.tick(), if !self.quiet.is_empty() => self.notify_idle_watchers(),
-            () = sleep(PROGRESS_RETRY), if self.progress_wanted => {}
+            _ = self.tick.tick(), if !self.idle_watchers.is_empty() => self.notify_idle_watchers(),
+            () = sleep(PROGRESS_RETRY), if self.progress_requested => {}
         }
-        self.answer_progress();
+        self.respond_to_progress_request();
         Ok(())
     }
 
     async fn handle_request(&mut self, request: Option<RequestUnion>) {
         match request {
             Some(RequestUnion::CreateRequest(request)) => {
-                match permitted(&self.member, &self.credentials, &request).await {
+                match check_watch_permission(&self.member, &self.credentials, &request).await {
                     Ok(()) => self.create(request),
                     Err(refusal) => self.refuse(format_as_go_error(refusal)),
                 }
             }
             Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id),
-            Some(RequestUnion::ProgressRequest(_)) => self.progress_wanted = true,
+            Some(RequestUnion::ProgressRequest(_)) => self.progress_requested = true,
             None => {}
         }
     }
 
     fn create(&mut self, request: pb::WatchCreateRequest) {
-        let filtered = |filter: FilterType| request.filters().any(|given| given == filter);
+        let filtered = |filter: FilterType| request.filters().any(|requested| requested == filter);
         let (no_put, no_delete) = (filtered(FilterType::Noput), filtered(FilterType::Nodelete));
         let subscribed = self.watchers.subscribe(WatchRequest {
             watch_id: request.watch_id,
@@ -154,13 +154,13 @@ impl WatchSession {
                 let watch_id = subscribed.watch_id;
                 self.member.metrics.watchers.inc();
                 if request.progress_notify {
-                    self.quiet.insert(watch_id, true);
+                    self.idle_watchers.insert(watch_id, true);
                 }
                 if request.fragment {
                     self.fragmented.insert(watch_id);
                 }
                 let head = self.head(watch_id, subscribed.revision);
-                self.replies.push_back(pb::WatchResponse { created: true, ..head }.into());
+                self.responses.push_back(pb::WatchResponse { created: true, ..head }.into());
                 return;
             }
             Err(WatchError::NegativeRevision) => ApiError::COMPACTED.1.to_owned(),
@@ -172,21 +172,21 @@ impl WatchSession {
     /// Queues a response that rejects a create request.
     fn refuse(&mut self, cancel_reason: String) {
         let head = self.head(NO_WATCHER, self.member.state.revision());
-        let reply = pb::WatchResponse { created: true, canceled: true, cancel_reason, ..head };
-        self.replies.push_back(reply.into());
+        let response = pb::WatchResponse { created: true, canceled: true, cancel_reason, ..head };
+        self.responses.push_back(response.into());
     }
 
     fn cancel(&mut self, watch_id: WatchId) {
         if self.watchers.cancel(watch_id) {
-            self.forget(watch_id);
+            self.remove_watcher(watch_id);
             let head = self.head(watch_id, self.member.state.revision());
-            self.replies.push_back(pb::WatchResponse { canceled: true, ..head }.into());
+            self.responses.push_back(pb::WatchResponse { canceled: true, ..head }.into());
         }
     }
 
-    fn forget(&mut self, watch_id: WatchId) {
+    fn remove_watcher(&mut self, watch_id: WatchId) {
         self.member.metrics.watchers.dec();
-        self.quiet.remove(&watch_id);
+        self.idle_watchers.remove(&watch_id);
         self.fragmented.remove(&watch_id);
     }
 
@@ -194,23 +194,23 @@ impl WatchSession {
         match delivery {
             Delivery::Events { watch_id, events, revision, prev_kv } => {
                 self.member.metrics.events.inc_by(u64::try_from(events.len()).unwrap_or(0));
-                if let Some(quiet) = self.quiet.get_mut(&watch_id) {
-                    *quiet = false;
+                if let Some(is_idle) = self.idle_watchers.get_mut(&watch_id) {
+                    *is_idle = false;
                 }
                 let events = events.iter().map(|event| encode(event, prev_kv)).collect();
-                let reply = EncodedWatchResponse { head: self.head(watch_id, revision), events };
+                let response = EncodedWatchResponse { head: self.head(watch_id, revision), events };
                 if self.fragmented.contains(&watch_id) {
                     let bytes_max = self.member.settings.limits.message_bytes();
-                    self.replies.extend(fragments(reply, bytes_max));
+                    self.responses.extend(fragments(response, bytes_max));
                 } else {
-                    self.replies.push_back(reply);
+                    self.responses.push_back(response);
                 }
             }
             Delivery::Compacted { watch_id, compact_revision } => {
-                self.forget(watch_id);
+                self.remove_watcher(watch_id);
                 let head = self.head(watch_id, self.member.state.revision());
-                let reply = pb::WatchResponse { canceled: true, compact_revision, ..head };
-                self.replies.push_back(reply.into());
+                let response = pb::WatchResponse { canceled: true, compact_revision, ..head };
+                self.responses.push_back(response.into());
             }
         }
     }
@@ -218,26 +218,26 @@ impl WatchSession {
     /// Sends a progress notification to each watcher that had no event since the last tick.
     fn notify_idle_watchers(&mut self) {
         let due: Vec<WatchId> =
-            self.quiet.iter().filter(|(_, quiet)| **quiet).map(|(id, _)| *id).collect();
+            self.idle_watchers.iter().filter(|(_, is_idle)| **is_idle).map(|(id, _)| *id).collect();
         for watch_id in due {
             if let Some(revision) = self.watchers.synced_revision_of(watch_id) {
-                self.replies.push_back(self.head(watch_id, revision).into());
+                self.responses.push_back(self.head(watch_id, revision).into());
             }
         }
-        self.quiet.values_mut().for_each(|quiet| *quiet = true);
+        self.idle_watchers.values_mut().for_each(|is_idle| *is_idle = true);
     }
 
     /// Reports the progress of the whole stream once all events up to that revision are queued.
     /// etcd drops a request that arrives too early; here it waits until it can be answered.
-    fn answer_progress(&mut self) {
-        if !self.progress_wanted {
+    fn respond_to_progress_request(&mut self) {
+        if !self.progress_requested {
             return;
         }
         if self.watchers.watch_ids().next().is_none() {
-            self.progress_wanted = false;
+            self.progress_requested = false;
         } else if let Some(revision) = self.watchers.synced_revision() {
-            self.progress_wanted = false;
-            self.replies.push_back(self.head(NO_WATCHER, revision).into());
+            self.progress_requested = false;
+            self.responses.push_back(self.head(NO_WATCHER, revision).into());
         }
     }
 
@@ -253,7 +253,7 @@ fn format_as_go_error(ApiError(code, text): ApiError) -> String {
 }
 
 /// Checks that the client may read the range it wants to watch.
-async fn permitted(
+async fn check_watch_permission(
     member: &Member,
     credentials: &Credentials,
     request: &pb::WatchCreateRequest,
@@ -270,21 +270,21 @@ async fn permitted(
 impl Drop for WatchSession {
     fn drop(&mut self) {
         let metrics = &self.member.metrics;
-        let left = i64::try_from(self.watchers.watch_ids().count()).unwrap_or(0);
-        metrics.watchers.sub(left);
+        let open_watchers = i64::try_from(self.watchers.watch_ids().count()).unwrap_or(0);
+        metrics.watchers.sub(open_watchers);
         metrics.watch_streams.dec();
         // If the server did not end the stream, the client dropped it.
-        metrics.handled(Rpc::Watch, self.ended.unwrap_or(Code::Cancelled));
+        metrics.handled(Rpc::Watch, self.end_code.unwrap_or(Code::Cancelled));
     }
 }
 
 /// Splits a response into fragments that are smaller than `bytes_max` or contain a single event.
 /// All but the last have the `fragment` flag set.
-fn fragments(reply: EncodedWatchResponse, bytes_max: usize) -> Vec<EncodedWatchResponse> {
-    if reply.events.len() < 2 || reply.encoded_len() < bytes_max {
-        return vec![reply];
+fn fragments(response: EncodedWatchResponse, bytes_max: usize) -> Vec<EncodedWatchResponse> {
+    if response.events.len() < 2 || response.encoded_len() < bytes_max {
+        return vec![response];
     }
-    let EncodedWatchResponse { head, events } = reply;
+    let EncodedWatchResponse { head, events } = response;
     let part = || EncodedWatchResponse {
         head: pb::WatchResponse { fragment: true, ..head.clone() },
         events: vec![],

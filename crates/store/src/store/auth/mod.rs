@@ -217,8 +217,8 @@ impl Auth {
         if !self.enabled {
             return Err(AuthError::NotEnabled);
         }
-        let found = self.users.get(&user).ok_or(AuthError::Failed)?;
-        if found.password.is_none() {
+        let account = self.users.get(&user).ok_or(AuthError::Failed)?;
+        if account.password.is_none() {
             return Err(AuthError::NoPassword);
         }
         self.tokens.insert(token, user);
@@ -241,7 +241,7 @@ impl Auth {
             return Err(AuthError::Management);
         }
         self.users.remove(name).ok_or(AuthError::UserNotFound)?;
-        self.forget_tokens_of(name);
+        self.invalidate_user_tokens(name);
         Ok(true)
     }
 
@@ -250,7 +250,7 @@ impl Auth {
         if user.password.is_some() {
             user.password = Some(password);
         }
-        self.forget_tokens_of(name);
+        self.invalidate_user_tokens(name);
         Ok(true)
     }
 
@@ -297,25 +297,29 @@ impl Auth {
             return Err(AuthError::Management);
         }
         let permissions = self.roles.get_mut(name).ok_or(AuthError::RoleNotFound)?;
-        let same = permissions.iter_mut().find(|granted| granted.range == permission.range);
-        if let Some(granted) = same {
+        let existing = permissions.iter_mut().find(|granted| granted.range == permission.range);
+        if let Some(granted) = existing {
             granted.access = permission.access;
         } else {
             let key = &permission.range.key;
-            let at = permissions.partition_point(|granted| granted.range.key <= *key);
-            permissions.insert(at, permission);
+            let index = permissions.partition_point(|granted| granted.range.key <= *key);
+            permissions.insert(index, permission);
         }
         Ok(true)
     }
 
     fn role_revoke(&mut self, name: &str, range: &KeyRange) -> Result<bool, AuthError> {
         let permissions = self.roles.get_mut(name).ok_or(AuthError::RoleNotFound)?;
-        let before = permissions.len();
+        let previous_len = permissions.len();
         permissions.retain(|granted| granted.range != *range);
-        if permissions.len() < before { Ok(true) } else { Err(AuthError::PermissionNotGranted) }
+        if permissions.len() < previous_len {
+            Ok(true)
+        } else {
+            Err(AuthError::PermissionNotGranted)
+        }
     }
 
-    fn forget_tokens_of(&mut self, name: &str) {
+    fn invalidate_user_tokens(&mut self, name: &str) {
         self.tokens.retain(|_, user| user != name);
     }
 

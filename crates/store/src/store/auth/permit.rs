@@ -68,7 +68,7 @@ impl Auth {
             return Err(AuthError::OldRevision);
         }
         let user = self.users.get(&caller.user).ok_or(AuthError::Denied)?;
-        let granted = user.is_root() || ranges::cover(self.permissions(user), access, range);
+        let granted = user.is_root() || ranges::covers(self.permissions(user), access, range);
         if granted { Ok(()) } else { Err(AuthError::Denied) }
     }
 
@@ -105,8 +105,8 @@ impl Auth {
         caller: Option<&Caller>,
         lease: Option<&Lease>,
     ) -> Result<(), AuthError> {
-        let all = |lease: &Lease| self.permit_keys(caller, lease, Access::Write);
-        lease.map_or(Ok(()), all)
+        let check_keys = |lease: &Lease| self.permit_keys(caller, lease, Access::Write);
+        lease.map_or(Ok(()), check_keys)
     }
 
     fn permit_keys(
@@ -146,8 +146,8 @@ impl Auth {
         leases: &Leases,
         id: LeaseId,
     ) -> Result<(), AuthError> {
-        let all = |lease: &Lease| self.permit_keys(caller, lease, Access::Read);
-        leases.get(id).map_or(Ok(()), all)
+        let check_keys = |lease: &Lease| self.permit_keys(caller, lease, Access::Read);
+        leases.get(id).map_or(Ok(()), check_keys)
     }
 
     /// Checks that the caller may perform the comparisons and both branches of a transaction.

@@ -73,10 +73,10 @@ impl Meta {
         let is_meta = u16_at(page, 8).ok()? & META != 0
             && u32_at(meta, 0).ok()? == MAGIC
             && u32_at(meta, 4).ok()? == VERSION;
-        let is_size = page_size.is_power_of_two() && (512..=1 << 20).contains(&page_size);
+        let is_valid_size = page_size.is_power_of_two() && (512..=1 << 20).contains(&page_size);
         let checksum_ok =
             u64_at(meta, CHECKSUMMED_BYTES).ok()? == fnv(meta.get(..CHECKSUMMED_BYTES)?);
-        if !(is_meta && is_size && checksum_ok) {
+        if !(is_meta && is_valid_size && checksum_ok) {
             return None;
         }
         Some(Self {
@@ -114,23 +114,23 @@ pub(super) fn bucket(root: u64) -> Vec<u8> {
     out
 }
 
-fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> Result<[u8; N], BoltError> {
-    let found = bytes.get(at..).and_then(|rest| rest.first_chunk::<N>());
-    found.copied().ok_or_else(|| BoltError::damaged("an integer field extends beyond its page"))
+fn bytes_at<const N: usize>(bytes: &[u8], offset: usize) -> Result<[u8; N], BoltError> {
+    let field = bytes.get(offset..).and_then(|rest| rest.first_chunk::<N>());
+    field.copied().ok_or_else(|| BoltError::damaged("an integer field extends beyond its page"))
 }
 
-pub(super) fn u16_at(bytes: &[u8], at: usize) -> Result<u16, BoltError> {
-    bytes_at(bytes, at).map(u16::from_le_bytes)
+pub(super) fn u16_at(bytes: &[u8], offset: usize) -> Result<u16, BoltError> {
+    bytes_at(bytes, offset).map(u16::from_le_bytes)
 }
 
-pub(super) fn u32_at(bytes: &[u8], at: usize) -> Result<u32, BoltError> {
-    bytes_at(bytes, at).map(u32::from_le_bytes)
+pub(super) fn u32_at(bytes: &[u8], offset: usize) -> Result<u32, BoltError> {
+    bytes_at(bytes, offset).map(u32::from_le_bytes)
 }
 
-pub(super) fn u64_at(bytes: &[u8], at: usize) -> Result<u64, BoltError> {
-    bytes_at(bytes, at).map(u64::from_le_bytes)
+pub(super) fn u64_at(bytes: &[u8], offset: usize) -> Result<u64, BoltError> {
+    bytes_at(bytes, offset).map(u64::from_le_bytes)
 }
 
-pub(super) fn usize_at(bytes: &[u8], at: usize) -> Result<usize, BoltError> {
-    u32_at(bytes, at).map(|number| usize::try_from(number).unwrap_or(usize::MAX))
+pub(super) fn usize_at(bytes: &[u8], offset: usize) -> Result<usize, BoltError> {
+    u32_at(bytes, offset).map(|number| usize::try_from(number).unwrap_or(usize::MAX))
 }

@@ -113,7 +113,7 @@ impl<'f> Database<'f> {
         };
         match &bucket.location {
             BucketLocation::Page(root) => self.walk(*root, 0, &mut None, &mut visit),
-            BucketLocation::Inline(page) => leaf(page, &mut None, &mut visit),
+            BucketLocation::Inline(page) => visit_leaf(page, &mut None, &mut visit),
         }
     }
 
@@ -127,9 +127,9 @@ impl<'f> Database<'f> {
         if depth > DEPTH_MAX {
             return Err(BoltError::damaged("the page tree is too deep").into());
         }
-        let page = self.page(id)?;
+        let page = self.read_page(id)?;
         match u16_at(&page, 8)? {
-            LEAF => leaf(&page, last, visit),
+            LEAF => visit_leaf(&page, last, visit),
             BRANCH => {
                 for number in 0..usize::from(u16_at(&page, 10)?) {
                     let child = u64_at(&page, HEADER_BYTES + number * ELEMENT_BYTES + 8)?;
@@ -142,54 +142,56 @@ impl<'f> Database<'f> {
     }
 
     /// Reads a page and its overflow pages.
-    fn page(&mut self, id: u64) -> Result<Vec<u8>, BoltError> {
+    fn read_page(&mut self, id: u64) -> Result<Vec<u8>, BoltError> {
         let missing = || BoltError::Damaged(format!("page {id} is missing or invalid"));
-        let at =
-            id.checked_mul(self.page_size).filter(|at| *at < self.bytes).ok_or_else(missing)?;
+        let offset = id
+            .checked_mul(self.page_size)
+            .filter(|offset| *offset < self.bytes)
+            .ok_or_else(missing)?;
         let mut head = [0; HEADER_BYTES];
-        self.file.read_exact_at(&mut head, at)?;
+        self.file.read_exact_at(&mut head, offset)?;
         let pages = u64::from(u32_at(&head, 12)?) + 1;
         let bytes = pages * self.page_size;
-        if u64_at(&head, 0)? != id || bytes > PAGE_BYTES_MAX || bytes > self.bytes - at {
+        if u64_at(&head, 0)? != id || bytes > PAGE_BYTES_MAX || bytes > self.bytes - offset {
             return Err(missing());
         }
         // The total number of pages read cannot exceed the number in the file.
-        let left = self.pages_left.checked_sub(pages);
+        let remaining_pages = self.pages_left.checked_sub(pages);
         self.pages_left =
-            left.ok_or_else(|| BoltError::damaged("the page tree contains a cycle"))?;
+            remaining_pages.ok_or_else(|| BoltError::damaged("the page tree contains a cycle"))?;
         let mut page = vec![0; usize::try_from(bytes).unwrap_or(0)];
-        self.file.read_exact_at(&mut page, at)?;
+        self.file.read_exact_at(&mut page, offset)?;
         Ok(page)
     }
 }
 
-fn meta(file: &File, at: u64) -> Option<Meta> {
+fn meta(file: &File, offset: u64) -> Option<Meta> {
     let mut page = [0; HEADER_BYTES + META_BYTES];
-    file.read_exact_at(&mut page, at).ok()?;
+    file.read_exact_at(&mut page, offset).ok()?;
     Meta::decode(&page)
 }
 
 /// Visits the elements of a leaf, checking that together they fit in the leaf and that their keys
 /// sort after `last`.
-fn leaf<E: From<BoltError>>(
+fn visit_leaf<E: From<BoltError>>(
     page: &[u8],
     last: &mut Option<Vec<u8>>,
     visit: &mut Visit<'_, E>,
 ) -> Result<(), E> {
     let damaged = |reason: &str| E::from(BoltError::damaged(reason));
-    let mut left = page.len();
+    let mut remaining_bytes = page.len();
     for number in 0..usize::from(u16_at(page, 10)?) {
         let start = HEADER_BYTES + number * ELEMENT_BYTES;
-        let (at, key_bytes) = (usize_at(page, start + 4)?, usize_at(page, start + 8)?);
+        let (offset, key_bytes) = (usize_at(page, start + 4)?, usize_at(page, start + 8)?);
         let value_bytes = usize_at(page, start + 12)?;
-        let key = start.saturating_add(at);
+        let key = start.saturating_add(offset);
         let value = key.saturating_add(key_bytes);
         let end = value.saturating_add(value_bytes);
         let (Some(key), Some(value)) = (page.get(key..value), page.get(value..end)) else {
             return Err(damaged("an element goes beyond its page"));
         };
-        let all = left.checked_sub(key_bytes.saturating_add(value_bytes));
-        left = all.ok_or_else(|| damaged("the elements of a page overlap"))?;
+        let after_element = remaining_bytes.checked_sub(key_bytes.saturating_add(value_bytes));
+        remaining_bytes = after_element.ok_or_else(|| damaged("the elements of a page overlap"))?;
         if last.as_deref().is_some_and(|last| last >= key) {
             return Err(damaged("the keys are not in order"));
         }

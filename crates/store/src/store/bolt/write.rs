@@ -28,7 +28,7 @@ struct PageBuilder {
 
 #[derive(Debug)]
 struct Element {
-    at: usize,
+    offset: usize,
     key_bytes: usize,
     kind: BoltElementKind,
 }
@@ -53,7 +53,7 @@ impl PageBuilder {
 
     fn push(&mut self, key: &[u8], value: &[u8], kind: BoltElementKind) {
         self.first_key.get_or_insert_with(|| key.to_vec());
-        self.elements.push(Element { at: self.data.len(), key_bytes: key.len(), kind });
+        self.elements.push(Element { offset: self.data.len(), key_bytes: key.len(), kind });
         self.data.extend_from_slice(key);
         self.data.extend_from_slice(value);
     }
@@ -68,19 +68,19 @@ impl PageBuilder {
         let count = u16::try_from(self.elements.len()).map_err(io::Error::other)?;
         let overflow = to_u32(pages - 1)?;
         let mut out = page::header(id, if is_branch { BRANCH } else { LEAF }, count, overflow);
-        let mut left = self.elements.len();
+        let mut remaining_elements = self.elements.len();
         for element in &self.elements {
-            let at = to_u32(left * ELEMENT_BYTES + element.at)?;
-            left -= 1;
+            let offset = to_u32(remaining_elements * ELEMENT_BYTES + element.offset)?;
+            remaining_elements -= 1;
             match element.kind {
                 BoltElementKind::Value { flags, bytes } => {
                     out.put_u32_le(flags);
-                    out.put_u32_le(at);
+                    out.put_u32_le(offset);
                     out.put_u32_le(to_u32(element.key_bytes)?);
                     out.put_u32_le(to_u32(bytes)?);
                 }
                 BoltElementKind::Child(page) => {
-                    out.put_u32_le(at);
+                    out.put_u32_le(offset);
                     out.put_u32_le(to_u32(element.key_bytes)?);
                     out.put_u64_le(page);
                 }
@@ -102,15 +102,15 @@ fn to_u32(size: usize) -> io::Result<u32> {
 #[derive(Debug)]
 struct PageOutput<W> {
     out: W,
-    next: u64,
+    next_id: u64,
 }
 
 impl<W: Write> PageOutput<W> {
     fn write(&mut self, level: &PageBuilder) -> io::Result<u64> {
-        let id = self.next;
+        let id = self.next_id;
         let bytes = level.encode(id)?;
         self.out.write_all(&bytes)?;
-        self.next += (bytes.len() / PAGE_BYTES) as u64;
+        self.next_id += (bytes.len() / PAGE_BYTES) as u64;
         Ok(id)
     }
 }
@@ -131,8 +131,8 @@ impl Tree {
         flags: u32,
     ) -> io::Result<()> {
         if self.last_key.as_deref().is_some_and(|last| last >= key) {
-            let why = "the keys of a database are not in order";
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+            let reason = "the keys of a database are not in order";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
         }
         let last = self.last_key.get_or_insert_default();
         last.clear();
@@ -195,34 +195,34 @@ pub struct Writer<W: Write + Seek> {
     /// The tree of buckets.
     root: Tree,
     /// The bucket that is being filled.
-    open: Option<(String, Tree)>,
+    current_bucket: Option<(String, Tree)>,
 }
 
 impl<W: Write + Seek> Writer<W> {
     /// Starts a database in an empty file.
     pub fn new(mut out: W) -> io::Result<Self> {
         out.seek(SeekFrom::Start(FIRST_PAGE * PAGE_BYTES as u64))?;
-        let pages = PageOutput { out, next: FIRST_PAGE };
-        Ok(Self { pages, root: Tree::default(), open: None })
+        let pages = PageOutput { out, next_id: FIRST_PAGE };
+        Ok(Self { pages, root: Tree::default(), current_bucket: None })
     }
 
     /// Starts the next bucket, which may remain empty.
     pub fn bucket(&mut self, name: &str) -> io::Result<()> {
-        self.close()?;
-        self.open = Some((name.to_owned(), Tree::default()));
+        self.finish_bucket()?;
+        self.current_bucket = Some((name.to_owned(), Tree::default()));
         Ok(())
     }
 
     /// Appends a pair to the current bucket. The key must sort after all previous keys.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        match &mut self.open {
+        match &mut self.current_bucket {
             Some((_, tree)) => tree.put(&mut self.pages, key, value, 0),
             None => Err(io::Error::new(io::ErrorKind::InvalidInput, "no bucket has been started")),
         }
     }
 
-    fn close(&mut self) -> io::Result<()> {
-        let Some((name, tree)) = self.open.take() else { return Ok(()) };
+    fn finish_bucket(&mut self) -> io::Result<()> {
+        let Some((name, tree)) = self.current_bucket.take() else { return Ok(()) };
         let value = match tree.finish(&mut self.pages)? {
             Some(root) => page::bucket(root),
             // An inline empty leaf.
@@ -234,11 +234,11 @@ impl<W: Write + Seek> Writer<W> {
 
     /// Completes the database by writing the root and meta pages.
     pub fn finish(mut self) -> io::Result<W> {
-        self.close()?;
+        self.finish_bucket()?;
         let Some(root) = std::mem::take(&mut self.root).finish(&mut self.pages)? else {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the database has no bucket"));
         };
-        let PageOutput { mut out, next: end } = self.pages;
+        let PageOutput { mut out, next_id: end } = self.pages;
         out.seek(SeekFrom::Start(0))?;
         for transaction in 0..2 {
             let meta = Meta {

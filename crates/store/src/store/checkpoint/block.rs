@@ -94,8 +94,8 @@ impl BlockEntry {
     /// Marks the record at position `number`, of size `bytes`, as dead. Returns whether it was
     /// live.
     pub(super) fn mark_dead(&mut self, number: u32, bytes: usize) -> bool {
-        let Err(at) = self.dead.binary_search(&number) else { return false };
-        self.dead.insert(at, number);
+        let Err(index) = self.dead.binary_search(&number) else { return false };
+        self.dead.insert(index, number);
         self.live_bytes = self.live_bytes.saturating_sub(bytes as u64);
         true
     }
@@ -114,8 +114,8 @@ impl BlockEntry {
         if !self.is_intact(first, &content) {
             return Err(damaged("a block's checksum is wrong"));
         }
-        let all: Result<_, CodecError> = records(content).collect();
-        all.map_err(|error| damaged(&error.to_string()))
+        let decoded: Result<_, CodecError> = records(content).collect();
+        decoded.map_err(|error| damaged(&error.to_string()))
     }
 
     pub(super) fn encode(&self) -> Bytes {
@@ -127,10 +127,10 @@ impl BlockEntry {
         out.unsigned(self.live_bytes);
         out.bytes(&self.last);
         // Delta-encode the positions, which keeps the numbers small.
-        let mut before = 0;
+        let mut previous = 0;
         for &number in &self.dead {
-            out.unsigned((number - before).into());
-            before = number;
+            out.unsigned((number - previous).into());
+            previous = number;
         }
         out.finish()
     }
@@ -144,8 +144,9 @@ impl BlockEntry {
         let last = value.bytes()?.to_vec();
         let mut dead: Vec<u32> = Vec::new();
         while value.remaining() > 0 {
-            let before = dead.last().copied().unwrap_or(0);
-            let next = before.checked_add(number(value.unsigned()?)?).ok_or(CodecError::Number)?;
+            let previous = dead.last().copied().unwrap_or(0);
+            let next =
+                previous.checked_add(number(value.unsigned()?)?).ok_or(CodecError::Number)?;
             dead.push(next);
         }
         Ok(Self { offset, len, checksum, records, live_bytes, last, dead })
@@ -156,8 +157,8 @@ impl BlockEntry {
 pub(super) fn records(content: Bytes) -> impl Iterator<Item = Result<(Bytes, Bytes), CodecError>> {
     let mut content = Reader::new(content);
     std::iter::from_fn(move || {
-        let is_more = content.remaining() > 0;
-        is_more.then(|| Ok((content.bytes()?, content.bytes()?)))
+        let has_more = content.remaining() > 0;
+        has_more.then(|| Ok((content.bytes()?, content.bytes()?)))
     })
 }
 

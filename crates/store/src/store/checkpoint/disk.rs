@@ -25,25 +25,25 @@ impl Syncer {
         self.sync_dir(dir, true)
     }
 
-    fn sync_dir(&mut self, dir: &Path, top: bool) -> io::Result<()> {
+    fn sync_dir(&mut self, dir: &Path, is_top_level: bool) -> io::Result<()> {
         let mut new_names = false;
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
             let path = entry.path();
-            let new = !self.seen.contains(&path);
+            let is_new = !self.seen.contains(&path);
             // The backend may remove its own files concurrently.
             let Some(kind) = none_if_not_found(entry.file_type())? else { continue };
             if kind.is_dir() {
                 fs::set_permissions(&path, Permissions::from_mode(0o700))?;
                 self.sync_dir(&path, false)?;
-            } else if top || new {
+            } else if is_top_level || is_new {
                 let Some(file) = none_if_not_found(File::open(&path))? else { continue };
-                if new {
+                if is_new {
                     file.set_permissions(Permissions::from_mode(0o600))?;
                 }
                 file.sync_data()?;
             }
-            if new {
+            if is_new {
                 new_names = true;
                 self.seen.insert(path);
             }
@@ -86,20 +86,20 @@ pub(super) fn set_aside(dir: &Path, now: OffsetDateTime) -> io::Result<Option<Pa
     }
     let parent_dir = parent(dir);
     let name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let earlier = format!("{name}.damaged-");
+    let damaged_prefix = format!("{name}.damaged-");
     for entry in fs::read_dir(parent_dir)? {
         let entry = entry?;
-        if entry.file_name().to_string_lossy().starts_with(&earlier) {
+        if entry.file_name().to_string_lossy().starts_with(&damaged_prefix) {
             remove_dir_all(&entry.path())?;
         }
     }
     let date = now
         .format(format_description!("[year][month][day]T[hour][minute][second]Z"))
         .map_err(io::Error::other)?;
-    let aside = with_suffix(dir, &format!(".damaged-{date}"));
-    fs::rename(dir, &aside)?;
+    let damaged_dir = with_suffix(dir, &format!(".damaged-{date}"));
+    fs::rename(dir, &damaged_dir)?;
     sync_dir(parent_dir)?;
-    Ok(Some(aside))
+    Ok(Some(damaged_dir))
 }
 
 /// Replaces `dir` with the directory `new` and removes the old contents.

@@ -57,10 +57,10 @@ pub(super) fn edit(
     let changes: BTreeMap<&[u8], Option<&Bytes>> =
         changes.iter().map(|(key, value)| (key.as_slice(), value.as_ref())).collect();
     let directory = Directory { mark: mark.cloned(), ..directory.clone() };
-    let done = IndexChanges { directory, ..IndexChanges::default() };
-    let mut edit = IndexEditor { reader, done, builder: None, opened: None };
+    let pending = IndexChanges { directory, ..IndexChanges::default() };
+    let mut edit = IndexEditor { reader, pending, builder: None, open_block: None };
     for (key, value) in changes {
-        edit.change(key, value)?;
+        edit.apply_change(key, value)?;
     }
     edit.finish()
 }
@@ -71,11 +71,11 @@ pub(super) fn prefixed(first: u8, key: &[u8]) -> Vec<u8> {
 
 struct IndexEditor<'a> {
     reader: &'a dyn IndexReader,
-    done: IndexChanges,
+    pending: IndexChanges,
     /// The block under construction.
     builder: Option<BlockBuilder>,
     /// The block that was searched for the previous key.
-    opened: Option<OpenBlock>,
+    open_block: Option<OpenBlock>,
 }
 
 /// An existing block whose records are being replaced or deleted.
@@ -86,31 +86,31 @@ struct OpenBlock {
     sum: u128,
     entry: BlockEntry,
     /// The position and size of each record, by key.
-    numbers: BTreeMap<Bytes, (u32, usize)>,
+    positions: BTreeMap<Bytes, (u32, usize)>,
     is_changed: bool,
 }
 
 impl IndexEditor<'_> {
     /// Applies one change. Must be called in key order.
-    fn change(&mut self, key: &[u8], value: Option<&Bytes>) -> Result<(), CheckpointError> {
-        if key > self.done.directory.last.as_slice() {
+    fn apply_change(&mut self, key: &[u8], value: Option<&Bytes>) -> Result<(), CheckpointError> {
+        if key > self.pending.directory.last.as_slice() {
             if let Some(value) = value {
                 self.append(key, value);
             }
             return Ok(());
         }
-        let own = prefixed(RECORD, key);
-        let old = self.reader.entry(&own)?;
+        let record_key = prefixed(RECORD, key);
+        let old = self.reader.entry(&record_key)?;
         match &old {
             Some(old) => self.subtract_record(key, old)?,
             None => self.mark_dead(key)?,
         }
         match value {
             Some(value) => {
-                self.done.directory.add_record(key.len() + value.len());
-                self.write(own, value);
+                self.pending.directory.add_record(key.len() + value.len());
+                self.write(record_key, value);
             }
-            None if old.is_some() => self.done.entries.push((own, None)),
+            None if old.is_some() => self.pending.entries.push((record_key, None)),
             None => {}
         }
         Ok(())
@@ -122,7 +122,7 @@ impl IndexEditor<'_> {
             Some(builder) => builder.push(key, value),
             None => self.builder = Some(BlockBuilder::new(key, value)),
         }
-        let directory = &mut self.done.directory;
+        let directory = &mut self.pending.directory;
         directory.add_record(key.len() + value.len());
         directory.last.clear();
         directory.last.extend_from_slice(key);
@@ -133,9 +133,9 @@ impl IndexEditor<'_> {
 
     fn end_block(&mut self) {
         let Some(builder) = self.builder.take() else { return };
-        let (first, entry, content) = builder.finish(self.done.directory.blocks_end);
-        self.done.directory.blocks_end += entry.len;
-        self.done.content.extend_from_slice(&content);
+        let (first, entry, content) = builder.finish(self.pending.directory.blocks_end);
+        self.pending.directory.blocks_end += entry.len;
+        self.pending.content.extend_from_slice(&content);
         self.write(prefixed(BLOCK, &first), &entry.encode());
     }
 
@@ -143,14 +143,14 @@ impl IndexEditor<'_> {
     fn write(&mut self, key: Vec<u8>, value: &[u8]) {
         let sealed = seal(&key, value);
         let (sum, _) = split(&sealed).unwrap_or_default();
-        self.done.directory.add_entry(sum);
-        self.done.entries.push((key, Some(sealed)));
+        self.pending.directory.add_entry(sum);
+        self.pending.entries.push((key, Some(sealed)));
     }
 
     /// Subtracts a standalone record from the directory's counters.
     fn subtract_record(&mut self, key: &[u8], old: &[u8]) -> Result<(), CheckpointError> {
         let (sum, value) = split(old).ok_or_else(|| damaged("an entry is too short"))?;
-        let directory = &mut self.done.directory;
+        let directory = &mut self.pending.directory;
         directory
             .remove_entry(sum)
             .and_then(|()| directory.remove_record(key.len() + value.len()))
@@ -159,49 +159,50 @@ impl IndexEditor<'_> {
 
     /// Marks the record as dead if it is stored in a block.
     fn mark_dead(&mut self, key: &[u8]) -> Result<(), CheckpointError> {
-        let is_here = |opened: &OpenBlock| *key <= *opened.entry.last;
-        if !self.opened.as_ref().is_some_and(is_here) {
+        let is_in_block = |open_block: &OpenBlock| *key <= *open_block.entry.last;
+        if !self.open_block.as_ref().is_some_and(is_in_block) {
             self.close()?;
-            self.opened = self.open(key)?;
+            self.open_block = self.open(key)?;
         }
-        let Some(opened) = &mut self.opened else { return Ok(()) };
-        let Some(&(number, bytes)) = opened.numbers.get(key) else { return Ok(()) };
-        if !opened.entry.mark_dead(number, bytes) {
+        let Some(open_block) = &mut self.open_block else { return Ok(()) };
+        let Some(&(number, bytes)) = open_block.positions.get(key) else { return Ok(()) };
+        if !open_block.entry.mark_dead(number, bytes) {
             return Ok(());
         }
-        opened.is_changed = true;
-        let removed = self.done.directory.remove_record(bytes);
+        open_block.is_changed = true;
+        let removed = self.pending.directory.remove_record(bytes);
         removed.ok_or_else(|| damaged("the index holds more records than the directory counts"))
     }
 
     /// Opens the block whose key range contains `key`.
     fn open(&self, key: &[u8]) -> Result<Option<OpenBlock>, CheckpointError> {
-        let Some((found, sealed)) = self.reader.entry_before(&prefixed(BLOCK, key))? else {
+        let Some((block_key, sealed)) = self.reader.entry_before(&prefixed(BLOCK, key))? else {
             return Ok(None);
         };
-        let Some((&BLOCK, first)) = found.split_first() else { return Ok(None) };
-        let (sum, entry) = read_entry(&found, &sealed)?;
+        let Some((&BLOCK, first)) = block_key.split_first() else { return Ok(None) };
+        let (sum, entry) = read_entry(&block_key, &sealed)?;
         if *key > *entry.last {
             return Ok(None);
         }
         let content = self.reader.content(entry.offset, entry.len)?;
-        let mut numbers = BTreeMap::new();
+        let mut positions = BTreeMap::new();
         for (number, (key, value)) in (0..).zip(entry.read(first, content)?) {
             let bytes = key.len() + value.len();
-            numbers.insert(key, (number, bytes));
+            positions.insert(key, (number, bytes));
         }
-        Ok(Some(OpenBlock { key: found, sum, entry, numbers, is_changed: false }))
+        Ok(Some(OpenBlock { key: block_key, sum, entry, positions, is_changed: false }))
     }
 
     /// Writes or removes the index entry of the open block, if it changed.
     fn close(&mut self) -> Result<(), CheckpointError> {
-        let Some(OpenBlock { key, sum, entry, is_changed: true, .. }) = self.opened.take() else {
+        let Some(OpenBlock { key, sum, entry, is_changed: true, .. }) = self.open_block.take()
+        else {
             return Ok(());
         };
-        let removed = self.done.directory.remove_entry(sum);
+        let removed = self.pending.directory.remove_entry(sum);
         removed.ok_or_else(|| damaged("the index holds more entries than the directory counts"))?;
         if entry.is_dead() {
-            self.done.entries.push((key, None));
+            self.pending.entries.push((key, None));
         } else {
             self.write(key, &entry.encode());
         }
@@ -211,9 +212,9 @@ impl IndexEditor<'_> {
     fn finish(mut self) -> Result<IndexChanges, CheckpointError> {
         self.close()?;
         self.end_block();
-        let directory = seal(DIRECTORY, &self.done.directory.encode());
-        self.done.entries.push((DIRECTORY.to_vec(), Some(directory)));
-        Ok(self.done)
+        let directory = seal(DIRECTORY, &self.pending.directory.encode());
+        self.pending.entries.push((DIRECTORY.to_vec(), Some(directory)));
+        Ok(self.pending)
     }
 }
 
@@ -260,10 +261,10 @@ mod tests {
 
     impl Memory {
         fn apply(&mut self, changes: &[Change], mark: Option<&CheckpointMark>) {
-            let done = edit(self, &self.directory, changes, mark).unwrap();
-            self.blocks.extend_from_slice(&done.content);
-            assert_eq!(self.blocks.len() as u64, done.directory.blocks_end);
-            for (key, value) in done.entries {
+            let pending = edit(self, &self.directory, changes, mark).unwrap();
+            self.blocks.extend_from_slice(&pending.content);
+            assert_eq!(self.blocks.len() as u64, pending.directory.blocks_end);
+            for (key, value) in pending.entries {
                 match value {
                     Some(value) => drop(self.index.insert(key, value)),
                     None => assert!(
@@ -272,7 +273,7 @@ mod tests {
                     ),
                 }
             }
-            self.directory = done.directory;
+            self.directory = pending.directory;
         }
 
         /// Returns all records and asserts that the directory matches them.
@@ -281,20 +282,21 @@ mod tests {
             let mut counted = self.directory.with_zero_counts();
             let mut last_block = Vec::new();
             for (key, sealed) in &self.index {
-                let Some((first, own)) = key.split_first().filter(|_| key != DIRECTORY) else {
+                let Some((first, record_key)) = key.split_first().filter(|_| key != DIRECTORY)
+                else {
                     continue;
                 };
-                let found = if *first == RECORD {
+                let block_key = if *first == RECORD {
                     let (sum, value) = unseal(key, sealed).unwrap();
                     counted.add_entry(sum);
-                    vec![(Bytes::copy_from_slice(own), Bytes::copy_from_slice(value))]
+                    vec![(Bytes::copy_from_slice(record_key), Bytes::copy_from_slice(value))]
                 } else {
                     let (sum, entry) = read_entry(key, sealed).unwrap();
                     counted.add_entry(sum);
-                    assert!(last_block.as_slice() < own, "blocks follow each other");
+                    assert!(last_block.as_slice() < record_key, "blocks follow each other");
                     last_block.clone_from(&entry.last);
                     let content = self.content(entry.offset, entry.len).unwrap();
-                    assert!(entry.is_intact(own, &content));
+                    assert!(entry.is_intact(record_key, &content));
                     let all = (0..).zip(records(content)).filter(|(at, _)| entry.is_live(*at));
                     let live: Vec<_> = all.map(|(_, record)| record.unwrap()).collect();
                     let bytes = live.iter().map(|(key, value)| (key.len() + value.len()) as u64);
@@ -302,7 +304,7 @@ mod tests {
                     assert!(!live.is_empty(), "a dead block is removed");
                     live
                 };
-                for (key, value) in found {
+                for (key, value) in block_key {
                     counted.add_record(key.len() + value.len());
                     assert_eq!(state.insert(key.to_vec(), value), None, "each key is stored once");
                 }
@@ -329,9 +331,9 @@ mod tests {
             let (mut memory, mut state, mut next) = (Memory::default(), State::new(), 0_u32);
             for (at, batch) in batches.into_iter().enumerate() {
                 let mut changes: Vec<Change> = Vec::new();
-                for (nth, (own, size)) in batch.into_iter().enumerate() {
-                    let key = match (own, size) {
-                        (Some(own), _) => vec![own],
+                for (nth, (record_key, size)) in batch.into_iter().enumerate() {
+                    let key = match (record_key, size) {
+                        (Some(record_key), _) => vec![record_key],
                         (None, Some(_)) => {
                             next += 1;
                             [b"v", &next.to_be_bytes()[..]].concat()

@@ -43,8 +43,10 @@ pub(super) struct BackendManager {
 }
 
 /// Runs a closure and converts a panic into an error.
-fn catch_panic<T>(what: impl FnOnce() -> Result<T, CheckpointError>) -> Result<T, CheckpointError> {
-    catch_unwind(AssertUnwindSafe(what)).unwrap_or_else(|panic| {
+fn catch_panic<T>(
+    operation: impl FnOnce() -> Result<T, CheckpointError>,
+) -> Result<T, CheckpointError> {
+    catch_unwind(AssertUnwindSafe(operation)).unwrap_or_else(|panic| {
         let text = panic
             .downcast_ref::<String>()
             .map(String::as_str)
@@ -60,12 +62,12 @@ impl BackendManager {
     pub(super) fn open(
         dir: &Path,
         open: Opener,
-        each: &mut dyn FnMut(&[u8], Bytes),
+        on_record: &mut dyn FnMut(&[u8], Bytes),
     ) -> Result<(Self, CheckpointLoad), CheckpointError> {
         remove_dir_all(&disk::with_suffix(dir, ".new"))?;
         let existed = dir.try_exists()?;
         create_private_dir(dir)?;
-        let mut keeper = Self {
+        let mut manager = Self {
             dir: dir.to_owned(),
             open,
             backend: None,
@@ -74,21 +76,21 @@ impl BackendManager {
         };
         let loaded = catch_panic(|| {
             let backend = open(dir)?;
-            let mark = keeper.backend.insert(ManuallyDrop::new(backend)).load(each)?;
+            let mark = manager.backend.insert(ManuallyDrop::new(backend)).load(on_record)?;
             Ok(mark)
         });
         match loaded {
-            Ok(Some(mark)) => Ok((keeper, CheckpointLoad::State(mark))),
+            Ok(Some(mark)) => Ok((manager, CheckpointLoad::State(mark))),
             Ok(None) => {
                 // Incremental changes on top of a missing state would look like a full state, so
                 // only a reset may follow.
-                keeper.close()?;
+                manager.close()?;
                 let reason = existed.then(|| "the checkpoint is incomplete".to_owned());
-                Ok((keeper, CheckpointLoad::Nothing { reason }))
+                Ok((manager, CheckpointLoad::Nothing { reason }))
             }
             Err(error) => {
-                keeper.abandon(&error);
-                Ok((keeper, CheckpointLoad::Nothing { reason: Some(error.to_string()) }))
+                manager.abandon(&error);
+                Ok((manager, CheckpointLoad::Nothing { reason: Some(error.to_string()) }))
             }
         }
     }
@@ -117,7 +119,7 @@ impl BackendManager {
         }
         catch_panic(|| backend.flush())?;
         self.syncer.sync(&self.dir)?;
-        if self.is_half_dead()?
+        if self.needs_rewrite()?
             && let RewriteOutcome::Unchanged(error) = self.rewrite()?
         {
             tracing::warn!(%error, "cannot rewrite the checkpoint; keeping it unchanged");
@@ -184,12 +186,13 @@ impl BackendManager {
 
     /// Returns the size of the checkpoint.
     pub(super) fn size(&self) -> Result<CheckpointSize, CheckpointError> {
-        let (records, live_bytes) = self.backend.as_ref().map_or((0, 0), |one| one.live());
+        let (records, live_bytes) =
+            self.backend.as_ref().map_or((0, 0), |backend| backend.live_totals());
         let disk_bytes = if self.dir.try_exists()? { disk::size(&self.dir)? } else { 0 };
         Ok(CheckpointSize { live_bytes, disk_bytes, records })
     }
 
-    fn is_half_dead(&self) -> Result<bool, CheckpointError> {
+    fn needs_rewrite(&self) -> Result<bool, CheckpointError> {
         let CheckpointSize { live_bytes, disk_bytes, .. } = self.size()?;
         Ok(disk_bytes >= self.rewrite_at_bytes && live_bytes.saturating_mul(2) < disk_bytes)
     }

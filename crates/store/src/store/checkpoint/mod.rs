@@ -121,7 +121,7 @@ trait Backend: Send {
     /// Passes all records to `on_record`. Returns `None` if the backend holds no complete state.
     fn load(
         &mut self,
-        each: &mut dyn FnMut(&[u8], Bytes),
+        on_record: &mut dyn FnMut(&[u8], Bytes),
     ) -> Result<Option<CheckpointMark>, CheckpointError>;
 
     /// Writes the changes and the mark in one transaction. Not durable before [`Backend::flush`].
@@ -135,5 +135,5 @@ trait Backend: Send {
     fn flush(&mut self) -> Result<(), CheckpointError>;
 
     /// Returns the number of records and the total size of their keys and values.
-    fn live(&self) -> (u64, u64);
+    fn live_totals(&self) -> (u64, u64);
 }

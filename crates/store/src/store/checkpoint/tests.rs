@@ -347,7 +347,7 @@ impl Backend for PanickingBackend {
         Ok(())
     }
 
-    fn live(&self) -> (u64, u64) {
+    fn live_totals(&self) -> (u64, u64) {
         (0, 0)
     }
 }

@@ -47,17 +47,17 @@ impl Checkpointer {
     /// records must be discarded.
     pub fn open(
         dir: &Path,
-        mut each: impl FnMut(&[u8], Bytes),
+        mut on_record: impl FnMut(&[u8], Bytes),
     ) -> Result<(Self, CheckpointLoad), CheckpointError> {
-        Self::open_with(dir, |dir| Ok(Box::new(SledBackend::open(dir)?)), &mut each)
+        Self::open_with(dir, |dir| Ok(Box::new(SledBackend::open(dir)?)), &mut on_record)
     }
 
     pub(super) fn open_with(
         dir: &Path,
         open: Opener,
-        each: &mut dyn FnMut(&[u8], Bytes),
+        on_record: &mut dyn FnMut(&[u8], Bytes),
     ) -> Result<(Self, CheckpointLoad), CheckpointError> {
-        let (manager, loaded) = BackendManager::open(dir, open, each)?;
+        let (manager, loaded) = BackendManager::open(dir, open, on_record)?;
         let (sender, receiver) = mpsc::channel();
         let thread = std::thread::Builder::new()
             .name("checkpoint".to_owned())
@@ -69,30 +69,30 @@ impl Checkpointer {
     /// after writing the previous one, and writes all of them even if the checkpoint is closed
     /// meanwhile. After an error the checkpoint is set aside or incomplete, and the next batch must
     /// be a reset with the full state; the member keeps running.
-    pub fn commit(&self, batches: Batches, done: CheckpointCallback) {
-        self.send(Request::Commit(batches, done));
+    pub fn commit(&self, batches: Batches, on_done: CheckpointCallback) {
+        self.send(Request::Commit(batches, on_done));
     }
 
     /// Rewrites the checkpoint into a new directory to reclaim dead space.
-    pub fn defragment(&self, done: CheckpointCallback) {
-        self.send(Request::Defragment(done));
+    pub fn defragment(&self, on_done: CheckpointCallback) {
+        self.send(Request::Defragment(on_done));
     }
 
     /// Passes the size of the checkpoint to `on_done`.
-    pub fn size(&self, done: CheckpointCallback<CheckpointSize>) {
-        self.send(Request::Size(done));
+    pub fn size(&self, on_done: CheckpointCallback<CheckpointSize>) {
+        self.send(Request::Size(on_done));
     }
 
     fn send(&self, request: Request) {
         let unsent = match &self.sender {
-            Some(sender) => sender.send(request).err().map(|refused| refused.0),
+            Some(sender) => sender.send(request).err().map(|error| error.0),
             None => Some(request),
         };
         match unsent {
-            Some(Request::Commit(_, done) | Request::Defragment(done)) => {
-                done(Err(CheckpointError::Closed));
+            Some(Request::Commit(_, on_done) | Request::Defragment(on_done)) => {
+                on_done(Err(CheckpointError::Closed));
             }
-            Some(Request::Size(done)) => done(Err(CheckpointError::Closed)),
+            Some(Request::Size(on_done)) => on_done(Err(CheckpointError::Closed)),
             None => {}
         }
     }
@@ -137,15 +137,15 @@ fn run(mut manager: BackendManager, requests: &Receiver<Request>) {
         };
         is_idle = false;
         match request {
-            Request::Commit(batches, done) => {
-                done(commit(&mut manager, batches));
+            Request::Commit(batches, on_done) => {
+                on_done(commit(&mut manager, batches));
                 k3sup_rs_allocator::release_unused();
             }
-            Request::Defragment(done) => {
-                done(manager.defragment());
+            Request::Defragment(on_done) => {
+                on_done(manager.defragment());
                 k3sup_rs_allocator::release_unused();
             }
-            Request::Size(done) => done(manager.size()),
+            Request::Size(on_done) => on_done(manager.size()),
         }
     }
 }

@@ -92,13 +92,13 @@ enum LoadedEntry {
 type LoadedEntries = Result<Vec<LoadedEntry>, CheckpointError>;
 
 /// Reads all entries until the receiver is dropped.
-fn read(db: &sled::Db, blocks: &BlockFile, sender: &SyncSender<LoadedEntries>) {
-    let mut all = db.iter().filter_map(|entry| match entry {
+fn read_all_entries(db: &sled::Db, blocks: &BlockFile, sender: &SyncSender<LoadedEntries>) {
+    let mut loaded = db.iter().filter_map(|entry| match entry {
         Ok((key, sealed)) => load_entry(blocks, &key, &sealed).transpose(),
         Err(error) => Some(Err(backend_error(error))),
     });
     loop {
-        let entries: LoadedEntries = all.by_ref().take(LOAD_ENTRIES).collect();
+        let entries: LoadedEntries = loaded.by_ref().take(LOAD_ENTRIES).collect();
         let is_last = entries.as_ref().map_or(true, Vec::is_empty);
         if sender.send(entries).is_err() || is_last {
             return;
@@ -113,11 +113,11 @@ fn load_entry(
     sealed: &[u8],
 ) -> Result<Option<LoadedEntry>, CheckpointError> {
     match key.split_first() {
-        Some((&RECORD, own)) => {
+        Some((&RECORD, record_key)) => {
             let (sum, value) =
                 unseal(key, sealed).ok_or_else(|| damaged("a record's checksum is wrong"))?;
             let value = Bytes::copy_from_slice(value);
-            Ok(Some(LoadedEntry::Standalone { key: own.to_vec(), sum, value }))
+            Ok(Some(LoadedEntry::Standalone { key: record_key.to_vec(), sum, value }))
         }
         Some((&BLOCK, first)) => read_block(blocks, key, first, sealed).map(Some),
         _ if key == DIRECTORY => Ok(None),
@@ -133,8 +133,8 @@ fn read_block(
     sealed: &[u8],
 ) -> Result<LoadedEntry, CheckpointError> {
     let (sum, entry) = read_entry(key, sealed)?;
-    let all = entry.read(first, blocks.read(entry.offset, entry.len)?.into())?;
-    let live = (0..).zip(all).filter(|(number, _)| entry.is_live(*number));
+    let all_records = entry.read(first, blocks.read(entry.offset, entry.len)?.into())?;
+    let live = (0..).zip(all_records).filter(|(number, _)| entry.is_live(*number));
     let records = live.map(|(_, record)| record).collect();
     Ok(LoadedEntry::Block { sum, records })
 }
@@ -157,20 +157,24 @@ pub(super) fn free_replaced() {
 }
 
 /// Adds an entry to the counters and passes its records to `on_record`.
-fn emit_records(entry: LoadedEntry, counted: &mut Directory, each: &mut dyn FnMut(&[u8], Bytes)) {
-    let mut emit = |counted: &mut Directory, key: &[u8], value: Bytes| {
-        counted.add_record(key.len() + value.len());
-        each(key, value);
+fn emit_records(
+    entry: LoadedEntry,
+    totals: &mut Directory,
+    on_record: &mut dyn FnMut(&[u8], Bytes),
+) {
+    let mut emit = |totals: &mut Directory, key: &[u8], value: Bytes| {
+        totals.add_record(key.len() + value.len());
+        on_record(key, value);
     };
     match entry {
         LoadedEntry::Standalone { key, sum, value } => {
-            counted.add_entry(sum);
-            emit(counted, &key, value);
+            totals.add_entry(sum);
+            emit(totals, &key, value);
         }
         LoadedEntry::Block { sum, records } => {
-            counted.add_entry(sum);
+            totals.add_entry(sum);
             for (key, value) in records {
-                emit(counted, &key, value);
+                emit(totals, &key, value);
             }
         }
     }
@@ -182,8 +186,8 @@ impl IndexReader for SledBackend {
     }
 
     fn entry_before(&self, key: &[u8]) -> Result<Option<IndexPair>, CheckpointError> {
-        let found = self.db.range(..=key).next_back().transpose().map_err(backend_error)?;
-        Ok(found.map(|(key, sealed)| (key.to_vec(), sealed.to_vec())))
+        let entry = self.db.range(..=key).next_back().transpose().map_err(backend_error)?;
+        Ok(entry.map(|(key, sealed)| (key.to_vec(), sealed.to_vec())))
     }
 
     fn content(&self, offset: u64, len: u64) -> Result<Bytes, CheckpointError> {
@@ -194,23 +198,23 @@ impl IndexReader for SledBackend {
 impl Backend for SledBackend {
     fn load(
         &mut self,
-        each: &mut dyn FnMut(&[u8], Bytes),
+        on_record: &mut dyn FnMut(&[u8], Bytes),
     ) -> Result<Option<CheckpointMark>, CheckpointError> {
         let Some(mark) = self.directory.mark.clone() else { return Ok(None) };
-        let mut counted = self.directory.with_zero_counts();
+        let mut totals = self.directory.with_zero_counts();
         let (sender, receiver) = mpsc::sync_channel(LOAD_BATCHES);
         let (db, blocks) = (&self.db, &self.blocks);
         std::thread::scope(|scope| {
-            scope.spawn(move || read(db, blocks, &sender));
+            scope.spawn(move || read_all_entries(db, blocks, &sender));
             receiver.into_iter().try_for_each(|entries: LoadedEntries| {
-                entries?.into_iter().for_each(|entry| emit_records(entry, &mut counted, each));
+                entries?.into_iter().for_each(|entry| emit_records(entry, &mut totals, on_record));
                 Ok::<_, CheckpointError>(())
             })
         })?;
-        if counted != self.directory {
+        if totals != self.directory {
             let reason = format!(
                 "found {} records, expected {}; some are missing or stale",
-                counted.records, self.directory.records
+                totals.records, self.directory.records
             );
             return Err(CheckpointError::Damaged(reason));
         }
@@ -222,21 +226,21 @@ impl Backend for SledBackend {
         changes: &[Change],
         mark: Option<&CheckpointMark>,
     ) -> Result<(), CheckpointError> {
-        let edited = edit(self, &self.directory, changes, mark)?;
-        self.blocks.append(self.directory.blocks_end, &edited.content)?;
+        let index_changes = edit(self, &self.directory, changes, mark)?;
+        self.blocks.append(self.directory.blocks_end, &index_changes.content)?;
         if mark.is_some() {
             // Sync the blocks before the index refers to them.
             self.blocks.sync()?;
         }
         let mut batch = sled::Batch::default();
-        for (key, value) in edited.entries {
+        for (key, value) in index_changes.entries {
             match value {
                 Some(value) => batch.insert(key, value),
                 None => batch.remove(key),
             }
         }
         self.db.apply_batch(batch).map_err(backend_error)?;
-        self.directory = edited.directory;
+        self.directory = index_changes.directory;
         free_replaced();
         Ok(())
     }
@@ -245,7 +249,7 @@ impl Backend for SledBackend {
         self.db.flush().map(drop).map_err(backend_error)
     }
 
-    fn live(&self) -> (u64, u64) {
+    fn live_totals(&self) -> (u64, u64) {
         (self.directory.records, self.directory.live_bytes)
     }
 }

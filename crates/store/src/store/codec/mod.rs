@@ -162,20 +162,20 @@ fn write_system_put(
 
 /// Decodes the output of [`encode`]. Keys and values are slices of `input` and keep it alive.
 pub fn decode(input: Bytes) -> Result<Command, CodecError> {
-    let mut from = Reader::new(input);
-    let version = from.byte()?;
+    let mut reader = Reader::new(input);
+    let version = reader.byte()?;
     if version != VERSION {
         return Err(CodecError::Version(version));
     }
-    let command = match from.byte()? {
+    let command = match reader.byte()? {
         tag::AS => {
-            let caller = Caller { user: from.string()?, revision: from.unsigned()? };
-            let tag = from.byte()?;
-            Command::As { caller, command: Box::new(read_command(tag, &mut from)?) }
+            let caller = Caller { user: reader.string()?, revision: reader.unsigned()? };
+            let tag = reader.byte()?;
+            Command::As { caller, command: Box::new(read_command(tag, &mut reader)?) }
         }
-        tag => read_command(tag, &mut from)?,
+        tag => read_command(tag, &mut reader)?,
     };
-    if from.remaining() > 0 {
+    if reader.remaining() > 0 {
         return Err(CodecError::Trailing);
     }
     Ok(command)
@@ -191,48 +191,48 @@ pub fn decode_outcome(input: &[u8]) -> Result<Outcome, CodecError> {
     postcard::from_bytes(input).map_err(|_| CodecError::Outcome)
 }
 
-fn read_command(tag: u8, from: &mut Reader) -> Result<Command, CodecError> {
+fn read_command(tag: u8, reader: &mut Reader) -> Result<Command, CodecError> {
     Ok(match tag {
-        tag::PUT => Command::Put(ops::read_put(from)?),
-        tag::DELETE_RANGE => Command::DeleteRange(ops::read_delete(from)?),
-        tag::TXN => Command::Txn(ops::read_txn(from, 0)?),
-        tag::COMPACT => Command::Compact { revision: from.signed()? },
-        tag::LEASE_GRANT => Command::LeaseGrant { id: from.signed()?, ttl: from.signed()? },
-        tag::LEASE_REVOKE => Command::LeaseRevoke { id: from.signed()? },
+        tag::PUT => Command::Put(ops::read_put(reader)?),
+        tag::DELETE_RANGE => Command::DeleteRange(ops::read_delete(reader)?),
+        tag::TXN => Command::Txn(ops::read_txn(reader, 0)?),
+        tag::COMPACT => Command::Compact { revision: reader.signed()? },
+        tag::LEASE_GRANT => Command::LeaseGrant { id: reader.signed()?, ttl: reader.signed()? },
+        tag::LEASE_REVOKE => Command::LeaseRevoke { id: reader.signed()? },
         tag::LEASE_CHECKPOINT => {
-            let count = from.len()?;
+            let count = reader.len()?;
             let mut remaining = Vec::with_capacity(count);
             for _ in 0..count {
-                remaining.push((from.signed()?, from.signed()?));
+                remaining.push((reader.signed()?, reader.signed()?));
             }
             Command::LeaseCheckpoint { remaining }
         }
         tag::ALARM => Command::Alarm {
-            active: read_bool(from)?,
-            member: from.unsigned()?,
-            kind: match from.byte()? {
+            active: read_bool(reader)?,
+            member: reader.unsigned()?,
+            kind: match reader.byte()? {
                 0 => AlarmKind::NoSpace,
                 1 => AlarmKind::Corrupt,
                 other => return Err(CodecError::Tag(other)),
             },
         },
-        tag::MEMBER_PUT => Command::MemberPut(read_member(from)?),
-        tag::MEMBER_DELETE => Command::MemberDelete { id: from.unsigned()? },
+        tag::MEMBER_PUT => Command::MemberPut(read_member(reader)?),
+        tag::MEMBER_DELETE => Command::MemberDelete { id: reader.unsigned()? },
         tag::SYSTEM_PUT => Command::SystemPut {
-            key: from.string()?,
-            value: read_optional(from)?,
-            expect: if read_bool(from)? { Some(read_optional(from)?) } else { None },
+            key: reader.string()?,
+            value: read_optional(reader)?,
+            expect: if read_bool(reader)? { Some(read_optional(reader)?) } else { None },
         },
         tag::AUTH => {
-            let change = postcard::from_bytes(&from.bytes()?);
+            let change = postcard::from_bytes(&reader.bytes()?);
             Command::Auth(change.map_err(|_| CodecError::Change)?)
         }
         other => return Err(CodecError::Tag(other)),
     })
 }
 
-fn read_bool(from: &mut Reader) -> Result<bool, CodecError> {
-    match from.byte()? {
+fn read_bool(reader: &mut Reader) -> Result<bool, CodecError> {
+    match reader.byte()? {
         0 => Ok(false),
         1 => Ok(true),
         other => Err(CodecError::Tag(other)),
@@ -249,8 +249,8 @@ fn write_optional(out: &mut Writer, value: Option<&Bytes>) {
     }
 }
 
-fn read_optional(from: &mut Reader) -> Result<Option<Bytes>, CodecError> {
-    Ok(if read_bool(from)? { Some(from.bytes()?) } else { None })
+fn read_optional(reader: &mut Reader) -> Result<Option<Bytes>, CodecError> {
+    Ok(if read_bool(reader)? { Some(reader.bytes()?) } else { None })
 }
 
 /// Appends a member's record.
@@ -266,16 +266,16 @@ pub(super) fn write_member(out: &mut Writer, member: &MemberRecord) {
 }
 
 /// Reads a member record.
-pub(super) fn read_member(from: &mut Reader) -> Result<MemberRecord, CodecError> {
-    let read_urls = |from: &mut Reader| -> Result<Vec<String>, CodecError> {
-        let count = from.len()?;
-        (0..count).map(|_| from.string()).collect()
+pub(super) fn read_member(reader: &mut Reader) -> Result<MemberRecord, CodecError> {
+    let read_urls = |reader: &mut Reader| -> Result<Vec<String>, CodecError> {
+        let count = reader.len()?;
+        (0..count).map(|_| reader.string()).collect()
     };
     Ok(MemberRecord {
-        id: from.unsigned()?,
-        name: from.string()?,
-        peer_urls: read_urls(from)?,
-        client_urls: read_urls(from)?,
+        id: reader.unsigned()?,
+        name: reader.string()?,
+        peer_urls: read_urls(reader)?,
+        client_urls: read_urls(reader)?,
     })
 }
 

@@ -37,15 +37,15 @@ pub(super) fn write_put(out: &mut Writer, put: &Put) {
     }
 }
 
-pub(super) fn read_put(from: &mut Reader) -> Result<Put, CodecError> {
-    let flags = from.byte()?;
+pub(super) fn read_put(reader: &mut Reader) -> Result<Put, CodecError> {
+    let flags = reader.byte()?;
     if flags >= HAS_LEASE << 1 {
         return Err(CodecError::Tag(flags));
     }
     Ok(Put {
-        key: from.bytes()?,
-        value: from.bytes()?,
-        lease: if flags & HAS_LEASE == 0 { 0 } else { from.signed()? },
+        key: reader.bytes()?,
+        value: reader.bytes()?,
+        lease: if flags & HAS_LEASE == 0 { 0 } else { reader.signed()? },
         prev_kv: flags & PREV_KV != 0,
         ignore_value: flags & IGNORE_VALUE != 0,
         ignore_lease: flags & IGNORE_LEASE != 0,
@@ -57,12 +57,12 @@ pub(super) fn write_delete(out: &mut Writer, delete: &DeleteRange) {
     write_range(out, &delete.range);
 }
 
-pub(super) fn read_delete(from: &mut Reader) -> Result<DeleteRange, CodecError> {
-    let flags = from.byte()?;
+pub(super) fn read_delete(reader: &mut Reader) -> Result<DeleteRange, CodecError> {
+    let flags = reader.byte()?;
     if flags > PREV_KV {
         return Err(CodecError::Tag(flags));
     }
-    Ok(DeleteRange { range: read_range(from)?, prev_kv: flags & PREV_KV != 0 })
+    Ok(DeleteRange { range: read_range(reader)?, prev_kv: flags & PREV_KV != 0 })
 }
 
 pub(super) fn write_txn(out: &mut Writer, txn: &Txn) {
@@ -78,15 +78,15 @@ pub(super) fn write_txn(out: &mut Writer, txn: &Txn) {
     }
 }
 
-pub(super) fn read_txn(from: &mut Reader, depth: usize) -> Result<Txn, CodecError> {
+pub(super) fn read_txn(reader: &mut Reader, depth: usize) -> Result<Txn, CodecError> {
     if depth >= DEPTH_MAX {
         return Err(CodecError::Depth);
     }
-    let count = from.len()?;
-    let compare = (0..count).map(|_| read_compare(from)).collect::<Result<_, _>>()?;
+    let count = reader.len()?;
+    let compare = (0..count).map(|_| read_compare(reader)).collect::<Result<_, _>>()?;
     let mut read_ops = || -> Result<Vec<TxnOp>, CodecError> {
-        let count = from.len()?;
-        (0..count).map(|_| read_op(from, depth)).collect()
+        let count = reader.len()?;
+        (0..count).map(|_| read_op(reader, depth)).collect()
     };
     Ok(Txn { compare, success: read_ops()?, failure: read_ops()? })
 }
@@ -124,12 +124,12 @@ fn write_op(out: &mut Writer, op: &TxnOp) {
     }
 }
 
-fn read_op(from: &mut Reader, depth: usize) -> Result<TxnOp, CodecError> {
-    Ok(match from.byte()? {
-        0 => TxnOp::Range(read_query(from)?),
-        1 => TxnOp::Put(read_put(from)?),
-        2 => TxnOp::Delete(read_delete(from)?),
-        3 => TxnOp::Txn(read_txn(from, depth + 1)?),
+fn read_op(reader: &mut Reader, depth: usize) -> Result<TxnOp, CodecError> {
+    Ok(match reader.byte()? {
+        0 => TxnOp::Range(read_query(reader)?),
+        1 => TxnOp::Put(read_put(reader)?),
+        2 => TxnOp::Delete(read_delete(reader)?),
+        3 => TxnOp::Txn(read_txn(reader, depth + 1)?),
         other => return Err(CodecError::Tag(other)),
     })
 }
@@ -139,8 +139,8 @@ fn write_range(out: &mut Writer, range: &KeyRange) {
     out.bytes(&range.end);
 }
 
-fn read_range(from: &mut Reader) -> Result<KeyRange, CodecError> {
-    Ok(KeyRange { key: from.bytes()?, end: from.bytes()? })
+fn read_range(reader: &mut Reader) -> Result<KeyRange, CodecError> {
+    Ok(KeyRange { key: reader.bytes()?, end: reader.bytes()? })
 }
 
 fn write_query(out: &mut Writer, query: &RangeQuery) {
@@ -170,9 +170,9 @@ fn write_query(out: &mut Writer, query: &RangeQuery) {
     }
 }
 
-fn read_query(from: &mut Reader) -> Result<RangeQuery, CodecError> {
-    let range = read_range(from)?;
-    let flags = from.byte()?;
+fn read_query(reader: &mut Reader) -> Result<RangeQuery, CodecError> {
+    let range = read_range(reader)?;
+    let flags = reader.byte()?;
     if flags >= COUNT_ONLY << 1 {
         return Err(CodecError::Tag(flags));
     }
@@ -180,13 +180,13 @@ fn read_query(from: &mut Reader) -> Result<RangeQuery, CodecError> {
         range,
         keys_only: flags & KEYS_ONLY != 0,
         count_only: flags & COUNT_ONLY != 0,
-        order: match from.byte()? {
+        order: match reader.byte()? {
             0 => SortOrder::None,
             1 => SortOrder::Ascend,
             2 => SortOrder::Descend,
             other => return Err(CodecError::Tag(other)),
         },
-        target: match from.byte()? {
+        target: match reader.byte()? {
             0 => SortTarget::Key,
             1 => SortTarget::Version,
             2 => SortTarget::Create,
@@ -194,12 +194,12 @@ fn read_query(from: &mut Reader) -> Result<RangeQuery, CodecError> {
             4 => SortTarget::Value,
             other => return Err(CodecError::Tag(other)),
         },
-        limit: from.signed()?,
-        revision: from.signed()?,
-        min_mod_revision: from.signed()?,
-        max_mod_revision: from.signed()?,
-        min_create_revision: from.signed()?,
-        max_create_revision: from.signed()?,
+        limit: reader.signed()?,
+        revision: reader.signed()?,
+        min_mod_revision: reader.signed()?,
+        max_mod_revision: reader.signed()?,
+        min_create_revision: reader.signed()?,
+        max_create_revision: reader.signed()?,
     })
 }
 
@@ -226,22 +226,22 @@ fn write_compare(out: &mut Writer, compare: &Compare) {
     out.signed(number);
 }
 
-fn read_compare(from: &mut Reader) -> Result<Compare, CodecError> {
+fn read_compare(reader: &mut Reader) -> Result<Compare, CodecError> {
     Ok(Compare {
-        range: read_range(from)?,
-        op: match from.byte()? {
+        range: read_range(reader)?,
+        op: match reader.byte()? {
             0 => CompareOp::Equal,
             1 => CompareOp::Greater,
             2 => CompareOp::Less,
             3 => CompareOp::NotEqual,
             other => return Err(CodecError::Tag(other)),
         },
-        target: match from.byte()? {
-            0 => CompareTarget::Version(from.signed()?),
-            1 => CompareTarget::Create(from.signed()?),
-            2 => CompareTarget::Mod(from.signed()?),
-            3 => CompareTarget::Lease(from.signed()?),
-            4 => CompareTarget::Value(from.bytes()?),
+        target: match reader.byte()? {
+            0 => CompareTarget::Version(reader.signed()?),
+            1 => CompareTarget::Create(reader.signed()?),
+            2 => CompareTarget::Mod(reader.signed()?),
+            3 => CompareTarget::Lease(reader.signed()?),
+            4 => CompareTarget::Value(reader.bytes()?),
             other => return Err(CodecError::Tag(other)),
         },
     })

@@ -85,23 +85,23 @@ impl LeaseClock {
         now: Instant,
         extend: Duration,
     ) {
-        let mut all: Vec<_> = leases
+        let mut by_deadline: Vec<_> = leases
             .into_iter()
-            .map(|(id, ttl, left)| {
-                let seconds = if left > 0 { left } else { ttl };
-                (now + extend + duration_from_secs(seconds), id, ttl, left > 0)
+            .map(|(id, ttl, checkpointed_ttl)| {
+                let seconds = if checkpointed_ttl > 0 { checkpointed_ttl } else { ttl };
+                (now + extend + duration_from_secs(seconds), id, ttl, checkpointed_ttl > 0)
             })
             .collect();
-        all.sort_unstable();
+        by_deadline.sort_unstable();
         let mut timers = LeaseTimers::default();
-        let mut deadlines: Vec<Instant> = Vec::with_capacity(all.len());
-        for (deadline, id, ttl, is_checkpointed) in all {
+        let mut deadlines: Vec<Instant> = Vec::with_capacity(by_deadline.len());
+        for (deadline, id, ttl, is_checkpointed) in by_deadline {
             let earlier = deadlines.len().checked_sub(EXPIRIES_PER_SECOND);
-            let spread = earlier
+            let staggered_deadline = earlier
                 .and_then(|index| deadlines.get(index))
                 .map_or(deadline, |earlier| deadline.max(*earlier + Duration::from_secs(1)));
-            deadlines.push(spread);
-            timers.insert(id, ttl, spread, now, is_checkpointed);
+            deadlines.push(staggered_deadline);
+            timers.insert(id, ttl, staggered_deadline, now, is_checkpointed);
         }
         self.timers = Some(timers);
     }
@@ -153,16 +153,16 @@ impl LeaseClock {
     /// the lease does not exist or this member is not the leader.
     pub fn remaining(&self, id: LeaseId, now: Instant) -> Option<i64> {
         let timer = self.timers.as_ref()?.leases.get(&id)?;
-        let left = timer.deadline.saturating_duration_since(now);
-        Some(i64::try_from(left.as_secs()).unwrap_or(i64::MAX))
+        let time_left = timer.deadline.saturating_duration_since(now);
+        Some(i64::try_from(time_left.as_secs()).unwrap_or(i64::MAX))
     }
 
     /// Sorts leases by expiry time. Does nothing unless this member is the leader.
     pub fn sort_by_end(&self, leases: &mut [LeaseId]) {
         let Some(timers) = &self.timers else { return };
         // A lease that was just granted may not be tracked yet, and sorts last.
-        let end = |id: &LeaseId| timers.leases.get(id).map(|timer| timer.deadline);
-        leases.sort_by_key(|id| (end(id).is_none(), end(id)));
+        let deadline_of = |id: &LeaseId| timers.leases.get(id).map(|timer| timer.deadline);
+        leases.sort_by_key(|id| (deadline_of(id).is_none(), deadline_of(id)));
     }
 
     /// Returns up to `limit` expired leases to revoke. A lease that is not revoked within a few
@@ -194,23 +194,23 @@ impl LeaseClock {
     /// Returns the ID and remaining TTL of each long lease that is due for a checkpoint.
     pub fn checkpoints_due(&mut self, now: Instant) -> Vec<(LeaseId, i64)> {
         let Some(timers) = &mut self.timers else { return Vec::new() };
-        let mut found = Vec::new();
-        while let Some((when, id)) = timers.checkpoints.first().copied()
-            && when <= now
-            && found.len() < CHECKPOINT_BATCH
+        let mut checkpoints = Vec::new();
+        while let Some((checkpoint_at, id)) = timers.checkpoints.first().copied()
+            && checkpoint_at <= now
+            && checkpoints.len() < CHECKPOINT_BATCH
         {
-            timers.checkpoints.remove(&(when, id));
+            timers.checkpoints.remove(&(checkpoint_at, id));
             let Some(timer) = timers.leases.get_mut(&id) else { continue };
             timer.next_checkpoint = None;
-            let left = timer.deadline.saturating_duration_since(now);
-            let seconds = left.as_secs() + u64::from(left.subsec_nanos() > 0);
+            let time_left = timer.deadline.saturating_duration_since(now);
+            let seconds = time_left.as_secs() + u64::from(time_left.subsec_nanos() > 0);
             let seconds = i64::try_from(seconds).unwrap_or(i64::MAX);
             if seconds > 0 && seconds < timer.ttl {
-                found.push((id, seconds));
+                checkpoints.push((id, seconds));
             }
             timers.schedule_checkpoint(id, now);
         }
-        found
+        checkpoints
     }
 }
 
@@ -234,8 +234,8 @@ impl LeaseTimers {
     fn remove(&mut self, id: LeaseId) {
         if let Some(timer) = self.leases.remove(&id) {
             self.due.remove(&(timer.due, id));
-            if let Some(when) = timer.next_checkpoint {
-                self.checkpoints.remove(&(when, id));
+            if let Some(checkpoint_at) = timer.next_checkpoint {
+                self.checkpoints.remove(&(checkpoint_at, id));
             }
         }
     }
@@ -244,9 +244,9 @@ impl LeaseTimers {
     fn schedule_checkpoint(&mut self, id: LeaseId, now: Instant) {
         let Some(timer) = self.leases.get_mut(&id) else { return };
         if timer.deadline.saturating_duration_since(now) > CHECKPOINT_INTERVAL {
-            let when = now + CHECKPOINT_INTERVAL;
-            timer.next_checkpoint = Some(when);
-            self.checkpoints.insert((when, id));
+            let checkpoint_at = now + CHECKPOINT_INTERVAL;
+            timer.next_checkpoint = Some(checkpoint_at);
+            self.checkpoints.insert((checkpoint_at, id));
         }
     }
 }

@@ -48,12 +48,12 @@ impl Mvcc {
         mut emit: impl FnMut(&Version),
     ) -> Revision {
         let mut last = None;
-        for (given, change) in self.journal.since(from, 0).enumerate() {
+        for (delivered, change) in self.journal.since(from, 0).enumerate() {
             if change.modified > to {
                 break;
             }
-            let is_next = last.is_some_and(|revision| revision != change.modified);
-            if is_next && given >= budget {
+            let is_new_revision = last.is_some_and(|revision| revision != change.modified);
+            if is_new_revision && delivered >= budget {
                 return change.modified;
             }
             emit(change);
@@ -66,14 +66,14 @@ impl Mvcc {
     /// changed twice in that revision, only the last change remains.
     fn event_of(&self, change: &Version) -> Option<Event> {
         let history = self.keys.get(change.key())?;
-        history.changes_of(change.modified).iter().find(|left| left.sub == change.sub)?;
+        history.changes_of(change.modified).iter().find(|retained| retained.sub == change.sub)?;
         let is_creation = change.created == change.modified;
         // Like etcd, read the previous value at the preceding revision, and omit it if that is
         // compacted.
-        let before = (change.modified > self.compact_revision && !is_creation)
+        let previous = (change.modified > self.compact_revision && !is_creation)
             .then(|| history.at(change.modified - 1))
             .flatten();
-        Some(event(change, before.map(Version::to_pair)))
+        Some(event(change, previous.map(Version::to_pair)))
     }
 }
 

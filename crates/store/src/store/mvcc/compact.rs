@@ -2,13 +2,13 @@
 //! freed in steps so that writers are not blocked.
 
 use super::super::types::{Revision, StoreError};
-use super::{Mvcc, Version, weight};
+use super::{Mvcc, Version, version_size};
 
 /// The progress of freeing compacted versions.
 #[derive(Debug, Default)]
 pub(super) struct TrimProgress {
     /// All keys were trimmed to this revision.
-    done: Revision,
+    trimmed_to: Revision,
     /// The current trim target, and the number of changes at exactly that revision that were
     /// visited. Those changes stay in the journal because they are still readable.
     in_progress: Option<(Revision, usize)>,
@@ -47,13 +47,13 @@ impl Mvcc {
         for _ in 0..budget {
             if self.trim.in_progress.is_none() {
                 let target = self.compact_revision.min(floor);
-                self.trim.in_progress = (target > self.trim.done).then_some((target, 0));
+                self.trim.in_progress = (target > self.trim.trimmed_to).then_some((target, 0));
             }
             let Some((target, visited)) = self.trim.in_progress else { return false };
             let visited = self.trim_next(target, visited, &mut on_removed);
             self.trim.in_progress = visited.map(|visited| (target, visited));
             if visited.is_none() {
-                self.trim.done = target;
+                self.trim.trimmed_to = target;
             }
         }
         true
@@ -90,14 +90,14 @@ impl Mvcc {
     ) {
         let Some(history) = self.keys.get_mut(key) else { return };
         let (mut freed, mut count) = (0, 0);
-        let is_left = history.trim(target, |version: &Version| {
-            freed += weight(version);
+        let has_versions = history.trim(target, |version: &Version| {
+            freed += version_size(version);
             count += 1;
             on_removed(RemovedVersion { revision: version.modified, sub: version.sub });
         });
         self.bytes -= freed;
         self.counts.forgotten += count;
-        if !is_left {
+        if !has_versions {
             self.keys.remove(key);
         }
     }

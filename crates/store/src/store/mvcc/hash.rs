@@ -25,37 +25,39 @@ pub(crate) struct HashCollector {
     versions: Vec<Version>,
     /// The versions retained by the compaction. Becomes `None` once a key is found that exists at
     /// the revision.
-    kept: Option<Vec<Version>>,
+    retained: Option<Vec<Version>>,
 }
 
 impl HashCollector {
     /// Creates an empty collector.
     pub(crate) fn new(revision: Revision, compact_revision: Revision) -> Self {
-        Self { revision, compact_revision, versions: Vec::new(), kept: Some(Vec::new()) }
+        Self { revision, compact_revision, versions: Vec::new(), retained: Some(Vec::new()) }
     }
 
     /// Collects the versions of up to `budget` keys starting at `from`. Returns the key at which to
     /// continue.
     pub(crate) fn step(&mut self, mvcc: &Mvcc, from: Option<&[u8]>, budget: usize) -> Option<Key> {
-        let all = KeyRange { key: Bytes::new(), end: Bytes::from_static(&[0]) };
-        for (visited, (key, history)) in mvcc.histories(&all, from).enumerate() {
+        let all_keys = KeyRange { key: Bytes::new(), end: Bytes::from_static(&[0]) };
+        for (visited, (key, history)) in mvcc.histories(&all_keys, from).enumerate() {
             if visited == budget {
                 return Some(key.clone());
             }
-            self.gather(history);
+            self.collect_versions(history);
         }
         None
     }
 
     /// Collects all versions after the last compaction. Older versions are included only if visible
     /// at the revision or, when no key is visible at all, if the compaction retained them.
-    fn gather(&mut self, history: &History) {
+    fn collect_versions(&mut self, history: &History) {
         let visible = history.at(self.revision);
         if visible.is_some() {
-            self.kept = None;
+            self.retained = None;
         }
-        if let (Some(kept), Some(version)) = (&mut self.kept, history.at(self.compact_revision)) {
-            kept.push(version.clone());
+        if let (Some(retained), Some(version)) =
+            (&mut self.retained, history.at(self.compact_revision))
+        {
+            retained.push(version.clone());
         }
         for version in history.versions() {
             let is_recent =
@@ -69,7 +71,7 @@ impl HashCollector {
 
     /// Computes the hash.
     pub(crate) fn finish(mut self) -> u32 {
-        self.versions.extend(self.kept.take().unwrap_or_default());
+        self.versions.extend(self.retained.take().unwrap_or_default());
         self.versions.sort_unstable_by_key(|version| version.position());
         let mut hash = crc32c::crc32c(b"key");
         let mut record = Vec::new();

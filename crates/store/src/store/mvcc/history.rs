@@ -64,13 +64,13 @@ impl History {
         );
     }
 
-    fn add(&mut self, at: usize, version: Version) {
+    fn add(&mut self, index: usize, version: Version) {
         let mut versions = match self {
             Self::One(only) => vec![only.clone()],
             Self::Many(versions) => take(versions).into_vec(),
         };
         versions.reserve_exact(1);
-        versions.insert(at, version);
+        versions.insert(index, version);
         *self = Self::Many(versions.into());
     }
 
@@ -78,20 +78,20 @@ impl History {
     /// version at or before `floor` is kept, unless it is a deletion before `floor` (etcd
     /// `server/storage/mvcc/key_index.go`, `doCompact`; since 3.4.34 a deletion at `floor` itself
     /// is kept).
-    pub(crate) fn unseen_from(&self, floor: Revision) -> usize {
+    pub(crate) fn obsolete_count(&self, floor: Revision) -> usize {
         let versions = self.versions();
         let after = versions.partition_point(|version| version.modified <= floor);
         let newest = after.checked_sub(1).and_then(|index| versions.get(index));
-        let is_kept =
+        let is_retained =
             newest.is_some_and(|newest| !newest.is_tombstone() || newest.modified == floor);
-        after - usize::from(is_kept)
+        after - usize::from(is_retained)
     }
 
     /// Removes the versions that are invisible at `floor` and later, calling `on_removed` for each.
     /// Returns whether any version remains.
     pub(crate) fn trim(&mut self, floor: Revision, mut on_removed: impl FnMut(&Version)) -> bool {
         let versions = self.versions();
-        let keep_from = self.unseen_from(floor);
+        let keep_from = self.obsolete_count(floor);
         versions.iter().take(keep_from).for_each(&mut on_removed);
         if keep_from == versions.len() {
             return false;
@@ -99,10 +99,10 @@ impl History {
         if let Self::Many(versions) = self
             && keep_from > 0
         {
-            let kept = take(versions).into_vec().split_off(keep_from);
-            *self = match <[Version; 1]>::try_from(kept) {
+            let retained = take(versions).into_vec().split_off(keep_from);
+            *self = match <[Version; 1]>::try_from(retained) {
                 Ok([only]) => Self::One(only),
-                Err(kept) => Self::Many(kept.into()),
+                Err(retained) => Self::Many(retained.into()),
             };
         }
         true

@@ -50,19 +50,19 @@ impl ChangeJournal {
         let mut first = self
             .chunks
             .partition_point(|chunk| chunk.back().is_some_and(|change| change.modified < revision));
-        let mut inside = skip
+        let mut offset = skip
             + self
                 .chunks
                 .get(first)
                 .map_or(0, |chunk| chunk.partition_point(|change| change.modified < revision));
-        while let Some(chunk) = self.chunks.get(first).filter(|chunk| inside >= chunk.len()) {
-            inside -= chunk.len();
+        while let Some(chunk) = self.chunks.get(first).filter(|chunk| offset >= chunk.len()) {
+            offset -= chunk.len();
             first += 1;
         }
         self.chunks
             .iter()
             .skip(first)
             .enumerate()
-            .flat_map(move |(index, chunk)| chunk.range(if index == 0 { inside.. } else { 0.. }))
+            .flat_map(move |(index, chunk)| chunk.range(if index == 0 { offset.. } else { 0.. }))
     }
 }

@@ -80,12 +80,12 @@ pub struct OperationCounts {
 
 impl OperationCounts {
     /// Adds the counts of one transaction.
-    fn add(&mut self, done: Self) {
-        self.puts += done.puts;
-        self.put_bytes += done.put_bytes;
-        self.deletes += done.deletes;
-        self.ranges += done.ranges;
-        self.txns += u64::from(done.puts + done.deletes + done.ranges > 1);
+    fn add(&mut self, counts: Self) {
+        self.puts += counts.puts;
+        self.put_bytes += counts.put_bytes;
+        self.deletes += counts.deletes;
+        self.ranges += counts.ranges;
+        self.txns += u64::from(counts.puts + counts.deletes + counts.ranges > 1);
     }
 }
 
@@ -195,6 +195,6 @@ fn bounds(range: &KeyRange) -> Option<Bounds<'_>> {
 }
 
 /// Returns the size of a version as counted by [`Mvcc::size`].
-fn weight(version: &Version) -> u64 {
+fn version_size(version: &Version) -> u64 {
     VERSION_OVERHEAD + version.key().len() as u64 + version.value().len() as u64
 }

@@ -13,14 +13,14 @@ use super::{History, Key, Mvcc, VersionMeta};
 /// A query in progress. It reads one revision, regardless of writes between its steps.
 pub(crate) struct Scan<'q> {
     query: Cow<'q, RangeQuery>,
-    at: Revision,
+    read_revision: Revision,
     head: Revision,
     next: Option<Key>,
     kvs: Vec<KeyValue>,
     count: i64,
     matching: usize,
     /// The maximum number of pairs to collect, in key order, before sorting.
-    gather_max: usize,
+    collect_limit: usize,
 }
 
 impl<'q> Scan<'q> {
@@ -34,17 +34,26 @@ impl<'q> Scan<'q> {
         if query.revision > head {
             return Err(StoreError::FutureRevision);
         }
-        let at = if query.revision <= 0 { head } else { query.revision };
-        if at < mvcc.compact_revision {
+        let read_revision = if query.revision <= 0 { head } else { query.revision };
+        if read_revision < mvcc.compact_revision {
             return Err(StoreError::Compacted);
         }
-        let gather_max = gather_max(&query);
-        Ok(Self { query, at, head, next: None, kvs: Vec::new(), count: 0, matching: 0, gather_max })
+        let gather_max = collect_limit(&query);
+        Ok(Self {
+            query,
+            read_revision,
+            head,
+            next: None,
+            kvs: Vec::new(),
+            count: 0,
+            matching: 0,
+            collect_limit: gather_max,
+        })
     }
 
     /// Returns the revision being read.
     pub(crate) fn revision(&self) -> Revision {
-        self.at
+        self.read_revision
     }
 
     /// Visits up to `budget` keys. Returns whether the scan is complete.
@@ -56,36 +65,36 @@ impl<'q> Scan<'q> {
             return true;
         }
         let from = self.next.take();
-        let mut left = budget;
+        let mut remaining = budget;
         for (key, history) in mvcc.histories(&self.query.range, from.as_deref()) {
-            if left == 0 {
+            if remaining == 0 {
                 self.next = Some(key.clone());
                 return false;
             }
-            left -= 1;
+            remaining -= 1;
             self.visit(history);
         }
         true
     }
 
     fn visit(&mut self, history: &History) {
-        let Some(version) = history.at(self.at) else { return };
+        let Some(version) = history.at(self.read_revision) else { return };
         self.count += 1;
         if self.query.count_only {
             return;
         }
-        if !passes(&self.query, version) {
+        if !matches_filters(&self.query, version) {
             return;
         }
         self.matching += 1;
-        if self.matching <= self.gather_max {
+        if self.matching <= self.collect_limit {
             let drop_value = self.query.keys_only && self.query.target != SortTarget::Value;
             self.kvs.push(if drop_value { version.to_bare_pair() } else { version.to_pair() });
         }
     }
 
     /// Returns the pairs collected since they were last taken.
-    pub(crate) fn gathered(&self) -> &[KeyValue] {
+    pub(crate) fn collected(&self) -> &[KeyValue] {
         &self.kvs
     }
 
@@ -133,7 +142,7 @@ fn limit(query: &RangeQuery) -> usize {
 /// Returns the number of pairs to collect. Given a sort target but no sort order or filter, etcd
 /// truncates to the limit plus one before sorting (`rangeLimit` in
 /// `server/etcdserver/txn/range.go`).
-fn gather_max(query: &RangeQuery) -> usize {
+fn collect_limit(query: &RangeQuery) -> usize {
     let filters = [
         query.min_mod_revision,
         query.max_mod_revision,
@@ -154,9 +163,8 @@ fn is_sorted(query: &RangeQuery) -> bool {
     query.target == SortTarget::Key && query.order != SortOrder::Descend
 }
 
-fn passes(query: &RangeQuery, version: &VersionMeta) -> bool {
-    let within =
-        |number, least, most| (least == 0 || number >= least) && (most == 0 || number <= most);
+fn matches_filters(query: &RangeQuery, version: &VersionMeta) -> bool {
+    let within = |number, min, max| (min == 0 || number >= min) && (max == 0 || number <= max);
     within(version.modified, query.min_mod_revision, query.max_mod_revision)
         && within(version.created, query.min_create_revision, query.max_create_revision)
 }

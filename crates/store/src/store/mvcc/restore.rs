@@ -5,7 +5,7 @@ use std::mem::take;
 
 use super::super::lease::Leases;
 use super::super::types::Revision;
-use super::{History, Key, Mvcc, Version, VersionMeta, weight};
+use super::{History, Key, Mvcc, Version, VersionMeta, version_size};
 
 /// An inconsistency in the versions being restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -34,29 +34,29 @@ pub(crate) struct MvccBuilder {
 
 impl MvccBuilder {
     /// Adds one version of `key`.
-    pub(crate) fn add(&mut self, key: &[u8], numbers: VersionMeta, value: &[u8]) {
-        let version = |key: &Key| Version::new(key.clone(), numbers, value);
-        let is_above = self.ascending.last().is_none_or(|(last, _)| **last < *key);
-        let added = if is_above && self.keys.is_empty() {
+    pub(crate) fn add(&mut self, key: &[u8], meta: VersionMeta, value: &[u8]) {
+        let version = |key: &Key| Version::new(key.clone(), meta, value);
+        let is_ascending = self.ascending.last().is_none_or(|(last, _)| **last < *key);
+        let new_version = if is_ascending && self.keys.is_empty() {
             let key = Key::new(key);
-            let added = version(&key);
-            self.ascending.push((key, History::One(added.clone())));
-            added
+            let new_version = version(&key);
+            self.ascending.push((key, History::One(new_version.clone())));
+            new_version
         } else if let Some((last, history)) = self.ascending.last_mut()
             && **last == *key
         {
-            let added = version(last);
-            history.insert(added.clone());
-            added
+            let new_version = version(last);
+            history.insert(new_version.clone());
+            new_version
         } else {
             let entry = self.index().entry(Key::new(key));
-            let added = version(entry.key());
+            let new_version = version(entry.key());
             entry
-                .and_modify(|history| history.insert(added.clone()))
-                .or_insert_with(|| History::One(added.clone()));
-            added
+                .and_modify(|history| history.insert(new_version.clone()))
+                .or_insert_with(|| History::One(new_version.clone()));
+            new_version
         };
-        self.changes.push(added);
+        self.changes.push(new_version);
     }
 
     fn index(&mut self) -> &mut BTreeMap<Key, History> {
@@ -84,17 +84,17 @@ impl MvccBuilder {
             if last.replace(change.position()) == Some(change.position()) {
                 return Err(InconsistentVersions::Twice(change.modified));
             }
-            mvcc.bytes += weight(&change);
+            mvcc.bytes += version_size(&change);
             // Changes before the compaction revision go into the journal only if they need
             // trimming.
-            let is_kept_alone = || matches!(mvcc.keys.get(change.key()), Some(History::One(version)) if !version.is_tombstone());
-            if change.modified >= compact_revision || !is_kept_alone() {
+            let is_only_version = || matches!(mvcc.keys.get(change.key()), Some(History::One(version)) if !version.is_tombstone());
+            if change.modified >= compact_revision || !is_only_version() {
                 mvcc.journal.push(change);
             }
         }
         for (key, history) in &mvcc.keys {
             let Some(latest) = history.latest() else { continue };
-            mvcc.live_bytes += weight(latest);
+            mvcc.live_bytes += version_size(latest);
             mvcc.live_keys += 1;
             if latest.lease != 0 && leases.get(latest.lease).is_none() {
                 return Err(InconsistentVersions::NoLease(latest.lease));
@@ -117,8 +117,8 @@ mod tests {
     fn restored(versions: &[(u8, Revision)]) -> (Vec<(u8, Revision)>, (u64, u64)) {
         let mut restore = MvccBuilder::default();
         for &(key, modified) in versions {
-            let numbers = VersionMeta { modified, created: 1, number: 1, ..VersionMeta::default() };
-            restore.add(&[key], numbers, b"value");
+            let meta = VersionMeta { modified, created: 1, number: 1, ..VersionMeta::default() };
+            restore.add(&[key], meta, b"value");
         }
         let mvcc = restore.finish(100, -1, &mut Leases::default()).unwrap();
         let versions = mvcc.keys.values().flat_map(History::versions);

@@ -19,9 +19,9 @@ struct BranchPath(std::vec::IntoIter<bool>);
 impl BranchPath {
     /// Returns the branches taken and the number of comparisons evaluated.
     fn evaluate(mvcc: &Mvcc, txn: &Txn) -> (Vec<bool>, u64) {
-        let (mut taken, mut comparisons) = (Vec::with_capacity(1), 0);
-        evaluate(mvcc, txn, &mut taken, &mut comparisons);
-        (taken, comparisons)
+        let (mut branches, mut comparisons) = (Vec::with_capacity(1), 0);
+        evaluate(mvcc, txn, &mut branches, &mut comparisons);
+        (branches, comparisons)
     }
 
     fn branch<'t>(&mut self, txn: &'t Txn) -> (bool, &'t [TxnOp]) {
@@ -30,15 +30,15 @@ impl BranchPath {
     }
 }
 
-fn evaluate(mvcc: &Mvcc, txn: &Txn, taken: &mut Vec<bool>, comparisons: &mut u64) {
+fn evaluate(mvcc: &Mvcc, txn: &Txn, branches: &mut Vec<bool>, comparisons: &mut u64) {
     let succeeded = txn.compare.iter().all(|compare| {
         *comparisons += 1;
-        holds(mvcc, compare)
+        comparison_holds(mvcc, compare)
     });
-    taken.push(succeeded);
+    branches.push(succeeded);
     for op in if succeeded { &txn.success } else { &txn.failure } {
         if let TxnOp::Txn(inner) = op {
-            evaluate(mvcc, inner, taken, comparisons);
+            evaluate(mvcc, inner, branches, comparisons);
         }
     }
 }
@@ -50,10 +50,10 @@ pub(crate) fn run(
     txn: &Txn,
     record: bool,
 ) -> Result<(TxnOutcome, Vec<super::super::types::Event>), StoreError> {
-    let (taken, ranges) = BranchPath::evaluate(mvcc, txn);
+    let (branches, ranges) = BranchPath::evaluate(mvcc, txn);
     // etcd counts each comparison as a read.
     mvcc.counts.add(OperationCounts { ranges, ..OperationCounts::default() });
-    let path = || BranchPath(taken.clone().into_iter());
+    let path = || BranchPath(branches.clone().into_iter());
     // In etcd's order (`applyTxn`): all puts, then all ranges.
     check(txn, &mut path(), &mut |op| match op {
         TxnOp::Put(put) => check_inner_put(mvcc, leases, put),
@@ -64,15 +64,15 @@ pub(crate) fn run(
         _ => Ok(()),
     })?;
     let mut writer = RevisionWriter::new(mvcc, leases, record);
-    let mut outcome = execute(&mut writer, txn, &mut BranchPath(taken.into_iter()))?;
+    let mut outcome = execute(&mut writer, txn, &mut BranchPath(branches.into_iter()))?;
     outcome.revision = writer.revision();
     Ok((outcome, writer.finish()))
 }
 
 /// Runs a transaction that satisfies [`is_read_only`]. Also returns the number of reads.
 pub(crate) fn read(mvcc: &Mvcc, txn: &Txn) -> Result<(TxnOutcome, u64), StoreError> {
-    let (taken, comparisons) = BranchPath::evaluate(mvcc, txn);
-    let (succeeded, ops) = BranchPath(taken.into_iter()).branch(txn);
+    let (branches, comparisons) = BranchPath::evaluate(mvcc, txn);
+    let (succeeded, ops) = BranchPath(branches.into_iter()).branch(txn);
     let revision = mvcc.revision();
     let responses = ops
         .iter()
@@ -149,13 +149,13 @@ fn check_inner_range(mvcc: &Mvcc, query: &RangeQuery) -> Result<(), StoreError> 
 fn check(
     txn: &Txn,
     path: &mut BranchPath,
-    each: &mut impl FnMut(&TxnOp) -> Result<(), StoreError>,
+    check_op: &mut impl FnMut(&TxnOp) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
     let (_, ops) = path.branch(txn);
     for op in ops {
         match op {
-            TxnOp::Txn(inner) => check(inner, path, each)?,
-            op => each(op)?,
+            TxnOp::Txn(inner) => check(inner, path, check_op)?,
+            op => check_op(op)?,
         }
     }
     Ok(())
@@ -183,27 +183,27 @@ fn execute(
 
 /// Returns whether all keys in the range satisfy the comparison. If there are no keys, a value
 /// comparison fails and any other compares against zero.
-fn holds(mvcc: &Mvcc, compare: &Compare) -> bool {
-    let mut any = false;
+fn comparison_holds(mvcc: &Mvcc, compare: &Compare) -> bool {
+    let mut has_keys = false;
     for (_, history) in mvcc.histories(&compare.range, None) {
         if let Some(version) = history.latest() {
-            any = true;
-            if !meets(compare, version, version.value()) {
+            has_keys = true;
+            if !version_matches(compare, version, version.value()) {
                 return false;
             }
         }
     }
     let is_value = matches!(compare.target, CompareTarget::Value(_));
-    any || (!is_value && meets(compare, &VersionMeta::default(), &[]))
+    has_keys || (!is_value && version_matches(compare, &VersionMeta::default(), &[]))
 }
 
-fn meets(compare: &Compare, version: &VersionMeta, value: &[u8]) -> bool {
+fn version_matches(compare: &Compare, version: &VersionMeta, value: &[u8]) -> bool {
     let ordering = match &compare.target {
         CompareTarget::Version(number) => version.number.cmp(number),
         CompareTarget::Create(revision) => version.created.cmp(revision),
         CompareTarget::Mod(revision) => version.modified.cmp(revision),
         CompareTarget::Lease(lease) => version.lease.cmp(lease),
-        CompareTarget::Value(wanted) => value.cmp(wanted),
+        CompareTarget::Value(expected) => value.cmp(expected),
     };
     match compare.op {
         CompareOp::Equal => ordering == Ordering::Equal,

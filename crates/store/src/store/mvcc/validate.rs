@@ -17,8 +17,9 @@ impl<'t> TxnChanges<'t> {
     /// Records a put, or fails if it conflicts with an earlier change. `except` holds the puts of
     /// the other branch of the same transaction, which cannot conflict.
     fn put(&mut self, key: &'t [u8], except: Option<&BTreeSet<&[u8]>>) -> Result<(), StoreError> {
-        let again = !self.puts.insert(key) && !except.is_some_and(|other| other.contains(key));
-        if again || self.deletes.iter().any(|range| contains(range, key)) {
+        let is_duplicate =
+            !self.puts.insert(key) && !except.is_some_and(|other| other.contains(key));
+        if is_duplicate || self.deletes.iter().any(|range| contains(range, key)) {
             return Err(StoreError::DuplicateKey);
         }
         Ok(())
@@ -32,36 +33,37 @@ impl<'t> TxnChanges<'t> {
 /// *later* nested transaction, and an open-ended delete (etcd takes its end `"\0"` literally, which
 /// makes the interval empty).
 pub fn validate(txn: &Txn) -> Result<(), StoreError> {
-    changes(&txn.success)?;
-    changes(&txn.failure)?;
+    collect_changes(&txn.success)?;
+    collect_changes(&txn.failure)?;
     Ok(())
 }
 
-fn changes(ops: &[TxnOp]) -> Result<TxnChanges<'_>, StoreError> {
-    let mut all = TxnChanges::default();
+fn collect_changes(ops: &[TxnOp]) -> Result<TxnChanges<'_>, StoreError> {
+    let mut combined = TxnChanges::default();
     for op in ops {
         if let TxnOp::Delete(delete) = op
             && delete.range.end.as_ref() != [0]
         {
-            all.deletes.push(&delete.range);
+            combined.deletes.push(&delete.range);
         }
     }
     for op in ops {
         let TxnOp::Txn(inner) = op else { continue };
-        let (then, otherwise) = (changes(&inner.success)?, changes(&inner.failure)?);
+        let (then, otherwise) =
+            (collect_changes(&inner.success)?, collect_changes(&inner.failure)?);
         for key in &then.puts {
-            all.put(key, None)?;
+            combined.put(key, None)?;
         }
         for key in &otherwise.puts {
-            all.put(key, Some(&then.puts))?;
+            combined.put(key, Some(&then.puts))?;
         }
-        all.deletes.extend(then.deletes);
-        all.deletes.extend(otherwise.deletes);
+        combined.deletes.extend(then.deletes);
+        combined.deletes.extend(otherwise.deletes);
     }
     for op in ops {
         if let TxnOp::Put(put) = op {
-            all.put(&put.key, None)?;
+            combined.put(&put.key, None)?;
         }
     }
-    Ok(all)
+    Ok(combined)
 }

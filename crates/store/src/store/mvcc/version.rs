@@ -110,8 +110,8 @@ pub struct Version(ThinArc<(VersionMeta, Key), u8>);
 
 impl Version {
     /// Creates a version. `value` is copied so that its larger source buffer is not kept alive.
-    pub(crate) fn new(key: Key, numbers: VersionMeta, value: &[u8]) -> Self {
-        Self(ThinArc::from_header_and_slice((numbers, key), value))
+    pub(crate) fn new(key: Key, meta: VersionMeta, value: &[u8]) -> Self {
+        Self(ThinArc::from_header_and_slice((meta, key), value))
     }
 
     /// Returns the key of this version.
@@ -191,8 +191,8 @@ mod tests {
 
     #[test]
     fn pairs_share_memory_and_outlive_the_version() {
-        let numbers = VersionMeta { modified: 7, sub: 1, created: 5, number: 2, lease: 3 };
-        let version = Version::new(Key::new(b"key"), numbers, b"value");
+        let meta = VersionMeta { modified: 7, sub: 1, created: 5, number: 2, lease: 3 };
+        let version = Version::new(Key::new(b"key"), meta, b"value");
         let addresses = (version.key().as_ptr(), version.value().as_ptr());
         let pair = version.to_pair();
         drop(version);

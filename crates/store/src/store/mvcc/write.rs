@@ -6,7 +6,7 @@ use super::super::types::{
     StoreError,
 };
 use super::catchup::event;
-use super::{History, Key, Mvcc, OperationCounts, Version, VersionMeta, range, weight};
+use super::{History, Key, Mvcc, OperationCounts, Version, VersionMeta, range, version_size};
 
 /// Writes one revision. All checks have already passed, so writes cannot fail.
 pub(crate) struct RevisionWriter<'a> {
@@ -15,7 +15,7 @@ pub(crate) struct RevisionWriter<'a> {
     start_revision: Revision,
     changes: u32,
     events: Option<Vec<Event>>,
-    done: OperationCounts,
+    counts: OperationCounts,
 }
 
 impl<'a> RevisionWriter<'a> {
@@ -23,7 +23,14 @@ impl<'a> RevisionWriter<'a> {
     pub(crate) fn new(mvcc: &'a mut Mvcc, leases: &'a mut Leases, record: bool) -> Self {
         let start_revision = mvcc.revision;
         let events = record.then(Vec::new);
-        Self { mvcc, leases, start_revision, changes: 0, events, done: OperationCounts::default() }
+        Self {
+            mvcc,
+            leases,
+            start_revision,
+            changes: 0,
+            events,
+            counts: OperationCounts::default(),
+        }
     }
 
     /// Returns the current revision, which is one past the starting revision once anything has
@@ -35,13 +42,13 @@ impl<'a> RevisionWriter<'a> {
     /// Ends the revision, advancing the store if anything changed. Returns the events in order.
     pub(crate) fn finish(self) -> Vec<Event> {
         self.mvcc.revision = self.revision();
-        self.mvcc.counts.add(self.done);
+        self.mvcc.counts.add(self.counts);
         self.events.unwrap_or_default()
     }
 
     /// Reads a range, including the writes made so far.
     pub(crate) fn range(&mut self, query: &RangeQuery) -> Result<RangeResult, StoreError> {
-        self.done.ranges += 1;
+        self.counts.ranges += 1;
         range::range(query, self.mvcc, self.revision())
     }
 
@@ -61,8 +68,8 @@ impl<'a> RevisionWriter<'a> {
             Some(version) if put.ignore_lease => version.lease,
             _ => put.lease,
         };
-        self.done.puts += 1;
-        self.done.put_bytes += (put.key.len() + value.len()) as u64;
+        self.counts.puts += 1;
+        self.counts.put_bytes += (put.key.len() + value.len()) as u64;
         self.write(&put.key, value, lease);
         let prev_kv = current.filter(|_| put.prev_kv).as_ref().map(Version::to_pair);
         PutOutcome { revision: self.revision(), prev_kv }
@@ -70,49 +77,50 @@ impl<'a> RevisionWriter<'a> {
 
     fn write(&mut self, key: &[u8], value: &[u8], lease: LeaseId) {
         let modified = self.start_revision + 1;
-        let mut numbers =
+        let mut meta =
             VersionMeta { modified, sub: self.changes, created: modified, number: 1, lease };
         let mut old_lease = 0;
-        let mut replaced = None;
+        let mut replaced_bytes = None;
         let version = if let Some((key, history)) = self.mvcc.entry(key) {
             if let Some(current) = history.latest() {
                 old_lease = current.lease;
-                numbers.created = current.created;
-                numbers.number = current.number + 1;
-                replaced = Some(weight(current));
+                meta.created = current.created;
+                meta.number = current.number + 1;
+                replaced_bytes = Some(version_size(current));
             }
-            let version = Version::new(key.clone(), numbers, value);
+            let version = Version::new(key.clone(), meta, value);
             if let Some(events) = &mut self.events {
-                let before = history.at(self.start_revision).filter(|_| version.created < modified);
-                events.push(event(&version, before.map(Version::to_pair)));
+                let previous =
+                    history.at(self.start_revision).filter(|_| version.created < modified);
+                events.push(event(&version, previous.map(Version::to_pair)));
             }
             history.push(version.clone());
             version
         } else {
             let key = Key::new(key);
-            let version = Version::new(key.clone(), numbers, value);
+            let version = Version::new(key.clone(), meta, value);
             if let Some(events) = &mut self.events {
                 events.push(event(&version, None));
             }
             self.mvcc.keys.insert(key, History::One(version.clone()));
             version
         };
-        let added = weight(&version);
-        self.mvcc.live_bytes = self.mvcc.live_bytes - replaced.unwrap_or(0) + added;
-        self.mvcc.live_keys += u64::from(replaced.is_none());
-        self.mvcc.count_written(added);
+        let added_bytes = version_size(&version);
+        self.mvcc.live_bytes = self.mvcc.live_bytes - replaced_bytes.unwrap_or(0) + added_bytes;
+        self.mvcc.live_keys += u64::from(replaced_bytes.is_none());
+        self.mvcc.count_written(added_bytes);
         if old_lease != lease {
             self.leases.detach(old_lease, version.key());
             if lease != 0 {
                 self.leases.attach(lease, version.key().to_bytes());
             }
         }
-        self.changed(version);
+        self.record_change(version);
     }
 
     /// Deletes all existing keys in a range.
     pub(crate) fn delete_range(&mut self, delete: &DeleteRange) -> DeleteOutcome {
-        self.done.deletes += 1;
+        self.counts.deletes += 1;
         let mut keys = Vec::new();
         let mut prev_kvs = Vec::new();
         for (key, history) in self.mvcc.histories(&delete.range, None) {
@@ -132,29 +140,29 @@ impl<'a> RevisionWriter<'a> {
 
     /// Deletes one key, if it exists.
     pub(crate) fn delete_key(&mut self, key: &[u8]) {
-        self.done.deletes += 1;
+        self.counts.deletes += 1;
         self.delete(key);
     }
 
     fn delete(&mut self, key: &[u8]) {
-        let numbers = VersionMeta::tombstone(self.start_revision + 1, self.changes);
+        let meta = VersionMeta::tombstone(self.start_revision + 1, self.changes);
         let Some((key, history)) = self.mvcc.entry(key) else { return };
         let Some(current) = history.latest() else { return };
-        let (lease, replaced) = (current.lease, weight(current));
-        let tombstone = Version::new(key.clone(), numbers, &[]);
+        let (lease, replaced_bytes) = (current.lease, version_size(current));
+        let tombstone = Version::new(key.clone(), meta, &[]);
         if let Some(events) = &mut self.events {
             let prev_kv = history.at(self.start_revision).map(Version::to_pair);
             events.push(event(&tombstone, prev_kv));
         }
         history.push(tombstone.clone());
-        self.mvcc.live_bytes -= replaced;
+        self.mvcc.live_bytes -= replaced_bytes;
         self.mvcc.live_keys -= 1;
-        self.mvcc.count_written(weight(&tombstone));
+        self.mvcc.count_written(version_size(&tombstone));
         self.leases.detach(lease, tombstone.key());
-        self.changed(tombstone);
+        self.record_change(tombstone);
     }
 
-    fn changed(&mut self, version: Version) {
+    fn record_change(&mut self, version: Version) {
         self.changes += 1;
         self.mvcc.journal.push(version);
     }

@@ -60,8 +60,8 @@ impl Footer {
 /// Returns the size of the padding after a compressed stream that ends at `offset`.
 pub(super) fn padding(offset: u64, record_bytes: u64) -> u64 {
     let footer = FOOTER_BYTES as u64;
-    let least = (offset + footer).max(record_bytes.div_ceil(RATIO_MAX));
-    least.next_multiple_of(ALIGN) - footer - offset
+    let min_size = (offset + footer).max(record_bytes.div_ceil(RATIO_MAX));
+    min_size.next_multiple_of(ALIGN) - footer - offset
 }
 
 /// Encodes everything that precedes the compressed stream.

@@ -26,16 +26,17 @@ const TRAILER_BYTES: u64 = (FOOTER_BYTES + HASH_BYTES) as u64;
 /// A byte range of a file, read by offset without moving the file's cursor.
 struct Section<F> {
     file: F,
-    at: u64,
+    offset: u64,
     end: u64,
 }
 
 impl<F: Borrow<File>> Read for Section<F> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let left = usize::try_from(self.end - self.at).unwrap_or(usize::MAX);
-        let len = into.len().min(left);
-        let read = self.file.borrow().read_at(into.get_mut(..len).unwrap_or_default(), self.at)?;
-        self.at += read as u64;
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let remaining = usize::try_from(self.end - self.offset).unwrap_or(usize::MAX);
+        let len = buffer.len().min(remaining);
+        let read =
+            self.file.borrow().read_at(buffer.get_mut(..len).unwrap_or_default(), self.offset)?;
+        self.offset += read as u64;
         Ok(read)
     }
 }
@@ -63,7 +64,7 @@ pub struct SnapshotReader<F: Borrow<File> = File> {
     /// The number of records and, below, bytes that remain according to the footer.
     records_left: u64,
     bytes_left: u64,
-    done: bool,
+    is_finished: bool,
 }
 
 impl SnapshotReader {
@@ -79,7 +80,8 @@ impl<F: Borrow<File>> SnapshotReader<F> {
     /// messages.
     pub fn over(file: F, path: &Path) -> Result<Self, SnapshotError> {
         let (info, stream_start, footer) = read_frame(file.borrow(), path)?;
-        let section = Section { file, at: stream_start, end: stream_start + footer.stream_bytes };
+        let section =
+            Section { file, offset: stream_start, end: stream_start + footer.stream_bytes };
         let io = |error| SnapshotError::io("decompress", path)(error);
         let buffered = BufReader::with_capacity(CHUNK_BYTES, section);
         let mut stream = zstd::Decoder::with_buffer(buffered).map_err(io)?.single_frame();
@@ -90,7 +92,7 @@ impl<F: Borrow<File>> SnapshotReader<F> {
             records_left: info.records,
             bytes_left: info.record_bytes,
             info,
-            done: false,
+            is_finished: false,
         })
     }
 
@@ -102,11 +104,11 @@ impl<F: Borrow<File>> SnapshotReader<F> {
 
     /// Returns the next record, or `None` once exactly the declared records have been read.
     pub fn next_record(&mut self) -> Result<Option<Bytes>, SnapshotError> {
-        if self.done {
+        if self.is_finished {
             return Ok(None);
         }
         let result = self.read_record();
-        self.done = !matches!(result, Ok(Some(_)));
+        self.is_finished = !matches!(result, Ok(Some(_)));
         result
     }
 
@@ -132,7 +134,7 @@ impl<F: Borrow<File>> SnapshotReader<F> {
     /// Deducts `bytes` from the declared size before memory is allocated for them.
     fn consume_budget(&mut self, bytes: u64) -> Result<(), SnapshotError> {
         match self.bytes_left.checked_sub(bytes) {
-            Some(left) => self.bytes_left = left,
+            Some(remaining) => self.bytes_left = remaining,
             None => return Err(self.damaged("it contains more data than its footer declares")),
         }
         Ok(())
@@ -178,7 +180,7 @@ pub fn peek(file: &File, path: &Path) -> Result<SnapshotHeader, SnapshotError> {
 fn read_prefix(file: &File, path: &Path) -> Result<(u64, u32, u32), SnapshotError> {
     let io = |error| SnapshotError::io("read", path)(error);
     let file_bytes = file.metadata().map_err(io)?.len();
-    let short = || SnapshotError::damaged(path, "it is cut off");
+    let truncated = || SnapshotError::damaged(path, "it is cut off");
     let mut prefix = [0; PREFIX_BYTES];
     if file_bytes < prefix.len() as u64 {
         let reason = "it is too short";
@@ -190,9 +192,9 @@ fn read_prefix(file: &File, path: &Path) -> Result<(u64, u32, u32), SnapshotErro
         let reason = "it does not start with the snapshot signature";
         return Err(SnapshotError::NotASnapshot { path: path.to_owned(), reason });
     }
-    let (format, header_bytes) = split_numbers(numbers).ok_or_else(short)?;
+    let (format, header_bytes) = split_numbers(numbers).ok_or_else(truncated)?;
     if file_bytes % ALIGN != HASH_BYTES as u64 || file_bytes < TRAILER_BYTES {
-        return Err(short());
+        return Err(truncated());
     }
     let file_bytes = inner_length(file, file_bytes).map_err(io)?;
     Ok((file_bytes, format, header_bytes))
@@ -276,11 +278,11 @@ fn split_numbers(bytes: &[u8]) -> Option<(u32, u32)> {
 
 fn check_hash(file: &File, path: &Path, file_bytes: u64) -> Result<[u8; 32], SnapshotError> {
     let covered = file_bytes - HASH_BYTES as u64;
-    let mut section = Section { file, at: 0, end: covered };
-    let found = Sha256::of_all(&mut section).map_err(SnapshotError::io("read", path))?;
+    let mut section = Section { file, offset: 0, end: covered };
+    let actual = Sha256::of_all(&mut section).map_err(SnapshotError::io("read", path))?;
     let mut expected = [0; HASH_BYTES];
     file.read_exact_at(&mut expected, covered).map_err(SnapshotError::io("read", path))?;
-    if section.at != covered || found != expected {
+    if section.offset != covered || actual != expected {
         return Err(SnapshotError::damaged(path, "its SHA-256 does not match the stored checksum"));
     }
     Ok(expected)

@@ -25,7 +25,7 @@ pub struct StateSummary {
 /// Validates the records of an export one by one, in export order.
 #[derive(Debug, Default)]
 pub struct StateChecker {
-    wanted: BTreeSet<String>,
+    requested_names: BTreeSet<String>,
     header: Option<Header>,
     summary: StateSummary,
     leases: BTreeSet<i64>,
@@ -40,23 +40,26 @@ pub struct StateChecker {
 impl StateChecker {
     /// Creates a checker that retains the named system records.
     pub fn wanting(names: &[&str]) -> Self {
-        Self { wanted: names.iter().map(|name| (*name).to_owned()).collect(), ..Self::default() }
+        Self {
+            requested_names: names.iter().map(|name| (*name).to_owned()).collect(),
+            ..Self::default()
+        }
     }
 
     /// Validates one record.
     pub fn add(&mut self, key: &[u8], value: &Bytes) -> Result<(), ImportError> {
-        let piece = parse(key, value)
+        let record = parse(key, value)
             .map_err(|source| ImportError::Record { key: hex::encode(key), source })?;
-        match piece {
+        match record {
             DecodedRecord::Header(header) => {
                 if self.header.replace(header).is_some() {
                     return Err(ImportError::Contradiction("there are two headers".to_owned()));
                 }
             }
-            DecodedRecord::Version(key, numbers, _) => self.version(key, numbers)?,
+            DecodedRecord::Version(key, meta, _) => self.add_version(key, meta)?,
             DecodedRecord::Lease(id, _) => _ = self.leases.insert(id),
             DecodedRecord::Member(member) => self.summary.members.push(member),
-            DecodedRecord::System(name, value) if self.wanted.contains(&name) => {
+            DecodedRecord::System(name, value) if self.requested_names.contains(&name) => {
                 self.summary.system.insert(name, value);
             }
             DecodedRecord::Alarm(..) | DecodedRecord::System(..) | DecodedRecord::Auth(_) => {}
@@ -64,11 +67,11 @@ impl StateChecker {
         Ok(())
     }
 
-    fn version(&mut self, key: Bytes, version: VersionMeta) -> Result<(), ImportError> {
+    fn add_version(&mut self, key: Bytes, version: VersionMeta) -> Result<(), ImportError> {
         self.newest = self.newest.max(version.modified);
         match &self.latest {
-            Some((last, before)) if *last == key => {
-                if version.position() <= before.position() {
+            Some((last, previous)) if *last == key => {
+                if version.position() <= previous.position() {
                     let text = InconsistentVersions::Twice(version.modified).to_string();
                     return Err(ImportError::Contradiction(text));
                 }
@@ -100,7 +103,7 @@ impl StateChecker {
         self.end_key();
         let header = self.header.ok_or(ImportError::NoHeader)?;
         let contradiction =
-            |why: InconsistentVersions| Err(ImportError::Contradiction(why.to_string()));
+            |error: InconsistentVersions| Err(ImportError::Contradiction(error.to_string()));
         if self.newest > header.revision {
             return contradiction(InconsistentVersions::Later(self.newest));
         }

@@ -86,7 +86,7 @@ impl StateContents {
             Command::As { caller, command } => (Some(caller), *command),
             command => (None, command),
         };
-        self.refuse_by_alarm(&command)?;
+        self.check_alarms(&command)?;
         self.auth.permit(caller.as_ref(), &command, &self.leases)?;
         match command {
             Command::Put(put) => {
@@ -111,7 +111,7 @@ impl StateContents {
                         self.mark(|tracker| _ = tracker.leases.insert(id));
                     }
                 }
-                Ok(self.done())
+                Ok(self.done_reply())
             }
             Command::Alarm { active, member, kind } => {
                 self.mark(|tracker| _ = tracker.alarms.insert((member, kind)));
@@ -125,7 +125,7 @@ impl StateContents {
             Command::MemberPut(member) => {
                 self.mark(|tracker| _ = tracker.members.insert(member.id));
                 self.members.insert(member.id, member);
-                Ok(self.done())
+                Ok(self.done_reply())
             }
             Command::MemberDelete { id } => {
                 self.members.remove(&id).ok_or(StoreError::MemberNotFound)?;
@@ -135,7 +135,7 @@ impl StateContents {
                         self.mark(|tracker| _ = tracker.alarms.insert((id, kind)));
                     }
                 }
-                Ok(self.done())
+                Ok(self.done_reply())
             }
             Command::SystemPut { key, value, expect } => {
                 Ok(self.system_put(key, value, expect.as_ref().map(Option::as_ref)))
@@ -153,17 +153,17 @@ impl StateContents {
             return self.mvcc.trim(floor, budget, |_| {});
         };
         floor = floor.min(tracker.revision);
-        self.mvcc.trim(floor, budget, |forgotten| tracker.forgotten.push(forgotten))
+        self.mvcc.trim(floor, budget, |removed| tracker.removed_versions.push(removed))
     }
 
     /// Rejects a command if an active alarm forbids it (the capped and corrupt appliers in etcd
     /// `server/etcdserver/apply`). NOSPACE rejects commands that grow the store, and CORRUPT
     /// rejects all changes to keys and leases.
-    fn refuse_by_alarm(&self, command: &Command) -> Result<(), StoreError> {
+    fn check_alarms(&self, command: &Command) -> Result<(), StoreError> {
         if self.alarms.is_empty() {
             return Ok(());
         }
-        let is_active = |wanted| self.alarms.iter().any(|(_, kind)| *kind == wanted);
+        let is_active = |alarm| self.alarms.iter().any(|(_, kind)| *kind == alarm);
         let touches_keys_or_leases = !matches!(
             command,
             Command::Alarm { .. }
@@ -191,10 +191,10 @@ impl StateContents {
         if self.auth.apply(change)? {
             self.mark(|tracker| tracker.auth = true);
         }
-        Ok(self.done())
+        Ok(self.done_reply())
     }
 
-    fn done(&self) -> Reply {
+    fn done_reply(&self) -> Reply {
         Reply::Done { revision: self.mvcc.revision() }
     }
 
@@ -208,7 +208,7 @@ impl StateContents {
 
     fn compact(&mut self, revision: Revision) -> Outcome {
         self.mvcc.compact(revision)?;
-        Ok(self.done())
+        Ok(self.done_reply())
     }
 
     fn lease_grant(&mut self, id: LeaseId, ttl: i64) -> Outcome {
@@ -242,9 +242,9 @@ impl StateContents {
         expect: Option<Option<&Bytes>>,
     ) -> Reply {
         let current = self.system.get(&key);
-        let made = expect.is_none_or(|expected| expected == current);
-        if !made {
-            return Reply::SystemPut { made, current: current.cloned() };
+        let is_applied = expect.is_none_or(|expected| expected == current);
+        if !is_applied {
+            return Reply::SystemPut { made: is_applied, current: current.cloned() };
         }
         self.mark(|tracker| _ = tracker.system.insert(key.clone()));
         // Copy the value, so that the larger request buffer is not kept alive.
@@ -253,6 +253,6 @@ impl StateContents {
             Some(value) => self.system.insert(key, value.clone()),
             None => self.system.remove(&key),
         };
-        Reply::SystemPut { made, current: value }
+        Reply::SystemPut { made: is_applied, current: value }
     }
 }

@@ -25,7 +25,7 @@ pub(super) struct DirtyTracker {
     /// The cumulative size of written versions at that point.
     pub(super) written_bytes: u64,
     /// Versions that were taken and have since been compacted.
-    pub(super) forgotten: Vec<RemovedVersion>,
+    pub(super) removed_versions: Vec<RemovedVersion>,
     pub(super) leases: BTreeSet<LeaseId>,
     pub(super) members: BTreeSet<MemberId>,
     pub(super) alarms: BTreeSet<(MemberId, AlarmKind)>,
@@ -45,7 +45,7 @@ pub struct StateChanges {
     /// The term of that entry.
     pub applied_term: u64,
     _pin: RevisionPin,
-    ready: std::vec::IntoIter<Record>,
+    buffered: std::vec::IntoIter<Record>,
     versions: VersionIter,
 }
 
@@ -55,17 +55,17 @@ impl StateChanges {
     pub(super) fn capture(
         contents: &StateContents,
         pinned: Revision,
-        ready: Vec<Record>,
+        buffered: Vec<Record>,
         versions: VersionIter,
     ) -> Self {
         let AppliedPosition { index: applied_index, term: applied_term } = contents.applied;
         let pin = contents.pins.pin(pinned);
-        Self { applied_index, applied_term, _pin: pin, ready: ready.into_iter(), versions }
+        Self { applied_index, applied_term, _pin: pin, buffered: buffered.into_iter(), versions }
     }
 
     /// Returns whether there are no changes to write.
     pub fn is_empty(&self) -> bool {
-        self.ready.as_slice().is_empty()
+        self.buffered.as_slice().is_empty()
     }
 }
 
@@ -73,7 +73,7 @@ impl Iterator for StateChanges {
     type Item = Result<Record, StateReplaced>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        match self.ready.next() {
+        match self.buffered.next() {
             Some(record) => Some(Ok(record)),
             None => Some(self.versions.next()?.map(|version| Record::version(&version))),
         }
@@ -92,27 +92,28 @@ impl StateContents {
     }
 
     /// Returns the records of all tracked changes except versions, and resets the tracker.
-    pub(super) fn take_marks(&mut self) -> Option<(DirtyTracker, Vec<Record>)> {
+    pub(super) fn take_tracked_changes(&mut self) -> Option<(DirtyTracker, Vec<Record>)> {
         self.tracker.as_ref()?;
-        let taken = self.tracker.take()?;
+        let previous = self.tracker.take()?;
         self.track();
-        if taken.applied == self.applied && taken.forgotten.is_empty() {
-            return Some((taken, Vec::new()));
+        if previous.applied == self.applied && previous.removed_versions.is_empty() {
+            return Some((previous, Vec::new()));
         }
         let mut records = vec![Record::header(&self.header())];
-        records.extend(taken.forgotten.iter().copied().map(Record::forgotten));
-        records.extend(taken.leases.iter().map(|id| Record::lease(*id, self.leases.get(*id))));
-        records.extend(taken.members.iter().map(|id| Record::member(*id, self.members.get(id))));
-        records.extend(taken.alarms.iter().map(|(member, kind)| {
+        records.extend(previous.removed_versions.iter().copied().map(Record::removed_version));
+        records.extend(previous.leases.iter().map(|id| Record::lease(*id, self.leases.get(*id))));
+        records.extend(previous.members.iter().map(|id| Record::member(*id, self.members.get(id))));
+        records.extend(previous.alarms.iter().map(|(member, kind)| {
             Record::alarm(*member, *kind, self.alarms.contains(&(*member, *kind)))
         }));
-        records.extend(taken.system.iter().map(|name| Record::system(name, self.system.get(name))));
-        records.extend(taken.auth.then(|| Record::auth(&self.auth)).flatten());
-        Some((taken, records))
+        records
+            .extend(previous.system.iter().map(|name| Record::system(name, self.system.get(name))));
+        records.extend(previous.auth.then(|| Record::auth(&self.auth)).flatten());
+        Some((previous, records))
     }
 
     /// Returns all records except versions, starting with the header.
-    pub(super) fn small_records(&self) -> Vec<Record> {
+    pub(super) fn non_version_records(&self) -> Vec<Record> {
         let mut records = vec![Record::header(&self.header())];
         records.extend(self.leases.iter().map(|(id, lease)| Record::lease(id, Some(lease))));
         records.extend(self.members.iter().map(|(id, member)| Record::member(*id, Some(member))));
@@ -124,10 +125,10 @@ impl StateContents {
     }
 
     /// Returns the approximate size of the tracked changes in bytes.
-    pub(super) fn marked_bytes(&self) -> u64 {
+    pub(super) fn dirty_bytes(&self) -> u64 {
         self.tracker.as_ref().map_or(0, |tracker| {
             let entries = self.applied.index.saturating_sub(tracker.applied.index);
-            let small = entries.saturating_add(tracker.forgotten.len() as u64) * SMALL_BYTES;
+            let small = entries.saturating_add(tracker.removed_versions.len() as u64) * SMALL_BYTES;
             small.saturating_add(self.mvcc.written_bytes().saturating_sub(tracker.written_bytes))
         })
     }

@@ -61,7 +61,7 @@ const TRIM_STEP: usize = 256;
 pub struct State {
     contents: RwLock<StateContents>,
     hub: WatchHub,
-    asides: LocalCounters,
+    local_counters: LocalCounters,
     // Copies of frequently read values, which are available without the lock.
     applied_index: AtomicU64,
     revision: AtomicI64,
@@ -80,14 +80,14 @@ impl Default for State {
 impl State {
     /// Creates the state before the first log entry: empty, at revision 1.
     pub fn new() -> Self {
-        Self::with(StateContents::new())
+        Self::from_contents(StateContents::new())
     }
 
-    fn with(contents: StateContents) -> Self {
+    fn from_contents(contents: StateContents) -> Self {
         let state = Self {
             contents: RwLock::new(contents),
             hub: WatchHub::default(),
-            asides: LocalCounters::default(),
+            local_counters: LocalCounters::default(),
             applied_index: AtomicU64::new(0),
             revision: AtomicI64::new(0),
             compact_revision: AtomicI64::new(0),
@@ -196,7 +196,7 @@ impl State {
     /// Reads a range. A large result is collected in steps, releasing the lock in between, but
     /// still reflects a single revision.
     pub fn range(&self, query: &RangeQuery) -> Result<RangeResult, StoreError> {
-        self.note_ranges(1);
+        self.count_ranges(1);
         let contents = self.contents.read();
         let mut scan = Scan::new(Cow::Borrowed(query), &contents.mvcc, contents.mvcc.revision())?;
         if scan.step(&contents.mvcc, READ_STEP) {
@@ -224,7 +224,7 @@ impl State {
     ///
     /// # Errors
     /// Fails if the revision is compacted or in the future.
-    pub fn reading(self: &Arc<Self>, query: RangeQuery) -> Result<RangeCursor, StoreError> {
+    pub fn range_cursor(self: &Arc<Self>, query: RangeQuery) -> Result<RangeCursor, StoreError> {
         RangeCursor::open(self, query)
     }
 
@@ -239,9 +239,9 @@ impl State {
     }
 
     /// Runs `read` with the latest and the compacted revision while nothing is being applied.
-    pub(super) fn with_revisions<R>(&self, then: impl FnOnce(Revision, Revision) -> R) -> R {
+    pub(super) fn with_revisions<R>(&self, read: impl FnOnce(Revision, Revision) -> R) -> R {
         let contents = self.contents.read();
-        then(contents.mvcc.revision(), contents.mvcc.compact_revision())
+        read(contents.mvcc.revision(), contents.mvcc.compact_revision())
     }
 
     /// Replays the events starting at `from`; see [`mvcc::Mvcc::events_since`].
@@ -258,7 +258,7 @@ impl State {
     /// Runs a transaction that only reads ([`txn_is_readonly`]), without the log.
     pub fn txn_read(&self, txn: &Txn) -> Result<TxnOutcome, StoreError> {
         let (outcome, ranges) = mvcc::read(&self.contents.read().mvcc, txn)?;
-        self.note_ranges(ranges);
+        self.count_ranges(ranges);
         Ok(outcome)
     }
 
@@ -301,7 +301,7 @@ impl State {
     }
 
     /// Runs `read` with a consistent view of users, roles and leases.
-    pub fn rights<R>(&self, read: impl FnOnce(&Auth, &Leases) -> R) -> R {
+    pub fn with_auth<R>(&self, read: impl FnOnce(&Auth, &Leases) -> R) -> R {
         let contents = self.contents.read();
         read(&contents.auth, &contents.leases)
     }
@@ -348,9 +348,9 @@ impl State {
     /// frees a few; when commands are rare, a background task calls this until it is done.
     pub fn trim(&self, budget: usize) -> bool {
         let mut contents = self.contents.write();
-        let more = contents.trim(budget);
+        let has_more = contents.trim(budget);
         self.publish_counters(&contents);
-        more
+        has_more
     }
 
     /// Returns the hash of the key space at `revision`, or at the latest revision if it is 0 or

@@ -34,7 +34,7 @@ pub enum RangeChunk {
 
 impl RangeCursor {
     pub(super) fn open(state: &Arc<State>, query: RangeQuery) -> Result<Self, StoreError> {
-        state.note_ranges(1);
+        state.count_ranges(1);
         let contents = state.contents.read();
         let scan = Scan::new(Cow::Owned(query), &contents.mvcc, contents.mvcc.revision())?;
         let (generation, pin) = (contents.generation, contents.pins.pin(scan.revision()));
@@ -63,9 +63,9 @@ impl RangeCursor {
                 return Ok(Some(RangeChunk::Last(scan.finish())));
             }
             drop(contents);
-            let gathered = scan.gathered().iter().skip(seen);
-            bytes += gathered.map(|pair| pair.key.len() + pair.value.len()).sum::<usize>();
-            seen = scan.gathered().len();
+            let new_pairs = scan.collected().iter().skip(seen);
+            bytes += new_pairs.map(|pair| pair.key.len() + pair.value.len()).sum::<usize>();
+            seen = scan.collected().len();
             if bytes >= CHUNK_BYTES {
                 let pairs = scan.take();
                 self.scan = Some(scan);

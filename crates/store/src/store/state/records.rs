@@ -64,14 +64,14 @@ pub enum DecodedRecord {
     Auth(Box<Auth>),
 }
 
-fn numbered(tag: u8, number: u64) -> Vec<u8> {
+fn tagged_key(tag: u8, number: u64) -> Vec<u8> {
     let mut key = vec![tag];
     key.extend_from_slice(&number.to_be_bytes());
     key
 }
 
 fn version_key(revision: Revision, sub: u32) -> Vec<u8> {
-    let mut key = numbered(b'v', revision.cast_unsigned());
+    let mut key = tagged_key(b'v', revision.cast_unsigned());
     key.extend_from_slice(&sub.to_be_bytes());
     key
 }
@@ -99,8 +99,8 @@ impl Record {
         Self { key: version_key(version.modified, version.sub), value: Some(out.finish()) }
     }
 
-    pub(super) fn forgotten(forgotten: RemovedVersion) -> Self {
-        Self { key: version_key(forgotten.revision, forgotten.sub), value: None }
+    pub(super) fn removed_version(removed: RemovedVersion) -> Self {
+        Self { key: version_key(removed.revision, removed.sub), value: None }
     }
 
     pub(super) fn lease(id: LeaseId, lease: Option<&Lease>) -> Self {
@@ -110,7 +110,7 @@ impl Record {
             out.signed(lease.remaining);
             out.finish()
         });
-        Self { key: numbered(b'l', id.cast_unsigned()), value }
+        Self { key: tagged_key(b'l', id.cast_unsigned()), value }
     }
 
     pub(super) fn member(id: MemberId, member: Option<&MemberRecord>) -> Self {
@@ -119,11 +119,11 @@ impl Record {
             write_member(&mut out, member);
             out.finish()
         });
-        Self { key: numbered(b'm', id), value }
+        Self { key: tagged_key(b'm', id), value }
     }
 
     pub(super) fn alarm(member: MemberId, kind: AlarmKind, is_active: bool) -> Self {
-        let mut key = numbered(b'a', member);
+        let mut key = tagged_key(b'a', member);
         key.push(match kind {
             AlarmKind::NoSpace => 0,
             AlarmKind::Corrupt => 1,

@@ -49,7 +49,7 @@ pub struct Export {
     header: Header,
     generation: u64,
     _pin: RevisionPin,
-    ready: VecDeque<Record>,
+    buffered: VecDeque<Record>,
     next: ExportCursor,
 }
 
@@ -75,19 +75,20 @@ impl Export {
         self.header.revision
     }
 
-    fn read(&mut self, from: &Key) -> Result<(), StateReplaced> {
+    fn read_batch(&mut self, from: &Key) -> Result<(), StateReplaced> {
         let state = self.state.clone();
         let contents = state.contents_of(self.generation)?;
-        let all = KeyRange { key: Bytes::new(), end: Bytes::from_static(&[0]) };
-        for (visited, (key, history)) in contents.mvcc.histories(&all, Some(from)).enumerate() {
+        let all_keys = KeyRange { key: Bytes::new(), end: Bytes::from_static(&[0]) };
+        for (visited, (key, history)) in contents.mvcc.histories(&all_keys, Some(from)).enumerate()
+        {
             // A key with many versions ends the step early.
-            if visited > 0 && self.ready.len() >= READ_STEP {
+            if visited > 0 && self.buffered.len() >= READ_STEP {
                 self.next = ExportCursor::Key(key.clone());
                 return Ok(());
             }
             let versions = history.versions().iter();
             let versions = versions.take_while(|version| version.modified <= self.header.revision);
-            self.ready.extend(versions.map(Record::version));
+            self.buffered.extend(versions.map(Record::version));
         }
         self.next = ExportCursor::End;
         Ok(())
@@ -99,14 +100,14 @@ impl Iterator for Export {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            if let Some(record) = self.ready.pop_front() {
+            if let Some(record) = self.buffered.pop_front() {
                 return Some(Ok(record));
             }
             let ExportCursor::Key(from) = std::mem::replace(&mut self.next, ExportCursor::End)
             else {
                 return None;
             };
-            if let Err(replaced) = self.read(&from) {
+            if let Err(replaced) = self.read_batch(&from) {
                 return Some(Err(replaced));
             }
         }
@@ -135,7 +136,7 @@ impl State {
             state: self.clone(),
             generation: contents.generation,
             _pin: contents.pins.pin(header.compact_revision),
-            ready: contents.small_records().into(),
+            buffered: contents.non_version_records().into(),
             header,
             next: ExportCursor::Key(Key::new(&[])),
         }
@@ -145,17 +146,17 @@ impl State {
     pub fn import<K: AsRef<[u8]>>(
         records: impl IntoIterator<Item = (K, Bytes)>,
     ) -> Result<Self, ImportError> {
-        Ok(Self::with(Import::from_records(records).contents()?))
+        Ok(Self::from_contents(Import::from_records(records).contents()?))
     }
 
     /// Replaces the whole state with an imported one. Readers see either the old or the new state.
     /// Watchers resume from their position or are cancelled as compacted. Change tracking stops, so
     /// a checkpoint must restart with a full export.
     pub fn install(&self, import: Import) -> Result<(), ImportError> {
-        let fresh = import.contents()?;
+        let imported = import.contents()?;
         let old = {
             let mut contents = self.contents.write();
-            let old = std::mem::replace(&mut *contents, fresh);
+            let old = std::mem::replace(&mut *contents, imported);
             contents.mvcc.counts = old.mvcc.counts;
             contents.lease_counts = old.lease_counts;
             self.hub.reset(contents.mvcc.revision());
@@ -176,7 +177,7 @@ impl State {
     /// Returns the approximate size of what [`State::take_dirty`] would return, or 0 if changes are
     /// not tracked.
     pub fn unsaved_bytes(&self) -> u64 {
-        self.contents.read().marked_bytes()
+        self.contents.read().dirty_bytes()
     }
 
     /// Returns the records that changed since the last call or since tracking started. Returns
@@ -184,11 +185,11 @@ impl State {
     /// written.
     pub fn take_dirty(self: &Arc<Self>) -> Option<StateChanges> {
         let mut contents = self.contents.write();
-        let (taken, ready) = contents.take_marks()?;
+        let (tracker, buffered) = contents.take_tracked_changes()?;
         let (generation, from, to) =
-            (contents.generation, taken.revision, contents.mvcc.revision());
+            (contents.generation, tracker.revision, contents.mvcc.revision());
         let versions = VersionIter::after(self.clone(), generation, from, to);
-        Some(StateChanges::capture(&contents, from, ready, versions))
+        Some(StateChanges::capture(&contents, from, buffered, versions))
     }
 
     /// Returns all records for a new checkpoint, and atomically starts tracking changes for
@@ -199,7 +200,7 @@ impl State {
         let (generation, floor, to) =
             (contents.generation, contents.mvcc.compact_revision(), contents.mvcc.revision());
         let versions = VersionIter::surviving(self.clone(), generation, floor, to);
-        StateChanges::capture(&contents, floor, contents.small_records(), versions)
+        StateChanges::capture(&contents, floor, contents.non_version_records(), versions)
     }
 }
 
@@ -226,7 +227,7 @@ impl Import {
     pub fn add(&mut self, key: &[u8], value: &Bytes) {
         let Ok(builder) = &mut self.0 else { return };
         match parse(key, value) {
-            Ok(piece) => builder.add(piece),
+            Ok(record) => builder.add(record),
             Err(source) => {
                 self.0 = Err(ImportError::Record { key: hex::encode(key), source });
             }
@@ -260,11 +261,11 @@ impl Default for StateBuilder {
 
 impl StateBuilder {
     /// Adds one decoded record.
-    pub fn add(&mut self, piece: DecodedRecord) {
+    pub fn add(&mut self, record: DecodedRecord) {
         let contents = &mut self.contents;
-        match piece {
-            DecodedRecord::Header(found) => self.header = Some(found),
-            DecodedRecord::Version(key, numbers, value) => self.restore.add(&key, numbers, &value),
+        match record {
+            DecodedRecord::Header(header) => self.header = Some(header),
+            DecodedRecord::Version(key, meta, value) => self.restore.add(&key, meta, &value),
             DecodedRecord::Lease(id, lease) => contents.leases.restore(id, lease),
             DecodedRecord::Member(member) => {
                 contents.members.insert(member.id, member);
@@ -281,7 +282,7 @@ impl StateBuilder {
 
     /// Returns the state, or fails if the records are inconsistent.
     pub fn finish(self) -> Result<State, ImportError> {
-        self.contents().map(State::with)
+        self.contents().map(State::from_contents)
     }
 
     fn contents(self) -> Result<StateContents, ImportError> {

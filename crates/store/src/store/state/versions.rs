@@ -20,7 +20,7 @@ pub(super) struct VersionIter {
     /// The next revision to read and, below, the last.
     from: Revision,
     to: Revision,
-    found: std::vec::IntoIter<Version>,
+    batch: std::vec::IntoIter<Version>,
 }
 
 impl VersionIter {
@@ -33,49 +33,50 @@ impl VersionIter {
         to: Revision,
     ) -> Self {
         let floor = floor.max(0);
-        let all = Self::after(state, generation, floor, to);
-        Self { floor: (floor > 0).then_some(floor), ..all }
+        let iter = Self::after(state, generation, floor, to);
+        Self { floor: (floor > 0).then_some(floor), ..iter }
     }
 
     /// Iterates over the versions after `from` and up to `to`.
     pub(super) fn after(state: Arc<State>, generation: u64, from: Revision, to: Revision) -> Self {
-        let found = Vec::new().into_iter();
-        Self { state, generation, floor: None, from: from + 1, to, found }
+        let batch = Vec::new().into_iter();
+        Self { state, generation, floor: None, from: from + 1, to, batch }
     }
 
     /// Reads the next batch of versions.
-    fn read(&mut self) -> Result<(), StateReplaced> {
-        let mut found = Vec::new();
+    fn read_batch(&mut self) -> Result<(), StateReplaced> {
+        let mut batch = Vec::new();
         if let Some(floor) = self.floor.take() {
-            found = self.retained(floor)?;
+            batch = self.retained(floor)?;
         } else {
             let (from, to) = (self.from, self.to);
             self.from = self.with_mvcc(|mvcc| {
-                mvcc.versions_since(from, to, READ_STEP, |version| found.push(version.clone()))
+                mvcc.versions_since(from, to, READ_STEP, |version| batch.push(version.clone()))
             })?;
         }
-        self.found = found.into_iter();
+        self.batch = batch.into_iter();
         Ok(())
     }
 
     /// Returns the versions at or before `floor` that the compaction retained, at most one per key.
     fn retained(&self, floor: Revision) -> Result<Vec<Version>, StateReplaced> {
-        let all = KeyRange { key: Bytes::new(), end: Bytes::from_static(&[0]) };
-        let mut kept = Vec::new();
+        let all_keys = KeyRange { key: Bytes::new(), end: Bytes::from_static(&[0]) };
+        let mut versions = Vec::new();
         let mut next = Some(Key::new(&[]));
         while let Some(from) = next.take() {
             next = self.with_mvcc(|mvcc| {
-                for (visited, (key, history)) in mvcc.histories(&all, Some(&from)).enumerate() {
+                for (visited, (key, history)) in mvcc.histories(&all_keys, Some(&from)).enumerate()
+                {
                     if visited == READ_STEP {
                         return Some(key.clone());
                     }
-                    kept.extend(retained_version(history, floor).cloned());
+                    versions.extend(retained_version(history, floor).cloned());
                 }
                 None
             })?;
         }
-        kept.sort_unstable_by_key(|version: &Version| version.position());
-        Ok(kept)
+        versions.sort_unstable_by_key(|version: &Version| version.position());
+        Ok(versions)
     }
 
     fn with_mvcc<R>(&self, read: impl FnOnce(&Mvcc) -> R) -> Result<R, StateReplaced> {
@@ -88,13 +89,13 @@ impl Iterator for VersionIter {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            if let Some(version) = self.found.next() {
+            if let Some(version) = self.batch.next() {
                 return Some(Ok(version));
             }
             if self.floor.is_none() && self.from > self.to {
                 return None;
             }
-            if let Err(replaced) = self.read() {
+            if let Err(replaced) = self.read_batch() {
                 // End the iteration.
                 (self.floor, self.from) = (None, self.to + 1);
                 return Some(Err(replaced));
@@ -105,6 +106,6 @@ impl Iterator for VersionIter {
 
 /// Returns the version at or before `floor` that a compaction at `floor` retains.
 fn retained_version(history: &History, floor: Revision) -> Option<&Version> {
-    let oldest = history.versions().get(history.unseen_from(floor))?;
+    let oldest = history.versions().get(history.obsolete_count(floor))?;
     (oldest.modified <= floor).then_some(oldest)
 }

@@ -39,19 +39,19 @@ pub struct StoreActivity {
 
 impl State {
     /// Returns the operation counters since startup.
-    pub fn work(&self) -> StoreActivity {
+    pub fn activity(&self) -> StoreActivity {
         let contents = self.contents.read();
         let (mut keys, leases) = (contents.mvcc.counts, contents.lease_counts);
         drop(contents);
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        keys.ranges += load(&self.asides.ranges);
-        keys.txns += load(&self.asides.txns);
+        keys.ranges += load(&self.local_counters.ranges);
+        keys.txns += load(&self.local_counters.txns);
         StoreActivity {
             keys,
             granted: leases.granted,
             revoked: leases.revoked,
-            renewed: load(&self.asides.renewed),
-            expired: load(&self.asides.expired),
+            renewed: load(&self.local_counters.renewed),
+            expired: load(&self.local_counters.expired),
         }
     }
 
@@ -62,22 +62,22 @@ impl State {
 
     /// Returns the number of watchers with undelivered events.
     pub fn watchers_behind(&self) -> u64 {
-        u64::try_from(self.hub.behind()).unwrap_or(u64::MAX)
+        u64::try_from(self.hub.behind_count()).unwrap_or(u64::MAX)
     }
 
     /// Counts the range reads of one request.
-    pub(super) fn note_ranges(&self, ranges: u64) {
-        self.asides.ranges.fetch_add(ranges, Ordering::Relaxed);
-        self.asides.txns.fetch_add(u64::from(ranges > 1), Ordering::Relaxed);
+    pub(super) fn count_ranges(&self, ranges: u64) {
+        self.local_counters.ranges.fetch_add(ranges, Ordering::Relaxed);
+        self.local_counters.txns.fetch_add(u64::from(ranges > 1), Ordering::Relaxed);
     }
 
     /// Counts a lease renewal on this member.
-    pub(crate) fn note_renewal(&self) {
-        self.asides.renewed.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn count_renewal(&self) {
+        self.local_counters.renewed.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts a lease expiry on this member.
-    pub(crate) fn note_expiry(&self) {
-        self.asides.expired.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn count_expiry(&self) {
+        self.local_counters.expired.fetch_add(1, Ordering::Relaxed);
     }
 }

@@ -37,7 +37,7 @@ pub(crate) trait DiskFile: Send + Sync {
     /// Writes all of `parts`, one after the other, from `offset` on.
     fn write_at(&self, parts: &[IoSlice<'_>], offset: u64) -> io::Result<()>;
     /// Fills `buffer` with the bytes that start at `offset`.
-    fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<()>;
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
     /// Makes written data durable. The size was made durable at creation and never changes.
     fn sync(&self) -> io::Result<()>;
     /// Makes written data, the file size and the block allocation durable.
@@ -102,11 +102,11 @@ impl WalDisk for RealDisk {
 /// Preallocates space by writing zeros, for file systems without `fallocate`.
 fn write_zeros(file: &File, bytes: u64) -> io::Result<()> {
     static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
-    let mut at = 0;
-    while at < bytes {
-        let chunk = usize::try_from(bytes - at).unwrap_or(usize::MAX).min(ZEROS.len());
-        file.write_all_at(ZEROS.get(..chunk).unwrap_or(&ZEROS), at)?;
-        at += chunk as u64;
+    let mut offset = 0;
+    while offset < bytes {
+        let chunk = usize::try_from(bytes - offset).unwrap_or(usize::MAX).min(ZEROS.len());
+        file.write_all_at(ZEROS.get(..chunk).unwrap_or(&ZEROS), offset)?;
+        offset += chunk as u64;
     }
     Ok(())
 }
@@ -136,8 +136,8 @@ impl DiskFile for RealFile {
         Ok(())
     }
 
-    fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
-        self.0.read_exact_at(into, offset)
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.0.read_exact_at(buffer, offset)
     }
 
     fn sync(&self) -> io::Result<()> {

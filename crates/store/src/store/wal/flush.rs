@@ -23,11 +23,11 @@ pub type SyncObserver = Arc<dyn Fn(Duration) + Send + Sync>;
 
 /// A queued write operation.
 pub(super) enum WalOperation {
-    Entries { entries: Vec<(u64, Bytes)>, done: WalCallback },
-    Truncate { next: u64, done: WalCallback },
-    Vote { vote: Bytes, done: WalCallback },
+    Entries { entries: Vec<(u64, Bytes)>, callback: WalCallback },
+    Truncate { next: u64, callback: WalCallback },
+    Vote { vote: Bytes, callback: WalCallback },
     Purge { index: u64, marker: Bytes },
-    Sync { done: WalCallback },
+    Sync { callback: WalCallback },
 }
 
 /// The error that stopped the log.
@@ -59,7 +59,7 @@ pub(super) struct WalState {
     pub(super) next: u64,
     pub(super) cache: EntryCache,
     /// The locations of written entries, in record order. This lags behind `first` and `next`.
-    pub(super) slots: EntryLocations,
+    pub(super) locations: EntryLocations,
     pub(super) files: BTreeMap<u64, Arc<dyn DiskFile>>,
     pub(super) queue: Vec<WalOperation>,
     /// Number of operations ever queued.
@@ -78,7 +78,7 @@ pub(super) struct WalShared {
 }
 
 /// Changes to [`EntryLocations`] that a group made.
-enum SlotChange {
+enum LocationChange {
     Push(EntryLocation),
     Truncate(u64),
     Purge(u64),
@@ -111,7 +111,8 @@ pub(super) fn run(
             continue;
         };
         let WriteGroup { operations, committed, last, closing, idle } = group;
-        let purged = operations.iter().any(|one| matches!(one, WalOperation::Purge { .. }));
+        let purged =
+            operations.iter().any(|operation| matches!(operation, WalOperation::Purge { .. }));
         let mut callbacks = Vec::with_capacity(operations.len());
         let written = put_all(&mut writer, operations, committed, &mut callbacks)
             .and_then(|changes| {
@@ -128,8 +129,8 @@ pub(super) fn run(
             Ok(changes) => {
                 sealed = idle;
                 apply(shared, &mut writer, changes, last);
-                for done in callbacks {
-                    done(Ok(()));
+                for callback in callbacks {
+                    callback(Ok(()));
                 }
                 if purged {
                     remove_purged(shared, &writer);
@@ -169,21 +170,21 @@ impl SegmentPreparer {
 
     /// Returns the time until the next retry, which also happens when the log is idle.
     fn retry_after(&self) -> Option<Duration> {
-        self.failed_at.map(|failed| Self::RETRY_AFTER.saturating_sub(failed.elapsed()))
+        self.failed_at.map(|failed_at| Self::RETRY_AFTER.saturating_sub(failed_at.elapsed()))
     }
 
     fn run(&mut self, shared: &WalShared, writer: &mut SegmentWriter) {
         if writer.is_prepared()
-            || self.failed_at.is_some_and(|failed| failed.elapsed() < Self::RETRY_AFTER)
+            || self.failed_at.is_some_and(|failed_at| failed_at.elapsed() < Self::RETRY_AFTER)
         {
             return;
         }
-        let problem = writer.prepare().err().map(|error| error.to_string());
-        if let Some(problem) = &problem {
-            tracing::warn!(error = %problem, "write-ahead log: cannot prepare the next segment");
+        let failure = writer.prepare().err().map(|error| error.to_string());
+        if let Some(failure) = &failure {
+            tracing::warn!(error = %failure, "write-ahead log: cannot prepare the next segment");
         }
-        self.failed_at = problem.is_some().then(Instant::now);
-        shared.state.lock().low_space = problem;
+        self.failed_at = failure.is_some().then(Instant::now);
+        shared.state.lock().low_space = failure;
     }
 }
 
@@ -193,8 +194,9 @@ fn next_group(
     seal_after: Option<Duration>,
     retry_after: Option<Duration>,
 ) -> Option<WriteGroup> {
-    let at = |after: Option<Duration>| after.and_then(|after| Instant::now().checked_add(after));
-    let (seal_at, retry_at) = (at(seal_after), at(retry_after));
+    let deadline_after =
+        |after: Option<Duration>| after.and_then(|after| Instant::now().checked_add(after));
+    let (seal_at, retry_at) = (deadline_after(seal_after), deadline_after(retry_after));
     let mut state = shared.state.lock();
     let mut idle = false;
     while state.queue.is_empty() && !state.closing && !idle {
@@ -222,7 +224,7 @@ fn put_all(
     operations: Vec<WalOperation>,
     committed: Option<Bytes>,
     callbacks: &mut Vec<WalCallback>,
-) -> io::Result<Vec<SlotChange>> {
+) -> io::Result<Vec<LocationChange>> {
     let mut changes = Vec::new();
     let mut result = Ok(());
     for operation in operations {
@@ -231,34 +233,34 @@ fn put_all(
         let mut put = |kind, index, payload: &Bytes| {
             if failed { Ok((0, 0)) } else { writer.put(kind, index, payload) }
         };
-        let one = match operation {
-            WalOperation::Entries { entries, done } => {
-                callbacks.push(done);
+        let put_result = match operation {
+            WalOperation::Entries { entries, callback } => {
+                callbacks.push(callback);
                 entries.iter().try_for_each(|(index, payload)| {
                     let (segment, offset) = put(WalRecordKind::Entry, *index, payload)?;
-                    changes.push(SlotChange::Push(slot(segment, offset, payload.len())));
+                    changes.push(LocationChange::Push(slot(segment, offset, payload.len())));
                     Ok(())
                 })
             }
-            WalOperation::Truncate { next, done } => {
-                callbacks.push(done);
-                changes.push(SlotChange::Truncate(next));
+            WalOperation::Truncate { next, callback } => {
+                callbacks.push(callback);
+                changes.push(LocationChange::Truncate(next));
                 put(WalRecordKind::Truncate, next, &Bytes::new()).map(drop)
             }
-            WalOperation::Vote { vote, done } => {
-                callbacks.push(done);
+            WalOperation::Vote { vote, callback } => {
+                callbacks.push(callback);
                 put(WalRecordKind::Vote, 0, &vote).map(drop)
             }
             WalOperation::Purge { index, marker } => {
-                changes.push(SlotChange::Purge(index));
+                changes.push(LocationChange::Purge(index));
                 put(WalRecordKind::Purge, index, &marker).map(drop)
             }
-            WalOperation::Sync { done } => {
-                callbacks.push(done);
+            WalOperation::Sync { callback } => {
+                callbacks.push(callback);
                 Ok(())
             }
         };
-        result = result.and(one);
+        result = result.and(put_result);
     }
     result?;
     if let Some(committed) = committed
@@ -289,14 +291,14 @@ fn sync(writer: &mut SegmentWriter, observer: Option<&SyncObserver>) -> io::Resu
 
 /// Publishes a written group. Its entries can now be read from the files and evicted from the
 /// cache.
-fn apply(shared: &WalShared, writer: &mut SegmentWriter, changes: Vec<SlotChange>, last: u64) {
+fn apply(shared: &WalShared, writer: &mut SegmentWriter, changes: Vec<LocationChange>, last: u64) {
     let mut state = shared.state.lock();
     state.files.extend(writer.take_opened());
     for change in changes {
         match change {
-            SlotChange::Push(slot) => state.slots.push(slot),
-            SlotChange::Truncate(next) => state.slots.truncate(next),
-            SlotChange::Purge(index) => state.slots.purge(index),
+            LocationChange::Push(slot) => state.locations.push(slot),
+            LocationChange::Truncate(next) => state.locations.truncate(next),
+            LocationChange::Purge(index) => state.locations.purge(index),
         }
     }
     state.cache.evict(last);
@@ -305,13 +307,14 @@ fn apply(shared: &WalShared, writer: &mut SegmentWriter, changes: Vec<SlotChange
 /// Removes the segments that hold no live entry. This is safe because the purge is durable, and
 /// every later segment starts with the vote and all other metadata.
 fn remove_purged(shared: &WalShared, writer: &SegmentWriter) {
-    let dead: Vec<u64> = {
+    let purged_segments: Vec<u64> = {
         let mut state = shared.state.lock();
-        let keep = state.slots.oldest_segment().unwrap_or(writer.segment()).min(writer.segment());
-        let live = state.files.split_off(&keep);
+        let first_live =
+            state.locations.oldest_segment().unwrap_or(writer.segment()).min(writer.segment());
+        let live = state.files.split_off(&first_live);
         std::mem::replace(&mut state.files, live).into_keys().collect()
     };
-    if let Err(error) = writer.remove(&dead) {
+    if let Err(error) = writer.remove(&purged_segments) {
         // The segments only waste space until the first purge after the next start.
         tracing::warn!(%error, "write-ahead log: cannot remove purged segments");
     }
@@ -327,11 +330,11 @@ fn fail(shared: &WalShared, callbacks: Vec<WalCallback>, error: &io::Error) {
         std::mem::take(&mut state.queue)
     };
     let waiting = waiting.into_iter().filter_map(|operation| match operation {
-        WalOperation::Entries { done, .. }
-        | WalOperation::Truncate { done, .. }
-        | WalOperation::Vote { done, .. }
-        | WalOperation::Sync { done } => Some(done),
+        WalOperation::Entries { callback, .. }
+        | WalOperation::Truncate { callback, .. }
+        | WalOperation::Vote { callback, .. }
+        | WalOperation::Sync { callback } => Some(callback),
         WalOperation::Purge { .. } => None,
     });
-    callbacks.into_iter().chain(waiting).for_each(|done| done(Err(failure.to_io())));
+    callbacks.into_iter().chain(waiting).for_each(|callback| callback(Err(failure.to_io())));
 }

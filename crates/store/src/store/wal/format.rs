@@ -31,12 +31,12 @@ pub(super) fn segment_number(name: &str) -> Option<u64> {
     u64::from_str_radix(digits, 16).ok()
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
-    Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
+fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
+    Some(u32::from_le_bytes(*bytes.get(offset..)?.first_chunk()?))
 }
 
-fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
-    Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
+fn u64_at(bytes: &[u8], offset: usize) -> Option<u64> {
+    Some(u64::from_le_bytes(*bytes.get(offset..)?.first_chunk()?))
 }
 
 /// The first sector of a segment.
@@ -74,10 +74,10 @@ impl SegmentHeader {
     }
 
     pub(super) fn decode(file: &[u8]) -> Result<Self, HeaderFault> {
-        let short = HeaderFault::Invalid("the file is shorter than its header");
-        let Some(sector) = file.get(..SECTOR) else { return Err(short) };
+        let too_short = HeaderFault::Invalid("the file is shorter than its header");
+        let Some(sector) = file.get(..SECTOR) else { return Err(too_short) };
         let (Some(magic), Some(covered)) = (sector.get(..8), sector.get(..SECTOR - 4)) else {
-            return Err(short);
+            return Err(too_short);
         };
         if magic != MAGIC {
             return Err(HeaderFault::Invalid("the file does not start with the segment signature"));
@@ -90,7 +90,7 @@ impl SegmentHeader {
                 Ok(Self { log_id, number, bytes })
             }
             (Some(newer), ..) => Err(HeaderFault::Newer(newer)),
-            _ => Err(short),
+            _ => Err(too_short),
         }
     }
 }
@@ -178,7 +178,7 @@ impl RecordHeader {
     }
 
     pub(super) fn encode(&self, location: RecordLocation, out: &mut Vec<u8>) {
-        let at = out.len();
+        let offset = out.len();
         out.put_u32_le(0);
         out.put_u32_le(self.payload_crc);
         out.put_u32_le(self.len);
@@ -187,8 +187,8 @@ impl RecordHeader {
         out.put_u64_le(self.index);
         out.put_u32_le(self.zero_sectors);
         out.put_u32_le(u32::from(self.kind as u8));
-        let crc = header_crc(location, out.get(at + 4..).unwrap_or_default());
-        if let Some(field) = out.get_mut(at..at + 4) {
+        let crc = header_crc(location, out.get(offset + 4..).unwrap_or_default());
+        if let Some(field) = out.get_mut(offset..offset + 4) {
             field.copy_from_slice(&crc.to_le_bytes());
         }
     }
@@ -228,8 +228,8 @@ impl RecordHeader {
     /// padded payload, located at `start` in the file.
     pub(super) fn misses_sectors(&self, body: &[u8], start: usize) -> bool {
         let (_, sectors) = body.split_at(to_sector_end(start).min(body.len()));
-        let zero = sectors.chunks(SECTOR).filter(|sector| is_zero(sector)).count();
-        u32::try_from(zero).unwrap_or(u32::MAX) > self.zero_sectors
+        let zero_count = sectors.chunks(SECTOR).filter(|sector| is_zero(sector)).count();
+        u32::try_from(zero_count).unwrap_or(u32::MAX) > self.zero_sectors
     }
 }
 
@@ -257,8 +257,8 @@ pub(super) fn is_zero(bytes: &[u8]) -> bool {
 /// as zero, so this count distinguishes the two cases.
 fn zero_sectors(payload: &[u8], start: usize) -> u32 {
     let (_, sectors) = payload.split_at(to_sector_end(start).min(payload.len()));
-    let zero = sectors.chunks_exact(SECTOR).filter(|sector| is_zero(sector)).count();
-    u32::try_from(zero).unwrap_or(u32::MAX)
+    let zero_count = sectors.chunks_exact(SECTOR).filter(|sector| is_zero(sector)).count();
+    u32::try_from(zero_count).unwrap_or(u32::MAX)
 }
 
 /// Returns the padding for a payload of `len` bytes.

@@ -47,12 +47,12 @@ impl EntryLocations {
         self.bytes
     }
 
-    pub(super) fn push(&mut self, slot: EntryLocation) {
-        self.bytes += u64::from(slot.len);
-        if self.segments.back().is_none_or(|(_, segment)| *segment != slot.segment) {
-            self.segments.push_back((self.end(), slot.segment));
+    pub(super) fn push(&mut self, location: EntryLocation) {
+        self.bytes += u64::from(location.len);
+        if self.segments.back().is_none_or(|(_, segment)| *segment != location.segment) {
+            self.segments.push_back((self.end(), location.segment));
         }
-        self.offsets.push_back((slot.offset, slot.len));
+        self.offsets.push_back((location.offset, location.len));
     }
 
     /// Removes the entries from `next` on.
@@ -72,9 +72,9 @@ impl EntryLocations {
             self.segments.clear();
             self.bytes = 0;
         } else {
-            let gone = usize::try_from(first.saturating_sub(self.first)).unwrap_or(0);
-            let gone = self.offsets.drain(..gone.min(self.offsets.len()));
-            self.bytes -= gone.map(|(_, len)| u64::from(len)).sum::<u64>();
+            let removed = usize::try_from(first.saturating_sub(self.first)).unwrap_or(0);
+            let removed = self.offsets.drain(..removed.min(self.offsets.len()));
+            self.bytes -= removed.map(|(_, len)| u64::from(len)).sum::<u64>();
         }
         self.first = self.first.max(first);
         while self.segments.get(1).is_some_and(|(first, _)| *first <= self.first) {
@@ -83,10 +83,10 @@ impl EntryLocations {
     }
 
     pub(super) fn get(&self, index: u64) -> Option<EntryLocation> {
-        let at = index.checked_sub(self.first)?;
-        let (offset, len) = *self.offsets.get(usize::try_from(at).ok()?)?;
-        let started = self.segments.partition_point(|(first, _)| *first <= index);
-        let (_, segment) = *self.segments.get(started.checked_sub(1)?)?;
+        let position = index.checked_sub(self.first)?;
+        let (offset, len) = *self.offsets.get(usize::try_from(position).ok()?)?;
+        let segment_count = self.segments.partition_point(|(first, _)| *first <= index);
+        let (_, segment) = *self.segments.get(segment_count.checked_sub(1)?)?;
         Some(EntryLocation { segment, offset, len })
     }
 
@@ -124,15 +124,15 @@ impl EntryCache {
     }
 
     pub(super) fn get(&self, index: u64) -> Option<&Bytes> {
-        let at = index.checked_sub(self.first)?;
-        self.entries.get(usize::try_from(at).ok()?).map(|cached| &cached.payload)
+        let position = index.checked_sub(self.first)?;
+        self.entries.get(usize::try_from(position).ok()?).map(|cached| &cached.payload)
     }
 
     /// Removes the entries from `next` on.
     pub(super) fn truncate(&mut self, next: u64) {
         while self.first + self.entries.len() as u64 > next {
             match self.entries.pop_back() {
-                Some(gone) => self.bytes -= gone.payload.len(),
+                Some(removed) => self.bytes -= removed.payload.len(),
                 None => self.first = next,
             }
         }
@@ -157,8 +157,8 @@ impl EntryCache {
     }
 
     fn pop_front(&mut self) -> bool {
-        let Some(gone) = self.entries.pop_front() else { return false };
-        self.bytes -= gone.payload.len();
+        let Some(removed) = self.entries.pop_front() else { return false };
+        self.bytes -= removed.payload.len();
         self.first += 1;
         true
     }
@@ -183,28 +183,28 @@ mod tests {
                 match call {
                     0 => {
                         slots.truncate(index);
-                        model.retain(|at, _| *at < index);
+                        model.retain(|position, _| *position < index);
                         next = next.min(index);
                     }
                     1 => {
                         slots.purge(index);
-                        model.retain(|at, _| *at > index);
+                        model.retain(|position, _| *position > index);
                         next = next.max(index + 1);
                     }
                     _ => {
                         segment += u64::from(call < 4);
-                        let slot = EntryLocation { segment, offset, len: offset + 1 };
-                        slots.push(slot);
-                        model.insert(next, slot);
+                        let location = EntryLocation { segment, offset, len: offset + 1 };
+                        slots.push(location);
+                        model.insert(next, location);
                         next += 1;
                     }
                 }
                 for index in 0..100 {
                     prop_assert_eq!(slots.get(index), model.get(&index).copied());
                 }
-                let oldest = model.values().next().map(|slot| slot.segment);
+                let oldest = model.values().next().map(|location| location.segment);
                 prop_assert_eq!(slots.oldest_segment(), oldest);
-                let bytes: u64 = model.values().map(|slot| u64::from(slot.len)).sum();
+                let bytes: u64 = model.values().map(|location| u64::from(location.len)).sum();
                 prop_assert_eq!(slots.bytes(), bytes);
             }
         }

@@ -150,7 +150,7 @@ impl Wal {
             Some(recovery) => (recovery, false),
             None => (create_first_segment(&*disk, segment_bytes)?, true),
         };
-        let Recovery { log_id, meta, slots, files, current, spare } = recovery;
+        let Recovery { log_id, meta, locations, files, current, spare } = recovery;
         let open = |number, bytes| {
             files.get(&number).map(|file| OpenSegment { number, bytes, file: file.clone() })
         };
@@ -165,16 +165,16 @@ impl Wal {
             purged: meta.marker.clone(),
             committed: meta.committed.clone(),
         };
-        let state = new_state(&meta, slots, files, options.cache_bytes);
+        let state = new_state(&meta, locations, files, options.cache_bytes);
         let writer = SegmentWriter::new(disk, log_id, segment_bytes, meta, (current, end), spare)
             .map_err(WalError::io("write into", &directory))?;
         let shared = Arc::new(WalShared { state: Mutex::new(state), wake: Condvar::new() });
-        let for_thread = shared.clone();
+        let thread_shared = shared.clone();
         let thread = std::thread::Builder::new()
             .name("wal".to_owned())
             .spawn(move || {
                 let WalOptions { seal_after, observer, .. } = options;
-                flush::run(&for_thread, writer, seal_after, observer.as_ref());
+                flush::run(&thread_shared, writer, seal_after, observer.as_ref());
             })
             .map_err(WalError::io("start the thread of", &directory))?;
         Ok((Self { shared, log_id, directory, thread: Mutex::new(Some(thread)) }, recovered))
@@ -183,8 +183,8 @@ impl Wal {
     /// Appends entries with contiguous indexes that follow the last one (0 in a fresh log). They
     /// can be read at once; `on_done` is called when they are durable. On an error nothing is
     /// appended and `on_done` is not called.
-    pub fn append(&self, entries: Vec<(u64, Bytes)>, done: WalCallback) -> Result<(), WalError> {
-        let mut state = self.usable()?;
+    pub fn append(&self, entries: Vec<(u64, Bytes)>, on_done: WalCallback) -> Result<(), WalError> {
+        let mut state = self.lock_if_usable()?;
         let mut expected = state.next;
         for (index, payload) in &entries {
             if *index != expected {
@@ -198,14 +198,14 @@ impl Wal {
         for (_, payload) in &entries {
             state.cache.push(payload.clone(), operation);
         }
-        self.queue(state, WalOperation::Entries { entries, done });
+        self.queue(state, WalOperation::Entries { entries, callback: on_done });
         Ok(())
     }
 
     /// Saves the vote; `on_done` is called when it is durable.
-    pub fn save_vote(&self, vote: Bytes, done: WalCallback) -> Result<(), WalError> {
+    pub fn save_vote(&self, vote: Bytes, on_done: WalCallback) -> Result<(), WalError> {
         check_size(0, &vote)?;
-        self.queue(self.usable()?, WalOperation::Vote { vote, done });
+        self.queue(self.lock_if_usable()?, WalOperation::Vote { vote, callback: on_done });
         Ok(())
     }
 
@@ -213,18 +213,18 @@ impl Wal {
     /// never triggers a sync, so an older marker may be found after a power cut.
     pub fn save_committed(&self, committed: Bytes) -> Result<(), WalError> {
         check_size(0, &committed)?;
-        self.usable()?.committed = Some(committed);
+        self.lock_if_usable()?.committed = Some(committed);
         Ok(())
     }
 
     /// Removes the entries after `last`, or all entries if it is `None`. The removal is visible
     /// immediately; `on_done` is called when it is durable.
-    pub fn truncate_after(&self, last: Option<u64>, done: WalCallback) -> Result<(), WalError> {
-        let mut state = self.usable()?;
+    pub fn truncate_after(&self, last: Option<u64>, on_done: WalCallback) -> Result<(), WalError> {
+        let mut state = self.lock_if_usable()?;
         let next = last.map_or(0, |last| last.saturating_add(1)).clamp(state.first, state.next);
         state.next = next;
         state.cache.truncate(next);
-        self.queue(state, WalOperation::Truncate { next, done });
+        self.queue(state, WalOperation::Truncate { next, callback: on_done });
         Ok(())
     }
 
@@ -233,7 +233,7 @@ impl Wal {
     /// continues after `index`. The flush thread deletes obsolete files later.
     pub fn purge_upto(&self, index: u64, marker: Bytes) -> Result<(), WalError> {
         check_size(index, &marker)?;
-        let mut state = self.usable()?;
+        let mut state = self.lock_if_usable()?;
         if index < state.first {
             return Ok(());
         }
@@ -246,8 +246,8 @@ impl Wal {
     }
 
     /// Calls `on_done` when all earlier operations are durable.
-    pub fn sync(&self, done: WalCallback) -> Result<(), WalError> {
-        self.queue(self.usable()?, WalOperation::Sync { done });
+    pub fn sync(&self, on_done: WalCallback) -> Result<(), WalError> {
+        self.queue(self.lock_if_usable()?, WalOperation::Sync { callback: on_done });
         Ok(())
     }
 
@@ -259,7 +259,7 @@ impl Wal {
 
     /// Returns the payload size of the entries written so far, in bytes.
     pub fn entry_bytes(&self) -> u64 {
-        self.shared.state.lock().slots.bytes()
+        self.shared.state.lock().locations.bytes()
     }
 
     /// Returns the reason why the next segment could not be prepared, if any. The disk is then full
@@ -281,7 +281,7 @@ impl Wal {
         }
     }
 
-    fn usable(&self) -> Result<MutexGuard<'_, WalState>, WalError> {
+    fn lock_if_usable(&self) -> Result<MutexGuard<'_, WalState>, WalError> {
         let state = self.shared.state.lock();
         match &state.failure {
             Some(failure) => Err(failure.to_wal()),
@@ -323,7 +323,7 @@ fn create_first_segment(disk: &dyn WalDisk, segment_bytes: u64) -> Result<Recove
     Ok(Recovery {
         log_id,
         meta: WalMeta::default(),
-        slots: EntryLocations::default(),
+        locations: EntryLocations::default(),
         files: [(1, first.file)].into(),
         current: (1, first.bytes, format::DATA_START),
         spare: None,
@@ -332,7 +332,7 @@ fn create_first_segment(disk: &dyn WalDisk, segment_bytes: u64) -> Result<Recove
 
 fn new_state(
     meta: &WalMeta,
-    slots: EntryLocations,
+    locations: EntryLocations,
     files: std::collections::BTreeMap<u64, Arc<dyn DiskFile>>,
     cache_bytes: usize,
 ) -> WalState {
@@ -340,7 +340,7 @@ fn new_state(
         first: meta.first,
         next: meta.next,
         cache: EntryCache::new(meta.next, cache_bytes),
-        slots,
+        locations,
         files,
         queue: Vec::new(),
         queued: 0,

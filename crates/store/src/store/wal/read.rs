@@ -43,7 +43,7 @@ impl Wal {
             if from < first || to > next || from > to {
                 return Err(WalError::OutOfRange { from, to, first, next });
             }
-            collect(&state, from..to, bytes_max)
+            collect_sources(&state, from..to, bytes_max)
         };
         let mut entries = Vec::new();
         for source in sources {
@@ -55,17 +55,20 @@ impl Wal {
         Ok(entries)
     }
 
-    fn read_run(&self, run: &RecordRun, into: &mut Vec<(u64, Bytes)>) -> Result<(), WalError> {
+    fn read_run(&self, run: &RecordRun, entries: &mut Vec<(u64, Bytes)>) -> Result<(), WalError> {
         let path = self.directory.join(segment_name(run.segment));
         let mut bytes = vec![0; run.bytes];
         run.file.read_at(&mut bytes, u64::from(run.offset)).map_err(WalError::io("read", &path))?;
         let bytes = Bytes::from(bytes);
         let base = usize::try_from(run.offset).unwrap_or(usize::MAX);
-        let mut at = 0;
+        let mut position = 0;
         for (index, len) in &run.entries {
-            let location =
-                RecordLocation { log_id: self.log_id, segment: run.segment, offset: base + at };
-            let record = bytes.slice(at..at + record_bytes(*len));
+            let location = RecordLocation {
+                log_id: self.log_id,
+                segment: run.segment,
+                offset: base + position,
+            };
+            let record = bytes.slice(position..position + record_bytes(*len));
             let payload = record.slice(RECORD_HEADER..RECORD_HEADER + len);
             let valid = RecordHeader::decode_at(&record, location).is_some_and(|header| {
                 header.kind == WalRecordKind::Entry
@@ -83,22 +86,22 @@ impl Wal {
                 self.shared.state.lock().failure.get_or_insert(failure);
                 return Err(error);
             }
-            into.push((*index, payload));
-            at += record_bytes(*len);
+            entries.push((*index, payload));
+            position += record_bytes(*len);
         }
         Ok(())
     }
 }
 
-fn collect(state: &WalState, range: Range<u64>, bytes_max: usize) -> Vec<EntrySource> {
+fn collect_sources(state: &WalState, range: Range<u64>, bytes_max: usize) -> Vec<EntrySource> {
     let mut sources: Vec<EntrySource> = Vec::new();
     let mut bytes = 0;
     for index in range {
         let cached = state.cache.get(index);
-        let slot = if cached.is_some() { None } else { state.slots.get(index) };
-        let len = match (cached, slot) {
+        let location = if cached.is_some() { None } else { state.locations.get(index) };
+        let len = match (cached, location) {
             (Some(payload), _) => payload.len(),
-            (None, Some(slot)) => usize::try_from(slot.len).unwrap_or(usize::MAX),
+            (None, Some(location)) => usize::try_from(location.len).unwrap_or(usize::MAX),
             (None, None) => break,
         };
         bytes += len;
@@ -107,17 +110,17 @@ fn collect(state: &WalState, range: Range<u64>, bytes_max: usize) -> Vec<EntrySo
         }
         if let Some(payload) = cached {
             sources.push(EntrySource::Memory(index, payload.clone()));
-        } else if let Some(slot) = slot {
-            let follows = match sources.last_mut() {
-                Some(EntrySource::Disk(run)) => run.try_extend(index, slot, len),
+        } else if let Some(location) = location {
+            let is_contiguous = match sources.last_mut() {
+                Some(EntrySource::Disk(run)) => run.try_extend(index, location, len),
                 _ => false,
             };
-            if !follows {
-                let Some(file) = state.files.get(&slot.segment) else { break };
+            if !is_contiguous {
+                let Some(file) = state.files.get(&location.segment) else { break };
                 sources.push(EntrySource::Disk(RecordRun {
-                    segment: slot.segment,
+                    segment: location.segment,
                     file: file.clone(),
-                    offset: slot.offset,
+                    offset: location.offset,
                     entries: vec![(index, len)],
                     bytes: record_bytes(len),
                 }));
@@ -129,13 +132,13 @@ fn collect(state: &WalState, range: Range<u64>, bytes_max: usize) -> Vec<EntrySo
 
 impl RecordRun {
     /// Extends the run if the entry's record directly follows it. Returns whether it did.
-    fn try_extend(&mut self, index: u64, slot: EntryLocation, len: usize) -> bool {
+    fn try_extend(&mut self, index: u64, location: EntryLocation, len: usize) -> bool {
         let end = u64::from(self.offset) + self.bytes as u64;
-        let follows = slot.segment == self.segment && u64::from(slot.offset) == end;
-        if follows {
+        let is_contiguous = location.segment == self.segment && u64::from(location.offset) == end;
+        if is_contiguous {
             self.entries.push((index, len));
             self.bytes += record_bytes(len);
         }
-        follows
+        is_contiguous
     }
 }

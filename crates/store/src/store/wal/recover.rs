@@ -17,7 +17,7 @@ use super::scan::{SegmentScan, SegmentTail, scan};
 pub(super) struct Recovery {
     pub(super) log_id: u64,
     pub(super) meta: WalMeta,
-    pub(super) slots: EntryLocations,
+    pub(super) locations: EntryLocations,
     pub(super) files: BTreeMap<u64, Arc<dyn DiskFile>>,
     /// The number and size of the segment to continue in, and the offset of the next record.
     pub(super) current: (u64, u64, usize),
@@ -40,18 +40,18 @@ pub(super) fn recover(disk: &dyn WalDisk) -> Result<Option<Recovery>, WalError> 
     } else {
         None
     };
-    let first_torn = |segment: &Segment| {
+    let is_torn_at_start = |segment: &Segment| {
         segment.scan.records.is_empty() && matches!(segment.scan.tail, SegmentTail::Torn { .. })
     };
     let initialized = match segments.as_slice() {
         [] => spare.as_ref().is_some_and(|(header, _)| header.number != 1),
-        [only] => !(only.header.number == 1 && first_torn(only)),
+        [only] => !(only.header.number == 1 && is_torn_at_start(only)),
         _ => true,
     };
     if !initialized {
         return Ok(None);
     }
-    let (meta, slots) = replay(disk, &segments)?;
+    let (meta, locations) = replay(disk, &segments)?;
     check_ends(disk, &segments, spare.is_some())?;
     let Some(last) = segments.last() else {
         return Err(damaged(disk, None, 0, "the segments that were in use are missing"));
@@ -59,16 +59,16 @@ pub(super) fn recover(disk: &dyn WalDisk) -> Result<Option<Recovery>, WalError> 
     repair_tail(disk, last)?;
     let mut current = (last.header.number, last.header.bytes, last.scan.end);
     let log_id = last.header.log_id;
-    let mut spare_at = spare.as_ref().map(|(header, _)| (header.number, header.bytes));
+    let mut spare_segment = spare.as_ref().map(|(header, _)| (header.number, header.bytes));
     if last.scan.is_ended()
-        && let Some((number, bytes)) = spare_at.take()
+        && let Some((number, bytes)) = spare_segment.take()
     {
         current = (number, bytes, DATA_START);
     }
     let mut files: BTreeMap<_, _> =
         segments.into_iter().map(|segment| (segment.header.number, segment.file)).collect();
     files.extend(spare.map(|(header, file)| (header.number, file)));
-    Ok(Some(Recovery { log_id, meta, slots, files, current, spare: spare_at }))
+    Ok(Some(Recovery { log_id, meta, locations, files, current, spare: spare_segment }))
 }
 
 fn damaged(disk: &dyn WalDisk, segment: Option<u64>, offset: usize, reason: &str) -> WalError {
@@ -86,12 +86,12 @@ fn read_segments(disk: &dyn WalDisk) -> Result<Vec<Segment>, WalError> {
     let mut segments: Vec<Segment> = Vec::with_capacity(numbers.len());
     for number in numbers {
         let segment = read_segment(disk, number)?;
-        if let Some(before) = segments.last() {
-            if before.header.number + 1 != number {
+        if let Some(previous) = segments.last() {
+            if previous.header.number + 1 != number {
                 let missing = format!("segment {} is missing", segment_name(number - 1));
                 return Err(damaged(disk, None, 0, &missing));
             }
-            if before.header.log_id != segment.header.log_id {
+            if previous.header.log_id != segment.header.log_id {
                 return Err(damaged(disk, Some(number), 0, "the segment belongs to another log"));
             }
         }
@@ -135,44 +135,47 @@ fn read_segment(disk: &dyn WalDisk, number: u64) -> Result<Segment, WalError> {
 /// Replays all records, oldest first.
 fn replay(disk: &dyn WalDisk, segments: &[Segment]) -> Result<(WalMeta, EntryLocations), WalError> {
     let mut meta = WalMeta::default();
-    let mut slots = EntryLocations::default();
+    let mut locations = EntryLocations::default();
     let records = segments.iter().flat_map(|segment| {
         segment.scan.records.iter().map(move |record| (segment.header.number, record))
     });
-    for (at, (number, record)) in records.enumerate() {
+    for (position, (number, record)) in records.enumerate() {
         let fault = |reason: &str| damaged(disk, Some(number), record.offset, reason);
         if (record.kind == WalRecordKind::State) != (record.offset == DATA_START) {
             return Err(fault("a segment must start with exactly one state record"));
         }
-        if at == 0 {
+        if position == 0 {
             meta = WalMeta::decode(&record.payload)
                 .ok_or_else(|| fault("the state record cannot be read"))?;
-            slots = EntryLocations::starting_at(meta.next);
+            locations = EntryLocations::starting_at(meta.next);
             continue;
         }
         meta.apply(record.kind, record.index, &record.payload).map_err(|reason| fault(&reason))?;
         match record.kind {
-            WalRecordKind::Entry => slots.push(EntryLocation {
+            WalRecordKind::Entry => locations.push(EntryLocation {
                 segment: number,
                 offset: u32::try_from(record.offset).unwrap_or(u32::MAX),
                 len: u32::try_from(record.len).unwrap_or(u32::MAX),
             }),
-            WalRecordKind::Truncate => slots.truncate(meta.next),
-            WalRecordKind::Purge => slots.purge(record.index),
+            WalRecordKind::Truncate => locations.truncate(meta.next),
+            WalRecordKind::Purge => locations.purge(record.index),
             _ => {}
         }
     }
-    if slots.first() > meta.first {
-        let reason =
-            format!("entries {}..{} were in a segment that is missing", meta.first, slots.first());
+    if locations.first() > meta.first {
+        let reason = format!(
+            "entries {}..{} were in a segment that is missing",
+            meta.first,
+            locations.first()
+        );
         return Err(damaged(disk, None, 0, &reason));
     }
-    Ok((meta, slots))
+    Ok((meta, locations))
 }
 
 /// Checks that only the last segment in use is torn or open. All earlier ones must have an end
 /// record.
-fn check_ends(disk: &dyn WalDisk, segments: &[Segment], spare: bool) -> Result<(), WalError> {
+fn check_ends(disk: &dyn WalDisk, segments: &[Segment], has_spare: bool) -> Result<(), WalError> {
     let Some((last, earlier)) = segments.split_last() else { return Ok(()) };
     for segment in earlier {
         if !segment.scan.is_ended() || segment.scan.tail != SegmentTail::Clean {
@@ -180,7 +183,7 @@ fn check_ends(disk: &dyn WalDisk, segments: &[Segment], spare: bool) -> Result<(
             return Err(damaged(disk, Some(segment.header.number), segment.scan.end, reason));
         }
     }
-    if last.scan.is_ended() && !spare {
+    if last.scan.is_ended() && !has_spare {
         let missing = format!("segment {} is missing", segment_name(last.header.number + 1));
         return Err(damaged(disk, None, 0, &missing));
     }

@@ -74,19 +74,21 @@ pub(super) fn scan(header: SegmentHeader, segment: &[u8]) -> SegmentScan {
     let mut records: Vec<WalRecord> = Vec::new();
     let mut end = DATA_START;
     let tail = loop {
-        let ended = records.last().is_some_and(|record| record.kind == WalRecordKind::End);
-        let Some(found) = RecordHeader::decode(segment, location(end)).filter(|_| !ended) else {
+        let has_end_record = records.last().is_some_and(|record| record.kind == WalRecordKind::End);
+        let Some(record_header) =
+            RecordHeader::decode(segment, location(end)).filter(|_| !has_end_record)
+        else {
             break tail_without_header(segment, end);
         };
         let body_start = end + RECORD_HEADER;
-        let next = end + record_bytes(found.payload_len());
-        if next > segment.len() || found.durable_before > end {
+        let next = end + record_bytes(record_header.payload_len());
+        if next > segment.len() || record_header.durable_before > end {
             break SegmentTail::Damaged("a record does not fit into its segment".to_owned());
         }
         let body = segment.get(body_start..next).unwrap_or_default();
-        let payload = body.get(..found.payload_len()).unwrap_or_default();
-        if !found.matches(payload) {
-            break if found.misses_sectors(body, body_start) {
+        let payload = body.get(..record_header.payload_len()).unwrap_or_default();
+        if !record_header.matches(payload) {
+            break if record_header.misses_sectors(body, body_start) {
                 SegmentTail::Torn { written_end: written_end(segment, end) }
             } else {
                 SegmentTail::Damaged("a record's checksum is wrong".to_owned())
@@ -94,10 +96,10 @@ pub(super) fn scan(header: SegmentHeader, segment: &[u8]) -> SegmentScan {
         }
         records.push(WalRecord {
             offset: end,
-            kind: found.kind,
-            index: found.index,
+            kind: record_header.kind,
+            index: record_header.index,
             len: payload.len(),
-            payload: match found.kind {
+            payload: match record_header.kind {
                 WalRecordKind::Entry => Bytes::new(),
                 _ => Bytes::copy_from_slice(payload),
             },

@@ -50,7 +50,7 @@ pub(super) struct SegmentWriter {
     written: usize,
     /// The offset up to which all data is durable.
     durable: usize,
-    pieces: Vec<WriteChunk>,
+    chunks: Vec<WriteChunk>,
     scratch: Vec<u8>,
     /// The segments started since the last call to [`SegmentWriter::take_opened`].
     opened: Vec<(u64, Arc<dyn DiskFile>)>,
@@ -77,7 +77,7 @@ impl SegmentWriter {
             end,
             written: end,
             durable: end,
-            pieces: Vec::new(),
+            chunks: Vec::new(),
             scratch: Vec::new(),
             opened: Vec::new(),
         };
@@ -95,7 +95,7 @@ impl SegmentWriter {
         number: u64,
         bytes: u64,
     ) -> io::Result<OpenSegment> {
-        let made = || -> io::Result<OpenSegment> {
+        let create_segment = || -> io::Result<OpenSegment> {
             let file = disk.create(PART_NAME, bytes)?;
             let header = SegmentHeader { log_id, number, bytes }.encode();
             file.write_at(&[IoSlice::new(&header)], 0)?;
@@ -104,7 +104,7 @@ impl SegmentWriter {
             disk.sync_dir()?;
             Ok(OpenSegment { number, bytes, file })
         };
-        made().inspect_err(|_| {
+        create_segment().inspect_err(|_| {
             // Free the space. If this fails, the file is removed when the log is next opened.
             let _ = disk.remove(PART_NAME);
         })
@@ -137,10 +137,10 @@ impl SegmentWriter {
         index: u64,
         payload: &Bytes,
     ) -> io::Result<(u64, usize)> {
-        let need = record_bytes(payload.len());
+        let needed_bytes = record_bytes(payload.len());
         // Room for the end record is always kept.
-        if self.end + need + RECORD_HEADER > size(&self.current) {
-            self.rotate(need)?;
+        if self.end + needed_bytes + RECORD_HEADER > size(&self.current) {
+            self.rotate(needed_bytes)?;
         }
         let offset = self.push(kind, index, payload);
         self.meta.apply(kind, index, payload).map_err(io::Error::other)?;
@@ -164,7 +164,7 @@ impl SegmentWriter {
             self.push_scratch(from);
         } else {
             self.push_scratch(from);
-            self.pieces.push(WriteChunk::Payload(payload.clone()));
+            self.chunks.push(WriteChunk::Payload(payload.clone()));
             let from = self.scratch.len();
             self.scratch.extend_from_slice(padding(payload.len()));
             self.push_scratch(from);
@@ -176,18 +176,18 @@ impl SegmentWriter {
     /// Queues the scratch buffer, starting at `from`, after the existing chunks.
     fn push_scratch(&mut self, from: usize) {
         let to = self.scratch.len();
-        match self.pieces.last_mut() {
+        match self.chunks.last_mut() {
             Some(WriteChunk::Scratch(range)) if range.end == from => range.end = to,
-            _ => self.pieces.push(WriteChunk::Scratch(from..to)),
+            _ => self.chunks.push(WriteChunk::Scratch(from..to)),
         }
     }
 
     /// Writes the buffered records without syncing.
     pub(super) fn write(&mut self) -> io::Result<()> {
         let slices: Vec<IoSlice<'_>> = self
-            .pieces
+            .chunks
             .iter()
-            .map(|piece| match piece {
+            .map(|chunk| match chunk {
                 WriteChunk::Scratch(range) => self.scratch.get(range.clone()).unwrap_or_default(),
                 WriteChunk::Payload(bytes) => bytes,
             })
@@ -196,7 +196,7 @@ impl SegmentWriter {
         if !slices.is_empty() {
             self.current.file.write_at(&slices, self.written as u64)?;
         }
-        self.pieces.clear();
+        self.chunks.clear();
         self.scratch.clear();
         self.written = self.end;
         Ok(())
@@ -213,13 +213,13 @@ impl SegmentWriter {
     }
 
     /// Ends the segment and starts the next, with room for a record of `needed_bytes` bytes.
-    fn rotate(&mut self, need: usize) -> io::Result<()> {
+    fn rotate(&mut self, needed_bytes: usize) -> io::Result<()> {
         let state = record_bytes(self.meta.encode().len());
-        let least = (DATA_START + state + need + RECORD_HEADER) as u64;
+        let min_bytes = (DATA_START + state + needed_bytes + RECORD_HEADER) as u64;
         let next = match self.spare.take() {
-            Some(spare) if spare.bytes >= least => spare,
+            Some(spare) if spare.bytes >= min_bytes => spare,
             _ => {
-                let bytes = self.segment_bytes.max(least);
+                let bytes = self.segment_bytes.max(min_bytes);
                 Self::create(&*self.disk, self.log_id, self.current.number + 1, bytes)?
             }
         };
@@ -261,6 +261,6 @@ impl SegmentWriter {
     }
 }
 
-fn size(open: &OpenSegment) -> usize {
-    usize::try_from(open.bytes).unwrap_or(usize::MAX)
+fn size(segment: &OpenSegment) -> usize {
+    usize::try_from(segment.bytes).unwrap_or(usize::MAX)
 }

@@ -34,8 +34,8 @@ impl RangeKind {
 /// `key` truncated after its last byte other than 0xff, with that byte incremented.
 fn is_prefix(key: &[u8], end: &[u8]) -> bool {
     match (key.iter().rposition(|byte| *byte != 0xff), end.split_last()) {
-        (Some(at), Some((last, head))) => {
-            key.get(..at) == Some(head) && key.get(at).is_some_and(|byte| byte + 1 == *last)
+        (Some(index), Some((last, head))) => {
+            key.get(..index) == Some(head) && key.get(index).is_some_and(|byte| byte + 1 == *last)
         }
         _ => false,
     }
@@ -74,12 +74,12 @@ impl Fanout {
     pub(super) fn remove(&mut self, range: &KeyRange, slot: WatcherSlot) {
         match RangeKind::from_range(range) {
             RangeKind::Key(key) => {
-                if drop_slot(self.keys.get_mut(&key), slot) {
+                if remove_slot(self.keys.get_mut(&key), slot) {
                     self.keys.remove(&key);
                 }
             }
             RangeKind::Prefix(prefix) => {
-                if drop_slot(self.prefixes.get_mut(&prefix), slot) {
+                if remove_slot(self.prefixes.get_mut(&prefix), slot) {
                     self.prefixes.remove(&prefix);
                     if let Some(count) = self.lengths.get_mut(&prefix.len()) {
                         *count -= 1;
@@ -89,7 +89,7 @@ impl Fanout {
             }
             RangeKind::Interval(key, end) => {
                 let interval = (key, end);
-                if drop_slot(self.intervals.get_mut(&interval), slot) {
+                if remove_slot(self.intervals.get_mut(&interval), slot) {
                     self.intervals.remove(&interval);
                 }
             }
@@ -97,14 +97,14 @@ impl Fanout {
     }
 
     /// Calls `visit` for each watcher whose range contains `key`.
-    pub(super) fn each(&self, key: &[u8], mut found: impl FnMut(WatcherSlot)) {
+    pub(super) fn for_each_watcher(&self, key: &[u8], mut visit: impl FnMut(WatcherSlot)) {
         for slot in self.keys.get(key).into_iter().flatten() {
-            found(*slot);
+            visit(*slot);
         }
         for length in self.lengths.keys() {
             let Some(prefix) = key.get(..*length) else { break };
             for slot in self.prefixes.get(prefix).into_iter().flatten() {
-                found(*slot);
+                visit(*slot);
             }
         }
         for ((first, end), slots) in &self.intervals {
@@ -114,7 +114,7 @@ impl Fanout {
             let range = KeyRange { key: first.clone(), end: end.clone() };
             if contains(&range, key) {
                 for slot in slots {
-                    found(*slot);
+                    visit(*slot);
                 }
             }
         }
@@ -122,7 +122,7 @@ impl Fanout {
 }
 
 /// Removes one watcher and returns whether the list is now empty.
-fn drop_slot(slots: Option<&mut Vec<WatcherSlot>>, slot: WatcherSlot) -> bool {
+fn remove_slot(slots: Option<&mut Vec<WatcherSlot>>, slot: WatcherSlot) -> bool {
     slots.is_some_and(|slots| {
         slots.retain(|other| *other != slot);
         slots.is_empty()
@@ -177,10 +177,10 @@ mod tests {
             let expected: Vec<_> = (0..ranges.len())
                 .filter(|slot| !gone.contains(slot) && contains(&ranges[*slot], &key))
                 .collect();
-            let mut found = Vec::new();
-            fanout.each(&key, |slot| found.push(slot));
-            found.sort_unstable();
-            prop_assert_eq!(found, expected);
+            let mut visit = Vec::new();
+            fanout.for_each_watcher(&key, |slot| visit.push(slot));
+            visit.sort_unstable();
+            prop_assert_eq!(visit, expected);
         }
     }
 

@@ -101,22 +101,22 @@ impl HubState {
     }
 
     /// Flags and queues the watchers that match any of the events.
-    fn mark(&mut self, revision: &RevisionEvents) {
-        let mut fresh = Vec::new();
+    fn mark_behind(&mut self, revision: &RevisionEvents) {
+        let mut newly_behind = Vec::new();
         for event in &revision.events {
             let watchers = &mut self.watchers;
-            self.fanout.each(&event.event().kv.key, |slot| {
+            self.fanout.for_each_watcher(&event.event().kv.key, |slot| {
                 if let Some(Some(watcher)) = watchers.get_mut(slot)
                     && !watcher.is_behind
                     && watcher.next <= revision.revision
                 {
                     watcher.is_behind = true;
                     watcher.next = revision.revision;
-                    fresh.push(slot);
+                    newly_behind.push(slot);
                 }
             });
         }
-        for slot in fresh {
+        for slot in newly_behind {
             self.queue(slot);
         }
     }
@@ -141,15 +141,15 @@ impl WatchHub {
     }
 
     /// Returns the number of watchers with undelivered events.
-    pub(crate) fn behind(&self) -> usize {
+    pub(crate) fn behind_count(&self) -> usize {
         self.inner.lock().queues.values().map(|queue| queue.behind.len()).sum()
     }
 
     /// Recomputes the result of [`WatchHub::has_watchers`].
-    pub(super) fn note_watchers(&self, inner: &mut HubState) {
-        let any = inner.watchers.len() > inner.free.len();
-        self.has_watchers.store(any, Ordering::Release);
-        if !any {
+    pub(super) fn update_has_watchers(&self, inner: &mut HubState) {
+        let has_watchers = inner.watchers.len() > inner.free.len();
+        self.has_watchers.store(has_watchers, Ordering::Release);
+        if !has_watchers {
             inner.ring.clear();
         }
     }
@@ -160,13 +160,13 @@ impl WatchHub {
         let mut events = events.peekable();
         while let Some(first) = events.next() {
             let revision = first.kv.mod_revision;
-            let mut all = vec![Arc::new(SharedEvent::new(first))];
-            while let Some(more) = events.next_if(|event| event.kv.mod_revision == revision) {
-                all.push(Arc::new(SharedEvent::new(more)));
+            let mut shared_events = vec![Arc::new(SharedEvent::new(first))];
+            while let Some(next_event) = events.next_if(|event| event.kv.mod_revision == revision) {
+                shared_events.push(Arc::new(SharedEvent::new(next_event)));
             }
-            let all = Arc::new(RevisionEvents { revision, events: all });
-            inner.mark(&all);
-            inner.ring.push(all);
+            let shared_events = Arc::new(RevisionEvents { revision, events: shared_events });
+            inner.mark_behind(&shared_events);
+            inner.ring.push(shared_events);
         }
         // Events are not recorded without watchers, and a ring that lacks the latest revision would
         // hide it.
@@ -181,14 +181,14 @@ impl WatchHub {
     pub(crate) fn reset(&self, revision: Revision) {
         let mut inner = self.inner.lock();
         inner.ring.clear();
-        let seen = inner.published + 1;
+        let first_unpublished = inner.published + 1;
         inner.published = revision;
         let mut behind = Vec::new();
         for (slot, watcher) in inner.watchers.iter_mut().enumerate() {
             if let Some(watcher) = watcher
                 && !watcher.is_behind
             {
-                watcher.next = watcher.next.max(seen);
+                watcher.next = watcher.next.max(first_unpublished);
                 watcher.is_behind = watcher.next <= revision;
                 if watcher.is_behind {
                     behind.push(slot);

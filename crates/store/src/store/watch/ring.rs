@@ -66,15 +66,15 @@ impl Ring {
     ) -> Option<Vec<Arc<RevisionEvents>>> {
         let first = self.revisions.front()?.revision;
         let skip = usize::try_from(from.checked_sub(first)?).ok()?;
-        let mut left = events_max;
-        let mut found = Vec::new();
+        let mut remaining = events_max;
+        let mut revisions = Vec::new();
         for revision in self.revisions.range(skip.min(self.revisions.len())..) {
-            if left == 0 {
+            if remaining == 0 {
                 break;
             }
-            left = left.saturating_sub(revision.events.len());
-            found.push(revision.clone());
+            remaining = remaining.saturating_sub(revision.events.len());
+            revisions.push(revision.clone());
         }
-        Some(found)
+        Some(revisions)
     }
 }

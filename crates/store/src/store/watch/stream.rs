@@ -102,17 +102,17 @@ impl WatchStream {
                 compacted: (start < compact_revision).then_some(compact_revision),
                 request,
             });
-            hub.note_watchers(&mut inner);
+            hub.update_has_watchers(&mut inner);
             (slot, revision)
         });
         self.watchers.insert(watch_id, slot);
         Ok(WatchSubscription { watch_id, revision })
     }
 
-    fn choose_id(&mut self, wanted: WatchId) -> Result<WatchId, WatchError> {
-        if wanted != 0 {
-            let is_taken = self.watchers.contains_key(&wanted);
-            return if is_taken { Err(WatchError::DuplicateId) } else { Ok(wanted) };
+    fn choose_id(&mut self, requested_id: WatchId) -> Result<WatchId, WatchError> {
+        if requested_id != 0 {
+            let is_taken = self.watchers.contains_key(&requested_id);
+            return if is_taken { Err(WatchError::DuplicateId) } else { Ok(requested_id) };
         }
         while self.watchers.contains_key(&self.next_id) {
             self.next_id += 1;
@@ -127,7 +127,7 @@ impl WatchStream {
         let hub = self.state.hub();
         let mut inner = hub.lock();
         inner.remove(slot);
-        hub.note_watchers(&mut inner);
+        hub.update_has_watchers(&mut inner);
         true
     }
 
@@ -141,13 +141,13 @@ impl WatchStream {
         if self.should_yield {
             tokio::task::yield_now().await;
         }
-        while !self.has_work() {
+        while !self.has_pending() {
             self.wake.notified().await;
         }
     }
 
-    fn has_work(&self) -> bool {
-        self.state.hub().lock().queues.get(&self.id).is_some_and(|line| !line.behind.is_empty())
+    fn has_pending(&self) -> bool {
+        self.state.hub().lock().queues.get(&self.id).is_some_and(|queue| !queue.behind.is_empty())
     }
 
     /// Returns the next delivery for the longest-waiting watcher: at least one whole revision, up
@@ -157,11 +157,11 @@ impl WatchStream {
     pub fn next_batch(&mut self, bytes_max: usize) -> Option<Delivery> {
         for _ in 0..ROUNDS_MAX {
             self.should_yield = false;
-            let work = self.take_work()?;
-            let found = match &work.recent {
-                _ if work.compacted.is_some() => Err(StoreError::Compacted),
+            let pending = self.take_pending()?;
+            let result = match &pending.recent {
+                _ if pending.compacted.is_some() => Err(StoreError::Compacted),
                 Some(recent) => {
-                    let mut batch = DeliveryBatch::new(&work, bytes_max);
+                    let mut batch = DeliveryBatch::new(&pending, bytes_max);
                     for revision in recent {
                         if !batch.add(revision.revision, &revision.events) {
                             break;
@@ -169,18 +169,19 @@ impl WatchStream {
                     }
                     Ok(batch)
                 }
-                None => self.read_history(&work, bytes_max),
+                None => self.read_history(&pending, bytes_max),
             };
-            let watch_id = work.request.watch_id;
-            let Ok(batch) = found else {
+            let watch_id = pending.request.watch_id;
+            let Ok(batch) = result else {
                 self.cancel(watch_id);
                 let compact_revision =
-                    work.compacted.unwrap_or_else(|| self.state.compact_revision());
+                    pending.compacted.unwrap_or_else(|| self.state.compact_revision());
                 return Some(Delivery::Compacted { watch_id, compact_revision });
             };
-            self.record_progress(&work, batch.seen);
+            self.record_progress(&pending, batch.scanned_to);
             if !batch.events.is_empty() {
-                let (events, revision, prev_kv) = (batch.events, batch.seen, work.request.prev_kv);
+                let (events, revision, prev_kv) =
+                    (batch.events, batch.scanned_to, pending.request.prev_kv);
                 return Some(Delivery::Events { watch_id, events, revision, prev_kv });
             }
         }
@@ -189,7 +190,7 @@ impl WatchStream {
     }
 
     /// Removes the longest-waiting watcher from the queue.
-    fn take_work(&self) -> Option<PendingWatcher> {
+    fn take_pending(&self) -> Option<PendingWatcher> {
         let mut inner = self.state.hub().lock();
         loop {
             let slot = inner.queues.get_mut(&self.id)?.behind.pop_front()?;
@@ -202,29 +203,30 @@ impl WatchStream {
     }
 
     /// Records a watcher's progress and requeues it if it is still behind.
-    fn record_progress(&self, work: &PendingWatcher, seen: Revision) {
+    fn record_progress(&self, pending: &PendingWatcher, scanned_to: Revision) {
         let mut inner = self.state.hub().lock();
         let published = inner.published;
-        let Some(watcher) = inner.watcher(work.slot) else { return };
-        watcher.next = seen + 1;
+        let Some(watcher) = inner.watcher(pending.slot) else { return };
+        watcher.next = scanned_to + 1;
         watcher.is_behind = watcher.next <= published;
         if watcher.is_behind {
-            inner.queue(work.slot);
+            inner.queue(pending.slot);
         }
     }
 
     fn read_history<'w>(
         &self,
-        work: &'w PendingWatcher,
+        pending: &'w PendingWatcher,
         bytes_max: usize,
     ) -> Result<DeliveryBatch<'w>, StoreError> {
-        let mut batch = DeliveryBatch::new(work, bytes_max);
+        let mut batch = DeliveryBatch::new(pending, bytes_max);
         let collect = |revision, events: Vec<Event>| {
             let events: Vec<_> = events.into_iter().map(SharedEvent::new).map(Arc::new).collect();
             batch.add(revision, &events)
         };
-        let seen = self.state.history(&work.request.range, work.next, EVENTS_STEP, collect)?;
-        batch.seen = seen;
+        let scanned_to =
+            self.state.history(&pending.request.range, pending.next, EVENTS_STEP, collect)?;
+        batch.scanned_to = scanned_to;
         Ok(batch)
     }
 
@@ -243,12 +245,12 @@ impl WatchStream {
     fn synced<'a>(&self, slots: impl IntoIterator<Item = &'a WatcherSlot>) -> Option<Revision> {
         let mut inner = self.state.hub().lock();
         let published = inner.published;
-        let all = slots.into_iter().all(|slot| {
+        let all_synced = slots.into_iter().all(|slot| {
             inner.watcher(*slot).is_none_or(|watcher| {
                 !watcher.is_behind && watcher.request.start_revision <= published
             })
         });
-        all.then_some(published)
+        all_synced.then_some(published)
     }
 }
 
@@ -260,7 +262,7 @@ impl Drop for WatchStream {
         for slot in self.watchers.values() {
             inner.remove(*slot);
         }
-        hub.note_watchers(&mut inner);
+        hub.update_has_watchers(&mut inner);
     }
 }
 
@@ -277,29 +279,34 @@ struct PendingWatcher {
 struct DeliveryBatch<'w> {
     request: &'w WatchRequest,
     events: Vec<Arc<SharedEvent>>,
-    seen: Revision,
+    scanned_to: Revision,
     bytes_left: usize,
 }
 
 impl<'w> DeliveryBatch<'w> {
-    fn new(work: &'w PendingWatcher, bytes_max: usize) -> Self {
-        let seen = work.next - 1;
-        Self { request: &work.request, events: Vec::new(), seen, bytes_left: bytes_max.max(1) }
+    fn new(pending: &'w PendingWatcher, bytes_max: usize) -> Self {
+        let scanned_to = pending.next - 1;
+        Self {
+            request: &pending.request,
+            events: Vec::new(),
+            scanned_to,
+            bytes_left: bytes_max.max(1),
+        }
     }
 
     /// Adds the matching events of a revision. Returns whether there is room for more.
     fn add(&mut self, revision: Revision, events: &[Arc<SharedEvent>]) -> bool {
         for event in events {
-            if self.wants(event) {
+            if self.matches_event(event) {
                 self.bytes_left = self.bytes_left.saturating_sub(event.size(self.request.prev_kv));
                 self.events.push(event.clone());
             }
         }
-        self.seen = revision;
+        self.scanned_to = revision;
         self.bytes_left > 0
     }
 
-    fn wants(&self, event: &SharedEvent) -> bool {
+    fn matches_event(&self, event: &SharedEvent) -> bool {
         let is_filtered = match event.event().kind {
             EventKind::Put => self.request.no_put,
             EventKind::Delete => self.request.no_delete,

@@ -7,21 +7,21 @@ use super::super::{FilterArgs, invalid, text_of};
 use super::network::false_value;
 
 /// Parses a MAC address in any common notation.
-pub(super) fn mac_of(text: &str) -> Option<[u8; 6]> {
-    let is_known = text.chars().all(|c| c.is_ascii_hexdigit() || ":-.".contains(c));
+pub(super) fn parse_mac(text: &str) -> Option<[u8; 6]> {
+    let has_valid_chars = text.chars().all(|c| c.is_ascii_hexdigit() || ":-.".contains(c));
     let parts: Vec<&str> = text.split([':', '-', '.']).collect();
     // Leading zeros of a part may be missing.
     let width = 12_usize.checked_div(parts.len())?;
     let parts: Vec<String> = parts.iter().map(|part| format!("{part:0>width$}")).collect();
     let digits = parts.concat();
-    hex::decode(digits).ok().filter(|_| is_known)?.try_into().ok()
+    hex::decode(digits).ok().filter(|_| has_valid_chars)?.try_into().ok()
 }
 
-pub(super) fn hardware(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
+pub(super) fn hwaddr(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let query = args.text("query")?.unwrap_or_default();
     args.text("alias")?;
     let text = text_of(value)?;
-    let Some(mac) = mac_of(&text) else {
+    let Some(mac) = parse_mac(&text) else {
         if matches!(query.as_str(), "" | "bool") {
             return Ok(false_value());
         }
@@ -29,8 +29,10 @@ pub(super) fn hardware(value: &Value, args: &mut FilterArgs) -> Result<Value, Er
     };
     let digits = hex::encode(mac);
     let grouped = |width: usize, separator: &str| {
-        let parts: Vec<&str> =
-            (0..12).step_by(width).filter_map(|at| digits.get(at..at + width)).collect();
+        let parts: Vec<&str> = (0..12)
+            .step_by(width)
+            .filter_map(|offset| digits.get(offset..offset + width))
+            .collect();
         Value::from(parts.join(separator))
     };
     Ok(match query.as_str() {

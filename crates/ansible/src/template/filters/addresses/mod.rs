@@ -5,7 +5,7 @@ mod network;
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use hardware::{hardware, mac_of};
+use hardware::{hwaddr, parse_mac};
 use ipnet::IpNet;
 use minijinja::value::{Kwargs, Rest, Value, ValueKind};
 use minijinja::{Environment, Error};
@@ -14,10 +14,10 @@ use network::{AddressInNetwork, address_value, false_value, number, offset_addre
 use super::{Filter, FilterArgs, Test, add_filter, invalid, items_of, text_of, undefined};
 
 pub(super) fn register(env: &mut Environment<'static>) {
-    add(env, "ipaddr", |value, args| run_query(value, args, None));
-    add(env, "ipv4", |value, args| run_query(value, args, Some(4)));
-    add(env, "ipv6", |value, args| run_query(value, args, Some(6)));
-    add(env, "ipwrap", |value, args| {
+    add_address_filter(env, "ipaddr", |value, args| run_query(value, args, None));
+    add_address_filter(env, "ipv4", |value, args| run_query(value, args, Some(4)));
+    add_address_filter(env, "ipv6", |value, args| run_query(value, args, Some(6)));
+    add_address_filter(env, "ipwrap", |value, args| {
         args.text("query")?;
         let wrapped = |value: &Value| match AddressInNetwork::parse(value, None) {
             Some(parsed) => parsed.query("wrap", value),
@@ -28,7 +28,7 @@ pub(super) fn register(env: &mut Environment<'static>) {
             _ => wrapped(value),
         }
     });
-    add(env, "ipmath", |value, args| {
+    add_address_filter(env, "ipmath", |value, args| {
         let amount =
             i128::from(args.integer("amount")?.ok_or_else(|| invalid("`amount` is missing"))?);
         let parsed = require_address(value)?;
@@ -36,46 +36,48 @@ pub(super) fn register(env: &mut Environment<'static>) {
             .map(address_value)
             .ok_or_else(|| invalid("the result is not a valid address"))
     });
-    add(env, "ipsubnet", ipsubnet);
-    add(env, "nthhost", |value, args| {
+    add_address_filter(env, "ipsubnet", ipsubnet);
+    add_address_filter(env, "nthhost", |value, args| {
         let Some(nth) = args.integer("query")? else { return Ok(Value::from(false)) };
         Ok(AddressInNetwork::parse(value, None)
             .and_then(|parsed| parsed.nth(nth.into()))
             .map_or_else(false_value, address_value))
     });
-    add(env, "next_nth_usable", |value, args| neighbour(value, args, 1));
-    add(env, "previous_nth_usable", |value, args| neighbour(value, args, -1));
-    add(env, "network_in_network", |value, args| {
-        let (outer, inner) = (require_address(value)?, require_address(&args.need("test")?)?);
+    add_address_filter(env, "next_nth_usable", |value, args| nth_usable_address(value, args, 1));
+    add_address_filter(env, "previous_nth_usable", |value, args| {
+        nth_usable_address(value, args, -1)
+    });
+    add_address_filter(env, "network_in_network", |value, args| {
+        let (outer, inner) = (require_address(value)?, require_address(&args.required("test")?)?);
         Ok(Value::from(outer.covers(&inner)))
     });
-    add(env, "network_in_usable", |value, args| {
-        let (outer, inner) = (require_address(value)?, require_address(&args.need("test")?)?);
-        let (first, last) = outer.usable();
-        let (from, to) = inner.ends();
+    add_address_filter(env, "network_in_usable", |value, args| {
+        let (outer, inner) = (require_address(value)?, require_address(&args.required("test")?)?);
+        let (first, last) = outer.usable_bounds();
+        let (from, to) = inner.bounds();
         Ok(Value::from(outer.version() == inner.version() && first <= from && to <= last))
     });
-    add(env, "reduce_on_network", |value, args| {
-        let outer = require_address(&args.need("network")?)?;
+    add_address_filter(env, "reduce_on_network", |value, args| {
+        let outer = require_address(&args.required("network")?)?;
         let is_inside = |item: &Value| {
             AddressInNetwork::parse(item, None).is_some_and(|inner| outer.covers(&inner))
         };
         Ok(items_of(value)?.into_iter().filter(is_inside).collect())
     });
-    add(env, "cidr_merge", |value, args| {
+    add_address_filter(env, "cidr_merge", |value, args| {
         let span = args.text("action")?.is_some_and(|action| action == "span");
-        let places: Vec<AddressInNetwork> =
+        let addresses: Vec<AddressInNetwork> =
             items_of(value)?.iter().map(require_address).collect::<Result<_, _>>()?;
         if !span {
-            let nets: Vec<IpNet> = places.iter().map(|parsed| parsed.net.trunc()).collect();
+            let nets: Vec<IpNet> = addresses.iter().map(|parsed| parsed.net.trunc()).collect();
             return Ok(IpNet::aggregate(&nets)
                 .iter()
                 .map(|net| Value::from(net.to_string()))
                 .collect());
         }
-        let Some(first) = places.first() else { return Ok(Value::from(())) };
+        let Some(first) = addresses.first() else { return Ok(Value::from(())) };
         let mut net = first.net.trunc();
-        while !places
+        while !addresses
             .iter()
             .all(|parsed| (AddressInNetwork { net, has_prefix: true }).covers(parsed))
         {
@@ -83,16 +85,16 @@ pub(super) fn register(env: &mut Environment<'static>) {
         }
         Ok(Value::from(net.to_string()))
     });
-    add(env, "ip4_hex", |value, args| {
+    add_address_filter(env, "ip4_hex", |value, args| {
         let delimiter = args.text("delimiter")?.unwrap_or_default();
         let address: Ipv4Addr =
             text_of(value)?.parse().map_err(|_| invalid("expected an IPv4 address"))?;
         Ok(Value::from(address.octets().map(|octet| format!("{octet:02x}")).join(&delimiter)))
     });
-    add(env, "hwaddr", hardware);
-    add(env, "macaddr", hardware);
-    add(env, "slaac", |value, args| {
-        let mac = args.text("query")?.and_then(|mac| mac_of(&mac));
+    add_address_filter(env, "hwaddr", hwaddr);
+    add_address_filter(env, "macaddr", hwaddr);
+    add_address_filter(env, "slaac", |value, args| {
+        let mac = args.text("query")?.and_then(|mac| parse_mac(&mac));
         let parsed = AddressInNetwork::parse(value, None).filter(|parsed| parsed.version() == 6);
         let (Some(mac), Some(parsed)) = (mac, parsed) else { return Ok(false_value()) };
         let mac = mac.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
@@ -101,10 +103,10 @@ pub(super) fn register(env: &mut Environment<'static>) {
         let host = host ^ (2 << 56);
         Ok(Value::from(Ipv6Addr::from(number(parsed.net.network()) | u128::from(host)).to_string()))
     });
-    tests(env);
+    register_tests(env);
 }
 
-fn add(env: &mut Environment<'static>, name: &'static str, filter: Filter) {
+fn add_address_filter(env: &mut Environment<'static>, name: &'static str, filter: Filter) {
     add_filter(env, name, filter);
     for collection in ["ansible.utils", "ansible.netcommon"] {
         env.add_filter(
@@ -115,14 +117,14 @@ fn add(env: &mut Environment<'static>, name: &'static str, filter: Filter) {
                 }
                 let mut args = FilterArgs::new(rest.0, named);
                 let value = filter(&input, &mut args)?;
-                args.end()?;
+                args.finish()?;
                 Ok(value)
             },
         );
     }
 }
 
-fn tests(env: &mut Environment<'static>) {
+fn register_tests(env: &mut Environment<'static>) {
     const TESTS: [(&str, Test); 15] = [
         ("ip", |value, _| Ok(AddressInNetwork::parse(value, None).is_some())),
         ("ip_address", |value, _| {
@@ -136,14 +138,14 @@ fn tests(env: &mut Environment<'static>) {
         ("ipv6_address", |value, _| {
             Ok(AddressInNetwork::parse(value, Some(6)).is_some_and(|parsed| !parsed.has_prefix))
         }),
-        ("in_network", inside),
-        ("subnet_of", inside),
+        ("in_network", is_in_network),
+        ("subnet_of", is_in_network),
         ("supernet_of", |value, args| {
-            Ok(require_address(value)?.covers(&require_address(&args.need("network_b")?)?))
+            Ok(require_address(value)?.covers(&require_address(&args.required("network_b")?)?))
         }),
         ("in_any_network", |value, args| {
             let inner = require_address(value)?;
-            let nets = items_of(&args.need("networks")?)?;
+            let nets = items_of(&args.required("networks")?)?;
             Ok(nets
                 .iter()
                 .filter_map(|net| AddressInNetwork::parse(net, None))
@@ -153,7 +155,7 @@ fn tests(env: &mut Environment<'static>) {
         ("public", |value, _| Ok(require_address(value)?.is_public())),
         ("loopback", |value, _| Ok(require_address(value)?.net.addr().is_loopback())),
         ("multicast", |value, _| Ok(require_address(value)?.net.addr().is_multicast())),
-        ("mac", |value, _| Ok(mac_of(&text_of(value)?).is_some())),
+        ("mac", |value, _| Ok(parse_mac(&text_of(value)?).is_some())),
     ];
     for (name, test) in TESTS {
         env.add_test(
@@ -168,14 +170,14 @@ fn tests(env: &mut Environment<'static>) {
     }
 }
 
-fn inside(value: &Value, args: &mut FilterArgs) -> Result<bool, Error> {
-    Ok(require_address(&args.need("network")?)?.covers(&require_address(value)?))
+fn is_in_network(value: &Value, args: &mut FilterArgs) -> Result<bool, Error> {
+    Ok(require_address(&args.required("network")?)?.covers(&require_address(value)?))
 }
 
 fn require_address(value: &Value) -> Result<AddressInNetwork, Error> {
-    let wrong =
+    let invalid_address =
         || invalid(format!("`{}` is not an IP address", text_of(value).unwrap_or_default()));
-    AddressInNetwork::parse(value, None).ok_or_else(wrong)
+    AddressInNetwork::parse(value, None).ok_or_else(invalid_address)
 }
 
 fn run_query(value: &Value, args: &mut FilterArgs, version: Option<u8>) -> Result<Value, Error> {
@@ -202,13 +204,18 @@ fn run_query(value: &Value, args: &mut FilterArgs, version: Option<u8>) -> Resul
     }
 }
 
-fn neighbour(value: &Value, args: &mut FilterArgs, direction: i128) -> Result<Value, Error> {
+fn nth_usable_address(
+    value: &Value,
+    args: &mut FilterArgs,
+    direction: i128,
+) -> Result<Value, Error> {
     let offset = args.integer("offset")?.ok_or_else(|| invalid("`offset` is missing"))?;
     let Some(parsed) = AddressInNetwork::parse(value, None) else { return Ok(false_value()) };
-    let (first, last) = parsed.usable();
-    let found = offset_address(parsed.net.addr(), i128::from(offset) * direction);
-    let found = found.filter(|ip| parsed.host_bits() > 0 && (first..=last).contains(&number(*ip)));
-    Ok(found.map_or_else(|| Value::from(()), address_value))
+    let (first, last) = parsed.usable_bounds();
+    let candidate = offset_address(parsed.net.addr(), i128::from(offset) * direction);
+    let candidate =
+        candidate.filter(|ip| parsed.host_bits() > 0 && (first..=last).contains(&number(*ip)));
+    Ok(candidate.map_or_else(|| Value::from(()), address_value))
 }
 
 /// Computes the subnets of a network, or the networks that contain an address:
@@ -229,8 +236,8 @@ fn ipsubnet(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
         if !outer.covers(&AddressInNetwork { net, has_prefix: true }) {
             return Err(invalid(format!("{net} is not in the subnet {}", outer.net.trunc())));
         }
-        let before = number(net.network()) - outer.ends().0;
-        let parsed = before.checked_shr(bits - u32::from(net.prefix_len())).unwrap_or(0);
+        let offset = number(net.network()) - outer.bounds().0;
+        let parsed = offset.checked_shr(bits - u32::from(net.prefix_len())).unwrap_or(0);
         return Ok(Value::from((parsed + 1).to_string()));
     };
     if u32::from(prefix) > bits {
@@ -246,15 +253,15 @@ fn ipsubnet(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
             usize::try_from(nth).ok()
         };
         let size = parsed.and_then(|parsed| sizes.get(parsed));
-        let around = size.and_then(|size| IpNet::new(net.addr(), *size).ok());
+        let supernet = size.and_then(|size| IpNet::new(net.addr(), *size).ok());
         return Ok(
-            around.map_or_else(false_value, |around| Value::from(around.trunc().to_string()))
+            supernet.map_or_else(false_value, |supernet| Value::from(supernet.trunc().to_string()))
         );
     }
-    let Some(more) = prefix.checked_sub(net.prefix_len()) else {
+    let Some(extra_bits) = prefix.checked_sub(net.prefix_len()) else {
         return Err(invalid(format!("a network of /{prefix} is larger than {net}")));
     };
-    let count = 1_i128.checked_shl(u32::from(more)).unwrap_or(i128::MAX);
+    let count = 1_i128.checked_shl(u32::from(extra_bits)).unwrap_or(i128::MAX);
     let Some(index) = index.map(i128::from) else { return Ok(Value::from(count.to_string())) };
     let index = if index < 0 { index + count } else { index };
     if !(0..count).contains(&index) {

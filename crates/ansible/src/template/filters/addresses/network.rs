@@ -71,8 +71,8 @@ pub(super) fn address(number: u128, like: IpAddr) -> Option<IpAddr> {
     }
 }
 
-pub(super) fn offset_address(from: IpAddr, by: i128) -> Option<IpAddr> {
-    address(number(from).checked_add_signed(by)?, from)
+pub(super) fn offset_address(from: IpAddr, offset: i128) -> Option<IpAddr> {
+    address(number(from).checked_add_signed(offset)?, from)
 }
 
 impl AddressInNetwork {
@@ -113,18 +113,18 @@ impl AddressInNetwork {
     }
 
     /// Returns the first and last address.
-    pub(super) fn ends(&self) -> (u128, u128) {
+    pub(super) fn bounds(&self) -> (u128, u128) {
         (number(self.net.network()), number(self.net.broadcast()))
     }
 
     /// Returns the first and last usable host address.
-    pub(super) fn usable(&self) -> (u128, u128) {
-        let (first, last) = self.ends();
+    pub(super) fn usable_bounds(&self) -> (u128, u128) {
+        let (first, last) = self.bounds();
         if self.host_bits() < 2 { (first, last) } else { (first + 1, last - 1) }
     }
 
     pub(super) fn covers(&self, inner: &Self) -> bool {
-        let ((first, last), (from, to)) = (self.ends(), inner.ends());
+        let ((first, last), (from, to)) = (self.bounds(), inner.bounds());
         self.version() == inner.version() && first <= from && to <= last
     }
 
@@ -136,7 +136,7 @@ impl AddressInNetwork {
 
     /// Returns the `nth` address of the network, counting from the end if negative.
     pub(super) fn nth(&self, nth: i128) -> Option<IpAddr> {
-        let (first, last) = self.ends();
+        let (first, last) = self.bounds();
         let number = if nth < 0 {
             last.checked_add_signed(nth + 1)?
         } else {
@@ -152,34 +152,40 @@ impl AddressInNetwork {
         let (ip, network, broadcast) = (net.addr(), net.network(), net.broadcast());
         let text = |text: String| Value::from(text);
         let none = || Value::from(());
-        let one = self.host_bits() == 0;
-        let small = self.host_bits() < 2;
+        let is_single_address = self.host_bits() == 0;
+        let has_no_broadcast = self.host_bits() < 2;
         let when = |holds: bool, value: Value| if holds { value } else { none() };
-        let of_a_network = || {
+        let require_prefix = || {
             if self.has_prefix { Ok(()) } else { Err(invalid("the address has no network prefix")) }
         };
         let usable = |number: u128| {
-            let (first, last) = self.usable();
-            let inside = !one && (first..=last).contains(&number);
+            let (first, last) = self.usable_bounds();
+            let inside = !is_single_address && (first..=last).contains(&number);
             address(number, ip).filter(|_| inside).map_or_else(none, address_value)
         };
         Ok(match query {
             "" => text(if self.has_prefix { net.to_string() } else { ip.to_string() }),
             "bool" => Value::from(true),
-            "address" | "ip" => when(small || ip != network || ip.is_ipv6(), address_value(ip)),
-            "host" => when(small || ip != network, text(net.to_string())),
+            "address" | "ip" => {
+                when(has_no_broadcast || ip != network || ip.is_ipv6(), address_value(ip))
+            }
+            "host" => when(has_no_broadcast || ip != network, text(net.to_string())),
             "host/prefix" | "address/prefix" | "gateway" | "gw" | "router" | "hostnet" => {
-                if !small && (ip == network || ip == broadcast) {
+                if !has_no_broadcast && (ip == network || ip == broadcast) {
                     false_value()
                 } else {
                     text(net.to_string())
                 }
             }
-            "ip/prefix" => when(!one && (small || ip != network), text(net.to_string())),
-            "ip_netmask" => {
-                when(!one && (small || ip != network), text(format!("{ip} {}", net.netmask())))
-            }
-            "net" => when(!one && ip == network, text(net.to_string())),
+            "ip/prefix" => when(
+                !is_single_address && (has_no_broadcast || ip != network),
+                text(net.to_string()),
+            ),
+            "ip_netmask" => when(
+                !is_single_address && (has_no_broadcast || ip != network),
+                text(format!("{ip} {}", net.netmask())),
+            ),
+            "net" => when(!is_single_address && ip == network, text(net.to_string())),
             "network" | "network_id" => address_value(network),
             "subnet" | "network/prefix" => text(net.trunc().to_string()),
             "cidr" => text(net.to_string()),
@@ -188,28 +194,31 @@ impl AddressInNetwork {
             "hostmask" | "wildcard" => address_value(net.hostmask()),
             "network_netmask" => text(format!("{network} {}", net.netmask())),
             "network_wildcard" => text(format!("{network} {}", net.hostmask())),
-            "broadcast" => when(!small, address_value(broadcast)),
+            "broadcast" => when(!has_no_broadcast, address_value(broadcast)),
             "size" => self.size(0),
-            "size_usable" => self.size(if one {
+            "size_usable" => self.size(if is_single_address {
                 1
-            } else if small {
+            } else if has_no_broadcast {
                 0
             } else {
                 2
             }),
             "first_usable" | "last_usable" | "range_usable" | "next_usable" | "previous_usable" => {
-                of_a_network()?;
-                let (first, last) = self.usable();
+                require_prefix()?;
+                let (first, last) = self.usable_bounds();
                 match query {
                     "first_usable" => usable(first),
                     "last_usable" => usable(last),
                     "next_usable" => usable(number(ip) + 1),
                     "previous_usable" => usable(number(ip).saturating_sub(1)),
-                    _ => when(!one, text(format!("{}-{}", usable(first), usable(last)))),
+                    _ => when(
+                        !is_single_address,
+                        text(format!("{}-{}", usable(first), usable(last))),
+                    ),
                 }
             }
             "peer" => {
-                of_a_network()?;
+                require_prefix()?;
                 let flip = match (self.host_bits(), number(ip) % 4) {
                     (1, _) => 1,
                     (2, 1 | 2) => 3,
@@ -220,11 +229,13 @@ impl AddressInNetwork {
             "int" if self.has_prefix => text(format!("{}/{}", number(ip), net.prefix_len())),
             "int" => Value::from(number(ip)),
             "version" => Value::from(self.version()),
-            "type" => Value::from(if one || ip != network { "address" } else { "network" }),
+            "type" => {
+                Value::from(if is_single_address || ip != network { "address" } else { "network" })
+            }
             "wrap" if ip.is_ipv4() => value.clone(),
             "wrap" if self.has_prefix => text(format!("[{ip}]/{}", net.prefix_len())),
             "wrap" => text(format!("[{ip}]")),
-            "revdns" => text(reverse(ip)),
+            "revdns" => text(reverse_dns_name(ip)),
             "public" => when(self.is_public(), value.clone()),
             "private" => when(!self.is_public(), value.clone()),
             "loopback" | "lo" => when(ip.is_loopback(), value.clone()),
@@ -247,20 +258,24 @@ impl AddressInNetwork {
                 IpAddr::V6(_) => value.clone(),
             },
             "6to4" => match ip {
-                IpAddr::V4(ip) if one || IpAddr::V4(ip) != network => {
+                IpAddr::V4(ip) if is_single_address || IpAddr::V4(ip) != network => {
                     let [a, b, c, d] = ip.octets();
                     text(format!("2002:{a:02x}{b:02x}:{c:02x}{d:02x}::1/48"))
                 }
                 IpAddr::V6(ip) if ip.segments().first() == Some(&0x2002) => value.clone(),
                 _ => false_value(),
             },
-            other => return self.other(other, value),
+            other => return self.query_index_or_network(other, value),
         })
     }
 
     /// Evaluates a query that is a number (the host at that index) or a network (whether it
     /// contains the address).
-    pub(super) fn other(&self, query: &str, value: &Value) -> Result<Value, Error> {
+    pub(super) fn query_index_or_network(
+        &self,
+        query: &str,
+        value: &Value,
+    ) -> Result<Value, Error> {
         if let Ok(nth) = query.parse::<i128>() {
             if self.host_bits() == 0 {
                 return self.query("", value);
@@ -285,7 +300,7 @@ impl AddressInNetwork {
 }
 
 /// Returns the reverse DNS name of an address.
-fn reverse(ip: IpAddr) -> String {
+fn reverse_dns_name(ip: IpAddr) -> String {
     match ip {
         IpAddr::V4(ip) => {
             let [a, b, c, d] = ip.octets();

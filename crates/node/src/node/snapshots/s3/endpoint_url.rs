@@ -10,7 +10,7 @@ pub(super) fn endpoint(config: &S3Config) -> (String, bool) {
     let scheme = if config.is_plain() { "http" } else { "https" };
     let bare = config.endpoint.trim().trim_end_matches('/');
     let bare = bare.split_once("://").map_or(bare, |(_, rest)| rest);
-    let host = if bare == AMAZON { regional(&config.region) } else { bare.to_owned() };
+    let host = if bare == AMAZON { regional_host(&config.region) } else { bare.to_owned() };
     let in_host = match config.bucket_lookup_type.as_str() {
         "dns" => true,
         "path" => false,
@@ -25,16 +25,18 @@ pub(super) fn endpoint(config: &S3Config) -> (String, bool) {
 }
 
 /// Returns Amazon's host for a region. The China regions use a separate domain.
-fn regional(region: &str) -> String {
-    let end = if region.starts_with("cn-") { ".cn" } else { "" };
-    format!("s3.{region}.amazonaws.com{end}")
+fn regional_host(region: &str) -> String {
+    let suffix = if region.starts_with("cn-") { ".cn" } else { "" };
+    format!("s3.{region}.amazonaws.com{suffix}")
 }
 
 /// Returns whether a service uses a host name per bucket, by the rule of K3s's client. Alibaba
 /// supports nothing else.
 fn uses_virtual_hosts(host: &str) -> bool {
     let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
-    ["amazonaws.com", "amazonaws.com.cn", "aliyuncs.com"].iter().any(|end| name.ends_with(end))
+    ["amazonaws.com", "amazonaws.com.cn", "aliyuncs.com"]
+        .iter()
+        .any(|suffix| name.ends_with(suffix))
 }
 
 #[cfg(test)]

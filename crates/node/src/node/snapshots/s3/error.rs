@@ -51,7 +51,7 @@ impl S3Error {
     /// Classifies an error from performing `action` on a bucket or object in `location`.
     pub(super) fn classify(
         action: &'static str,
-        what: &str,
+        subject: &str,
         location: String,
         error: &object_store::Error,
     ) -> Self {
@@ -67,7 +67,7 @@ impl S3Error {
         if is_denied || mentions(&["403 Forbidden", "401 Unauthorized"]) {
             Self::Denied { place: location, reason }
         } else if is_missing || mentions(&["<Code>NoSuchBucket</Code>"]) {
-            Self::Missing { what: what.to_owned(), place: location }
+            Self::Missing { what: subject.to_owned(), place: location }
         } else {
             Self::Failed { action, place: location, reason }
         }

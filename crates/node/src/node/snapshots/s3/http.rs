@@ -44,7 +44,7 @@ const REGION: &str = "x-amz-bucket-region";
 #[derive(Debug)]
 pub(super) struct S3HttpConnector {
     bucket: S3Transport,
-    cloud: S3Transport,
+    metadata_service: S3Transport,
 }
 
 impl S3HttpConnector {
@@ -53,7 +53,8 @@ impl S3HttpConnector {
     /// # Errors
     /// Fails if the TLS or proxy settings are invalid.
     pub(super) fn new(config: &S3Config) -> Result<Self, S3Error> {
-        let bad = |error: reqwest::Error| S3Error::Settings(k3sup_rs_core::error::chain(&error));
+        let settings_error =
+            |error: reqwest::Error| S3Error::Settings(k3sup_rs_core::error::chain(&error));
         let tls = tls(config)?;
         let mut bucket = k3sup_rs_http::builder(tls.clone())
             .connect_timeout(CONNECT_TIMEOUT)
@@ -70,19 +71,21 @@ impl S3HttpConnector {
         {
             bucket = bucket.no_proxy();
         } else if !config.proxy.is_empty() {
-            bucket = bucket.proxy(reqwest::Proxy::all(&config.proxy).map_err(bad)?);
+            bucket = bucket.proxy(reqwest::Proxy::all(&config.proxy).map_err(settings_error)?);
         }
-        let cloud =
+        let metadata_client =
             k3sup_rs_http::builder(tls).connect_timeout(METADATA_SERVICE_TIMEOUT).no_proxy();
         let transport = |http: reqwest::ClientBuilder, response_timeout: Duration| {
             let region = config.region.clone();
-            http.build().map(|http| S3Transport { http, response_timeout, region }).map_err(bad)
+            http.build()
+                .map(|http| S3Transport { http, response_timeout, region })
+                .map_err(settings_error)
         };
         // Leave time for retries.
         let response_timeout = RESPONSE_TIMEOUT.min(config.timeout / 4);
         Ok(Self {
             bucket: transport(bucket, response_timeout)?,
-            cloud: transport(cloud, METADATA_SERVICE_TIMEOUT)?,
+            metadata_service: transport(metadata_client, METADATA_SERVICE_TIMEOUT)?,
         })
     }
 
@@ -95,10 +98,14 @@ impl S3HttpConnector {
 
 impl HttpConnector for S3HttpConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let time =
+        let connect_timeout =
             |options: &ClientOptions| options.get_config_value(&ClientConfigKey::ConnectTimeout);
-        let is_bucket = time(options) == time(&Self::options());
-        Ok(HttpClient::new(if is_bucket { self.bucket.clone() } else { self.cloud.clone() }))
+        let is_bucket = connect_timeout(options) == connect_timeout(&Self::options());
+        Ok(HttpClient::new(if is_bucket {
+            self.bucket.clone()
+        } else {
+            self.metadata_service.clone()
+        }))
     }
 }
 
@@ -155,11 +162,11 @@ impl S3Transport {
                 if bucket_region != self.region
                     && (status.is_redirection() || status == StatusCode::BAD_REQUEST) =>
             {
-                let why = format!(
+                let reason = format!(
                     "the bucket is in the region {bucket_region}, not in {} (etcd-s3-region)",
                     self.region
                 );
-                Err(HttpError::new(HttpErrorKind::Unknown, io::Error::other(why)))
+                Err(HttpError::new(HttpErrorKind::Unknown, io::Error::other(reason)))
             }
             _ => Ok(response),
         }
@@ -167,8 +174,8 @@ impl S3Transport {
 }
 
 fn timeout_error(limit: Duration) -> HttpError {
-    let why = format!("no response within {} s", limit.as_secs_f32());
-    HttpError::new(HttpErrorKind::Timeout, io::Error::new(io::ErrorKind::TimedOut, why))
+    let reason = format!("no response within {} s", limit.as_secs_f32());
+    HttpError::new(HttpErrorKind::Timeout, io::Error::new(io::ErrorKind::TimedOut, reason))
 }
 
 async fn digest(body: HttpRequestBody) -> Result<HeaderValue, HttpError> {
@@ -193,22 +200,27 @@ fn is_loopback_endpoint(endpoint: &str) -> bool {
 
 /// Builds the TLS configuration with the system's CAs, or with the configured CA.
 fn tls(config: &S3Config) -> Result<rustls::ClientConfig, S3Error> {
-    let bad = |why: String| S3Error::Settings(why);
-    let built = if config.skip_ssl_verify || config.is_plain() {
-        tls::client_without_trust().map_err(|error| bad(error.to_string()))?
+    let settings_error = |reason: String| S3Error::Settings(reason);
+    let tls_config = if config.skip_ssl_verify || config.is_plain() {
+        tls::client_without_trust().map_err(|error| settings_error(error.to_string()))?
     } else if config.endpoint_ca.is_empty() {
         let roots = TrustRoots::from_system_store().map_err(|error| {
-            bad(format!("install this host's CA certificates, or name the endpoint's CA: {error}"))
+            settings_error(format!(
+                "install this host's CA certificates, or name the endpoint's CA: {error}"
+            ))
         })?;
-        tls::client_with_roots(roots, None, &[]).map_err(|error| bad(error.to_string()))?
+        tls::client_with_roots(roots, None, &[])
+            .map_err(|error| settings_error(error.to_string()))?
     } else {
-        let named = &config.endpoint_ca;
-        let text = std::fs::read_to_string(named).or_else(|error| {
-            let decoded = STANDARD.decode(named.trim()).ok();
+        let ca_setting = &config.endpoint_ca;
+        let text = std::fs::read_to_string(ca_setting).or_else(|error| {
+            let decoded = STANDARD.decode(ca_setting.trim()).ok();
             decoded.and_then(|pem| String::from_utf8(pem).ok()).ok_or(error)
         });
-        let text = text.map_err(|error| bad(format!("endpoint CA {named}: {error}")))?;
-        tls::client(&text, None, &[]).map_err(|error| bad(format!("endpoint CA: {error}")))?
+        let text =
+            text.map_err(|error| settings_error(format!("endpoint CA {ca_setting}: {error}")))?;
+        tls::client(&text, None, &[])
+            .map_err(|error| settings_error(format!("endpoint CA: {error}")))?
     };
-    Ok(Arc::unwrap_or_clone(built))
+    Ok(Arc::unwrap_or_clone(tls_config))
 }

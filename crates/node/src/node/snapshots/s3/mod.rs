@@ -52,7 +52,7 @@ pub struct Bucket {
     name: String,
     timeout: Duration,
     /// The metadata service that provides the instance's credentials, if no keys are configured.
-    cloud: Option<String>,
+    metadata_service_url: Option<String>,
 }
 
 impl Bucket {
@@ -61,10 +61,10 @@ impl Bucket {
     /// # Errors
     /// Returns [`S3Error::Settings`] if the settings are invalid.
     pub fn open(config: &S3Config) -> Result<Self, S3Error> {
-        Self::open_in(config, METADATA_SERVICE_URL)
+        Self::open_with_metadata_url(config, METADATA_SERVICE_URL)
     }
 
-    fn open_in(config: &S3Config, cloud: &str) -> Result<Self, S3Error> {
+    fn open_with_metadata_url(config: &S3Config, metadata_url: &str) -> Result<Self, S3Error> {
         config.check().map_err(S3Error::Settings)?;
         let backoff = BackoffConfig {
             init_backoff: Duration::from_millis(200),
@@ -81,7 +81,7 @@ impl Bucket {
             // Google Cloud Storage has no bulk delete.
             .with_disable_bulk_delete(true)
             .with_retry(retry)
-            .with_metadata_endpoint(cloud)
+            .with_metadata_endpoint(metadata_url)
             .with_client_options(
                 http::S3HttpConnector::options().with_allow_http(config.is_plain()),
             )
@@ -101,7 +101,7 @@ impl Bucket {
             folder: config.folder.trim_matches('/').to_owned(),
             name: config.bucket.clone(),
             timeout: config.timeout,
-            cloud: (!has_keys).then(|| cloud.to_owned()),
+            metadata_service_url: (!has_keys).then(|| metadata_url.to_owned()),
         })
     }
 
@@ -126,8 +126,9 @@ impl Bucket {
         // Kept outside the future, which is dropped on timeout, so that the upload can be aborted:
         // orphaned parts cost money.
         let mut parts = None;
-        let sent = self.with_timeout("store the snapshot", self.send(file, view, &mut parts)).await;
-        if let (Err(_), Some(mut parts)) = (&sent, parts) {
+        let result =
+            self.with_timeout("store the snapshot", self.send(file, view, &mut parts)).await;
+        if let (Err(_), Some(mut parts)) = (&result, parts) {
             let aborted = tokio::time::timeout(ABORT_TIMEOUT, parts.abort()).await;
             if !matches!(aborted, Ok(Ok(()))) {
                 tracing::warn!(
@@ -137,7 +138,7 @@ impl Bucket {
                 );
             }
         }
-        sent
+        result
     }
 
     async fn send(
@@ -146,39 +147,43 @@ impl Bucket {
         view: &SnapshotView,
         parts: &mut Option<Box<dyn MultipartUpload>>,
     ) -> Result<(), S3Error> {
-        let note = serde_json::to_vec(view).map_err(io::Error::other)?;
-        let failed = |error| self.failed("store", &error);
+        let metadata_json = serde_json::to_vec(view).map_err(io::Error::other)?;
+        let store_error = |error| self.bucket_error("store", &error);
         let key = self.key(&view.name);
         let mut file = File::open(file)?;
         if view.bytes <= PART_BYTES as u64 {
             let mut content = Vec::new();
             file.take(view.bytes + 1).read_to_end(&mut content)?;
-            self.store.put(&key, PutPayload::from(content)).await.map_err(failed)?;
+            self.store.put(&key, PutPayload::from(content)).await.map_err(store_error)?;
         } else {
-            let upload = parts.insert(self.store.put_multipart(&key).await.map_err(failed)?);
+            let upload = parts.insert(self.store.put_multipart(&key).await.map_err(store_error)?);
             let mut sending = FuturesUnordered::new();
             loop {
-                let (part, back) = read_part(file).await?;
-                file = back;
+                let (part, returned_file) = read_part(file).await?;
+                file = returned_file;
                 if part.is_empty() {
                     break;
                 }
                 if sending.len() == PARTS_AT_ONCE {
-                    sending.try_next().await.map_err(failed)?;
+                    sending.try_next().await.map_err(store_error)?;
                 }
                 sending.push(upload.put_part(PutPayload::from(part)));
             }
-            sending.try_collect::<()>().await.map_err(failed)?;
-            upload.complete().await.map_err(failed)?;
+            sending.try_collect::<()>().await.map_err(store_error)?;
+            upload.complete().await.map_err(store_error)?;
             *parts = None;
         }
-        let found = self.store.head(&key).await.map_err(failed)?;
-        if found.size != view.bytes {
-            let reason = format!("the object has {} of {} bytes", found.size, view.bytes);
+        let object_meta = self.store.head(&key).await.map_err(store_error)?;
+        if object_meta.size != view.bytes {
+            let reason = format!("the object has {} of {} bytes", object_meta.size, view.bytes);
             return Err(S3Error::Failed { action: "store", place: self.folder_url(), reason });
         }
-        let note_key = self.key(&format!("{METADATA}/{}", view.name));
-        self.store.put(&note_key, PutPayload::from(note)).await.map(drop).map_err(failed)
+        let metadata_key = self.key(&format!("{METADATA}/{}", view.name));
+        self.store
+            .put(&metadata_key, PutPayload::from(metadata_json))
+            .await
+            .map(drop)
+            .map_err(store_error)
     }
 
     /// Lists the snapshots, sorted by name.
@@ -186,11 +191,11 @@ impl Bucket {
     /// # Errors
     /// Fails if the bucket cannot be listed.
     pub async fn list(&self) -> Result<Vec<SnapshotView>, S3Error> {
-        let work = async {
+        let operation = async {
             let folder = (!self.folder.is_empty()).then(|| Path::from(self.folder.as_str()));
             let listed = self.store.list_with_delimiter(folder.as_ref()).await;
-            let listed = listed.map_err(|error| self.failed("list", &error))?;
-            let named = listed.objects.into_iter().filter_map(|object| {
+            let listed = listed.map_err(|error| self.bucket_error("list", &error))?;
+            let snapshots = listed.objects.into_iter().filter_map(|object| {
                 let name = object.location.filename()?.to_owned();
                 let parsed = SnapshotName::parse(&name)?;
                 Some(SnapshotView {
@@ -202,12 +207,12 @@ impl Bucket {
                     ..SnapshotView::default()
                 })
             });
-            let views = futures::stream::iter(named).map(|view| self.with_metadata(view));
+            let views = futures::stream::iter(snapshots).map(|view| self.with_metadata(view));
             let mut views: Vec<SnapshotView> = views.buffered(8).collect().await;
             views.sort_by(|one, other| one.name.cmp(&other.name));
             Ok(views)
         };
-        self.with_timeout("list snapshots", work).await
+        self.with_timeout("list snapshots", operation).await
     }
 
     /// Returns only the names of the snapshots, which avoids one request per snapshot.
@@ -215,27 +220,29 @@ impl Bucket {
     /// # Errors
     /// Fails if S3 is unreachable or rejects the request.
     pub async fn names(&self) -> Result<Vec<SnapshotName>, S3Error> {
-        let work = async {
+        let operation = async {
             let folder = (!self.folder.is_empty()).then(|| Path::from(self.folder.as_str()));
             let listed = self.store.list_with_delimiter(folder.as_ref()).await;
-            let objects = listed.map_err(|error| self.failed("list", &error))?.objects;
+            let objects = listed.map_err(|error| self.bucket_error("list", &error))?.objects;
             Ok(objects
                 .iter()
-                .filter_map(|one| SnapshotName::parse(one.location.filename()?))
+                .filter_map(|object| SnapshotName::parse(object.location.filename()?))
                 .collect())
         };
-        self.with_timeout("list snapshots", work).await
+        self.with_timeout("list snapshots", operation).await
     }
 
     /// Adds the metadata that was stored with the snapshot.
     async fn with_metadata(&self, mut view: SnapshotView) -> SnapshotView {
-        let note = async {
+        let fetch_metadata = async {
             let key = self.key(&format!("{METADATA}/{}", view.name));
             let bytes = self.store.get(&key).await.ok()?.bytes().await.ok()?;
             serde_json::from_slice::<SnapshotView>(&bytes).ok()
         };
-        if let Some(noted) = note.await.filter(|noted| view.matches_record(noted)) {
-            view.complete(noted);
+        if let Some(metadata) =
+            fetch_metadata.await.filter(|metadata| view.matches_record(metadata))
+        {
+            view.complete(metadata);
         }
         view
     }
@@ -245,15 +252,15 @@ impl Bucket {
     /// # Errors
     /// Fails if the snapshot is missing or the download is incomplete. No new file is left behind.
     pub async fn download(&self, name: &str, file: &FilePath) -> Result<(), S3Error> {
-        let work = async {
-            let found = self.store.get(&self.key(name)).await;
-            let found = found.map_err(|error| self.failed_for("fetch", name, &error))?;
-            let expected = found.meta.size;
-            let mut stream = found.into_stream();
+        let operation = async {
+            let response = self.store.get(&self.key(name)).await;
+            let response = response.map_err(|error| self.classify_error("fetch", name, &error))?;
+            let expected = response.meta.size;
+            let mut stream = response.into_stream();
             let mut out = k3sup_rs_core::fs::create_private_file(file)?;
             let mut written = 0;
             while let Some(chunk) =
-                stream.try_next().await.map_err(|error| self.failed("fetch", &error))?
+                stream.try_next().await.map_err(|error| self.bucket_error("fetch", &error))?
             {
                 written += chunk.len() as u64;
                 out.write_all(&chunk)?;
@@ -265,7 +272,7 @@ impl Bucket {
             }
             Ok(())
         };
-        let fetched = self.with_timeout("deliver the snapshot", work).await;
+        let fetched = self.with_timeout("deliver the snapshot", operation).await;
         // Do not delete a file that already existed.
         let existed = matches!(&fetched, Err(S3Error::File(error))
             if error.kind() == io::ErrorKind::AlreadyExists);
@@ -280,40 +287,50 @@ impl Bucket {
     /// # Errors
     /// On failure, the snapshot may still exist.
     pub async fn remove(&self, name: &str) -> Result<(), S3Error> {
-        let work = async {
+        let operation = async {
             for key in [self.key(name), self.key(&format!("{METADATA}/{name}"))] {
                 match self.store.delete(&key).await {
                     Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
-                    Err(error) => return Err(self.failed("remove", &error)),
+                    Err(error) => return Err(self.bucket_error("remove", &error)),
                 }
             }
             Ok(())
         };
-        self.with_timeout("remove the snapshot", work).await
+        self.with_timeout("remove the snapshot", operation).await
     }
 
     async fn with_timeout<T>(
         &self,
         action: &'static str,
-        work: impl Future<Output = Result<T, S3Error>>,
+        operation: impl Future<Output = Result<T, S3Error>>,
     ) -> Result<T, S3Error> {
         let seconds = self.timeout.as_secs();
-        tokio::time::timeout(self.timeout, work)
+        tokio::time::timeout(self.timeout, operation)
             .await
             .map_err(|_| S3Error::Timeout { action, seconds })?
     }
 
-    fn failed(&self, action: &'static str, error: &object_store::Error) -> S3Error {
-        self.failed_for(action, "such bucket", error)
+    fn bucket_error(&self, action: &'static str, error: &object_store::Error) -> S3Error {
+        self.classify_error(action, "such bucket", error)
     }
 
-    fn failed_for(&self, action: &'static str, what: &str, error: &object_store::Error) -> S3Error {
+    fn classify_error(
+        &self,
+        action: &'static str,
+        subject: &str,
+        error: &object_store::Error,
+    ) -> S3Error {
         let reason = k3sup_rs_core::error::chain(error);
-        if self.cloud.as_ref().is_some_and(|cloud| reason.contains(cloud)) {
-            let why = "no access-key is set, and the instance metadata service provides none";
-            return S3Error::Settings(format!("{why}: {reason}"));
+        if self
+            .metadata_service_url
+            .as_ref()
+            .is_some_and(|metadata_url| reason.contains(metadata_url))
+        {
+            let explanation =
+                "no access-key is set, and the instance metadata service provides none";
+            return S3Error::Settings(format!("{explanation}: {reason}"));
         }
-        S3Error::classify(action, what, self.folder_url(), error)
+        S3Error::classify(action, subject, self.folder_url(), error)
     }
 }
 
@@ -341,7 +358,7 @@ mod tests {
         let url = |listener: &TcpListener| format!("http://{}", listener.local_addr().unwrap());
         let (endpoint, proxy) = (url(&silent), url(&silent));
         let config = S3Config { endpoint, proxy, bucket: "bucket".into(), ..S3Config::default() };
-        let bucket = Bucket::open_in(&config, &url(&cloud)).unwrap();
+        let bucket = Bucket::open_with_metadata_url(&config, &url(&cloud)).unwrap();
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = cloud.accept().await {
                 assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);

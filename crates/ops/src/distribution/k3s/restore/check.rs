@@ -10,7 +10,7 @@ use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::yaml;
 use k3sup_rs_distribution::settings::eval_host_var;
 
-use crate::restore::check::refused;
+use crate::restore::check::refusal_error;
 use crate::restore::job::RestoreJob;
 use crate::restore::server::RestoreServer;
 use crate::restore::servers::RestoreServers;
@@ -18,7 +18,8 @@ use crate::restore::servers::RestoreServers;
 impl RestoreServer {
     /// Returns whether the server runs an etcd member.
     pub(super) fn runs_etcd(&self) -> bool {
-        let is_disabled = self.installed().is_some_and(|installed| installed.is_on("disable-etcd"));
+        let is_disabled =
+            self.k3s_installation().is_some_and(|installed| installed.is_on("disable-etcd"));
         !is_disabled && self.location.k3s.as_ref().is_none_or(|node| node.duties.store)
     }
 }
@@ -27,11 +28,11 @@ impl RestoreServer {
 pub(super) async fn servers(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
-    seen: &[RestoreServerState],
+    states: &[RestoreServerState],
 ) -> Result<(), Failure> {
-    check_supported(job, servers, seen)?;
+    check_supported(job, servers, states)?;
     let mut problems = Vec::new();
-    for server in &mut servers.reached {
+    for server in &mut servers.connected {
         let node_ip = job
             .inventory
             .host(&server.name)
@@ -43,17 +44,23 @@ pub(super) async fn servers(
             server_problems.into_iter().map(|problem| format!("{}: {problem}", server.name)),
         );
     }
-    if problems.is_empty() { Ok(()) } else { Err(refused(problems.join("\n"))) }
+    if problems.is_empty() { Ok(()) } else { Err(refusal_error(problems.join("\n"))) }
 }
 
 /// Checks that `server` can be the one that is reset. A recovery (`needs_service`) does not install K3s.
-pub(super) fn first_server(server: &RestoreServer, needs_service: bool) -> Result<(), Failure> {
+pub(super) fn check_first_server(
+    server: &RestoreServer,
+    needs_service: bool,
+) -> Result<(), Failure> {
     if !server.runs_etcd() {
-        return Err(refused(format!("{} runs no etcd member, so it cannot be reset", server.name))
-            .hint("choose another server with --to"));
+        return Err(refusal_error(format!(
+            "{} runs no etcd member, so it cannot be reset",
+            server.name
+        ))
+        .hint("choose another server with --to"));
     }
-    if needs_service && server.installed().is_none() {
-        return Err(refused(format!(
+    if needs_service && server.k3s_installation().is_none() {
+        return Err(refusal_error(format!(
             "{} has the data, but no K3s service is installed",
             server.name
         ))
@@ -63,7 +70,7 @@ pub(super) fn first_server(server: &RestoreServer, needs_service: bool) -> Resul
 }
 
 /// Returns the warning for a server that is left out.
-pub(super) fn left_out(server: &str) -> String {
+pub(super) fn left_out_warning(server: &str) -> String {
     format!(
         "{server} is left out and not fenced, and K3s cannot detect that its data is \
              stale: if it comes back, prevent K3s from starting there and run `k3sup-rs up`; \
@@ -75,39 +82,43 @@ pub(super) fn left_out(server: &str) -> String {
 fn check_supported(
     job: &RestoreJob<'_>,
     servers: &RestoreServers<'_>,
-    seen: &[RestoreServerState],
+    states: &[RestoreServerState],
 ) -> Result<(), Failure> {
     if let Some(server) =
-        servers.reached.iter().find(|server| server.facts.service_manager == "openrc")
+        servers.connected.iter().find(|server| server.facts.service_manager == "openrc")
     {
         let message = format!(
             "{}: cannot fence K3s under OpenRC, which cannot prevent a service from starting",
             server.name
         );
         return Err(
-            refused(message).hint("run `k3s server --cluster-reset` on that server instead")
+            refusal_error(message).hint("run `k3s server --cluster-reset` on that server instead")
         );
     }
-    let endpoint = |installed: &K3sInstallation| {
+    let uses_external_datastore = |installed: &K3sInstallation| {
         installed
             .setting("datastore-endpoint")
-            .is_some_and(|endpoint| !endpoint.starts_with("sqlite"))
+            .is_some_and(|uses_external_datastore| !uses_external_datastore.starts_with("sqlite"))
     };
     let mut hosts = job.inventory.servers();
-    if servers.reached.iter().filter_map(RestoreServer::installed).any(endpoint)
+    if servers
+        .connected
+        .iter()
+        .filter_map(RestoreServer::k3s_installation)
+        .any(uses_external_datastore)
         || hosts
             .any(|host| eval_host_var(&Engine::new(), &host.vars, "datastore_endpoint").is_some())
     {
-        return Err(refused(
+        return Err(refusal_error(
             "the cluster uses an external datastore: restore it with that datastore's tools"
                 .to_owned(),
         ));
     }
-    let is_other = |host: &&RestoreServerState| {
+    let has_other_datastore = |host: &&RestoreServerState| {
         host.disk.as_ref().is_some_and(|disk| disk.datastore != Datastore::Etcd)
     };
-    match seen.iter().find(is_other) {
-        Some(host) => Err(refused(format!("{}: its datastore is not etcd", host.name))
+    match states.iter().find(has_other_datastore) {
+        Some(host) => Err(refusal_error(format!("{}: its datastore is not etcd", host.name))
             .hint("`k3sup-rs up` migrates a single server from SQLite to etcd")),
         None => Ok(()),
     }
@@ -116,30 +127,35 @@ fn check_supported(
 /// Returns the settings with which the service could not start, or would not use the restored data.
 fn settings_problems(server: &RestoreServer, inventory_address: Option<&str>) -> Vec<String> {
     let mut problems = Vec::new();
-    let installed = server.installed();
+    let installed = server.k3s_installation();
     let data_dir = &server.location.layout.data_dir;
-    if let Some(set) = installed.and_then(K3sInstallation::data_dir)
-        && set.trim_end_matches('/') != data_dir.trim_end_matches('/')
+    if let Some(configured) = installed.and_then(K3sInstallation::data_dir)
+        && configured.trim_end_matches('/') != data_dir.trim_end_matches('/')
     {
         problems.push(format!(
-            "`data-dir` is {set}, but k3sup-rs installed this server with {data_dir}; mount the disk there instead"
+            "`data-dir` is {configured}, but k3sup-rs installed this server with {data_dir}; mount the disk there instead"
         ));
     }
     // K3s binds etcd to the first node address (`pkg/cli/server/server.go`, `PrivateIP`). The configuration of a
     // server that k3sup-rs installed is written again from the inventory.
-    let set = installed
+    let configured = installed
         .filter(|installed| !installed.is_own)
         .and_then(|installed| installed.settings.get("node-ip"));
-    let address = set.and_then(|values| values.first()?.split(',').next()).or(inventory_address);
+    let address =
+        configured.and_then(|values| values.first()?.split(',').next()).or(inventory_address);
     let parse = |text: &str| text.trim().parse::<std::net::IpAddr>().ok();
-    let is_own = |address: std::net::IpAddr| {
+    let is_host_address = |address: std::net::IpAddr| {
         address.is_loopback()
-            || server.facts.addresses.iter().any(|own| parse(own) == Some(address))
+            || server
+                .facts
+                .addresses
+                .iter()
+                .any(|host_address| parse(host_address) == Some(address))
     };
     // The inventory may have a host name, which is not written into the configuration.
     let is_name = |text: &str| text.contains(char::is_alphabetic) && !text.contains(':');
     if let Some(address) = address.filter(|address| !is_name(address))
-        && !parse(address).is_some_and(is_own)
+        && !parse(address).is_some_and(is_host_address)
     {
         problems.push(format!(
             "the node address {address} is not an address of this host ({}); correct `node-ip`, or bring its interface up",
@@ -151,7 +167,7 @@ fn settings_problems(server: &RestoreServer, inventory_address: Option<&str>) ->
 
 /// Returns the files that the service needs and could not use.
 async fn file_problems(server: &mut RestoreServer) -> Result<Vec<String>, Failure> {
-    let Some(installed) = server.installed().cloned() else { return Ok(Vec::new()) };
+    let Some(installed) = server.k3s_installation().cloned() else { return Ok(Vec::new()) };
     let mut problems = Vec::new();
     if !installed.is_own && server.k3s_version().await.is_none() {
         problems.push(format!("`{} --version` fails; reinstall the binary", installed.binary));
@@ -172,7 +188,7 @@ async fn file_problems(server: &mut RestoreServer) -> Result<Vec<String>, Failur
         paths.extend(drop_ins);
     }
     for path in paths {
-        let Some(text) = server.file(path.clone()).await? else { continue };
+        let Some(text) = server.read_file(path.clone()).await? else { continue };
         // The parser's message may quote a line with a token, so only the file is named.
         if yaml::parse(&path, &String::from_utf8_lossy(&text)).is_err() {
             problems.push(format!(
@@ -189,22 +205,22 @@ async fn directory_problems(server: &mut RestoreServer) -> Result<Vec<String>, F
     let mut problems = Vec::new();
     let layout = server.location.layout.clone();
     for path in [layout.config_dir, layout.unit_dir] {
-        if let Some(ReadResult::Space { writable: Err(why), .. }) =
+        if let Some(ReadResult::Space { writable: Err(reason), .. }) =
             server.read(vec![Read::Space { path: path.clone() }]).await?.pop()
         {
-            problems.push(format!("cannot write to {path}: {why}"));
+            problems.push(format!("cannot write to {path}: {reason}"));
         }
     }
     for (parent, entry) in [("server/db", "etcd"), ("server", "tls"), ("server", "cred")] {
-        let path = server.data(&format!("{parent}/{entry}"));
-        if let Some(inner) = server.path(path.clone()).await?
-            && let Some(outer) = server.path(server.data(parent)).await?
+        let path = server.data_path(&format!("{parent}/{entry}"));
+        if let Some(inner) = server.stat(path.clone()).await?
+            && let Some(outer) = server.stat(server.data_path(parent)).await?
             && inner.inode.device != outer.inode.device
         {
             problems.push(format!(
                 "{path} is a separate file system, so it cannot be moved aside; mount the \
                      disk at {} instead",
-                server.data(parent)
+                server.data_path(parent)
             ));
         }
     }

@@ -11,7 +11,7 @@ use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::pki::Token;
 use k3sup_rs_core::secret::Secret;
 
-use crate::restore::server::{RestoreServer, put};
+use crate::restore::server::{RestoreServer, put_private_file};
 
 /// The entries of the `server` directory that belong to the store's contents.
 const ENTRIES: [&str; 5] = ["tls", "cred", "token", "node-token", "agent-token"];
@@ -20,13 +20,13 @@ const ENTRIES: [&str; 5] = ["tls", "cred", "token", "node-token", "agent-token"]
 const ENCRYPTION_FILES: [&str; 2] = ["encryption-config.json", "encryption-state.json"];
 
 /// Copies the entries that exist into the new directory `$1`, atomically and with their modification times.
-const BACK_UP: &str = r#"backup=$1; shift
+const BACKUP_SCRIPT: &str = r#"backup=$1; shift
 rm -rf "$backup.part"; mkdir -m 700 "$backup.part"
 for entry; do if [ -e "$entry" ] || [ -L "$entry" ]; then cp -a "$entry" "$backup.part/"; fi; done
 sync -f "$backup.part"; mv "$backup.part" "$backup""#;
 
 /// Replaces the entries with those in the directory `$1`, which is removed last so that this can be repeated.
-const PUT_BACK: &str = r#"backup=$1; shift
+const RESTORE_BACKUP_SCRIPT: &str = r#"backup=$1; shift
 for entry; do
   rm -rf "$entry"
   if [ -e "$backup/$entry" ] || [ -L "$backup/$entry" ]; then cp -a "$backup/$entry" .; fi
@@ -40,7 +40,7 @@ pub(super) fn backup_directory(stamp: &str) -> String {
 
 impl RestoreServer {
     async fn has_backup(&mut self, stamp: &str) -> Result<bool, Failure> {
-        self.exists(self.data(&backup_directory(stamp))).await
+        self.exists(self.data_path(&backup_directory(stamp))).await
     }
 
     /// Returns the path of the hard link that preserves the binary until the restore `stamp` ends.
@@ -58,13 +58,13 @@ impl RestoreServer {
         // This fails only where there is no binary, or where a restore cannot replace it either.
         let _ =
             self.change(vec![Change::HardLink { path: self.binary_backup(stamp), target }]).await;
-        let backup = self.data(&backup_directory(stamp));
-        self.run_script(BACK_UP, &[&[backup.as_str()], &ENTRIES[..]].concat()).await
+        let backup = self.data_path(&backup_directory(stamp));
+        self.run_script(BACKUP_SCRIPT, &[&[backup.as_str()], &ENTRIES[..]].concat()).await
     }
 
     /// Undoes all changes to the credentials and the binary since [`Self::back_up`]. Returns whether there was a
     /// backup.
-    pub(super) async fn put_backup_back(&mut self, stamp: &str) -> Result<bool, Failure> {
+    pub(super) async fn restore_backup(&mut self, stamp: &str) -> Result<bool, Failure> {
         if !self.has_backup(stamp).await? {
             return Ok(false);
         }
@@ -72,14 +72,15 @@ impl RestoreServer {
         if self.exists(target.clone()).await? {
             self.change(vec![Change::HardLink { path, target }]).await?;
         }
-        let backup = self.data(&backup_directory(stamp));
-        self.run_script(PUT_BACK, &[&[backup.as_str()], &ENTRIES[..]].concat()).await?;
+        let backup = self.data_path(&backup_directory(stamp));
+        self.run_script(RESTORE_BACKUP_SCRIPT, &[&[backup.as_str()], &ENTRIES[..]].concat())
+            .await?;
         Ok(true)
     }
 
     /// Removes the credentials of a server that is going to join: it receives those of the cluster.
     pub(super) async fn remove_credentials(&mut self) -> Result<(), Failure> {
-        let remove = |entry| Change::Remove { path: self.data(&format!("server/{entry}")) };
+        let remove = |entry| Change::Remove { path: self.data_path(&format!("server/{entry}")) };
         self.change(ENTRIES.map(remove).to_vec()).await.map(drop)
     }
 
@@ -87,7 +88,7 @@ impl RestoreServer {
     pub(super) async fn encryption_files(&mut self) -> Result<Vec<(&'static str, Bytes)>, Failure> {
         let mut files = Vec::new();
         for name in ENCRYPTION_FILES {
-            let content = self.file(self.data(&format!("server/cred/{name}"))).await?;
+            let content = self.read_file(self.data_path(&format!("server/cred/{name}"))).await?;
             files.extend(content.map(|content| (name, content)));
         }
         Ok(files)
@@ -100,7 +101,7 @@ impl RestoreServer {
         &mut self,
         files: &[(&str, Bytes)],
     ) -> Result<(), Failure> {
-        let directory = self.data("server/cred");
+        let directory = self.data_path("server/cred");
         let mut changes = Vec::new();
         for (name, content) in files {
             let path = format!("{directory}/{name}");
@@ -111,7 +112,7 @@ impl RestoreServer {
                     owner: None,
                     group: None,
                 },
-                put(path.clone(), FileContent::Bytes(content.clone())),
+                put_private_file(path.clone(), FileContent::Bytes(content.clone())),
                 Change::SetTimes { path, accessed: None, modified: Some(1) },
             ]);
         }
@@ -121,9 +122,10 @@ impl RestoreServer {
     /// Returns whether the token or the CA differs, or may differ, from the one before the restore
     /// `stamp`.
     pub(super) async fn has_new_credentials(&mut self, stamp: &str) -> Result<bool, Failure> {
-        let before =
-            self.token_in(self.data(&format!("{}/token", backup_directory(stamp)))).await?;
-        Ok(before.is_none() || before != self.token_in(self.data("server/token")).await?)
+        let previous_token =
+            self.read_token(self.data_path(&format!("{}/token", backup_directory(stamp)))).await?;
+        Ok(previous_token.is_none()
+            || previous_token != self.read_token(self.data_path("server/token")).await?)
     }
 
     /// Makes the next start of the service succeed with the data that it has now.
@@ -134,33 +136,35 @@ impl RestoreServer {
     pub(super) async fn configure_start(
         &mut self,
         password: &Secret,
-        joins: Option<&str>,
+        join_url: Option<&str>,
     ) -> Result<(), Failure> {
-        let Some(installed) = self.installed().cloned() else { return Ok(()) };
-        if joins.is_none() && self.has_token(&installed, password).await? {
+        let Some(installed) = self.k3s_installation().cloned() else { return Ok(()) };
+        if join_url.is_none() && self.has_token(&installed, password).await? {
             return Ok(());
         }
         let token_file = self.location.layout.token_file.clone();
         let drop_ins = format!("{}.d", installed.config_file);
-        let text = |path: String, text: String| put(path, FileContent::Bytes(text.into()));
+        let write_text = |path: String, write_text: String| {
+            put_private_file(path, FileContent::Bytes(write_text.into()))
+        };
         let mut changes = Vec::new();
         if !self.exists(drop_ins.clone()).await? {
             let path = drop_ins.clone();
             changes.push(Change::MakeDirectory { path, mode: 0o755, owner: None, group: None });
         }
-        changes.push(text(token_file.clone(), format!("{}\n", password.expose())));
+        changes.push(write_text(token_file.clone(), format!("{}\n", password.expose())));
         if !installed.is_own {
             // The same file as that of `token rotate` (playbooks/k3s/token-file.yml).
             let setting = format!(
                 "# Written by k3sup-rs: the token in the installer's files is an older one.\ntoken-file: {token_file}\n"
             );
-            changes.push(text(format!("{drop_ins}/zz-k3sup-rs-token.yaml"), setting));
+            changes.push(write_text(format!("{drop_ins}/zz-k3sup-rs-token.yaml"), setting));
         }
-        if let Some(url) = joins {
+        if let Some(url) = join_url {
             let setting = format!(
                 "# Written by k3sup-rs: this server joins a restored cluster.\nserver: {url}\n"
             );
-            changes.push(text(format!("{drop_ins}/bootstrap.yaml"), setting));
+            changes.push(write_text(format!("{drop_ins}/bootstrap.yaml"), setting));
         }
         changes.extend(self.without_token_flags(&installed).await?);
         self.change(changes).await.map(drop)
@@ -172,13 +176,13 @@ impl RestoreServer {
         installed: &K3sInstallation,
     ) -> Result<Vec<Change>, Failure> {
         let (path, command) = &installed.command;
-        let wanted = without_flags(command, &["token".to_owned(), "token-file".to_owned()]);
-        let (Some(file), true) = (self.path(path.clone()).await?, wanted != *command) else {
+        let new_command = without_flags(command, &["token".to_owned(), "token-file".to_owned()]);
+        let (Some(file), true) = (self.stat(path.clone()).await?, new_command != *command) else {
             return Ok(Vec::new());
         };
         let write = Change::PutFile {
             path: path.clone(),
-            content: FileContent::Bytes(wanted.into()),
+            content: FileContent::Bytes(new_command.into()),
             mode: file.mode,
             owner: None,
             group: None,
@@ -195,27 +199,27 @@ impl RestoreServer {
         installed: &K3sInstallation,
         password: &Secret,
     ) -> Result<bool, Failure> {
-        let own_file = self.token_in(self.location.layout.token_file.clone()).await?;
-        if installed.is_own && own_file.is_none() {
+        let managed_token = self.read_token(self.location.layout.token_file.clone()).await?;
+        if installed.is_own && managed_token.is_none() {
             return Ok(false);
         }
-        let mut tokens = Vec::from_iter(own_file);
+        let mut tokens = Vec::from_iter(managed_token);
         tokens.extend(installed.setting("token").and_then(|text| Token::parse(text).ok()));
         if let Some(path) = installed.setting("token-file") {
-            tokens.extend(self.token_in(path.to_owned()).await?);
+            tokens.extend(self.read_token(path.to_owned()).await?);
         }
         if tokens.is_empty() {
             // Without a configured token, K3s reads the one that it wrote (`pkg/util/token.go`).
-            tokens.extend(self.token_in(self.data("server/token")).await?);
+            tokens.extend(self.read_token(self.data_path("server/token")).await?);
         }
         let disk = Read::K3sDisk { data_dir: self.location.layout.data_dir.clone() };
         let ca_hash = match self.read(vec![disk]).await?.pop() {
             Some(ReadResult::Disk(Some(disk))) => disk.ca_hash,
             _ => None,
         };
-        let fits = |token: &Token| {
+        let is_valid = |token: &Token| {
             token.password == *password && (token.ca_hash.is_none() || token.ca_hash == ca_hash)
         };
-        Ok(!tokens.is_empty() && tokens.iter().all(fits))
+        Ok(!tokens.is_empty() && tokens.iter().all(is_valid))
     }
 }

@@ -3,7 +3,7 @@
 //! assertion, which works for any unit, including one that K3s's installer wrote.
 
 use bytes::Bytes;
-use k3sup_rs_cluster::fence::{FENCE, Fence, FenceStage};
+use k3sup_rs_cluster::fence::{FENCE_PATH, Fence, FenceStage};
 use k3sup_rs_cluster::protocol::{Change, CommandSpec, FileContent};
 use k3sup_rs_core::error::Failure;
 
@@ -12,21 +12,22 @@ use crate::restore::server::RestoreServer;
 
 impl RestoreServer {
     /// Returns the path of the drop-in that prevents K3s from starting.
-    fn drop_in(&self) -> String {
+    fn fence_drop_in_path(&self) -> String {
         format!("{}.d/k3sup-fence.conf", self.location.layout.unit_file)
     }
 
     /// Closes the fence. The fence file is marked as closed only in the last step.
     pub(super) async fn close(&mut self, fence: &Fence) -> Result<(), Failure> {
-        self.fence(&Fence { stage: FenceStage::Changing, ..fence.clone() }, FENCE).await?;
-        let drop_in = self.drop_in();
+        self.write_fence(&Fence { stage: FenceStage::Changing, ..fence.clone() }, FENCE_PATH)
+            .await?;
+        let drop_in = self.fence_drop_in_path();
         let directory = drop_in.rsplit_once('/').map(|(directory, _)| directory.to_owned());
         let text = format!(
             "# Written by k3sup-rs, and taken away by it: {}.\n# From the control machine: {}.\n[Unit]\n\
              AssertPathExists=!{}\n",
             fence.reason,
             fence.advice(),
-            self.data(FENCE)
+            self.data_path(FENCE_PATH)
         );
         let changes = vec![
             Change::MakeDirectory {
@@ -47,19 +48,20 @@ impl RestoreServer {
             Change::ReloadUnits,
         ];
         self.change(changes).await?;
-        self.fence(fence, FENCE).await
+        self.write_fence(fence, FENCE_PATH).await
     }
 
     /// Opens the fence. The fence file is marked as open only in the last step.
     pub(super) async fn open(&mut self, fence: &Fence) -> Result<(), Failure> {
-        self.fence(&Fence { stage: FenceStage::Changing, ..fence.clone() }, FENCE).await?;
+        self.write_fence(&Fence { stage: FenceStage::Changing, ..fence.clone() }, FENCE_PATH)
+            .await?;
         self.remove_drop_in().await?;
-        self.fence(fence, FENCE).await
+        self.write_fence(fence, FENCE_PATH).await
     }
 
     /// Removes the drop-in, and its directory if that is then empty.
     async fn remove_drop_in(&mut self) -> Result<(), Failure> {
-        let drop_in = self.drop_in();
+        let drop_in = self.fence_drop_in_path();
         let directory = drop_in.rsplit_once('/').map(|(directory, _)| directory.to_owned());
         let argv = vec!["rmdir".to_owned(), directory.unwrap_or_default()];
         let rmdir = CommandSpec { argv, timeout_ms: COMMAND_MS, ..CommandSpec::default() };

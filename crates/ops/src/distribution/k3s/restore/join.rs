@@ -17,26 +17,30 @@ impl Execution<'_> {
         &self,
         servers: &mut RestoreServers<'_>,
     ) -> Result<PlaybookOutcome, Failure> {
-        let restores = self.intent.operation == FenceOperation::Restore;
-        if restores {
+        let is_restore = self.intent.operation == FenceOperation::Restore;
+        if is_restore {
             self.forget_node_passwords(servers).await?;
         }
         // Unless the reset was completed, the agents have only ever seen the old data.
         if self.intent.operation == FenceOperation::Rollback && self.intent.cluster.is_none() {
-            return self.bring_up(servers, self.all_taking_part(), None).await;
+            return self.bring_up(servers, self.participants_pattern(), None).await;
         }
         let first = servers.get(&self.intent.first)?;
-        let is_new = restores && first.has_new_credentials(self.fence.stamp()).await?;
-        let agents =
-            if is_new && !self.has_unknown_agent_token(first) { "new-token" } else { "restart" };
-        let variables = json!({ "k3s_after_restore": agents }).to_string();
-        self.bring_up(servers, self.all_taking_part(), Some(variables)).await
+        let has_new_credentials =
+            is_restore && first.has_new_credentials(self.fence.stamp()).await?;
+        let agent_action = if has_new_credentials && !self.has_unknown_agent_token(first) {
+            "new-token"
+        } else {
+            "restart"
+        };
+        let variables = json!({ "k3s_after_restore": agent_action }).to_string();
+        self.bring_up(servers, self.participants_pattern(), Some(variables)).await
     }
 
     /// Returns whether agents use a separate token that the inventory lacks. They must never get
     /// the servers' token.
     fn has_unknown_agent_token(&self, server: &RestoreServer) -> bool {
-        let installed = server.installed();
+        let installed = server.k3s_installation();
         let is_set = installed.is_some_and(|k3s| {
             k3s.setting("agent-token").or(k3s.setting("agent-token-file")).is_some()
         });
@@ -49,7 +53,7 @@ impl Execution<'_> {
 
     /// Deletes the node passwords that the snapshot has for the hosts of the inventory.
     async fn forget_node_passwords(&self, servers: &mut RestoreServers<'_>) -> Result<(), Failure> {
-        let nodes = servers.reached.iter().filter_map(|server| server.location.k3s.as_ref());
+        let nodes = servers.connected.iter().filter_map(|server| server.location.k3s.as_ref());
         let mut names: Vec<String> = nodes.map(|node| node.name.clone()).collect();
         names.extend(self.job.inventory.agents().map(|host| host.name.clone()));
         let has_api = |server: &RestoreServer| {
@@ -61,7 +65,7 @@ impl Execution<'_> {
         }
         // The first server only runs etcd, so there is no API until the other servers have joined.
         self.bring_up(servers, Some(self.intent.servers.join(",")), None).await?;
-        match servers.taking_part(self.intent).find(|server| has_api(server)) {
+        match servers.participants(self.intent).find(|server| has_api(server)) {
             Some(server) => server.forget_passwords(&names).await,
             None => Ok(()),
         }

@@ -36,12 +36,12 @@ impl RestoreChecks for K3s {
         &self,
         job: &RestoreJob<'_>,
         servers: &mut RestoreServers<'_>,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
         first: &str,
         is_recovery: bool,
     ) -> Result<(), Failure> {
-        check::servers(job, servers, seen).await?;
-        check::first_server(servers.get(first)?, is_recovery)
+        check::servers(job, servers, states).await?;
+        check::check_first_server(servers.get(first)?, is_recovery)
     }
 
     fn check_snapshot_format(&self, snapshot: &SnapshotView) -> Result<(), String> {
@@ -62,11 +62,11 @@ impl RestoreChecks for K3s {
         &self,
         job: &RestoreJob<'_>,
         servers: &mut RestoreServers<'_>,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
         snapshot: &SnapshotView,
     ) -> Result<(), Failure> {
         match &snapshot.k3s {
-            Some(version) => versions::check_versions(job, servers, seen, version).await,
+            Some(version) => versions::check_versions(job, servers, states, version).await,
             None => Ok(()),
         }
     }
@@ -75,13 +75,13 @@ impl RestoreChecks for K3s {
         &self,
         job: &RestoreJob<'_>,
         servers: &mut RestoreServers<'_>,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
     ) -> Result<(), Failure> {
-        versions::check_rollback_versions(job, servers, seen).await
+        versions::check_rollback_versions(job, servers, states).await
     }
 
     fn left_out_note(&self, name: &str) -> String {
-        check::left_out(name)
+        check::left_out_warning(name)
     }
 }
 
@@ -101,10 +101,10 @@ impl RestoreState for K3s {
         server.location.k3s.as_ref().map(|node| node.name.clone())
     }
 
-    fn identify_cluster(&self, server: &RestoreServer, seen: &mut RestoreServerState) {
-        if let Some(disk) = &mut seen.disk {
+    fn identify_cluster(&self, server: &RestoreServer, state: &mut RestoreServerState) {
+        if let Some(disk) = &mut state.disk {
             disk.cluster_id =
-                cluster_of_k3s(&server.name, disk, seen.fence.as_ref(), server.restored.as_ref());
+                cluster_of_k3s(&server.name, disk, state.fence.as_ref(), server.restored.as_ref());
         }
     }
 
@@ -112,11 +112,11 @@ impl RestoreState for K3s {
         &self,
         servers: &mut RestoreServers<'_>,
         intent: &RestoreIntent,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
         fence: &mut Fence,
     ) {
-        fence.past = old_members(servers, intent, seen);
-        if seen.iter().any(|host| host.disk.is_some()) {
+        fence.past = old_members(servers, intent, states);
+        if states.iter().any(|host| host.disk.is_some()) {
             fence.k3s = servers.k3s_version().await;
         }
     }
@@ -140,11 +140,11 @@ impl RestoreState for K3s {
 
     fn current_token(
         &self,
-        on_servers: Option<Token>,
-        known: Option<Token>,
+        server_token: Option<Token>,
+        known_token: Option<Token>,
         _is_in_inventory: bool,
     ) -> Option<Token> {
-        on_servers.or(known)
+        server_token.or(known_token)
     }
 
     fn playbook_token(&self, token: &Token) -> Secret {
@@ -159,7 +159,7 @@ impl RestoreSteps for K3s {
         &self,
         execution: &Execution<'_>,
         servers: &mut RestoreServers<'_>,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
         has_snapshot: bool,
     ) -> Result<(), Failure> {
         if execution.intent.operation == FenceOperation::Rollback {
@@ -167,12 +167,12 @@ impl RestoreSteps for K3s {
         }
         let first = &execution.intent.first;
         let version = if has_snapshot {
-            execution.version_for_empty_server(servers.get(first)?, seen).await?
+            execution.version_for_empty_server(servers.get(first)?, states).await?
         } else {
             None
         };
-        let mut context =
-            execution.playbook_context(execution.all_taking_part(), version.map(version_variables));
+        let mut context = execution
+            .playbook_context(execution.participants_pattern(), version.map(version_variables));
         // No task runs: starting the playbook validates the settings and downloads K3s.
         context.options.skip_tags = vec!["all".to_owned()];
         context.options.verbosity = 0;
@@ -201,10 +201,10 @@ impl RestoreSteps for K3s {
         &self,
         execution: &Execution<'_>,
         servers: &mut RestoreServers<'_>,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
         name: &str,
     ) -> Result<(), Failure> {
-        execution.reset_k3s(servers, seen, name).await
+        execution.reset_k3s(servers, states, name).await
     }
 
     async fn set_aside(&self, server: &mut RestoreServer, fence: &Fence) -> Result<(), Failure> {
@@ -216,9 +216,9 @@ impl RestoreSteps for K3s {
         &self,
         execution: &Execution<'_>,
         server: &mut RestoreServer,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
     ) -> Result<(), Failure> {
-        execution.roll_back_k3s(server, seen).await
+        execution.roll_back_k3s(server, states).await
     }
 
     async fn open_fence(
@@ -231,8 +231,8 @@ impl RestoreSteps for K3s {
         let is_rollback = intent.operation == FenceOperation::Rollback;
         // A rollback has nothing to undo in the configuration unless the reset was completed.
         if !is_rollback || intent.cluster.is_some() {
-            let joins = first_url.filter(|_| !is_rollback && server.name != intent.first);
-            server.configure_start(&execution.token.password, joins).await?;
+            let join_url = first_url.filter(|_| !is_rollback && server.name != intent.first);
+            server.configure_start(&execution.token.password, join_url).await?;
         }
         server.open(&execution.opened_fence()).await
     }
@@ -271,19 +271,19 @@ fn has_kubelet(vars: &Vars) -> bool {
 fn old_members(
     servers: &RestoreServers<'_>,
     intent: &RestoreIntent,
-    seen: &[RestoreServerState],
+    states: &[RestoreServerState],
 ) -> Vec<String> {
-    let restored = servers.reached.iter().filter_map(|server| server.restored.as_ref());
+    let restored = servers.connected.iter().filter_map(|server| server.restored.as_ref());
     let recorded = restored.filter(|fence| fence.restore_id == intent.id);
     let recorded: Vec<&Fence> = recorded.collect();
-    let disks = seen.iter().filter_map(|host| host.disk.as_ref());
+    let disks = states.iter().filter_map(|host| host.disk.as_ref());
     let names = disks.map(|disk| disk.member_name.clone()).filter(|name| !name.is_empty());
-    let mut past: Vec<String> = if recorded.is_empty() {
+    let mut member_names: Vec<String> = if recorded.is_empty() {
         names.collect()
     } else {
         recorded.into_iter().flat_map(|fence| fence.past.clone()).collect()
     };
-    past.sort();
-    past.dedup();
-    past
+    member_names.sort();
+    member_names.dedup();
+    member_names
 }

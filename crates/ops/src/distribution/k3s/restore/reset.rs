@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use k3sup_rs_cluster::fence::{FenceOperation, K3S_MARK, K3sMark, backup_dir_name};
+use k3sup_rs_cluster::fence::{FenceOperation, K3S_RESET_MARKER_PATH, K3sMark, backup_dir_name};
 use k3sup_rs_cluster::k3s::diagnose::{diagnose, log_excerpt};
 use k3sup_rs_cluster::protocol::{
     Change, ChangeResult, CommandSpec, FileContent, Output, Read, ReadResult,
@@ -16,8 +16,8 @@ use k3sup_rs_k3s::reset::{ResetCommand, ResetToken};
 use super::shell::COMMAND_MS;
 use super::versions::{inventory_version, version_variables};
 use crate::journal::now_unix_s;
-use crate::restore::execution::{Execution, RESET_MS};
-use crate::restore::server::{RestoreServer, put};
+use crate::restore::execution::{Execution, RESET_TIMEOUT_MS};
+use crate::restore::server::{RestoreServer, put_private_file};
 use crate::restore::servers::RestoreServers;
 
 /// The message that all versions of K3s log when a reset is done (`pkg/etcd/etcd.go`, `Reset`).
@@ -36,11 +36,11 @@ const COPY: &str =
 impl Execution<'_> {
     /// Returns the path of the copy of the snapshot that K3s restores.
     fn staged_snapshot(&self, server: &RestoreServer) -> String {
-        server.data(&format!("server/db/restored-{}.db", self.fence.stamp()))
+        server.data_path(&format!("server/db/restored-{}.db", self.fence.stamp()))
     }
 
     fn reset_token_file(&self, server: &RestoreServer) -> String {
-        server.data(&format!("server/restore-token-{}", self.fence.stamp()))
+        server.data_path(&format!("server/restore-token-{}", self.fence.stamp()))
     }
 
     /// Writes the copy of the snapshot that K3s restores, unless it exists, and returns its path.
@@ -54,9 +54,10 @@ impl Execution<'_> {
     ) -> Result<String, Failure> {
         let to = self.staged_snapshot(server);
         if !server.exists(to.clone()).await? {
-            let by_time =
+            let time_revision =
                 i64::try_from(self.fence.since_unix_s.saturating_mul(1_000_000)).unwrap_or(0);
-            let revision = by_time.max(server.view.as_ref().map_or(0, |view| view.revision * 2));
+            let revision =
+                time_revision.max(server.view.as_ref().map_or(0, |view| view.revision * 2));
             let path = self.fence.path.clone();
             server.change(vec![Change::BumpSnapshot { path, to: to.clone(), revision }]).await?;
         }
@@ -74,9 +75,9 @@ impl Execution<'_> {
     pub(super) async fn version_for_empty_server(
         &self,
         server: &mut RestoreServer,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
     ) -> Result<Option<String>, Failure> {
-        let has_data = seen.iter().any(|host| host.name == server.name && host.disk.is_some());
+        let has_data = states.iter().any(|host| host.name == server.name && host.disk.is_some());
         if has_data && self.fence.k3s.is_some()
             || inventory_version(self.job, &server.name)? != PinnedK3s::Nothing
         {
@@ -95,47 +96,50 @@ impl Execution<'_> {
     pub(super) async fn reset_k3s(
         &self,
         servers: &mut RestoreServers<'_>,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
         name: &str,
     ) -> Result<(), Failure> {
         servers.get(name)?.wait_for_earlier_reset().await?;
         let stamp = self.fence.stamp();
-        try_join_all(servers.taking_part(self.intent).map(|server| server.back_up(stamp))).await?;
-        let restores = self.intent.operation != FenceOperation::Recover;
-        if restores {
-            let version = self.version_for_empty_server(servers.get(name)?, seen).await?;
+        try_join_all(servers.participants(self.intent).map(|server| server.back_up(stamp))).await?;
+        let is_restore = self.intent.operation != FenceOperation::Recover;
+        if is_restore {
+            let version = self.version_for_empty_server(servers.get(name)?, states).await?;
             self.install(servers, name, version.map(version_variables)).await?;
         }
         let server = servers.get(name)?;
-        self.save_store(server, seen, restores).await?;
+        self.save_store(server, states, is_restore).await?;
         server.remove_marker_files().await?;
-        self.run_reset(server, restores).await?;
-        if restores {
+        self.run_reset(server, is_restore).await?;
+        if is_restore {
             let keys = server.encryption_files().await?;
-            for peer in servers.taking_part(self.intent).filter(|peer| peer.name != name) {
+            for peer in servers.participants(self.intent).filter(|peer| peer.name != name) {
                 peer.remove_credentials().await?;
                 peer.write_encryption_files(&keys).await?;
             }
         }
-        let mark = serde_json::to_vec(&K3sMark { restore_id: self.intent.id.clone() })
+        let marker = serde_json::to_vec(&K3sMark { restore_id: self.intent.id.clone() })
             .map_err(|error| Failure::new(ExitCode::Error, error.to_string()))?;
         let server = servers.get(name)?;
-        let mark = put(server.data(K3S_MARK), FileContent::Bytes(Bytes::from(mark)));
-        server.change(vec![mark]).await.map(drop)
+        let marker = put_private_file(
+            server.data_path(K3S_RESET_MARKER_PATH),
+            FileContent::Bytes(Bytes::from(marker)),
+        );
+        server.change(vec![marker]).await.map(drop)
     }
 
     /// Returns whether the store on `server` is the one from before the restore.
-    fn has_old_store(&self, server: &RestoreServer, seen: &[RestoreServerState]) -> bool {
+    fn has_old_store(&self, server: &RestoreServer, states: &[RestoreServerState]) -> bool {
         let disk =
-            seen.iter().find(|host| host.name == server.name).and_then(|host| host.disk.as_ref());
+            states.iter().find(|host| host.name == server.name).and_then(|host| host.disk.as_ref());
         disk.is_some_and(|disk| self.fence.past.contains(&disk.member_name))
     }
 
     /// Moves a store that this restore made, perhaps only in part, out of the way.
     async fn discard_store(&self, server: &mut RestoreServer) -> Result<(), Failure> {
         // A restore creates an empty directory for K3s, which need not be kept.
-        if server.names("server/db/etcd").await?.is_empty() {
-            let path = server.data("server/db/etcd");
+        if server.list_data_dir("server/db/etcd").await?.is_empty() {
+            let path = server.data_path("server/db/etcd");
             return server.change(vec![Change::Remove { path }]).await.map(drop);
         }
         let name = format!("etcd-undone-{}-{}", self.fence.stamp(), now_unix_s());
@@ -146,36 +150,36 @@ impl Execution<'_> {
     async fn save_store(
         &self,
         server: &mut RestoreServer,
-        seen: &[RestoreServerState],
-        restores: bool,
+        states: &[RestoreServerState],
+        is_restore: bool,
     ) -> Result<(), Failure> {
-        let saved = backup_dir_name(self.fence.stamp());
-        let is_saved = server.names("server/db").await?.contains(&saved);
-        if !restores {
+        let backup_name = backup_dir_name(self.fence.stamp());
+        let is_saved = server.list_data_dir("server/db").await?.contains(&backup_name);
+        if !is_restore {
             return if is_saved {
                 Ok(())
             } else {
-                server.run_script(COPY, &["db/etcd", &format!("db/{saved}")]).await
+                server.run_script(COPY, &["db/etcd", &format!("db/{backup_name}")]).await
             };
         }
-        if !is_saved && self.has_old_store(server, seen) {
-            server.move_store(&saved).await?;
+        if !is_saved && self.has_old_store(server, states) {
+            server.move_store(&backup_name).await?;
         } else {
             self.discard_store(server).await?;
         }
         // K3s renames the directory, and before 2023 fails if there is none.
-        let path = server.data("server/db/etcd");
-        let make = Change::MakeDirectory { path, mode: 0o700, owner: None, group: None };
-        server.change(vec![make]).await.map(drop)
+        let path = server.data_path("server/db/etcd");
+        let create_dir = Change::MakeDirectory { path, mode: 0o700, owner: None, group: None };
+        server.change(vec![create_dir]).await.map(drop)
     }
 
     /// Runs the reset with the settings of the service. Its output goes to a log on the host, as it may be long.
-    async fn run_reset(&self, server: &mut RestoreServer, restores: bool) -> Result<(), Failure> {
-        let snapshot = if restores { Some(self.stage_snapshot(server).await?) } else { None };
+    async fn run_reset(&self, server: &mut RestoreServer, is_restore: bool) -> Result<(), Failure> {
+        let snapshot = if is_restore { Some(self.stage_snapshot(server).await?) } else { None };
         let token_file = self.reset_token_file(server);
         let token =
-            restores.then_some(ResetToken { password: &self.token.password, file: &token_file });
-        let installed = server.installed().ok_or_else(|| {
+            is_restore.then_some(ResetToken { password: &self.token.password, file: &token_file });
+        let installed = server.k3s_installation().ok_or_else(|| {
             Failure::new(
                 ExitCode::HostFailed,
                 format!("{}: no K3s service is installed", server.name),
@@ -183,15 +187,17 @@ impl Execution<'_> {
         })?;
         let ResetCommand { argv, env } = ResetCommand::new(installed, snapshot.as_deref(), token);
 
-        let log = server.data(&format!("server/reset-{}.log", self.fence.stamp()));
+        let log = server.data_path(&format!("server/reset-{}.log", self.fence.stamp()));
         // Only the log gets the strict umask: K3s creates directories that other users must be able to enter.
         let script = r#"(umask 077; : >"$0"); exec "$@" >"$0" 2>&1"#;
         let argv = ["sh", "-c", script, &log].map(str::to_owned).into_iter().chain(argv).collect();
         let cwd = Some("/".to_owned());
-        let reset = CommandSpec { argv, env, cwd, timeout_ms: RESET_MS, ..CommandSpec::default() };
+        let reset =
+            CommandSpec { argv, env, cwd, timeout_ms: RESET_TIMEOUT_MS, ..CommandSpec::default() };
         let password = token.map(|token| Bytes::from(format!("{}\n", token.password.expose())));
-        let write_token = password.map(|text| put(token_file.clone(), FileContent::Bytes(text)));
-        let done =
+        let write_token =
+            password.map(|text| put_private_file(token_file.clone(), FileContent::Bytes(text)));
+        let results =
             server.change(write_token.into_iter().chain([Change::Run(reset)]).collect()).await?;
 
         let argv = ["tail", "-c", LOG_BYTES, &log].map(str::to_owned).to_vec();
@@ -203,7 +209,7 @@ impl Execution<'_> {
             _ => String::new(),
         };
         // K3s also exits with 0 when it is terminated.
-        if matches!(done.last(), Some(ChangeResult::Output(Output { status: 0, .. })))
+        if matches!(results.last(), Some(ChangeResult::Output(Output { status: 0, .. })))
             && output.contains(RESET_DONE_MESSAGE)
         {
             return Ok(());
@@ -213,7 +219,7 @@ impl Execution<'_> {
             format!("{}: `k3s server --cluster-reset` failed ({log}):\n{lines}", server.name);
         let failure = Failure::new(ExitCode::HostFailed, message);
         Err(match diagnose(&output) {
-            Some(found) => failure.hint(format!("{}: {}", found.cause, found.remedy)),
+            Some(diagnosis) => failure.hint(format!("{}: {}", diagnosis.cause, diagnosis.remedy)),
             None => failure,
         })
     }
@@ -223,23 +229,25 @@ impl Execution<'_> {
     pub(super) async fn roll_back_k3s(
         &self,
         server: &mut RestoreServer,
-        seen: &[RestoreServerState],
+        states: &[RestoreServerState],
     ) -> Result<(), Failure> {
         server.wait_for_earlier_reset().await?;
         let stamp = self.fence.stamp();
-        let saved = backup_dir_name(stamp);
-        let is_saved = server.names("server/db").await?.contains(&saved);
-        let had_store = is_saved || self.has_old_store(server, seen);
+        let backup_name = backup_dir_name(stamp);
+        let is_saved = server.list_data_dir("server/db").await?.contains(&backup_name);
+        let had_store = is_saved || self.has_old_store(server, states);
         if is_saved || !had_store {
             self.discard_store(server).await?;
         }
         server.remove_marker_files().await?;
         if is_saved {
-            let (from, to) =
-                (server.data(&format!("server/db/{saved}")), server.data("server/db/etcd"));
+            let (from, to) = (
+                server.data_path(&format!("server/db/{backup_name}")),
+                server.data_path("server/db/etcd"),
+            );
             server.change(vec![Change::Move { from, to }]).await?;
         }
-        if !server.put_backup_back(stamp).await? && !had_store {
+        if !server.restore_backup(stamp).await? && !had_store {
             // This server was added or replaced after the restore, and now joins the old cluster.
             server.remove_credentials().await?;
         }
@@ -250,7 +258,7 @@ impl Execution<'_> {
 impl RestoreServer {
     /// Waits for a reset that an interrupted run may have left running.
     async fn wait_for_earlier_reset(&mut self) -> Result<(), Failure> {
-        if self.read(vec![Read::Idle { timeout_ms: RESET_MS }]).await?.pop()
+        if self.read(vec![Read::Idle { timeout_ms: RESET_TIMEOUT_MS }]).await?.pop()
             == Some(ReadResult::Idle(true))
         {
             return Ok(());
@@ -262,12 +270,12 @@ impl RestoreServer {
     /// Removes the marker files that tell K3s that it has already joined (`joined-…`, K3s
     /// before 2022) or was just reset.
     pub(super) async fn remove_marker_files(&mut self) -> Result<(), Failure> {
-        let names = self.names("server/db").await?;
-        let stamps =
+        let names = self.list_data_dir("server/db").await?;
+        let markers =
             names.iter().filter(|name| name.starts_with("joined-") || *name == "reset-flag");
         let remove =
-            |name: &String| Change::Remove { path: self.data(&format!("server/db/{name}")) };
-        let changes: Vec<Change> = stamps.map(remove).collect();
+            |name: &String| Change::Remove { path: self.data_path(&format!("server/db/{name}")) };
+        let changes: Vec<Change> = markers.map(remove).collect();
         if changes.is_empty() { Ok(()) } else { self.change(changes).await.map(drop) }
     }
 }

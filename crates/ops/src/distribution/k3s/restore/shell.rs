@@ -13,8 +13,12 @@ const COPY_MS: u64 = 30 * 60 * 1000;
 
 impl RestoreServer {
     /// Lists a directory below the data directory. One that does not exist is empty.
-    pub(super) async fn names(&mut self, below: &str) -> Result<Vec<String>, Failure> {
-        match self.read(vec![Read::Directory { path: self.data(below) }]).await?.pop() {
+    pub(super) async fn list_data_dir(
+        &mut self,
+        relative_path: &str,
+    ) -> Result<Vec<String>, Failure> {
+        match self.read(vec![Read::Directory { path: self.data_path(relative_path) }]).await?.pop()
+        {
             Some(ReadResult::Names(Some(names))) => Ok(names),
             _ => Ok(Vec::new()),
         }
@@ -28,7 +32,8 @@ impl RestoreServer {
     ) -> Result<(), Failure> {
         let words = ["sh", "-ec", script, "sh"].into_iter().chain(arguments.iter().copied());
         let argv = words.map(str::to_owned).collect();
-        let cwd = Some(self.data("server"));
-        self.command(CommandSpec { argv, cwd, timeout_ms: COPY_MS, ..CommandSpec::default() }).await
+        let cwd = Some(self.data_path("server"));
+        self.run_command(CommandSpec { argv, cwd, timeout_ms: COPY_MS, ..CommandSpec::default() })
+            .await
     }
 }

@@ -6,7 +6,7 @@ use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};
 use k3sup_rs_cluster::restore::RestoreServerState;
 use k3sup_rs_cluster::rolling::skew::{Version, takeover_refusal};
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_k3s::{PinnedK3s, k3s_named};
+use k3sup_rs_k3s::{PinnedK3s, pinned_k3s};
 use serde_json::{Value as Json, json};
 
 use super::shell::COMMAND_MS;
@@ -23,7 +23,7 @@ pub(super) fn inventory_version(job: &RestoreJob<'_>, name: &str) -> Result<Pinn
         let evaluated = Engine::new().evaluate(&template, &host.vars);
         evaluated.map(|evaluated| evaluated.value).map_err(|error| error.to_string())
     };
-    k3s_named(lookup, std::env::consts::ARCH)
+    pinned_k3s(lookup, std::env::consts::ARCH)
 }
 
 /// Returns the extra variables that make a playbook install this K3s `version`.
@@ -37,24 +37,24 @@ pub(super) fn version_variables(version: String) -> String {
 pub(super) async fn check_versions(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
-    seen: &[RestoreServerState],
+    states: &[RestoreServerState],
     snapshot: &str,
 ) -> Result<(), Failure> {
-    for server in &mut servers.reached {
+    for server in &mut servers.connected {
         let version = match inventory_version(job, &server.name)? {
             PinnedK3s::Release(version) | PinnedK3s::File(Some(version)) => Some(version),
             PinnedK3s::File(None) => None,
             // A fresh server gets the snapshot's version.
             PinnedK3s::Nothing => {
                 let has_data =
-                    seen.iter().any(|host| host.name == server.name && host.disk.is_some());
+                    states.iter().any(|host| host.name == server.name && host.disk.is_some());
                 if has_data { server.k3s_version().await } else { None }
             }
         };
         let Some(version) = version else { continue };
-        if let Some(why) = takeover_refusal(snapshot, &version) {
+        if let Some(reason) = takeover_refusal(snapshot, &version) {
             let message = format!(
-                "{} has K3s {version}, but the snapshot was made by {snapshot}: {why}",
+                "{} has K3s {version}, but the snapshot was made by {snapshot}: {reason}",
                 server.name
             );
             return Err(Failure::new(ExitCode::Refused, message)
@@ -70,31 +70,32 @@ pub(super) async fn check_versions(
 pub(super) async fn check_rollback_versions(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
-    seen: &[RestoreServerState],
+    states: &[RestoreServerState],
 ) -> Result<(), Failure> {
-    for server in &mut servers.reached {
-        let host = seen.iter().find(|host| host.name == server.name);
+    for server in &mut servers.connected {
+        let host = states.iter().find(|host| host.name == server.name);
         let unfinished = host.and_then(|host| host.fence.as_ref());
-        let Some(before) =
+        let Some(previous_version) =
             unfinished.or(server.restored.as_ref()).and_then(|fence| fence.k3s.clone())
         else {
             continue;
         };
-        let (now, hint) = match inventory_version(job, &server.name)? {
-            PinnedK3s::Release(version) | PinnedK3s::File(Some(version)) => {
-                (Some(version), format!("specify the earlier version: `-e k3s_version={before}`"))
-            }
+        let (current_version, hint) = match inventory_version(job, &server.name)? {
+            PinnedK3s::Release(version) | PinnedK3s::File(Some(version)) => (
+                Some(version),
+                format!("specify the earlier version: `-e k3s_version={previous_version}`"),
+            ),
             // The rollback of an unfinished restore puts the earlier binary back.
             _ if unfinished.is_some() => continue,
             _ => (
                 server.k3s_version().await,
-                format!("switch to that version first: `k3sup-rs upgrade --to {before}`"),
+                format!("switch to that version first: `k3sup-rs upgrade --to {previous_version}`"),
             ),
         };
-        let Some(now) = now else { continue };
-        if let Some(why) = takeover_refusal(&before, &now) {
+        let Some(current_version) = current_version else { continue };
+        if let Some(reason) = takeover_refusal(&previous_version, &current_version) {
             let message = format!(
-                "{} has K3s {now}, but the old data was written by {before}: {why}",
+                "{} has K3s {current_version}, but the old data was written by {previous_version}: {reason}",
                 server.name
             );
             return Err(
@@ -109,7 +110,7 @@ impl RestoreServers<'_> {
     /// Returns the newest K3s version on any server.
     pub(super) async fn k3s_version(&mut self) -> Option<String> {
         let mut versions = Vec::new();
-        for server in &mut self.reached {
+        for server in &mut self.connected {
             versions.extend(server.k3s_version().await);
         }
         versions.into_iter().max_by_key(|version| Version::parse(version))
@@ -122,7 +123,9 @@ impl RestoreServer {
         let argv = vec![self.location.layout.binary.clone(), "--version".to_owned()];
         let spec = CommandSpec { argv, timeout_ms: COMMAND_MS, ..CommandSpec::default() };
         match self.read(vec![Read::Command(spec)]).await.ok()?.pop()? {
-            ReadResult::Output(output) => k3sup_rs_core::version::of_k3s(&output.stdout),
+            ReadResult::Output(output) => {
+                k3sup_rs_core::version::k3s_binary_version(&output.stdout)
+            }
             _ => None,
         }
     }

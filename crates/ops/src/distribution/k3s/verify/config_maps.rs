@@ -44,7 +44,11 @@ impl StoreClient for ConfigMaps {
             "metadata": { "name": key },
             "data": { "key": key },
         });
-        match self.0.request(Method::POST, &objects(), Some(&object), ATTEMPT_TIMEOUT).await {
+        match self
+            .0
+            .request(Method::POST, &config_maps_path(), Some(&object), ATTEMPT_TIMEOUT)
+            .await
+        {
             Ok((201, _)) => true,
             Ok((409, body)) => body.get("reason") == Some(&"AlreadyExists".into()),
             _ => false,
@@ -53,10 +57,10 @@ impl StoreClient for ConfigMaps {
 
     /// Returns all objects that drills created and their data, using quorum reads.
     async fn all(&self) -> Result<BTreeMap<String, String>, String> {
-        let mut found = BTreeMap::new();
-        let mut after = String::new();
+        let mut markers = BTreeMap::new();
+        let mut continue_query = String::new();
         loop {
-            let path = format!("{}?limit={PAGE_SIZE}{after}", objects());
+            let path = format!("{}?limit={PAGE_SIZE}{continue_query}", config_maps_path());
             let page = match self.request_with_retry(Method::GET, &path).await? {
                 (200, page) => page,
                 (status, body) => return Err(error_message(status, &body)),
@@ -64,19 +68,19 @@ impl StoreClient for ConfigMaps {
             for item in page.get("items").and_then(Json::as_array).into_iter().flatten() {
                 let text = |path: &str| item.pointer(path).and_then(Json::as_str);
                 let name = text("/metadata/name").unwrap_or_default().to_owned();
-                found.insert(name, text("/data/key").unwrap_or_default().to_owned());
+                markers.insert(name, text("/data/key").unwrap_or_default().to_owned());
             }
             match page.pointer("/metadata/continue").and_then(Json::as_str) {
                 // The token is URL-safe base64, so it needs no escaping.
-                Some(token) if !token.is_empty() => after = format!("&continue={token}"),
-                _ => return Ok(found),
+                Some(token) if !token.is_empty() => continue_query = format!("&continue={token}"),
+                _ => return Ok(markers),
             }
         }
     }
 
     /// Deletes the namespace. K3s then deletes its contents.
     async fn clear(&self) -> Result<(), String> {
-        match self.request_with_retry(Method::DELETE, &namespace()).await? {
+        match self.request_with_retry(Method::DELETE, &namespace_path()).await? {
             (200 | 202 | 404 | 409, _) => Ok(()),
             (status, body) => Err(error_message(status, &body)),
         }
@@ -98,8 +102,8 @@ impl ConfigMaps {
             (409, _) => {}
             (status, body) => return Err(error_message(status, &body)),
         }
-        match self.0.request(Method::GET, &namespace(), None, ATTEMPT_TIMEOUT).await? {
-            (200, known) => Ok(known.pointer("/status/phase") == Some(&"Active".into())),
+        match self.0.request(Method::GET, &namespace_path(), None, ATTEMPT_TIMEOUT).await? {
+            (200, existing) => Ok(existing.pointer("/status/phase") == Some(&"Active".into())),
             (404, _) => Ok(false),
             (status, body) => Err(error_message(status, &body)),
         }
@@ -107,15 +111,15 @@ impl ConfigMaps {
 
     /// Like [`Api::request`], but retries on server errors, because the leader may just have failed.
     async fn request_with_retry(&self, method: Method, path: &str) -> Result<(u16, Json), String> {
-        let end = Instant::now() + VERIFY_TIMEOUT;
+        let deadline = Instant::now() + VERIFY_TIMEOUT;
         loop {
-            let why = match self.0.request(method.clone(), path, None, VERIFY_TIMEOUT).await {
+            let reason = match self.0.request(method.clone(), path, None, VERIFY_TIMEOUT).await {
                 Ok((status, body)) if status < 500 && status != 429 => return Ok((status, body)),
                 Ok((status, body)) => error_message(status, &body),
-                Err(why) => why,
+                Err(reason) => reason,
             };
-            if Instant::now() > end {
-                return Err(why);
+            if Instant::now() > deadline {
+                return Err(reason);
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -125,20 +129,20 @@ impl ConfigMaps {
 /// Creates the drill's namespace through any of `servers`. Reuses one that a killed drill left
 /// behind, and waits for one that is being deleted.
 pub(super) async fn prepare(servers: &[ConfigMaps]) -> Result<(), String> {
-    let end = Instant::now() + NAMESPACE_DELETION_TIMEOUT;
+    let deadline = Instant::now() + NAMESPACE_DELETION_TIMEOUT;
     loop {
         let (mut is_terminating, mut reasons) = (false, Vec::new());
         for server in servers {
             match server.make_namespace().await {
                 Ok(true) => return Ok(()),
                 Ok(false) => is_terminating = true,
-                Err(why) => reasons.push(format!("{}: {why}", server.0.url)),
+                Err(reason) => reasons.push(format!("{}: {reason}", server.0.url)),
             }
         }
         if !is_terminating {
             return Err(reasons.join("\n"));
         }
-        if Instant::now() > end {
+        if Instant::now() > deadline {
             return Err(format!(
                 "timed out waiting for the deletion of namespace {NAMESPACE} from an earlier \
                  drill"
@@ -148,12 +152,12 @@ pub(super) async fn prepare(servers: &[ConfigMaps]) -> Result<(), String> {
     }
 }
 
-fn namespace() -> String {
+fn namespace_path() -> String {
     format!("/api/v1/namespaces/{NAMESPACE}")
 }
 
-fn objects() -> String {
-    format!("{}/configmaps", namespace())
+fn config_maps_path() -> String {
+    format!("{}/configmaps", namespace_path())
 }
 
 fn error_message(status: u16, body: &Json) -> String {

@@ -36,18 +36,18 @@ pub(super) struct DrillServer {
 /// Connects to all servers.
 pub(super) async fn connect(
     inventory: &Inventory,
-    reach: &InventoryConnector,
+    connector: &InventoryConnector,
 ) -> Result<Vec<DrillServer>, String> {
     let mut servers = Vec::new();
     for host in inventory.servers() {
-        let failed = |why: String| format!("{}: {why}", host.name);
-        let session = server::session(reach, host).await;
+        let with_host = |reason: String| format!("{}: {reason}", host.name);
+        let session = server::session(connector, host).await;
         // The failure message already names the host.
         let mut session = session.map_err(|failure: Failure| failure.message)?;
-        let facts = server::facts(session.as_mut()).await.map_err(failed)?;
+        let facts = server::facts(session.as_mut()).await.map_err(with_host)?;
         let (engine, kind) = (Engine::new(), inventory.distribution);
         let location =
-            NodeLocation::of(&engine, &host.name, Role::Server, &host.vars, &facts, kind);
+            NodeLocation::locate(&engine, &host.name, Role::Server, &host.vars, &facts, kind);
         servers.push(DrillServer { name: host.name.clone(), location, session });
     }
     Ok(servers)
@@ -55,8 +55,8 @@ pub(super) async fn connect(
 
 impl DrillServer {
     async fn read(&mut self, read: Read) -> Result<Option<ReadResult>, String> {
-        let answers = self.session.read(vec![read]).await.map_err(|error| error.to_string())?;
-        answers.into_iter().next().transpose().map_err(|error| error.to_string())
+        let responses = self.session.read(vec![read]).await.map_err(|error| error.to_string())?;
+        responses.into_iter().next().transpose().map_err(|error| error.to_string())
     }
 
     /// Returns this server's view of the cluster, if its node responds.
@@ -73,7 +73,7 @@ impl DrillServer {
         match self.read(Read::K3sStoreHash { data_dir, revision }).await {
             Ok(Some(ReadResult::StoreHash(revision, hash))) => Ok((revision, hash)),
             Ok(_) => Err(format!("{}: unexpected reply to the store hash request", self.name)),
-            Err(why) => Err(format!("{}: {why}", self.name)),
+            Err(reason) => Err(format!("{}: {reason}", self.name)),
         }
     }
 }
@@ -100,9 +100,9 @@ pub(super) async fn watch_leader(mut servers: Vec<DrillServer>, state: DrillStat
 /// Returns the hashes of the members' data at one revision.
 pub(super) async fn hashes(
     inventory: &Inventory,
-    reach: &InventoryConnector,
+    connector: &InventoryConnector,
 ) -> Result<MemberHashes, String> {
-    let mut servers = connect(inventory, reach).await?;
+    let mut servers = connect(inventory, connector).await?;
     let mut member_hashes = compare(&mut servers).await?;
     for _ in 1..COMPARISONS {
         if member_hashes.is_same() {

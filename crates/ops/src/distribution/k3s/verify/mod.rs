@@ -27,7 +27,7 @@ impl Verify for K3s {
         &self,
         inventory: &Inventory,
         view: &ClusterView,
-        reach: &InventoryConnector,
+        connector: &InventoryConnector,
     ) -> Result<Box<dyn Workload>, Failure> {
         if view.members.is_empty() {
             let message = "the servers have no embedded etcd members: the cluster uses another \
@@ -35,7 +35,7 @@ impl Verify for K3s {
             return Err(Failure::new(ExitCode::Refused, message)
                 .hint("the drill tests K3s's embedded etcd; nothing was stopped"));
         }
-        let config = kubeconfig::fetch(inventory, reach, &inventory.cluster_name, None).await?;
+        let config = kubeconfig::fetch(inventory, connector, &inventory.cluster_name, None).await?;
         let workload = ApiWorkload::new(inventory, view, &config)?;
         workload.create_namespace().await?;
         Ok(Box::new(workload))
@@ -51,7 +51,7 @@ impl ApiWorkload {
     fn new(inventory: &Inventory, view: &ClusterView, kubeconfig: &Json) -> Result<Self, Failure> {
         let engine = Engine::new();
         let http =
-            kube_api::client(kubeconfig).map_err(|why| Failure::new(ExitCode::Error, why))?;
+            kube_api::client(kubeconfig).map_err(|reason| Failure::new(ExitCode::Error, reason))?;
         let server_urls = |host: &Host| {
             // Use the address that the API server's certificate is certain to contain.
             let node = view.nodes.iter().find(|node| node.name == host.name);
@@ -68,9 +68,9 @@ impl ApiWorkload {
 
     async fn create_namespace(&self) -> Result<(), Failure> {
         let urls = self.endpoints.servers.iter().flat_map(|(_, urls)| urls);
-        let servers: Vec<_> = urls.map(|url| ConfigMaps(Api::at(&self.http, url))).collect();
-        config_maps::prepare(&servers).await.map_err(|why| {
-            let message = format!("cannot write through the Kubernetes API\n{why}");
+        let servers: Vec<_> = urls.map(|url| ConfigMaps(Api::new(&self.http, url))).collect();
+        config_maps::prepare(&servers).await.map_err(|reason| {
+            let message = format!("cannot write through the Kubernetes API\n{reason}");
             Failure::new(ExitCode::Unreachable, message).hint(
                 "the control node must be able to reach the servers' API port; nothing \
                      was stopped",
@@ -87,7 +87,7 @@ impl Workload for ApiWorkload {
 
     fn connect(&self, urls: &[String]) -> Result<Box<dyn StoreClient>, Failure> {
         let url = urls.first().map_or("", String::as_str);
-        Ok(Box::new(ConfigMaps(Api::at(&self.http, url))))
+        Ok(Box::new(ConfigMaps(Api::new(&self.http, url))))
     }
 
     fn replicas(&self, _view: &ClusterView) -> Vec<(String, Vec<String>)> {
@@ -101,22 +101,22 @@ impl Workload for ApiWorkload {
     async fn watch_leader(
         &self,
         inventory: &Inventory,
-        reach: &InventoryConnector,
+        connector: &InventoryConnector,
         state: DrillState,
     ) -> Result<BoxFuture<'static, ()>, Failure> {
-        let servers = members::connect(inventory, reach).await;
-        let servers = servers.map_err(|why| Failure::new(ExitCode::Unreachable, why))?;
+        let servers = members::connect(inventory, connector).await;
+        let servers = servers.map_err(|reason| Failure::new(ExitCode::Unreachable, reason))?;
         Ok(Box::pin(members::watch_leader(servers, state)))
     }
 
     async fn compare_members(
         &self,
         inventory: &Inventory,
-        reach: &InventoryConnector,
+        connector: &InventoryConnector,
         _view: &ClusterView,
     ) -> Result<Comparison, String> {
         // Every API server has already returned all acknowledged writes, so a failure is no error.
-        Ok(members::hashes(inventory, reach)
+        Ok(members::hashes(inventory, connector)
             .await
             .map_or_else(Comparison::Skipped, Comparison::Done))
     }
