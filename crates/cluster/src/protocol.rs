@@ -152,7 +152,7 @@ pub enum Read {
         /// The timeout in milliseconds.
         timeout_ms: u64,
     },
-    /// The process that listens on a local port: [`ReadResult::PortListener`].
+    /// The process that listens on a local port: [`ReadResult::Listener`].
     Listener {
         /// The local address to check. An unspecified address overlaps all others.
         address: String,
@@ -258,7 +258,7 @@ pub enum Read {
         /// The revision; 0 is the newest one.
         revision: i64,
     },
-    /// A measurement, whose result differs each time: [`ReadResult::MeasureResult`].
+    /// A measurement, whose result differs each time: [`ReadResult::Measured`].
     Measure(MeasureRequest),
     /// The first twelve digits of the hash of a K3s server's token: [`ReadResult::Text`].
     K3sTokenHash {

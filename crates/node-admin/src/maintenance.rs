@@ -31,7 +31,7 @@ const REWRITE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// The lifetime of the lease that tests whether writes succeed.
 const PROBE_LEASE_S: i64 = 5;
 
-/// Handles [`k3sup_rs_cluster::protocol::Measure::Store`].
+/// Handles [`k3sup_rs_cluster::protocol::MeasureRequest::Store`].
 pub(crate) async fn status(endpoint: &StoreEndpoint) -> HostResult<StoreStatus> {
     let query = |mut client: Client| async move {
         let response = client.maintenance.status(pb::StatusRequest {}).await?.into_inner();

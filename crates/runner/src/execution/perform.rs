@@ -314,10 +314,8 @@ async fn run_item(
             outcome.result.extend(wait_outcome.result_fields);
             outcome.result.insert("elapsed".to_owned(), wait_outcome.seconds.into());
             if let Err(reason) = wait_outcome.result {
-                let message = wait.message.clone();
-                let message =
-                    message.unwrap_or_else(|| format!("waited for {}: {reason}", wait.what));
-                record_failure(&mut outcome, message);
+                let default = || format!("waited for {}: {reason}", wait.what);
+                record_failure(&mut outcome, wait.message.clone().unwrap_or_else(default));
                 if wait.until == WaitCondition::Ready {
                     let name = node_service(host);
                     outcome.hint = service_log(context, host, user, &name).await;

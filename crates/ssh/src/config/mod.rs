@@ -1,6 +1,6 @@
 //! Support for OpenSSH client configuration files (`ssh_config(5)`).
 //!
-//! [`read`] reads the files, [`resolve`] evaluates them for one host, and [`destination`] derives
+//! `read` reads the files, `resolve` evaluates them for one host, and `destination` derives
 //! the address, the jump hosts and the trusted host keys. The rules are OpenSSH's, and a test
 //! compares the results with `ssh -G`. The files are parsed here because existing crates ignore
 //! what they do not understand: treating a `Match` block as part of the preceding `Host`, or

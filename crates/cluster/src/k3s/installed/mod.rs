@@ -78,7 +78,7 @@ pub struct K3sInstallation {
 /// Omits the fields that may contain secrets.
 impl fmt::Debug for K3sInstallation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Installed")
+        f.debug_struct("K3sInstallation")
             .field("service", &self.service)
             .field("unit_file", &self.unit_file)
             .field("node_name", &self.node_name)

@@ -26,7 +26,7 @@ const GRACE_S: u64 = 600;
 /// The timeout for listing the bucket. It is short because a user is waiting for `status`.
 const LIST_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Handles [`k3sup_rs_cluster::protocol::Measure::K3sSnapshots`].
+/// Handles [`k3sup_rs_cluster::protocol::MeasureRequest::K3sSnapshots`].
 pub async fn snapshot_status(
     lab_root: Option<&Path>,
     node: &K3sNode,
