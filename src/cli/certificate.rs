@@ -129,16 +129,17 @@ async fn rotate_ca(args: RotateCa) -> Result<(), Failure> {
     let request = RotateCaRequest { until: args.until, ca_dir: args.path };
     match certificate::rotate_ca(&args.run.context(), &request).await? {
         CaRotation::StoppedAfterTrust => output::line(
-            "Distribute it to all clients, then run this command again without --until.",
+            "Distribute the updated ca.crt to all clients, then run this command again \
+                 without --until.",
         ),
         CaRotation::StoppedAfterSign => output::line(
             "Give clients certificates signed by the new CA (client.crt and client.key in \
                  the client bundle), then run this command again without --until.",
         ),
         CaRotation::OldCasDropped => output::line(&format!(
-            "\nThe old CAs are no longer trusted. The CA hash in the token has changed: \
-                 k3sup-rs token show -i {}\nExisting client connections stay open until the \
-                 clients close them or the servers restart.",
+            "\nThe old CAs are no longer trusted. The CA hash in the token has changed; \
+                 to print the new token, run: k3sup-rs token show -i {}\nExisting client \
+                 connections stay open until the clients close them or the servers restart.",
             args.run.inventory.display()
         )),
         CaRotation::NodesRestarted if args.run.output == Format::Text => {

@@ -44,7 +44,10 @@ pub(super) fn with_inventory(mut arguments: Vec<OsString>) -> Result<Vec<OsStrin
         Discovery::Several(paths) => {
             let names: Vec<_> = paths.iter().map(|path| path.display().to_string()).collect();
             let message = format!("found several inventories: {}", names.join(", "));
-            let hint = format!("select one: -i {}", names.first().cloned().unwrap_or_default());
+            let hint = format!(
+                "select an inventory, for example with -i {}",
+                names.first().cloned().unwrap_or_default()
+            );
             return Err(Failure::new(ExitCode::BadInput, message).hint(hint));
         }
     }

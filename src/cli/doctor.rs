@@ -37,7 +37,8 @@ pub struct Args {
     output: Format,
 }
 
-/// Runs the checks and prints the findings.
+/// Runs the checks and prints the findings. `doctor` has no `--force`, so `json` is called with
+/// `force` set to `false`.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let mut context = args.target.context(args.output);
     context.options.limit = args.limit;

@@ -20,7 +20,8 @@ pub struct Args {
     flags: Vec<String>,
 }
 
-/// Runs a member until it receives a stop signal.
+/// Runs a member until it receives a stop signal. In `--help`, a flag is `Served` (implemented),
+/// `Idle` (ignored with a warning) or `Refused` (only its default value is accepted).
 pub async fn run(args: Args) -> Result<(), Failure> {
     let is_one_of = |names: &[&str]| args.flags.iter().any(|flag| names.contains(&flag.as_str()));
     if is_one_of(&["-h", "-help", "--help"]) {
@@ -46,7 +47,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     tracing::info!(
         version = k3sup_rs_core::version::current_version(),
         api = ETCD_API_VERSION,
-        "starting a member"
+        "starting a stand-alone etcd member"
     );
     let mut signals = host::StopSignals::new()?;
     let server = tokio::select! {

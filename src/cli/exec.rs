@@ -14,7 +14,8 @@ use crate::ops::playbook_run::PlaybookRun;
 use crate::report::exec_results::{self, ExecHostResult};
 use crate::report::style::Style;
 
-/// The name of the task whose message carries a host's full result.
+/// The name of the task whose message carries a host's full result, which the preceding task
+/// registers in the variable `said`.
 const RESULT_TASK: &str = "answer";
 
 /// Arguments of `exec`.

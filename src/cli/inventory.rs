@@ -36,6 +36,8 @@ impl InventoryArgs {
     }
 
     /// Reads the inventory, validates it to `level` and prints its warnings to standard error.
+    /// `level` is the intended use: `Names` to list hosts, `Hosts` to run tasks, or `Cluster` to
+    /// build a cluster.
     pub fn read(&self, level: ValidationLevel) -> Result<Inventory, Failure> {
         let inventory = read(&self.inventory, &self.extra_vars, &self.vault, None, level)?;
         if inventory.built_in {
@@ -141,7 +143,8 @@ fn list(inventory: &Inventory, pattern: &str, format: Format) -> Result<(), Fail
 fn host(inventory: &Inventory, name: &str, format: Format) -> Result<(), Failure> {
     let Some(host) = inventory.host(name) else {
         let host_names: Vec<&str> = inventory.hosts.iter().map(|host| host.name.as_str()).collect();
-        let failure = Failure::new(ExitCode::BadInput, format!("there is no host `{name}`"));
+        let failure =
+            Failure::new(ExitCode::BadInput, format!("there is no host `{name}` in the inventory"));
         return Err(match k3sup_rs_core::yaml::did_you_mean(name, host_names.iter().copied()) {
             Some(suggestion) => failure.hint(format!("did you mean `{suggestion}`?")),
             None => failure.hint(format!("known hosts: {}", host_names.join(", "))),

@@ -54,7 +54,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     let path = config.merge(args.file, args.switch)?;
     let name = config.context_name;
     output::line(&format!(
-        "context {name} is in {}\n  kubectl --context {name} get nodes",
+        "context {name} was saved in {}. To use it:\n  kubectl --context {name} get nodes",
         path.display()
     ))
 }

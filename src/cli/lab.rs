@@ -1,4 +1,5 @@
-//! `k3sup-rs lab`: manages local lab hosts, for practising failure scenarios.
+//! `k3sup-rs lab`: manages lab hosts, which are simulated hosts on the local machine for practising
+//! failure scenarios.
 
 use std::path::PathBuf;
 
@@ -76,7 +77,7 @@ pub fn run(command: &Command) -> Result<(), Failure> {
             let selected = select_hosts(selection)?;
             let names: Vec<_> =
                 selected.iter().map(|host| format!("{}/{}", host.lab, host.name)).collect();
-            let question = format!("Remove {} with all data?", names.join(", "));
+            let question = format!("Remove {} and delete all data there?", names.join(", "));
             if !selected.is_empty() {
                 super::prompt::confirm(&question, *yes)?;
             }
@@ -129,7 +130,7 @@ fn select_hosts(selection: &Hosts) -> Result<Vec<LabHost>, Failure> {
 fn selection_error(message: &str, available: &[&str]) -> Failure {
     let failure = Failure::new(ExitCode::BadInput, message);
     if available.is_empty() {
-        return failure.hint("create one with `k3sup-rs up -i inventories/lab.yaml`");
+        return failure.hint("create a lab with `k3sup-rs up -i inventories/lab.yaml`");
     }
     failure.hint(format!("available: {}", available.join(", ")))
 }

@@ -35,7 +35,8 @@ impl Listing {
         self.syntax_check || self.list_hosts || self.list_tasks || self.list_tags
     }
 
-    /// Prints the listing for the playbook at `path`, whose file name is `name`.
+    /// Prints the listing for the playbook at `path`, whose file name is `name`. `Purpose::Own`
+    /// marks it as a user's playbook rather than a built-in one.
     pub(super) fn show(self, args: &RunArgs, path: &Path, name: &str) -> Result<(), Failure> {
         let options = Options {
             tags: args.tags.clone(),

@@ -218,7 +218,8 @@ pub fn executor() -> u8 {
         /// Serve requests on standard input and output
         Host(host::Args),
     }
-    // Prevents the marker from being optimized out of the binary.
+    // Keeps the protocol fingerprint, a hash of the protocol's sources, from being optimized out of
+    // the binary.
     std::hint::black_box(&k3sup_rs_cluster::protocol::PROTOCOL_FINGERPRINT);
     match Executor::try_parse() {
         Ok(Executor::Host(args)) => report_result(block_on(host::run(args))),

@@ -1,4 +1,7 @@
 //! Shows the progress of operations on the terminal and prompts the user.
+//!
+//! `Purpose::Own` is a user's playbook, which is shown in full (`Verbosity::Whole`). Built-in
+//! playbooks use the compact output unless `--verbose` is given.
 
 use std::io::IsTerminal;
 use std::sync::Arc;

@@ -51,7 +51,7 @@ pub struct Args {
     pub run: RunArgs,
 }
 
-/// Runs the playbook.
+/// Runs the playbook. `Purpose::Own` marks it as a user's playbook rather than a built-in one.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let (directory, name) = split_playbook_path(&args.playbook)?;
     args.run.playbook_dir.get_or_insert(directory);
@@ -89,7 +89,7 @@ fn split_playbook_path(path: &Path) -> Result<(PathBuf, String), Failure> {
     let name = path
         .file_name()
         .and_then(|name| name.to_str())
-        .ok_or_else(|| bad_input("invalid file name"))?;
+        .ok_or_else(|| bad_input("invalid file name for a playbook"))?;
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     Ok((directory.unwrap_or(Path::new(".")).to_owned(), name.to_owned()))
 }

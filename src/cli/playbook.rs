@@ -77,7 +77,8 @@ pub struct RunArgs {
     /// Suppresses output when nothing changes. Only `up` exposes this as a flag.
     #[arg(skip)]
     pub quiet: bool,
-    /// Lets this run proceed on fenced servers.
+    /// Lets this run proceed on fenced servers, which an unfinished restore has blocked from
+    /// starting.
     #[arg(skip)]
     pub past_fence: bool,
     /// The settings from `ansible.cfg`, which only `play` reads.

@@ -93,7 +93,8 @@ struct Report<'a> {
     findings: &'a [Finding],
 }
 
-/// Prints the findings as JSON.
+/// Prints the findings as JSON. With `force`, findings that `--force` overrides do not count
+/// against `ok`.
 pub(super) fn json(findings: &[Finding], force: bool) -> Result<(), Failure> {
     let ok = !findings.iter().any(|finding| finding.stops(force));
     output::json(&Report { ok, findings })

@@ -25,7 +25,7 @@ pub fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
     let answer = dialoguer::Confirm::new().with_prompt(question).default(false).interact();
     match answer {
         Ok(true) => Ok(()),
-        Ok(false) => Err(Failure::new(ExitCode::Declined, "nothing was changed")),
+        Ok(false) => Err(Failure::new(ExitCode::Declined, "not confirmed; nothing was changed")),
         Err(error) => {
             Err(Failure::new(ExitCode::Error, format!("cannot prompt for confirmation: {error}")))
         }
@@ -83,7 +83,7 @@ pub fn new_secret(label: &str, confirm_entry: bool) -> Result<Secret, Failure> {
         let confirmation_prompt = format!("{label}, again");
         let input = dialoguer::Password::new()
             .with_prompt(label)
-            .with_confirmation(confirmation_prompt, "the entries do not match");
+            .with_confirmation(confirmation_prompt, "the entries do not match; try again");
         input.interact().map(Secret::new).map_err(|error| {
             Failure::new(ExitCode::Error, format!("cannot prompt for the {label}: {error}"))
         })?

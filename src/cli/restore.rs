@@ -138,7 +138,9 @@ fn show_outcome(outcome: RestoreOutcome, format: Format) -> Result<(), Failure> 
         RestoreOutcome::NothingToResume => output::line(
             "no restore is in progress, and no server has data from a replaced cluster",
         ),
-        RestoreOutcome::AlreadyDone => output::line("nothing left to do"),
+        RestoreOutcome::AlreadyDone => {
+            output::line("the operation is already complete; nothing left to do")
+        }
         RestoreOutcome::Planned => {
             Err(Failure::new(ExitCode::WouldChange, "a run would change something"))
         }

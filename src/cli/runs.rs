@@ -1,5 +1,8 @@
 //! `k3sup-rs runs`: shows the runs started from the control node, who started them and their
 //! results.
+//!
+//! A record's `beginning` is the header of the run's journal: `what` is the operation, such as
+//! `up`, and `by` is who started it. `damaged` counts the journal's unreadable lines.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -114,7 +117,9 @@ fn result(record: &RunRecord) -> String {
 fn show(args: &Show) -> Result<(), Failure> {
     let Some(history) = journal::read(&args.run)? else {
         let message = format!("there is no run `{}`, or the prefix is ambiguous", args.run);
-        return Err(Failure::new(ExitCode::BadInput, message).hint("k3sup-rs runs ls"));
+        return Err(
+            Failure::new(ExitCode::BadInput, message).hint("list the runs with `k3sup-rs runs ls`")
+        );
     };
     match args.output {
         Format::Json => output::json(&history),

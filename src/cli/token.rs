@@ -91,7 +91,10 @@ async fn rotate(args: Rotate) -> Result<(), Failure> {
     if let Some(old) = rotation.old_token_file {
         output::line(&format!("\nThe old token is kept in {}.", old.display()))?;
     }
-    output::line(&format!("Token rotated: k3sup-rs token show -i {}", args.run.inventory.display()))
+    output::line(&format!(
+        "Token rotated. To print the new token: k3sup-rs token show -i {}",
+        args.run.inventory.display()
+    ))
 }
 
 /// Reads the new token from standard input, or generates one if nothing is piped in.

@@ -56,7 +56,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
             let (file, path) = (args.run.inventory.to_string_lossy(), path.to_string_lossy());
             let (file, path) = (shell_words::quote(&file), shell_words::quote(&path));
             format!(
-                "To inspect and use it:\n  k3sup-rs status -i {file}\n  kubectl \
+                "To inspect and use the cluster:\n  k3sup-rs status -i {file}\n  kubectl \
                      --kubeconfig {path} get nodes\n  k3sup-rs kubeconfig -i {file}    # merge \
                      it into your kubeconfig"
             )

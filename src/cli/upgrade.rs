@@ -35,8 +35,8 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     let follow_up = upgrade(&args.run.context(), &UpgradeRequest { to: args.to }).await?;
     match follow_up.filter(|_| args.run.output == Format::Text) {
         Some(FollowUp::UpdateInventory) => output::line(
-            "\nUpdate the inventory too (k3s_version or k3s_binary): `k3sup-rs up` \
-                 installs the version that it names.",
+            "\nUpdate the inventory too (k3s_version or k3s_binary), because `k3sup-rs \
+                 up` installs the version set there.",
         ),
         Some(FollowUp::UpdateControlNode { version }) => output::line(&format!(
             "\nThe nodes now run {version}, but this program is {}: upgrade it on this \

@@ -87,7 +87,7 @@ fn from_file(path: &Path, label: &str) -> Result<Secret, Failure> {
             bad_input(format!("the file is executable but cannot be run: {error}"))
         })?;
         if !output.status.success() {
-            return Err(bad_input(format!("the program failed: {}", output.status)));
+            return Err(bad_input(format!("the password program failed: {}", output.status)));
         }
         output.stdout
     };

@@ -4,7 +4,8 @@ use k3sup_rs_k3s::adopted::AdoptedNode;
 
 use crate::ops::adopt::AdoptOutcome;
 
-/// Returns a summary of the cluster, the omitted settings and the commands to run next.
+/// Returns a summary of the cluster, the omitted settings and the commands to run next. `unseen`
+/// lists the nodes whose hosts could not be inspected.
 pub(crate) fn summary(file: &str, outcome: &AdoptOutcome) -> String {
     let AdoptOutcome { cluster, adopted, token_file } = outcome;
     let count = |is_server: bool, noun: &str| {
@@ -19,12 +20,16 @@ pub(crate) fn summary(file: &str, outcome: &AdoptOutcome) -> String {
     )];
     lines.push(format!("the token is in {}", token_file.display()));
     lines.extend(cluster.unseen.iter().map(|(name, reason)| {
-        format!("not inspected: {name} ({reason}). Pass its address, or correct it in {file}")
+        format!(
+            "not inspected: {name} ({reason}). Pass this host's address to `adopt`, or \
+             correct the address in {file}"
+        )
     }));
     if !adopted.secrets.is_empty() {
         let names: Vec<&str> = adopted.secrets.iter().map(String::as_str).collect();
         lines.push(format!(
-            "secrets that stay on the hosts: {}. A new server needs them in `config`, with `-e @file`",
+            "secrets that stay on the hosts: {}. Before you add a server, set them in \
+                 `config` with `-e @file`",
             names.join(", ")
         ));
     }
@@ -38,7 +43,8 @@ pub(crate) fn summary(file: &str, outcome: &AdoptOutcome) -> String {
     }
     if cluster.external {
         lines.push(
-            "the data is in an external datastore; a new server needs `datastore_endpoint`, with `-e @file`"
+            "the cluster's data is in an external datastore; before you add a server, set \
+                 `datastore_endpoint` with `-e @file`"
                 .to_owned(),
         );
     }

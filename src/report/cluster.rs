@@ -183,7 +183,10 @@ fn warnings(view: &ClusterView, now_unix_s: u64) -> Vec<String> {
         view.alarms.iter().map(|alarm| format!("alarm {alarm}")).collect();
     let voters = view.members.iter().filter(|member| member.voter).count();
     if voters > 0 && voters.is_multiple_of(2) {
-        warnings.push(format!("{voters} voters survive no more failures than {}", voters - 1));
+        warnings.push(format!(
+            "{voters} voters survive no more failures than {}; use an odd number of voters",
+            voters - 1
+        ));
     }
     warnings.extend(view.snapshots.iter().flat_map(ServerSnapshotStatus::warnings));
     for member in view.members.iter().filter(|member| !member.healthy) {

@@ -34,7 +34,8 @@ pub(crate) fn host_table(hosts: &[&Host]) -> String {
     render(&mut table)
 }
 
-/// Returns a table with the value and origin of each variable of `host`.
+/// Returns a table with the value and origin of each variable of `host`. `marks` holds the file and
+/// line at which each variable is defined.
 pub(crate) fn variable_table(host: &Host) -> String {
     let mut table = table(["VARIABLE", "VALUE", "FROM"]);
     for (name, value) in rendered_vars(host) {
@@ -73,7 +74,8 @@ fn connection(host: &Host) -> String {
     }
 }
 
-/// Returns each group's direct hosts and child groups, omitting groups that have neither.
+/// Returns each group's direct hosts (`own_hosts`) and child groups, omitting groups that have
+/// neither. `named` lists the groups defined in the inventory files.
 pub(crate) fn groups(inventory: &Inventory) -> Map<String, Json> {
     let mut groups_by_name = Map::new();
     for name in &inventory.named {

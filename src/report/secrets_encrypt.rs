@@ -2,7 +2,8 @@
 
 use crate::ops::secrets_encrypt::EncryptionState;
 
-/// Describes `state` and the next step. `inventory` is quoted for a shell.
+/// Describes `state` and the next step. `inventory` is quoted for a shell, and `stage` is the stage
+/// of K3s's last key rotation.
 pub(crate) fn text(state: &EncryptionState, inventory: &str) -> String {
     if state.enable != Some(true) {
         let key_note = if state.enable.is_some() { " A key exists." } else { "" };

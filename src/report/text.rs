@@ -33,7 +33,9 @@ pub(super) const COUNTS: [RecapColumn; 7] = [
     ("ignored", |host| host.ignored),
 ];
 
-/// Returns the lines for an event. Events that only update the progress display have none.
+/// Returns the lines for an event. Events that only update the progress display have none. `Undone`
+/// lists the work that remains after an interruption or failure, and a `Safety` finding with
+/// `refuses` stops the run.
 pub fn lines(event: &Event, detail: Detail) -> Vec<String> {
     let style = detail.style;
     match event {

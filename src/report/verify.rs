@@ -5,7 +5,9 @@ use k3sup_rs_terminal::table::{render, table};
 
 use crate::ops::verify::Verdict;
 
-/// Returns a table of the failures, followed by a summary.
+/// Returns a table of the failures, followed by a summary. In each row, `led` means that an
+/// affected host was the leader, `back_ms` is the recovery time, and `during` counts the writes
+/// acknowledged while the failure was in effect.
 pub(crate) fn text(verdict: &Verdict) -> String {
     let mut table = table(["FAILURE", "HOST", "LED", "RTO", "BACK", "WRITES", "RETRIED"]);
     let seconds = |ms: Option<u64>| {

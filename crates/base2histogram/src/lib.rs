@@ -3,7 +3,7 @@
 //! never reads the counts (openraft exposes them only with its `runtime-stats` feature).
 //!
 //! Provides the API that openraft uses without that feature. A histogram has one bucket per power
-//! of two. Does not depend on Raft.
+//! of two.
 
 #![forbid(unsafe_code)]
 

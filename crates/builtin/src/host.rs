@@ -1,4 +1,5 @@
-//! Queries the data directory and supervisor of the node on this host, using the node's client.
+//! Queries the data directory and supervisor of the node on this host, using the node's client. The
+//! supervisor is the node's management API, and each `supervisor` parameter is its `address:port`.
 
 use std::path::Path;
 use std::time::Duration;

@@ -61,8 +61,9 @@ impl NodeReads for BuiltInReads<'_> {
     }
 }
 
-/// Returns the addresses and ports on which a node listens. They must match the node's defaults
-/// and the templates of its configuration.
+/// Returns the addresses and ports on which a node listens. They must match the node's defaults and
+/// the templates of its configuration. `is_lab` marks a simulated lab host, which shares its
+/// machine with other hosts and so binds to `node_ip` by default.
 pub(crate) fn listen_addresses(
     engine: &Engine,
     vars: &Vars,

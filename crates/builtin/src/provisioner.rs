@@ -1,4 +1,5 @@
-//! The built-in node's implementation of the playbook runner's interface.
+//! The built-in node's implementation of the playbook runner's interface. A host with a `lab_root`
+//! is a simulated lab host, whose files are in that directory.
 
 use std::future::ready;
 
@@ -14,7 +15,8 @@ use serde_json::Value as Json;
 
 use crate::{files, node};
 
-/// The node logs little, so its last lines hold the cause of a failure.
+/// The number of log lines to read after a failure. The node logs little, so its last lines hold
+/// the cause.
 const LOG_LINES: u32 = 20;
 
 /// Provisions the built-in node.

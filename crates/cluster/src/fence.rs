@@ -100,14 +100,16 @@ impl Fence {
     pub fn advice(&self) -> String {
         match self.operation {
             FenceOperation::Superseded => {
-                "`k3sup-rs restore --resume` moves its old data aside as a backup and \
-                     joins it to the restored cluster"
+                "`k3sup-rs restore --resume` moves the server's old data aside as a \
+                     backup and joins it to the restored cluster"
                     .to_owned()
             }
-            FenceOperation::Rollback => "`k3sup-rs restore --rollback` continues it".to_owned(),
+            FenceOperation::Rollback => {
+                "`k3sup-rs restore --rollback` continues the rollback".to_owned()
+            }
             FenceOperation::Restore | FenceOperation::Recover => {
-                "`k3sup-rs restore --resume` continues it, `k3sup-rs restore --rollback` \
-                     returns to the previous state"
+                "`k3sup-rs restore --resume` continues the operation, `k3sup-rs restore \
+                     --rollback` returns to the previous state"
                     .to_owned()
             }
         }

@@ -62,7 +62,7 @@ static K3S: Profile = Profile {
     kubelet_port: Some(KUBELET_PORT),
     needs_default_route: true,
     needs_cgroups: true,
-    renew_ca_hint: "`k3s certificate rotate-ca` on a server; see K3s's documentation",
+    renew_ca_hint: "run `k3s certificate rotate-ca` on a server; see K3s's documentation",
     diagnose,
 };
 

@@ -1,4 +1,5 @@
-//! The protocol between the control node and a host: reads, changes and their responses.
+//! The protocol between the control node and a host: reads, changes and their responses. On the
+//! host, they are handled by the executor, a k3sup-rs process that the control node starts there.
 //!
 //! Messages are plain values, sent as length-prefixed postcard frames. A batch of reads takes one
 //! round trip regardless of its length. The protocol is independent of what the requests are used
@@ -297,7 +298,7 @@ pub enum Read {
     },
 }
 
-/// Replaces `$NAME` and `${NAME}` in `text` with the values from `known`. Unknown names are left
+/// Replaces `$NAME` and `${NAME}` in `text` with the values from `lookup`. Unknown names are left
 /// unchanged.
 pub fn expand_variables(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());

@@ -31,11 +31,12 @@ const WIDTH: usize = 80;
 pub enum VaultError {
     /// No password was provided.
     #[error(
-        "it is encrypted and no vault password was given; use --vault-password-file, --vault-id or --ask-vault-pass"
+        "the data is encrypted and no vault password was given; use \
+             --vault-password-file, --vault-id or --ask-vault-pass"
     )]
     NoPassword,
     /// None of the passwords is correct.
-    #[error("none of the vault passwords can decrypt it")]
+    #[error("none of the vault passwords can decrypt the data")]
     WrongPassword,
     /// The data is corrupt or in another format.
     #[error("it is not valid ansible-vault data: {0}")]

@@ -37,7 +37,8 @@ pub trait NodeReads {
     /// Waits until the node is ready.
     fn ready(&self, timeout_ms: u64) -> Read;
 
-    /// Returns the endpoint of the store's metrics.
+    /// Returns the endpoint of the store's metrics. `is_lab` is set for a host simulated by
+    /// `k3sup-rs lab`, which uses `node_ip` as its loopback address.
     fn metrics(&self, node_ip: &str, is_lab: bool) -> MetricsSource;
 
     /// Reads the lines of the service's log that may explain a failure.

@@ -59,7 +59,9 @@ pub trait RunState {
     /// Returns whether this is a `--check` run.
     fn is_check_mode(&self) -> bool;
 
-    /// Returns whether the run is part of a larger operation that has done its own checks.
+    /// Returns whether the run may proceed on fenced hosts (servers that an unfinished restore has
+    /// blocked), because it is part of a larger operation that has done its own checks or it resets
+    /// the hosts.
     fn is_past_fence(&self) -> bool;
 
     /// Reports a warning.

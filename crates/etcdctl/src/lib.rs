@@ -109,7 +109,7 @@ impl Command {
         !matches!(self, Self::Snapshot(Status { .. } | Restore(_)))
     }
 
-    /// Returns whether the command supports `shape`. Always true for commands with a fixed output
+    /// Returns whether the command supports `format`. Always true for commands with a fixed output
     /// format.
     fn supports_format(&self, format: EtcdctlFormat) -> bool {
         match format {

@@ -40,7 +40,8 @@ pub(super) fn read_from_stdin() -> Result<Secret, Failure> {
     }
 }
 
-/// Fails unless standard input is a terminal. `instead` names the alternatives to a prompt.
+/// Fails unless standard input is a terminal. `alternatives` names the other ways to pass the
+/// password, for the hint.
 fn require_terminal(alternatives: &str) -> Result<(), Failure> {
     if std::io::stdin().is_terminal() {
         return Ok(());

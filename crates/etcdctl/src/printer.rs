@@ -56,7 +56,7 @@ pub(super) struct ResponsePrinter {
 }
 
 impl ResponsePrinter {
-    /// Prints `answer` unless the format is simple. Returns whether it was printed.
+    /// Prints `response` unless the format is simple. Returns whether it was printed.
     pub(super) fn print_structured(
         self,
         response: &impl PrintableResponse,
@@ -82,7 +82,7 @@ impl ResponsePrinter {
         Ok(true)
     }
 
-    /// Prints `answer`, or one line per table row in the simple format.
+    /// Prints `response`, or one line per table row in the simple format.
     pub(super) fn print_rows(self, response: &impl PrintableResponse) -> Result<(), Failure> {
         if self.print_structured(response)? {
             return Ok(());
@@ -91,7 +91,7 @@ impl ResponsePrinter {
         rows.iter().try_for_each(|row| output::line(&row.join(", ")))
     }
 
-    /// Prints `answer`, or `text` in the simple format.
+    /// Prints `response`, or `text` in the simple format.
     pub(super) fn print_or_message(
         self,
         response: &impl PrintableResponse,
@@ -100,7 +100,7 @@ impl ResponsePrinter {
         if self.print_structured(response)? { Ok(()) } else { output::line(text) }
     }
 
-    /// Prints `answer`, or one line per name in the simple format.
+    /// Prints `response`, or one line per name in the simple format.
     pub(super) fn print_names(
         self,
         response: &impl PrintableResponse,
@@ -133,7 +133,7 @@ impl ResponsePrinter {
     }
 }
 
-/// Returns the error for a command that does not support `shape`.
+/// Returns the error for a command that does not support `format`.
 pub(super) fn unsupported_format(format: EtcdctlFormat) -> Failure {
     let name = format.to_possible_value().map(|value| value.get_name().to_owned());
     let name = name.unwrap_or_default();

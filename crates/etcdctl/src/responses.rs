@@ -50,7 +50,7 @@ pub(super) fn omit_empty(value: Json) -> Json {
     Json::Object(fields)
 }
 
-/// Merges the header's fields with `more`, as Go serializes an embedded struct.
+/// Merges the header's fields with `extra_fields`, as Go serializes an embedded struct.
 fn with_header(response_header: Option<&ResponseHeader>, extra_fields: Json) -> Json {
     let mut value = header(response_header);
     if let (Some(fields), Json::Object(extra_fields)) = (value.as_object_mut(), extra_fields) {

@@ -88,8 +88,10 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Returns `spec` with environment variables and the script's path substituted, along with the
-/// temporary script, which is deleted on drop. Returns `None` if there is nothing to substitute.
+/// Returns `spec` with host values substituted, along with the temporary script, which is deleted
+/// on drop. If `spec.expand` is set, environment variables and `~` are expanded in the arguments.
+/// If there is a script, its path replaces each `%s` argument. Returns `None` if there is nothing
+/// to substitute.
 fn substitute_host_values(
     spec: &CommandSpec,
 ) -> HostResult<Option<(CommandSpec, Option<TempPath>)>> {
@@ -140,7 +142,8 @@ fn write_script(script: &[u8]) -> HostResult<TempPath> {
     write().map_err(|error| HostError::io("write", "a script", &error))
 }
 
-/// Applies [`k3sup_rs_cluster::protocol::Change::Run`].
+/// Applies [`k3sup_rs_cluster::protocol::Change::Run`]. If `spec.strict` is set, a non-zero exit
+/// status or a timeout is an error.
 pub(crate) async fn apply_run(spec: &CommandSpec) -> HostResult<Output> {
     if !spec.strict {
         return run(spec).await;
@@ -161,8 +164,8 @@ pub(crate) async fn apply_run(spec: &CommandSpec) -> HostResult<Output> {
     Err(HostError::other(message))
 }
 
-/// Runs `spec` and requires exit status 0. Any other outcome is an error that starts with
-/// `cannot <what>`.
+/// Runs `spec` and requires exit status 0. A timeout or any other status is an error that starts
+/// with `cannot <action>`.
 pub(crate) async fn run_checked(spec: &CommandSpec, action: &str) -> HostResult<Output> {
     let output = run(spec).await?;
     if output.timed_out {

@@ -1,4 +1,7 @@
-//! Gathers host facts from the kernel and a few files, without starting a process.
+//! Gathers host facts from the kernel and a few files.
+//!
+//! A lab host is a host that `k3sup-rs lab` simulates on the local machine. `lab_root` is the
+//! directory that serves as its root, and is `None` on a real host.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs;

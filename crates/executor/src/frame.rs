@@ -22,7 +22,7 @@ pub enum FrameError {
     #[error("a message of {0} bytes exceeds the limit of {HOST_FRAME_BYTES_MAX}")]
     TooLong(usize),
     /// The body is not a valid message of the expected type.
-    #[error("invalid message: {0}")]
+    #[error("invalid message between the control node and the executor: {0}")]
     Body(#[from] postcard::Error),
 }
 

@@ -77,7 +77,9 @@ pub(crate) async fn send(request: &HttpRequest) -> HostResult<HostHttpResponse> 
     Ok(host_response)
 }
 
-/// Sends `request`, follows redirects and returns the final response.
+/// Sends `request`, follows redirects and returns the final response. `request.follow` selects the
+/// redirects to follow (`all`, or `safe` for GET and HEAD only), and the headers named in
+/// `request.first_only` are not sent after a redirect.
 async fn send_following_redirects(request: &HttpRequest) -> Result<Response, String> {
     let mut url = Url::parse(&request.url).map_err(|error| format!("{}: {error}", request.url))?;
     let mut method = Method::from_str(&request.method).map_err(|error| error.to_string())?;

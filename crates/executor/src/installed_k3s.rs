@@ -6,7 +6,8 @@ use std::path::Path;
 use k3sup_rs_cluster::k3s::installed::{Files, K3sInstallation, find};
 use k3sup_rs_core::limits::YAML_BYTES_MAX;
 
-/// Returns all K3s installations on the host. Blocks the thread.
+/// Returns all K3s installations on the host. `lab_root` is the root directory of a simulated lab
+/// host, or `None` on a real host. Blocks the thread.
 pub(crate) fn installed(lab_root: Option<&Path>, hostname: &str) -> Vec<K3sInstallation> {
     let root = lab_root.map(|root| root.to_string_lossy().into_owned()).unwrap_or_default();
     find(&HostFiles, root.trim_end_matches('/'), hostname)

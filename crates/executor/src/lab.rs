@@ -1,4 +1,5 @@
-//! The client with which the executor on a lab host calls that host's supervisor.
+//! The client with which the executor on a lab host (a host simulated by `k3sup-rs lab`) calls that
+//! host's supervisor, the process that manages its services in place of systemd.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
@@ -81,12 +82,13 @@ pub fn call(root: &Path, request: &Request, timeout: Duration) -> io::Result<Res
     match BufReader::new(stream).read_line(&mut response) {
         Ok(0) => Err(io::Error::new(
             io::ErrorKind::UnexpectedEof,
-            "the supervisor closed the connection",
+            "the lab host's supervisor closed the connection",
         )),
         Ok(_) => Ok(serde_json::from_str(&response)?),
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-            Err(io::Error::new(io::ErrorKind::TimedOut, "the supervisor did not respond in time"))
-        }
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            "the lab host's supervisor did not respond in time",
+        )),
         Err(error) => Err(error),
     }
 }

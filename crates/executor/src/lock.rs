@@ -29,7 +29,8 @@ struct HeldLock {
 }
 
 impl LockGuard {
-    /// Acquires the lock, or renews it if `holder.id` already holds it.
+    /// Acquires the lock, or renews it if `holder.id` already holds it. With `steal`, another run's
+    /// lock is taken over even if it has not expired.
     pub(crate) fn acquire(
         &mut self,
         path: &str,
@@ -168,8 +169,10 @@ fn locked_error(path: &Path, holder: &LockHolder) -> HostError {
              {until} unless renewed"
         )
     };
-    HostError::new(HostErrorKind::Locked, message)
-        .hint("wait for that run to finish; if you know that it is dead, use --break-lock")
+    HostError::new(HostErrorKind::Locked, message).hint(
+        "wait for the run that holds the lock to finish; if you know that it is dead, use \
+             --break-lock",
+    )
 }
 
 #[cfg(test)]

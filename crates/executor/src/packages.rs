@@ -1,8 +1,8 @@
 //! Queries, installs and removes packages with the host's package manager.
 //!
 //! Supports apt (Debian, Ubuntu), dnf or yum (RHEL and its derivatives, Fedora) and apk (Alpine). A
-//! lab host has no packages of its own: any program in the underlying machine's `PATH` counts as
-//! installed.
+//! lab host (a simulated host, for which `lab_root` is set) has no packages of its own: any program
+//! in the underlying machine's `PATH` counts as installed.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -155,14 +155,15 @@ pub(crate) async fn change(
     let name_list = names.join(", ");
     if host.lab_root.is_some() {
         let message = format!("a lab host cannot install or remove packages: {name_list}");
-        return Err(HostError::other(message)
-            .hint("install it on this machine with its own package manager, then run again"));
+        return Err(HostError::other(message).hint(
+            "install the package on this machine with its own package manager, then run again",
+        ));
     }
     let Some(manager) = PackageManager::detect() else {
         return Err(HostError::other(format!(
             "no supported package manager was found for {name_list}"
         ))
-        .hint("install it manually, then run again"));
+        .hint("install or remove the packages manually, then run the command again"));
     };
     let description = match action {
         PackageAction::Install => format!("install {name_list}"),

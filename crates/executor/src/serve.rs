@@ -20,7 +20,8 @@ use crate::{NodeAdmin, busy, commands, facts, files, frame, http, packages, port
 /// The maximum number of reads in one request that run concurrently.
 const READS_AT_ONCE: usize = 16;
 
-/// The host that the executor runs on.
+/// The host that the executor runs on. `lab_root` is the root directory of a host simulated by
+/// `k3sup-rs lab`, and is `None` on a real host.
 #[derive(Clone, Debug)]
 pub struct Host {
     pub(crate) lab_root: Option<PathBuf>,
@@ -318,7 +319,8 @@ fn into_io_error(error: FrameError) -> std::io::Error {
 /// limit. Changes have still been applied, and only their output is lost.
 fn truncated_response(response: &Response, length: usize) -> Response {
     let error = || {
-        let message = format!("the results total {length} bytes, more than fits in one message");
+        let message =
+            format!("the executor's results total {length} bytes, more than fits in one message");
         HostError::new(HostErrorKind::TooLarge, message).hint("request less data at a time")
     };
     match response {

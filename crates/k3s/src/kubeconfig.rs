@@ -91,7 +91,7 @@ pub fn merge(existing: &Json, new: &Json, switch: bool) -> Result<Json, String> 
         _ => return Err("it is not a mapping".to_owned()),
     };
     if result.get("kind").and_then(Json::as_str).is_some_and(|kind| kind != "Config") {
-        return Err("its `kind` is not `Config`".to_owned());
+        return Err("the file's `kind` is not `Config`".to_owned());
     }
     for list in LISTS {
         let entries = result.entry(list).or_insert(Json::Null);

@@ -1,7 +1,7 @@
 //! K3s as a distribution: its settings, releases, playbooks and templates.
 //!
 //! [`K3sProvisioner`] serves the playbook runner on the control node. [`host`] runs inside the
-//! executor on a host. The other modules are pure.
+//! executor on a host.
 
 pub mod adopted;
 mod files;

@@ -57,7 +57,8 @@ impl NodeReads for K3sReads<'_> {
     }
 }
 
-/// Describes the K3s node on a host. An adopted node keeps the name that it has.
+/// Describes the K3s node on a host. An adopted node (one that k3sup-rs did not install) keeps its
+/// existing name. The node's `duties` are the server components that it runs.
 pub(crate) fn describe_node(inputs: NodeInputs<'_>) -> K3sNode {
     let NodeInputs { engine, vars, facts, name, role, layout, .. } = inputs;
     let node = match external_installation(Distribution::K3s, role, facts) {
@@ -101,8 +102,9 @@ pub(crate) fn configured_role(engine: &Engine, vars: &Vars) -> String {
     eval_host_var(engine, vars, "server_role").unwrap_or_else(|| "all".to_owned())
 }
 
-/// Returns the addresses and ports that a K3s node listens on, including the kubelet's. A lab agent
-/// has none.
+/// Returns the addresses and ports that a K3s node listens on, including the kubelet's. `is_lab` is
+/// set for a host simulated by `k3sup-rs lab`, where a server binds `node_ip` instead of the
+/// wildcard address and an agent has no listeners.
 pub(crate) fn k3s_listeners(
     engine: &Engine,
     vars: &Vars,

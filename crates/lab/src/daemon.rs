@@ -35,8 +35,9 @@ pub async fn run(root: &Path) -> Result<(), LabError> {
         .await
         .map_err(|error| LabError::host(&host.name, format!("{address}: {error}")))?;
     hosts::kill_leftover_services(&paths);
-    let this_process = ProcessHandle::from_pid(std::process::id())
-        .ok_or_else(|| LabError::host(&host.name, "/proc is not mounted"))?;
+    let this_process = ProcessHandle::from_pid(std::process::id()).ok_or_else(|| {
+        LabError::host(&host.name, "cannot identify the host's process: /proc is not mounted")
+    })?;
     this_process.write(&paths.pid_file())?;
 
     let supervisor = Supervisor::new(paths.clone());

@@ -85,11 +85,19 @@ pub(crate) async fn maintain(endpoint: &StoreEndpoint, step: StoreMaintenance) -
         }
         StoreMaintenance::Defragment => {
             retry(endpoint, "defragment", REWRITE_TIMEOUT, defragment).await?;
-            retry(endpoint, "read after defragmenting", REQUEST_TIMEOUT, read_with_quorum).await
+            retry(endpoint, "read from etcd after defragmenting", REQUEST_TIMEOUT, read_with_quorum)
+                .await
         }
         StoreMaintenance::ClearAlarms => {
-            retry(endpoint, "clear the alarm", REQUEST_TIMEOUT, clear_alarms).await?;
-            retry(endpoint, "write after clearing the alarm", REQUEST_TIMEOUT, probe_write).await
+            retry(
+                endpoint,
+                "clear the alarm for exhausted etcd space (NOSPACE)",
+                REQUEST_TIMEOUT,
+                clear_alarms,
+            )
+            .await?;
+            retry(endpoint, "write to etcd after clearing the alarm", REQUEST_TIMEOUT, probe_write)
+                .await
         }
     }
 }

@@ -80,7 +80,7 @@ pub(crate) async fn metrics(source: &MetricsSource) -> HostResult<Option<String>
             match connector.ask(authority, "GET", "/metrics", None, &[]).await {
                 Ok(response) if response.status < 300 => Ok(Some(response.text())),
                 Ok(response) => Err(HostError::other(format!(
-                    "{authority} responded with status {}",
+                    "the metrics endpoint {authority} responded with status {}",
                     response.status
                 ))),
                 Err(HttpError::Connect(_)) => Ok(None),

@@ -33,7 +33,8 @@ pub(crate) fn unpack(path: &str, to: &str) -> HostResult<()> {
     })
 }
 
-/// Applies [`k3sup_rs_cluster::protocol::Change::BumpSnapshot`]. Blocks the thread.
+/// Applies [`k3sup_rs_cluster::protocol::Change::BumpSnapshot`]: copies the snapshot at `path` to
+/// `to` with its revision raised. Blocks the thread.
 pub(crate) fn bump(path: &str, to: &str, revision: i64) -> HostResult<()> {
     write_copy(path, to, |from, copy| {
         bump_revision(from, copy, revision)

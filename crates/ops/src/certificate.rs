@@ -1,4 +1,5 @@
-//! Lists and rotates the certificates and CAs of a cluster.
+//! Lists and rotates the certificates and CAs of a cluster. `Purpose::Tend` marks a playbook run
+//! that changes a running cluster.
 
 use futures::future::join_all;
 use k3sup_rs_ansible::inventory::{Host, Inventory};

@@ -12,8 +12,9 @@ use k3sup_rs_core::secret::Secret;
 
 /// Returns the state directory of the cluster `name`.
 pub fn directory(name: &str) -> Result<PathBuf, Failure> {
-    let base = etcetera::choose_base_strategy()
-        .map_err(|error| Failure::new(ExitCode::Error, format!("no home directory: {error}")))?;
+    let base = etcetera::choose_base_strategy().map_err(|error| {
+        Failure::new(ExitCode::Error, format!("cannot determine the home directory: {error}"))
+    })?;
     Ok(base.config_dir().join("k3sup-rs/clusters").join(name))
 }
 
@@ -122,5 +123,5 @@ pub fn io_failure(path: &Path, error: &std::io::Error) -> Failure {
     if error.kind() == std::io::ErrorKind::NotFound {
         return failure;
     }
-    failure.hint("make it readable and writable by your user only")
+    failure.hint("make this path readable and writable by your user only")
 }

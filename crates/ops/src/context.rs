@@ -46,7 +46,7 @@ pub struct RunOptions {
     pub break_lock: bool,
     /// Treatment of preflight checks.
     pub preflight: Preflight,
-    /// Runs even on servers that an unfinished restore has fenced.
+    /// Runs even on servers that an unfinished restore has fenced (blocked from starting).
     pub past_fence: bool,
     /// Defaults for plays, as in `ansible.cfg`.
     pub play_defaults: PlayDefaults,
@@ -167,7 +167,7 @@ impl Context {
     }
 
     /// Returns a connector to the hosts of `inventory` that reports no progress and leaves stopped
-    /// lab hosts stopped.
+    /// lab hosts (hosts simulated on the control node) stopped.
     pub fn connector(&self, inventory: &Inventory) -> Result<InventoryConnector, Failure> {
         let connector =
             InventoryConnector::new(inventory, &self.login()?, false, Arc::new(|_, _| {}));
@@ -184,7 +184,8 @@ impl Context {
         self.read_sources(&[self.options.inventory.display().to_string()], level)
     }
 
-    /// Reads the inventory for a playbook with `purpose`.
+    /// Reads the inventory for a playbook with `purpose`. `Purpose::Own` is a user's playbook,
+    /// whose inventory need not describe a cluster.
     pub fn inventory_for(&self, purpose: Purpose) -> Result<Inventory, Failure> {
         let path = &self.options.inventory;
         match purpose {

@@ -256,7 +256,7 @@ fn convert_terraform_outputs(outputs: &Map<String, Json>) -> Result<String, Fail
     if groups.is_empty() {
         let names: Vec<&str> = outputs.keys().map(String::as_str).collect();
         return Err(bad_input(format!(
-            "no output is a list or a map of hosts: {}",
+            "no Terraform output is a list or a map of hosts: {}",
             names.join(", ")
         ))
         .hint("name outputs after their groups: `servers`, `agents`, `loadbalancers`"));

@@ -69,8 +69,9 @@ pub fn read(run: &str) -> Result<Option<RunHistory>, Failure> {
 }
 
 fn directory() -> Result<PathBuf, Failure> {
-    let base = etcetera::choose_base_strategy()
-        .map_err(|error| Failure::new(ExitCode::Error, format!("no home directory: {error}")))?;
+    let base = etcetera::choose_base_strategy().map_err(|error| {
+        Failure::new(ExitCode::Error, format!("cannot determine the home directory: {error}"))
+    })?;
     let state = base.state_dir().unwrap_or_else(|| base.data_dir());
     Ok(state.join("k3sup-rs/runs"))
 }

@@ -164,12 +164,13 @@ fn default_file() -> Result<PathBuf, Failure> {
     if let Some(first) = std::env::split_paths(&listed).find(|path| !path.as_os_str().is_empty()) {
         return Ok(first);
     }
-    etcetera::home_dir()
-        .map(|home| home.join(".kube/config"))
-        .map_err(|error| Failure::new(ExitCode::Error, format!("no home directory: {error}")))
+    etcetera::home_dir().map(|home| home.join(".kube/config")).map_err(|error| {
+        Failure::new(ExitCode::Error, format!("cannot determine the home directory: {error}"))
+    })
 }
 
 /// Merges `config` into the file at `path`, and saves a backup of the previous contents next to it.
+/// `switch` makes its context the current one.
 pub fn merge_into(path: &Path, config: &Json, switch: bool) -> Result<(), Failure> {
     let display_path = path.display();
     let to_failure =
@@ -206,7 +207,8 @@ pub fn to_yaml(config: &Json) -> Result<String, Failure> {
     yaml::to_text(config).map_err(|reason| Failure::new(ExitCode::Error, reason))
 }
 
-/// Stores the kubeconfig in the cluster's state directory, and returns its path.
+/// Stores the kubeconfig in the cluster's state directory, and returns its path. If the inventory
+/// names a kubeconfig file, also merges it into that file without switching the current context.
 pub async fn save_to_state_dir(
     inventory: &Inventory,
     connector: &InventoryConnector,

@@ -1,4 +1,5 @@
 //! Rolling maintenance: restarts, reboots and package upgrades, one server at a time.
+//! `Purpose::Tend` marks a playbook run that changes a running cluster.
 
 use k3sup_rs_core::error::Failure;
 

@@ -66,7 +66,8 @@ impl ActiveOperation {
         outcome
     }
 
-    /// Takes the operation lock on the host of `session`, whose file system is under `root`.
+    /// Takes the operation lock on the host of `session`. `root` is empty on a real host; on a lab
+    /// host (a host simulated on the control node) it is the directory that acts as `/`.
     ///
     /// # Errors
     /// Fails if another run holds the lock, or the host is unreachable.

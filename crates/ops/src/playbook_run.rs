@@ -119,6 +119,9 @@ impl<'a> PlaybookRun<'a> {
     }
 
     /// Runs the playbook. Failed and unreachable hosts are not an error: see [`ensure_success`].
+    ///
+    /// Stopped lab hosts (hosts simulated on the control node) are started. `stamp` is the run's
+    /// start time in seconds since the Unix epoch.
     pub async fn run(self, context: &Context) -> Result<PlaybookOutcome, Failure> {
         let Self { name, purpose, inventory, token, listener, text, is_validation } = self;
         let options = &context.options;
@@ -273,7 +276,7 @@ fn connection_events(sink: SharedSink) -> ProgressCallback {
 /// Returns an error if a host failed or was unreachable, or if a run in `check` mode found changes.
 pub fn ensure_success(summary: &RunSummary, check: bool) -> Result<(), Failure> {
     if !summary.failed.is_empty() {
-        let message = format!("failed on {}", summary.failed.join(", "));
+        let message = format!("the playbook failed on {}", summary.failed.join(", "));
         return Err(Failure::new(ExitCode::HostFailed, message)
             .hint("fix the errors above and run the same command again"));
     }

@@ -34,7 +34,7 @@ pub async fn wait(observer: &dyn Observer, request: &ReadyRequest) -> Result<(),
     let path = match &request.kubeconfig {
         Some(path) => path.clone(),
         None => etcetera::home_dir().map(|home| home.join(".kube/config")).map_err(|error| {
-            Failure::new(ExitCode::Error, format!("no home directory: {error}"))
+            Failure::new(ExitCode::Error, format!("cannot determine the home directory: {error}"))
         })?,
     };
     let text =
@@ -49,7 +49,7 @@ pub async fn wait(observer: &dyn Observer, request: &ReadyRequest) -> Result<(),
     for attempt in 1..=request.attempts.max(1) {
         let Some(missing) = unmet_condition(&api).await else { break };
         if attempt >= request.attempts {
-            let message = format!("not ready after {attempt} attempts: {missing}");
+            let message = format!("the cluster is not ready after {attempt} attempts: {missing}");
             return Err(Failure::new(ExitCode::Error, message).hint(
                 "wait longer with --attempts, or inspect the nodes: kubectl describe nodes",
             ));
@@ -74,7 +74,7 @@ async fn unmet_condition(api: &Api) -> Option<String> {
         .filter_map(|node| node.pointer("/metadata/name")?.as_str())
         .collect();
     if nodes.is_empty() {
-        return Some("there is no node yet".to_owned());
+        return Some("there is no node in the cluster yet".to_owned());
     }
     if !waiting.is_empty() {
         return Some(format!("waiting for {}", waiting.join(", ")));
@@ -101,7 +101,7 @@ fn extract_context(config: &Json, name: &str, path: &Path) -> Result<(String, Js
         let item =
             entries.into_iter().flatten().find(|entry| entry.get("name") == Some(&name.into()));
         let item = item.and_then(|entry| entry.get(part)).and_then(Json::as_object);
-        item.cloned().ok_or_else(|| format!("`{list}` has no `{name}`"))
+        item.cloned().ok_or_else(|| format!("the kubeconfig's `{list}` has no `{name}`"))
     };
     let text = |map: &Map<String, Json>, key: &str| {
         map.get(key).and_then(Json::as_str).unwrap_or_default().to_owned()

@@ -130,7 +130,10 @@ pub fn render(
         PreviewRequest { host: &host.name, template: &template, vars, secrets: request.with_token };
     let rendered = preview(&fleet, &context.library(Purpose::Up), preview_request)?;
     if rendered.origin != LibraryFile::BUILT_IN {
-        context.warning(&format!("note: the template is {}", rendered.origin));
+        context.warning(&format!(
+            "note: using the template {} instead of the built-in one",
+            rendered.origin
+        ));
     }
     if request.file.joins_on_boot() {
         warn_about_user_data(context, request, &host.name);
@@ -179,8 +182,10 @@ fn select_host<'a>(inventory: &'a Inventory, request: &RenderRequest) -> Result<
                 .hint(format!("add a host to the group {group}")));
         }
         (None, _) => {
-            return Err(bad_input(format!("{file_name} differs from host to host"))
-                .hint(format!("choose one with --host: {names}")));
+            return Err(bad_input(format!(
+                "{file_name} differs from host to host, and no host was specified"
+            ))
+            .hint(format!("choose one with --host: {names}")));
         }
     };
     let is_server = host.role() == Some(Role::Server);

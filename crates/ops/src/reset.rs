@@ -7,13 +7,14 @@ use k3sup_rs_core::error::Failure;
 use crate::Context;
 use crate::playbook_run::{PlaybookRun, Purpose};
 
-/// Asks for confirmation, then returns the hosts to the state they had before `up`.
+/// Asks for confirmation, then returns the hosts to the state they had before `up`. The playbook's
+/// `whole` flag says that all nodes are reset, so no cluster remains.
 pub async fn reset(context: &Context) -> Result<(), Failure> {
     let inventory = context.inventory()?;
     if !context.options.check {
         let target_hosts = context.options.limit.as_deref().map_or_else(
             || inventory.hosts.iter().map(|host| host.name.as_str()).collect::<Vec<_>>().join(", "),
-            |limit| format!("the hosts of `{limit}`"),
+            |limit| format!("the hosts that match `{limit}`"),
         );
         let question = format!(
             "Stop the nodes of cluster {} on {target_hosts} and remove ALL THEIR DATA?",

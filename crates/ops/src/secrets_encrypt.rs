@@ -1,4 +1,5 @@
-//! Shows and changes the encryption of a K3s cluster's Secrets at rest.
+//! Shows and changes the encryption of a K3s cluster's Secrets at rest. The playbooks run with
+//! `Purpose::Tend`, which marks a change to a running cluster.
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_ansible::template::Engine;
@@ -61,7 +62,8 @@ async fn run_change_playbook(
 ) -> Result<(), Failure> {
     require_kubernetes(&context.inventory()?)?;
     if context.options.limit.is_some() {
-        let message = "all servers must have the same keys: none can be left out";
+        let message = "--limit is not supported: all servers must have the same keys, so none can be \
+             left out";
         return Err(Failure::new(ExitCode::BadInput, message).hint("omit --limit"));
     }
     if !context.options.check {

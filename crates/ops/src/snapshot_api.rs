@@ -79,6 +79,6 @@ fn client_failure(error: &ClientError) -> Failure {
     match error {
         ClientError::Refused { message, .. } => Failure::new(ExitCode::Error, message.clone()),
         other => Failure::new(ExitCode::Error, chain(other))
-            .hint("snapshots are taken by a running server: see its log"),
+            .hint("snapshots require a running server: check that it is running, and see its log"),
     }
 }

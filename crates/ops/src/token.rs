@@ -1,4 +1,5 @@
-//! Shows and rotates the token with which nodes join a cluster.
+//! Shows and rotates the token with which nodes join a cluster. The playbook runs with
+//! `Purpose::Tend`, which marks a change to a running cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -43,7 +44,7 @@ pub async fn rotate(
             let message =
                 "the token is set in the inventory, so the new token must be set there too";
             return Err(Failure::new(ExitCode::BadInput, message)
-                .hint("change it in the inventory and omit --new-token-file"));
+                .hint("change `token` in the inventory and omit --new-token-file"));
         }
         Some(token) => token.clone(),
         None => cluster_state::next_token(cluster, new_token)?,

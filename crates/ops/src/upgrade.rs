@@ -1,4 +1,5 @@
-//! Upgrades the nodes of a cluster, one server at a time.
+//! Upgrades the nodes of a cluster, one server at a time. The playbook runs with `Purpose::Tend`,
+//! which marks a change to a running cluster.
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::rolling::skew;

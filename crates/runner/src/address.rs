@@ -48,7 +48,8 @@ impl NodeLocation {
         let port = server_port(engine, vars);
         let url = server_url(&node_ip, port);
         let supervisor = match role {
-            // An agent's health endpoint is on loopback, where a lab host has its own address.
+            // An agent's health endpoint is on loopback. A lab host (a simulated host, which has a
+            // `lab_root`) has its own loopback address.
             Role::Agent if facts.lab_root.is_none() => format!("127.0.0.1:{AGENT_HEALTH_PORT}"),
             Role::Agent => format!("{}:{AGENT_HEALTH_PORT}", bracketed(&node_ip)),
             Role::Server | Role::LoadBalancer => url.trim_start_matches("https://").to_owned(),

@@ -144,7 +144,8 @@ impl ClusterState {
         self.ready.get(host).copied().unwrap_or(false)
     }
 
-    /// Decides each server's bootstrap action from the observed state.
+    /// Decides each server's bootstrap action from the observed state. An unreachable server is
+    /// never assumed to have no data (`trust_absent` is `false`).
     pub(super) fn plan_bootstrap(&mut self, hosts: &[HostRun]) -> Result<(), Vec<SafetyFinding>> {
         for host in hosts {
             let view = self.observe(host).and_then(|observation| observation.view);

@@ -50,7 +50,8 @@ pub struct Options {
     /// Whether to skip the quorum check, because the operation destroys the cluster.
     pub ends_cluster: bool,
     /// Whether to proceed on fenced hosts, because this run is part of the operation that set the
-    /// fence or destroys the cluster.
+    /// fence or destroys the cluster. A fence is the marker file that an unfinished restore leaves
+    /// on a server.
     pub past_fence: bool,
     /// The pattern that limits the run's hosts.
     pub limit: Option<String>,
@@ -183,7 +184,7 @@ impl RunContext<'_> {
         self.interrupted.load(Ordering::Relaxed)
     }
 
-    /// Runs `work`, which has one future per host, with as much concurrency as the options allow.
+    /// Runs `tasks`, one future per host, with as much concurrency as the options allow.
     pub(super) async fn for_all_hosts<F: Future>(
         &self,
         tasks: impl Iterator<Item = F>,
@@ -191,7 +192,7 @@ impl RunContext<'_> {
         futures::stream::iter(tasks).buffer_unordered(self.concurrency(1).min(4096)).collect().await
     }
 
-    /// Returns the number of hosts to process concurrently, which is at least `least`.
+    /// Returns the number of hosts to process concurrently, which is at least `minimum`.
     pub(super) fn concurrency(&self, minimum: usize) -> usize {
         match self.options.forks {
             0 => usize::MAX,

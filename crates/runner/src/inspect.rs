@@ -1,5 +1,6 @@
 //! Validates a run before any host is contacted or anything is stored: the playbook, its templates,
-//! its host patterns and `--limit`.
+//! its host patterns and `--limit`. The `place` of a play or task is the location where it is
+//! defined, against which file names are resolved.
 
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{Play, Playbook, SpannedText, read_vars};

@@ -2,9 +2,13 @@
 //!
 //! A run first observes all hosts in two round trips each: one for facts, and one for the reads of
 //! all tasks. It then decides what each server must do and executes the playbook task by task: plan
-//! on all hosts of the wave, check the combined plan for safety, and apply it. Observations are
-//! reused until a change makes them stale, so a run that changes nothing needs no further requests.
-//! The hosts are the source of truth, so a run that died is simply run again.
+//! on all hosts of the wave (the current `serial` batch), check the combined plan for safety, and
+//! apply it. Observations are reused until a change makes them stale, so a run that changes nothing
+//! needs no further requests. The hosts are the source of truth, so a run that died is simply run
+//! again.
+//!
+//! A run is refused while a server has a fence, the marker file of an unfinished restore, unless
+//! the option `past_fence` is set.
 //!
 //! [`execute`] is the entry point. It reaches hosts only through a [`Connector`].
 
@@ -195,7 +199,8 @@ async fn run(job: Job<'_>, sink: &mut dyn EventSink) -> Result<RunSummary, Failu
         check: run.context.options.check,
     });
     if library_file.replaces {
-        run.context.warn(format!("{name} is {}, not the built-in one", library_file.origin));
+        run.context
+            .warn(format!("{name} is read from {}, not the built-in one", library_file.origin));
     }
     let result = run.run_playbook(&playbook).await;
     run.lock.release(&run.context, &mut run.hosts).await;

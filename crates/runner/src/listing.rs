@@ -37,7 +37,8 @@ pub struct ListedTask {
     pub tags: BTreeSet<String>,
 }
 
-/// Lists the plays of `playbook`.
+/// Lists the plays of `playbook`. Hosts are selected by the lenient rules for user-defined
+/// playbooks (the `true` arguments), in which an unknown group is empty.
 ///
 /// # Errors
 /// Returns any error that would prevent a run from starting.

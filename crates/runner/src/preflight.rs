@@ -90,8 +90,8 @@ impl Run<'_> {
             .filter(|(host, depth)| depth.basics || (depth.network && !host.is_out))
             .map(|(host, _)| host.name())
             .collect();
-        // All lab hosts share one machine. Its capacity is reported by `preflight`, not by every
-        // run.
+        // All lab hosts (simulated hosts, which have a `lab_root`) share one machine. Its capacity
+        // is reported by `preflight`, not by every run.
         let is_lab = cluster_facts.hosts.iter().any(checks::HostObservation::is_lab);
         let capacity_checks = [Check::Processors, Check::Memory, Check::Disk];
         let is_relevant = |finding: &Finding| match &finding.host {

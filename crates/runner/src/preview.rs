@@ -45,6 +45,10 @@ pub struct Preview {
 
 /// Renders a template for a host of `fleet`.
 ///
+/// The variable `run.stamp`, a run's start time in the names of backups, is the placeholder "0"
+/// because there is no run. Variables are built as for a built-in playbook (`is_user_defined` is
+/// `false`).
+///
 /// # Errors
 /// Returns an error if the template does not exist or a variable that it needs is missing.
 pub fn preview(
@@ -103,7 +107,8 @@ fn masker(fleet: &Fleet, token: &Secret) -> Masker {
     masker
 }
 
-/// Creates a host with assumed facts, whose service manager is `manager`.
+/// Creates a host with assumed facts, whose service manager is `manager`. The host counts as a full
+/// participant (`observe_only` is `false`).
 fn assumed_host(engine: &Engine, host: &FleetHost, manager: &str) -> HostRun {
     let address =
         k3sup_rs_distribution::settings::configured_address(engine, &host.name, &host.vars);

@@ -1,4 +1,7 @@
 //! Turns each host's inventory variables into connection settings, and opens sessions.
+//!
+//! `Said`, `SaidBecome` and `SaidKeys` are aliases for the inventory's connection, `become` and
+//! host key settings, whose own names clash with the SSH client's types.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -25,7 +28,9 @@ use crate::hosts::fleet::{Fleet, FleetHost};
 /// A callback that receives a host's name and its connection progress.
 pub type ProgressCallback = Arc<dyn Fn(&str, Progress) + Send + Sync>;
 
-/// Converts an inventory into the hosts of a run. `token` is the cluster's token.
+/// Converts an inventory into the hosts of a run. `token` is the cluster's token. A host with a
+/// role has `needs_program` set: its executor must be the full k3sup-rs binary, so that it can be
+/// installed there.
 pub fn fleet(inventory: &Inventory, token: Secret) -> Fleet {
     let host = |host: &Host| FleetHost {
         name: host.name.clone(),

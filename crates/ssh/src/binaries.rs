@@ -36,7 +36,7 @@ impl Binaries {
         Arc::new(Self { directories, ..Self::default() })
     }
 
-    /// Searches `first` (`--bin-dir`), if given, and then `~/.cache/k3sup-rs/bin`.
+    /// Searches `bin_dir` (`--bin-dir`), if given, and then `~/.cache/k3sup-rs/bin`.
     pub fn with_default_dirs(bin_dir: Option<&Path>) -> Arc<Self> {
         use etcetera::BaseStrategy as _;
         let cache = etcetera::choose_base_strategy().ok();
@@ -49,7 +49,7 @@ impl Binaries {
         })
     }
 
-    /// Returns a binary that runs on the host `name`, preferring `own`.
+    /// Returns a binary that runs on the host `name`, preferring `current_executable`.
     ///
     /// # Errors
     /// Returns an error if no available binary runs there. The error explains why, and how to build
@@ -74,7 +74,9 @@ impl Binaries {
             let loaded = executor.load().await?;
             match check_compatible(loaded, platform) {
                 Ok(()) if loaded.is_this_version() => return Ok(executor),
-                Ok(()) => reasons.push(format!("{} is a different version", path.display())),
+                Ok(()) => {
+                    reasons.push(format!("{} is a different version of k3sup-rs", path.display()))
+                }
                 Err(reason) => reasons.push(format!("{} {reason}", path.display())),
             }
         }

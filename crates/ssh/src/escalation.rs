@@ -71,7 +71,9 @@ impl LaunchMode {
         if !is_valid {
             return Err(RemoteError::Become {
                 message: format!("{user:?} is not a valid user name"),
-                hint: Some("see become_user / ansible_become_user".to_owned()),
+                hint: Some(
+                    "set become_user or ansible_become_user to a valid user name".to_owned(),
+                ),
             });
         }
         Ok(Self::BecomeUser(TargetUser {
@@ -183,7 +185,8 @@ impl TargetUser {
         let program = self.program();
         let hint = if text.contains("not found") {
             format!(
-                "install {program} on the host, set ansible_become_method, or log in as that user"
+                "install {program} on the host, set ansible_become_method, or log in as \
+                     the target user"
             )
         } else if text.contains("tty") {
             format!("{program} requires a terminal, which is available only over SSH")
@@ -193,7 +196,7 @@ impl TargetUser {
                  to require one"
             )
         } else {
-            format!("see {program}'s configuration on the host, or log in as that user")
+            format!("check {program}'s configuration on the host, or log in as the target user")
         };
         RemoteError::Become {
             message: format!("cannot become {}: {text}", self.user),
@@ -202,8 +205,9 @@ impl TargetUser {
     }
 }
 
-/// Returns the first k3sup-rs line that a started process prints, or `None` if it exits without
-/// one. Sends the password if prompted.
+/// Returns the first line that a started process prints with the prefix `k3sup-rs NONCE`, or `None`
+/// if it exits without one. Sends the password at the first prompt, and treats a second prompt as a
+/// wrong password.
 pub(super) async fn first_line(
     pipe: &mut Pipe,
     mode: &LaunchMode,
@@ -307,7 +311,7 @@ pub(super) async fn launch_error(
         Some(126) => ("execution is not permitted", Some("is the file system mounted noexec?")),
         Some(127) => (
             "the binary or its loader was not found",
-            Some("a statically linked build runs on hosts with another C library"),
+            Some("use a statically linked executor, which does not depend on the host's C library"),
         ),
         Some(_) | None => ("it exited immediately", None),
     };

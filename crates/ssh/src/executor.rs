@@ -49,7 +49,8 @@ impl fmt::Debug for Executor {
 }
 
 impl Executor {
-    /// Returns the running program, even if its file has been replaced since it started.
+    /// Returns the running program. On Linux, this works even if its file has been replaced since
+    /// it started.
     pub fn current_program() -> Arc<Self> {
         static CURRENT_PROGRAM: OnceLock<Arc<Executor>> = OnceLock::new();
         let path = if cfg!(target_os = "linux") {

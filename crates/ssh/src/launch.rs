@@ -37,10 +37,15 @@ pub(super) async fn handshake(
         LaunchOutcome::Session(session) => Ok(*session),
         LaunchOutcome::RetryWithTerminal(_) => Err(RemoteError::Become {
             message: format!("switching users on {name} requires a terminal"),
-            hint: Some("run this as that user, or see requiretty in sudoers(5)".to_owned()),
+            hint: Some(
+                "run k3sup-rs as the target user, or turn off requiretty (see sudoers(5))"
+                    .to_owned(),
+            ),
         }),
         LaunchOutcome::Reply(response) => Err(RemoteError::Executor {
-            message: format!("the executor on {name} sent {response:?} instead of a greeting"),
+            message: format!(
+                "the executor on {name} sent {response:?} instead of the protocol greeting"
+            ),
             hint: None,
         }),
     }

@@ -1,8 +1,8 @@
 //! Access to remote hosts: connections, host keys, pushing the executor, and one channel for a
 //! whole play.
 //!
-//! This module only carries [`k3sup_rs_cluster::protocol`] frames and is unaware of playbooks and plans.
-//! [`connect`] turns a [`Target`] into a [`Session`].
+//! This crate only carries [`k3sup_rs_cluster::protocol`] frames and is unaware of playbooks and
+//! plans. [`connect`] turns a [`Target`] into a [`Session`].
 
 mod binaries;
 mod compat;

@@ -30,9 +30,9 @@ impl StartupEvent {
     }
 }
 
-/// Reads until a line with the nonce, or the `n`th occurrence of `prompt`, appears. The prompt
-/// arrives on standard output if there is a terminal, and otherwise on standard error. All other
-/// lines count as diagnostic output.
+/// Reads until a line with the nonce or a password prompt appears. `prompt` holds the prompt's text
+/// and the number of occurrences to wait for. The prompt arrives on standard output if there is a
+/// terminal, and otherwise on standard error. All other lines count as diagnostic output.
 pub(super) async fn read_marker_line(
     pipe: &mut Pipe,
     nonce: &str,

@@ -35,11 +35,11 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time that the host gets to verify the upload and move it into place.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Shell functions shared by both scripts. `sum` prints the SHA-256 of its input, preferring
-/// openssl because older coreutils do not use the CPU's SHA instructions. `mark` prints the stamp
-/// by which a verified `$f` is recognized later (docs/guide/ssh.md, "Integrity checks"): the
-/// boot ID and the file's metadata, which changes on any write. It prints nothing unless both are
-/// available.
+/// Shell functions shared by the scripts. `sum` prints the SHA-256 of its input, preferring openssl
+/// because older coreutils do not use the CPU's SHA instructions. `mark` prints the stamp by which
+/// a verified `$f` is recognized later (docs/guide/ssh.md, "Integrity checks"): the boot ID and the
+/// file's metadata, which changes on any write. It prints nothing unless both are available. `note`
+/// writes the stamp to `$f.ok`.
 macro_rules! functions {
     () => {
         "\
@@ -214,7 +214,8 @@ pub(super) async fn copy_to_local_cache(
     Ok(())
 }
 
-/// Uploads the executor and waits until the host has verified it.
+/// Uploads the executor and waits until the host has verified it. The upload runs without a
+/// terminal (the `false` passed to `Shell::run`). `progress` receives the bytes sent and the total.
 pub(super) async fn push(
     shell: &Shell,
     executor: &Executor,
@@ -328,13 +329,14 @@ fn push_failure(response: &str, errors: &str) -> RemoteError {
             "the received file does not match its checksum",
             "run again; if the error persists, check the host's disk and memory",
         ),
-        _ if errors.contains("No space left") || errors.contains("quota") => {
-            ("no space left on the host", "free space (or inodes) for the login user's ~/.cache")
-        }
+        _ if errors.contains("No space left") || errors.contains("quota") => (
+            "no space left on the host",
+            "free up space (or inodes) on the file system of the login user's ~/.cache",
+        ),
         _ if errors.contains("Read-only file system") => {
-            ("the file system is read-only", "mount it read-write, then run again")
+            ("the file system is read-only", "remount the file system read-write, then run again")
         }
-        _ => ("the host could not write it", "see the host's error output"),
+        _ => ("the host could not write the file", "see the host's error output"),
     };
     RemoteError::Executor {
         message: format!("cannot push the executor: {reason}{errors}"),

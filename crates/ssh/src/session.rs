@@ -63,7 +63,10 @@ impl FrameSession {
                     "the executor on {name} (version {version}) speaks protocol \
                          {protocol}, but this program speaks {PROTOCOL_VERSION}"
                 ),
-                hint: Some("use the same version on both sides".to_owned()),
+                hint: Some(
+                    "use an executor of the same version as k3sup-rs on the control node"
+                        .to_owned(),
+                ),
             });
         }
         Ok(session)

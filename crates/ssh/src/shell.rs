@@ -64,7 +64,9 @@ pub(super) async fn start_executor(
     };
     let push_request =
         push::PushRequest::parse(&response).ok_or_else(|| RemoteError::Executor {
-            message: format!("{name} sent an unexpected response: {response:?}"),
+            message: format!(
+                "{name} sent an unexpected response while starting the executor: {response:?}"
+            ),
             hint: None,
         })?;
     let chosen = options.binaries.choose(name, &options.executor, push_request.platform()).await?;
@@ -85,13 +87,15 @@ pub(super) async fn start_executor(
         LaunchOutcome::RetryWithTerminal(_) => Err(terminal_required_error(name)),
         LaunchOutcome::Reply(_) => Err(RemoteError::Executor {
             message: format!("the executor is missing on {name} right after it was pushed"),
-            hint: Some("is its disk full, or does something delete ~/.cache?".to_owned()),
+            hint: Some(
+                "check whether the host's disk is full or something deletes ~/.cache".to_owned(),
+            ),
         }),
     }
 }
 
-/// Starts the executor. If a terminal turns out to be required, retries on one and records that in
-/// `mode`.
+/// Starts the executor. If a terminal turns out to be required, retries on one (the `true` passed
+/// to `Shell::run`) and records that in `mode`.
 async fn start(
     name: &str,
     shell: &Shell,
@@ -110,6 +114,8 @@ async fn start(
 }
 
 fn terminal_required_error(name: &str) -> RemoteError {
-    let message = format!("{name} still requires a terminal although one was allocated");
+    let message = format!(
+        "privilege escalation on {name} still requires a terminal although one was allocated"
+    );
     RemoteError::Become { message, hint: None }
 }

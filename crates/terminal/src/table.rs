@@ -53,7 +53,8 @@ pub fn boxed(header: &[&str], rows: Vec<Vec<String>>) -> Result<(), Failure> {
     line(&table.to_string())
 }
 
-/// Renders a table without leading padding or trailing whitespace.
+/// Renders a table without leading padding or trailing whitespace. All control characters are
+/// escaped, including colour sequences.
 pub fn render(table: &mut Table) -> String {
     for column in table.column_iter_mut() {
         column.set_padding((0, 3));

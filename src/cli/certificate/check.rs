@@ -75,8 +75,9 @@ pub(super) async fn run(args: Check) -> Result<(), Failure> {
     if expired.is_empty() {
         return Ok(());
     }
-    let message = format!("expired: {}", expired.join(", "));
+    let message = format!("these certificates have expired: {}", expired.join(", "));
     Err(Failure::new(ExitCode::Error, message).hint(
-        "renew them with k3sup-rs certificate rotate; a node also renews them when it starts",
+        "renew the expired certificates with k3sup-rs certificate rotate; a node also \
+             renews its certificates when it starts",
     ))
 }

@@ -25,7 +25,8 @@ pub struct Args {
     passwords: Passwords,
 }
 
-/// Fetches the kubeconfig and saves it.
+/// Fetches the kubeconfig and saves it. The connector does not start stopped lab hosts (`false`)
+/// and reports no progress.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let inventory = args.login.single_server_inventory()?.inventory(&[])?;
     let connector =

@@ -51,7 +51,8 @@ pub struct Args {
     passwords: Passwords,
 }
 
-/// Installs K3s, unless `--skip-install` is set, and fetches the kubeconfig.
+/// Installs K3s, unless `--skip-install` is set, and fetches the kubeconfig. With `--skip-install`,
+/// the connector does not start stopped lab hosts (`false`).
 pub async fn run(args: Args) -> Result<(), Failure> {
     let login_options = args.passwords.ask()?;
     let single_host = args.login.single_server_inventory()?.inventory(&args.k3s.extra_vars)?;
@@ -67,7 +68,8 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         [] => None,
         installed => match adopt::find_cluster(args.login.vars()?, &login_options).await {
             Ok(cluster) => Some(cluster),
-            // An earlier `install` was interrupted.
+            // Every K3s service here was installed by k3sup-rs (`is_own`), so an earlier `install`
+            // was interrupted.
             Err(_) if installed.iter().all(|k3s| k3s.is_own) => None,
             Err(failure) => return Err(failure),
         },

@@ -106,7 +106,8 @@ impl Login {
         Ok(draft)
     }
 
-    /// Opens a session to the only host of `inventory` and gathers its facts.
+    /// Opens a session to the only host of `inventory` and gathers its facts. The connector does
+    /// not start stopped lab hosts (`false`).
     pub(super) async fn session(
         &self,
         inventory: &Inventory,

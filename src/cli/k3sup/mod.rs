@@ -160,7 +160,8 @@ impl InventoryDraft {
     }
 }
 
-/// Runs `up` on the host selected by `run`'s limit and returns the connector for the hosts.
+/// Runs `up` on the host selected by `run`'s limit and returns the connector for the hosts (the
+/// outcome's `reach`).
 async fn up(
     run: &RunArgs,
     inventory: Inventory,

@@ -29,6 +29,7 @@ pub(super) struct KubeconfigSaveArgs {
 
 impl KubeconfigSaveArgs {
     /// Fetches the kubeconfig from the server of `login`, saves it and prints usage instructions.
+    /// Merging does not switch the current context (`false`).
     pub(super) async fn fetch(
         &self,
         inventory: &Inventory,

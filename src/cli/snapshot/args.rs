@@ -227,7 +227,8 @@ impl SnapshotCommonArgs {
         self.target.context(self.output)
     }
 
-    /// Returns the context for an operation that takes the cluster's lock.
+    /// Returns the context for an operation that takes the cluster's lock. With `check`, the
+    /// operation only shows what it would do.
     pub(super) fn locking_context(&self, check: bool, lock: SnapshotLockArgs) -> Context {
         let mut context = self.context();
         context.options.check = check;

@@ -1,4 +1,5 @@
-//! Prints the events and results of snapshot operations as text or JSON.
+//! Prints the events and results of snapshot operations as text or JSON. A snapshot's `place` is
+//! the name of the server that has it, or `s3`.
 
 use k3sup_rs_core::error::Failure;
 use serde_json::{Value as Json, json};

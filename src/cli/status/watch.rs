@@ -82,7 +82,7 @@ fn text(frame: &StatusFrame) -> String {
     let loads = loads(&frame.hosts);
     match &frame.cluster {
         Some(view) => format!("{time}\n\n{}", cluster::watch_status(view, &loads, frame.at_unix_s)),
-        None => format!("{time}\n\nno server answers\n\n{loads}"),
+        None => format!("{time}\n\nno server answers the status request\n\n{loads}"),
     }
 }
 

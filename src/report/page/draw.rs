@@ -134,7 +134,7 @@ pub(super) fn timeline(runs: &[RunRecord]) -> String {
 }
 
 /// Draws a bar for each failure, showing the longest time that any client went without an
-/// acknowledged write.
+/// acknowledged write. `led` means that an affected host was the leader.
 pub(super) fn outages(failures: &[Outage]) -> String {
     const LEFT: usize = 300;
     const HEIGHT: usize = 26;

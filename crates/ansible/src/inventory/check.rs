@@ -1,4 +1,5 @@
-//! Validates an inventory: errors for invalid settings, warnings for likely mistakes.
+//! Validates an inventory: errors for invalid settings, warnings for likely mistakes. A `mark` is
+//! the source position (file, line and column) that a diagnostic points to.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +46,9 @@ pub(super) fn read_cluster_settings(
             }
             // Many Kubernetes playbooks use this variable for the cluster domain: `cluster.local`.
             None if text.contains('.') => {
-                let message = format!("`{text}` is a domain, not the name of a cluster");
+                let message = format!(
+                    "`cluster_name` is `{text}`, which is a domain, not the name of a cluster"
+                );
                 let hint = format!("using `{CLUSTER_NAME_DEFAULT}` as the cluster name");
                 warnings.push(mark.finding(message).hint(hint));
             }
@@ -222,6 +225,9 @@ pub(super) fn check_role_groups(
     }
     let has_role = inventory.hosts.iter().any(|host| host.role.is_some());
     if let (None, true, Some(host)) = (server_group_mark, has_role, inventory.hosts.first()) {
-        warnings.push(host.mark.finding(format!("no group `{}`", role_group(Role::Server))));
+        warnings.push(host.mark.finding(format!(
+            "the inventory assigns roles but has no group `{}`",
+            role_group(Role::Server)
+        )));
     }
 }

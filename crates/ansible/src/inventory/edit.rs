@@ -47,7 +47,8 @@ impl Inventory {
         };
         if let Some(mark) = host.marks.get("node_ip") {
             return Err(format!(
-                "{mark}: {name} sets node_ip: change it there, along with ansible_host"
+                "{mark}: {name} sets node_ip, so its address must be changed in the \
+                     inventory: change it there, along with ansible_host"
             ));
         }
         match &mut host.connection {

@@ -1,4 +1,7 @@
 //! Merges the variables of a host in Ansible's order of precedence.
+//!
+//! The `secret` argument of `add_entries` makes all the entries secret, as for an encrypted file.
+//! The entries of an encrypted inventory file are secret even when it is `false`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -15,7 +18,9 @@ use super::source::{InventoryDocument, InventorySources, VarsFiles};
 use super::tree::{ALL, GroupTree, RawHost, check_variable_names};
 use crate::template::{Var, Vars};
 
-/// A host whose variables are merged but not yet validated.
+/// A host whose variables are merged but not yet validated. `mark` is the position (file, line and
+/// column) where the host first appears, and `marks` holds the position of each variable's
+/// definition.
 pub(super) struct UnvalidatedHost {
     pub(super) name: String,
     pub(super) mark: SourcePosition,

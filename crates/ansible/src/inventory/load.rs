@@ -49,7 +49,7 @@ pub struct InventoryRequest {
     pub extra: ExtraVars,
     /// The playbook directory, whose `group_vars` and `host_vars` are also loaded.
     pub playbook_dir: Option<PathBuf>,
-    /// The intended use of the hosts.
+    /// The intended use of the hosts, which determines how strictly the inventory is validated.
     pub need: ValidationLevel,
     /// Access to the control node for templates, including vault passwords.
     pub outside: Option<Arc<dyn LookupContext>>,
@@ -373,7 +373,8 @@ impl InventoryLoader {
                 std::iter::once(name).chain(&file_names).filter_map(|file| unmatched.remove(file));
             let Some(path) = paths.next() else { continue };
             for other in paths {
-                let message = format!("is ignored because {} also exists", path.display());
+                let message =
+                    format!("this file is ignored because {} also exists", path.display());
                 let mark = SourcePosition::new(other.display().to_string(), 1, 1);
                 self.warnings
                     .push(mark.finding(message).hint("Ansible also reads only the first match"));
@@ -434,7 +435,10 @@ fn parse_inventory_text(
         YAML_EXTENSIONS.contains(&extension.to_ascii_lowercase().as_str())
     });
     if extension == Some("toml") {
-        return unsupported("TOML inventories are not supported", "write it as YAML or INI");
+        return unsupported(
+            "TOML inventories are not supported",
+            "write the inventory as YAML or INI",
+        );
     }
     let read_ini = || match ini::parse(name, text, known_groups) {
         Ok(document) => (Some(document), Vec::new()),

@@ -1,5 +1,8 @@
 //! Dynamic inventory programs, which print JSON: `PROGRAM --list`, plus `PROGRAM --host NAME` if
 //! the list has no host variables.
+//!
+//! A `mark` is the source position shown in diagnostics. Here it is always line 1 of the program
+//! file.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

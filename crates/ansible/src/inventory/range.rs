@@ -16,7 +16,7 @@ pub(super) fn expand(text: &str) -> Result<Vec<String>, (String, usize)> {
         let (inside, after) = range.split_once(']').ok_or_else(|| range_error("`]` is missing"))?;
         let items = items(inside).map_err(|reason| range_error(&reason))?;
         if names.len().saturating_mul(items.len()) > HOSTS_MAX {
-            return Err(range_error(&format!("more than {HOSTS_MAX} hosts")));
+            return Err(range_error(&format!("it expands to more than {HOSTS_MAX} hosts")));
         }
         names = names
             .iter()
@@ -53,7 +53,7 @@ fn items(inside: &str) -> Result<Vec<String>, String> {
     // As in Ansible, a range without a first number starts at 0.
     let first = if first.is_empty() { "0" } else { first };
     if last.is_empty() {
-        return Err("the last item is missing".to_owned());
+        return Err("the last item of the range is missing".to_owned());
     }
     match (letter(first), letter(last)) {
         (Some(a), Some(z)) if a.is_ascii_lowercase() == z.is_ascii_lowercase() => {
@@ -63,7 +63,10 @@ fn items(inside: &str) -> Result<Vec<String>, String> {
             Ok((a..=z).step_by(step).map(String::from).collect())
         }
         (None, None) => expand_numbers(first, last, step),
-        _ => Err(format!("`{first}` and `{last}` are not of the same kind")),
+        _ => Err(format!(
+            "`{first}` and `{last}` are not of the same kind: use two numbers, or two letters \
+             of the same case"
+        )),
     }
 }
 
@@ -92,7 +95,7 @@ fn expand_numbers(first: &str, last: &str, step: usize) -> Result<Vec<String>, S
         return Err(format!("`{first}` comes after `{last}`"));
     }
     if (to - from) / step >= HOSTS_MAX {
-        return Err(format!("more than {HOSTS_MAX} hosts"));
+        return Err(format!("it expands to more than {HOSTS_MAX} hosts"));
     }
     let width = if padded { first.len() } else { 0 };
     Ok((from..=to).step_by(step).map(|number| format!("{number:0width$}")).collect())

@@ -51,7 +51,9 @@ pub(super) fn read(text: &str, args: &mut SshArgs) -> Result<(), String> {
             }
             "-4" => ("addressfamily".to_owned(), "inet".to_owned()),
             "-6" => ("addressfamily".to_owned(), "inet6".to_owned()),
-            "-A" => return Err("`-A`: the SSH agent is never forwarded".to_owned()),
+            "-A" => {
+                return Err("`-A` is not supported: the SSH agent is never forwarded".to_owned());
+            }
             other => {
                 let truncated_flag: String = other.chars().take(20).collect();
                 return Err(format!(

@@ -186,7 +186,7 @@ impl GroupTree {
         if let Some(host) = self.index.get(&name).copied().and_then(|i| self.hosts.get_mut(i)) {
             host.vars.extend_from_slice(vars);
         } else if self.hosts.len() >= HOSTS_MAX {
-            return Err(mark.finding(format!("more than {HOSTS_MAX} hosts")));
+            return Err(mark.finding(format!("the inventory has more than {HOSTS_MAX} hosts")));
         } else {
             self.index.insert(name.clone(), self.hosts.len());
             self.hosts.push(RawHost { name, mark: mark.clone(), vars: vars.to_vec() });

@@ -1,4 +1,9 @@
 //! Converts host facts to variables with Ansible's names.
+//!
+//! Four variables are specific to this program. `executor_cache` and `executor_sha256` are the
+//! directory and hash of the executor, the copy of this program that runs tasks on the host.
+//! `is_root` tells whether the effective user is root. `lab_root` is the directory that contains
+//! all files of a lab host (a host simulated on the control node), and is null on real hosts.
 
 mod files;
 

@@ -25,8 +25,8 @@ pub(super) fn query_command(argv: &[&str]) -> Read {
     Read::Command(command(argv, QUERY_TIMEOUT_MS))
 }
 
-/// Returns a command that changes the host. A non-zero exit status is an error and skips the
-/// remaining changes.
+/// Returns a command that changes the host. It is `strict`: a non-zero exit status is an error and
+/// skips the remaining changes.
 pub(super) fn change_command(argv: &[&str]) -> CommandSpec {
     CommandSpec { strict: true, ..command(argv, CHANGE_TIMEOUT_MS) }
 }

@@ -42,7 +42,7 @@ impl HostState {
         reads
     }
 
-    /// Drops the results of the reads for which `stale` returns true.
+    /// Drops the results of the reads for which `is_stale` returns true.
     pub fn forget(&mut self, mut is_stale: impl FnMut(&Read) -> bool) {
         self.results.retain(|read, _| !is_stale(read));
     }
@@ -72,7 +72,8 @@ impl HostState {
         }
     }
 
-    /// Follows the links at `path` and returns the resolved path and its metadata.
+    /// Follows the links at `path` and returns the resolved path and its metadata. With `hash`, the
+    /// metadata of a regular file includes its SHA-256 hash.
     pub(super) fn resolve_links(
         &self,
         path: &str,
@@ -122,7 +123,8 @@ impl HostState {
     }
 }
 
-/// Returns the read for a path itself, without following a link.
+/// Returns the read for a path itself, without following a link. With `hash`, the host also
+/// computes the SHA-256 hash of a regular file.
 pub(super) fn path_read(path: &str, hash: bool) -> Read {
     Read::Path { path: path.to_owned(), follow: false, hash }
 }

@@ -129,7 +129,7 @@ impl WaitCondition {
                 let table = String::from_utf8_lossy(table.as_deref().unwrap_or_default());
                 match count_connections(&table, *port, except) {
                     0 => Ok(()),
-                    count => Err(format!("there are {count} connections")),
+                    count => Err(format!("{count} connection(s) to the port are still open")),
                 }
             }
             (Self::Rebooted { boot }, ReadResult::File(Some(current_boot))) => {
@@ -139,7 +139,7 @@ impl WaitCondition {
             (Self::Succeeds, ReadResult::Output(output)) if output.status == 0 => Ok(()),
             (Self::Succeeds, ReadResult::Output(output)) => {
                 let stderr = String::from_utf8_lossy(&output.stderr);
-                Err(format!("the command exits with status {}: {}", output.status, stderr.trim()))
+                Err(format!("the command exited with status {}: {}", output.status, stderr.trim()))
             }
             (Self::Ready, ReadResult::Ready(readiness)) => readiness.clone(),
             (Self::Reachable(wanted), ReadResult::Reachable(actual)) if wanted == actual => Ok(()),

@@ -27,12 +27,12 @@ pub fn describe(change: &Change) -> String {
             format!("run {}", shell_words::join(command.argv.iter().map(String::as_str)))
         }
         Change::Service { name, action, .. } => format!("{} {name}", action.verb()),
-        Change::ReloadUnits => "reload the units".to_owned(),
+        Change::ReloadUnits => "reload the service units".to_owned(),
         Change::HardLink { path, target } => format!("hard-link {path} to {target}"),
         Change::SetTimes { path, .. } => format!("set the timestamps of {path}"),
         Change::Http(request) => match &request.save {
             Some(save) => format!("download {} to {}", request.url, save.path),
-            None => format!("send a {} to {}", request.method, request.url),
+            None => format!("send a {} request to {}", request.method, request.url),
         },
         Change::Packages { names, action: PackageAction::Install, .. } => {
             format!("install {}", names.join(", "))

@@ -56,7 +56,8 @@ impl KeywordValue for f64 {
     }
 }
 
-/// Evaluates a keyword with `vars`. Returns `default` if the keyword is unset or omitted.
+/// Evaluates a keyword with `vars`. `Setting::Is` holds a literal value, and `Setting::Asked` a
+/// template. Returns `default` if the keyword is unset or omitted.
 pub fn eval_keyword<T: KeywordValue>(
     engine: &Engine,
     setting: Option<&Setting<T>>,

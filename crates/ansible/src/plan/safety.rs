@@ -107,7 +107,8 @@ fn check_removal(view: &ClusterView, member_id: &str) -> Option<SafetyFinding> {
         return None;
     }
     let message = format!(
-        "removing {} would leave {remaining} healthy of {} voters, {needed} are needed",
+        "removing {} would leave {remaining} healthy of {} voters, but {needed} are \
+             needed for quorum",
         member.name,
         voters.saturating_sub(1)
     );

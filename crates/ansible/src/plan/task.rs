@@ -72,7 +72,8 @@ impl PlannedTask {
     }
 }
 
-/// Renders all arguments of `task`, including those that a template supplies as a mapping.
+/// Renders all arguments of `task`, including those that a template supplies as a mapping
+/// (`more_args`). Fails if any of them cannot be rendered.
 pub fn prepare_task(
     engine: &Engine,
     task: &Task,
@@ -205,10 +206,9 @@ fn all_true(data: &Json) -> Result<bool, TemplateError> {
         _ => Err(TemplateError {
             kind: ErrorKind::Other,
             line: None,
-            message:
-                "it is untrusted data, such as a host's output, which is never evaluated as an \
-                      expression; write the condition in the task"
-                    .to_owned(),
+            message: "the value is untrusted data, such as a host's output, which is never \
+                     evaluated as an expression; write the condition in the task"
+                .to_owned(),
         }),
     }
 }

@@ -1,5 +1,9 @@
 //! Task files. Imports are parsed immediately. Includes are parsed in advance where possible and
 //! expanded when a host reaches them.
+//!
+//! A task's `later` field holds the include that it expands to, and the include's `ahead` field
+//! holds the tasks that were parsed in advance. `once` lists the dependency roles that a play runs
+//! only once, and `place` is the location of a task's file, with the chain of files that led to it.
 
 use std::sync::Arc;
 
@@ -63,7 +67,7 @@ impl TaskParser<'_> {
         mark: &SourcePosition,
     ) -> Option<Vec<TaskItem>> {
         if self.file_stack.len() >= DEPTH_MAX {
-            let message = format!("files import each other more than {DEPTH_MAX} deep");
+            let message = format!("task files import each other more than {DEPTH_MAX} deep");
             self.diagnostics.add(mark.finding(message));
             return None;
         }
@@ -221,7 +225,7 @@ pub fn expand_include(
         _ => {}
     }
     if task.place.chain().count() > INCLUDES_MAX {
-        return Err(format!("files include each other more than {INCLUDES_MAX} deep"));
+        return Err(format!("task files include each other more than {INCLUDES_MAX} deep"));
     }
     let mut parser = TaskParser::new(source, Arc::clone(&task.place));
     parser.module_defaults.clone_from(&include.module_defaults);

@@ -22,8 +22,8 @@ pub(super) struct InlineArgs {
     pub(super) rest: String,
 }
 
-/// Extracts the `key=value` pairs from `text`. For a `command`, only the known arguments are
-/// extracted.
+/// Extracts the `key=value` pairs from `text`. With `is_command`, only the arguments in
+/// `COMMAND_ARGS` are extracted.
 pub(super) fn read(text: &str, is_command: bool) -> Result<InlineArgs, &'static str> {
     let mut line = InlineArgs::default();
     let mut from = 0;

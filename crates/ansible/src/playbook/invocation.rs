@@ -119,8 +119,9 @@ impl TaskParser<'_> {
         None
     }
 
-    /// Parses the module's arguments from a mapping or a line, plus `args`, on top of the module
-    /// defaults.
+    /// Parses the module's arguments from a mapping or a line, plus the task's `args` keyword
+    /// (`args_entry`), on top of the module defaults. A template that supplies the arguments as a
+    /// mapping is stored in `more_args`, and required arguments are then not checked here.
     pub(super) fn args(
         &mut self,
         task: &mut Task,

@@ -113,7 +113,7 @@ pub(super) const LOOKUPS: &[&str] = &[
 
 /// Unsupported Ansible keywords, each with an alternative to suggest.
 pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
-    ("debugger", "use -v and the debug module"),
+    ("debugger", "the task debugger is not available: use -v and the debug module"),
     ("include", "use import_tasks or include_tasks, as Ansible requires since 2.16"),
 ];
 

@@ -58,8 +58,11 @@ impl PlaybookParser<'_> {
             }
             _ => {
                 self.diagnostics.push(
-                    root.finding(format!("a playbook is a list of plays, found {}", root.kind()))
-                        .hint("start with `- name: …` and `hosts: …`"),
+                    root.finding(format!(
+                        "a playbook must be a list of plays, found {}",
+                        root.kind()
+                    ))
+                    .hint("start with `- name: …` and `hosts: …`"),
                 );
                 Vec::new()
             }

@@ -1,4 +1,8 @@
 //! Parses a YAML tree into a play.
+//!
+//! A play's three `sections` are `pre_tasks`, the roles followed by `tasks`, and `post_tasks`. A
+//! `WaveSize` is the size of one `serial` batch. `Setting::Is` holds a literal value, and
+//! `Setting::Asked` a template that is evaluated at run time.
 
 use std::sync::Arc;
 
@@ -67,7 +71,8 @@ pub(super) fn play(parser: &mut TaskParser<'_>, node: &Node) -> Play {
 }
 
 /// Reports notifications that match no handler, which would otherwise be lost silently. Skips the
-/// check if some handlers are known only at run time.
+/// check if some handlers are known only at run time, because an include (`later`) could not be
+/// parsed in advance (`ahead`).
 fn check_notifications(diagnostics: &mut DiagnosticCollector, play: &Play) {
     let program = PlayProgram::ahead(play);
     let included = program.tasks().filter_map(|step| step.task.later.as_ref());
@@ -188,7 +193,9 @@ fn is_free_strategy(diagnostics: &mut DiagnosticCollector, value: &Node) -> bool
         // Mitogen only speeds up Ansible, so use the equivalent plain strategy.
         name if name.starts_with("mitogen_") => name != "mitogen_linear",
         _ => {
-            diagnostics.add(value.finding("the strategies are `linear`, `free` and `host_pinned`"));
+            diagnostics.add(value.finding(
+                "unknown `strategy`: the strategies are `linear`, `free` and `host_pinned`",
+            ));
             false
         }
     }
@@ -225,7 +232,8 @@ fn parse_percentage(diagnostics: &mut DiagnosticCollector, entry: &Entry) -> Opt
     };
     let percent = percent.filter(|percent| (0.0..=100.0).contains(percent));
     if percent.is_none() {
-        diagnostics.add(entry.value.finding(format!("`{}` must be 0 to 100", entry.key)));
+        diagnostics
+            .add(entry.value.finding(format!("`{}` must be 0 to 100 (a percentage)", entry.key)));
     }
     percent.map(Setting::Is)
 }

@@ -2,6 +2,10 @@
 //!
 //! Blocks are represented as scopes on each step, so that all hosts can execute one list in
 //! lockstep.
+//!
+//! A task's `later` field holds the include that it expands to when a host reaches it, and the
+//! include's `ahead` field holds the tasks that were parsed in advance. A task's `place` is the
+//! location of its file, including its role.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};

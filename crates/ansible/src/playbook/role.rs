@@ -153,7 +153,7 @@ impl TaskParser<'_> {
         if !reference.is_literal() {
             let message = "the name of a role must not be a template here";
             self.diagnostics
-                .add(mark.finding(message).hint("use include_role for a templated name"));
+                .add(mark.finding(message).hint("use `include_role` for a templated role name"));
             return None;
         }
         let Some(path) = self.role_path(&reference.name) else {
@@ -233,7 +233,8 @@ impl TaskParser<'_> {
         Block { role: Some(role), ..Block::with_body(mark.clone(), Inherited::default(), body) }
     }
 
-    /// Parses the tasks in a role's file. Only `main` is optional.
+    /// Parses the tasks in the file `name` of the role at `path`. `kind` is the subdirectory,
+    /// `tasks` or `handlers`. Without a `name`, reads `main`, which may be missing.
     fn parse_role_tasks(
         &mut self,
         path: &str,

@@ -68,7 +68,8 @@ impl TaskParser<'_> {
         None
     }
 
-    /// Reads the variables in a role's file, or in all files of a directory of that name.
+    /// Reads the variables in a role's file, or in all files of a directory of that name. `kind` is
+    /// the subdirectory, `defaults` or `vars`.
     pub(super) fn read_role_vars(
         &mut self,
         path: &str,

@@ -45,6 +45,6 @@ pub trait PlaybookSource {
     /// explains why it was not found and what to install.
     fn module(&self, name: &str, location: &TaskLocation) -> Result<String, String> {
         let _ = location;
-        Err(format!("`{name}` is not built in"))
+        Err(format!("the module `{name}` is not built in"))
     }
 }

@@ -19,7 +19,9 @@ const RETRIES_DEFAULT: u32 = 3;
 /// The polling interval for a background task, in seconds (Ansible's default).
 const POLL_SECONDS_DEFAULT: u32 = 15;
 
-/// Parses tasks, collecting diagnostics and tracking the files being read.
+/// Parses tasks, collecting diagnostics and tracking the files being read. For an include or a
+/// templated module name, it sets `Task::later`, which defers the expansion until a host reaches
+/// the task.
 pub(super) struct TaskParser<'a> {
     pub(super) diagnostics: DiagnosticCollector,
     pub(super) source: &'a dyn PlaybookSource,

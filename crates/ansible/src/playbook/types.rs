@@ -221,7 +221,7 @@ pub struct Task {
     /// Conditions that override whether the task failed.
     pub failed_when: Option<Vec<SpannedText>>,
     /// The time limit of a background task (`async`) and its polling interval (`poll`), in seconds.
-    /// 0 means never.
+    /// An `async` of 0 runs the task normally, and a `poll` of 0 starts it without waiting for it.
     pub background: Option<(Setting<u32>, Setting<u32>)>,
     /// The location of the task.
     pub place: Arc<TaskLocation>,

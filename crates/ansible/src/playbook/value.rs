@@ -54,7 +54,7 @@ impl DiagnosticCollector {
         }
     }
 
-    /// Reports an unknown key, suggesting the closest of `known`.
+    /// Reports an unknown key, suggesting the closest of `known_keys`.
     pub(super) fn unknown_key<'a>(
         &mut self,
         entry: &Entry,
@@ -64,8 +64,10 @@ impl DiagnosticCollector {
         let diagnostic = entry.key_mark.finding(format!("unknown {description} `{}`", entry.key));
         self.add(match did_you_mean(&entry.key, known_keys.clone()) {
             Some(suggestion) => diagnostic.hint(format!("did you mean `{suggestion}`?")),
-            None => diagnostic
-                .hint(format!("known: {}", known_keys.into_iter().collect::<Vec<_>>().join(", "))),
+            None => diagnostic.hint(format!(
+                "valid keys: {}",
+                known_keys.into_iter().collect::<Vec<_>>().join(", ")
+            )),
         });
     }
 

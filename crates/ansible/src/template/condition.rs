@@ -25,7 +25,11 @@ pub(super) fn is_truthy(value: &Value) -> Result<bool, TemplateError> {
         ValueKind::Seq | ValueKind::Map | ValueKind::Iterable | ValueKind::Bytes => {
             Ok(value.len() != Some(0))
         }
-        _ => Err(TemplateError::new(ErrorKind::Other, "the condition is not a plain value")),
+        _ => Err(TemplateError::new(
+            ErrorKind::Other,
+            "the condition is not a plain value: expected a boolean, number, string, list or \
+             mapping",
+        )),
     }
 }
 

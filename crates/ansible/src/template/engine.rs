@@ -81,7 +81,7 @@ impl Engine {
             if !is_safe_name(name) {
                 return Err(Error::new(
                     minijinja::ErrorKind::InvalidOperation,
-                    format!("the template name {name:?} leaves the directory of templates"),
+                    format!("the template name {name:?} points outside the template directory"),
                 ));
             }
             let source = load(name)
@@ -380,8 +380,10 @@ pub(super) fn evaluate_or_undefined(
     }
 }
 
-/// Runs `work` on `text`. If it fails because a project plugin is not loaded or a lenient rewrite
-/// is needed, retries with the plugin or the rewrite.
+/// Runs `operation` on `text`, which is a bare expression if `is_expression` is set and a whole
+/// template otherwise. If it fails because a project plugin is not loaded or a lenient rewrite is
+/// needed, retries with the plugin or the rewrite. A lenient rewrite emulates Python behaviour that
+/// the engine lacks, such as `%` formatting and mutable lists.
 fn retry_with_rewrites<T>(
     scope: &TemplateScope,
     text: &str,
@@ -518,7 +520,7 @@ fn render_once(scope: &TemplateScope, text: &str) -> Result<String, TemplateErro
         .map_err(|_| TemplateError::new(ErrorKind::Other, "the output is not UTF-8"))
 }
 
-/// Converts the result of a finished run.
+/// Converts `value` to JSON and records whether evaluating it read a secret.
 fn evaluated(scope: &TemplateScope, value: &Value) -> Result<EvaluatedValue, TemplateError> {
     let value = to_json(value).map_err(|error| scope.state.explain(&error))?;
     finish(scope, EvaluatedValue { value, secret: scope.state.is_secret() })

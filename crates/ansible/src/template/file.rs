@@ -54,7 +54,8 @@ pub(super) fn render(
     })
 }
 
-/// Makes `env` load templates from the role, the playbook's directory and `directory`.
+/// Makes `env` load templates from the role, the playbook's directory and `directory`. Does nothing
+/// if the variables have no access to the control node's files (`Vars::outside`).
 fn set_search_loader(env: &mut Environment<'static>, scope: TemplateScope, directory: String) {
     let Some(system) = scope.vars.outside().cloned() else { return };
     let syntax = env.syntax().clone();

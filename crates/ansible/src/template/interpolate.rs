@@ -17,7 +17,8 @@ use super::tokens::{TextEdit, apply_edits, spanned_tokens};
 use super::trust::Trust;
 use super::vars::Var;
 
-/// Surrounds the number of an operand while the rest of the text is rendered.
+/// The delimiter around an operand's index, which stands in for the operand while the rest of the
+/// text is rendered.
 const MARKER: char = '\u{f8ff}';
 
 /// Evaluates the expression that the template `text` produces.

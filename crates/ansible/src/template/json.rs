@@ -76,9 +76,10 @@ fn convert(value: &Value, depth: usize) -> Result<Json, Error> {
             }
             Ok(Json::Object(map))
         }
-        ValueKind::Plain | ValueKind::Invalid => {
-            Err(Error::new(ErrorKind::InvalidOperation, "the value is not plain data"))
-        }
+        ValueKind::Plain | ValueKind::Invalid => Err(Error::new(
+            ErrorKind::InvalidOperation,
+            "the value is not plain data, so it cannot be converted to JSON",
+        )),
         ValueKind::Bytes => Ok(Json::String(value.to_string())),
         _ => serde_json::to_value(value)
             .map_err(|error| Error::new(ErrorKind::BadSerialization, error.to_string())),

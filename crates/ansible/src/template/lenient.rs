@@ -89,7 +89,8 @@ pub(super) fn double_backslashes(text: &str, syntax: &SyntaxConfig) -> Option<St
     apply_edits(text, edits)
 }
 
-/// Rewrites the operand of a `default`, `defined` or `undefined` that starts at the token `at`.
+/// Rewrites the operand of the `default` filter or the `defined` or `undefined` test whose `|` or
+/// `is` is the token `at`.
 fn rewrite_default_operand(text: &str, tokens: &[SpannedToken<'_>], at: usize) -> Option<TextEdit> {
     let word = |index: usize| match &tokens.get(index)?.token {
         Token::Ident(word) => Some(*word),
@@ -114,8 +115,8 @@ fn rewrite_default_operand(text: &str, tokens: &[SpannedToken<'_>], at: usize) -
     wrap_in_attempt(text, tokens, operand_start(tokens, last)?, last)
 }
 
-/// Rewrites an argument or a `set` value after the token `at`, which may be undefined as long as it
-/// is not used.
+/// Rewrites an argument or a `set` value after the token at `index`, which may be undefined as long
+/// as it is not used.
 fn rewrite_passed_value(text: &str, tokens: &[SpannedToken<'_>], index: usize) -> Option<TextEdit> {
     let starts_operand = matches!(
         tokens.get(index)?.token,
@@ -145,7 +146,7 @@ fn wrap_in_attempt(
     Some(TextEdit { start, end, text: format!("{ATTEMPT}({source}, {{{}}})", names.join(", ")) })
 }
 
-/// Rewrites a `'…' % operand` or `name % (a, b)` that starts at the token `at`.
+/// Rewrites a `'…' % operand` or `name % (a, b)` that starts at the token at `index`.
 fn rewrite_percent(text: &str, tokens: &[SpannedToken<'_>], index: usize) -> Option<TextEdit> {
     let format = tokens.get(index)?;
     let has_tuple = || {
@@ -164,7 +165,7 @@ fn rewrite_percent(text: &str, tokens: &[SpannedToken<'_>], index: usize) -> Opt
     Some(TextEdit { start: format.start, end: tokens.get(last)?.end, text })
 }
 
-/// Rewrites `f(…).pop`, where the list has no name. `at` is the index of the dot.
+/// Rewrites `f(…).pop`, where the list has no name. `index` is the position of the dot.
 fn rewrite_pop(text: &str, tokens: &[SpannedToken<'_>], index: usize) -> Option<TextEdit> {
     let [close, dot, name] = tokens.get(index.checked_sub(1)?..=index + 1)? else { return None };
     let (Token::ParenClose, Token::Dot, Token::Ident("pop")) =
@@ -176,7 +177,7 @@ fn rewrite_pop(text: &str, tokens: &[SpannedToken<'_>], index: usize) -> Option<
     Some(TextEdit { start, end, text: format!("{TO_MUTABLE}({})", text.get(start..end)?) })
 }
 
-/// Rewrites `operand - operand`. `at` is the index of the minus sign.
+/// Rewrites `operand - operand`. `index` is the position of the minus sign.
 fn rewrite_minus(text: &str, tokens: &[SpannedToken<'_>], index: usize) -> Option<TextEdit> {
     if !matches!(tokens.get(index)?.token, Token::Minus) {
         return None;
@@ -189,7 +190,7 @@ fn rewrite_minus(text: &str, tokens: &[SpannedToken<'_>], index: usize) -> Optio
     Some(TextEdit { start, end, text: format!("{MINUS}({left}, {right})") })
 }
 
-/// Returns the variables in `pieces`: identifiers that are not attributes, filters, tests or
+/// Returns the variables in `tokens`: identifiers that are not attributes, filters, tests or
 /// argument names.
 fn names<'a>(tokens: &[SpannedToken<'a>]) -> Vec<&'a str> {
     let mut variables = Vec::new();

@@ -57,7 +57,7 @@ pub trait LookupContext: fmt::Debug + Send + Sync {
 
     /// Reads a file. Returns `None` if it does not exist.
     fn read(&self, path: &Path) -> Result<Option<Vec<u8>>, String> {
-        Err(format!("{} cannot be read here", path.display()))
+        Err(format!("{} cannot be read here: this template has no access to files", path.display()))
     }
 
     /// Returns the metadata of a path, or `None` if it does not exist.
@@ -80,7 +80,10 @@ pub trait LookupContext: fmt::Debug + Send + Sync {
     /// Writes a file that only its owner can read, creating its directories.
     fn write(&self, path: &Path, text: &str) -> Result<(), String> {
         let _ = text;
-        Err(format!("{} cannot be written here", path.display()))
+        Err(format!(
+            "{} cannot be written here: this template has no access to files",
+            path.display()
+        ))
     }
 
     /// Returns the value of an environment variable.
@@ -92,18 +95,20 @@ pub trait LookupContext: fmt::Debug + Send + Sync {
     /// Runs a shell command and returns its output. Fails if the command fails.
     fn run(&self, command: &str) -> Result<String, String> {
         let _ = command;
-        Err("commands cannot be run here".to_owned())
+        Err("this template is not allowed to run commands".to_owned())
     }
 
     /// Sends `request` and returns the response body.
     fn fetch(&self, request: &UrlLookupRequest) -> Result<Vec<u8>, String> {
-        Err(format!("{} cannot be fetched here", request.url))
+        Err(format!("cannot fetch {}: this template has no access to the network", request.url))
     }
 
     /// Fills `bytes` with random data.
     fn random(&self, bytes: &mut [u8]) -> Result<(), String> {
         let _ = bytes;
-        Err("random numbers are not available here".to_owned())
+        Err("random numbers are not available here: this template has no access to the \
+             control node"
+            .to_owned())
     }
 
     /// Returns the current time with the local UTC offset.
@@ -126,6 +131,6 @@ pub trait LookupContext: fmt::Debug + Send + Sync {
         named: &Map<String, Json>,
     ) -> Result<Json, String> {
         let _ = (kind, arguments, named);
-        Err(format!("the plugin `{name}` cannot run here"))
+        Err(format!("cannot run the plugin `{name}`: this template has no access to plugins"))
     }
 }

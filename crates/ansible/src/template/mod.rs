@@ -6,7 +6,7 @@
 //! result records whether rendering read a secret.
 //!
 //! Templates access the control node (files, the environment, commands, vault passwords, the time)
-//! through an [`LookupContext`], which their variables carry.
+//! through a [`LookupContext`], which their variables carry.
 //!
 //! One difference from Ansible: a condition that is a string resembling a boolean is an error here,
 //! where Ansible reports that it must be a boolean.

@@ -89,12 +89,15 @@ impl Object for MutableList {
                     resolve_index(index.unwrap_or(-1), length).filter(|index| *index < length);
                 return index
                     .map(|index| items.remove(index))
-                    .ok_or_else(|| invalid("the list has no such item"));
+                    .ok_or_else(|| invalid("cannot pop: the list has no such item"));
             }
             "remove" => {
                 let (item,): (&Value,) = from_args(args)?;
                 let index = items.iter().position(|existing| existing == item);
-                items.remove(index.ok_or_else(|| invalid("the item is not in the list"))?);
+                items.remove(
+                    index
+                        .ok_or_else(|| invalid("cannot remove the item: it is not in the list"))?,
+                );
             }
             "reverse" => items.reverse(),
             "sort" => items.sort(),
@@ -164,7 +167,9 @@ impl Object for MutableMapping {
                 let mut pairs = self.0.lock();
                 match pairs.iter().position(|(existing, _)| existing == key) {
                     Some(index) => Ok(pairs.remove(index).1),
-                    None => default.ok_or_else(|| invalid("the mapping has no such key")),
+                    None => {
+                        default.ok_or_else(|| invalid("cannot pop: the mapping has no such key"))
+                    }
                 }
             }
             "clear" => {

@@ -71,7 +71,7 @@ fn mutated_names<'a>(tokens: &[SpannedToken<'a>]) -> BTreeSet<&'a str> {
     names
 }
 
-/// Returns the edits that wrap the value assigned by the `=` at `at`, if it is a literal or if
+/// Returns the edits that wrap the value assigned by the `=` at `index`, if it is a literal or if
 /// `set` assigns it to one of `names`.
 fn wrap_assigned_value(
     text: &str,

@@ -57,7 +57,8 @@ pub(super) fn current_scope() -> Result<TemplateScope, Error> {
 /// Returns the current template's access to the control node.
 pub(super) fn lookup_context() -> Result<Arc<dyn LookupContext>, Error> {
     current_scope()?.vars.outside().cloned().ok_or_else(|| {
-        let reason = "files, commands and the network are not available here";
+        let reason = "files, commands and the network are not available here: this template has no \
+             access to the control node";
         Error::new(minijinja::ErrorKind::InvalidOperation, reason)
     })
 }
@@ -134,7 +135,8 @@ impl std::fmt::Debug for TemplateScope {
 }
 
 impl TemplateScope {
-    /// Runs `work` with this scope as the current one for the functions and filters in `source`.
+    /// Runs `operation` with this scope as the current one for the functions and filters in
+    /// `source`.
     pub(super) fn with_current<T>(&self, source: &str, operation: impl FnOnce() -> T) -> T {
         ACTIVE_SCOPES.with_borrow_mut(|scopes| scopes.push((self.clone(), source.to_owned())));
         let result = operation();
@@ -142,7 +144,7 @@ impl TemplateScope {
         result
     }
 
-    /// Runs `work` with separate render state, to determine the trust of its result alone.
+    /// Runs `operation` with separate render state, to determine the trust of its result alone.
     pub(super) fn with_trust_tracking<T>(
         &self,
         operation: impl FnOnce(&Self) -> Result<T, TemplateError>,

@@ -38,13 +38,13 @@ pub(super) fn spanned_tokens<'a>(
         .collect()
 }
 
-/// Applies `changes` to `text`, skipping those that overlap an earlier one. Returns `None` if there
-/// are no changes.
+/// Applies `edits` to `text`, skipping those that overlap an earlier one. Returns `None` if there
+/// are no edits.
 pub(super) fn apply_edits(text: &str, mut edits: Vec<TextEdit>) -> Option<String> {
     if edits.is_empty() {
         return None;
     }
-    // A change inside another one is applied when the outer expression is evaluated.
+    // An edit inside another one is applied when the outer expression is evaluated.
     edits.sort_by_key(|edit| (edit.start, std::cmp::Reverse(edit.end)));
     let mut out = String::with_capacity(text.len() * 2);
     let mut last = 0;

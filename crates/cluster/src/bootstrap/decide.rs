@@ -63,7 +63,8 @@ fn check_single_cluster(servers: &[Observation]) -> Option<SafetyFinding> {
     let message = format!("servers hold data of different clusters: {}", parts.join(", "));
     Some(SafetyFinding::new(SafetyRule::TwoClusters, message).hint(
         "nothing was changed; keep the cluster that has your data, and move the data \
-             directory of the other servers aside (or `k3sup-rs reset --limit` them)",
+             directory of the other servers aside (or reset them with `k3sup-rs reset \
+             --limit`)",
     ))
 }
 
@@ -133,8 +134,8 @@ fn plan_new_cluster(
             join_names(unreachable.iter().copied())
         );
         return Err(vec![SafetyFinding::new(SafetyRule::MayHaveData, message).hint(
-            "make it reachable, or remove it from the inventory if it was never part of \
-                 the cluster",
+            "make the server reachable, or remove it from the inventory if it was never \
+                 part of the cluster",
         )]);
     }
     if let Some(refusal) = check_removed_from_other_cluster(servers) {
@@ -166,8 +167,8 @@ fn check_removed_from_other_cluster(servers: &[Observation]) -> Option<SafetyFin
         server.name
     );
     Some(SafetyFinding::new(SafetyRule::MayHaveData, message).hint(
-        "add that cluster's servers to the inventory, or `k3sup-rs reset --limit` this \
-             server to create a new cluster",
+        "add that cluster's servers to the inventory, or reset this server with `k3sup-rs \
+             reset --limit` to create a new cluster",
     ))
 }
 
@@ -271,7 +272,7 @@ fn warnings(servers: &[Observation]) -> Vec<SafetyFinding> {
     let mut warnings = Vec::new();
     if servers.len().is_multiple_of(2) {
         let message = format!(
-            "{} servers survive no more failures than {}",
+            "{} servers survive no more failures than {} would",
             servers.len(),
             servers.len().saturating_sub(1)
         );
@@ -287,7 +288,8 @@ fn warnings(servers: &[Observation]) -> Vec<SafetyFinding> {
     let members = best_view(servers).map(|view| view.members.as_slice()).unwrap_or_default();
     for member in members.iter().filter(|member| !member.name.is_empty()) {
         if !servers.iter().any(|server| server.node() == node_of(&member.name)) {
-            let message = format!("member {} is not in the inventory and is kept", member.name);
+            let message =
+                format!("the store member {} is not in the inventory and is kept", member.name);
             warnings.push(SafetyFinding::new(SafetyRule::UnknownMember, message));
         }
     }

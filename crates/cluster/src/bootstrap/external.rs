@@ -46,8 +46,8 @@ fn check_no_local_store(servers: &[Observation]) -> Option<SafetyFinding> {
         join_names(with_data.into_iter())
     );
     Some(SafetyFinding::new(SafetyRule::TwoDatastores, message).hint(
-        "remove `datastore_endpoint` to keep the cluster, or `k3sup-rs reset` the servers \
-             to create a new one on the external datastore",
+        "remove `datastore_endpoint` to keep the cluster, or reset the servers with \
+             `k3sup-rs reset` to create a new one on the external datastore",
     ))
 }
 

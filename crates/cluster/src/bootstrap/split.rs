@@ -1,6 +1,6 @@
 //! The bootstrap decision for clusters with separate store and API servers. Only store servers are
-//! members, initialize the cluster and count toward the quorum. API servers have no data, so they
-//! only join and are never rebuilt.
+//! members, initialize the cluster and count toward the quorum. API servers (`storeless`) have no
+//! data, so they only join and are never rebuilt.
 
 use super::decide::{decide_members, join_names, unreachable_warning};
 use super::{Action, BootstrapPlan, Observation, Step};
@@ -21,7 +21,7 @@ pub fn decide(
     let members: Vec<Observation> =
         servers.iter().filter(|server| !server.storeless).cloned().collect();
     if members.is_empty() {
-        let message = "no server runs the store: all of them run only the API";
+        let message = "no server runs the store (etcd): all of them run only the API";
         let hint = "set `server_role: etcd` on 1, 3 or 5 servers, or set no roles at all";
         return Err(vec![SafetyFinding::new(SafetyRule::QuorumLost, message).hint(hint)]);
     }

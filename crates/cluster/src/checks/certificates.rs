@@ -70,7 +70,8 @@ fn leaf_renewal_advice(cluster: &ClusterFacts, host: &HostObservation) -> String
     match (host.is_lab(), host.service_name.as_str()) {
         (false, service) if !service.is_empty() => {
             format!(
-                "on {}: `systemctl restart {service}`, which renews it; one server at a time",
+                "on {}: run `systemctl restart {service}` to renew the certificate; \
+                     restart one server at a time",
                 host.name
             )
         }

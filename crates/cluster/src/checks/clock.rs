@@ -5,7 +5,9 @@ use super::finding::{Check, Finding};
 use super::limits::{SKEW_REFUSED_MS, SKEW_WARNED_MS};
 
 /// Returns one finding for each host whose clock was read. The reference is the median, not the
-/// control node's clock, so one wrong clock does not make all others look wrong.
+/// control node's clock, so one wrong clock does not make all others look wrong. Skew above
+/// `SKEW_WARNED_MS` is a warning, and skew above `SKEW_REFUSED_MS` is a failure that the user can
+/// override (`forceable`).
 pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     let clocks = cluster.hosts.iter().filter_map(|host| Some((host, host.clock?)));
     let mut sorted: Vec<i64> = clocks.clone().map(|(_, clock)| clock.ahead_ms).collect();
@@ -38,8 +40,8 @@ fn classify_skew(offset_ms: i64, error_ms: u64) -> Finding {
         skew_ms / 1000,
         skew_ms % 1000 / 100
     );
-    let action =
-        "synchronize it with a time server: `timedatectl set-ntp true`, or `chronyc makestep`";
+    let action = "synchronize the clock with a time server: `timedatectl set-ntp true`, or \
+             `chronyc makestep`";
     if certain_skew_ms <= SKEW_REFUSED_MS {
         return Finding::warning(Check::Clock, value, message).with_action(action);
     }

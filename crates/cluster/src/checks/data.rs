@@ -1,4 +1,5 @@
-//! Checks the data on the servers' disks, the number of servers, and that their settings match.
+//! Checks the data on the servers' disks, the number of servers, and that their settings match. A
+//! host whose `lost` field is set was unreachable, so its disk is not checked.
 
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};
@@ -18,7 +19,8 @@ pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     }
     findings.extend(cluster.differences.iter().map(|difference| {
         Finding::failure(Check::Settings, "different", difference.clone()).with_action(
-            "set it once for the group `servers` in the inventory, not on individual hosts",
+            "set the setting once for the group `servers` in the inventory, not on \
+                 individual hosts",
         )
     }));
     if cluster.differences.is_empty() {

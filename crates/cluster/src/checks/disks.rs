@@ -1,4 +1,6 @@
-//! Checks one host's disks: free space, writability and speed.
+//! Checks one host's disks: free space, writability and speed. The path with `grows` set holds the
+//! node's data. A `forceable` failure can be overridden with `--force`. On a simulated lab host, a
+//! slow disk is only a warning.
 
 use super::cluster_facts::{HostObservation, SpaceObservation};
 use super::finding::{Check, Finding};
@@ -70,7 +72,11 @@ fn check_data_growth(host: &HostObservation, space: &SpaceObservation) -> Findin
         let message = format!("the disk under {} is full: {free_percent}% free", space.path);
         return Finding::failure(Check::Disk, value, message).forceable().with_action(action);
     } else if host.is_server() && space.free_bytes < STORE_HEADROOM_BYTES {
-        format!("{} may grow to {}", space.path, format_size(STORE_HEADROOM_BYTES))
+        format!(
+            "free space is low: {} may grow to {}",
+            space.path,
+            format_size(STORE_HEADROOM_BYTES)
+        )
     } else if is_small && free_percent < DISK_LOW_PERCENT {
         format!("the disk under {} is filling up: {free_percent}% free", space.path)
     } else {

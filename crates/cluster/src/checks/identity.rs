@@ -1,4 +1,5 @@
-//! Checks that each machine has a unique host name, machine ID and address.
+//! Checks that each machine has a unique host name, machine ID and address. A `forceable` failure
+//! can be overridden with `--force`.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,8 @@ pub(super) fn check(cluster: &ClusterFacts) -> Vec<Finding> {
     findings.extend(find_duplicates(cluster, &machine, |value, others| {
         let short = value.get(..8).unwrap_or(value);
         let message = format!("its machine id {short}… is also used by {others}: they are clones");
-        let action = "`rm /etc/machine-id && systemd-machine-id-setup`, then reboot";
+        let action = "generate a new machine ID with `rm /etc/machine-id && systemd-machine-id-setup`, \
+             then reboot";
         Finding::failure(Check::Identity, format!("id {short}"), message)
             .forceable()
             .with_action(action)

@@ -1,4 +1,5 @@
 //! Checks whether there is a leader, how often it changed, and the likely cause of the changes.
+//! `Symptoms` holds the findings of earlier checks, from which the causes are taken.
 
 use k3sup_rs_core::quorum::quorum;
 
@@ -26,7 +27,7 @@ fn check_write_latency(host: &HostObservation, counters: &Counters) -> Option<Fi
     let fsync = counters.fsync.p99_us().filter(|p99| *p99 > FSYNC_GOOD_US);
     let commit = counters.commit.p99_us().filter(|p99| *p99 > COMMIT_GOOD_US);
     let (subject, p99_us, good_us) = match (fsync, commit) {
-        (Some(p99), _) => ("its log", p99, FSYNC_GOOD_US),
+        (Some(p99), _) => ("its Raft log", p99, FSYNC_GOOD_US),
         (None, Some(p99)) => ("its applied state", p99, COMMIT_GOOD_US),
         (None, None) => return None,
     };
@@ -92,7 +93,7 @@ fn check_leader_changes(cluster: &ClusterFacts, symptoms: &Symptoms<'_>) -> Opti
     Some(Finding { severity, ..finding })
 }
 
-/// Returns the severity of `count` leader changes within `up_s` seconds.
+/// Returns the severity of `count` leader changes within `uptime_s` seconds.
 fn change_rate_severity(count: u64, uptime_s: u64) -> Severity {
     let per_hour = LEADER_CHANGES_WARNED_PER_HOUR;
     if count >= LEADER_CHANGES_BAD && count * LEADER_WINDOW_S >= LEADER_CHANGES_BAD * uptime_s {

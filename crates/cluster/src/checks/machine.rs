@@ -1,4 +1,5 @@
-//! Checks one host's operating system, CPUs, memory, ports and default route.
+//! Checks one host's operating system, CPUs, memory, ports and default route. A `forceable` finding
+//! can be overridden with `--force`, and a `fixable` one is fixed by `preflight --fix`.
 
 use super::boot::{MEMORY_CONTROL_GROUP, is_raspberry_pi};
 use super::cluster_facts::{ClusterFacts, HostObservation};
@@ -122,10 +123,10 @@ fn check_cgroups(cluster: &ClusterFacts, host: &HostObservation, facts: &Facts) 
     let version = host.k3s_version.or_else(newest);
     let is_old_version = version.is_some() && version < Version::parse("1.34.0");
     if cgroups.version == 1 && !is_old_version {
-        let message = "it uses cgroup v1, on which Kubernetes 1.35 and later does not start";
+        let message = "the host uses cgroup v1, on which Kubernetes 1.35 and later does not start";
         return Some(Finding::warning(Check::ControlGroups, value, message).with_action(
-            "boot it with `systemd.unified_cgroup_hierarchy=1` on the kernel command \
-                 line, or use a newer system",
+            "boot the host with `systemd.unified_cgroup_hierarchy=1` on the kernel \
+                 command line, or use a newer system",
         ));
     }
     Some(Finding::passed(Check::ControlGroups, value))
@@ -137,13 +138,13 @@ fn check_default_route(cluster: &ClusterFacts, facts: &Facts) -> Finding {
         return Finding::passed(Check::Route, interface);
     }
     let message = "there is no default route";
-    let action = "add one, even a dummy: `ip link add dummy0 type dummy && ip link set dummy0 up && ip \
-         route add default dev dummy0 metric 1000`";
+    let action = "add a default route, even a dummy one: `ip link add dummy0 type dummy && ip link set \
+         dummy0 up && ip route add default dev dummy0 metric 1000`";
     if cluster.distribution.profile().needs_default_route {
         return Finding::failure(Check::Route, "none", message).forceable().with_action(action);
     }
     Finding::warning(Check::Route, "none", message)
-        .with_action("set `node_ip` for this host if its address is not the right one")
+        .with_action("set `node_ip` for this host if its detected address is not the right one")
 }
 
 fn ports(host: &HostObservation) -> Vec<Finding> {

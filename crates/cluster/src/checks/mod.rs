@@ -53,7 +53,8 @@ pub fn doctor(cluster: &ClusterFacts) -> Vec<Finding> {
     sort_findings(cluster, findings)
 }
 
-/// Runs the checks shared by `preflight` and `doctor`.
+/// Runs the checks shared by `preflight` and `doctor`. An unreachable host (`lost` holds the
+/// reason) gets one failure instead of the per-host checks.
 fn common_checks(cluster: &ClusterFacts) -> Vec<Finding> {
     let mut findings = Vec::new();
     for host in &cluster.hosts {
@@ -81,7 +82,10 @@ fn unreachable_finding(cluster: &ClusterFacts, host: &HostObservation, reason: &
 /// Returns the recommended action for an unreachable host.
 fn unreachable_host_action(cluster: &ClusterFacts, host: &HostObservation) -> String {
     host.lost_hint.clone().unwrap_or_else(|| {
-        format!("start the machine, or fix the connection to it; then {}", cluster.command("up"))
+        format!(
+            "start the machine, or fix the connection to it; then run {}",
+            cluster.command("up")
+        )
     })
 }
 

@@ -1,4 +1,6 @@
-//! Checks whether each host's node is running and ready, and if not, why.
+//! Checks whether each host's node is running and ready, and if not, why. A host's `lost` is the
+//! reason that it is unreachable, and its `last_words` are the last log lines of its service.
+//! `Symptoms` holds the findings of earlier checks, which may be the cause.
 
 use super::cluster_facts::{ClusterFacts, HostObservation};
 use super::finding::{Check, Finding};

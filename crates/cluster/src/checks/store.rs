@@ -1,4 +1,6 @@
-//! Checks the store: quorum, members, learners, lag, alarms and quota.
+//! Checks the store: quorum, members, learners, lag, alarms and quota. A host's `lost` is the
+//! reason that it is unreachable. `Symptoms` holds the findings of earlier checks, which may be the
+//! cause of a member's problem.
 
 use k3sup_rs_core::quorum::{fault_tolerance, quorum};
 
@@ -127,7 +129,8 @@ fn member_down_finding(
         None => (
             "its host is not in the inventory".to_owned(),
             format!(
-                "add its host to the inventory, or `etcdctl member remove {}`",
+                "add its host to the inventory, or remove the member with `etcdctl member \
+                     remove {}`",
                 member.hex_id().unwrap_or("ID")
             ),
         ),

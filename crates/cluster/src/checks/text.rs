@@ -35,7 +35,7 @@ pub(super) fn format_duration(seconds: u64) -> String {
     }
 }
 
-/// Returns `part` as a percentage of `whole`, or 100 if `whole` is zero.
+/// Returns `part` as a percentage of `total`, or 100 if `total` is zero.
 pub(super) fn percent(part: u64, total: u64) -> u64 {
     let share = u128::from(part) * 100;
     share.checked_div(u128::from(total)).map_or(100, |share| u64::try_from(share).unwrap_or(100))

@@ -60,7 +60,8 @@ const KNOWN_FAILURES: &[(&[&str], Diagnosis)] = &[
         &["cannot perform cluster-reset while server URL is set"],
         Diagnosis {
             cause: "K3s refuses to reset a server that has a `server` setting",
-            remedy: "remove `server` from its configuration, and K3S_URL from its environment, for the reset",
+            remedy: "remove `server` from the server's configuration, and K3S_URL from its \
+                 environment, for the reset",
         },
     ),
     (
@@ -75,8 +76,8 @@ const KNOWN_FAILURES: &[(&[&str], Diagnosis)] = &[
         &["kubelet is configured to not run on a host using cgroup v1"],
         Diagnosis {
             cause: "the host uses cgroup v1, which the kubelet refuses since Kubernetes 1.35",
-            remedy: "boot it with `systemd.unified_cgroup_hierarchy=1`, or set `failCgroupV1: false` in \
-                     `kubelet_config`",
+            remedy: "boot the host with `systemd.unified_cgroup_hierarchy=1`, or set \
+                 `failCgroupV1: false` in `kubelet_config`",
         },
     ),
     (
@@ -119,8 +120,9 @@ const KNOWN_FAILURES: &[(&[&str], Diagnosis)] = &[
         Diagnosis {
             cause: "the node's password does not match the one that the cluster stores for its \
                  name: the host was reinstalled, or another host has the same name",
-            remedy: "`kubectl -n kube-system delete secret NAME.node-password.k3s`, or preserve \
-                 /etc/rancher/node when reinstalling a host",
+            remedy: "delete the stored password with `kubectl -n kube-system delete secret \
+                 NAME.node-password.k3s`, or preserve /etc/rancher/node when reinstalling a \
+                 host",
         },
     ),
     (
@@ -153,7 +155,8 @@ const KNOWN_FAILURES: &[(&[&str], Diagnosis)] = &[
         &["tombstone file has been detected", "This node has been removed from the cluster"],
         Diagnosis {
             cause: "this server's member was removed from the cluster",
-            remedy: "run again: its data is moved aside and it joins as a new member",
+            remedy: "run the command again: the server's data is moved aside and it joins as a \
+                 new member",
         },
     ),
     (
@@ -164,8 +167,8 @@ const KNOWN_FAILURES: &[(&[&str], Diagnosis)] = &[
         Diagnosis {
             cause: "the data on this server's disk belongs to a member that the cluster does not \
                  have (its address may have changed)",
-            remedy: "restore its old address, or `k3sup-rs reset --limit` it and run again so \
-                 that it joins as a new member",
+            remedy: "restore the server's old address, or reset it with `k3sup-rs reset --limit` \
+                 and run again so that it joins as a new member",
         },
     ),
     (
@@ -281,7 +284,7 @@ pub fn diagnose(log: &str) -> Option<Diagnosis> {
         .map(|(_, diagnosis)| *diagnosis)
 }
 
-/// Returns the log lines worth showing: those that name a cause, and the `last` final ones.
+/// Returns the log lines worth showing: those that name a cause, and the last `tail_lines` lines.
 pub fn log_excerpt(log: &str, tail_lines: usize) -> String {
     let lines = relevant_lines(log);
     let tail = lines.len().saturating_sub(tail_lines);

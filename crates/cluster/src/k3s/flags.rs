@@ -145,15 +145,18 @@ const MANAGED_SETTINGS: &[(&str, &str)] = &[
         "cluster-init",
         "it is derived from the state of the servers, so that no second cluster is created",
     ),
-    ("cluster-reset", "it is a one-time operation, not a setting"),
-    ("cluster-reset-restore-path", "it is a one-time operation, not a setting"),
+    ("cluster-reset", "a cluster reset is a one-time operation, not a setting"),
+    ("cluster-reset-restore-path", "a restore is a one-time operation, not a setting"),
     ("datastore-endpoint", "set the variable `datastore_endpoint`"),
     ("datastore-cafile", "set the variable `datastore_cafile` to a file on the control node"),
     ("datastore-certfile", "set the variable `datastore_certfile` to a file on the control node"),
     ("datastore-keyfile", "set the variable `datastore_keyfile` to a file on the control node"),
     ("data-dir", "the data is in /var/lib/rancher/k3s; mount a file system there"),
-    ("write-kubeconfig", "it is in /etc/rancher/k3s/k3s.yaml; `k3sup-rs kubeconfig` fetches it"),
-    ("write-kubeconfig-name", "`k3sup-rs kubeconfig --context` names it"),
+    (
+        "write-kubeconfig",
+        "the kubeconfig is in /etc/rancher/k3s/k3s.yaml; `k3sup-rs kubeconfig` fetches it",
+    ),
+    ("write-kubeconfig-name", "use `k3sup-rs kubeconfig --context` to name the context"),
     (
         "log",
         "with a log file, K3s reports that it is ready at once, so a successful start proves \

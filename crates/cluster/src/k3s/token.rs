@@ -27,7 +27,7 @@ pub fn short_hash(password: &Secret) -> String {
 /// can join (k3s-io/k3s#13004), or if it is an agent-only token.
 pub fn check_new(token: &Token) -> Result<(), &'static str> {
     if token.user == k3sup_rs_core::pki::token::AGENT_USER {
-        return Err("it is a token for agents alone");
+        return Err("it is a token for agents alone, with which servers cannot join");
     }
     let is_bootstrap_part = |text: &str, length| {
         let is_allowed = |letter: u8| letter.is_ascii_lowercase() || letter.is_ascii_digit();

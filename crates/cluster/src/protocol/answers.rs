@@ -1,4 +1,4 @@
-//! The executor's responses.
+//! The responses of the executor, the k3sup-rs process that handles reads and changes on a host.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -27,7 +27,7 @@ impl HostError {
         self
     }
 
-    /// Wraps an I/O `error` from the operation `what` (for example `write`) on `path`.
+    /// Wraps an I/O `error` from `operation` (for example `write`) on `path`.
     pub fn io(operation: &str, path: impl std::fmt::Display, error: &io::Error) -> Self {
         let (kind, reason, hint) = classify_io_error(error);
         let reason = reason.map_or_else(|| error.to_string(), str::to_owned);
@@ -53,12 +53,15 @@ fn classify_io_error(
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => (
             HostErrorKind::DiskFull,
             Some("no space left"),
-            Some("free space (or inodes) on that file system, then run again"),
+            Some("free up space (or inodes) on that file system, then run again"),
         ),
         io::ErrorKind::ReadOnlyFilesystem => (
             HostErrorKind::ReadOnly,
             Some("the file system is read-only"),
-            Some("check the kernel log for the cause, remount it read-write, then run again"),
+            Some(
+                "check the kernel log for the cause, remount the file system read-write, then \
+                 run again",
+            ),
         ),
         io::ErrorKind::TimedOut => (HostErrorKind::Timeout, Some("the operation timed out"), None),
         io::ErrorKind::NotADirectory => {

@@ -3,7 +3,8 @@
 //! K3s stores nothing on disk that distinguishes them: the CA is the same, and etcd derives the
 //! cluster ID from the initial member's address. However, a member that was reset or has rejoined
 //! gets a new name (`pkg/etcd/etcd.go`, `setName`), and while it is fenced only the restore can
-//! cause that. The fence therefore lists the previous names.
+//! cause that. The fence, a file that marks a restore as in progress on a server, therefore lists
+//! the previous names in `past`. Its `first` is the server that is reset, which the others join.
 
 use crate::fence::Fence;
 use crate::view::DiskView;

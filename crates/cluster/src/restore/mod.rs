@@ -1,6 +1,9 @@
 //! Plans the steps of a restore, recovery or rollback from the observed state of the hosts.
 //! Performs no I/O.
 //!
+//! A fence is a file in a server's data directory that records the operation in progress and, while
+//! closed, keeps the node from starting.
+//!
 //! All state is on the hosts, so an interrupted run resumes by inspecting them again. Three rules
 //! make this safe:
 //!
@@ -153,7 +156,7 @@ pub enum RestoreBlocker {
 }
 
 /// Returns the work left by an interrupted run or by a server that came back after the restore.
-/// `now` is used to build an ID if the operation has none yet.
+/// `timestamp` is used to build an ID if the operation has none yet.
 pub fn find_unfinished_intent(
     states: &[RestoreServerState],
     timestamp: &str,

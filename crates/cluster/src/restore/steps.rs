@@ -1,4 +1,9 @@
 //! Computes the remaining steps of a restore, recovery or rollback.
+//!
+//! A fence is a file that records the operation on a server; while it is closed, the node does not
+//! start. `intent.first` is the server that is reset, which the others join. A host's `aside` says
+//! that a backup of its old data exists, and a fence's `joined` that all servers have been brought
+//! up.
 
 use std::mem::discriminant;
 

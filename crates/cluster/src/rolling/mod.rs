@@ -61,7 +61,8 @@ pub fn check_feasible(view: Option<&ClusterView>, servers: &[String]) -> Result<
         down.join(", ")
     );
     Err(SafetyFinding::new(SafetyRule::QuorumRisk, message).hint(
-        "bring it back (`k3sup-rs up`), or `k3sup-rs replace` or `remove` it, and run this again",
+        "bring the server that is down back (`k3sup-rs up`), or `k3sup-rs replace` or \
+             `remove` it, and run this again",
     ))
 }
 

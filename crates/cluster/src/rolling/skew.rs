@@ -146,7 +146,7 @@ impl SkewChecker<'_> {
         let reason = etcd.map(|reason| format!(" ({reason})")).unwrap_or_default();
         let pin_version_hint = match self.store {
             SkewDatastore::Own => "",
-            _ => "name the version that runs, or a newer one (`k3s_version`); ",
+            _ => "set `k3s_version` to the running version or a newer one; ",
         };
         Err(skew_finding(format!(
             "{affected}, and {to} is older: downgrades are not supported{reason}"
@@ -251,7 +251,8 @@ impl SkewChecker<'_> {
         let to = newest.source.to.as_deref().unwrap_or_default();
         let current = newest.source.now.as_deref().unwrap_or(to);
         let message = format!(
-            "{}, and servers with {to} would be more than {KUBELET_SKEW_MINORS_MAX} minors ahead",
+            "{}, and servers with {to} would be more than {KUBELET_SKEW_MINORS_MAX} minor \
+                 versions ahead",
             self.describe_versions(is_too_old)
         );
         Err(skew_finding(message)
@@ -276,7 +277,7 @@ impl SkewChecker<'_> {
         descriptions.collect::<Vec<_>>().join("; ")
     }
 
-    /// Returns a hint that names the intermediate version to upgrade to from `now`.
+    /// Returns a hint that names the intermediate version to upgrade to from `current`.
     fn intermediate_version_hint(&self, current: Version) -> String {
         let (major, minor) = current.major_minor();
         match (self.store, current.intermediate_release()) {

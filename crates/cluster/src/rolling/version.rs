@@ -79,7 +79,8 @@ const fn since(minor: u64, patch: u64, etcd: u64, is_upgradable: bool) -> (Versi
 }
 
 /// The first K3s release with each etcd version, according to the tables in the K3s release notes
-/// and later changes.
+/// and later changes. The arguments of `since` are the K3s minor version, the K3s patch version,
+/// the etcd minor version, and whether the next etcd minor version can safely upgrade from it.
 const ETCD_BY_K3S_RELEASE: [(Version, EtcdVersion); 14] = [
     since(0, 0, 4, true),
     since(22, 0, 5, false),

@@ -182,7 +182,7 @@ fn subject(common_name: &str, organization: Option<&str>) -> DistinguishedName {
 fn now() -> Result<OffsetDateTime, PkiError> {
     let now = OffsetDateTime::now_utc();
     if now.year() < 1980 {
-        Err(PkiError::Clock(format!("the current time is {now}")))
+        Err(PkiError::Clock(format!("the current time is {now}, which is before 1980")))
     } else {
         Ok(now)
     }

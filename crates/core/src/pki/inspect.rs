@@ -78,7 +78,10 @@ pub fn first_der(pem: &str) -> Result<Vec<u8>, PkiError> {
     let (_, block) = x509_parser::pem::parse_x509_pem(pem.as_bytes())
         .map_err(|error| PkiError::Read(error.to_string()))?;
     if block.label != "CERTIFICATE" {
-        return Err(PkiError::Read(format!("it is a {}", block.label.to_lowercase())));
+        return Err(PkiError::Read(format!(
+            "the PEM block is a {}, not a certificate",
+            block.label.to_lowercase()
+        )));
     }
     Ok(block.contents)
 }

@@ -32,10 +32,10 @@ pub enum PkiError {
     #[error("cannot read a certificate: {0}")]
     Read(String),
     /// The TLS library rejected the certificate.
-    #[error("TLS refuses the certificate: {0}")]
+    #[error("the TLS library rejects the certificate: {0}")]
     Tls(#[from] rustls::Error),
     /// The verifier cannot be built.
-    #[error("cannot verify with this CA: {0}")]
+    #[error("cannot verify certificates with this CA: {0}")]
     Verifier(#[from] rustls::server::VerifierBuilderError),
     /// The clock is not set.
     #[error("server time isn't set properly: {0}")]

@@ -195,7 +195,7 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
 
 fn certified_key(pair: &KeyPairPem) -> Result<CertifiedKey, PkiError> {
     let key = PrivateKeyDer::from_pem_slice(pair.key.expose().as_bytes())
-        .map_err(|error| PkiError::Read(format!("private key: {error}")))?;
+        .map_err(|error| PkiError::Read(format!("invalid private key: {error}")))?;
     Ok(CertifiedKey::from_der(certificates(&pair.certificate)?, key, &provider())?)
 }
 
@@ -205,7 +205,7 @@ pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, PkiError>
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| PkiError::Read(error.to_string()))?;
     if parsed.is_empty() {
-        Err(PkiError::Read("no certificate in it".to_owned()))
+        Err(PkiError::Read("the PEM text contains no certificate".to_owned()))
     } else {
         Ok(parsed)
     }

@@ -27,9 +27,8 @@ fn decode_utf16<'a>(
         char::decode_utf16(pairs.iter().map(|pair| decode_unit(*pair))).collect();
     match text {
         Ok(text) if rest.is_empty() => Ok(Cow::Owned(text)),
-        _ => {
-            Err(SourcePosition::new(file, 1, 1).finding("not UTF-16, despite its byte order mark"))
-        }
+        _ => Err(SourcePosition::new(file, 1, 1)
+            .finding("the file has a UTF-16 byte order mark, but is not valid UTF-16")),
     }
 }
 
@@ -47,7 +46,7 @@ fn decode_utf8<'a>(file_name: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, Sou
                 if !is_in_comment(valid_prefix) {
                     let column = valid_prefix.chars().count() + 1;
                     return Err(SourcePosition::new(file_name, index + 1, column)
-                        .finding("not UTF-8 text")
+                        .finding("the file is not UTF-8 text")
                         .hint("save the file as UTF-8"));
                 }
                 text.push_str(&String::from_utf8_lossy(line));

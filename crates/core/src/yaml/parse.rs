@@ -198,7 +198,7 @@ impl Builder {
     ) -> Result<(), SourceDiagnostic> {
         let key: Arc<str> = text.into();
         let Some(Frame { kind: FrameKind::Map(map), .. }) = self.stack.last_mut() else {
-            return Err(mark.finding("a key outside a mapping"));
+            return Err(mark.finding("found a key outside a mapping"));
         };
         if !(plain && text == MERGE_KEY)
             && let Some(first_line) = map.seen.insert(Arc::clone(&key), mark.line)
@@ -239,7 +239,8 @@ impl Builder {
         self.complete(Node { value, mark }, anchor)
     }
 
-    /// Attaches a finished node to its parent.
+    /// Attaches a finished node to its parent. `anchor` is the parser's ID of the node's anchor, or
+    /// 0 if it has none.
     fn complete(&mut self, node: Node, anchor: usize) -> Result<(), SourceDiagnostic> {
         if anchor > 0 {
             self.count_copy(&node)?;
@@ -253,7 +254,7 @@ impl Builder {
                     map.merged.push(node);
                 }
                 Some((key, key_mark)) => map.entries.push(Entry { key, key_mark, value: node }),
-                None => return Err(node.finding("a value without a key")),
+                None => return Err(node.finding("found a mapping value without a key")),
             },
         }
         Ok(())
@@ -279,7 +280,9 @@ impl Builder {
     fn count_copy(&mut self, node: &Node) -> Result<(), SourceDiagnostic> {
         self.copied_weight += weight(node);
         if self.copied_weight > COPY_WEIGHT_MAX {
-            return Err(node.finding("anchors and aliases repeat too much"));
+            return Err(node.finding(
+                "anchors and aliases repeat too much data and exceed the expansion limit",
+            ));
         }
         Ok(())
     }

@@ -94,8 +94,9 @@ impl HashCache {
         hex::decode(sha256).is_ok_and(|bytes| bytes.len() == 32).then(|| sha256.to_owned())
     }
 
-    /// Returns the path and expected prefix of the cache entry for a program or archive. Other
-    /// files are not cached: a memory-mapped database can change without its timestamps changing.
+    /// Returns the path of the cache entry for a program or archive, and its stamp: the boot ID and
+    /// file metadata that a valid entry starts with. Other files are not cached: a memory-mapped
+    /// database can change without its timestamps changing.
     fn entry_for(&self, path: &Path, metadata: &Metadata) -> Option<(PathBuf, String)> {
         let is_archive = path
             .extension()

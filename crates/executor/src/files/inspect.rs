@@ -19,7 +19,8 @@ use crate::users;
 /// The maximum number of entries in a recursive listing.
 const TREE_ENTRIES_MAX: usize = 100_000;
 
-/// Returns facts about `path`, or `None` if it does not exist.
+/// Returns facts about `path`, or `None` if it does not exist. `follow` follows symbolic links, and
+/// `hash` adds the SHA-256 of a regular file.
 pub(crate) fn stat(path: &str, follow: bool, hash: bool) -> HostResult<Option<PathFacts>> {
     stat_with_cache(path, follow, hash.then_some(&HashCache::default()))
 }

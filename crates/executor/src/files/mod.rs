@@ -113,7 +113,8 @@ fn lstat(path: &Path) -> HostResult<Option<fs::Metadata>> {
 
 /// Returns the parent directory of `path`.
 fn parent(path: &Path) -> HostResult<&Path> {
-    path.parent().ok_or_else(|| HostError::other(format!("{} has no parent", path.display())))
+    path.parent()
+        .ok_or_else(|| HostError::other(format!("{} has no parent directory", path.display())))
 }
 
 /// Syncs `directory` so that its entries survive a power failure.
@@ -307,7 +308,10 @@ pub(crate) fn remove(path: &str) -> HostResult<()> {
     // Protect `/` and its direct children, so that a wrong variable cannot delete a system
     // directory.
     if path.components().count() < 3 {
-        let message = format!("refusing to remove {}: it belongs to the system", path.display());
+        let message = format!(
+            "refusing to remove {}: `/` and the paths directly under it belong to the system",
+            path.display()
+        );
         return Err(HostError::other(message));
     }
     let Some(metadata) = lstat(path)? else { return Ok(()) };

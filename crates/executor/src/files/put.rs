@@ -177,7 +177,7 @@ fn take_upload(
     let metadata = fs::symlink_metadata(&temporary.path).map_err(io_error("take", from))?;
     let Some((hasher, file)) = partial.and_then(|partial| partial.finish(&metadata)) else {
         let message = format!("{} is not the file that was uploaded", from.display());
-        return Err(HostError::other(message).hint("run again to restart the upload"));
+        return Err(HostError::other(message).hint("run the command again to restart the upload"));
     };
     verify_checksum(hasher, sha256, from)?;
     Ok((file, temporary))
@@ -238,7 +238,7 @@ fn copy(
             "{} changed while it was being copied",
             from.display()
         ))
-        .hint("run again"));
+        .hint("run the command again to retry the copy"));
     }
     let mut hasher = Sha256::default();
     for_each_chunk(&mut source, from, |bytes| {
@@ -270,7 +270,7 @@ fn verify_checksum(hasher: Sha256, sha256: &str, from: &Path) -> HostResult<()> 
     Err(HostError::other(format!(
         "checksum mismatch for {from}: its SHA-256 is {actual}, expected {sha256}"
     ))
-    .hint("run again to restart the upload"))
+    .hint("run the command again to restart the upload"))
 }
 
 /// Sets the requested owner, falling back to the owner of the file being replaced.

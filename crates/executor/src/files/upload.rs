@@ -33,7 +33,7 @@ pub(crate) struct PartialFile {
 
 impl PartialFile {
     /// Returns the partial file `path`, ready for appending at `offset`: a new file if `offset` is
-    /// 0, otherwise `before`.
+    /// 0, otherwise `previous`.
     pub(crate) async fn open_at(
         previous: Option<Self>,
         path: String,
@@ -49,7 +49,7 @@ impl PartialFile {
             _ => Err(HostError::other(format!(
                 "cannot continue the upload of {path} at offset {offset}"
             ))
-            .hint("run again to restart the upload")),
+            .hint("run the command again to restart the upload")),
         }
     }
 
@@ -117,7 +117,7 @@ pub(crate) async fn receive<R: AsyncRead + Unpin>(
             let result = state.and_then(|mut partial| partial.append(&chunk).map(|()| partial));
             (result, chunk)
         }));
-        state = Err(HostError::other("a part is being written"));
+        state = Err(HostError::other("a part of the uploaded file is still being written"));
         if remaining == 0 {
             break;
         }

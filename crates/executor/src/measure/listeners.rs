@@ -24,7 +24,8 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct ProbeListeners(Arc<Mutex<Option<JoinHandle<()>>>>);
 
 impl ProbeListeners {
-    /// Replaces the open listeners with `wanted`. Returns one result for each, in order.
+    /// Replaces the open listeners with one on each of `endpoints`, which stay open for `for_ms`
+    /// milliseconds, up to `LIFETIME_MAX`. Returns one result for each, in order.
     pub(super) async fn open(
         &self,
         endpoints: &[ProbeEndpoint],

@@ -19,7 +19,8 @@ const TRIES: usize = 3;
 /// The time to wait for a reply before resending a datagram, which may have been lost.
 const DATAGRAM_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Probes `endpoint`. If `greeting` is given, the listener must respond with it.
+/// Probes `endpoint`. If `greeting` is given, the listener must respond with it; any other listener
+/// is reported as `ProbeOutcome::Stranger`.
 pub(super) async fn probe(
     endpoint: &ProbeEndpoint,
     greeting: Option<&str>,

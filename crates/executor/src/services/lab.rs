@@ -1,4 +1,5 @@
-//! Controls services through the socket of a lab host's supervisor.
+//! Controls services on a lab host (a host simulated by `k3sup-rs lab`) through the socket of its
+//! supervisor, which takes the place of systemd. `root` is the lab host's directory.
 
 use std::io;
 use std::path::Path;
@@ -36,7 +37,7 @@ pub(super) async fn apply_action(
         ServiceAction::Disable => Request::Disable { name: name.clone() },
         ServiceAction::Reload => Request::ReloadService { name: name.clone() },
     };
-    let log_hint = format!("see its log at {}", log.display());
+    let log_hint = format!("see the service's log at {}", log.display());
     match call_supervisor(root, request, timeout_ms).await {
         Ok(Response { error: None, .. }) => Ok(()),
         Ok(Response { error: Some(reason), .. }) => {

@@ -1,4 +1,5 @@
-//! Service management with systemd, OpenRC or a lab host's supervisor.
+//! Service management with systemd, OpenRC or the supervisor of a lab host (a host simulated by
+//! `k3sup-rs lab`, whose directory is `lab_root`).
 
 mod lab;
 mod openrc;

@@ -77,7 +77,8 @@ pub async fn transfer_leadership(node: &K3sNode) -> HostResult<()> {
 
 /// Handles [`k3sup_rs_cluster::protocol::Read::K3sLogEnd`]. Blocks the thread.
 pub fn log_end(data_dir: &str) -> HostResult<Option<LogEnd>> {
-    let to_host_error = |error: std::io::Error| HostError::io("read the log of", data_dir, &error);
+    let to_host_error =
+        |error: std::io::Error| HostError::io("read the etcd write-ahead log in", data_dir, &error);
     wal::log_end(std::path::Path::new(data_dir)).map_err(to_host_error)
 }
 
@@ -96,7 +97,8 @@ async fn fetch_view(node: &K3sNode) -> Result<ClusterView, String> {
             .await
             .map(|node_object| vec![node_object])
     };
-    // An etcd-only server starts before any API server exists.
+    // An etcd-only server, whose `duties` (the components that it runs) exclude the API server,
+    // starts before any API server exists.
     let no_api = nodes.is_err() && !node.duties.api;
     let nodes = if no_api { Vec::new() } else { nodes? };
     let mut responses = view::K3sResponses {
@@ -261,8 +263,8 @@ async fn remove_from_store(node: &K3sNode, member: &str) -> Result<(), String> {
         .map_err(|reason| format!("{reason}; {manual_hint}"))
 }
 
-/// Polls `condition` until it returns `true` or `time` elapses, and returns the last result. Errors
-/// count as `false`, except on the last attempt.
+/// Polls `condition` until it returns `true` or `timeout` elapses, and returns the last result.
+/// Errors count as `false`, except on the last attempt.
 async fn poll_until<F>(timeout: Duration, condition: impl Fn() -> F) -> Result<bool, String>
 where
     F: Future<Output = Result<bool, String>>,

@@ -9,7 +9,8 @@ use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_executor::installed_k3s::HostFiles;
 
 /// Returns the installation of `node` with all effective settings: flags, environment,
-/// configuration file and all drop-ins. Blocks the thread.
+/// configuration file and all drop-ins. `lab_root` is the root directory of a simulated lab host,
+/// or `None` on a real host. Blocks the thread.
 pub(super) fn effective_installation(
     lab_root: Option<&Path>,
     node: &K3sNode,

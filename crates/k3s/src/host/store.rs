@@ -79,7 +79,7 @@ async fn is_reachable(endpoint: &str) -> bool {
 pub(super) async fn members(data_dir: &str) -> Result<Json, String> {
     let mut cluster = client(data_dir, LOCAL_ENDPOINT)?.cluster;
     let list = cluster.member_list(MemberListRequest { linearizable: false });
-    let timed_out = |_| "the request to the store timed out".to_owned();
+    let timed_out = |_| "the request to etcd timed out".to_owned();
     let response = tokio::time::timeout(TIMEOUT, list).await.map_err(timed_out)?;
     let members = response.map_err(|status| status.message().to_owned())?.into_inner().members;
     let member = |member: &StoreMember| {
@@ -98,7 +98,7 @@ pub(super) async fn members(data_dir: &str) -> Result<Json, String> {
 pub(super) async fn hash(data_dir: &str, revision: i64) -> Result<(i64, u32), String> {
     match client(data_dir, LOCAL_ENDPOINT)?.hash_at(revision).await {
         Some(response) => response.map_err(|status| status.message().to_owned()),
-        None => Err("the request to the store timed out".to_owned()),
+        None => Err("the request to etcd timed out".to_owned()),
     }
 }
 
@@ -111,7 +111,7 @@ pub(super) async fn bootstrap_keys(data_dir: &str) -> Result<Vec<String>, String
         keys_only: true,
         ..RangeRequest::default()
     };
-    let timed_out = |_| "the request to the store timed out".to_owned();
+    let timed_out = |_| "the request to etcd timed out".to_owned();
     let response = tokio::time::timeout(TIMEOUT, kv.range(request)).await.map_err(timed_out)?;
     let pairs = response.map_err(|status| status.message().to_owned())?.into_inner().kvs;
     let name = |key: &[u8]| String::from_utf8_lossy(key).trim_start_matches(BOOTSTRAP).to_owned();
@@ -124,7 +124,7 @@ pub(super) async fn member_id(data_dir: &str, name: &str) -> Result<Option<u64>,
     let request = MemberListRequest { linearizable: true };
     let response = tokio::time::timeout(TIMEOUT, cluster.member_list(request))
         .await
-        .map_err(|_| "the request to the store timed out".to_owned())?
+        .map_err(|_| "the request to etcd timed out".to_owned())?
         .map_err(|status| status.message().to_owned())?
         .into_inner();
     Ok(response.members.iter().find(|member| member.name == name).map(|member| member.id))
@@ -135,7 +135,7 @@ pub(super) async fn remove(data_dir: &str, id: u64) -> Result<(), String> {
     let mut cluster = client(data_dir, LOCAL_ENDPOINT)?.cluster;
     tokio::time::timeout(TIMEOUT, cluster.member_remove(MemberRemoveRequest { id }))
         .await
-        .map_err(|_| "the request to the store timed out".to_owned())?
+        .map_err(|_| "the request to etcd timed out".to_owned())?
         .map_err(|status| status.message().to_owned())
         .map(drop)
 }
@@ -149,7 +149,7 @@ pub(super) async fn transfer_leadership(data_dir: &str) -> Result<(), String> {
     if local_status.leader != id {
         return Ok(());
     }
-    let timed_out = |_| "the request to the store timed out".to_owned();
+    let timed_out = |_| "the request to etcd timed out".to_owned();
     let list = cluster.member_list(MemberListRequest { linearizable: false });
     let list = tokio::time::timeout(TIMEOUT, list).await.map_err(timed_out)?;
     let members = list.map_err(|status| status.message().to_owned())?.into_inner().members;
@@ -161,7 +161,7 @@ pub(super) async fn transfer_leadership(data_dir: &str) -> Result<(), String> {
         match tokio::time::timeout(TIMEOUT, transfer).await {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(status)) => status.message().clone_into(&mut last_error),
-            Err(_) => "the request to the store timed out".clone_into(&mut last_error),
+            Err(_) => "the request to etcd timed out".clone_into(&mut last_error),
         }
     }
     Err(last_error)

@@ -29,7 +29,7 @@ pub(super) struct K3sResponses {
     pub(super) nodes: Vec<Json>,
     /// The response to `/db/info`.
     pub(super) members: Option<Json>,
-    /// The health of each member, by name.
+    /// The health of each member, keyed by `Member::id`.
     pub(super) health: BTreeMap<String, MemberStatus>,
     /// The CA's hash.
     pub(super) ca_hash: Option<String>,
@@ -177,7 +177,8 @@ pub(super) fn view(node: &K3sNode, responses: &K3sResponses) -> ClusterView {
     let is_local_learner =
         |member: &&Member| Some(&member.id) == local_member.as_ref() && member.is_learner;
     let learner = members.iter().find(is_local_learner);
-    let reason = reason.or_else(|| learner.map(|_| "its etcd member does not vote yet".to_owned()));
+    let reason =
+        reason.or_else(|| learner.map(|_| "the node's etcd member does not vote yet".to_owned()));
     let highest_index = responses.health.values().map(|health| health.index).max().unwrap_or(0);
     let view = |member: &Member| {
         let health = responses.health.get(&member.id).cloned().unwrap_or_default();
@@ -223,7 +224,9 @@ fn etcd_only_not_ready_reason(
     let health = local_member.and_then(|local_member| responses.health.get(local_member));
     match health {
         None => Some("it has no etcd member yet".to_owned()),
-        Some(health) if !health.responds => Some("its etcd member does not respond".to_owned()),
+        Some(health) if !health.responds => {
+            Some("the server's etcd member does not respond".to_owned())
+        }
         Some(_) => None,
     }
 }
@@ -258,7 +261,7 @@ fn not_ready_reason(node: &Json) -> Option<String> {
         _ => return Some("the node is not Ready".to_owned()),
     }
     if let Some(("False", message)) = condition(node, "EtcdIsVoter") {
-        return Some(format!("its etcd member does not vote yet: {message}"));
+        return Some(format!("the node's etcd member does not vote yet: {message}"));
     }
     None
 }
@@ -268,7 +271,7 @@ fn not_ready_reason(node: &Json) -> Option<String> {
 /// ready.
 fn stale_status_reason(node: &Json, start: u64) -> Option<String> {
     let is_old = heartbeat(node) < start;
-    is_old.then(|| "its kubelet has not reported the node's status since it started".to_owned())
+    is_old.then(|| "the kubelet has not reported the node's status since it started".to_owned())
 }
 
 /// Returns when the kubelet last reported the `Ready` condition, in seconds since the Unix epoch.

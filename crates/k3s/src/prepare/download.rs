@@ -80,8 +80,11 @@ impl ReleaseDownloader {
             }
             return Err(DownloadError::Setup(reason));
         }
-        let base = etcetera::choose_base_strategy()
-            .map_err(|error| DownloadError::Setup(format!("no home directory: {error}")))?;
+        let base = etcetera::choose_base_strategy().map_err(|error| {
+            DownloadError::Setup(format!(
+                "cannot find the home directory for the download cache: {error}"
+            ))
+        })?;
         Self::with_roots(roots, base.cache_dir().join("k3sup-rs/k3s"))
     }
 
@@ -161,7 +164,10 @@ impl ReleaseDownloader {
                 response.chunk().await.map_err(|error| http_error(url, root_cause(&error)))?
             {
                 if bytes.len() + chunk.len() > SUMS_BYTES_MAX {
-                    return Err(http_error(url, "length limit exceeded"));
+                    return Err(http_error(
+                        url,
+                        "cannot read the checksum list: length limit exceeded",
+                    ));
                 }
                 bytes.extend_from_slice(&chunk);
             }

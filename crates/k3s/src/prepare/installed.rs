@@ -29,7 +29,9 @@ pub(super) fn endpoint(installed: &K3sInstallation) -> Option<&str> {
 }
 
 /// Returns a host's `k3s_kept`, `k3s_settings`, `k3s_server_url`, `k3s_has_agent_token`,
-/// `k3s_command` and `k3s_environment` variables.
+/// `k3s_command` and `k3s_environment` variables. `k3s_kept` says whether the host has a K3s that
+/// another tool installed (`adopted`); if not, it is the only variable. The last argument of
+/// `Var::data` marks the value as secret.
 pub(super) fn vars(adopted: Option<&K3sInstallation>) -> BTreeMap<String, Var> {
     let Some(adopted) = adopted else {
         return BTreeMap::from([("k3s_kept".to_owned(), Var::Plain(false.into()))]);

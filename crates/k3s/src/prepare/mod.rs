@@ -29,7 +29,8 @@ use crate::node::configured_role;
 
 const K3S: Distribution = Distribution::K3s;
 
-/// The inventory's K3s settings for a host.
+/// The inventory's K3s settings for a host. `secret` says whether `config` contains a secret, and
+/// `endpoint` is the external datastore's address, or empty if there is none.
 struct K3sHostSettings {
     name: String,
     role: Role,
@@ -66,8 +67,9 @@ impl<'a> ReleasePlanner<'a> {
         hosts.iter().any(has_endpoint) || self.has_datastore()
     }
 
-    /// Validates the settings of all hosts whose facts are known, and sets their `k3s_config` and
-    /// `k3s_source` variables.
+    /// Validates the settings of all hosts whose facts are known, and sets their `k3s_config`
+    /// variable. If `installs` is set, the playbook installs K3s, so this also selects the release
+    /// and sets `k3s_source`.
     ///
     /// # Errors
     /// Returns an error if `config` has forbidden settings or no K3s binary is available.
@@ -116,7 +118,10 @@ impl<'a> ReleasePlanner<'a> {
                     && is_empty("binary")
                     && is_empty("url")
                 {
-                    self.run.warn(format!("{}: a run would download K3s first", host.name));
+                    self.run.warn(format!(
+                        "{}: without --check, a run would download K3s first",
+                        host.name
+                    ));
                 }
                 vars.insert("k3s_source".to_owned(), Var::Plain(source));
             }

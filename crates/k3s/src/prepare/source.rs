@@ -118,7 +118,7 @@ pub(super) struct K3sSourceResolver {
 }
 
 impl K3sSourceResolver {
-    /// Creates a resolver. In check mode, no binary is downloaded.
+    /// Creates a resolver. If `check` is `true` (check mode), no binary is downloaded.
     pub(super) fn new(check: bool) -> Self {
         Self {
             downloader: None,

@@ -57,8 +57,8 @@ impl ObservedVersions {
         self.program.as_deref().or(self.node.as_deref()).filter(|_| self.is_member)
     }
 
-    /// Chooses the action for this host. `shared` is the version of the other servers. Returns
-    /// `None` if nothing determines the version.
+    /// Chooses the action for this host. `servers_version` is the oldest version that the servers
+    /// run. Returns `None` if nothing determines the version.
     fn choose(&self, pinned: PinnedK3s, servers_version: Option<&str>) -> Option<VersionChoice> {
         let target_version = match pinned {
             // A file is compared by content, because a custom build may keep the same version
@@ -83,7 +83,7 @@ fn version_read(layout: &Layout) -> Read {
 }
 
 /// Returns the cluster's datastore type, and each node's current version and the version that `up`
-/// would install. Changes nothing and enforces no version rules.
+/// would install. Changes nothing (the resolver is in check mode) and enforces no version rules.
 ///
 /// # Errors
 /// Returns an error if the settings are invalid or no K3s binary is available.
@@ -159,7 +159,8 @@ impl ReleasePlanner<'_> {
         choices: &[VersionChoice],
         external: bool,
     ) -> Result<(), Failure> {
-        // The versions that a restore installs were checked before the cluster was stopped.
+        // A run that may proceed on fenced servers (those blocked by an unfinished restore) is part
+        // of a larger operation. A restore checked its versions before the cluster was stopped.
         if self.run.is_past_fence() {
             return Ok(());
         }
@@ -172,7 +173,8 @@ impl ReleasePlanner<'_> {
                 && is_newer(current, target)
             {
                 self.run.warn(format!(
-                    "{}: K3s goes back from {current} to {target}, as the inventory specifies",
+                    "{}: K3s is downgraded from {current} to {target}, as the inventory \
+                         specifies",
                     node.node
                 ));
             }

@@ -91,7 +91,7 @@ impl Service {
     /// Runs the `ExecReload` command of the unit file at `path`.
     pub(super) async fn reload(&self, path: &Path) -> Result<(), String> {
         let Some(pid) = self.state.borrow().pid else {
-            return Err("the service is not running".to_owned());
+            return Err("cannot reload: the service is not running".to_owned());
         };
         let unit = unit::read(path).map_err(|error| error.to_string())?;
         let mut argv = unit.reload.iter().map(|word| word.replace("$MAINPID", &pid.to_string()));
@@ -223,8 +223,9 @@ impl ServiceTask {
             .open(&log_path)
             .map_err(LabError::io(&log_path))?;
         let stderr_log = log.try_clone().map_err(LabError::io(&log_path))?;
-        let (program, arguments) =
-            unit.argv.split_first().ok_or_else(|| LabError::host(&self.name, "no command"))?;
+        let (program, arguments) = unit.argv.split_first().ok_or_else(|| {
+            LabError::host(&self.name, "the service's unit has no command in ExecStart=")
+        })?;
         let root = &self.paths.root;
         let child = Command::new(program)
             .args(arguments)

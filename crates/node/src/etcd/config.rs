@@ -413,7 +413,12 @@ fn log(values: &FlagValues) -> Result<LogConfig, Failure> {
         "info" => "info",
         "warn" => "warn",
         "error" | "panic" | "dpanic" | "fatal" => "error",
-        other => return Err(values.invalid_value("log-level", format!("`{other}` is not a level"))),
+        other => {
+            return Err(values.invalid_value(
+                "log-level",
+                format!("`{other}` is not a level; use debug, info, warn, error, panic or fatal"),
+            ));
+        }
     };
     let json = match values.text("log-format") {
         "json" => true,

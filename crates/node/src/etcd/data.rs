@@ -69,7 +69,7 @@ impl DataDir {
         self.0.join("member")
     }
 
-    /// Returns the directory of generated certificates.
+    /// Returns the directory of generated certificates for `side`, which is `client` or `peer`.
     pub(crate) fn generated_certs_dir(&self, side: &str) -> PathBuf {
         self.0.join("fixtures").join(side)
     }
@@ -125,8 +125,10 @@ impl DataDir {
     }
 
     fn foreign_data_error(&self) -> Failure {
-        let message =
-            format!("{} holds data of etcd itself, which has another format", self.0.display());
+        let message = format!(
+            "{} holds data of etcd itself, whose on-disk format k3sup-rs does not use",
+            self.0.display()
+        );
         Failure::new(ExitCode::Refused, message).hint(
             "convert it with `etcdctl snapshot restore` into another --data-dir, from \
                  member/snap/db (with --skip-hash-check) or from a snapshot",

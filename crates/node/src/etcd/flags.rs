@@ -1,5 +1,9 @@
 //! The table of etcd's flags: their syntax, support level and purpose.
 //!
+//! Each row gives the name, syntax, support level, default and help text. A flag is `Served`
+//! (implemented), `Idle` (ignored with a warning) or `Refused` (a non-default value prevents
+//! startup).
+//!
 //! The names, defaults and meanings are etcd's (`server/etcdmain/help.go`,
 //! `server/embed/config.go`).
 
@@ -67,7 +71,8 @@ flags! {
     "Member" {
         "name" Text Served "default" "Human-readable name for this member";
         "data-dir" Text Served "${name}.etcd" "Path to the data directory";
-        "wal-dir" Text Refused "" "The log and the state are both stored in --data-dir";
+        "wal-dir" Text Refused "" "A separate WAL directory is not supported: the log and the state are both stored \
+             in --data-dir";
         "snapshot-count" Text Served "10000" "Number of entries between two snapshots of the log";
         "heartbeat-interval" Text Served "100" "Time of a heartbeat interval, in milliseconds";
         "election-timeout" Text Served "1000" "Time for an election to time out, in milliseconds";
@@ -75,22 +80,23 @@ flags! {
         "listen-peer-urls" List Served "http://localhost:2380" "URLs to listen on for peers";
         "listen-client-urls" List Served "http://localhost:2379" "URLs to listen on for clients, gRPC and HTTP on one port";
         "listen-client-http-urls" List Served "" "Further URLs to listen on for clients";
-        "max-snapshots" Text Idle "5" "One snapshot is kept";
+        "max-snapshots" Text Idle "5" "Only one Raft snapshot is ever kept";
         "max-wals" Text Idle "5" "Log segments are deleted when no longer needed";
         "memory-mlock" Bool Idle "false" "The state is always held in memory";
         "quota-backend-bytes" Text Served "0" "Bytes after which writes are refused; 0 for 2 GiB, -1 for none";
-        "backend-bbolt-freelist-type" Text Idle "map" "There is no bbolt";
-        "backend-batch-interval" Text Idle "" "There is no bbolt";
-        "backend-batch-limit" Text Idle "0" "There is no bbolt";
+        "backend-bbolt-freelist-type" Text Idle "map" "This store does not use bbolt, etcd's storage backend";
+        "backend-batch-interval" Text Idle "" "This store does not use bbolt, etcd's storage backend";
+        "backend-batch-limit" Text Idle "0" "This store does not use bbolt, etcd's storage backend";
         "max-txn-ops" Text Served "128" "Maximum number of operations in each list of a transaction";
         "max-request-bytes" Text Served "1572864" "Maximum size of the change that one request may make, in bytes; at most 16 MiB";
         "max-concurrent-streams" Text Served "4294967295" "Maximum concurrent calls and streams per connection; 16384 if unset";
         "grpc-keepalive-min-time" Text Served "5s" "Minimum interval between client pings; faster clients are disconnected; 0 for 5m";
         "grpc-keepalive-interval" Text Served "2h" "Idle time after which the server pings a client";
         "grpc-keepalive-timeout" Text Served "20s" "Time to wait for a ping response before disconnecting the client";
-        "socket-reuse-port" Bool Refused "false" "A second process on one port would be another member";
-        "socket-reuse-address" Bool Idle "false" "Always enabled";
-        "enable-grpc-gateway" Bool Idle "true" "JSON is served on the client URLs";
+        "socket-reuse-port" Bool Refused "false" "Port sharing is not supported: a second process on the same port would be a \
+             different member";
+        "socket-reuse-address" Bool Idle "false" "Address reuse (SO_REUSEADDR) is always enabled";
+        "enable-grpc-gateway" Bool Idle "true" "The JSON gateway is always served on the client URLs";
         "enable-v2" Bool Refused "false" "The v2 API is not served";
         "raft-read-timeout" Text Idle "5s" "The peer protocol differs from etcd's";
         "raft-write-timeout" Text Idle "5s" "The peer protocol differs from etcd's";
@@ -103,20 +109,20 @@ flags! {
              ignored once there is data";
         "initial-cluster-token" Text Served "etcd-cluster" "Distinguishes clusters with the same URLs";
         "advertise-client-urls" List Served "http://localhost:2379" "URLs to advertise to clients";
-        "discovery" Text Refused "" "Give the members with --initial-cluster";
-        "discovery-token" Text Refused "" "Give the members with --initial-cluster";
-        "discovery-endpoints" Text Refused "" "Give the members with --initial-cluster";
-        "discovery-srv" Text Refused "" "Give the members with --initial-cluster";
-        "discovery-srv-name" Text Refused "" "Give the members with --initial-cluster";
-        "discovery-fallback" Text Idle "exit" "There is no discovery";
-        "discovery-proxy" Text Idle "" "There is no discovery";
+        "discovery" Text Refused "" "Discovery is not supported: list the members with --initial-cluster";
+        "discovery-token" Text Refused "" "Discovery is not supported: list the members with --initial-cluster";
+        "discovery-endpoints" Text Refused "" "Discovery is not supported: list the members with --initial-cluster";
+        "discovery-srv" Text Refused "" "Discovery is not supported: list the members with --initial-cluster";
+        "discovery-srv-name" Text Refused "" "Discovery is not supported: list the members with --initial-cluster";
+        "discovery-fallback" Text Idle "exit" "Discovery is not supported";
+        "discovery-proxy" Text Idle "" "Discovery is not supported";
         "proxy" Text Refused "off" "Proxy mode is not supported";
         "proxy-failure-wait" Text Idle "5000" "Proxy mode is not supported";
         "proxy-refresh-interval" Text Idle "30000" "Proxy mode is not supported";
         "proxy-dial-timeout" Text Idle "1000" "Proxy mode is not supported";
         "proxy-write-timeout" Text Idle "5000" "Proxy mode is not supported";
         "proxy-read-timeout" Text Idle "0" "Proxy mode is not supported";
-        "strict-reconfig-check" Bool Idle "true" "Changes that would lose quorum are always refused";
+        "strict-reconfig-check" Bool Idle "true" "Membership changes that would lose quorum are always refused";
         "pre-vote" Bool Idle "true" "Pre-vote is always enabled";
         "auto-compaction-retention" Text Served "0" "History to keep: a duration, or a number of revisions; 0 keeps all";
         "auto-compaction-mode" Text Served "periodic" "Unit of the retention: `periodic` or `revision`";
@@ -128,7 +134,7 @@ flags! {
         "client-cert-file" Text Idle "" "A member does not connect to itself as a client";
         "client-key-file" Text Idle "" "A member does not connect to itself as a client";
         "client-crl-file" Text Refused "" "Revocation lists are not supported; replace the CA instead";
-        "client-cert-allowed-hostname" Text Refused "" "Names of client certificates are not restricted";
+        "client-cert-allowed-hostname" Text Refused "" "Restricting the host names of client certificates is not supported";
         "trusted-ca-file" Text Served "" "CA for verifying client certificates";
         "auto-tls" Bool Served "false" "Generate a certificate for client connections";
         "peer-cert-file" Text Served "" "Certificate for peer connections";
@@ -140,13 +146,14 @@ flags! {
         "peer-cert-allowed-cn" Text Served "" "Allowed common names of peer certificates, comma-separated";
         "peer-cert-allowed-hostname" Text Refused "" "Use --peer-cert-allowed-cn";
         "peer-auto-tls" Bool Served "false" "Generate a certificate for peer connections; peers are then not authenticated";
-        "self-signed-cert-validity" Text Refused "1" "Certificates from --auto-tls and --peer-auto-tls are valid for a year, and are \
-             renewed by a start during their last month";
+        "self-signed-cert-validity" Text Refused "1" "Certificates from --auto-tls and --peer-auto-tls are always valid for a year, \
+             and are renewed if the member starts during their last month";
         "peer-crl-file" Text Refused "" "Revocation lists are not supported; replace the CA instead";
         "peer-skip-client-san-verification" Bool Idle "false" "The address of a peer is not compared with its certificate";
-        "cipher-suites" Text Refused "" "The cipher suites of rustls are used, all of which are strong";
-        "tls-min-version" Text Served "TLS1.2" "TLS1.2 or TLS1.3";
-        "tls-max-version" Text Served "" "TLS1.2 or TLS1.3";
+        "cipher-suites" Text Refused "" "Cipher suites are not configurable: those of rustls are used, all of which are \
+             strong";
+        "tls-min-version" Text Served "TLS1.2" "Minimum TLS version: TLS1.2 or TLS1.3";
+        "tls-max-version" Text Served "" "Maximum TLS version: TLS1.2 or TLS1.3";
         "cors" Text Served "*" "Origins allowed for cross-origin requests, comma-separated";
         "host-whitelist" Text Served "*" "Host names that plain HTTP clients may use for this member, comma-separated";
     }
@@ -156,19 +163,19 @@ flags! {
         "auth-token-ttl" Text Served "300" "Lifetime of a token after its last use, in seconds";
     }
     "Profiling and monitoring" {
-        "enable-pprof" Bool Idle "false" "There is no Go runtime";
+        "enable-pprof" Bool Idle "false" "Go profiling (pprof) is not available: this program has no Go runtime";
         "metrics" Text Idle "basic" "The same metrics are always served";
         "listen-metrics-urls" List Served "" "Further URLs for /metrics, /health, /livez and /readyz";
     }
     "Logging" {
         "logger" Text Idle "zap" "Log lines always use zap's format";
         "log-outputs" List Served "default" "`default`, `stderr`, `stdout` or files, comma-separated";
-        "log-level" Text Served "info" "debug, info, warn, error, panic or fatal";
-        "log-format" Text Served "json" "`json` or `console`";
+        "log-level" Text Served "info" "Log level: debug, info, warn, error, panic or fatal";
+        "log-format" Text Served "json" "Log format: `json` or `console`";
         "log-package-levels" Text Idle "" "Use --log-level";
         "debug" Bool Idle "false" "Use --log-level=debug";
-        "enable-log-rotation" Bool Refused "false" "Use logrotate, or the service manager's journal";
-        "log-rotation-config-json" Text Idle "" "Use logrotate, or the service manager's journal";
+        "enable-log-rotation" Bool Refused "false" "Log rotation is not built in: use logrotate, or the service manager's journal";
+        "log-rotation-config-json" Text Idle "" "Log rotation is not built in: use logrotate, or the service manager's journal";
         "warning-unary-request-duration" Text Idle "300ms" "Slow requests are not logged";
     }
     "Features" {
@@ -180,20 +187,20 @@ flags! {
         "compaction-sleep-interval" Text Idle "" "Compaction does not block requests";
         "watch-progress-notify-interval" Text Served "10m" "Interval of progress notifications for watchers that request them";
         "warning-apply-duration" Text Idle "100ms" "Slow requests are not logged";
-        "bootstrap-defrag-threshold-megabytes" Text Idle "" "The database is compact after each start";
-        "enable-lease-checkpoint" Bool Idle "false" "Always enabled";
-        "enable-lease-checkpoint-persist" Bool Idle "false" "Always enabled";
-        "enable-distributed-tracing" Bool Idle "false" "There is no tracing";
-        "distributed-tracing-address" Text Idle "localhost:4317" "There is no tracing";
-        "distributed-tracing-service-name" Text Idle "etcd" "There is no tracing";
-        "distributed-tracing-instance-id" Text Idle "" "There is no tracing";
-        "distributed-tracing-sampling-rate" Text Idle "0" "There is no tracing";
+        "bootstrap-defrag-threshold-megabytes" Text Idle "" "The database needs no defragmentation at startup: it is compact after each start";
+        "enable-lease-checkpoint" Bool Idle "false" "Lease checkpoints are always enabled";
+        "enable-lease-checkpoint-persist" Bool Idle "false" "Lease checkpoints are always persisted";
+        "enable-distributed-tracing" Bool Idle "false" "Distributed tracing is not supported";
+        "distributed-tracing-address" Text Idle "localhost:4317" "Distributed tracing is not supported";
+        "distributed-tracing-service-name" Text Idle "etcd" "Distributed tracing is not supported";
+        "distributed-tracing-instance-id" Text Idle "" "Distributed tracing is not supported";
+        "distributed-tracing-sampling-rate" Text Idle "0" "Distributed tracing is not supported";
         "stop-grpc-service-on-defrag" Bool Idle "false" "Reads and writes continue during defragmentation";
         "txn-mode-write-with-shared-buffer" Bool Idle "true" "Reads never block";
         "enable-v2v3" Text Idle "" "The v2 API is not served";
         "v2-deprecation" Text Idle "not-yet" "The v2 API is not served";
         "max-learners" Text Idle "1" "Only one learner at a time is supported";
-        "downgrade-check-time" Text Idle "" "There is nothing to downgrade";
+        "downgrade-check-time" Text Idle "" "etcd's cluster downgrade procedure does not apply to this store";
         "snapshot-catchup-entries" Text Idle "5000" "5000 entries are kept for slow members";
     }
     "Unsafe" {

@@ -39,7 +39,8 @@ pub fn init_logging(config: &LogConfig) -> Result<(), Failure> {
 /// Returns a writer that writes to all outputs.
 fn writer(outputs: &[String]) -> Result<BoxMakeWriter, Failure> {
     let mut writers = outputs.iter().map(|output| writer_for_output(output));
-    let no_output_error = || Failure::new(ExitCode::BadInput, "--log-outputs: give an output");
+    let no_output_error =
+        || Failure::new(ExitCode::BadInput, "--log-outputs: specify at least one output");
     let first = writers.next().ok_or_else(no_output_error)??;
     writers.try_fold(first, |combined, next| Ok(BoxMakeWriter::new(combined.and(next?))))
 }

@@ -80,7 +80,8 @@ fn check_empty(dir: &Path) -> Result<(), Failure> {
             .map_err(|error| Failure::new(ExitCode::Error, format!("{}: {error}", dir.display())));
     }
     let message = format!("data-dir \"{}\" not empty or could not be read", dir.display());
-    Err(Failure::new(ExitCode::Refused, message).hint("give another --data-dir"))
+    Err(Failure::new(ExitCode::Refused, message)
+        .hint("specify another --data-dir that is empty or does not exist"))
 }
 
 /// Returns the commands that delete the system records of a server cluster, which do not apply to a

@@ -176,7 +176,10 @@ impl Server {
                 return failure;
             }
             if status.changed().await.is_err() {
-                return Failure::new(ExitCode::Error, "consensus ended");
+                return Failure::new(
+                    ExitCode::Error,
+                    "this member stopped: its Raft consensus task ended",
+                );
             }
         }
     }
@@ -305,8 +308,9 @@ async fn check_not_bootstrapped(
                 format!("member {member:x} has already been bootstrapped"),
             )
             .hint(
-                "its data is gone: remove it with `etcdctl member remove`, add it with `etcdctl member \
-                 add`, and start it with --initial-cluster-state=existing",
+                "the member's data is gone: remove it with `etcdctl member remove`, add \
+                     it with `etcdctl member add`, and start it with \
+                     --initial-cluster-state=existing",
             ));
         }
     }
@@ -323,7 +327,7 @@ async fn join(config: &Config, tls: Option<&PeerTls>) -> Result<EtcdMemberIdenti
     for _ in 0..JOIN_ROUNDS {
         let responses = query_peers(&other_peers, tls).await;
         let Some(info) = responses.choose(&mut rand::rng()) else {
-            tracing::warn!("no peer responds yet");
+            tracing::warn!("cannot join the cluster: no peer responds yet; retrying");
             tokio::time::sleep(Duration::from_secs(1)).await;
             continue;
         };
@@ -347,7 +351,7 @@ fn match_identity(config: &Config, info: &ClusterInfo) -> Result<EtcdMemberIdent
             info.members.len(),
             config.initial.len()
         ))
-        .hint("etcdctl member add prints the ETCD_INITIAL_CLUSTER to give"));
+        .hint("`etcdctl member add` prints the ETCD_INITIAL_CLUSTER value to use"));
     }
     let sorted = |urls: &[String]| {
         let mut urls = urls.to_vec();
@@ -363,8 +367,8 @@ fn match_identity(config: &Config, info: &ClusterInfo) -> Result<EtcdMemberIdent
             urls.join(",")
         )));
     }
-    let local_member =
-        find(&config.peer_urls).ok_or_else(|| refuse("unmatched own URLs".to_owned()))?;
+    let local_member = find(&config.peer_urls)
+        .ok_or_else(|| refuse("no member of the cluster has this member's peer URLs".to_owned()))?;
     if !local_member.client_urls.is_empty() {
         return Err(Failure::new(
             ExitCode::Refused,
@@ -444,7 +448,8 @@ fn force_new_cluster(
 
 fn removed_failure() -> Failure {
     Failure::new(ExitCode::Error, "the member has been permanently removed from the cluster").hint(
-        "to let it join again: etcdctl member add, and start it with another or an empty --data-dir",
+        "to rejoin the cluster, add the member with `etcdctl member add`, and start it \
+             with another or an empty --data-dir",
     )
 }
 

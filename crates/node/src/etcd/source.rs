@@ -97,7 +97,8 @@ impl FlagValues {
         self.values.insert(flag.name, SourcedFlagValue { text, origin });
     }
 
-    /// Rejects unsupported flags, and warns about those that have no effect.
+    /// Rejects unsupported (`Refused`) flags, and warns about ignored (`Idle`) ones, unless they
+    /// have their default value.
     fn check_support(mut self) -> Result<Self, Failure> {
         for (name, value) in &self.values {
             let Some(flag) = find(name) else { continue };

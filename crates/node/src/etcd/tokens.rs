@@ -91,7 +91,9 @@ fn jwt(options: &BTreeMap<&str, &str>) -> Result<AuthToken, String> {
     };
     let ttl = option("ttl").map_or(Ok(TTL_DEFAULT), duration::parse)?;
     if ttl.is_zero() {
-        return Err("ttl must be above 0: every token would expire immediately".to_owned());
+        return Err(
+            "the JWT option ttl must be above 0: every token would expire immediately".to_owned()
+        );
     }
     let path = |name: &str| option(name).map(PathBuf::from);
     let unknown = options.keys().filter(|name| !OPTIONS.contains(name));

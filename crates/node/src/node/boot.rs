@@ -55,7 +55,8 @@ pub enum StartRefusal {
 }
 
 /// Decides how to start. As in K3s, existing data overrides `cluster-init`, `server` and `token`,
-/// except when rejoining after a removal.
+/// except when rejoining after a removal. `identity` is the member recorded in the data directory,
+/// and `removed` is set if that member was removed from its cluster.
 pub fn decide_start_mode(
     identity: Option<NodeMemberIdentity>,
     removed: bool,

@@ -48,7 +48,7 @@ pub enum ClientError {
         source: HttpError,
     },
     /// The node rejected the request.
-    #[error("{supervisor} answers {status}: {message}")]
+    #[error("{supervisor} responded with status {status}: {message}")]
     Refused {
         /// The address that was contacted.
         supervisor: String,
@@ -102,7 +102,7 @@ pub async fn wait_until_ready(
         let reason = match cluster_view(data_dir, supervisor).await {
             Ok(Some(view)) if view.ready => return Ok(()),
             Ok(Some(view)) => view.not_ready_reason.unwrap_or_else(|| "no reason given".into()),
-            Ok(None) => format!("nothing answers at {supervisor}"),
+            Ok(None) => format!("no node responds at {supervisor}"),
             Err(error) => error.to_string(),
         };
         if Instant::now() + POLL_INTERVAL > deadline {
@@ -145,7 +145,10 @@ pub async fn snapshot(
     timeout: Duration,
 ) -> Result<serde_json::Value, ClientError> {
     let Some(client) = LocalNodeClient::open_with_timeout(data_dir, supervisor, timeout)? else {
-        let missing = io::Error::new(io::ErrorKind::NotFound, "no server was ever started there");
+        let missing = io::Error::new(
+            io::ErrorKind::NotFound,
+            "no server was ever started with this data directory",
+        );
         return Err(ClientError::Credentials(missing));
     };
     let body = serde_json::to_vec(request).map_err(io::Error::other)?;
@@ -209,7 +212,10 @@ async fn send(
     body: &serde_json::Value,
 ) -> Result<SupervisorResponse, ClientError> {
     let Some(client) = LocalNodeClient::open(data_dir, supervisor)? else {
-        let missing = io::Error::new(io::ErrorKind::NotFound, "no node was ever started there");
+        let missing = io::Error::new(
+            io::ErrorKind::NotFound,
+            "no node was ever started with this data directory",
+        );
         return Err(ClientError::Credentials(missing));
     };
     let body = zeroize::Zeroizing::new(body.to_string());

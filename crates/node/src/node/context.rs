@@ -143,7 +143,7 @@ impl ServerContext {
         match timeout(READY_TIMEOUT, self.consensus.read_barrier()).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(format!("etcdserver: {error}")),
-            Err(_) => Err("no quorum responds".to_owned()),
+            Err(_) => Err("no quorum of etcd members responds".to_owned()),
         }
     }
 }

@@ -54,7 +54,7 @@ pub fn check(data: &DataDir) -> Result<(), Failure> {
                 path.display()
             ),
         )
-        .hint(format!("from the control node: {}", fence.advice()))),
+        .hint(format!("to lift the fence, from the control node: {}", fence.advice()))),
         _ => Ok(()),
     }
 }
@@ -67,7 +67,8 @@ fn time(unix_s: u64) -> String {
     )
 }
 
-/// Fences this server because the cluster `by` has superseded its own.
+/// Fences this server because `superseding_cluster` has replaced its own cluster through a restore
+/// or reset.
 pub fn mark_superseded(data: &DataDir, superseding_cluster: ClusterId) -> io::Result<()> {
     let since_unix_s = unix_now();
     write(

@@ -66,8 +66,9 @@ pub fn check_ports(addresses: &[SocketAddr]) -> Result<(), Failure> {
             _ => "a process of another user".to_owned(),
         };
         let message = format!("port {} is taken by {holder}", address.port());
-        return Err(Failure::new(ExitCode::Error, message)
-            .hint(format!("stop that process, or move it off {address}")));
+        return Err(Failure::new(ExitCode::Error, message).hint(format!(
+            "stop that process, or make it listen on an address other than {address}"
+        )));
     }
     Ok(())
 }

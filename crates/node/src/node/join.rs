@@ -28,7 +28,7 @@ pub enum JoinError {
     #[error(transparent)]
     Trust(#[from] TrustError),
     /// The cluster rejected the join.
-    #[error("{server} refuses: {message}")]
+    #[error("{server} refuses the join request: {message}")]
     Refused {
         /// The server that was contacted.
         server: String,

@@ -104,7 +104,7 @@ pub enum RecordError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The record was changed concurrently.
-    #[error("the record was changed at the same time")]
+    #[error("the record was changed concurrently by another request")]
     Changed,
     /// The record cannot be encoded.
     #[error("cannot encode a record: {0}")]

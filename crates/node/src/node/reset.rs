@@ -4,6 +4,10 @@
 //! The new data is built in `server/db/etcd-reset.part`, renamed to `etcd-reset` once it is fully
 //! on disk, and swapped with the old data by two renames. An interrupted reset is completed by the
 //! next reset or node start. The old data is never changed or deleted.
+//!
+//! If the control node is running a restore, the fence file (which keeps this server from starting
+//! meanwhile) supplies the restore ID, the superseded clusters, and `stamp`, the timestamp in the
+//! names of backup directories.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

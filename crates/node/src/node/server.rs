@@ -1,4 +1,7 @@
 //! Runs a server: startup from its configuration to a ready voter, and graceful shutdown.
+//!
+//! A server is fenced when a file in its data directory forbids it to start, either during a
+//! restore or because a restored cluster has superseded its own.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -150,7 +153,9 @@ impl Server {
         loop {
             self.check_alive()?;
             let reason = match self.context.ready().await {
-                Ok(()) if !self.is_published() => "its URLs are not known yet".to_owned(),
+                Ok(()) if !self.is_published() => {
+                    "this member's client URLs are not known yet".to_owned()
+                }
                 Ok(())
                     if !self
                         .context
@@ -199,7 +204,10 @@ impl Server {
                 return failure;
             }
             if status.changed().await.is_err() {
-                return Failure::new(ExitCode::Error, "consensus ended");
+                return Failure::new(
+                    ExitCode::Error,
+                    "the Raft consensus task stopped unexpectedly",
+                );
             }
         }
     }
@@ -246,7 +254,7 @@ impl Server {
         }
         match self.context.consensus.status().borrow().failed.clone() {
             Some(reason) => {
-                Err(Failure::new(ExitCode::Error, format!("this member stopped: {reason}")))
+                Err(Failure::new(ExitCode::Error, format!("this etcd member stopped: {reason}")))
             }
             None => Ok(()),
         }
@@ -491,7 +499,10 @@ fn fence_as_superseded(data: &DataDir, by: ClusterId) -> Failure {
     let fenced = fence::mark_superseded(data, by).map_err(|error| startup_failure(&error));
     match fenced.and_then(|()| fence::check(data)) {
         Err(failure) => failure,
-        Ok(()) => Failure::new(ExitCode::Refused, format!("superseded by cluster {by:x}")),
+        Ok(()) => Failure::new(
+            ExitCode::Refused,
+            format!("this server's cluster was superseded by cluster {by:x}"),
+        ),
     }
 }
 

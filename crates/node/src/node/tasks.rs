@@ -55,7 +55,7 @@ where
     let mut tries = 0_u32;
     while let Err(error) = attempt().await {
         if tries.is_multiple_of(20) {
-            tracing::info!("{description} is not written yet: {error}");
+            tracing::info!("cannot write {description} to the store yet: {error}");
         }
         tries = tries.wrapping_add(1);
         tokio::time::sleep(RETRY_INTERVAL).await;

@@ -1,4 +1,7 @@
 //! Read-only discovery of the nodes of a running cluster.
+//!
+//! `lab_root` is set only for a lab host (a host simulated in a directory on the control node),
+//! which needs no privilege escalation.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -83,7 +86,8 @@ pub(super) async fn discover(
         match result {
             Ok(host) if host.is_node(name) => inspected.push(host),
             Ok(host) => {
-                let reason = format!("its address belongs to node {}", host.installed.node_name);
+                let reason =
+                    format!("the node's address belongs to node {}", host.installed.node_name);
                 unseen.push((name.clone(), reason));
             }
             Err(failure) => unseen.push((name.clone(), first_line(&failure))),
@@ -129,7 +133,7 @@ impl InspectedHost {
         match self.session.read(vec![read]).await.map_err(|error| error.to_string())?.pop() {
             Some(Ok(observed)) => Ok(observed),
             Some(Err(error)) => Err(error.to_string()),
-            None => Err("the host does not respond".to_owned()),
+            None => Err("the host does not respond to a read request".to_owned()),
         }
     }
 
@@ -218,7 +222,8 @@ struct HostInspector<'a> {
 }
 
 impl HostInspector<'_> {
-    /// Logs in, becomes root if necessary, and detects the K3s installation.
+    /// Logs in, becomes root if necessary, and detects the K3s installation. The connector's
+    /// `false` argument leaves stopped lab hosts stopped.
     async fn inspect(&self, mut connection: ConnectionVars) -> Result<InspectedHost, Failure> {
         let address =
             connection.get("ansible_host").and_then(Json::as_str).unwrap_or_default().to_owned();
@@ -268,7 +273,7 @@ impl HostInspector<'_> {
                 let address = address.trim_matches(['[', ']']);
                 match self.inspect(with_address(base_connection, address)).await {
                     Ok(server) if server.installed.is_server => return Ok(server),
-                    Ok(_) => reasons.push(format!("{address} is not a server")),
+                    Ok(_) => reasons.push(format!("{address} is not a K3s server")),
                     Err(failure) => reasons.push(first_line(&failure)),
                 }
             }

@@ -24,13 +24,15 @@ pub(super) fn preconditions(
     force: bool,
 ) -> Result<Vec<String>, Failure> {
     if members.iter().any(|member| member.is_corrupt) {
-        return Err(Failure::new(ExitCode::Refused, "the store has a CORRUPT alarm")
-            .hint("`k3sup-rs status` names the member; `k3sup-rs replace` it first"));
+        return Err(Failure::new(ExitCode::Refused, "the store has a CORRUPT alarm").hint(
+            "`k3sup-rs status` shows the corrupt member; replace it first with `k3sup-rs \
+                 replace`",
+        ));
     }
     let voters = members.first().map(|member| member.voters.as_slice()).unwrap_or_default();
     if members.iter().any(|member| voters.iter().all(|(id, _)| *id != member.id)) {
         return Err(Failure::new(ExitCode::Refused, "the servers belong to different clusters")
-            .hint("`k3sup-rs doctor` shows which ones"));
+            .hint("`k3sup-rs doctor` shows which cluster each server belongs to"));
     }
     let absent = voters.iter().filter(|(id, _)| members.iter().all(|member| member.id != *id));
     let absent: Vec<&str> = absent.map(|(_, name)| name.as_str()).collect();

@@ -43,6 +43,8 @@ pub struct MemberReport {
 }
 
 /// Returns the voting members that respond, and the reason for each server that does not.
+/// `retry_ms` is the time to keep retrying an unavailable member; the first status query passes 0
+/// to try only once.
 pub(super) async fn find(
     context: &Context,
     inventory: &Inventory,
@@ -86,7 +88,7 @@ pub(super) async fn find(
         (true, true) => Err(Failure::new(ExitCode::Error, "no server has an etcd member")
             .hint("SQLite and external datastores are maintained with their own tools")),
         (true, false) => {
-            let message = format!("no member of the store answers\n{}", problems.join("\n"));
+            let message = format!("no member of the etcd cluster answers\n{}", problems.join("\n"));
             Err(Failure::new(ExitCode::Unreachable, message).hint(
                 "etcd answers only while a majority of the servers runs; see `k3sup-rs doctor`",
             ))
@@ -123,7 +125,8 @@ async fn status(
 
 fn host_failed(message: String) -> Failure {
     Failure::new(ExitCode::HostFailed, message).hint(
-        "no key was lost, and the same command continues; --timeout makes it retry for longer",
+        "no key was lost; run the same command again to continue, with a longer --timeout \
+             to retry for longer",
     )
 }
 

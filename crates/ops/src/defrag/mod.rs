@@ -1,4 +1,7 @@
 //! Frees the store's unused space and clears its NOSPACE alarm.
+//!
+//! The cluster's lock is taken on each server. On a lab host (a host simulated on the control node)
+//! it lies under `lab_root`, the directory that acts as `/`.
 
 mod checks;
 mod members;

@@ -11,7 +11,8 @@ use crate::server::ServerSession;
 /// Reads the state of servers.
 #[async_trait(?Send)]
 pub(crate) trait Inspect {
-    /// Returns the endpoint at which the executor on `server` reaches its store member.
+    /// Returns the endpoint at which the executor on `server` reaches its store member. `retry_ms`
+    /// is the time to keep retrying while the member is unavailable.
     fn store_endpoint(&self, server: &ServerSession, retry_ms: u64) -> StoreEndpoint;
 
     /// Returns the request for the recent log of `service`.

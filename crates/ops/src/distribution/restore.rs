@@ -1,4 +1,8 @@
 //! The parts of a restore that differ between distributions.
+//!
+//! A fence is a file on each server that records the restore; while it is closed, the server's node
+//! cannot start. `stamp` is the timestamp part of the restore ID, which appears in the names of
+//! backups.
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::template::Vars;

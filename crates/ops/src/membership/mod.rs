@@ -105,7 +105,8 @@ fn cluster_node_name(
             match inventory.hosts.iter().find(|host| address(host) == node.internal_ip) {
                 Some(host) => {
                     let message = format!("node {name} is named {} in the inventory", host.name);
-                    Err(Failure::new(ExitCode::BadInput, message).hint("use the inventory name"))
+                    Err(Failure::new(ExitCode::BadInput, message)
+                        .hint("refer to the node by its name in the inventory"))
                 }
                 None => Ok(name.to_owned()),
             }
@@ -124,7 +125,7 @@ async fn is_reachable(inventory: &Inventory, connector: &InventoryConnector, nam
 
 /// Converts a safety finding into the failure that stops a command.
 pub(crate) fn refused(finding: &SafetyFinding) -> Failure {
-    let failure = Failure::new(ExitCode::Refused, format!("not safe: {finding}"));
+    let failure = Failure::new(ExitCode::Refused, format!("the operation is not safe: {finding}"));
     match &finding.hint {
         Some(hint) => failure.hint(hint.clone()),
         None => failure,

@@ -155,7 +155,8 @@ async fn find_replacement(
     Ok((replacement, target))
 }
 
-/// Returns a connector that also starts lab hosts, since the one that joins may not run yet.
+/// Returns a connector that also starts lab hosts (hosts simulated on the control node), since the
+/// one that joins may not run yet.
 fn starting_connector(
     context: &Context,
     inventory: &Inventory,

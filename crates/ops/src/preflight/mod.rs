@@ -92,7 +92,8 @@ async fn run_checks(
     Ok(findings)
 }
 
-/// Returns a job that changes nothing.
+/// Returns a job that changes nothing. Its `stamp` is the start time in seconds since the Unix
+/// epoch.
 pub(crate) fn read_only_job<'a>(
     inventory: &Inventory,
     limit: Option<&str>,

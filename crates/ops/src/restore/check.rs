@@ -1,4 +1,5 @@
-//! The checks that run before a restore stops anything.
+//! The checks that run before a restore stops anything. A server is "left out" if the user named it
+//! in `--leave-out` to continue without it.
 
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use k3sup_rs_cluster::restore::{LogEnd, RestoreServerState};
@@ -95,8 +96,8 @@ pub(super) async fn run_checks(
     });
     match serving_view {
         Some(view) => notes.push(format!(
-            "the cluster is serving at revision {}: writes made until it stops remain in \
-                 the old data, which is kept aside",
+            "the cluster is serving at revision {}: writes made until it stops remain \
+                 only in the old data, which is kept aside",
             view.revision
         )),
         None => notes.push("the cluster is not serving".to_owned()),
@@ -157,8 +158,8 @@ pub(super) async fn select_recovery_source(
         })
         .collect();
     notes.push(format!(
-        "{first_server} is kept, up to entry {}. Later writes that a quorum acknowledged without \
-             it, and that only the offline servers have, are lost",
+        "{first_server} is kept, up to entry {}. Later writes that a quorum acknowledged \
+             without this server, and that only the offline servers have, are lost",
         end.index
     ));
     Ok((first_server.clone(), notes))

@@ -1,5 +1,8 @@
 //! Executes the remaining steps of a restore, and observes the servers again after each. Steps of
 //! the same kind run on the servers in parallel.
+//!
+//! The intent identifies the restore, its servers, and the server that is restored `first`. A fence
+//! is a marker file on a server that, while closed, keeps its node from starting with old data.
 
 use k3sup_rs_cluster::fence::{FENCE_PATH, Fence, FenceOperation, FenceStage, LAST_RESTORE_PATH};
 use k3sup_rs_cluster::protocol::Change;
@@ -119,7 +122,8 @@ impl Execution<'_> {
         context
     }
 
-    /// Returns the request for the playbook that installs and configures a server without starting it.
+    /// Returns the request for the playbook that installs and configures a server without starting
+    /// it. It runs as a reset of the `whole` cluster, because there is no quorum to protect.
     pub(crate) fn install_playbook() -> PlaybookRun<'static> {
         PlaybookRun::new("restore.yml", Purpose::Reset { whole: true })
     }
@@ -141,8 +145,10 @@ impl Execution<'_> {
             })?;
             let Some(step) = steps.first().cloned() else { return Ok(()) };
             if previous_step.as_ref() == Some(&step) {
-                let message =
-                    format!("the step completed but had no effect: {}", step.describe(self.intent));
+                let message = format!(
+                    "a restore step completed but had no effect: {}",
+                    step.describe(self.intent)
+                );
                 return Err(self.with_recovery_hints(Failure::new(ExitCode::HostFailed, message)));
             }
             // Do not observe between two stops: a server that has lost quorum takes seconds to

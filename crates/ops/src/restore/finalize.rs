@@ -30,7 +30,8 @@ const COMPARISON_INTERVAL: Duration = Duration::from_secs(3);
 /// The interval for polling the nodes.
 const NODES_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Verifies and cleans up the cluster after the last step of `intent`.
+/// Verifies and cleans up the cluster after the last step of `intent`, the restore, rollback or
+/// recovery in progress.
 pub(super) async fn run(
     job: &RestoreJob<'_>,
     intent: &RestoreIntent,
@@ -58,7 +59,8 @@ pub(super) async fn run(
     if !not_ready.is_empty() {
         let not_ready = not_ready.join(", ");
         let text = format!(
-            "still not ready after a minute: {not_ready}; run `k3sup-rs doctor` for the cause"
+            "agents still not ready after a minute: {not_ready}; run `k3sup-rs doctor` \
+                 for the cause"
         );
         operation.record_step("all", "wait for agents", Err(text.clone()));
         job.report_notice("missed", &text)?;
@@ -116,7 +118,8 @@ async fn compare(
         |server: &&mut RestoreServer| !job.is_left_out(&server.name) && server.view.is_some();
     let mut queried = servers.connected.iter_mut().filter(queried);
     let Some(server) = queried.next() else { return Ok(None) };
-    // The first member determines the revision to compare.
+    // Revision 0 requests the first member's current revision, at which the others are then
+    // compared.
     let (revision, first_hash) = read_store_hash(server, 0).await?;
     let mut hashes = vec![(server.name.clone(), first_hash)];
     let others = queried.map(|server| async move {

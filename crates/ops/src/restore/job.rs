@@ -1,4 +1,8 @@
 //! The state that all parts of a restore or recovery share, and the path from its plan to its end.
+//!
+//! The intent identifies the restore, its servers, and the server that is restored `first`. A fence
+//! is a marker file on a server that, while closed, keeps its node from starting with old data. It
+//! also records the restore, so that a later run can resume it.
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::fence::{Fence, FenceOperation, FenceStage, backup_dir_name};
@@ -124,7 +128,8 @@ impl<'a> RestoreJob<'a> {
     }
 
     /// Returns the fence for all servers, and the token that the cluster has after the restore.
-    /// Keeps the values that an earlier run wrote into the fence.
+    /// Keeps the values that an earlier run wrote into the fence. The fence's `past_token_hash`
+    /// identifies the token from before the restore, which a rollback needs.
     async fn fence_and_token(
         &self,
         servers: &mut RestoreServers<'_>,
@@ -184,7 +189,8 @@ impl<'a> RestoreJob<'a> {
         Ok((restore::fence_of(intent, FenceStage::Closed, &base_fence), token))
     }
 
-    /// Returns the error for a plan that cannot proceed.
+    /// Returns the error for a plan that cannot proceed. Unless `has_started` is set, a hint says
+    /// that nothing was changed.
     pub(super) fn blocked_error(blocker: &restore::RestoreBlocker, has_started: bool) -> Failure {
         let code = match blocker {
             restore::RestoreBlocker::Unreachable(_) => ExitCode::Unreachable,
@@ -193,8 +199,8 @@ impl<'a> RestoreJob<'a> {
         let mut failure = Failure::new(code, blocker.to_string());
         if matches!(blocker, restore::RestoreBlocker::Unreachable(_)) {
             failure = failure.hint(
-                "make it reachable, or pass --leave-out SERVER for each server that is \
-                     permanently lost",
+                "make each server reachable, or pass --leave-out SERVER for each server \
+                     that is permanently lost",
             );
         }
         if has_started { failure } else { failure.hint("nothing was stopped or changed") }

@@ -12,7 +12,7 @@ use crate::up;
 
 impl Execution<'_> {
     /// Brings up all nodes, updates the control node's credentials, and records that in the first
-    /// server's fence.
+    /// server's fence, the marker file that holds the state of an unfinished restore.
     pub(super) async fn join(
         &self,
         servers: &mut RestoreServers<'_>,

@@ -4,6 +4,10 @@
 //! fenced and stopped, one is reset, and the others join it. A fence is a marker file on the server
 //! that, while closed, keeps its node from starting with old data. The state of a restore is stored
 //! on the servers, so an interrupted one can be [resumed](resume) or [rolled back](rollback).
+//!
+//! An intent identifies one restore and its servers. An intent whose ID ends in `-late` only
+//! rejoins servers that came back with old data. A rollback ignores it, so it passes the
+//! placeholder "0" as the timestamp for such an ID.
 
 pub(crate) mod check;
 pub(crate) mod execution;
@@ -113,11 +117,11 @@ async fn continue_unfinished(
 ) -> Result<RestoreOutcome, Failure> {
     let intent = job.without_left_out(intent);
     let states = servers.observe(Some(&intent)).await?;
-    let notes = [format!("resuming {}", intent.id)];
+    let notes = [format!("resuming operation {}", intent.id)];
     job.confirm_and_execute(servers, &states, &intent, None, &notes, "Continue?").await
 }
 
-/// Continues the unfinished `intent` if it restores the snapshot `wanted`, and refuses otherwise.
+/// Continues the unfinished `intent` if it restores `requested_snapshot`, and refuses otherwise.
 async fn resume_if_same_snapshot(
     job: &RestoreJob<'_>,
     mut servers: RestoreServers<'_>,
@@ -140,11 +144,11 @@ async fn resume_if_same_snapshot(
             },
             Fence::advice,
         );
-        let message = format!("cannot start a new restore: {} is unfinished", intent.id);
+        let message = format!("cannot start a new restore: operation {} is unfinished", intent.id);
         return Err(Failure::new(ExitCode::Refused, message).hint(hint));
     }
     let intent = job.without_left_out(intent);
-    let notes = [format!("resuming {}", intent.id)];
+    let notes = [format!("resuming operation {}", intent.id)];
     job.confirm_and_execute(servers, &states, &intent, None, &notes, "Continue?").await
 }
 

@@ -1,4 +1,7 @@
 //! One server during a restore: its state, its files and its service.
+//!
+//! A fence is a marker file that, while closed, keeps the node from starting with old data. A
+//! finished restore leaves a copy of it as a record, which is read into `restored`.
 
 use bytes::Bytes;
 use k3sup_rs_ansible::inventory::Host;
@@ -67,7 +70,8 @@ impl RestoreServer {
         Ok(Self { name, location, facts, view: None, distribution, session, restored: None })
     }
 
-    /// Returns the directory that acts as `/` on a lab host, and an empty path on any other.
+    /// Returns the directory that acts as `/` on a lab host (a simulated host on the control node),
+    /// and an empty path on any other.
     pub(super) fn lab_root(&self) -> String {
         self.facts.lab_root.clone().unwrap_or_default()
     }
@@ -121,7 +125,7 @@ impl RestoreServer {
     }
 
     /// Observes the server. With an intent, also detects the data that this restore has moved
-    /// aside.
+    /// aside, by the `stamp` in its name: the timestamp that starts the restore's ID.
     pub(super) async fn observe(
         &mut self,
         intent: Option<&RestoreIntent>,

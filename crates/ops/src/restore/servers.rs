@@ -25,7 +25,8 @@ pub(crate) struct RestoreServers<'a> {
 }
 
 impl<'a> RestoreServers<'a> {
-    /// Connects to all reachable servers.
+    /// Connects to all reachable servers. Stopped lab hosts are started first (the connector's
+    /// `true` argument).
     pub(crate) async fn connect(job: &'a RestoreJob<'_>) -> Result<RestoreServers<'a>, Failure> {
         let connector = InventoryConnector::new(
             &job.inventory,
@@ -99,7 +100,7 @@ impl<'a> RestoreServers<'a> {
             .ok_or_else(|| unreachable_server(name))
     }
 
-    /// Runs `work` on the named servers in parallel, and returns the result for each.
+    /// Runs `action` on the named servers in parallel, and returns the result for each.
     pub(crate) async fn run_on_each(
         &mut self,
         names: &[&str],
@@ -114,7 +115,8 @@ impl<'a> RestoreServers<'a> {
         join_all(tasks).await
     }
 
-    /// Returns the intent of the last finished restore.
+    /// Returns the intent of the last finished restore, from the record (`restored`) that it left
+    /// on the servers.
     pub(crate) fn last_restore(&self) -> Option<RestoreIntent> {
         let fences = self.connected.iter().filter_map(|server| server.restored.as_ref());
         fences.max_by_key(|fence| fence.since_unix_s).map(|fence| RestoreIntent {
@@ -126,7 +128,8 @@ impl<'a> RestoreServers<'a> {
         })
     }
 
-    /// Takes the operation lock on all servers.
+    /// Takes the operation lock on all servers. With `steal`, takes it even if another run holds
+    /// it.
     pub(crate) async fn lock(&mut self, purpose: &str, steal: bool) -> Result<(), Failure> {
         let id = format!("{}-{}", crate::journal::now_unix_s(), std::process::id());
         self.lock = Some(id.clone());

@@ -141,7 +141,7 @@ fn open_local_file(
         Some(manifest) => {
             let name = manifest.snapshot.name;
             check_file_name(&name).map_err(|reason| {
-                bad_input(format!("{requested_name}: the name `{name}` {reason}"))
+                bad_input(format!("{requested_name}: the snapshot name `{name}` {reason}"))
             })?;
             snapshot.view.name = name;
             snapshot.view.created_unix_s = manifest.snapshot.created_unix_s;
@@ -182,7 +182,8 @@ async fn download_from_s3(
     name: &str,
 ) -> Result<SelectedSnapshot, Failure> {
     let scratch = scratch_directory()?;
-    check_file_name(name).map_err(|reason| bad_input(format!("the name `{name}` {reason}")))?;
+    check_file_name(name)
+        .map_err(|reason| bad_input(format!("the snapshot name `{name}` {reason}")))?;
     let local_path = scratch.path().join(name);
     bucket.download(name, &local_path).await.map_err(|error| bad_input(chain(&error)))?;
     read_local_snapshot(job, requested_name, local_path, scratch)
@@ -232,7 +233,8 @@ enum SnapshotLocation {
     InS3(String),
 }
 
-/// Finds the newest snapshot that matches `wanted`, preferring a copy on a server to one in S3.
+/// Finds the newest snapshot that matches `requested_name`, preferring a copy on a server to one in
+/// S3.
 async fn find_snapshot(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,

@@ -38,7 +38,8 @@ fn read(path: &Path) -> Option<Token> {
 }
 
 /// Returns the configured or stored token, all other tokens on the control node, and those on the
-/// servers.
+/// servers. `stamp` is the timestamp of the restore whose backup of the credentials is searched
+/// too, and is empty for a restore that has not started.
 async fn candidates(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
@@ -123,7 +124,8 @@ pub(super) async fn current(
     Ok(job.distribution.current_token(server_token, configured, job.inventory.token.is_some()))
 }
 
-/// Finds the token that the cluster has after `intent`, which `fence` recorded when the restore started.
+/// Finds the token that the cluster has after `intent`, which `fence` (the restore's marker file on
+/// the servers) recorded when the restore started.
 pub(super) async fn for_fence(
     job: &RestoreJob<'_>,
     servers: &mut RestoreServers<'_>,
@@ -140,7 +142,8 @@ pub(super) async fn for_fence(
     let matching_token = tokens.into_iter().find(|token| short_hash(&token.password) == *hash);
     matching_token.map(Some).ok_or_else(|| {
         let message = format!(
-            "cannot find the token that {} needs (its SHA-256 starts with {hash})",
+            "cannot find the token that operation {} needs (the token's SHA-256 starts \
+                 with {hash})",
             intent.id
         );
         Failure::new(ExitCode::BadInput, message).hint(
@@ -198,7 +201,8 @@ pub(super) fn make_current(
     }
     Ok(configured.filter(|configured| !is_usable(configured)).map(|_| {
         format!(
-            "`token` in the inventory is no longer the cluster's: replace it with the one in {}",
+            "`token` in the inventory is no longer the cluster's token: replace it with \
+                 the one in {}",
             path.display()
         )
     }))

@@ -22,7 +22,10 @@ pub async fn cluster_view(context: &Context) -> Result<ClusterView, Failure> {
     let inventory = context.inventory()?;
     let connector = context.connector(&inventory)?;
     find_active(&inventory, &connector).await.map(|server| server.view).map_err(|failure| {
-        failure.hint(format!("start it: k3sup-rs up -i {}", context.options.inventory.display()))
+        failure.hint(format!(
+            "start the cluster: k3sup-rs up -i {}",
+            context.options.inventory.display()
+        ))
     })
 }
 

@@ -14,7 +14,8 @@ pub(crate) struct ServerSession {
     pub(crate) name: String,
     /// The paths and addresses of its node.
     pub(crate) location: NodeLocation,
-    /// The directory that acts as `/` on a lab host.
+    /// The directory that acts as `/` on a lab host (a simulated host on the control node); `None`
+    /// on a real host.
     pub(crate) lab_root: Option<String>,
     /// The open session.
     pub(crate) session: Box<dyn Session>,

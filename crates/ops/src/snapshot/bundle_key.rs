@@ -29,8 +29,8 @@ impl KeySource {
         !matches!(self, Self::Ask)
     }
 
-    /// Decrypts `file` into the directory `scratch` if it is a bundle, and returns the path of the snapshot with the
-    /// bundle's manifest. Any other file is returned as it is.
+    /// Decrypts `file` into the directory `scratch` if it is a bundle, and returns the path of the
+    /// snapshot with the bundle's manifest. Any other file is returned as it is.
     pub(crate) fn open(
         &self,
         context: &Context,

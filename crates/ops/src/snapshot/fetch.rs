@@ -1,4 +1,5 @@
-//! Downloads a snapshot to the control node, usually as an encrypted bundle.
+//! Downloads a snapshot to the control node, usually as an encrypted bundle. A snapshot's `place`
+//! is the name of the server that has it, or `s3`.
 
 use std::fs::File;
 use std::io::{Seek as _, SeekFrom, Write as _};
@@ -138,7 +139,7 @@ fn select_snapshot(
     })
 }
 
-/// Downloads `chosen` to the new file `local_path`.
+/// Downloads `selected` to the new file `local_path`.
 async fn download(
     stores: &mut SnapshotStores,
     selected: &StoredSnapshot,
@@ -195,8 +196,10 @@ fn verify_download(local_path: &Path, selected: &StoredSnapshot) -> Result<Snaps
             .hint("choose another snapshot: `k3sup-rs snapshot verify` shows which are intact"));
     }
     if selected.view.sha256.is_some() && view.sha256 != selected.view.sha256 {
-        let message =
-            format!("{} has changed since it was saved: its hash differs", selected.view.name);
+        let message = format!(
+            "snapshot {} has changed since it was saved: its hash differs",
+            selected.view.name
+        );
         return Err(Failure::new(ExitCode::Refused, message));
     }
     view.node.clone_from(&selected.view.node);

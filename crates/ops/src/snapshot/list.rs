@@ -1,4 +1,5 @@
-//! Lists and verifies the snapshots on all servers and in S3.
+//! Lists and verifies the snapshots on all servers and in S3. A snapshot's `place` is the name of
+//! the server that has it, or `s3`.
 
 use k3sup_rs_core::error::{ExitCode, Failure, chain};
 use k3sup_rs_node::node::snapshots::inspect::inspect;
@@ -35,7 +36,8 @@ impl SnapshotList {
             return Ok(());
         }
         let message = format!("damaged snapshots: {}", names.join(", "));
-        Err(Failure::new(ExitCode::Error, message).hint("take a new one: `k3sup-rs snapshot save`"))
+        Err(Failure::new(ExitCode::Error, message)
+            .hint("take a new snapshot: `k3sup-rs snapshot save`"))
     }
 }
 
@@ -140,7 +142,7 @@ async fn verify_from_s3(
     let scratch = tempfile::tempdir().map_err(|error| error.to_string())?;
     // The name comes from the bucket, so make sure that it is not a path.
     k3sup_rs_cluster::snapshots::check_file_name(&snapshot.view.name)
-        .map_err(|reason| format!("its name {reason}"))?;
+        .map_err(|reason| format!("the snapshot's name {reason}"))?;
     let local_path = scratch.path().join(&snapshot.view.name);
     bucket.download(&snapshot.view.name, &local_path).await.map_err(|error| chain(&error))?;
     let path = local_path.clone();

@@ -210,8 +210,8 @@ fn store_token(
     let password = |secret: &Secret| Token::parse(secret.expose()).map(|token| token.password).ok();
     if password(&stored_token) != password(&token.0) {
         context.warning(
-            "warning: the bundle's token differs from the cluster's known token: a \
-                 restore needs the bundle's",
+            "warning: the bundle's token differs from the cluster's known token: \
+                 restoring this snapshot needs the bundle's token",
         );
     }
     Ok(())

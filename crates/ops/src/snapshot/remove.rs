@@ -1,4 +1,5 @@
-//! Removes snapshots by name or by age.
+//! Removes snapshots by name or by age. A snapshot's `place` is the name of the server that has it,
+//! or `s3`.
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::protocol::Change;

@@ -45,7 +45,7 @@ pub enum SaveOutcome {
 /// Saves a snapshot, and verifies it by reading it back.
 pub async fn save(context: &Context, request: &SaveRequest) -> Result<SaveOutcome, Failure> {
     check_base(&request.name).map_err(|reason| {
-        Failure::new(ExitCode::BadInput, format!("the name `{}` {reason}", request.name))
+        Failure::new(ExitCode::BadInput, format!("the snapshot name `{}` {reason}", request.name))
     })?;
     let inventory = context.inventory()?;
     let (connector, settings) = (context.connector(&inventory)?, settings(&inventory)?);
@@ -69,7 +69,8 @@ pub async fn save(context: &Context, request: &SaveRequest) -> Result<SaveOutcom
     stores.with_lock(context, &inventory, "snapshot save", action).await.map(SaveOutcome::Saved)
 }
 
-/// Saves snapshots until there are `wanted` of them, and reports them even if there are fewer.
+/// Saves snapshots until there are `required_count` of them, and reports them even if there are
+/// fewer.
 async fn save_on_servers(
     context: &Context,
     request: &SaveRequest,

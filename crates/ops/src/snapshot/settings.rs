@@ -183,8 +183,8 @@ fn check_monitor(
         _ => return Err("monitor: must be true, false or a mapping".to_owned()),
     };
     if !distribution.has_kubernetes {
-        return Err("monitor: is for `distribution: k3s`; built-in nodes report an overdue \
-                 snapshot themselves (`status`, /metrics)"
+        return Err("monitor: this setting is for `distribution: k3s`; built-in nodes report an \
+             overdue snapshot themselves (`status`, /metrics)"
             .to_owned());
     }
     if raw.disabled || is_external {
@@ -203,9 +203,9 @@ fn check_monitor(
 /// Checks that K3s can read the S3 settings from a Secret called `name`.
 fn check_secret_name(name: &str, distribution: &Descriptor) -> Result<(), String> {
     if !distribution.has_kubernetes {
-        return Err(
-            "s3: config_secret: is for `distribution: k3s`: only Kubernetes has Secrets".to_owned()
-        );
+        return Err("s3: config_secret: this setting is for `distribution: k3s`: only Kubernetes \
+                 has Secrets"
+            .to_owned());
     }
     let is_allowed = |character: char| {
         character.is_ascii_lowercase() || character.is_ascii_digit() || "-.".contains(character)
@@ -219,7 +219,9 @@ fn check_secret_name(name: &str, distribution: &Descriptor) -> Result<(), String
     {
         return Ok(());
     }
-    Err("s3: config_secret: a Secret's name has lower-case letters, digits, `-` and `.`".to_owned())
+    Err("s3: config_secret: invalid name: a Secret's name has lower-case letters, digits, `-` \
+         and `.`"
+        .to_owned())
 }
 
 /// Returns a parser's error message without the value that it quotes.

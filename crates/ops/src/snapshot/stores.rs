@@ -29,7 +29,8 @@ pub(super) struct SnapshotServer {
     pub(super) session: Box<dyn Session>,
     pub(super) location: NodeLocation,
     pub(super) distribution: &'static dyn Distribution,
-    /// The directory that acts as `/`; empty outside a lab.
+    /// The directory that acts as `/` on a lab host (a simulated host on the control node); empty
+    /// on a real host.
     lab_root: String,
     /// The snapshot directory.
     pub(super) dir: String,
@@ -122,7 +123,7 @@ impl SnapshotStores {
         snapshot_list
     }
 
-    /// Runs `act` with all reachable servers locked, and journals it as the command `what`.
+    /// Runs `action` with all reachable servers locked, and journals it as `command`.
     pub(super) async fn with_lock<T>(
         &mut self,
         context: &Context,
@@ -240,7 +241,11 @@ impl SnapshotServer {
         let Ok(changes) = self.metadata_changes(view) else { return };
         let responses = self.session.change(changes).await.unwrap_or_default();
         for error in responses.into_iter().filter_map(Result::err) {
-            tracing::warn!("{}: cannot record {} as verified: {error}", self.name, view.name);
+            tracing::warn!(
+                "{}: cannot record snapshot {} as verified: {error}",
+                self.name,
+                view.name
+            );
         }
     }
 
@@ -252,7 +257,7 @@ impl SnapshotServer {
     pub(super) async fn read(&mut self, read: Read) -> Result<ReadResult, String> {
         let responses = self.session.read(vec![read]).await.map_err(|error| error.to_string())?;
         let response = responses.into_iter().next();
-        response.ok_or("no answer")?.map_err(|error| error.to_string())
+        response.ok_or("the server returned no result")?.map_err(|error| error.to_string())
     }
 }
 

@@ -99,7 +99,9 @@ impl MonitoredHost<'_> {
     }
 
     async fn read(&mut self, read: Read) -> Result<ReadResult, String> {
-        let Some((session, _)) = &mut self.session else { return Err("not connected".to_owned()) };
+        let Some((session, _)) = &mut self.session else {
+            return Err("not connected to the host".to_owned());
+        };
         match session.read(vec![read]).await.map(|mut responses| responses.pop()) {
             Ok(Some(Ok(observed))) => Ok(observed),
             Ok(Some(Err(error))) => Err(error.to_string()),

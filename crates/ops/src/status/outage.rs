@@ -98,7 +98,7 @@ fn with_states(mut failure: Failure, states: &[(&str, ServerState)], flags: &str
         ));
     }
     if !is_starting || any_state(|state| *state == ServerState::Stopped) {
-        failure = failure.hint(format!("start it: k3sup-rs up {flags}"));
+        failure = failure.hint(format!("start the cluster: k3sup-rs up {flags}"));
     }
     failure
 }

@@ -1,5 +1,5 @@
-//! The drill's clients, which write continuously and record which writes were acknowledged and
-//! when. They are independent of the distribution.
+//! The clients of the failure drill (`verify`), which write continuously and record which writes
+//! were acknowledged and when. They are independent of the distribution.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

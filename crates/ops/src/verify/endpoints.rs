@@ -1,4 +1,5 @@
-//! The endpoints that the drill's clients write to: each server, and the load balancers.
+//! The endpoints that the clients of the failure drill (`verify`) write to: each server, and the
+//! load balancers.
 
 use k3sup_rs_ansible::inventory::{Host, Inventory};
 use k3sup_rs_ansible::template::Engine;

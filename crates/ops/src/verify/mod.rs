@@ -59,7 +59,8 @@ impl VerifyOutcome {
     pub fn into_result(self) -> Result<(), Failure> {
         match self.verdict.violation() {
             Some(violation) => Err(Failure::new(ExitCode::Error, violation).hint(
-                "keep the data directories as they are, and the journal: k3sup-rs runs show last",
+                "to investigate, leave the data directories as they are and keep the \
+                     journal: k3sup-rs runs show last",
             )),
             None => self.playbook,
         }
@@ -166,7 +167,10 @@ async fn current_view(
     connector: &InventoryConnector,
 ) -> Result<ClusterView, Failure> {
     server::find_active(inventory, connector).await.map(|server| server.view).map_err(|failure| {
-        failure.hint(format!("start it: k3sup-rs up -i {}", context.options.inventory.display()))
+        failure.hint(format!(
+            "start the cluster: k3sup-rs up -i {}",
+            context.options.inventory.display()
+        ))
     })
 }
 

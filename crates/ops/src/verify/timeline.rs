@@ -80,7 +80,8 @@ impl Timeline {
         }
     }
 
-    /// Records that the stopped services are started from `at_ms` on.
+    /// Records that the stopped services are started from `at_ms` on. This sets the last failure's
+    /// `mending_ms`, the start of its recovery, which is `NEVER_MS` until then.
     pub(super) fn recovery_started(&mut self, at_ms: u64) {
         if let Some(last) = self.failures.last_mut().filter(|last| last.mending_ms == NEVER_MS) {
             last.mending_ms = at_ms;

@@ -1,4 +1,5 @@
-//! Evaluates a drill: whether writes were lost, and whether the members hold the same data.
+//! Evaluates a failure drill (`verify`): whether writes were lost, and whether the members hold the
+//! same data.
 
 use k3sup_rs_cluster::drill;
 use k3sup_rs_cluster::drill::{DrillFailureKind, DrillRow};
@@ -81,7 +82,7 @@ pub(super) async fn evaluate_drill(
     let read_failure = |why: String| {
         let leftovers = workload.leftovers();
         Failure::new(ExitCode::Error, format!("cannot read the drill's keys from a server: {why}"))
-            .hint(format!("{leftovers} are left; the next drill removes them"))
+            .hint(format!("{leftovers} are left in the cluster; the next drill removes them"))
     };
     let mut replicas = Vec::new();
     for (name, urls) in workload.replicas(view) {
@@ -114,7 +115,8 @@ fn member_node_name(view: &ClusterView, id: &str) -> String {
 }
 
 impl Verdict {
-    /// Describes the first guarantee that the cluster broke, if any.
+    /// Describes the first guarantee that the cluster broke, if any. A row's `during` counts the
+    /// writes that were acknowledged while its failure was fully in effect.
     pub fn violation(&self) -> Option<String> {
         if let Some(first) = self.lost.first() {
             let count = self.lost.len();

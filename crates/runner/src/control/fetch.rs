@@ -13,7 +13,7 @@ pub(super) fn fetch(request: &UrlLookupRequest) -> Result<Vec<u8>, String> {
     };
     let result = std::thread::scope(|scope| scope.spawn(run_request).join());
     result
-        .unwrap_or_else(|_| Err("the request thread panicked".to_owned()))
+        .unwrap_or_else(|_| Err("the thread that sends the HTTP request panicked".to_owned()))
         .map_err(|reason| format!("{}: {reason}", without_credentials(&request.url)))
 }
 

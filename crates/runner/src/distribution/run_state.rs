@@ -1,4 +1,7 @@
 //! Gives a distribution access to a run, and applies what it prepares.
+//!
+//! A run is `past_fence` if it may proceed on servers that have a fence, the marker file of an
+//! unfinished restore.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,7 @@
 //! Adds the hosts and groups that a playbook creates at run time, for use by later plays.
+//!
+//! Such hosts take part in tasks, so they are created with `observe_only` set to `false`. An
+//! `implicit` host is in the run only as the control node or as the target of a delegation.
 
 use std::collections::BTreeSet;
 

@@ -120,7 +120,8 @@ impl Run<'_> {
         }
     }
 
-    /// Returns whether `step` runs a module on the single host in `alone`.
+    /// Returns whether `step` runs a module on the host in `single_host`. A task with `later` set
+    /// does not: it is an include that is expanded when it is reached.
     fn is_module_task(&self, step: &TaskStep, single_host: &[usize]) -> bool {
         let is_module = step.task.later.is_none() && step.task.module.name != "meta";
         let is_selected = step.inherited.check_mode.is_none() && self.is_tagged(step);

@@ -10,7 +10,8 @@ use super::play::PlayState;
 use crate::Run;
 
 impl Run<'_> {
-    /// Runs the notified handlers in order.
+    /// Runs the notified handlers in order on the hosts of `wave`, the indices of the hosts in the
+    /// current `serial` batch.
     pub(crate) async fn flush_handlers(
         &mut self,
         play_state: &mut PlayState<'_>,

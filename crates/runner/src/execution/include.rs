@@ -1,5 +1,9 @@
 //! Dynamic includes. When hosts reach one, its tasks are loaded and inserted after it for those
 //! hosts.
+//!
+//! A task is a dynamic include if its `later` field is set. `wave` holds the indices of the hosts
+//! in the current `serial` batch. `included.once` lists the role dependencies that the include
+//! brings in and that a play runs only once.
 
 use k3sup_rs_ansible::modules::ModuleInput;
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
@@ -174,7 +178,8 @@ impl Run<'_> {
 }
 
 /// Returns whether the rendered text of `action: "{{ … }}"` is safe to parse as a task line,
-/// including any templates in it.
+/// including any templates in it. The parser turns such a task into an include, and stores the
+/// template in the argument `file`, where `include_tasks` has its file name.
 fn is_safe_action(input: &ModuleInput) -> bool {
     let is_identifier = |part: &str| {
         !part.is_empty()

@@ -31,7 +31,7 @@ pub(crate) fn loop_iterations(
     let (EvaluatedValue { value, secret }, trust) =
         evaluate_loop_items(context, control, vars).map_err(to_outcome)?;
     let Json::Array(items) = value else {
-        return Err(Box::new(ItemOutcome::failed("the loop is not a list")));
+        return Err(Box::new(ItemOutcome::failed("the value of `loop` is not a list")));
     };
     let count = items.len();
     let to_iteration = |(index, item): (usize, &Json)| {

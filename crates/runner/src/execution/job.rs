@@ -255,7 +255,9 @@ impl TaskContext<'_, '_> {
                 .map_err(|reason| Box::new(ItemOutcome::failed(reason)))?;
             let target_host = self.hosts.get(target).or(self.hosts.get(owner));
             let Some(target_host) = target_host else {
-                return Err(Box::new(ItemOutcome::failed("no host")));
+                return Err(Box::new(ItemOutcome::failed(
+                    "the task's target host is not part of the run",
+                )));
             };
             user = crate::hosts::login::user(engine, &target_host.fleet, &step.inherited, &vars)
                 .map_err(|error| to_outcome(&error))?;
@@ -339,7 +341,7 @@ impl TaskContext<'_, '_> {
             Some(location)
                 if self.hosts.get(location).is_some_and(|host| host.lost_reason.is_some()) =>
             {
-                Err(format!("{name} was lost earlier in the run"))
+                Err(format!("the connection to {name} was lost earlier in the run"))
             }
             Some(location) => Ok(location),
             None => Err(format!("{name} is not part of the run")),
@@ -375,7 +377,7 @@ impl TaskContext<'_, '_> {
     }
 }
 
-/// Makes `ready`, `member` and `token` default to the host's own node.
+/// Makes `ready`, `member`, `token` and `pod_probe` default to the host's own node.
 pub(crate) fn fill_node_defaults(
     cluster: &ClusterState,
     host: &HostRun,

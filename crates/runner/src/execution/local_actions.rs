@@ -82,7 +82,7 @@ fn include_vars(
                 load_file(&path.to_string_lossy())?;
             }
         }
-        (None, None) => return Err("specify `file` or `dir`".to_owned()),
+        (None, None) => return Err("`include_vars` needs `file` or `dir`".to_owned()),
     }
     if let Some(name) = text("name") {
         vars = Map::from_iter([(name.to_owned(), Json::Object(vars))]);
@@ -223,7 +223,7 @@ fn add_host(args: &Map<String, Json>) -> Result<ItemOutcome, String> {
     let name = remove_first(&["name", "hostname", "host"]);
     let name = match &name {
         Some(Json::String(name)) if !name.trim().is_empty() => name.trim().to_owned(),
-        _ => return Err("the host needs a name".to_owned()),
+        _ => return Err("add_host: the host needs a name".to_owned()),
     };
     let groups = groups(remove_first(&["groups", "groupname", "group"]).as_ref());
     let with_port =

@@ -9,7 +9,8 @@ use super::play::PlayState;
 use crate::Run;
 
 impl Run<'_> {
-    /// Performs the action of `step` on the hosts whose conditions hold.
+    /// Performs the action of `step` on the hosts whose conditions hold. `wave` holds the indices
+    /// of the hosts in the current `serial` batch.
     pub(crate) async fn run_meta_task(
         &mut self,
         play_state: &mut PlayState<'_>,

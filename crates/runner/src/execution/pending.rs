@@ -34,8 +34,8 @@ fn marker_file_name(host: &HostRun, name: &str) -> String {
 }
 
 /// Returns the changes that create missing markers for the handlers `names`, or all of them if
-/// `again` is set because their state is unknown. The changes are meant for the request of `user`.
-/// Markers that belong to another user are created immediately instead.
+/// `recreate` is set because their state is unknown. The changes are meant for the request of
+/// `user`. Markers that belong to another user are created immediately instead.
 pub(crate) async fn mark_pending(
     context: &RunContext<'_>,
     host: &mut HostRun,

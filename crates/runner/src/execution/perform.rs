@@ -103,7 +103,7 @@ async fn plan_item(
         item.stage = ItemStage::Planned(input, Box::new(planned));
         return Ok(());
     }
-    let reason = "the module keeps requesting more observations";
+    let reason = "the module keeps requesting more information from the host and produces no plan";
     item.stage = ItemStage::Ended(Box::new(ItemOutcome::failed(reason)));
     Ok(())
 }
@@ -179,7 +179,7 @@ pub(crate) async fn execute_job(
     }
 }
 
-/// Skips `item` if its `when` is false now that `register` holds the result of the item `before` it.
+/// Skips `item` if its `when` is false now that `register` holds the result of `previous_item`.
 fn recheck_condition(
     context: &RunContext<'_>,
     step: &TaskStep,
@@ -247,8 +247,8 @@ async fn run_batch(
     Ok(())
 }
 
-/// Runs one item with all of its retries. `cut` is the plan that was in flight when the connection
-/// was lost.
+/// Runs one item with all of its retries. `in_flight_plan` is the plan that was in flight when the
+/// connection was lost.
 async fn run_item(
     context: &RunContext<'_>,
     host: &mut HostRun,
@@ -475,7 +475,8 @@ fn spawn_failure_fields(error: &HostError) -> [(String, Json); 5] {
     .map(|(key, value)| (key.to_owned(), value.clone()))
 }
 
-/// Derives an outcome from the plan alone.
+/// Derives an outcome from the plan alone. If the plan's `speaks` flag is set, as for `debug`, its
+/// result becomes the message for the user.
 pub(crate) fn outcome_from_plan(planned: &PlannedTask, changed: bool) -> ItemOutcome {
     let plan = &planned.plan;
     let changed = changed || plan.result.get("changed") == Some(&Json::Bool(true));

@@ -63,7 +63,11 @@ impl Run<'_> {
         let mut hosts: Vec<usize> = self.active_hosts(&self.hosts_of(play)?);
         if hosts.is_empty() {
             if self.context.library.is_user_playbook() {
-                self.context.warn(format!("play {}: no host is left for it", play.name));
+                self.context.warn(format!(
+                    "play {}: no host is left for it: none matches, or all matching hosts \
+                     have failed",
+                    play.name
+                ));
             }
             return Ok(PlayEnd::Continue);
         }
@@ -190,7 +194,8 @@ impl Run<'_> {
         .boxed_local()
     }
 
-    /// Executes `step`, which precedes index `next` in `program`.
+    /// Executes `step`, which precedes index `next` in `program`. A task with `later` set is an
+    /// include that is expanded only now.
     pub(crate) async fn run_step(
         &mut self,
         play_state: &mut PlayState<'_>,

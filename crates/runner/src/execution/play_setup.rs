@@ -1,4 +1,5 @@
-//! Sets up a play: selects its hosts and builds its variables.
+//! Sets up a play: selects its hosts and builds its variables. A play's `place` is the location of
+//! its playbook, against which relative file names are resolved.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -134,7 +135,8 @@ impl Run<'_> {
                 Ok(rendered) => rendered.text,
                 // As in Ansible, skip a file whose name depends on missing facts.
                 Err(error) if error.kind == ErrorKind::Undefined => {
-                    self.context.warn(format!("{}: skipped: {error}", file.mark));
+                    self.context
+                        .warn(format!("{}: skipped this `vars_files` entry: {error}", file.mark));
                     continue;
                 }
                 Err(error) => return Err(bad_input(error.to_string())),

@@ -1,5 +1,5 @@
-//! Implements `order: rolling`: the cluster is observed again before each wave, and the current
-//! leader goes last.
+//! Implements `order: rolling`: the cluster is observed again before each wave (`serial` batch of
+//! hosts), and the current leader goes last.
 
 use k3sup_rs_cluster::layout::Role;
 use k3sup_rs_cluster::rolling;

@@ -1,4 +1,4 @@
-//! Selects which tasks run, and how many hosts each `serial` wave has.
+//! Selects which tasks run, and how many hosts each wave (`serial` batch) has.
 
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::playbook::{Setting, WaveSize};

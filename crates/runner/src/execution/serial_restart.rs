@@ -25,7 +25,7 @@ impl Run<'_> {
             && jobs.iter().flat_map(Job::changes).filter(is_stop).count() < 2
     }
 
-    /// Executes the jobs one at a time, each as soon as it is safe.
+    /// Executes the jobs one at a time (a `throttle` of 1), each as soon as it is safe.
     pub(crate) async fn execute_serially(
         &mut self,
         jobs: &mut Vec<Job>,

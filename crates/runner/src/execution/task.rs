@@ -1,5 +1,5 @@
 //! Runs one task on the hosts of a wave: observes and plans on all of them, checks the combined
-//! plan, and then applies it.
+//! plan, and then applies it. A wave is one `serial` batch, passed around as host indices.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -306,7 +306,7 @@ impl<'c> Run<'c> {
 #[derive(Clone, Copy)]
 enum JobPhase {
     Plan,
-    /// Execute on at most `most` hosts at once. 0 means no limit.
+    /// Execute on at most `throttle` hosts at once. 0 means no limit.
     Execute {
         throttle: u32,
     },

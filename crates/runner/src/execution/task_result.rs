@@ -1,5 +1,8 @@
 //! Records the outcome of a task for its host: registered results, facts, handler notifications,
 //! failures and the report.
+//!
+//! The two flags of `update_recap` say whether a failure is ignored, and whether the task changed
+//! something before it failed.
 
 use k3sup_rs_ansible::plan::{is_restricted_variable, keywords};
 use k3sup_rs_ansible::playbook::program::{FailureOutcome, PlayProgram, TaskStep};
@@ -210,8 +213,9 @@ impl Run<'_> {
         }
     }
 
-    /// Stops the other hosts of `wave` after `step` if any error is fatal or too many hosts have
-    /// failed. An enclosing `rescue` then handles those hosts too.
+    /// Stops the other hosts of `wave` (the current `serial` batch) after `step` if any error is
+    /// fatal or too many hosts have failed. An enclosing `rescue` then handles those hosts too;
+    /// `FailureOutcome::Nobody` means that there is none.
     pub(crate) fn stop_other_hosts(
         &mut self,
         play_state: &PlayState<'_>,

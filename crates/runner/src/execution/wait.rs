@@ -32,7 +32,8 @@ pub(crate) struct WaitOutcome {
     pub(crate) result_fields: Map<String, Json>,
 }
 
-/// Performs a chain of waits in order.
+/// Performs a chain of waits in order. If a wait has `through_cuts` set, the host may be
+/// unreachable during it, as in a reboot.
 pub(crate) async fn wait_for(
     context: &RunContext<'_>,
     host: &mut HostRun,
@@ -130,7 +131,7 @@ async fn observe(
     }
 }
 
-/// Sleeps for `time`, returning early if the run is interrupted.
+/// Sleeps for `duration`, returning early if the run is interrupted.
 pub(crate) async fn pause(context: &RunContext<'_>, duration: Duration) {
     let started_at = Instant::now();
     while !context.is_interrupted() && started_at.elapsed() < duration {

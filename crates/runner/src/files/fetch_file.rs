@@ -101,7 +101,10 @@ fn clear_links(root: &Path, path: &Path, is_link: bool) -> std::io::Result<()> {
     if let Some(symlink) =
         path.ancestors().skip(1).take_while(is_below).find(|ancestor| ancestor.is_symlink())
     {
-        return Err(std::io::Error::other(format!("{} is a symbolic link", symlink.display())));
+        return Err(std::io::Error::other(format!(
+            "the destination is unsafe: {} is a symbolic link",
+            symlink.display()
+        )));
     }
     if !is_link && is_below(&path.as_path()) && path.is_symlink() {
         fs::remove_file(&path)?;

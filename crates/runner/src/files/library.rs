@@ -79,7 +79,7 @@ impl LibraryFile {
 
 impl Library {
     /// Creates a library in which files in `playbook_dir` (`--playbook-dir`) take precedence, or
-    /// else those in the working directory `here`.
+    /// else those in `working_dir`.
     pub fn new(playbook_dir: Option<&Path>, working_dir: &Path) -> Self {
         let path = playbook_dir.unwrap_or(working_dir).to_owned();
         let directories = vec![OverrideDirectory { path, is_explicit: playbook_dir.is_some() }];
@@ -296,7 +296,7 @@ impl Library {
             let reason = if self.is_user_defined {
                 "there is no such file"
             } else {
-                "the name leaves its directory"
+                "the file name leaves its directory"
             };
             return Err(reason.to_owned());
         }

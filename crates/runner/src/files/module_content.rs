@@ -1,5 +1,6 @@
 //! Supplies modules with content from the control node: rendered templates, files, directories and
-//! Python modules.
+//! Python modules. A task's `place` is the location where it is defined, against which file names
+//! are resolved.
 
 use std::path::Path;
 
@@ -36,7 +37,8 @@ fn failed_outcome(reason: String) -> Box<ItemOutcome> {
     Box::new(ItemOutcome::failed(reason))
 }
 
-/// Adds to `input` the control node content that the module of `step` needs.
+/// Adds to `input` the control node content that the module of `step` needs. Also sets `ones_own`
+/// (the playbook is user-defined) and `is_here` (the host is the control node).
 pub(crate) fn content(
     context: &RunContext<'_>,
     host: &HostRun,

@@ -52,8 +52,8 @@ struct ModuleLocation {
 }
 
 impl Python {
-    /// Returns the source of the module `name` for a playbook whose files are in `places`. An error
-    /// explains what is missing and how to install it.
+    /// Returns the source of the module `name` for a playbook whose files are in `search_dirs`. An
+    /// error explains what is missing and how to install it.
     pub(crate) fn source(
         &self,
         name: &str,
@@ -175,8 +175,9 @@ impl Python {
             }
             let archive = match cache.get(&name) {
                 Some(archive) => archive.clone(),
-                None => pack(&package_path, files)
-                    .map_err(|error| format!("cannot pack {name}: {error}"))?,
+                None => pack(&package_path, files).map_err(|error| {
+                    format!("cannot build the Python archive for {name}: {error}")
+                })?,
             };
             cache.insert(name, archive.clone());
             archives.push(archive);
@@ -337,8 +338,8 @@ fn python_files(root: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     files
 }
 
-/// Builds an importable archive with `files` under `inside`. The same files always produce the same
-/// archive.
+/// Builds an importable archive with `files` under `package_path`. The same files always produce
+/// the same archive.
 fn pack(
     package_path: &str,
     files: Vec<(PathBuf, Vec<u8>)>,

@@ -43,7 +43,7 @@ impl PlaybookSource for Library {
 
     fn module(&self, name: &str, location: &TaskLocation) -> Result<String, String> {
         if !self.is_user_playbook() {
-            return Err(format!("`{name}` is not built in"));
+            return Err(format!("the module `{name}` is not built in"));
         }
         let (places, collections) = self.module_search_paths(location);
         self.python().source(name, &places, &collections)
@@ -69,7 +69,11 @@ pub(crate) fn read(path: &Path, root: Option<&Path>) -> Result<Option<String>, S
     if let Some(root) = root
         && !real.starts_with(root.canonicalize().map_err(read_error)?)
     {
-        return Err(format!("{} leads out of {}", path.display(), root.display()));
+        return Err(format!(
+            "{} leads out of {} through a symbolic link",
+            path.display(),
+            root.display()
+        ));
     }
     let length = fs::metadata(&real).map_err(read_error)?.len();
     if length > YAML_BYTES_MAX as u64 {

@@ -47,7 +47,8 @@ pub struct FleetHost {
     pub become_user: String,
     /// The connection variables that the playbook currently sets, which override the inventory's.
     pub login: BTreeMap<String, Var>,
-    /// Whether the host's executor must be the full program, so that it can be installed there.
+    /// Whether the host's executor must be the full k3sup-rs binary instead of the small one, so
+    /// that it can be installed there.
     pub needs_program: bool,
 }
 

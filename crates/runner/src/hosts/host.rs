@@ -181,8 +181,8 @@ impl HostRun {
         }
     }
 
-    /// Returns the lab host's directory, or an empty string for a real host or before facts are
-    /// known.
+    /// Returns the directory that acts as `/` on a lab host (a simulated host on the control node),
+    /// or an empty string for a real host or before facts are known.
     pub(crate) fn lab_root(&self) -> &str {
         self.facts().and_then(|facts| facts.lab_root.as_deref()).unwrap_or_default()
     }
@@ -256,7 +256,7 @@ impl HostRun {
             self.sessions.insert(key.clone(), session);
         }
         self.sessions.get_mut(&key).ok_or_else(|| RemoteError::Unreachable {
-            message: "the session was closed".to_owned(),
+            message: "the session to the host was closed".to_owned(),
             hint: None,
         })
     }

@@ -93,7 +93,8 @@ impl Run<'_> {
         self.hosts.iter().map(takes_part).collect()
     }
 
-    /// Returns the reads for `step`, as far as its arguments are known.
+    /// Returns the reads for `step`, as far as its arguments are known. Arguments that cannot be
+    /// rendered yet are omitted (`partial` is `true`).
     fn reads_of(
         &self,
         scope: &VarScope<'_>,
@@ -169,8 +170,8 @@ fn fence_read(data_dir: &str) -> Read {
     Read::File { path: format!("{data_dir}/{FENCE_PATH}"), bytes_max: FENCE_BYTES_MAX }
 }
 
-/// Refuses to run while a server is fenced. A fence marks an unfinished operation, and only the
-/// command that set it knows what remains to be done.
+/// Refuses to run while a server is fenced. A fence is a file on the server that marks an
+/// unfinished restore or recovery, and only the command that set it knows what remains to be done.
 pub(crate) fn check_fences(run: &Run<'_>) -> Result<(), Failure> {
     let fence = |host: &HostRun| {
         let location = run.cluster.locations.get(host.name())?;

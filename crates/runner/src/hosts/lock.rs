@@ -18,7 +18,8 @@ use crate::operator::owner;
 /// which is a start that waits for a quorum.
 const TTL_MS: u64 = 10 * 60 * 1000;
 
-/// The lock, on one host, of a command that consists of several runs.
+/// The lock, on one host, of a command that consists of several runs. In its methods, `root` is the
+/// directory that acts as `/` on a lab host, and is empty on a real host.
 pub struct OperationLock;
 
 impl OperationLock {
@@ -28,7 +29,8 @@ impl OperationLock {
     }
 
     /// Returns the change that acquires the lock for the run `id`. `held` is the result of
-    /// [`Self::read`]. A lock left by a dead process on the control node is taken over.
+    /// [`Self::read`]. A lock left by a dead process on the control node is taken over, and with
+    /// `steal` so is any other.
     pub fn take(root: &str, id: &str, purpose: &str, held: Option<&[u8]>, steal: bool) -> Change {
         let holder = held.and_then(|bytes| serde_json::from_slice::<LockHolder>(bytes).ok());
         Change::Lock {
@@ -163,7 +165,7 @@ async fn lock(context: &RunContext<'_>, host: &mut HostRun) -> Result<(), Failur
             ));
         }
         Ok(Some(Err(error))) => error.message,
-        Ok(None) => "no response".to_owned(),
+        Ok(None) => "the host returned no result".to_owned(),
         Err(error) => error.to_string(),
     };
     let message = format!("{name}: cannot take the lock: {}", context.masker.mask(&message));

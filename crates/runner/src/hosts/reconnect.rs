@@ -108,8 +108,8 @@ impl LockEffect {
     }
 }
 
-/// Returns the failure that prevents executing `now`, which was replanned after the connection was
-/// lost during `before`, or `None` if it may run. Only actions that were planned and found safe
+/// Returns the failure that prevents executing `replanned`, the new plan after the connection was
+/// lost during `previous`, or `None` if it may run. Only actions that were planned and found safe
 /// earlier may run.
 pub(crate) fn refuse_retry(previous: &PlannedTask, replanned: &PlannedTask) -> Option<ItemOutcome> {
     let runs_command = |planned: &PlannedTask| {
@@ -119,7 +119,7 @@ pub(crate) fn refuse_retry(previous: &PlannedTask, replanned: &PlannedTask) -> O
         (
             "the connection was lost while a command ran: it is unknown whether the \
                  command finished, and it is not run a second time",
-            "check the command's effect on the host, then run the same command again",
+            "check the command's effect on the host, then run k3sup-rs again",
         )
     } else if !replanned.actions.iter().all(|action| previous.actions.contains(action)) {
         (
@@ -132,8 +132,8 @@ pub(crate) fn refuse_retry(previous: &PlannedTask, replanned: &PlannedTask) -> O
     Some(ItemOutcome { hint: Some(hint.to_owned()), ..ItemOutcome::failed(reason) })
 }
 
-/// Returns `now` without the work that was already done. If `before` started a service that is now
-/// running, a restart of that service is unnecessary.
+/// Returns `replanned` without the work that was already done. If `previous` started a service that
+/// is now running, a restart of that service is unnecessary.
 pub(crate) fn remaining_plan(
     previous: &PlannedTask,
     mut replanned: Box<PlannedTask>,
@@ -165,7 +165,7 @@ pub(crate) fn already_applied(mut outcome: ItemOutcome, step: &TaskStep) -> Item
         outcome.status = Status::Changed;
         outcome.result.insert("changed".to_owned(), true.into());
     }
-    outcome.reasons.push("it was applied before the connection was lost".to_owned());
+    outcome.reasons.push("the change was applied before the connection was lost".to_owned());
     outcome
 }
 

@@ -46,7 +46,8 @@ impl HostRunFiles {
 }
 
 impl HostRun {
-    /// Determines the locations of the lock and markers from the facts that were just read.
+    /// Determines the locations of the lock and markers from the facts that were just read. On a
+    /// lab host (a simulated host), they are below `lab_root`, the directory that acts as its `/`.
     pub(crate) fn locate_run_files(&mut self) {
         let Some(facts) = self.facts() else { return };
         let runs_as_root = facts.is_root || self.writing_user().is_some_and(|user| user == "root");

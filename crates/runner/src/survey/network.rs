@@ -119,9 +119,9 @@ impl Run<'_> {
         endpoints.into_iter().map(|endpoints| endpoints.into_values().collect()).collect()
     }
 
-    /// Returns the reads that prepare each host for probes. A selected host opens listeners. Any
-    /// other host may be running a node that must not be disturbed, so its existing listeners are
-    /// only inspected.
+    /// Returns the reads that prepare each host for probes. A selected host opens listeners on its
+    /// endpoints (`doors` in the protocol). Any other host may be running a node that must not be
+    /// disturbed, so its existing listeners are only inspected.
     fn listen_reads(
         &self,
         depths: &[SurveyDepth],
@@ -157,7 +157,8 @@ impl Run<'_> {
         ProbeEndpoint { address: wildcard.to_owned(), ..endpoint.clone() }
     }
 
-    /// Returns the unique greeting of a host's listeners.
+    /// Returns the unique greeting of a host's listeners, the text by which a probe recognizes that
+    /// it reached the right host.
     fn greeting(&self, index: usize) -> String {
         let name = self.hosts.get(index).map_or("", |host| host.name());
         format!("k3sup-rs {} {name}", self.context.id)
@@ -257,9 +258,13 @@ fn plan_probe(
     };
     let (read, skip_reason) = match opened {
         ListenOutcome::Open => (probe(Some(greeting())), String::new()),
-        ListenOutcome::Failed(reason) => (None, format!("{to} cannot listen there: {reason}")),
+        ListenOutcome::Failed(reason) => {
+            (None, format!("{to} cannot listen on this port: {reason}"))
+        }
         // A process that holds a UDP port does not reply to unknown datagrams.
-        ListenOutcome::Taken if endpoint.udp => (None, "in use".to_owned()),
+        ListenOutcome::Taken if endpoint.udp => {
+            (None, "the UDP port is in use, so it cannot be probed".to_owned())
+        }
         ListenOutcome::Taken => (probe(None), String::new()),
     };
     PlannedProbe { to, endpoint: endpoint.clone(), read, skip_reason }

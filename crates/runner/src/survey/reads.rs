@@ -105,7 +105,8 @@ fn written_paths(location: &NodeLocation) -> impl Iterator<Item = String> {
         .into_iter()
 }
 
-/// Fills `seen` with the results of the reads.
+/// Fills `observation` with the results of the reads. Its `last_words` are the last lines of the
+/// service's log.
 pub(super) fn fill_observation(
     observation: &mut HostObservation,
     location: &NodeLocation,

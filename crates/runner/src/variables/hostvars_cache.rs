@@ -172,7 +172,8 @@ impl SharedHostInputs {
         }
     }
 
-    /// Returns the variables of `host`, including its facts if it takes part in the run.
+    /// Returns the variables of `host`, including its facts if it takes part in the run. `outside`
+    /// gives templates access to the control node, for lookups and plugins.
     fn vars_of(&self, host: &FleetHost, run: Option<&HostRun>) -> Vars {
         let fact_vars = run.and_then(|run| run.fact_vars.as_ref());
         // Without a cluster, a playbook's own variables may use the names of the built-in cluster

@@ -55,7 +55,8 @@ impl Run<'_> {
         if input.is_none() && default.is_none() {
             if prompt.encrypt.is_some() {
                 return Err(bad_input(format!(
-                    "no value was given for `{}`, which is to be hashed",
+                    "no value was given for the prompt `{}`, whose answer is to be hashed \
+                         (`encrypt`)",
                     prompt.name
                 )));
             }

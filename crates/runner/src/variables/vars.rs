@@ -32,7 +32,8 @@ pub(crate) struct PlayVars {
     pub(crate) roles: Vec<Arc<VarLayer>>,
     /// The variables that give the play's name and roles.
     pub(crate) names: Arc<VarLayer>,
-    /// The play's hosts: all of them, those that remain, and those of the current wave.
+    /// The play's hosts: all of them, those that remain, and those of the current wave (`serial`
+    /// batch).
     hosts: [Vec<String>; 3],
     /// The host lists as variables.
     host_list_vars: Arc<VarLayer>,
@@ -54,7 +55,7 @@ impl PlayVars {
         self.rebuild_host_list_vars();
     }
 
-    /// Records that a wave of hosts starts.
+    /// Records that a wave (`serial` batch) of hosts starts.
     pub(crate) fn begin_wave(&mut self, wave: Vec<String>) {
         let [_, _, batch] = &mut self.hosts;
         *batch = wave;

@@ -25,8 +25,8 @@ pub(super) struct Hop {
 }
 
 impl SshConfig {
-    /// Resolves the host `name` to its address and jump hosts. The `given` options take precedence
-    /// over the files.
+    /// Resolves the host `name` to its address and jump hosts. The options in `overrides` take
+    /// precedence over the files.
     ///
     /// # Errors
     /// Returns an error if the configuration is invalid or unsupported, or if the jump hosts form a

@@ -36,7 +36,8 @@ pub struct SshConfig {
 
 impl SshConfig {
     /// Reads `~/.ssh/config` and the system-wide file, or only `file` if given. As with `ssh -F`,
-    /// `none` reads no file.
+    /// `none` reads no file. The two default files may be missing, but `file` must exist. Only
+    /// `~/.ssh/config` is `private`, which means that it must not be writable by others.
     ///
     /// # Errors
     /// Returns an error, with the file, line and reason, if a file is unreadable, is writable by

@@ -200,7 +200,10 @@ fn parse_host_key_mode(text: &str) -> Result<HostKeyMode, String> {
         "yes" | "true" | "ask" => Ok(HostKeyMode::Yes),
         "accept-new" => Ok(HostKeyMode::AcceptNew),
         "no" | "false" | "off" => Ok(HostKeyMode::Off),
-        _ => Err(format!("StrictHostKeyChecking cannot be `{text}`")),
+        _ => Err(format!(
+            "StrictHostKeyChecking cannot be `{text}`: expected `yes`, `no`, `ask` or \
+             `accept-new`"
+        )),
     }
 }
 

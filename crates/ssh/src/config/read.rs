@@ -119,7 +119,7 @@ fn text(path: &Path, private: bool) -> io::Result<String> {
 fn expand_include(pattern: &str, context: ReadContext<'_>) -> Result<Vec<PathBuf>, String> {
     let path = super::tokens::expand_home(pattern, context.home);
     let path = context.directory.join(path);
-    let text = path.to_str().ok_or("the path is not UTF-8")?;
+    let text = path.to_str().ok_or("the Include path is not UTF-8")?;
     let paths = glob::glob(text).map_err(|error| error.to_string())?;
     Ok(paths.filter_map(Result::ok).collect())
 }

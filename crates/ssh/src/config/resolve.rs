@@ -6,7 +6,7 @@ use super::read::{ConfigDirective, ConfigLine};
 use super::tokens::{LocalUser, expand};
 use crate::wildcard;
 
-/// Returns the host name and options for `original_host`, starting from the `given` options.
+/// Returns the host name and options for `original_host`, starting from the options in `overrides`.
 pub(super) fn resolve(
     files: &[Vec<ConfigLine>],
     local_user: &LocalUser,

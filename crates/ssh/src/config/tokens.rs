@@ -94,7 +94,8 @@ fn expand_variables(text: &str, value: impl Fn(&str) -> Option<String>) -> Resul
         let (name, after) =
             after.split_once('}').ok_or(format!("`{text}`: `${{` is not closed"))?;
         expanded.push_str(before);
-        expanded.push_str(&value(name).ok_or(format!("${name} is not set"))?);
+        expanded
+            .push_str(&value(name).ok_or(format!("the environment variable ${name} is not set"))?);
         rest = after;
     }
     expanded.push_str(rest);

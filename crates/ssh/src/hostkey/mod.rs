@@ -136,7 +136,7 @@ impl HostKeys {
                     "{name} must show a host certificate ({place}), but offers the plain key \
                      {fingerprint}"
                 ),
-                format!("record the host's own key in {}", self.file_for_hint()),
+                format!("if you trust this key, add it to {}", self.file_for_hint()),
             )),
         }
     }
@@ -160,7 +160,9 @@ impl HostKeys {
         if let Some(location) = decide::revoked(&records, host, port, authority) {
             let fingerprint = authority.fingerprint(HashAlg::Sha256);
             return Err(host_key_error(
-                format!("the authority of {host} is REVOKED ({location}): {fingerprint}"),
+                format!(
+                    "the certificate authority of {host} is REVOKED ({location}): {fingerprint}"
+                ),
                 "do not connect; ask the host's administrator for its new key".to_owned(),
             ));
         }
@@ -235,7 +237,9 @@ impl fmt::Display for HostKeyVerdict {
                 write!(f, "changed, the known key is {known} ({place})")
             }
             Self::Revoked(place) => write!(f, "revoked ({place})"),
-            Self::Authority(place) => write!(f, "covered by an authority ({place})"),
+            Self::Authority(place) => {
+                write!(f, "a certificate authority is recorded for the host ({place})")
+            }
         }
     }
 }

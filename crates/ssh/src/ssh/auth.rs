@@ -110,7 +110,8 @@ impl LoginAttempt<'_> {
     }
 
     /// Connects to the agent and binds it to this session if it supports that, so that
-    /// destination-constrained keys can be used.
+    /// destination-constrained keys can be used. The `false` passed to `bind_session` means that
+    /// the agent is not forwarded.
     async fn agent(&self, socket: Option<&Path>) -> Option<AgentClient<UnixStream>> {
         let socket = socket?;
         let mut agent = AgentClient::connect_uds(socket).await.ok()?;

@@ -53,7 +53,8 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Runs a command line in the login shell on a new channel, on a terminal if `terminal` is set.
-    /// Does not wait for the command to start.
+    /// Does not wait for the command to start. The `true` in each request asks the server to report
+    /// success or failure (`want reply` in RFC 4254).
     pub(crate) async fn run(&self, command: &str, terminal: bool) -> Result<Pipe, RemoteError> {
         let channel_error = |error: russh::Error| RemoteError::Unreachable {
             message: format!("{}: cannot open a channel: {error}", self.peer),

@@ -64,7 +64,7 @@ pub(super) async fn dial(
         unreachable_error(
             target,
             &hop,
-            Some("can the jump host reach it, and does it allow forwarding?"),
+            Some("check that the jump host can reach the target host and allows TCP forwarding"),
         )
     };
     let port = u32::from(target.port);
@@ -114,7 +114,11 @@ async fn connect_tcp(
             Err(_) => reason = format!("no response within {} s", limit.as_secs_f32()),
         }
     }
-    Err(unreachable_error(target, &reason, Some("is the host up, and does sshd listen there?")))
+    Err(unreachable_error(
+        target,
+        &reason,
+        Some("check that the host is up and that sshd listens on this address and port"),
+    ))
 }
 
 fn matches_family(address: SocketAddr, family: Family) -> bool {

@@ -50,7 +50,8 @@ impl russh::Signer for Signer<'_> {
                 let key = keys.load(path).await.map_err(SignError)?;
                 if key.public_key().key_data() != presented_identity.public_key().key_data() {
                     let reason = format!(
-                        "{}: the public key next to it belongs to a different key",
+                        "{}: the public key file next to this private key belongs to a \
+                             different key",
                         path.display()
                     );
                     return Err(SignError(reason));

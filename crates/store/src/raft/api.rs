@@ -140,8 +140,9 @@ pub struct LeaseView {
     pub keys: Vec<bytes::Bytes>,
 }
 
-/// The consensus interface for the upper layers, one instance per member. All methods can be called
-/// on any member and are forwarded to the leader when necessary.
+/// The consensus interface for the upper layers, one instance per member. Requests that need the
+/// leader are forwarded to it, with two exceptions: `transfer_leader` fails on any other member,
+/// and `lease_sort` has no effect there.
 pub trait Consensus: Send + Sync + 'static {
     /// Replicates `command` and waits until it is applied **on this member**, so that a read here
     /// sees it. Times out after etcd's 5 s + 2 × election time-out.
@@ -155,7 +156,8 @@ pub trait Consensus: Send + Sync + 'static {
     /// exist.
     fn lease_renew(&self, id: LeaseId) -> BoxFuture<'_, Result<i64, ConsensusError>>;
 
-    /// Queries the leader for the remaining TTL of a lease.
+    /// Queries the leader for the remaining TTL of a lease. If `keys` is set, the result also lists
+    /// the attached keys.
     fn lease_view(
         &self,
         id: LeaseId,

@@ -1,4 +1,5 @@
-//! Updates the checkpoint in the background and loads the state from it at startup.
+//! Updates the checkpoint, an incrementally written on-disk copy of the state, in the background
+//! and loads the state from it at startup.
 //!
 //! The checkpoint is only an optimization. If it is unusable for any reason, the member starts from
 //! its newest snapshot and the log, and writes a new checkpoint with a full export.
@@ -107,7 +108,7 @@ pub(crate) enum OpenError {
     #[error("the checkpoint reader panicked")]
     ReaderPanicked,
     #[error("reading the checkpoint made no progress for {} s; stop the member and remove the \
-         directory", STALL_TIMEOUT.as_secs())]
+         checkpoint directory", STALL_TIMEOUT.as_secs())]
     Stalled,
 }
 
@@ -260,6 +261,7 @@ impl CheckpointUpdater {
     }
 
     /// Writes the changes since the last call, or the full state if the checkpoint is incomplete.
+    /// Only a full write clears the checkpoint first (the `reset` argument of `batches`).
     pub(crate) async fn write_changes(&mut self) -> Result<(), CheckpointUpdateError> {
         let changes = if self.complete { self.state.take_dirty() } else { None };
         match changes {
@@ -329,7 +331,8 @@ fn load_into_state(
 }
 
 /// Splits records into transactions of bounded size. The last transaction carries the mark (the
-/// applied index, its term and the cluster ID), which makes the checkpoint complete.
+/// applied index, its term and, in the `beside` field, the cluster ID), which makes the checkpoint
+/// complete.
 struct BatchSplitter<R> {
     records: R,
     /// Whether the first transaction clears the checkpoint.

@@ -17,7 +17,7 @@ const MEMBERSHIP: u8 = 2;
 pub(crate) enum EntryError {
     #[error("truncated log entry")]
     Short,
-    #[error("log entry tag {0} is not known to this release")]
+    #[error("log entry type tag {0} is not known to this version of k3sup-rs")]
     Tag(u8),
     #[error("cannot decode a membership in the log: {0}")]
     Membership(#[from] postcard::Error),

@@ -21,7 +21,8 @@ use crate::store::types::{Command, LeaseId, MemberId, MemberRecord};
 /// Pause before a request is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// A request to the leader, other than a proposal.
+/// A request to the leader, other than a proposal. `keys` requests the keys attached to the lease,
+/// and `voter` requests that the new member be promoted once it has caught up.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum ForwardRequest {
     ReadIndex,
@@ -198,8 +199,9 @@ impl RaftShared {
         response
     }
 
-    /// Sends a frame to a member and reads the response. Returns [`ConsensusError::NotLeader`] if
-    /// the frame was never sent, so that the caller can retry.
+    /// Sends a frame to a member over the connection for client requests (`Lane::Client`) and reads
+    /// the response. Returns [`ConsensusError::NotLeader`] if the frame was never sent, so that the
+    /// caller can retry.
     async fn send<T: serde::de::DeserializeOwned>(
         &self,
         to: MemberId,

@@ -24,8 +24,8 @@ const STALL_MAX: Duration = Duration::from_secs(5 * 60);
 type Progress = HashMap<MemberId, (u64, Instant)>;
 
 /// Starts an election soon after startup if there is no leader, so that a restarted cluster need
-/// not wait for its previous leader to time out. If a leader exists, the other members refuse and
-/// nothing changes.
+/// not wait for its previous leader to time out. `elect(true)` runs a pre-vote round first, so if a
+/// leader exists, the other members refuse and nothing changes.
 pub(crate) async fn campaign_at_startup(shared: Arc<RaftShared>) {
     if refresh_status(&shared).voters != [shared.id] {
         // Add jitter, so that members do not all campaign at the same moment.
@@ -102,8 +102,8 @@ async fn housekeep(
     Ok(())
 }
 
-/// Updates the member records to match the membership, which is authoritative. They differ if a
-/// leader died between the two steps of a change.
+/// Updates the member records to match the Raft membership (the `roster`), which is authoritative.
+/// They differ if a leader died between the two steps of a change.
 async fn reconcile(shared: &RaftShared, status: &RaftStatus) -> Result<(), ConsensusError> {
     // The comparison is valid only when all committed entries are applied.
     if status.applied_index < status.committed_index {
@@ -111,7 +111,7 @@ async fn reconcile(shared: &RaftShared, status: &RaftStatus) -> Result<(), Conse
     }
     let roster = shared.links.context.roster.load_full();
     for (id, node) in &roster.nodes {
-        // This member publishes its own record, see `publish`.
+        // This member publishes its own record, see `publish_member_record`.
         if *id != shared.id && shared.state.member(*id).is_none() {
             let scheme = if shared.links.context.tls.is_some() { "https" } else { "http" };
             let peer_urls =

@@ -25,7 +25,7 @@ const REVOKES_MAX: usize = 500;
 /// The maximum number of concurrent revocations (`maxPendingRevokes`).
 const CONCURRENT_REVOKES_MAX: usize = 16;
 
-/// The clock, and the term in which it was started.
+/// The lease clock, which tracks when each lease expires, and the term in which it was started.
 #[derive(Default)]
 pub(crate) struct LeaseKeeper(Mutex<(LeaseClock, u64)>);
 
@@ -145,7 +145,8 @@ impl RaftShared {
     }
 
     /// Fails unless a quorum recently confirmed this member as leader. A leader that was replaced
-    /// while suspended must not serve lease requests.
+    /// while suspended must not serve lease requests. `LinearizerOption::new(None, true)` accepts a
+    /// confirmation within openraft's leader lease, and otherwise sends heartbeats immediately.
     async fn ensure_leader(&self) -> Result<(), ConsensusError> {
         if self.is_sole_voting_leader() {
             return Ok(());
@@ -185,7 +186,8 @@ impl RaftShared {
         }
     }
 
-    /// Returns the remaining TTL of a lease. Runs on the leader.
+    /// Returns the remaining TTL of a lease (-1 if it does not exist), and its attached keys if
+    /// `keys` is set. Runs on the leader.
     pub(crate) async fn lease_view_here(
         &self,
         id: LeaseId,

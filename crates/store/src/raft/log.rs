@@ -215,7 +215,7 @@ fn completion() -> (WalCallback, oneshot::Receiver<io::Result<()>>) {
 }
 
 async fn durable(completion: oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
-    completion.await.unwrap_or_else(|_| Err(io::Error::other("the log was closed")))
+    completion.await.unwrap_or_else(|_| Err(io::Error::other("the Raft log was closed")))
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {

@@ -233,7 +233,8 @@ impl RaftShared {
         Ok(())
     }
 
-    /// Commits a change, first waiting for any change in progress.
+    /// Commits a change, first waiting for any change in progress. If `retain` is `true`, voters
+    /// that the change removes stay on as learners; otherwise they leave the cluster.
     async fn commit_membership_change(
         &self,
         change: MembershipChange,

@@ -265,7 +265,7 @@ impl RaftNode {
             tracing::warn!(%error, "consensus did not stop cleanly");
         }
         if let Err(error) = shared.log.close().await {
-            tracing::warn!(%error, "the log was not closed cleanly");
+            tracing::warn!(%error, "the Raft log was not closed cleanly");
         }
         shared.status.send_modify(|status| status.leader = None);
     }
@@ -321,7 +321,8 @@ fn listen(
     sockets.into_iter().zip(addresses).map(listen).collect()
 }
 
-/// Checks with the last known members whether this member's cluster has been replaced.
+/// Checks with the last known members whether this member's cluster has been superseded, that is,
+/// replaced by a new cluster through a restore or reset.
 async fn check_superseded(
     context: &Arc<PeerContext>,
     local: &MemberRecord,

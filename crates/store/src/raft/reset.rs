@@ -86,7 +86,8 @@ fn load_data(dir: &Path, cluster: ClusterId) -> io::Result<LoadedState> {
     let end = recovered.last_index.map_or(0, |last| last + 1);
     if end > next && recovered.first_index > next {
         let reason = format!(
-            "the log begins at entry {}, but the newest snapshot ends before entry {next}",
+            "the Raft log begins at entry {}, but the newest snapshot ends before entry \
+                 {next}",
             recovered.first_index
         );
         return Err(io::Error::new(io::ErrorKind::InvalidData, reason));

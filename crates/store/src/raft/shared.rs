@@ -24,7 +24,8 @@ use crate::store::types::{MemberId, MemberRecord};
 /// The maximum number of pending proposals.
 const PROPOSALS_MAX: usize = 32 * 1024;
 
-/// One running member.
+/// The components of one running member. `writes` queues proposals for the next batch, `proposals`
+/// counts the pending ones, and `closing` is set once the member is stopping.
 pub(crate) struct RaftShared {
     pub(crate) id: MemberId,
     pub(crate) member: MemberRecord,

@@ -125,7 +125,8 @@ fn encode(record: &Record, buffer: &mut Vec<u8>) {
 }
 
 fn decode(mut record: Bytes) -> io::Result<(Bytes, Bytes)> {
-    let too_short_error = || io::Error::new(io::ErrorKind::InvalidData, "a record is too short");
+    let too_short_error =
+        || io::Error::new(io::ErrorKind::InvalidData, "a snapshot record is too short");
     if record.len() < 4 {
         return Err(too_short_error());
     }

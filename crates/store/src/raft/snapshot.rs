@@ -100,7 +100,7 @@ impl SnapshotStore {
                 Ok(snapshot) if newest.is_none() => newest = Some(snapshot),
                 Ok(_) => fs::remove_file(&path)?,
                 Err(error) => {
-                    tracing::error!(path = %path.display(), %error, "setting a damaged snapshot aside");
+                    tracing::error!(path = %path.display(), %error, "renaming a damaged snapshot to *.damaged");
                     fs::rename(&path, path.with_extension("damaged"))?;
                 }
             }
@@ -244,7 +244,10 @@ impl IncomingSnapshot {
         let (file, bytes, offset) = (self.file.clone(), bytes.clone(), self.written);
         self.written += bytes.len() as u64;
         if self.written > self.length {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot is too long"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the received snapshot is longer than the sender announced",
+            ));
         }
         blocking(move || file.write_all_at(&bytes, offset)).await
     }
@@ -258,13 +261,16 @@ impl IncomingSnapshot {
     ) -> io::Result<SnapshotFile> {
         let invalid = |reason: &str| io::Error::new(io::ErrorKind::InvalidData, reason);
         if self.written != self.length {
-            return Err(invalid("the snapshot is too short"));
+            return Err(invalid("the received snapshot is too short for its announced length"));
         }
         let store = store.clone();
         blocking(move || {
             let snapshot = store.verify(&SnapshotFile::open(&self.path)?)?;
             if snapshot.meta != announced {
-                return Err(invalid("the snapshot is not the one that was announced"));
+                return Err(invalid(
+                    "the received snapshot is not the one that the sender announced: the \
+                     metadata differs",
+                ));
             }
             self.path.keep()?;
             Ok(snapshot.snapshot)

@@ -44,7 +44,8 @@ impl AuthService {
         Ok(result?)
     }
 
-    /// Serves a read request after this member has applied all earlier changes.
+    /// Serves a read request after this member has applied all earlier changes, which `barrier`
+    /// waits for.
     async fn read<T, A>(
         &self,
         rpc: Rpc,

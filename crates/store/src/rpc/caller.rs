@@ -121,8 +121,8 @@ impl Member {
         Ok(certificate_name.map(|name| Caller { user: name.0.to_string(), revision }))
     }
 
-    /// Resolves a simple token. The token names the log entry that created it, so this waits if
-    /// that entry is not yet applied.
+    /// Resolves a simple token. The token names the log entry that created it, so this waits (with
+    /// `barrier`) if that entry is not yet applied.
     async fn caller_from_token(&self, token: &str) -> Result<Caller, ApiError> {
         let invalid = ApiError::INVALID_AUTH_TOKEN;
         let (name, index) = token.split_once('.').ok_or(invalid)?;

@@ -52,8 +52,8 @@ pub struct TlsFiles {
 }
 
 impl TlsFiles {
-    /// Returns the paths in a client bundle, which `up` writes on the control node: `ca.crt`,
-    /// `client.crt` and `client.key` in `dir`.
+    /// Returns the paths in a client bundle, which `k3sup-rs up` writes on the control node:
+    /// `ca.crt`, `client.crt` and `client.key` in `dir`.
     pub fn in_bundle(dir: &Path) -> Self {
         let file = |name: &str| dir.join(name);
         Self { ca: file("ca.crt"), cert: file("client.crt"), key: file("client.key") }

@@ -1,4 +1,6 @@
-//! The Cluster service: members.
+//! The Cluster service, which lists, adds, removes, updates and promotes members. `barrier` waits
+//! until this member has applied all earlier changes, and `admit` rejects calls that this member
+//! cannot serve, for example because it is a learner.
 
 use std::time::Duration;
 

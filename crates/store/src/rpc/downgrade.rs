@@ -112,7 +112,7 @@ impl Member {
     }
 
     /// Parses the target version, and checks that it is a valid target and that no downgrade is in
-    /// progress.
+    /// progress. `barrier` first waits until this member has applied all earlier changes.
     async fn validate_downgrade(&self, text: &str) -> Result<ClusterVersion, ApiError> {
         let target = ClusterVersion::parse(text).ok_or(ApiError::DOWNGRADE_FORMAT)?;
         self.barrier().await?;
@@ -127,7 +127,8 @@ impl Member {
         }
     }
 
-    /// Compares and swaps the downgrade record. Fails if it was changed concurrently.
+    /// Replaces the downgrade record with `to` if it currently equals `from`, where `None` means no
+    /// record. Fails if it was changed concurrently, which the reply reports as `made: false`.
     async fn swap_downgrade_record(
         &self,
         caller: Option<Caller>,

@@ -67,7 +67,7 @@ table! {
     TIMEOUT = Unavailable, "request timed out";
     TIMEOUT_CONNECTION_LOST = Unavailable, "request timed out, possibly due to connection lost";
     UNHEALTHY = Unavailable, "unhealthy cluster";
-    MISMATCH = Internal, "the store's answer does not fit the request";
+    MISMATCH = Internal, "the store's response does not fit the request type";
     ROOT_USER_NOT_FOUND = FailedPrecondition, "root user does not exist";
     ROOT_ROLE_NOT_GRANTED = FailedPrecondition, "root user does not have root role";
     USER_EXISTS = FailedPrecondition, "user name already exists";

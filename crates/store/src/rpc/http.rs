@@ -109,7 +109,9 @@ impl HealthCheck {
     }
 }
 
-/// Reads a dummy key as a client would. Gives up after etcd's request timeout.
+/// Reads a dummy key as a client would. If `serializable` is `true`, the read uses only local
+/// state; otherwise it first waits for a linearizable read barrier, and gives up after etcd's
+/// request timeout.
 async fn read(member: &Member, serializable: bool) -> Result<(), String> {
     let error_text = |error: ApiError| error.text().to_owned();
     if !serializable {

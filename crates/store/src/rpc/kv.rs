@@ -1,4 +1,8 @@
-//! The KV service.
+//! The KV service: range reads, puts, deletes, transactions and compaction.
+//!
+//! `barrier` waits until a local read is linearizable, and serializable requests skip it.
+//! `propose_growth` proposes a write that may grow the store, and rejects it if the quota is
+//! exceeded or the disk is full.
 
 use futures::stream::{self, BoxStream, StreamExt as _};
 use tonic::{Code, Request, Response, Status};

@@ -1,4 +1,6 @@
-//! The Lease service.
+//! The Lease service: grants, revokes, renews and lists leases. A grant for ID 0 gets a random ID,
+//! and goes through `propose_growth`, which rejects it if the quota is exceeded or the disk is
+//! full.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;

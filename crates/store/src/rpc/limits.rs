@@ -62,7 +62,8 @@ impl Default for Limits {
 impl Limits {
     /// Sets the maximum number of operations in a transaction.
     pub fn set_txn_ops(&mut self, number: u64) -> Result<(), String> {
-        let number = u32::try_from(number).map_err(|_| format!("{number} is above 4294967295"))?;
+        let number = u32::try_from(number)
+            .map_err(|_| format!("{number} is above 4294967295, the maximum"))?;
         self.txn_ops = usize::try_from(number).unwrap_or(usize::MAX);
         Ok(())
     }
@@ -81,7 +82,8 @@ impl Limits {
 
     /// Sets the maximum number of streams. As in gRPC's Go server, 0 selects the default.
     pub fn set_streams(&mut self, number: u64) -> Result<(), String> {
-        let number = u32::try_from(number).map_err(|_| format!("{number} is above 4294967295"))?;
+        let number = u32::try_from(number)
+            .map_err(|_| format!("{number} is above 4294967295, the maximum"))?;
         self.streams = if number == 0 { STREAMS_DEFAULT } else { number };
         Ok(())
     }

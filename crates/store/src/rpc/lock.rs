@@ -1,4 +1,5 @@
-//! The Lock service.
+//! The Lock service. Each waiter creates its own key under the lock's prefix, and the oldest key
+//! holds the lock. `created_at(key, 0)` tests that the key does not exist yet.
 
 use pb::request_op::Request as Op;
 use tonic::{Request, Response, Status};

@@ -120,7 +120,8 @@ impl MaintenanceService {
         Ok(pb::DefragmentResponse { header: None })
     }
 
-    /// Computes a hash on a blocking thread, because it scans the whole history.
+    /// Computes the hash of the keys up to `revision`, or up to the latest revision if it is 0.
+    /// Runs on a blocking thread, because it scans the whole history.
     async fn compute_hash<T>(
         &self,
         request: Request<T>,

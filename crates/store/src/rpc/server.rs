@@ -166,7 +166,7 @@ impl ClientAcceptor {
                 }
                 Err(error) => {
                     // Most likely out of file descriptors, so an immediate retry would fail too.
-                    tracing::warn!(%error, "cannot accept a connection");
+                    tracing::warn!(%error, "cannot accept a client connection");
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
             }

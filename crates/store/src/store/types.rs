@@ -22,18 +22,18 @@ pub use k3sup_rs_core::member::MemberId;
 /// A cluster ID. Never 0.
 pub type ClusterId = u64;
 
-/// A key with its value and history, as etcd's `mvccpb.KeyValue`.
+/// A key with its value, revisions and lease, like etcd's `mvccpb.KeyValue`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyValue {
     /// The key.
     pub key: Bytes,
     /// The value; empty on a delete event.
     pub value: Bytes,
-    /// Revision of the put that created this generation of the key.
+    /// The revision of the put that created the key, or recreated it after its last deletion.
     pub create_revision: Revision,
     /// Revision of the last change.
     pub mod_revision: Revision,
-    /// Number of puts in this generation, from 1.
+    /// The number of puts since `create_revision`, starting at 1.
     pub version: i64,
     /// The attached lease, or 0.
     pub lease: LeaseId,
@@ -244,7 +244,7 @@ pub enum Command {
     DeleteRange(DeleteRange),
     /// A transaction.
     Txn(Txn),
-    /// Compact the history up to this revision.
+    /// Discard the history before this revision, which itself remains readable.
     Compact {
         /// The revision.
         revision: Revision,
@@ -417,7 +417,7 @@ pub enum StoreError {
     /// The CORRUPT alarm is active.
     #[error("corrupt cluster")]
     Corrupt,
-    /// A transaction puts or deletes the same key twice.
+    /// A transaction puts a key twice, or both puts and deletes it.
     #[error("duplicate key given in txn request")]
     DuplicateKey,
     /// No such member.

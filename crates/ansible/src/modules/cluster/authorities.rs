@@ -1,4 +1,7 @@
 //! The `authorities` module: generates the replacements for K3s's CAs in a directory on a server.
+//! Nothing is generated if `path` already exists.
+//!
+//! The `false` passed to `HostState::path` means that no content hash is needed.
 
 use k3sup_rs_cluster::protocol::Change;
 use serde::Deserialize;

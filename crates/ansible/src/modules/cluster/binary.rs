@@ -1,4 +1,7 @@
-//! The `binary` module: installs this program on the host by copying the pushed executor.
+//! The `binary` module: installs this program on the host by copying the pushed executor, which is
+//! the copy of this program that the run uploaded to perform its tasks.
+//!
+//! The `true` passed to `path_read` and `HostState::path` requests the file's SHA-256 hash.
 
 use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};
 use k3sup_rs_cluster::rolling::skew;

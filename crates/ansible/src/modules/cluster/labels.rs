@@ -46,7 +46,7 @@ pub fn plan(
             let options = options.iter().map(String::as_str);
             let argv: Vec<&str> =
                 std::iter::once("chcon").chain(options).chain(["--", &*path]).collect();
-            plan.change(run(&argv), format!("the label of {path} differs"));
+            plan.change(run(&argv), format!("the SELinux label of {path} differs"));
         }
     }
     if let Some(wanted) = attributes {

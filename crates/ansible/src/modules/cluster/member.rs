@@ -1,5 +1,8 @@
 //! The `member` module: manages the store's members. It waits until a node's member is a voter, can
 //! be stopped safely or has caught up, transfers leadership, or removes lost members.
+//!
+//! The store is the cluster's etcd-compatible datastore, and `supervisor` is the `address:port` of
+//! the supervisor API on the host's node.
 
 use k3sup_rs_cluster::layout::K3sNode;
 use k3sup_rs_cluster::protocol::{Change, Read, ReadResult};
@@ -129,7 +132,9 @@ pub(crate) fn is_voter(view: Option<&ClusterView>, node: &str) -> Result<(), Str
     match node_members.max_by_key(|member| (member.voter, member.healthy)) {
         None => Err(format!("no member of the cluster belongs to {node}")),
         Some(member) if !member.voter => Err(format!("{node} is not a voter yet")),
-        Some(member) if !member.healthy => Err(format!("the member of {node} does not respond")),
+        Some(member) if !member.healthy => {
+            Err(format!("the etcd member on {node} does not respond"))
+        }
         Some(_) => Ok(()),
     }
 }
@@ -141,7 +146,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let observed = host_state.get(&read)?;
     let ReadResult::Cluster(view) = observed else { return Err(unexpected_response(observed)) };
     let mut plan = ModulePlan::default();
-    let node = || args.node.clone().ok_or_else(|| PlanError::failed("`node` is missing"));
+    let node = || args.node.clone().ok_or_else(|| PlanError::failed("argument `node` is missing"));
     let timeout_ms = args.timeout.unwrap_or(300) * 1000;
     let wait =
         |plan: &mut ModulePlan, observed: &ReadResult, description: &str, until: WaitCondition| {

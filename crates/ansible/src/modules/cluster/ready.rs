@@ -1,4 +1,7 @@
 //! The `ready` module: waits until the host's node reports that it is ready to serve.
+//!
+//! `supervisor` is the `address:port` of the node's supervisor API, or of an agent's health
+//! endpoint.
 
 use k3sup_rs_cluster::layout::K3sNode;
 use k3sup_rs_cluster::protocol::Read;
@@ -34,8 +37,8 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
     }
 }
 
-/// Returns the readiness read. With `timeout_ms` the wait happens on the host, which takes a single
-/// round trip.
+/// Returns the readiness read. With a non-zero `timeout_ms` the wait happens on the host, which
+/// takes a single round trip. With 0 the read returns the current state at once.
 fn ready_read(data_dir: &str, supervisor: &str, k3s: Option<&K3sNode>, timeout_ms: u64) -> Read {
     if let Some(node) = k3s {
         return Read::K3sReady { node: node.clone(), timeout_ms };

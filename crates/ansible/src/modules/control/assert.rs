@@ -1,4 +1,7 @@
 //! The `assert` module: fails the task if one of its expressions is false.
+//!
+//! Unless `quiet` is set, the plan sets `speaks`, which makes the runner display the result to the
+//! user.
 
 use serde::Deserialize;
 use serde_json::Value as Json;

@@ -20,7 +20,8 @@ s=; command -v setsid >/dev/null && s=setsid
 $s sh -c 'f=$1; l=$2; shift 2; timeout "$l" "$@" >"$f.out" 2>"$f.err"
 echo $? >"$f.new"; mv "$f.new" "$f.rc"' sh "$f" "$l" "$@" </dev/null >/dev/null 2>&1 &"#;
 
-/// A script that prints a job's exit status and stdout length, then its stdout and stderr.
+/// A script that prints a finished job's exit status and stdout length, then its stdout and stderr.
+/// It prints `runs` for a job that is still running and `none` for an unknown job.
 const STATUS_SCRIPT: &str = r#"f="${HOME:-/tmp}/.k3sup-rs-jobs/$0"
 if [ -e "$f.rc" ]; then echo "$(cat "$f.rc") $(wc -c <"$f.out")"; cat "$f.out" "$f.err"
 elif [ -e "$f.out" ]; then echo runs

@@ -1,5 +1,8 @@
-//! The `command`, `shell`, `raw` and `script` modules, which run a program. They are the only tasks
-//! that always report "changed", unless `creates`, `removes` or `changed_when` overrides that.
+//! The `command`, `shell`, `raw` and `script` modules, which run a program. They always report
+//! "changed", unless `creates`, `removes` or `changed_when` overrides that.
+//!
+//! A secret in the arguments or environment is refused unless `ones_own` is set, which means that
+//! the playbook is user-supplied instead of built in.
 
 use bytes::Bytes;
 use k3sup_rs_cluster::protocol::{Change, ChangeResult, CommandSpec, Output, Read, ReadResult};
@@ -119,8 +122,9 @@ fn observe(args: &Map<String, Json>) -> Vec<Read> {
 fn plan_command(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
     let argv = match (&args.cmd, &args.argv) {
-        (Some(cmd), None) => shell_words::split(cmd)
-            .map_err(|error| PlanError::failed(format!("cannot split the command: {error}")))?,
+        (Some(cmd), None) => shell_words::split(cmd).map_err(|error| {
+            PlanError::failed(format!("cannot parse the command into arguments: {error}"))
+        })?,
         (None, Some(list)) => list.clone(),
         _ => return Err(PlanError::failed("specify either `cmd` or `argv`")),
     };
@@ -160,7 +164,8 @@ fn script(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, Pla
     let Some(content) = &input.content else {
         return Err(PlanError::failed("the script is too large to send in one request"));
     };
-    // As in Ansible, the shell parses the script's arguments, which exclude the script name.
+    // As in Ansible, the shell parses the script's arguments, which exclude the script name. On the
+    // host, `%s` is replaced by the path of the uploaded script.
     let arguments = split_script_line(&line).1;
     let line = match &args.executable {
         Some(program) => format!("exec {program} \"$0\" {arguments}"),

@@ -1,4 +1,6 @@
 //! The `debug`, `fail` and `set_fact` modules, which affect only the run and not the host.
+//!
+//! `debug` sets `speaks` on its plan, which makes the runner display the result to the user.
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
@@ -37,7 +39,7 @@ fn debug(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
     let args: DebugArgs = input.decode()?;
     let mut plan = ModulePlan { speaks: true, ..ModulePlan::default() };
     if args.verbosity.is_some_and(|min_verbosity| u64::from(input.verbosity) < min_verbosity) {
-        plan.skipped = Some("requires a higher verbosity (-v)".to_owned());
+        plan.skipped = Some("the task requires a higher verbosity (-v)".to_owned());
         return Ok(plan);
     }
     match args.var.and_then(|mut variables| variables.pop()) {

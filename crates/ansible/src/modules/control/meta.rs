@@ -39,7 +39,7 @@ enum MetaAction {
     Noop,
 }
 
-/// Only validates the argument.
+/// Only validates the `action` argument. The runner performs the action.
 fn meta(input: &ModuleInput, _: &HostState) -> Result<ModulePlan, PlanError> {
     input.decode::<MetaArgs>().map(|_| ModulePlan::default())
 }

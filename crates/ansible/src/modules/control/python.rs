@@ -107,7 +107,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         }
         plan.change(
             Change::Run(args_file_command(input, module)),
-            "running a Python module, whose changes cannot be predicted",
+            "running an external module, whose changes cannot be predicted",
         );
         return Ok(plan);
     }
@@ -228,7 +228,8 @@ fn python_command(
 }
 
 /// Builds the command for a module in another language. The module receives a file with its
-/// arguments: JSON if its source contains `WANT_JSON`, otherwise `key=value` pairs.
+/// arguments: JSON if its source contains `WANT_JSON`, otherwise `key=value` pairs. On the host,
+/// `%s` is replaced by the path of the uploaded module.
 fn args_file_command(input: &ModuleInput, module: &PythonModule) -> CommandSpec {
     let wants_json = module.source.windows(9).any(|window| window == b"WANT_JSON");
     let args = if wants_json {

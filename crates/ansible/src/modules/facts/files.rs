@@ -146,7 +146,7 @@ fn disk_facts(files: &Files, name: &str) -> Json {
 
 /// Formats a size given in sectors. The kernel always counts 512-byte sectors, whatever the disk's
 /// sector size.
-#[expect(clippy::cast_precision_loss, reason = "it is rounded anyway")]
+#[expect(clippy::cast_precision_loss, reason = "the size is rounded to two decimals anyway")]
 fn format_size(sectors: u64) -> String {
     let bytes = sectors.saturating_mul(512);
     let units = [(50, "PB"), (40, "TB"), (30, "GB"), (20, "MB"), (10, "KB")];

@@ -61,7 +61,8 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
                 match &file.content {
                     LocalContent::Short(bytes) => fragments.push(bytes.clone()),
                     LocalContent::Long(_) => {
-                        let reason = format!("the fragment {} is too large", file.path);
+                        let reason =
+                            format!("the fragment {} is too large to load into memory", file.path);
                         return Err(PlanError::Failed(reason));
                     }
                 }

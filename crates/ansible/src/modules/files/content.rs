@@ -1,5 +1,8 @@
 //! Plans a file's content, mode and owner. Shared by `copy`, `template`, `binary` and the modules
 //! that edit text files.
+//!
+//! The `true` passed to `HostState::path` requests the file's SHA-256 hash. The `false` passed to
+//! `Mode::apply` and `Mode::for_new` means that the path is not a directory.
 
 use bytes::Bytes;
 use k3sup_rs_cluster::protocol::{
@@ -68,7 +71,11 @@ impl DesiredContent {
             Self::Bytes(bytes) => FileContent::Bytes(bytes),
             Self::Secret(bytes) => match String::from_utf8(bytes.to_vec()) {
                 Ok(text) => FileContent::Secret(SecretText(Secret::new(text))),
-                Err(_) => return Err(PlanError::failed("a secret must be text")),
+                Err(_) => {
+                    return Err(PlanError::failed(
+                        "file content that contains a secret must be text (UTF-8)",
+                    ));
+                }
             },
             Self::CopyOf { path, sha256 } => FileContent::CopyOf { path, sha256 },
             Self::Local(LocalFile { path, sha256, size }) => {
@@ -78,7 +85,7 @@ impl DesiredContent {
     }
 }
 
-/// Plans the changes that bring the file to the `wanted` state.
+/// Plans the changes that bring the file to the `desired` state.
 pub(crate) fn plan(
     input: &ModuleInput,
     host_state: &HostState,

@@ -1,4 +1,10 @@
 //! The `copy` and `template` modules: create files and directories with a given content.
+//!
+//! `ones_own` is set for a user-supplied playbook. Without it, a new file with a secret defaults to
+//! mode 0600, and a mode that gives all users access to it is refused.
+//!
+//! The `true` passed to `path_read`, `path` and `resolve_links` requests the file's SHA-256 hash.
+//! The argument of `Mode::for_new` tells whether the path is a directory.
 
 use bytes::Bytes;
 use k3sup_rs_cluster::protocol::{Change, PathKind, Read};
@@ -182,7 +188,9 @@ fn plan_file(
     if let (Some(wanted), Some(existing)) = (&args.checksum, plan.result.get("checksum"))
         && existing.as_str() != Some(wanted)
     {
-        return Err(PlanError::failed(format!("the checksum is {existing}, not {wanted}")));
+        return Err(PlanError::failed(format!(
+            "the checksum of the content is {existing}, not {wanted}"
+        )));
     }
     if dest.ends_with('/') && !is_directory {
         let create_directory = Change::MakeDirectory {

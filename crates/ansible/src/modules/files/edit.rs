@@ -1,5 +1,8 @@
 //! Shared code for modules that edit a text file: read the file, edit it on the control node, and
 //! replace it atomically.
+//!
+//! The boolean passed to `path_read`, `path` and `resolve_links` selects whether the host also
+//! returns the file's SHA-256 hash.
 
 use bytes::Bytes;
 use k3sup_rs_cluster::protocol::{Change, PathKind, Read, ReadResult};
@@ -95,7 +98,8 @@ impl EditableFile {
         Ok(Self { path, content: text, bytewise })
     }
 
-    /// Plans the changes that replace the content with `after`.
+    /// Plans the changes that replace the content with `after`. A new file that contains a secret
+    /// defaults to mode 0600, unless the playbook is user-supplied (`ones_own`).
     pub(crate) fn plan_write(
         self,
         input: &ModuleInput,
@@ -105,7 +109,12 @@ impl EditableFile {
     ) -> Result<ModulePlan, PlanError> {
         let bytes = if self.bytewise {
             let bytes: Result<Vec<u8>, _> = after.chars().map(u8::try_from).collect();
-            bytes.map_err(|_| PlanError::failed(format!("{} is not UTF-8", self.path)))?
+            bytes.map_err(|_| {
+                PlanError::failed(format!(
+                    "{} is not UTF-8, so only Latin-1 characters can be written to it",
+                    self.path
+                ))
+            })?
         } else {
             after.into_bytes()
         };

@@ -1,4 +1,6 @@
 //! The `fetch` module: copies a file from the host to the control node.
+//!
+//! The `true` passed to `path_read` and `resolve_links` requests the file's SHA-256 hash.
 
 use k3sup_rs_cluster::protocol::{PathKind, Read};
 use serde::Deserialize;

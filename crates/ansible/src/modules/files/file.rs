@@ -1,4 +1,7 @@
 //! The `file` module: manages directories, links and attributes, and removes paths.
+//!
+//! The `false` passed to `path_read`, `path`, `resolve_links` and `tree` means that no content
+//! hashes are needed. The argument of `Mode::for_new` tells whether the path is a directory.
 
 use k3sup_rs_cluster::protocol::{Change, FileContent, PathFacts, PathKind, Read};
 use serde::Deserialize;
@@ -244,7 +247,9 @@ fn plan_symlink(
                 return Err(PlanError::failed(why));
             }
             if existing.kind == PathKind::Directory && host_state.tree(path, false)?.len() > 1 {
-                return Err(PlanError::failed(format!("{path} is a non-empty directory")));
+                return Err(PlanError::failed(format!(
+                    "cannot replace {path} with a link: it is a non-empty directory"
+                )));
             }
             plan.changes.push(Change::Remove { path: path.to_owned() });
             format!("{path} is not a link")
@@ -338,7 +343,10 @@ fn plan_hard_link(
             return Ok(());
         }
         Some(existing) if existing.kind != PathKind::Link && !args.force => {
-            let why = format!("{path} is a different file; set `force: true` to replace it");
+            let why = format!(
+                "{path} already exists and is a different file from `src`; set `force: true` \
+                 to replace it"
+            );
             return Err(PlanError::failed(why));
         }
         Some(_) => format!("{path} is not the same file as {}", file_name(&target)),

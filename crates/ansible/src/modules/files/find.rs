@@ -1,4 +1,7 @@
 //! The `find` module: finds files by name, age, size and content.
+//!
+//! `age_stamp` selects the timestamp that `age` is measured from: `atime`, `ctime` or, by default,
+//! `mtime`. A positive `age` or `size` is a minimum, and a negative one is a maximum.
 
 use k3sup_rs_cluster::protocol::{PathFacts, PathKind, Read, ReadResult};
 use serde::Deserialize;

@@ -88,11 +88,11 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
 fn validate_args(args: &Args) -> Result<(), PlanError> {
     let both_set = |one: &Option<String>, other: &Option<String>| one.is_some() && other.is_some();
     let reason = if both_set(&args.insertafter, &args.insertbefore) {
-        "`insertafter` and `insertbefore` exclude each other"
+        "`insertafter` and `insertbefore` are mutually exclusive"
     } else if both_set(&args.regexp, &args.search_string) {
         "`regexp` and `search_string` are mutually exclusive"
     } else if args.state == State::Present && args.line.is_none() {
-        "`line` is missing"
+        "`line` is missing: it is required with `state: present`"
     } else if args.state == State::Present && args.backrefs && args.regexp.is_none() {
         "`backrefs` needs `regexp`"
     } else if args.line.is_none() && args.regexp.is_none() && args.search_string.is_none() {

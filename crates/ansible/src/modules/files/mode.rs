@@ -86,7 +86,8 @@ impl ModeClause {
     }
 }
 
-/// Returns the shift of the three permission bits of `who`, and the special bit of that class.
+/// Returns the shift of the three permission bits of `class` (`u`, `g` or `o`), and the special bit
+/// of that class.
 fn class_bits(class: char) -> (u32, u32) {
     match class {
         'u' => (6, 0o4000),

@@ -75,7 +75,8 @@ impl HostState {
     }
 }
 
-/// Returns `path` without `..`, `.` and double slashes, keeping a trailing slash.
+/// Resolves the `..` components of an absolute `path`, also dropping `.` and double slashes but
+/// keeping a trailing slash. Returns a relative path, or one without `..`, unchanged.
 pub(crate) fn normalize_path(path: String) -> String {
     if !path.starts_with('/') || !path.split('/').any(|part| part == "..") {
         return path;

@@ -44,7 +44,10 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     };
     let Some((start, end)) = section_range(&before, &args).map_err(PlanError::Failed)? else {
         let mut plan = ModulePlan::default();
-        plan.set_result("msg", "`after` and `before` were not found in the file");
+        plan.set_result(
+            "msg",
+            "the `after` or `before` pattern was not found in the file, so nothing was replaced",
+        );
         return Ok(plan);
     };
     let (head, rest) = before.split_at(start);
@@ -64,7 +67,8 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     Ok(plan)
 }
 
-/// Returns the range of `text` between `after` and `before`.
+/// Returns the range of `text` that follows the `after` pattern and precedes the `before` pattern.
+/// An unset pattern does not limit the range. Returns `None` if the given patterns do not match.
 fn section_range(text: &str, args: &Args) -> Result<Option<(usize, usize)>, String> {
     let pattern = match (&args.after, &args.before) {
         (None, None) => return Ok(Some((0, text.len()))),

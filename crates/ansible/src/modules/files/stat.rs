@@ -1,4 +1,7 @@
 //! The `stat` and `slurp` modules: read a path's metadata or content.
+//!
+//! `inode.allowed` is the access that the user on the host has to the path, as a bit mask: read 4,
+//! write 2, execute 1.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -94,7 +94,8 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     tree::plan(&tree_input, host_state, &options, &source, dest.trim_end_matches('/'), &is_excluded)
 }
 
-/// Plans the copy of a file or directory from the host to the control node.
+/// Plans the copy of a file or directory from the host to the control node. The copy is placed
+/// below `mirror_root`, the destination directory, in which links are never followed.
 fn plan_pull(
     input: &ModuleInput,
     host_state: &HostState,

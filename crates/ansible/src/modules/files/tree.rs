@@ -100,7 +100,8 @@ impl TreeSource {
 }
 
 impl HostState {
-    /// Returns `root` and everything below it, or nothing if it does not exist.
+    /// Returns `root` and everything below it, or nothing if it does not exist. With `hash`, the
+    /// metadata of regular files includes their SHA-256 hash.
     pub(crate) fn tree(&self, root: &str, hash: bool) -> Result<&[(String, PathFacts)], PlanError> {
         let read = Read::Tree { path: root.to_owned(), depth: DEPTH_MAX, follow: false, hash };
         match self.get(&read)? {

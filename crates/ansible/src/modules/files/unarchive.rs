@@ -21,7 +21,7 @@ const TAR_SCRIPT: &str = r#"
 archive=$1 dest=$2 gone=$3 differs=$4 owners=$5 owner=$6 mode=$7 list=$8
 shift 8
 [ "$gone" = 1 ] && trap 'rm -f "$archive"' EXIT
-[ -d "$dest" ] || { echo "$dest is no directory" >&2; exit 1; }
+[ -d "$dest" ] || { echo "$dest is not a directory" >&2; exit 1; }
 case $(tar --version 2>&1) in *GNU*) ;; *) echo "GNU tar is needed on the host" >&2; exit 1 ;; esac
 files=$(tar --list -C "$dest" --show-transformed-names "$@" -f "$archive") || exit 1
 [ "$(id -u)" = 0 ] && differs="$differs$owners"
@@ -47,7 +47,7 @@ archive=$1 dest=$2 gone=$3 owner=$4 mode=$5 list=$6
 shift 6
 trial=$(mktemp -d) || exit 1
 trap 'rm -rf "$trial"; [ "$gone" = 1 ] && rm -f "$archive"' EXIT
-[ -d "$dest" ] || { echo "$dest is no directory" >&2; exit 1; }
+[ -d "$dest" ] || { echo "$dest is not a directory" >&2; exit 1; }
 unzip -qq -o "$archive" "$@" -d "$trial" || exit 1
 files=$(cd "$trial" && find . -mindepth 1 | sed 's,^\./,,')
 if ! printf '%s\n' "$files" | while IFS= read -r file; do
@@ -215,7 +215,12 @@ fn archive(
             let (path, sha256, size) = (file.path.clone(), file.sha256.clone(), file.size);
             FileContent::Local { path, sha256, size }
         }
-        (None, None) => return Err(PlanError::failed(format!("{} does not exist", args.src))),
+        (None, None) => {
+            return Err(PlanError::failed(format!(
+                "the archive {} does not exist on the control node",
+                args.src
+            )));
+        }
     };
     let path = staging_path(file_name(&args.src));
     let put_file = Change::PutFile {

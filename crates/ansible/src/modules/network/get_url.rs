@@ -1,4 +1,7 @@
 //! The `get_url` module: downloads a file to the host.
+//!
+//! The `true` passed to `path_read` and `resolve_links` requests the file's SHA-256 hash. A
+//! response status of -1 means that no HTTP response was received.
 
 use k3sup_rs_cluster::protocol::{
     Change, ChangeResult, DownloadTarget, PathKind, Read, ReadResult,
@@ -121,14 +124,19 @@ fn digest(
             other => return Err(unexpected_response(other)),
         };
         if response.status != 200 {
-            let reason = format!("cannot read {hash}: {} {}", response.status, response.reason);
+            let reason = format!(
+                "cannot download the checksum file {hash}: {} {}",
+                response.status, response.reason
+            );
             return Err(PlanError::Failed(reason));
         }
         let url = http_args.url.split(['?', '#']).next().unwrap_or_default();
         let name = if url.ends_with('/') { "index.html" } else { file_name(url) };
         let sums = String::from_utf8_lossy(&response.body);
         let Some(listed_hash) = find_checksum(&sums, name) else {
-            return Err(PlanError::failed(format!("{hash} has no checksum for `{name}`")));
+            return Err(PlanError::failed(format!(
+                "the checksum file {hash} has no checksum for `{name}`"
+            )));
         };
         listed_hash.to_owned()
     } else {
@@ -137,7 +145,7 @@ fn digest(
     let hash: String = hash.chars().filter(char::is_ascii_alphanumeric).collect();
     let hash = hash.to_lowercase();
     if hash.is_empty() || !hash.chars().all(|c| c.is_ascii_hexdigit()) {
-        return Err(PlanError::failed(format!("`{hash}` is not a hexadecimal hash")));
+        return Err(PlanError::failed(format!("the checksum `{hash}` is not a hexadecimal hash")));
     }
     Ok(Some((algorithm.to_lowercase(), hash)))
 }

@@ -129,7 +129,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let clone = args.clone.unwrap_or(true);
     let dest = match &args.dest {
         Some(dest) => host_state.expand_path(input, dest)?,
-        None if clone => return Err(PlanError::failed("`dest` is missing")),
+        None if clone => return Err(PlanError::failed("argument `dest` is missing")),
         None => "/nonexistent".to_owned(),
     };
     let flag = |enabled: bool| if enabled { "1" } else { "0" };

@@ -46,7 +46,8 @@ pub(crate) struct HttpArgs {
 }
 
 impl HttpArgs {
-    /// Builds a `GET` request for `url`.
+    /// Builds a `GET` request for `url`. The request follows all redirects, and drops the headers
+    /// in `first_only` when it is redirected.
     pub(crate) fn build_get_request(
         &self,
         input: &ModuleInput,

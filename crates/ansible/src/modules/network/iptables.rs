@@ -292,7 +292,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         } else if let Some(policy) = &args.policy {
             let current_rules = query("-S", &[])?.unwrap_or_default();
             if !current_rules.lines().any(|line| line == format!("-P {chain} {policy}")) {
-                add_change("-P", &[policy], format!("{chain} has a different policy"));
+                add_change("-P", &[policy], format!("the chain {chain} has a different policy"));
             }
         } else if rule.is_empty() {
             let exists = query("-S", &[])?.is_some();

@@ -100,7 +100,7 @@ fn apply_edit(text: &str, host: &str, args: &Args, present: bool) -> Result<Stri
                 );
             }
         },
-        None if present => return Err("`key` is missing".to_owned()),
+        None if present => return Err("argument `key` is missing".to_owned()),
         None => None,
     };
     let mut lines = lines(text);

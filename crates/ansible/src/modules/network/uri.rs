@@ -1,4 +1,6 @@
 //! The `uri` module: sends an HTTP request from the host.
+//!
+//! A response status of -1 means that no HTTP response was received.
 
 use bytes::Bytes;
 use k3sup_rs_cluster::protocol::{
@@ -132,7 +134,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             statuses: args.statuses(),
         });
     }
-    let reason = format!("{} {} is always sent", request.method, request.url);
+    let reason = format!("the request {} {} is always sent", request.method, request.url);
     plan.change(Change::Http(Box::new(request)), reason);
     Ok(plan)
 }

@@ -1,5 +1,8 @@
 //! The `wait_for` and `wait_for_connection` modules: wait for a port, a path or the host to become
 //! available or unavailable.
+//!
+//! `wait_for_connection` sets `through_cuts`, which lets the wait continue while the host is
+//! unreachable.
 
 use k3sup_rs_cluster::protocol::Read;
 use serde::Deserialize;

@@ -195,7 +195,12 @@ pub(crate) fn plan(input: &ModuleInput, host_state: &HostState) -> Result<Module
                 }
             }
             State::Latest => {
-                run(&mut plan, &["install"], &names, "there may be a newer version".to_owned());
+                run(
+                    &mut plan,
+                    &["install"],
+                    &names,
+                    "a newer version of the packages may be available".to_owned(),
+                );
             }
             State::BuildDep => {
                 run(

@@ -197,7 +197,12 @@ pub(crate) fn plan(input: &ModuleInput, host_state: &HostState) -> Result<Module
                 names.iter().copied().filter(|name| !to_install.contains(name)).collect();
             if !to_upgrade.is_empty() {
                 let to_upgrade: &[&str] = if to_upgrade.contains(&"*") { &[] } else { &to_upgrade };
-                run(&mut plan, "upgrade", to_upgrade, "there may be a newer version".to_owned());
+                run(
+                    &mut plan,
+                    "upgrade",
+                    to_upgrade,
+                    "a newer version of the packages may be available".to_owned(),
+                );
             }
         }
         State::Absent => {

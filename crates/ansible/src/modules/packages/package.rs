@@ -1,4 +1,7 @@
 //! The `package` module: installs or removes packages with the host's package manager.
+//!
+//! In a user-supplied playbook (`ones_own`), it delegates to the full `apt` or `dnf` module if the
+//! host has that package manager.
 
 use k3sup_rs_cluster::protocol::{Change, ChangeResult, PackageAction, Read};
 use serde::Deserialize;

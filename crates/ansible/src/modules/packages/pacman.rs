@@ -83,7 +83,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             &mut plan,
             &["--sync", "--needed"],
             &names,
-            "there may be a newer version".to_owned(),
+            "a newer version of the packages may be available".to_owned(),
         );
     } else if !to_change.is_empty() {
         let reason = format!("{} is not installed", to_change.join(", "));

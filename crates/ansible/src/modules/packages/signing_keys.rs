@@ -31,7 +31,7 @@ elif [ -n "$short" ] && case $before in *"$short"*) true ;; *) false ;; esac; th
 elif [ -n "$server" ]; then
   apt-key "$@" adv --no-tty --keyserver "$server" --recv "$short" >/dev/null || exit 1
 else
-  apt-key "$@" add - >/dev/null 2>&1 || { echo "that is no key" >&2; exit 1; }
+  apt-key "$@" add - >/dev/null 2>&1 || { echo "the file is not a key" >&2; exit 1; }
 fi
 if [ "$(list "$@")" = "$before" ]; then echo unchanged; else echo changed; fi
 "#;
@@ -45,7 +45,7 @@ if [ -z "$id" ]; then
   trap 'rm -f "$file"' EXIT
   cat >"$file"
   id=$(gpg --no-tty --batch --with-colons --fixed-list-mode "$file" 2>/dev/null | awk -F: '/^pub/ {print $5; exit}')
-  [ -n "$id" ] || { echo "that is no key" >&2; exit 1; }
+  [ -n "$id" ] || { echo "the file is not a key" >&2; exit 1; }
 fi
 short=$(printf %s "$id" | tail -c 8 | tr A-F a-f)
 known=$(rpm --query gpg-pubkey 2>/dev/null | grep -i "^gpg-pubkey-$short-")
@@ -120,7 +120,10 @@ fn download(
     match host_state.get(&Read::Http(Box::new(request)))? {
         ReadResult::Http(response) if response.status == 200 => Ok(response.body.clone()),
         ReadResult::Http(response) => {
-            let reason = format!("cannot read {url}: {} {}", response.status, response.reason);
+            let reason = format!(
+                "cannot download the key from {url}: {} {}",
+                response.status, response.reason
+            );
             Err(PlanError::Failed(reason))
         }
         other => Err(unexpected_response(other)),

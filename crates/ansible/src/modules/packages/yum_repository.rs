@@ -115,7 +115,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let args: Args = input.decode()?;
     let present = args.state == State::Present;
     if present && args.description.is_none() {
-        return Err(PlanError::failed("`description` is missing"));
+        return Err(PlanError::failed("argument `description` is missing"));
     }
     let directory = args.reposdir.as_deref().unwrap_or("/etc/yum.repos.d");
     let file = args.file.as_deref().unwrap_or(&args.name);

@@ -85,7 +85,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let mut plan = ModulePlan::default();
     let Some(path) = args.path.as_deref() else {
         if state != State::Auto {
-            return Err(PlanError::failed("`path` is missing"));
+            return Err(PlanError::failed("argument `path` is missing"));
         }
         if current.manual {
             plan.change(
@@ -125,7 +125,13 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     }
     if state == State::Selected && current.path.as_deref() != Some(path) {
         let set = run(&["update-alternatives", "--set", name, path]);
-        plan.change(set, format!("{name} is {}", current.path.as_deref().unwrap_or("not set")));
+        plan.change(
+            set,
+            format!(
+                "the selected alternative for {name} is {}",
+                current.path.as_deref().unwrap_or("not set")
+            ),
+        );
     }
     if state == State::Auto && current.manual {
         plan.change(

@@ -169,8 +169,10 @@ fn keys(
                 String::from_utf8_lossy(&response.body).into_owned()
             }
             ReadResult::Http(response) => {
-                let reason =
-                    format!("cannot read {}: {} {}", args.key, response.status, response.reason);
+                let reason = format!(
+                    "cannot download the keys from {}: {} {}",
+                    args.key, response.status, response.reason
+                );
                 return Err(PlanError::Failed(reason));
             }
             other => return Err(unexpected_response(other)),

@@ -97,7 +97,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let args: Args = input.decode()?;
     let present = args.state != Some(State::Absent);
     if present && args.job.is_none() {
-        return Err(PlanError::failed("`job` is missing"));
+        return Err(PlanError::failed("argument `job` is missing"));
     }
     if present && args.cron_file.is_some() && args.user.is_none() {
         return Err(PlanError::failed(
@@ -143,7 +143,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         if after != before {
             let write = change_command(&[&argv[..], &["-"]].concat());
             let write = CommandSpec { stdin: Some(Bytes::from(after)), ..write };
-            plan.change(Change::Run(write), format!("the job {} differs", args.name));
+            plan.change(Change::Run(write), format!("the cron job {} differs", args.name));
         }
         plan
     };

@@ -60,7 +60,12 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
             }
         }
         2 if !args.fail_key.unwrap_or(true) => drop(entries.insert(key.to_owned(), Json::Null)),
-        2 => return Err(PlanError::failed(format!("{} has no `{key}`", args.database))),
+        2 => {
+            return Err(PlanError::failed(format!(
+                "the {} database has no entry `{key}`",
+                args.database
+            )));
+        }
         _ => {
             let reason = text(&output.stderr);
             return Err(PlanError::failed(format!(

@@ -86,7 +86,8 @@ fn packages(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, P
     let (manager, list) = output.split_once('\n').unwrap_or((&output, ""));
     let is_requested = args.manager.iter().any(|name| name == "auto" || name == manager);
     if !args.manager.is_empty() && !is_requested {
-        let reason = format!("the host has {manager}, not {}", args.manager.join(", "));
+        let reason =
+            format!("the host's package manager is {manager}, not {}", args.manager.join(", "));
         return Err(PlanError::Failed(reason));
     }
     Ok(facts("packages", parse_packages(manager, list)))

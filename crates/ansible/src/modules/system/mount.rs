@@ -92,7 +92,9 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     let fstype = args.fstype.clone().unwrap_or_default();
     let in_fstab = matches!(args.state, State::Present | State::Mounted);
     if (in_fstab || args.state == State::Ephemeral) && (args.src.is_none() || fstype.is_empty()) {
-        return Err(PlanError::failed("this state requires `src` and `fstype`"));
+        return Err(PlanError::failed(
+            "the states `present`, `mounted` and `ephemeral` require `src` and `fstype`",
+        ));
     }
     let table = match host_state.get(&file_read("/proc/mounts"))? {
         ReadResult::File(bytes) => text(bytes.as_deref().unwrap_or_default()),

@@ -1,4 +1,7 @@
 //! The `reboot` module: reboots the host and waits for it to come back.
+//!
+//! The module refuses to run if `is_here` is set, which means that the host is the control node.
+//! Its waits set `through_cuts`, which lets them continue while the host is unreachable.
 
 use k3sup_rs_cluster::protocol::{Read, ReadResult};
 use serde::Deserialize;
@@ -14,7 +17,8 @@ use crate::modules::types::{
 /// The file with the kernel's unique boot ID (random(4)).
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
-/// Runs the reboot command in the background, so that it outlives the response and the connection.
+/// Runs the reboot command (`$1`) in the background after `$0` seconds, so that it outlives the
+/// response and the connection.
 const SCRIPT: &str = r#"nohup /bin/sh -c "sleep $0; $1" >/dev/null 2>&1 </dev/null &"#;
 
 pub(crate) static REBOOT: ModuleSpec = module_spec(

@@ -159,7 +159,7 @@ fn seboolean(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, 
         let persist_flag = args.persistent.then_some("-P");
         let argv: Vec<&str> =
             ["setsebool"].into_iter().chain(persist_flag).chain([&*args.name, value]).collect();
-        plan.change(run(&argv), format!("{} is not {value}", args.name));
+        plan.change(run(&argv), format!("the SELinux boolean {} is not {value}", args.name));
     }
     Ok(plan)
 }

@@ -108,7 +108,8 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
     }
     let stopping = args.state == Some(State::Stopped);
     if !facts.exists && needs_service {
-        // In the built-in playbooks, a missing service counts as stopped.
+        // In the built-in playbooks, a missing service counts as stopped. `ones_own` is set for
+        // user-supplied playbooks.
         if stopping && !input.ones_own && args.enabled.is_none_or(|enabled| !enabled) {
             return Ok(plan);
         }

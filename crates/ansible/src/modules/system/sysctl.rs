@@ -79,7 +79,7 @@ fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanE
         None => String::new(),
     };
     if !absent && value.is_empty() {
-        return Err(PlanError::failed("`value` is missing"));
+        return Err(PlanError::failed("argument `value` is missing"));
     }
     let file = host_state
         .expand_path(input, args.sysctl_file.as_deref().unwrap_or(DEFAULT_SYSCTL_FILE))?;

@@ -293,17 +293,23 @@ fn plan_password(
     let is_locked = field(1).starts_with('!');
     match args.password_lock {
         Some(true) if !is_locked => {
-            plan.change(run(&["usermod", "--lock", "--", name]), format!("{name} is not locked"));
+            plan.change(
+                run(&["usermod", "--lock", "--", name]),
+                format!("the password of {name} is not locked"),
+            );
         }
         Some(false) if is_locked => {
-            plan.change(run(&["usermod", "--unlock", "--", name]), format!("{name} is locked"));
+            plan.change(
+                run(&["usermod", "--unlock", "--", name]),
+                format!("the password of {name} is locked"),
+            );
         }
         _ => {}
     }
     if let Some(expires) = args.expires {
         #[expect(
             clippy::cast_possible_truncation,
-            reason = "the number of days since 1970 is small"
+            reason = "the number of days since 1970 fits in an i64"
         )]
         let days = (expires / 86_400.0).floor() as i64;
         let wanted = if expires < 0.0 { String::new() } else { days.to_string() };

@@ -76,7 +76,7 @@ fn b64decode(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let url_safe = args.flag("urlsafe", false)?;
     let text: String = text.split_whitespace().collect();
     let bytes = if url_safe { URL_SAFE.decode(text) } else { STANDARD.decode(text) };
-    let bytes = bytes.map_err(|_| invalid("the text is not base64"))?;
+    let bytes = bytes.map_err(|_| invalid("the input of `b64decode` is not base64"))?;
     let decoded = if encoding == "utf-16-le" {
         let (pairs, _) = bytes.as_chunks();
         String::from_utf16(&pairs.iter().map(|pair| u16::from_le_bytes(*pair)).collect::<Vec<_>>())

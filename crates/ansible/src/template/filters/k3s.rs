@@ -40,10 +40,11 @@ fn settings_from_arguments(arguments: &Value) -> Result<Value, Error> {
     Ok(from_json(&Json::Object(installed::config_from_arguments(&text_of(arguments)?))))
 }
 
-/// Returns the `wanted` settings that differ from the host's `current` settings.
+/// Returns the `desired` settings that differ from the host's `current` settings.
 fn changed_settings(desired: &Value, current: &Value) -> Result<Value, Error> {
-    let current: installed::Settings = serde_json::from_value(to_json(current)?)
-        .map_err(|_| invalid("the host's settings are not lists of strings"))?;
+    let current: installed::Settings = serde_json::from_value(to_json(current)?).map_err(|_| {
+        invalid("the host's current K3s settings must map each name to a list of strings")
+    })?;
     Ok(from_json(&Json::Object(installed::changes(&to_json_map(desired)?, &current))))
 }
 
@@ -68,7 +69,9 @@ fn parse_assignments(list: &Value) -> Result<Value, Error> {
     for item in items_of(list)? {
         let text = text_of(&item)?;
         let Some((name, value)) = text.split_once('=') else {
-            return Err(invalid("an item is not `NAME=value`"));
+            return Err(invalid(
+                "each item passed to `assignments` must have the form `NAME=value`",
+            ));
         };
         variables.insert(name.trim().to_owned(), value.into());
     }
@@ -79,7 +82,7 @@ fn to_json_map(value: &Value) -> Result<Map<String, Json>, Error> {
     match to_json(value)? {
         Json::Object(map) => Ok(map),
         Json::Null => Ok(Map::new()),
-        _ => Err(invalid("the settings are not a mapping")),
+        _ => Err(invalid("the K3s settings or environment variables are not a mapping")),
     }
 }
 
@@ -96,8 +99,9 @@ fn data_incompatibility(from: &str, to: &str) -> String {
 fn has_change_from(output: &str, releases: &[String]) -> Result<bool, Error> {
     let first_versions: Option<Vec<Version>> =
         releases.iter().map(|text| Version::parse(text)).collect();
-    let first_versions =
-        first_versions.ok_or_else(|| invalid("a release is not a version such as 1.30.11"))?;
+    let first_versions = first_versions.ok_or_else(|| {
+        invalid("a release passed to `k3s_since` is not a version such as 1.30.11")
+    })?;
     let Some(text) = k3s_binary_version(output.as_bytes()) else { return Ok(true) };
     let Some(version) = Version::parse(&text) else { return Ok(true) };
     let is_same_minor = |release: &str| {

@@ -55,8 +55,10 @@ pub(super) fn register(env: &mut Environment<'static>) {
         Ok(tuples(permute(&items, length, false)?))
     });
     add_filter(env, "combinations", |list, args| {
-        let length =
-            args.required("r")?.as_usize().ok_or_else(|| invalid("`r` must be an integer"))?;
+        let length = args
+            .required("r")?
+            .as_usize()
+            .ok_or_else(|| invalid("the argument `r` of `combinations` must be an integer"))?;
         Ok(tuples(permute(&items_of(list)?, length, true)?))
     });
     add_filter(env, "zip", |list, args| zip(list, args, false));
@@ -147,7 +149,7 @@ fn tuples(lists: Vec<Vec<Value>>) -> Value {
 }
 
 fn too_many_items() -> Error {
-    invalid(format!("the result has more than {ITEMS_MAX} items"))
+    invalid(format!("the list of combinations has more than {ITEMS_MAX} items"))
 }
 
 fn product(lists: &[Vec<Value>]) -> Result<Value, Error> {
@@ -239,7 +241,7 @@ pub(in crate::template) fn subelement_pairs(
             if skip_missing {
                 continue;
             }
-            return Err(invalid(format!("an item has no `{path}`")));
+            return Err(invalid(format!("an item passed to `subelements` has no key `{path}`")));
         }
         if !matches!(list.kind(), ValueKind::Seq | ValueKind::Iterable) {
             return Err(invalid(format!("`{path}` must be a list, found a {}", list.kind())));

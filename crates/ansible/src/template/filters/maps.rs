@@ -27,7 +27,9 @@ pub(super) fn register(env: &mut Environment<'static>) {
             let (key, value) =
                 (get_key_or_index(&item, &key_name)?, get_key_or_index(&item, &value_name)?);
             if key.is_undefined() || value.is_undefined() {
-                return Err(invalid(format!("an item has no `{key_name}` or no `{value_name}`")));
+                return Err(invalid(format!(
+                    "an item passed to `items2dict` has no `{key_name}` or no `{value_name}` key"
+                )));
             }
             pairs.push((key, value));
         }
@@ -139,7 +141,9 @@ fn merge(
     list_merge: ListMerge,
     depth: usize,
 ) -> Result<(), Error> {
-    let depth = depth.checked_sub(1).ok_or_else(|| invalid("the mapping is nested too deeply"))?;
+    let depth = depth
+        .checked_sub(1)
+        .ok_or_else(|| invalid("a mapping passed to `combine` is nested too deeply"))?;
     let is_list = |value: &Value| matches!(value.kind(), ValueKind::Seq | ValueKind::Iterable);
     for (key, value) in pairs_of(from)? {
         let Some((_, old)) = into.iter_mut().find(|(existing_key, _)| *existing_key == key) else {
@@ -184,7 +188,7 @@ fn rekey(data: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     for item in items {
         let name = item.get_attr(&key)?;
         if name.is_undefined() {
-            return Err(invalid(format!("an item has no `{key}`")));
+            return Err(invalid(format!("an item passed to `rekey_on_member` has no key `{key}`")));
         }
         match pairs.iter_mut().find(|(existing_key, _)| *existing_key == name) {
             Some((_, old)) if overwrite => *old = item,

@@ -98,7 +98,8 @@ fn printf(format: &str, mut operands: Vec<Value>) -> Result<String, Error> {
 }
 
 /// Returns the environment of `scope` extended with the missing filter or test that caused `error`,
-/// if the project or a collection provides it.
+/// if the project or a collection provides it. Plugins are called through `Vars::outside`, the
+/// template's access to the control node.
 pub(super) fn with_missing_plugin(
     scope: &TemplateScope,
     error: &TemplateError,

@@ -85,7 +85,7 @@ fn int(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     let default = args.next("default")?.unwrap_or_else(|| Value::from(0));
     let base = args.integer("base")?.and_then(|base| u32::try_from(base).ok()).unwrap_or(10);
     if !(2..=36).contains(&base) {
-        return Err(invalid(format!("invalid base {base}")));
+        return Err(invalid(format!("invalid base {base} for `int`: it must be from 2 to 36")));
     }
     if value.is_integer() {
         return Ok(value.clone());
@@ -128,7 +128,7 @@ fn round(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
         "common" => scaled.round_ties_even(),
         "ceil" => scaled.ceil(),
         "floor" => scaled.floor(),
-        _ => return Err(invalid("`method` must be common, ceil or floor")),
+        _ => return Err(invalid("the `method` of `round` must be common, ceil or floor")),
     };
     let rounded = Value::from(rounded / factor);
     let integer = rounded.as_i64().filter(|_| value.is_integer() && method == "common");

@@ -142,7 +142,9 @@ fn commonpath(paths: &Value, _: &mut FilterArgs) -> Result<Value, Error> {
     let split = |path: &String| -> Vec<String> {
         path.split('/').filter(|part| !part.is_empty() && *part != ".").map(str::to_owned).collect()
     };
-    let Some(first) = paths.first() else { return Err(invalid("the list of paths is empty")) };
+    let Some(first) = paths.first() else {
+        return Err(invalid("the list of paths passed to `commonpath` is empty"));
+    };
     if paths.iter().any(|path| path.starts_with('/') != first.starts_with('/')) {
         return Err(invalid("cannot mix absolute and relative paths"));
     }

@@ -119,7 +119,10 @@ fn search(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
     for group in &groups {
         let name = text_of(group)?;
         let name = name.strip_prefix('\\').ok_or_else(|| {
-            invalid(format!("a group must be `\\\\1` or `\\\\g<name>`, not `{name}`"))
+            invalid(format!(
+                "a group reference in `regex_search` must be `\\\\1` or `\\\\g<name>`, not \
+                 `{name}`"
+            ))
         })?;
         let name = name.strip_prefix("g<").map_or(name, |name| name.trim_end_matches('>'));
         let count = pattern.groups().count();

@@ -15,7 +15,8 @@ pub(super) fn register(env: &mut Environment<'static>) {
     add_filter(env, "ternary", |value, args| {
         // The branch that is not chosen may be undefined.
         let both = args.next_or_undefined("true_val")?.zip(args.next_or_undefined("false_val")?);
-        let (yes, no) = both.ok_or_else(|| invalid("`ternary` needs two values"))?;
+        let (yes, no) = both
+            .ok_or_else(|| invalid("`ternary` needs two values: one for true and one for false"))?;
         let none = args.next("none_val")?.filter(|none| !none.is_none());
         Ok(match none {
             Some(none) if value.is_none() => none,
@@ -54,7 +55,9 @@ pub(super) fn register(env: &mut Environment<'static>) {
     });
     add_filter(env, "filesizeformat", |value, args| {
         let binary = args.flag("binary", false)?;
-        let size = text_of(value)?.parse().map_err(|_| invalid("the size must be a number"))?;
+        let size = text_of(value)?
+            .parse()
+            .map_err(|_| invalid("the input of `filesizeformat` must be a number"))?;
         Ok(Value::from(minijinja_contrib::filters::filesizeformat(size, Some(binary))))
     });
     add_filter(env, "striptags", |value, _| {
@@ -162,7 +165,7 @@ fn to_bool(value: &Value) -> bool {
 /// Quotes `text` as one POSIX shell word, like Python's `shlex.quote`.
 pub(in crate::template) fn shell_quote(text: &str) -> Result<String, Error> {
     if text.contains('\0') {
-        return Err(invalid("an argument cannot contain a NUL byte"));
+        return Err(invalid("cannot shell-quote a string that contains a NUL byte"));
     }
     let is_safe = |c: char| c.is_ascii_alphanumeric() || "_@%+=:,./-".contains(c);
     Ok(if !text.is_empty() && text.chars().all(is_safe) {

@@ -68,7 +68,9 @@ pub(super) fn register(env: &mut Environment<'static>) {
 }
 
 fn now() -> Result<DateTime<FixedOffset>, Error> {
-    lookup_context()?.now().ok_or_else(|| invalid("the clock is not available here"))
+    lookup_context()?.now().ok_or_else(|| {
+        invalid("the clock is not available here: this template has no access to the control node")
+    })
 }
 
 #[expect(

@@ -129,7 +129,7 @@ pub(super) fn password(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<V
         if let Some((name, _)) = options.iter().find(|(name, _)| {
             !["length", "chars", "encrypt", "seed", "ident"].contains(&name.as_str())
         }) {
-            return Err(invalid(format!("unknown password option `{name}`")));
+            return Err(invalid(format!("unknown option `{name}` for the `password` lookup")));
         }
         let length =
             inline_option("length").and_then(|length| length.parse().ok()).or(length).unwrap_or(20);

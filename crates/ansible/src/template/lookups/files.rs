@@ -245,5 +245,5 @@ pub(super) fn first_found(
     if skip || search.skip {
         return Ok(Vec::new());
     }
-    Err(invalid(format!("none of these files exists: {}", search.files.join(", "))))
+    Err(invalid(format!("`first_found` found none of these files: {}", search.files.join(", "))))
 }

@@ -61,7 +61,7 @@ pub(super) fn nested(call: &LookupCall<'_>, _: &mut FilterArgs) -> Result<Vec<Va
     for term in &call.terms {
         let items = if is_list(term) { items_of(term)? } else { vec![term.clone()] };
         if all.len().saturating_mul(items.len()) > 100_000 {
-            return Err(invalid("the result has more than 100000 items"));
+            return Err(invalid("the result of the `nested` lookup has more than 100000 items"));
         }
         let extended = all.iter().flat_map(|start| {
             items.iter().map(move |item| {
@@ -188,7 +188,7 @@ impl Sequence {
         if term.contains('=') {
             let (rest, options) = LookupCall::split_options(term)?;
             if let Some(word) = rest.first() {
-                return Err(invalid(format!("`{word}` is not `name=value`")));
+                return Err(invalid(format!("the `sequence` option `{word}` is not `name=value`")));
             }
             for (name, value) in options {
                 match name.as_str() {

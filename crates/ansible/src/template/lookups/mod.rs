@@ -25,12 +25,12 @@ struct LookupCall<'a> {
     is_loop: bool,
 }
 
-/// Names and values.
+/// The `name=value` options written inside a lookup term.
 type TermOptions = Vec<(String, String)>;
 
 type Lookup = fn(&LookupCall<'_>, &mut FilterArgs) -> Result<Vec<Value>, Error>;
 
-/// All lookups, by name.
+/// The built-in lookups by name, except `varnames`, which `run` handles separately.
 const LOOKUPS: [(&str, Lookup); 24] = [
     ("csvfile", tables::csvfile),
     ("dict", lists::dict),
@@ -217,7 +217,8 @@ impl LookupCall<'_> {
     /// Splits a term into its plain words and its `key=value` options, as written in older
     /// playbooks.
     fn split_options(term: &str) -> Result<(Vec<String>, TermOptions), Error> {
-        let words = shell_words::split(term).map_err(|_| invalid("unclosed quote"))?;
+        let words =
+            shell_words::split(term).map_err(|_| invalid("a lookup term has an unclosed quote"))?;
         let mut rest = Vec::new();
         let mut options = Vec::new();
         for word in words {

@@ -25,7 +25,9 @@ fn split_term(term: &str) -> Result<(String, InlineOptions), Error> {
         return Ok((term.to_owned(), InlineOptions(Vec::new())));
     }
     let (rest, options) = LookupCall::split_options(term)?;
-    let key = rest.first().ok_or_else(|| invalid("there is no key to look up"))?;
+    let key = rest
+        .first()
+        .ok_or_else(|| invalid("there is no key to look up: the lookup term has only options"))?;
     Ok((key.clone(), InlineOptions(options)))
 }
 
@@ -41,7 +43,10 @@ pub(super) fn csvfile(call: &LookupCall<'_>, args: &mut FilterArgs) -> Result<Ve
         let file = inline.get(file.as_ref(), "file", "ansible.csv");
         let delimiter = match inline.get(delimiter.as_ref(), "delimiter", "TAB").as_str() {
             "TAB" | "\\t" => b'\t',
-            other => *other.as_bytes().first().ok_or_else(|| invalid("`delimiter` is empty"))?,
+            other => *other
+                .as_bytes()
+                .first()
+                .ok_or_else(|| invalid("the `delimiter` of the `csvfile` lookup is empty"))?,
         };
         let column = |text: String| {
             text.parse::<usize>().map_err(|_| invalid(format!("`{text}` is not a column number")))

@@ -2,7 +2,8 @@
 //! settings.
 //!
 //! Everything comes from the files that K3s and the service manager read. The module performs no
-//! I/O itself; [`Files`] supplies the contents.
+//! I/O itself; [`Files`] supplies the contents. A file counts as this program's own (`is_own`) if
+//! one of its first two lines is the header that k3sup-rs writes.
 
 mod command;
 mod environment;

@@ -1,4 +1,6 @@
 //! Saves and deletes snapshots through the host's K3s, without touching any other snapshot.
+//!
+//! `lab_root` is the root directory of a simulated lab host, or `None` on a real host.
 
 mod command;
 mod s3;
@@ -26,7 +28,8 @@ const TIMEOUT_MS: u64 = 900_000;
 /// The number of trailing output lines reported for a failed call.
 const ERROR_LINES: usize = 2;
 
-/// Applies [`k3sup_rs_cluster::protocol::Change::SaveK3sSnapshot`].
+/// Applies [`k3sup_rs_cluster::protocol::Change::SaveK3sSnapshot`]. `base` is the prefix of the
+/// snapshot's name.
 pub async fn save(
     lab_root: Option<&Path>,
     node: &K3sNode,
@@ -46,7 +49,9 @@ pub async fn save(
         }
     }
     let saved = command.save(base, None).await;
-    let saved = saved.map_err(|reason| HostError::other(format!("nothing was saved: {reason}")))?;
+    let saved = saved.map_err(|reason| {
+        HostError::other(format!("cannot save the snapshot; nothing was saved: {reason}"))
+    })?;
     Ok(SavedSnapshot { s3_error, ..saved })
 }
 
@@ -57,7 +62,10 @@ pub async fn delete(lab_root: Option<&Path>, node: &K3sNode, name: &str) -> Host
     if succeeded {
         return Ok(());
     }
-    Err(HostError::other(format!("K3s cannot delete {name}: {}", log_excerpt(&log, ERROR_LINES))))
+    Err(HostError::other(format!(
+        "K3s cannot delete snapshot {name}: {}",
+        log_excerpt(&log, ERROR_LINES)
+    )))
 }
 
 /// One subcommand of the host's `k3s etcd-snapshot`.
@@ -83,14 +91,15 @@ impl<'a> Subcommand<'a> {
         let supported = SupportedFlags::parse(&help);
         if !supported.has("data-dir") {
             let output = log_excerpt(&help, ERROR_LINES);
-            let message = format!("{} has no `etcd-snapshot {name}`: {output}", node.binary);
+            let message =
+                format!("{} has no `etcd-snapshot {name}` command: {output}", node.binary);
             return Err(HostError::other(message));
         }
         Ok(Self { node, name, installed, supported })
     }
 
-    /// Runs the subcommand with `last` as its last argument. Returns whether it succeeded, and its
-    /// output.
+    /// Runs the subcommand with `last_argument` after the flags. Returns whether it succeeded, and
+    /// its output.
     async fn run(
         &self,
         last_argument: &str,
@@ -126,7 +135,7 @@ impl<'a> Subcommand<'a> {
         };
         let s3_error = (s3.is_some() && !is_uploaded(&log)).then(|| {
             if succeeded {
-                "the upload failed; K3s's log has the reason".to_owned()
+                "the upload to S3 failed; K3s's log has the reason".to_owned()
             } else {
                 log_excerpt(&log, ERROR_LINES)
             }

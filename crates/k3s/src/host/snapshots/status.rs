@@ -26,7 +26,8 @@ const GRACE_S: u64 = 600;
 /// The timeout for listing the bucket. It is short because a user is waiting for `status`.
 const LIST_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Handles [`k3sup_rs_cluster::protocol::MeasureRequest::K3sSnapshots`].
+/// Handles [`k3sup_rs_cluster::protocol::MeasureRequest::K3sSnapshots`]. `lab_root` is the root
+/// directory of a simulated lab host, or `None` on a real host.
 pub async fn snapshot_status(
     lab_root: Option<&Path>,
     node: &K3sNode,
@@ -93,10 +94,9 @@ fn add_uploads(snapshot_status: &mut ServerSnapshotStatus, uploaded: &[SnapshotN
     let is_missing = |last: u64| {
         now_s > last.saturating_add(GRACE_S) && uploaded.iter().all(|name| name.unix_s < last)
     };
-    snapshot_status.not_in_s3 = snapshot_status
-        .last_unix_s
-        .is_some_and(is_missing)
-        .then(|| "K3s has not uploaded it; see the K3s log for the reason".to_owned());
+    snapshot_status.not_in_s3 = snapshot_status.last_unix_s.is_some_and(is_missing).then(|| {
+        "K3s has not uploaded the newest snapshot; see the K3s log for the reason".to_owned()
+    });
 }
 
 async fn list_bucket(

@@ -62,7 +62,7 @@ pub(super) async fn serve(listener: TcpListener, shared: Arc<AgentState>, stop: 
             builder.http1().timer(TokioTimer::new()).header_read_timeout(CONNECTION_TIMEOUT);
             let connection = builder.serve_connection(TokioIo::new(stream), service);
             if let Ok(Err(error)) = timeout(CONNECTION_TIMEOUT, connection).await {
-                tracing::debug!(%error, "a health connection ended");
+                tracing::debug!(%error, "a connection to the health endpoint failed");
             }
         });
     }
@@ -85,7 +85,11 @@ fn has_local_token(shared: &AgentState, headers: &HeaderMap) -> bool {
 }
 
 fn unauthorized() -> Response {
-    (StatusCode::UNAUTHORIZED, "the local token is needed").into_response()
+    (
+        StatusCode::UNAUTHORIZED,
+        "this endpoint requires the agent's local token (agent/local-token in the data directory)",
+    )
+        .into_response()
 }
 
 async fn status(State(shared): State<Arc<AgentState>>, headers: HeaderMap) -> Response {

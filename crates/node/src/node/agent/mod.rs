@@ -141,7 +141,7 @@ impl AgentState {
     /// Sends a request to the servers in the balancer's order until one responds.
     async fn request(&self, method: &str, path: &str) -> Result<SupervisorResponse, HttpError> {
         let connector = self.connector.lock().clone();
-        let mut last_error = HttpError::Broken("no server is known".to_owned());
+        let mut last_error = HttpError::Broken("the agent knows no server address".to_owned());
         for host in self.pool.candidates() {
             let authority = authority(&host, self.port);
             match connector.ask(&authority, method, path, None, b"").await {
@@ -176,7 +176,7 @@ impl AgentState {
     fn readiness(&self) -> Result<(), String> {
         match *self.last_heartbeat.lock() {
             Some(last_heartbeat) if last_heartbeat.elapsed() <= STALE_AFTER => Ok(()),
-            _ => Err("no server responds to its heartbeats".to_owned()),
+            _ => Err("no server responds to the agent's heartbeats".to_owned()),
         }
     }
 
@@ -200,7 +200,8 @@ impl AgentState {
         self.reissue_certificate(false).await
     }
 
-    /// Obtains a new certificate and the current CAs.
+    /// Obtains a new certificate and the current CAs. If `rekey` is set, the certificate is always
+    /// issued for a new private key.
     async fn reissue_certificate(&self, rekey: bool) -> Result<(), Failure> {
         let servers = self.authorities();
         let registration = register::renew(&self.config, &self.files, &servers, rekey).await?;

@@ -117,8 +117,12 @@ pub(super) async fn renew(
     rekey: bool,
 ) -> Result<AgentRegistration, Failure> {
     let credentials = saved_credentials(files, None)?;
-    let mut credentials =
-        credentials.ok_or_else(|| Failure::new(ExitCode::Error, "there is no certificate"))?;
+    let mut credentials = credentials.ok_or_else(|| {
+        Failure::new(
+            ExitCode::Error,
+            "there is no certificate to renew in the agent's data directory",
+        )
+    })?;
     credentials.rekey = rekey;
     register_at_any(config, files, servers, &credentials).await
 }
@@ -129,7 +133,7 @@ async fn register_at_any(
     servers: &[String],
     credentials: &RegistrationCredentials,
 ) -> Result<AgentRegistration, Failure> {
-    let mut last_error = Failure::new(ExitCode::Error, "no server is known");
+    let mut last_error = Failure::new(ExitCode::Error, "the agent knows no server address");
     for authority in servers {
         match send(config, files, authority, credentials).await {
             Ok(registration) => return Ok(registration),
@@ -236,7 +240,7 @@ async fn send(
             return Err(RegisterAttemptError::Retryable(response.text()));
         }
         Ok(response) => {
-            let message = format!("{authority} refuses: {}", response.text());
+            let message = format!("{authority} refuses to register the agent: {}", response.text());
             return Err(Failure::new(ExitCode::Error, message).into());
         }
         Err(error) => return Err(RegisterAttemptError::Retryable(error.to_string())),

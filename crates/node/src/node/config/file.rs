@@ -117,7 +117,7 @@ fn unknown_key_diagnostic(
 ) -> SourceDiagnostic {
     let diagnostic = position.finding(unsupported_key_message(command, key));
     if K3S_ONLY.contains(&key) {
-        return diagnostic.hint("remove it; it has no effect on this node");
+        return diagnostic.hint("remove the key; it has no effect on this node");
     }
     let flag_names = FLAGS.iter().filter(|flag| command.has(flag)).map(|flag| flag.name);
     match did_you_mean(key, flag_names) {
@@ -152,7 +152,9 @@ fn scalar(flag: &NodeFlag, node: &Node) -> Result<String, SourceDiagnostic> {
         Value::String(text) => Ok(text.clone()),
         Value::Bool(_) | Value::Int(_) | Value::Float(_) if flag.kind == NodeFlagKind::Quoted => {
             let message = format!("`{}` must be text, found {}", flag.name, node.kind());
-            Err(node.finding(message).hint("put it in quotes, or YAML will reinterpret it"))
+            Err(node
+                .finding(message)
+                .hint("YAML does not read this value as a string: put it in quotes"))
         }
         Value::Bool(value) => Ok(value.to_string()),
         Value::Int(value) => Ok(value.to_string()),

@@ -206,7 +206,10 @@ impl<'a> ConfigValueReader<'a> {
             };
             let secret = Secret::new(content.trim());
             if secret.is_empty() {
-                self.add_error_at(setting, &format!("--{file} {}: it is empty", path.display()));
+                self.add_error_at(
+                    setting,
+                    &format!("--{file} {}: the file is empty", path.display()),
+                );
                 return None;
             }
             return Some(secret);

@@ -66,7 +66,8 @@ pub enum DatabaseError {
     NoHash,
     /// The file size is not valid for a database.
     #[error(
-        "it is truncated: its size is not a multiple of 512, with or without a trailing SHA-256"
+        "it is truncated: its size is not a multiple of 512, with or without a trailing \
+             SHA-256"
     )]
     Size,
     /// The database has no `key` bucket.

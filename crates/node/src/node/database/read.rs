@@ -164,7 +164,10 @@ impl DatabaseLoader {
         let LeaseRecord { id, ttl, remaining } = message(schema::LEASE, value)?;
         let seconds = 0..=LEASE_TTL_SECONDS_MAX;
         if id == 0 || !seconds.contains(&ttl) || !seconds.contains(&remaining) {
-            return Err(content_error(schema::LEASE, format!("lease {id:x} lasts {ttl} seconds")));
+            return Err(content_error(
+                schema::LEASE,
+                format!("lease {id:x} has an invalid ID, TTL ({ttl} seconds) or remaining time"),
+            ));
         }
         self.builder.add(DecodedRecord::Lease(id, Lease::new(ttl, remaining)));
         Ok(())

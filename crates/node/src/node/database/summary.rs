@@ -40,7 +40,7 @@ const BOOTSTRAP: &[u8] = b"/bootstrap/";
 const NODES: &[u8] = b"/registry/minions/";
 
 /// Summarizes a database whose hash, if any, was already checked. Reads all keys and the system
-/// records in `wanted`.
+/// records in `record_names`.
 pub(crate) fn summarize(
     file: &File,
     extent: DatabaseExtent,

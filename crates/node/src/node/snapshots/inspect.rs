@@ -158,7 +158,8 @@ fn token_hash(settings: Option<&Bytes>) -> Option<String> {
 
 /// Unpacks the single file of an archive, if the disk has enough space.
 fn unpack(file: &File, path: &Path) -> Result<File, String> {
-    let zip_error = |error: &dyn std::fmt::Display| format!("it is a damaged zip archive: {error}");
+    let zip_error =
+        |error: &dyn std::fmt::Display| format!("the snapshot is a damaged zip archive: {error}");
     let mut file = file;
     file.rewind().map_err(|error| error.to_string())?;
     let mut archive = ZipArchive::new(file).map_err(|error| zip_error(&error))?;

@@ -200,7 +200,7 @@ impl SnapshotManager {
         status: &RaftStatus,
     ) -> Result<SnapshotView, SnapshotManagerError> {
         check_base(base).map_err(|reason| {
-            SnapshotManagerError::Request(format!("the name `{base}` {reason}"))
+            SnapshotManagerError::Request(format!("the snapshot name `{base}` {reason}"))
         })?;
         if status.is_learner() {
             return Err(SnapshotManagerError::Learner);
@@ -226,8 +226,11 @@ impl SnapshotManager {
     fn directory(&self, options: &SnapshotOptions) -> Result<PathBuf, SnapshotManagerError> {
         match options.dir.as_ref().filter(|dir| **dir != self.dir) {
             Some(dir) if !dir.is_absolute() || !dir.is_dir() => {
-                let reason =
-                    format!("{} is not a directory (give an absolute path)", dir.display());
+                let reason = format!(
+                    "snapshot directory {} is not a directory (give the absolute path of \
+                         an existing one)",
+                    dir.display()
+                );
                 Err(SnapshotManagerError::Request(reason))
             }
             Some(dir) => Ok(dir.clone()),

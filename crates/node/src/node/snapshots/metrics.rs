@@ -20,7 +20,7 @@ pub(crate) struct SnapshotMetrics {
 }
 
 impl SnapshotMetrics {
-    /// Creates the metrics for `keeper`.
+    /// Creates the metrics for `manager`.
     ///
     /// # Errors
     /// Never fails in practice, because the metric names are fixed.

@@ -127,7 +127,7 @@ pub(super) async fn identify(
 
 async fn reject_after_delay(context: &ServerContext, origin: &RequestOrigin) -> SupervisorError {
     let delay = context.guard.record_failure(origin.source, Instant::now());
-    tracing::warn!(source = %origin.source, "a wrong token was offered");
+    tracing::warn!(source = %origin.source, "a client presented a wrong token");
     tokio::time::sleep(delay).await;
     SupervisorError::new(StatusCode::UNAUTHORIZED, "the token is not valid for this cluster")
 }

@@ -20,7 +20,8 @@ use super::routes::SupervisorError;
 const DUPLICATE: &str = "etcd cluster join failed: duplicate node name found, please use a unique \
     name for this node";
 
-/// Admits a server as a learner that becomes a voter once it has caught up.
+/// Admits a server as a learner that becomes a voter once it has caught up. The `critical` flags
+/// are the settings that must be equal on all servers.
 pub(super) async fn admit(
     context: &ServerContext,
     request: JoinRequest,

@@ -89,7 +89,7 @@ async fn accept(listener: TcpListener, supervisor: SupervisorService, tracker: T
                 tracker.spawn(async move {
                     let _permit = permit;
                     if let Err(error) = supervisor.handle_connection(stream, source).await {
-                        tracing::debug!(%source, %error, "a supervisor connection ended");
+                        tracing::debug!(%source, %error, "a connection to the supervisor failed");
                     }
                 });
             }
@@ -108,7 +108,7 @@ impl SupervisorService {
         stream.set_nodelay(true).map_err(|error| error.to_string())?;
         let stream = timeout(HANDSHAKE_TIMEOUT, self.acceptor.accept(stream))
             .await
-            .map_err(|_| "handshake took too long".to_owned())?
+            .map_err(|_| "the TLS handshake timed out".to_owned())?
             .map_err(|error| error.to_string())?;
         let certificates = stream.get_ref().1.peer_certificates();
         let certificate = certificates

@@ -217,7 +217,8 @@ async fn fetch_peer_statuses(
         }
         let unreachable = |reason: String| {
             let message = format!(
-                "{name} ({authority}) does not answer: {reason}; all servers must be reachable"
+                "server {name} ({authority}) does not answer: {reason}; all servers must \
+                     be reachable for a CA rollover"
             );
             SupervisorError::new(StatusCode::SERVICE_UNAVAILABLE, message)
         };

@@ -126,7 +126,7 @@ fn parse_body<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, SupervisorError> 
         let position = format!("line {} column {}", error.line(), error.column());
         SupervisorError::new(
             StatusCode::BAD_REQUEST,
-            format!("the request cannot be read at {position}"),
+            format!("the request body cannot be read at {position}: invalid or unexpected JSON"),
         )
     })
 }
@@ -212,7 +212,7 @@ async fn snapshot(
 ) -> JsonResult<serde_json::Value> {
     authorize(caller.can_administer())?;
     let Some(manager) = &context.snapshots else {
-        let message = "this server takes no snapshots";
+        let message = "snapshots are not available on this server";
         return Err(SupervisorError::new(StatusCode::NOT_IMPLEMENTED, message));
     };
     let _long = origin.long_requests.register();

@@ -1,4 +1,8 @@
-//! The client bundle of the built-in node, and its CA rotation in three stages.
+//! The client bundle of the built-in node, and its CA rotation in three stages: trust the new CAs,
+//! sign with them, and drop the old ones.
+//!
+//! `Purpose::Tend` marks a playbook run that changes a running cluster, and `outcome.reach` is the
+//! connector to the hosts of that run.
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;

@@ -1,4 +1,8 @@
 //! Restores a cluster of built-in nodes, which read the fence file themselves.
+//!
+//! The fence file keeps a server from starting while the restore runs. Its `stamp` is the timestamp
+//! in the names of backup directories, and `aside` is set for a server whose old data this restore
+//! has moved to such a directory.
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::template::Vars;
@@ -58,8 +62,8 @@ impl RestoreChecks for Builtin {
 
     fn left_out_note(&self, name: &str) -> String {
         format!(
-            "{name} is left out: if it comes back with old data, it fences itself on \
-                 contact with any restored server"
+            "{name} is left out of the restore: if it comes back with old data, it fences \
+                 itself (refuses to run) on contact with any restored server"
         )
     }
 }

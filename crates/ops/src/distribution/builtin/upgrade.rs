@@ -50,7 +50,8 @@ fn select_binary(inventory: &mut Inventory, to: &str) -> Result<String, Failure>
         Ok(path) => path,
         Err(_) if Version::parse(to).is_some() => {
             return Err(bad_input(format!(
-                "cannot download version {to}: the built-in node has no release source"
+                "cannot download version {to}: the built-in node can only be upgraded \
+                     from a local binary"
             ))
             .hint("specify the binary: `--to ./k3sup-rs`"));
         }

@@ -120,7 +120,7 @@ impl Workload for EtcdWorkload {
             let (revision, hash) = match client.0.hash_at(members.revision).await {
                 Some(Ok(revision_and_hash)) => revision_and_hash,
                 Some(Err(status)) => return Err(format!("{name}: {}", status.message())),
-                None => return Err(format!("{name}: no answer")),
+                None => return Err(format!("{name}: no answer to the hash request")),
             };
             members.revision = revision;
             members.hashes.push((name, hash));
@@ -136,8 +136,10 @@ impl EtcdClient {
     fn new(endpoints: &[String], tls: &TlsFiles) -> Result<Self, Failure> {
         let client = connect(endpoints, Some(tls));
         client.map(|client| Self(Box::new(client))).map_err(|error| {
-            Failure::new(ExitCode::Error, error.to_string())
-                .hint("`k3sup-rs up` stores the client bundle on the control node")
+            Failure::new(ExitCode::Error, error.to_string()).hint(
+                "the client bundle is missing or unusable: `k3sup-rs up` stores it on the \
+                     control node",
+            )
         })
     }
 }
@@ -213,6 +215,6 @@ async fn call_with_timeout<T>(
     match timeout(VERIFY_TIMEOUT, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(status.message().to_owned()),
-        Err(_) => Err("no answer".to_owned()),
+        Err(_) => Err("no answer from etcd within the timeout".to_owned()),
     }
 }

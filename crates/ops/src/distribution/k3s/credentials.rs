@@ -1,4 +1,7 @@
 //! The kubeconfig of K3s, and its rotation of CAs and tokens, which restarts all nodes.
+//!
+//! `Purpose::Tend` marks a playbook run that changes a running cluster, and `outcome.reach` is the
+//! connector to the hosts of that run.
 
 use async_trait::async_trait;
 use k3sup_rs_ansible::inventory::Inventory;
@@ -108,7 +111,8 @@ async fn run(context: &Context, playbook: &str) -> Result<PlaybookOutcome, Failu
     PlaybookRun::new(playbook, Purpose::Tend).run_to_success(context).await
 }
 
-/// Returns a context in which a playbook runs only the tasks that check its preconditions.
+/// Returns a context in which a playbook runs only the tasks that check its preconditions, which
+/// have the tag `ask`.
 fn preconditions_only(context: &Context) -> Context {
     context.with_options(|options| options.tags = vec!["ask".to_owned()])
 }

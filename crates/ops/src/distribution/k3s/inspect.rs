@@ -1,4 +1,7 @@
 //! Reads the state of K3s servers.
+//!
+//! `lab_root` is set only for a lab host (a host simulated on the control node), which is reached
+//! at its own node address.
 
 use std::time::Duration;
 

@@ -36,8 +36,9 @@ impl Upgrade for K3s {
             sources.iter().any(|name| eval_server_var(inventory, name) != Ok(Json::Null));
         if to.is_some() && has_stale_airgap_images(inventory) {
             context.warning(
-                "warning: --to names only the binary, and the inventory's air-gap images may be those \
-                 of the old K3s; give the new ones with `-e k3s_airgap_images=FILE`",
+                "warning: --to selects only the binary, and the inventory's air-gap \
+                     images may be those of the old K3s; pass the new ones with `-e \
+                     k3s_airgap_images=FILE`",
             );
         }
         let version = select_release(inventory, to).await?;
@@ -116,7 +117,8 @@ async fn select_release(
     let is_channel = is_minor || CHANNELS.contains(&to);
     if Version::parse(to).is_none() && !is_channel {
         return Err(bad_input(format!("{to} is neither a file nor a version of K3s")).hint(
-            "versions are written like v1.36.3+k3s1, channels are `stable`, `latest` or `v1.36`",
+            "a version looks like v1.36.3+k3s1; a channel is `stable`, `latest` or a \
+                 minor version such as `v1.36`",
         ));
     }
     for variable in ["k3s_binary", "k3s_channel"] {

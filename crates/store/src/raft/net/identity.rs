@@ -75,7 +75,8 @@ pub(crate) struct PeerContext {
 }
 
 impl PeerContext {
-    /// Builds the first frame of a connection to `to`.
+    /// Builds the first frame of a connection to `to`. `lane` is the traffic class that the
+    /// connection carries.
     pub(crate) fn hello(&self, to: MemberId, lane: Lane) -> Hello {
         Hello {
             version: VERSION,
@@ -151,14 +152,18 @@ impl PeerContext {
         if let Some(claimed) = claim.id
             && claimed != id
         {
-            return refuse(format!("it was issued to member {claimed:x}, not to member {id:x}"));
+            return refuse(format!(
+                "the certificate was issued to member {claimed:x}, not to member {id:x}"
+            ));
         }
         let Some(claimed) = claim.name else { return Ok(()) };
         let roster = self.roster.load();
         let roster_name = roster.nodes.get(&id).map_or("", |node| node.name.as_str());
         for expected in [name, roster_name] {
             if !expected.is_empty() && !name_matches(&claimed, expected) {
-                return refuse(format!("it was issued to {claimed}, not to {expected}"));
+                return refuse(format!(
+                    "the certificate was issued to {claimed}, not to {expected}"
+                ));
             }
         }
         if name.is_empty() && roster_name.is_empty() {

@@ -76,7 +76,8 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// Creates a link that connects on first use.
+    /// Creates a link that connects on first use. `lane` is the traffic class that it carries; each
+    /// class has its own connection.
     pub(crate) fn new(
         context: Arc<PeerContext>,
         target: MemberId,
@@ -109,8 +110,10 @@ impl Link {
     pub(crate) fn send(&self, id: u64, frame: Bytes) -> oneshot::Receiver<CallResult> {
         let (response_sender, response) = oneshot::channel();
         if let Err(unsent) = self.calls.send(QueuedCall { id, frame, response_sender }) {
-            let _ =
-                unsent.0.response_sender.send(Err(CallError::NotSent("the link is closed".into())));
+            let _ = unsent
+                .0
+                .response_sender
+                .send(Err(CallError::NotSent("the connection to the peer is closed".into())));
         }
         response
     }
@@ -151,7 +154,7 @@ impl Dialer {
                 Ok(stream) => {
                     backoff = BACKOFF_MIN;
                     let error = self.drive(stream, first, &mut calls).await;
-                    tracing::debug!(peer = self.target, lane = ?self.lane, %error, "link lost");
+                    tracing::debug!(peer = self.target, lane = ?self.lane, %error, "lost the connection to a peer");
                 }
                 Err(error) => {
                     tracing::debug!(peer = self.target, lane = ?self.lane, %error, "cannot connect to peer");

@@ -23,7 +23,8 @@ impl Links {
     }
 
     /// Returns the link to a member, replacing it if the member's addresses changed. The roster
-    /// takes precedence over `node`, which may come from an earlier membership.
+    /// (the newest membership in the local log) takes precedence over `node`, which may come from
+    /// an earlier membership.
     pub(crate) fn get(&self, target: MemberId, node: &MemberNode, lane: Lane) -> Arc<Link> {
         let roster = self.context.roster.load();
         let node = roster.nodes.get(&target).unwrap_or(node);

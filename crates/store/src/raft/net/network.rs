@@ -1,4 +1,6 @@
-//! Implements openraft's network traits by sending frames over links.
+//! Implements openraft's network traits by sending frames over links. Each peer has one link
+//! (connection) per lane, or traffic class: `Urgent` for heartbeats, votes and leadership
+//! transfers, `Append` for log entries and `Snapshot` for snapshots.
 
 use std::collections::VecDeque;
 use std::future::Future;

@@ -1,4 +1,6 @@
-//! Handles incoming peer connections: the handshake, requests and responses.
+//! Handles incoming peer connections: the handshake, requests and responses. Each connection
+//! carries one lane (traffic class), which the peer names in its handshake. The snapshot lane is
+//! served sequentially, and all others concurrently.
 
 use std::io;
 use std::net::SocketAddr;
@@ -291,7 +293,9 @@ async fn try_handle_request(
         PeerFrameKind::Call => {
             reply_frame(id, &shared.serve_call(wire::decode_body(&body)?).await)?
         }
-        other => return Err(format!("{other:?} is not a request on this lane").into()),
+        other => {
+            return Err(format!("{other:?} is not a valid request on this peer connection").into());
+        }
     })
 }
 

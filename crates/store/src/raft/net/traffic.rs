@@ -55,7 +55,7 @@ impl Traffic for () {
     fn snapshot_ends(&self, _: MemberId, _: TrafficDirection, _: Option<Duration>) {}
 }
 
-/// A guard for a snapshot transfer. Dropping it without marking it as arrived reports a failure.
+/// A guard for a snapshot transfer. Dropping it without calling `succeeded` reports a failure.
 pub(crate) struct SnapshotTransfer {
     traffic: Arc<dyn Traffic>,
     peer: MemberId,

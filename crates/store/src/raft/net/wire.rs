@@ -31,7 +31,8 @@ pub(crate) const WRITE_BYTES: usize = 64 * 1024;
 
 const HEADER_BYTES: usize = 4 + 1 + 8;
 
-/// The type of a frame.
+/// The type of a frame. `WhoIsThere` requests the `ClusterInfo`, `Transfer` transfers leadership,
+/// and `Call` is a request other than a proposal that is forwarded to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum PeerFrameKind {
@@ -133,7 +134,8 @@ pub(crate) enum HandshakeRefusal {
     #[error("this member was removed from the cluster")]
     Removed,
     #[error(
-        "its cluster was replaced by cluster {0:x}, which was restored from a snapshot or reset"
+        "this member's cluster was replaced by cluster {0:x}, which was restored from a \
+             snapshot or reset"
     )]
     Superseded(ClusterId),
 }
@@ -166,7 +168,7 @@ impl Frame {
 /// A malformed frame. The connection on which it arrived is closed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WireError {
-    #[error("truncated frame")]
+    #[error("truncated peer protocol frame")]
     Truncated,
     #[error("unknown frame kind {0}")]
     UnknownKind(u8),

@@ -48,7 +48,8 @@ where
     }
 }
 
-/// Parses the whole body as one message. An empty body yields the default message.
+/// Parses the whole body as one message, passing `true` to the decoder because no more input
+/// follows. An empty body yields the default message.
 pub(super) async fn read_single_message<Q>(
     request: Request<Body>,
 ) -> Result<tonic::Request<Q>, Status>
@@ -105,8 +106,8 @@ impl JsonDecoder {
         self.unread.len()
     }
 
-    /// Returns the next message if it is complete. If `last` is set, an incomplete message is an
-    /// error.
+    /// Returns the next message if it is complete. If `is_end_of_body` is set, an incomplete
+    /// message is an error.
     pub(super) fn next<Q: DeserializeOwned>(
         &mut self,
         is_end_of_body: bool,

@@ -91,7 +91,11 @@ impl RequestBodyReader {
                 Err(status) => return Some(self.fail(status)),
             }
             if self.decoder.unread() > self.bytes_max {
-                return Some(self.fail(Status::invalid_argument("the message is too large")));
+                return Some(
+                    self.fail(Status::invalid_argument(
+                        "a message in the request body is too large",
+                    )),
+                );
             }
             match self.body.frame().await {
                 None => self.body_ended = true,

@@ -112,7 +112,8 @@ fn raw_public_key(pem: &[u8]) -> Result<Vec<u8>, String> {
     Ok(certificate.public_key().subject_public_key.data.to_vec())
 }
 
-/// Returns the signing function for a private key, and the matching public key.
+/// Returns the signing function for a private key, and the matching raw public key (called `point`
+/// in this file, also for RSA keys).
 fn signer(method: Method, key: &PrivateKeyDer<'_>) -> Result<(SignFn, Vec<u8>), String> {
     match method {
         Method::Rs(Sha256) => rsa(key, &signature::RSA_PKCS1_SHA256),
@@ -186,7 +187,7 @@ fn verifier(method: Method, point: &[u8]) -> Option<VerifyFn> {
 }
 
 /// Implements ECDSA for one curve. This is a macro because the curve crates' types share only their
-/// names.
+/// names. `to_sec1_point(false)` encodes the public key uncompressed.
 macro_rules! curve {
     ($module:ident, $curve:ident, $name:literal) => {
         mod $module {

@@ -138,8 +138,14 @@ impl Jwt {
         }
         let claims = object(claims).ok_or("the claims are not a JSON object")?;
         check_times(&claims, unix_seconds(now))?;
-        let user = claims.get("username").and_then(Value::as_str).ok_or("no username claim")?;
-        let revision = claims.get("revision").and_then(Value::as_f64).ok_or("no revision claim")?;
+        let user = claims
+            .get("username")
+            .and_then(Value::as_str)
+            .ok_or("the token has no username claim")?;
+        let revision = claims
+            .get("revision")
+            .and_then(Value::as_f64)
+            .ok_or("the token has no revision claim")?;
         Ok(Caller { user: user.to_owned(), revision: truncate_to_u64(revision) })
     }
 }

@@ -49,7 +49,8 @@ impl ProcessMetrics {
         })
     }
 
-    /// Refreshes all values.
+    /// Refreshes all values. Fields 14 and 15 of `/proc/self/stat` are the user and system CPU time
+    /// in clock ticks.
     pub(super) fn refresh(&self) {
         for (gauge, read) in &self.gauges {
             gauge.set(read().unwrap_or(0));

@@ -10,7 +10,8 @@ use crate::store::state::{State, StoreActivity};
 /// Extracts the value of one counter.
 type CounterGetter = fn(&StoreActivity) -> u64;
 
-/// The name, help text and value of each counter.
+/// The name, help text and value of each counter. `keys.forgotten` is the number of versions
+/// removed by compaction.
 const COUNTERS: [(&str, &str, CounterGetter); 10] = [
     ("etcd_mvcc_put_total", "Total number of puts seen by this member.", |work| work.keys.puts),
     ("etcd_mvcc_delete_total", "Total number of deletes seen by this member.", |work| {

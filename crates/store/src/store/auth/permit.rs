@@ -6,6 +6,8 @@ use crate::store::types::{AuthChange, Caller, Command, KeyRange, LeaseId, Put, T
 
 impl Auth {
     /// Checks that `caller` may apply `command`. Internal commands of the cluster have no caller.
+    /// `Caller::revision` is the auth revision at which the caller was authenticated; key access is
+    /// refused if users or roles have changed since.
     pub(crate) fn permit(
         &self,
         caller: Option<&Caller>,

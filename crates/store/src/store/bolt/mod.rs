@@ -22,10 +22,10 @@ pub use crate::compat::store_bolt::*;
 #[derive(Debug, thiserror::Error)]
 pub enum BoltError {
     /// An I/O error.
-    #[error("the file cannot be read")]
+    #[error("the bbolt database file cannot be read")]
     Io(#[from] io::Error),
     /// The database is corrupt.
-    #[error("its database is damaged: {0}")]
+    #[error("the bbolt database is damaged: {0}")]
     Damaged(String),
 }
 

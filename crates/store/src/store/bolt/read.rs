@@ -85,7 +85,8 @@ impl<'f> Database<'f> {
         self.walk(self.root, 0, &mut None, &mut |flags, name, value| {
             if flags & BUCKET == 0 || buckets.len() >= BUCKETS_MAX {
                 return Err(BoltError::damaged(
-                    "the root contains an entry that is not a bucket, or too many buckets",
+                    "the root bucket contains an entry that is not a bucket, or too many \
+                         buckets",
                 ));
             }
             let location = match u64_at(value, 0)? {
@@ -172,7 +173,7 @@ fn meta(file: &File, offset: u64) -> Option<Meta> {
 }
 
 /// Visits the elements of a leaf, checking that together they fit in the leaf and that their keys
-/// sort after `last`.
+/// sort after `last`, the previous key visited in the same bucket.
 fn visit_leaf<E: From<BoltError>>(
     page: &[u8],
     last: &mut Option<Vec<u8>>,

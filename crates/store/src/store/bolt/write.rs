@@ -131,7 +131,7 @@ impl Tree {
         flags: u32,
     ) -> io::Result<()> {
         if self.last_key.as_deref().is_some_and(|last| last >= key) {
-            let reason = "the keys of a database are not in order";
+            let reason = "cannot write the bbolt database: the keys are not in order";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
         }
         let last = self.last_key.get_or_insert_default();
@@ -217,7 +217,10 @@ impl<W: Write + Seek> Writer<W> {
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         match &mut self.current_bucket {
             Some((_, tree)) => tree.put(&mut self.pages, key, value, 0),
-            None => Err(io::Error::new(io::ErrorKind::InvalidInput, "no bucket has been started")),
+            None => Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "cannot add a key to the bbolt database: no bucket has been started",
+            )),
         }
     }
 
@@ -236,7 +239,10 @@ impl<W: Write + Seek> Writer<W> {
     pub fn finish(mut self) -> io::Result<W> {
         self.finish_bucket()?;
         let Some(root) = std::mem::take(&mut self.root).finish(&mut self.pages)? else {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the database has no bucket"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "cannot finish the bbolt database: it has no bucket",
+            ));
         };
         let PageOutput { mut out, next_id: end } = self.pages;
         out.seek(SeekFrom::Start(0))?;

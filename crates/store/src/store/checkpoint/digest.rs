@@ -63,7 +63,8 @@ pub(super) struct Directory {
     pub(super) blocks_end: u64,
     /// The greatest key ever stored in a block. Any greater key is new.
     pub(super) last: Vec<u8>,
-    /// `None` while the state is incomplete.
+    /// The log position that the checkpoint covers, or `None` while the state is incomplete. Its
+    /// `beside` field holds the state machine's opaque metadata.
     pub(super) mark: Option<CheckpointMark>,
 }
 

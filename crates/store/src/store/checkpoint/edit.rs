@@ -4,6 +4,9 @@
 //! A record whose key is greater than every key ever stored in a block goes into a new block; this
 //! applies to versions, whose keys are their revisions. Any other record becomes a standalone index
 //! entry. A key is therefore stored in at most one place, and blocks are ordered by key.
+//!
+//! The directory is the index entry that holds the checkpoint's totals. A sealed value is prefixed
+//! with its checksum.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +50,8 @@ pub(super) struct IndexChanges {
 }
 
 /// Translates record changes into changes to entries and blocks. If a key is changed more than
-/// once, the last change wins.
+/// once, the last change wins. `mark` is the log position at which the changes complete the state,
+/// or `None` if more batches follow.
 pub(super) fn edit(
     reader: &dyn IndexReader,
     directory: &Directory,
@@ -154,7 +158,7 @@ impl IndexEditor<'_> {
         directory
             .remove_entry(sum)
             .and_then(|()| directory.remove_record(key.len() + value.len()))
-            .ok_or_else(|| damaged("the index holds more data than the directory counts"))
+            .ok_or_else(|| damaged("the index holds more data than its directory record declares"))
     }
 
     /// Marks the record as dead if it is stored in a block.
@@ -171,7 +175,9 @@ impl IndexEditor<'_> {
         }
         open_block.is_changed = true;
         let removed = self.pending.directory.remove_record(bytes);
-        removed.ok_or_else(|| damaged("the index holds more records than the directory counts"))
+        removed.ok_or_else(|| {
+            damaged("the index holds more records than its directory record declares")
+        })
     }
 
     /// Opens the block whose key range contains `key`.
@@ -200,7 +206,9 @@ impl IndexEditor<'_> {
             return Ok(());
         };
         let removed = self.pending.directory.remove_entry(sum);
-        removed.ok_or_else(|| damaged("the index holds more entries than the directory counts"))?;
+        removed.ok_or_else(|| {
+            damaged("the index holds more entries than its directory record declares")
+        })?;
         if entry.is_dead() {
             self.pending.entries.push((key, None));
         } else {

@@ -1,5 +1,8 @@
-//! Manages a backend and its directory: opens, commits and rewrites it, and sets it aside on
-//! failure.
+//! Manages the checkpoint's storage backend and its directory: opens, commits and rewrites it, and
+//! sets it aside (renames the directory) on failure.
+//!
+//! A batch's `mark` is the log position at which the state is complete. A `reset` batch clears the
+//! checkpoint first.
 
 use std::mem::ManuallyDrop;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -175,11 +178,11 @@ impl BackendManager {
         match disk::set_aside(&self.dir, OffsetDateTime::now_utc()) {
             Ok(aside) => tracing::warn!(
                 %error, aside = %aside.unwrap_or_default().display(),
-                "checkpoint set aside; the state will be rebuilt from the snapshot and \
-                     the log"
+                "the checkpoint is unusable and was moved aside; the state will be \
+                     rebuilt from the snapshot and the log"
             ),
             Err(failed) => {
-                tracing::warn!(%error, %failed, "cannot set the failed checkpoint aside");
+                tracing::warn!(%error, %failed, "cannot move the directory of the unusable checkpoint aside");
             }
         }
     }

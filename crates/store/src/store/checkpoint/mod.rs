@@ -90,10 +90,10 @@ pub enum CheckpointError {
     #[error("the checkpoint is damaged: {0}")]
     Damaged(String),
     /// The backend failed.
-    #[error("the checkpoint's backend failed: {0}")]
+    #[error("the checkpoint's storage backend failed: {0}")]
     Backend(String),
     /// An I/O error.
-    #[error("cannot write the checkpoint: {0}")]
+    #[error("checkpoint I/O failed: {0}")]
     Io(String),
     /// An earlier failure made the checkpoint unusable, so the next batch must be a reset.
     #[error("the checkpoint must be rewritten from the full state")]

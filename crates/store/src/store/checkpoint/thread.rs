@@ -65,10 +65,11 @@ impl Checkpointer {
         Ok((Self { sender: Some(sender), thread: Mutex::new(Some(thread)) }, loaded))
     }
 
-    /// Persists batches up to the last one with a mark. The checkpoint thread pulls each batch
-    /// after writing the previous one, and writes all of them even if the checkpoint is closed
-    /// meanwhile. After an error the checkpoint is set aside or incomplete, and the next batch must
-    /// be a reset with the full state; the member keeps running.
+    /// Persists batches up to the last one with a mark (the log position at which the state is
+    /// complete). The checkpoint thread pulls each batch after writing the previous one, and writes
+    /// all of them even if the checkpoint is closed meanwhile. After an error the checkpoint is set
+    /// aside or incomplete, and the next batch must be a reset with the full state; the member
+    /// keeps running.
     pub fn commit(&self, batches: Batches, on_done: CheckpointCallback) {
         self.send(Request::Commit(batches, on_done));
     }

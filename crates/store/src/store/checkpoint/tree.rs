@@ -1,5 +1,6 @@
-//! The backend: an index in one sled tree, plus the block file. This is the only file that uses
-//! sled.
+//! The checkpoint's backend: an index in one sled tree, plus the block file. This is the only file
+//! that uses sled. The directory record holds the totals and the `mark`, the log position at which
+//! the state is complete (`None` while it is incomplete).
 //!
 //! sled writes each record about five times before its page is full and stable, and copies the page
 //! for each record. Most records are therefore stored in blocks, for which sled holds only a few
@@ -34,7 +35,8 @@ const LOAD_BATCHES: usize = 4;
 /// The maximum number of collection rounds; remaining garbage waits until the next call. A round
 /// frees up to 512 objects (crossbeam-epoch 0.9, `Global::COLLECT_STEPS` bags of `MAX_OBJECTS`).
 const FREE_ROUNDS: u32 = 16 * 1024;
-/// A database that was closed just now may hold its lock a little longer.
+/// The number of retries when the database is locked. A database that was just closed may hold its
+/// lock a little longer.
 const LOCK_TRIES: u32 = 100;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 

@@ -40,19 +40,19 @@ pub enum CodecError {
     #[error("the record is truncated")]
     Truncated,
     /// Bytes are left after the last field.
-    #[error("bytes are left after the end of the record")]
+    #[error("unexpected bytes follow the end of the record")]
     Trailing,
     /// Written by a release that this one does not understand.
-    #[error("format version {0} is not known to this release")]
+    #[error("record format version {0} is not known to this release")]
     Version(u8),
     /// No such command or field value.
-    #[error("tag {0} is not known to this release")]
+    #[error("the record has tag {0}, which is not known to this release")]
     Tag(u8),
     /// A number has more than 64 bits.
     #[error("a number is out of range")]
     Number,
     /// A string is not valid UTF-8.
-    #[error("a string is not valid UTF-8")]
+    #[error("a string in the record is not valid UTF-8")]
     Text,
     /// Transactions are nested more deeply than any client is allowed to.
     #[error("transactions are nested too deeply")]
@@ -60,8 +60,8 @@ pub enum CodecError {
     /// A change to users or roles cannot be decoded.
     #[error("cannot decode the change to users or roles")]
     Change,
-    /// The outcome cannot be decoded.
-    #[error("cannot decode the outcome")]
+    /// The outcome cannot be encoded or decoded.
+    #[error("cannot encode or decode the result of a forwarded command")]
     Outcome,
 }
 

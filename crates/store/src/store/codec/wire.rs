@@ -39,7 +39,7 @@ impl Writer {
             self.0.put_u8(value as u8 | 0x80);
             value >>= 7;
         }
-        #[expect(clippy::cast_possible_truncation, reason = "it is below 0x80 here")]
+        #[expect(clippy::cast_possible_truncation, reason = "the value is below 0x80 here")]
         self.0.put_u8(value as u8);
     }
 

@@ -1,5 +1,8 @@
 //! Tracks lease expiry. Only the leader runs this clock and proposes revocations, so the clocks of
 //! other members are irrelevant (etcd `server/lease/lessor.go`).
+//!
+//! A lease checkpoint is a replicated record of the remaining TTL, which keeps a new leader from
+//! resetting the lease to its full TTL.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! Replays events from history for a watcher that is catching up.
+//! Replays events from history for a watcher that is catching up. A change is identified by
+//! `modified`, its revision, and `sub`, its position within that revision.
 
 use super::super::types::{Event, EventKind, KeyRange, KeyValue, Revision, StoreError};
 use super::{Mvcc, Version, contains};

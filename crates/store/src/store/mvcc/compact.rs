@@ -1,5 +1,6 @@
-//! Compaction discards the history up to a revision. Reads are affected immediately, but memory is
-//! freed in steps so that writers are not blocked.
+//! Compaction discards the history before a revision; that revision itself remains readable. Reads
+//! are affected immediately, but memory is freed ("trimmed") in steps so that writers are not
+//! blocked.
 
 use super::super::types::{Revision, StoreError};
 use super::{Mvcc, Version, version_size};
@@ -36,8 +37,9 @@ impl Mvcc {
         Ok(())
     }
 
-    /// Frees up to `budget` changes, except those that a reader at `floor` may need, and calls
-    /// `on_removed` for each removed version. Returns whether work remains.
+    /// Frees up to `budget` changes and calls `on_removed` for each removed version. `floor` is the
+    /// oldest revision that a reader still uses; versions visible at or after it are kept. Returns
+    /// whether work remains.
     pub(crate) fn trim(
         &mut self,
         floor: Revision,

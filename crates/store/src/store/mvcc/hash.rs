@@ -96,7 +96,8 @@ fn put_revision(out: &mut Vec<u8>, version: &Version) {
     }
 }
 
-/// Encodes a `mvccpb.KeyValue` in field order, omitting zero values. A deletion has only the key.
+/// Encodes a `mvccpb.KeyValue` in field order, omitting zero values. The numbers 1 to 6 are its
+/// protobuf field numbers. A deletion has only the key.
 fn put_pair(out: &mut Vec<u8>, version: &Version) {
     put_field_bytes(out, 1, version.key());
     if version.is_tombstone() {
@@ -130,6 +131,6 @@ fn put_varint(out: &mut Vec<u8>, mut value: u64) {
         out.put_u8(value as u8 | 0x80);
         value >>= 7;
     }
-    #[expect(clippy::cast_possible_truncation, reason = "it is below 0x80 here")]
+    #[expect(clippy::cast_possible_truncation, reason = "the value is below 0x80 here")]
     out.put_u8(value as u8);
 }

@@ -74,10 +74,10 @@ impl History {
         *self = Self::Many(versions.into());
     }
 
-    /// Returns the number of oldest versions that are invisible at `floor` and later. The newest
-    /// version at or before `floor` is kept, unless it is a deletion before `floor` (etcd
-    /// `server/storage/mvcc/key_index.go`, `doCompact`; since 3.4.34 a deletion at `floor` itself
-    /// is kept).
+    /// Returns the number of oldest versions that are invisible at `floor` (the oldest revision
+    /// that must stay readable) and later. The newest version at or before `floor` is kept, unless
+    /// it is a deletion before `floor` (etcd `server/storage/mvcc/key_index.go`, `doCompact`; since
+    /// 3.4.34 a deletion at `floor` itself is kept).
     pub(crate) fn obsolete_count(&self, floor: Revision) -> usize {
         let versions = self.versions();
         let after = versions.partition_point(|version| version.modified <= floor);

@@ -172,7 +172,8 @@ impl Mvcc {
     }
 }
 
-/// Whether `range` holds `key`.
+/// Returns whether `range` contains `key`. In etcd's encoding, an empty `end` means a single key,
+/// and a single zero byte means no upper bound.
 pub(crate) fn contains(range: &KeyRange, key: &[u8]) -> bool {
     match range.end.as_ref() {
         [] => range.key.as_ref() == key,

@@ -11,7 +11,7 @@ use super::{History, Key, Mvcc, Version, VersionMeta, version_size};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InconsistentVersions {
     /// A version is newer than the store's revision.
-    #[error("revision {0} is later than that of the store")]
+    #[error("revision {0} is later than the store's current revision")]
     Later(Revision),
     /// Two versions have the same revision and sub-revision.
     #[error("revision {0} appears twice")]

@@ -43,7 +43,8 @@ fn evaluate(mvcc: &Mvcc, txn: &Txn, branches: &mut Vec<bool>, comparisons: &mut 
     }
 }
 
-/// Runs a transaction that may write. A rejected transaction changes nothing.
+/// Runs a transaction that may write. A rejected transaction changes nothing. Watch events are
+/// collected and returned only if `record` is set.
 pub(crate) fn run(
     mvcc: &mut Mvcc,
     leases: &mut Leases,

@@ -79,9 +79,10 @@ pub struct VersionMeta {
     pub modified: Revision,
     /// The position of the change within its revision, starting at 0.
     pub sub: u32,
-    /// Revision of the put that created this generation; 0 on a deletion.
+    /// The revision of the put that created the key, or recreated it after its last deletion; 0 on
+    /// a deletion.
     pub created: Revision,
-    /// Number of puts in this generation, from 1; 0 on a deletion.
+    /// The number of puts since `created`, starting at 1 (etcd's `version`); 0 on a deletion.
     pub number: i64,
     /// The attached lease, or 0.
     pub lease: LeaseId,

@@ -19,7 +19,7 @@ pub(crate) struct RevisionWriter<'a> {
 }
 
 impl<'a> RevisionWriter<'a> {
-    /// Starts a revision. Events are collected if `record` is set.
+    /// Starts a revision. Watch events are collected only if `record` is set.
     pub(crate) fn new(mvcc: &'a mut Mvcc, leases: &'a mut Leases, record: bool) -> Self {
         let start_revision = mvcc.revision;
         let events = record.then(Vec::new);

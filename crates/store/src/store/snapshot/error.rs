@@ -45,7 +45,7 @@ pub enum SnapshotError {
         known: u32,
     },
     /// The file is corrupt.
-    #[error("snapshot {} is damaged: {reason}; use another one", path.display())]
+    #[error("snapshot {} is damaged: {reason}; use another snapshot", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -53,7 +53,7 @@ pub enum SnapshotError {
         reason: String,
     },
     /// A record or the membership exceeds the size limit.
-    #[error("snapshot: {what} has {bytes} bytes, the limit is {limit}")]
+    #[error("cannot write the snapshot: {what} has {bytes} bytes, the limit is {limit}")]
     TooLarge {
         /// The item that is too large.
         what: &'static str,

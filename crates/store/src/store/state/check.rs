@@ -1,4 +1,7 @@
 //! Validates that records form a consistent state without building it, so memory use stays small.
+//!
+//! System records are k3sup-rs's own data (nodes, cluster settings, bootstrap data), stored outside
+//! etcd's key space.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,7 +56,9 @@ impl StateChecker {
         match record {
             DecodedRecord::Header(header) => {
                 if self.header.replace(header).is_some() {
-                    return Err(ImportError::Contradiction("there are two headers".to_owned()));
+                    return Err(ImportError::Contradiction(
+                        "there are two header records".to_owned(),
+                    ));
                 }
             }
             DecodedRecord::Version(key, meta, _) => self.add_version(key, meta)?,

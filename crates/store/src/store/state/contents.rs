@@ -40,7 +40,8 @@ pub(super) struct StateContents {
     pub(super) system: BTreeMap<String, Bytes>,
     pub(super) auth: Auth,
     pub(super) pins: RevisionPins,
-    /// The changes not yet written to the checkpoint, if there is one.
+    /// The changes not yet written to the checkpoint, or `None` if changes are not tracked. `mark`
+    /// records a change here.
     pub(super) tracker: Option<DirtyTracker>,
     /// Whether events are collected for watchers.
     pub(super) recording: bool,
@@ -146,7 +147,8 @@ impl StateContents {
         }
     }
 
-    /// Frees compacted versions that no reader needs.
+    /// Frees up to `budget` compacted changes that neither a reader (`pins`) nor the checkpoint
+    /// still needs. Returns whether work remains.
     pub(super) fn trim(&mut self, budget: usize) -> bool {
         let mut floor = self.pins.oldest().unwrap_or(Revision::MAX);
         let Some(tracker) = &mut self.tracker else {

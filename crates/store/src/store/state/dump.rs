@@ -1,5 +1,8 @@
 //! A view of the state in the layout of etcd's database: the small records up front, then all key
 //! versions in revision order. Commands can be applied while it is read.
+//!
+//! `generation` identifies the state's contents. It changes when a snapshot replaces them, and
+//! reading the versions then fails.
 
 use std::io;
 use std::sync::Arc;
@@ -35,7 +38,7 @@ pub struct Dump {
     pub alarms: Vec<(MemberId, AlarmKind)>,
     /// Users, roles and permissions.
     pub auth: Auth,
-    /// The system records.
+    /// The system records: k3sup-rs's own data, stored outside etcd's key space.
     pub system: Vec<(String, Bytes)>,
 }
 

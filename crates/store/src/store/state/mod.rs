@@ -3,6 +3,9 @@
 //! The state is in memory behind one lock, with one applying thread and many readers. It does no
 //! I/O and reads no clock. `contents` holds the data and the effect of commands; this file holds
 //! the lock and the read methods.
+//!
+//! A reader that releases the lock between steps pins its revision to protect it from compaction,
+//! and checks `generation`, which changes when a snapshot replaces the contents.
 
 mod check;
 mod contents;
@@ -311,7 +314,7 @@ impl State {
         self.contents.write().auth.forget_token(token);
     }
 
-    /// Returns a system record.
+    /// Returns a system record: k3sup-rs's own data, stored outside etcd's key space.
     pub fn system(&self, key: &str) -> Option<Bytes> {
         self.contents.read().system.get(key).cloned()
     }

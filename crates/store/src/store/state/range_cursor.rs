@@ -1,4 +1,7 @@
 //! Reads a range in chunks, so that neither side must hold the whole result in memory.
+//!
+//! `pin` protects the revision being read from compaction. `generation` identifies the state's
+//! contents and changes when a snapshot replaces them.
 
 use std::borrow::Cow;
 use std::sync::Arc;

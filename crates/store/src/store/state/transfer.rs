@@ -1,4 +1,7 @@
 //! Exports and imports the state as a stream of records. Commands can be applied during an export.
+//!
+//! `generation` identifies the state's contents. It changes when a snapshot replaces them, which
+//! makes a running export fail.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -38,7 +41,7 @@ pub enum ImportError {
 
 /// The state was replaced during an export, which must be restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the state was replaced by a snapshot while it was exported")]
+#[error("the store's state was replaced by a snapshot while it was exported")]
 pub struct StateReplaced;
 
 /// An iterator over all records at one point in time. Commands can be applied while it is in use.

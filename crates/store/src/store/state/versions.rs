@@ -1,5 +1,8 @@
 //! Iterates over the versions of a state in revision order, in steps between which commands can be
 //! applied.
+//!
+//! `generation` identifies the state's contents. It changes when a snapshot replaces them, which
+//! ends the iteration with an error.
 
 use std::sync::Arc;
 

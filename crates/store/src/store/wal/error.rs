@@ -19,9 +19,9 @@ pub enum WalError {
     },
     /// The data on disk is corrupt in a way that a power cut cannot explain.
     #[error(
-        "write-ahead log: {} is damaged at byte {offset}: {reason}; what this member acknowledged \
-         can no longer be trusted: remove it from the cluster and let it join again with an empty \
-         data directory", file.display()
+        "write-ahead log: {} is damaged at byte {offset}: {reason}; the data on this etcd \
+             member can no longer be trusted: remove it from the cluster and let it join again \
+             with an empty data directory", file.display()
     )]
     Damaged {
         /// The segment, or the directory when a segment is missing.
@@ -92,7 +92,7 @@ pub enum WalError {
         kind: io::ErrorKind,
     },
     /// The log was closed.
-    #[error("write-ahead log: closed")]
+    #[error("write-ahead log: already closed")]
     Closed,
 }
 

@@ -1,5 +1,9 @@
-//! The flush thread. It takes all queued operations, writes them, syncs once, and runs their
-//! callbacks in order.
+//! The flush thread of the write-ahead log. It takes all queued operations as one group, writes
+//! them, syncs once, and runs their callbacks in order.
+//!
+//! When the log closes or has been idle for `seal_after`, the thread writes a seal record, which
+//! states that all earlier records are durable. Records that have no log index are written with
+//! index 0.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -290,7 +294,7 @@ fn sync(writer: &mut SegmentWriter, observer: Option<&SyncObserver>) -> io::Resu
 }
 
 /// Publishes a written group. Its entries can now be read from the files and evicted from the
-/// cache.
+/// cache. `last` is the sequence number of the group's last operation.
 fn apply(shared: &WalShared, writer: &mut SegmentWriter, changes: Vec<LocationChange>, last: u64) {
     let mut state = shared.state.lock();
     state.files.extend(writer.take_opened());
@@ -322,7 +326,7 @@ fn remove_purged(shared: &WalShared, writer: &SegmentWriter) {
 
 /// Stops the log, failing all queued and future operations.
 fn fail(shared: &WalShared, callbacks: Vec<WalCallback>, error: &io::Error) {
-    tracing::error!(%error, "write-ahead log: a write or fsync failed, the member must stop");
+    tracing::error!(%error, "write-ahead log: a write or fsync failed, so this etcd member must stop");
     let failure = WalFailure::new(error);
     let waiting = {
         let mut state = shared.state.lock();

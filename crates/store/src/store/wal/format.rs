@@ -279,7 +279,7 @@ pub(super) struct WalMeta {
     pub(super) first: u64,
     /// The index that the next entry gets.
     pub(super) next: u64,
-    /// The marker passed with the last purge.
+    /// The opaque marker that Raft passed with the last purge to identify the last purged entry.
     pub(super) marker: Option<Bytes>,
     /// The vote.
     pub(super) vote: Option<Bytes>,
@@ -335,7 +335,7 @@ impl WalMeta {
             }
             WalRecordKind::Entry if index == self.next => self.next += 1,
             WalRecordKind::Entry => {
-                return Err(format!("entry {index} follows entry {}", self.next));
+                return Err(format!("found entry {index} where entry {} was expected", self.next));
             }
             WalRecordKind::Truncate => self.next = self.next.min(index).max(self.first),
             WalRecordKind::Vote => self.vote = Some(payload.clone()),

@@ -146,8 +146,8 @@ impl EntryCache {
         }
     }
 
-    /// Evicts the oldest entries until the rest fits, but only those appended by operation
-    /// `written` or earlier.
+    /// Evicts the oldest entries until the rest fits in `bytes_max`. Only entries already on disk
+    /// are evicted: `written` is the sequence number of the last operation that was written.
     pub(super) fn evict(&mut self, written: u64) {
         while self.bytes > self.bytes_max
             && self.entries.front().is_some_and(|oldest| oldest.operation <= written)

@@ -176,7 +176,7 @@ impl Wal {
                 let WalOptions { seal_after, observer, .. } = options;
                 flush::run(&thread_shared, writer, seal_after, observer.as_ref());
             })
-            .map_err(WalError::io("start the thread of", &directory))?;
+            .map_err(WalError::io("start the flush thread for", &directory))?;
         Ok((Self { shared, log_id, directory, thread: Mutex::new(Some(thread)) }, recovered))
     }
 
@@ -268,7 +268,8 @@ impl Wal {
         self.shared.state.lock().low_space.clone()
     }
 
-    /// Syncs and seals the log, then stops it. Later calls return [`WalError::Closed`].
+    /// Syncs the log, writes a seal record (which marks everything as durable) and stops it. Later
+    /// calls return [`WalError::Closed`].
     pub fn close(&self) -> Result<(), WalError> {
         self.shared.state.lock().closing = true;
         self.shared.wake.notify_one();

@@ -1,4 +1,7 @@
-//! Recovers the log at startup by reading all segments, oldest first.
+//! Recovers the write-ahead log at startup by reading all segments, oldest first.
+//!
+//! The `spare` is the empty next segment, which was prepared in advance. A segment is torn if a
+//! power cut interrupted its last write.
 
 use std::collections::BTreeMap;
 use std::io::IoSlice;
@@ -179,7 +182,7 @@ fn check_ends(disk: &dyn WalDisk, segments: &[Segment], has_spare: bool) -> Resu
     let Some((last, earlier)) = segments.split_last() else { return Ok(()) };
     for segment in earlier {
         if !segment.scan.is_ended() || segment.scan.tail != SegmentTail::Clean {
-            let reason = "its last records are missing, and a later segment exists";
+            let reason = "the segment's last records are missing, although a later segment exists";
             return Err(damaged(disk, Some(segment.header.number), segment.scan.end, reason));
         }
     }

@@ -1,8 +1,8 @@
 //! Writes records into segments. Used only by the flush thread.
 //!
-//! Records are buffered by [`SegmentWriter::put`], written with one `pwritev` per 1024 slices, and made
-//! durable with one fdatasync by [`SegmentWriter::sync`]. A full segment is synced before anything is
-//! written to the next.
+//! Records are buffered by [`SegmentWriter::put`], written with one `pwritev` per 1024 slices, and
+//! made durable with one fdatasync by [`SegmentWriter::sync`]. A full segment is synced before
+//! anything is written to the next. `spare` is that next segment, if it was prepared in advance.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;

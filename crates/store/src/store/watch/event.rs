@@ -36,7 +36,8 @@ impl SharedEvent {
         slot.get_or_init(|| encode(&self.event, prev_kv)).clone()
     }
 
-    /// Returns the approximate size of the event on the wire.
+    /// Returns the approximate size of the event on the wire, including the previous pair if
+    /// `prev_kv` is set.
     pub(super) fn size(&self, prev_kv: bool) -> usize {
         const FIXED: usize = 48;
         let pair = self.event.kv.key.len() + self.event.kv.value.len();

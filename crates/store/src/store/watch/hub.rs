@@ -1,5 +1,6 @@
 //! The registry of a member's watchers, with each one's position in history and a flag for pending
-//! events. The applier calls it while holding the state's lock, so the hub's lock is always taken
+//! events. `ring` caches the events of the latest revisions, and `fanout` finds the watchers of a
+//! key. The applier calls the hub while holding the state's lock, so the hub's lock is always taken
 //! inside the state's lock.
 
 use std::collections::{HashMap, VecDeque};

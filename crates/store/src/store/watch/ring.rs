@@ -1,4 +1,5 @@
-//! The events of the latest revisions, without a gap.
+//! A bounded buffer with the events of the latest revisions, without a gap. Event sizes include the
+//! previous pair (`size(true)`).
 
 use std::collections::VecDeque;
 use std::sync::Arc;

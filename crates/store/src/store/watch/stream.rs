@@ -1,4 +1,8 @@
 //! The watchers of one client connection, pulled by one task.
+//!
+//! The hub is the member's registry of all watchers, and `published` is the latest revision that it
+//! has announced. Events are read from the hub's `ring` of recent revisions, or from the store's
+//! history if they are older.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -29,12 +29,13 @@ pub(super) fn register(env: &mut Environment<'static>) {
         }
     });
     add_address_filter(env, "ipmath", |value, args| {
-        let amount =
-            i128::from(args.integer("amount")?.ok_or_else(|| invalid("`amount` is missing"))?);
+        let amount = i128::from(
+            args.integer("amount")?.ok_or_else(|| invalid("the argument `amount` is missing"))?,
+        );
         let parsed = require_address(value)?;
-        offset_address(parsed.net.addr(), amount)
-            .map(address_value)
-            .ok_or_else(|| invalid("the result is not a valid address"))
+        offset_address(parsed.net.addr(), amount).map(address_value).ok_or_else(|| {
+            invalid("the result is not a valid address: `ipmath` went outside the IP address range")
+        })
     });
     add_address_filter(env, "ipsubnet", ipsubnet);
     add_address_filter(env, "nthhost", |value, args| {
@@ -209,7 +210,8 @@ fn nth_usable_address(
     args: &mut FilterArgs,
     direction: i128,
 ) -> Result<Value, Error> {
-    let offset = args.integer("offset")?.ok_or_else(|| invalid("`offset` is missing"))?;
+    let offset =
+        args.integer("offset")?.ok_or_else(|| invalid("the argument `offset` is missing"))?;
     let Some(parsed) = AddressInNetwork::parse(value, None) else { return Ok(false_value()) };
     let (first, last) = parsed.usable_bounds();
     let candidate = offset_address(parsed.net.addr(), i128::from(offset) * direction);
@@ -259,7 +261,7 @@ fn ipsubnet(value: &Value, args: &mut FilterArgs) -> Result<Value, Error> {
         );
     }
     let Some(extra_bits) = prefix.checked_sub(net.prefix_len()) else {
-        return Err(invalid(format!("a network of /{prefix} is larger than {net}")));
+        return Err(invalid(format!("a /{prefix} subnet is larger than the network {net}")));
     };
     let count = 1_i128.checked_shl(u32::from(extra_bits)).unwrap_or(i128::MAX);
     let Some(index) = index.map(i128::from) else { return Ok(Value::from(count.to_string())) };

@@ -206,7 +206,8 @@ fn tls(config: &S3Config) -> Result<rustls::ClientConfig, S3Error> {
     } else if config.endpoint_ca.is_empty() {
         let roots = TrustRoots::from_system_store().map_err(|error| {
             settings_error(format!(
-                "install this host's CA certificates, or name the endpoint's CA: {error}"
+                "cannot load the system's trusted CAs; install this host's CA \
+                     certificates, or set etcd-s3-endpoint-ca: {error}"
             ))
         })?;
         tls::client_with_roots(roots, None, &[])

@@ -175,7 +175,8 @@ impl Bucket {
         }
         let object_meta = self.store.head(&key).await.map_err(store_error)?;
         if object_meta.size != view.bytes {
-            let reason = format!("the object has {} of {} bytes", object_meta.size, view.bytes);
+            let reason =
+                format!("the uploaded object has {} of {} bytes", object_meta.size, view.bytes);
             return Err(S3Error::Failed { action: "store", place: self.folder_url(), reason });
         }
         let metadata_key = self.key(&format!("{METADATA}/{}", view.name));

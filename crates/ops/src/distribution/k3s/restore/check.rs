@@ -1,5 +1,8 @@
 //! Checks that run on each K3s server before any server is stopped. They use only the installed
 //! settings.
+//!
+//! To fence a server is to keep its K3s service from starting during the restore. `is_own` is set
+//! for a K3s that k3sup-rs installed.
 
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::k3s::installed::K3sInstallation;
@@ -118,8 +121,10 @@ fn check_supported(
         host.disk.as_ref().is_some_and(|disk| disk.datastore != Datastore::Etcd)
     };
     match states.iter().find(has_other_datastore) {
-        Some(host) => Err(refusal_error(format!("{}: its datastore is not etcd", host.name))
-            .hint("`k3sup-rs up` migrates a single server from SQLite to etcd")),
+        Some(host) => {
+            Err(refusal_error(format!("{}: the server's datastore is not etcd", host.name))
+                .hint("`k3sup-rs up` migrates a single server from SQLite to etcd"))
+        }
         None => Ok(()),
     }
 }

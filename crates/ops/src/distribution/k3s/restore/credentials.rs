@@ -1,8 +1,12 @@
 //! The certificates, keys and token of a K3s server during a restore.
 //!
-//! K3s keeps them both in the store and in `server/tls` and `server/cred`, and refuses to start when a file differs
-//! from the store and is newer (`pkg/cluster/bootstrap.go`, `ReconcileBootstrapData`, since October 2021). After a
-//! token, CA or key rotation that is true for an earlier snapshot, so the files are replaced together with the store.
+//! K3s keeps them both in the store and in `server/tls` and `server/cred`, and refuses to start
+//! when a file differs from the store and is newer (`pkg/cluster/bootstrap.go`,
+//! `ReconcileBootstrapData`, since October 2021). After a token, CA or key rotation that is true
+//! for an earlier snapshot, so the files are replaced together with the store.
+//!
+//! `stamp` is the timestamp part of the restore ID, which appears in the names of backups. `is_own`
+//! is set for a K3s that k3sup-rs installed.
 
 use bytes::Bytes;
 use k3sup_rs_cluster::k3s::installed::{K3sInstallation, without_flags};

@@ -1,4 +1,7 @@
 //! Starts the nodes of a restored K3s cluster, whose credentials may differ from those they know.
+//!
+//! `intent.first` is the server that was reset, which the others join. The fence's `stamp` is the
+//! timestamp in the names of this restore's backups.
 
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::fence::FenceOperation;

@@ -1,4 +1,8 @@
 //! Restores a K3s cluster with `k3s server --cluster-reset`.
+//!
+//! A fence keeps a server's K3s from starting during the restore, and records the restore's state:
+//! `stamp` is the timestamp in the names of backups, `past` lists the member names from before the
+//! restore, and `k3s` is the version that the servers ran then.
 
 mod check;
 mod credentials;

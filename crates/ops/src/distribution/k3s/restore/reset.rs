@@ -1,5 +1,9 @@
-//! K3s's own `--cluster-reset`, and its rollback. Whatever the reset would move or change is saved first, under
-//! names that the rollback finds.
+//! K3s's own `--cluster-reset`, and its rollback. Whatever the reset would move or change is saved
+//! first, under names that the rollback finds.
+//!
+//! The fence keeps the servers from starting during the restore, and records its state: `stamp` is
+//! the timestamp in the names of backups, `past` lists the member names from before the restore,
+//! and `k3s` is the version that the servers ran then.
 
 use bytes::Bytes;
 use futures::future::try_join_all;

@@ -1,5 +1,8 @@
 //! Checks that the servers' K3s version can read the snapshot's data, or the old data in a
 //! rollback.
+//!
+//! The version that wrote the old data is in the `k3s` field of the fence, the record of a restore
+//! that each server keeps.
 
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_cluster::protocol::{CommandSpec, Read, ReadResult};

@@ -1,4 +1,5 @@
-//! The drill's workload for K3s: objects, created and listed through the Kubernetes API.
+//! The workload of the failover drill (`verify`) for K3s: objects, created and listed through the
+//! Kubernetes API.
 
 mod config_maps;
 mod members;
