@@ -282,6 +282,7 @@ fn plan_password(
     let field = |index: usize| line.get(index).map_or("", String::as_str);
     let name = args.name.as_str();
     let should_update = args.update_password.as_deref() != Some("on_create") || !exists;
+    let mut is_locked = field(1).starts_with('!');
     if let Some(password) = args.password.as_ref().filter(|_| should_update)
         && field(1).trim_start_matches('!') != password.trim_start_matches('!')
     {
@@ -289,8 +290,9 @@ fn plan_password(
         let stdin = Some(Bytes::from(format!("{name}:{password}\n")));
         let change = CommandSpec { stdin, ..change_command(&["chpasswd", "--encrypted"]) };
         plan.change(Change::Run(change), format!("{name} has a different password"));
+        // The lock is a `!` in front of the hash, so the new hash replaces it.
+        is_locked = password.starts_with('!');
     }
-    let is_locked = field(1).starts_with('!');
     match args.password_lock {
         Some(true) if !is_locked => {
             plan.change(
@@ -502,6 +504,11 @@ mod tests {
                 json!({"name": "ada", "password": "$6$y", "update_password": "on_create"}),
                 Some(ada()),
                 vec![],
+            ),
+            (
+                json!({"name": "ada", "password": "$6$y", "password_lock": true}),
+                Some(ada()),
+                vec!["chpasswd --encrypted", "usermod --lock -- ada"],
             ),
             (
                 json!({"name": "ada", "password_lock": false}),
