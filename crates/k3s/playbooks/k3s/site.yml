@@ -104,7 +104,7 @@
               vars:
                 enter: true
           rescue:
-            - name: Remove this run's backup
+            - name: Remove this run's backup of the SQLite database
               file:
                 path: "{{ layout.data_dir }}/server/db-sqlite-{{ run.stamp }}"
                 state: absent
