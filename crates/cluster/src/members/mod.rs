@@ -58,7 +58,7 @@ pub fn removal_impact(view: &ClusterView, node: &str) -> Result<RemovalImpact, S
         let message = format!(
             "the cluster has no leader: {healthy_count} of {} voters other than {node} respond, so \
                  the membership cannot change",
-            voters.len()
+            remaining
         );
         return Err(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(
             "bring a server back (`k3sup-rs up`); if too many are permanently lost, use \

@@ -50,7 +50,7 @@ fn removal_is_refused_for_the_last_server_or_without_quorum() {
     let lost = removal_impact(&view(&[true, false]), "server2").unwrap_err();
     assert_eq!(
         lost.to_string(),
-        "quorum-lost: the cluster has no leader: 1 of 2 voters other than server2 \
+        "quorum-lost: the cluster has no leader: 1 of 1 voters other than server2 \
              respond, so the membership cannot change"
     );
 }
