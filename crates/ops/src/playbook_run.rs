@@ -120,8 +120,7 @@ impl<'a> PlaybookRun<'a> {
 
     /// Runs the playbook. Failed and unreachable hosts are not an error: see [`ensure_success`].
     ///
-    /// Stopped lab hosts (hosts simulated on the control node) are started. `stamp` is the run's
-    /// start time in seconds since the Unix epoch.
+    /// Stopped lab hosts (hosts simulated on the control node) are started.
     pub async fn run(self, context: &Context) -> Result<PlaybookOutcome, Failure> {
         let Self { name, purpose, inventory, token, listener, text, is_validation } = self;
         let options = &context.options;
@@ -150,6 +149,7 @@ impl<'a> PlaybookRun<'a> {
             connection_events(sink.clone()),
         )
         .with_binaries(options.bin_dir.as_deref());
+        // `stamp` is the run's start time in seconds since the Unix epoch.
         let (id, stamp) = journal::new_run_id();
         let journal = (!options.check)
             .then(|| {
@@ -187,6 +187,8 @@ fn runner_options(start: &PlaybookStart<'_>) -> Options {
         break_lock: options.break_lock,
         unlocked: is_ad_hoc,
         ends_cluster: matches!(purpose, Purpose::Reset { whole: true } | Purpose::LoseQuorum),
+        // A fence marks a server with an unfinished restore, and blocks other runs. A reset ignores
+        // it, because it deletes the data anyway.
         past_fence: options.past_fence || matches!(purpose, Purpose::Reset { .. }),
         limit: options.limit.clone(),
         skip_preflight: options.preflight.skip,

@@ -13,7 +13,7 @@ use crate::view::{ClusterView, Datastore, DiskView};
 /// `trust_absent` means that the user confirms that the unreachable servers have no data.
 ///
 /// # Errors
-/// Returns all safety findings at once if proceeding would be unsafe.
+/// Returns the findings that make it unsafe to proceed.
 pub(super) fn decide_members(
     servers: &[Observation],
     trust_absent: bool,

@@ -1,6 +1,6 @@
 # Waits until no server is re-encrypting Secrets. K3s does that in the background, so it outlives an interrupted run. A
-# server that is restarted meanwhile abandons the work, and before March 2026 it then holds the only copy of the new
-# key.
+# server that is restarted meanwhile abandons the work, and in K3s releases from before March 2026 it then holds the
+# only copy of the new key.
 
 - name: Look for encryption keys
   stat:

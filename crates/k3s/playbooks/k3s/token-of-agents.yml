@@ -4,7 +4,7 @@
     path: "{{ layout.config_dir }}/agent-token"
     get_checksum: false
   register: agent_token_file
-- name: Require the agents' token
+- name: Check that the inventory has the agent token
   fail:
     msg: >-
       this server has a separate agent token, but the inventory has none. Nothing was changed. Pass it as `agent_token`

@@ -14,8 +14,8 @@ pub enum ServerStartMode {
     Resume(NodeMemberIdentity),
     /// Create a new cluster.
     Bootstrap {
-        /// Whether neither `cluster-init` nor `server` was set. The resulting single-node cluster
-        /// is worth a log line.
+        /// Whether neither `cluster-init` nor `server` was set. If so, the caller logs that it is
+        /// creating a single-node cluster.
         implicit: bool,
     },
     /// Join the cluster of this token.

@@ -34,7 +34,8 @@ pub(crate) trait Credentials {
     ) -> Result<CaRotation, Failure>;
 
     /// Checks that the servers can switch to `new_token`, to the inventory's token, or to a
-    /// generated one. Runs before the new token is stored, which blocks other operations.
+    /// generated one. Runs before the new token is stored, because a stored one blocks other
+    /// operations until the rotation ends.
     async fn check_token_rotation(
         &self,
         context: &Context,

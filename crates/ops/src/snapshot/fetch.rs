@@ -108,7 +108,7 @@ async fn download_to_file(
 }
 
 /// Selects the snapshot `name`, or for `latest` the newest without known problems. Prefers a copy
-/// on a server to one in S3.
+/// on a server to one in S3. `latest` skips the safety snapshots that a restore takes beforehand.
 fn select_snapshot(
     stored: &[StoredSnapshot],
     name: &str,

@@ -189,6 +189,9 @@ fn part(
 }
 
 /// Returns the content of `file`, from the control node or the host.
+///
+/// `input.tree` holds the task's files from the control node, and a `Short` one is in memory. Any
+/// other file is read from the host.
 fn read_file_content(
     input: &ModuleInput,
     host_state: &HostState,
