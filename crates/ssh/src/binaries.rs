@@ -75,7 +75,7 @@ impl Binaries {
             match check_compatible(loaded, platform) {
                 Ok(()) if loaded.is_this_version() => return Ok(executor),
                 Ok(()) => {
-                    reasons.push(format!("{} is a different version of k3sup-rs", path.display()))
+                    reasons.push(format!("{} is a different version of k3sup-rs", path.display()));
                 }
                 Err(reason) => reasons.push(format!("{} {reason}", path.display())),
             }

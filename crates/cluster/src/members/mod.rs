@@ -56,9 +56,8 @@ pub fn removal_impact(view: &ClusterView, node: &str) -> Result<RemovalImpact, S
     }
     if view.leader_id.is_none() {
         let message = format!(
-            "the cluster has no leader: {healthy_count} of {} voters other than {node} respond, so \
-                 the membership cannot change",
-            remaining
+            "the cluster has no leader: {healthy_count} of {remaining} voters other than {node} \
+             respond, so the membership cannot change"
         );
         return Err(SafetyFinding::new(SafetyRule::QuorumLost, message).hint(
             "bring a server back (`k3sup-rs up`); if too many are permanently lost, use \
