@@ -189,7 +189,7 @@ fn inventories_that_ansible_accepts_are_accepted() {
 fn cluster_domain_is_not_used_as_cluster_name() {
     let inventory = resolve_valid("servers: {hosts: {s1: }, vars: {cluster_name: cluster.local}}");
     assert_eq!(inventory.cluster_name, "default");
-    assert!(report(&inventory.warnings).contains("`cluster.local` is a domain"));
+    assert!(report(&inventory.warnings).contains("`cluster.local`, which is a domain"));
 }
 
 #[test]
@@ -458,7 +458,7 @@ fn files_of_all_forms_are_read() {
     assert_eq!(number("a1", "b"), json!(1));
     let warnings = report(&inventory.warnings);
     assert!(warnings.contains("there is no group `servrs` for these variables"), "{warnings}");
-    assert!(warnings.contains("agents.yaml:1:1: is ignored"), "{warnings}");
+    assert!(warnings.contains("agents.yaml:1:1: this file is ignored"), "{warnings}");
 
     write(root, "hosts.yml", "servers: {hosts: {s1: , s1: }}");
     write(root, "group_vars/all", "z: [");

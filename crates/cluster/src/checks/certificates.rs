@@ -150,7 +150,7 @@ mod tests {
         let action = |distribution, certificates| found(distribution, certificates).remove(0).1;
         assert!(
             action(Distribution::Embedded, leaf())
-                .contains("3 days on s1: `systemctl restart k3sup`")
+                .contains("3 days on s1: run `systemctl restart k3sup`")
         );
         assert!(action(Distribution::K3s, ca()).contains("rotate-ca"));
         assert!(action(Distribution::Embedded, ca()).contains("snapshot"));

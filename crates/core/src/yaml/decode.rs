@@ -68,7 +68,7 @@ impl Node {
                 let number_for_text = expected.contains("string")
                     && matches!(node.value, Value::Bool(_) | Value::Int(_) | Value::Float(_));
                 if number_for_text {
-                    diagnostic.hint("the value must be a string: write it in quotes")
+                    diagnostic.hint("write it in quotes")
                 } else {
                     diagnostic
                 }

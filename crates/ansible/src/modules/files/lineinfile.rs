@@ -271,7 +271,7 @@ mod tests {
         for (args, reason) in [
             (json!({"state": "present"}), "`line`"),
             (json!({"line": "x", "backrefs": true}), "`regexp`"),
-            (json!({"line": "x", "insertafter": "a", "insertbefore": "b"}), "exclude"),
+            (json!({"line": "x", "insertafter": "a", "insertbefore": "b"}), "mutually exclusive"),
             (json!({"line": "x", "regexp": "("}), "regular expression"),
         ] {
             assert!(edited("lineinfile", args, "").unwrap_err().contains(reason), "{reason}");

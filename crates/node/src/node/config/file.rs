@@ -154,7 +154,7 @@ fn scalar(flag: &NodeFlag, node: &Node) -> Result<String, SourceDiagnostic> {
             let message = format!("`{}` must be text, found {}", flag.name, node.kind());
             Err(node
                 .finding(message)
-                .hint("YAML does not read this value as a string: put it in quotes"))
+                .hint("put it in quotes, or YAML does not read it as a string"))
         }
         Value::Bool(value) => Ok(value.to_string()),
         Value::Int(value) => Ok(value.to_string()),
