@@ -67,11 +67,7 @@ impl Node {
                     node.finding(format!("{subject}expected {expected}, found {actual_kind}"));
                 let number_for_text = expected.contains("string")
                     && matches!(node.value, Value::Bool(_) | Value::Int(_) | Value::Float(_));
-                if number_for_text {
-                    diagnostic.hint("write it in quotes")
-                } else {
-                    diagnostic
-                }
+                if number_for_text { diagnostic.hint("write it in quotes") } else { diagnostic }
             }
             Some((_, expected)) => {
                 node.finding(format!("{subject}expected {expected}, the value does not fit"))

@@ -146,7 +146,7 @@ impl DataDir {
             serde_json::from_slice(&text).map_err(|error| invalid_data(error.to_string()))?;
         if format > FORMAT {
             return Err(invalid_data(format!(
-                "the identity file has format {format}, this version reads up to \
+                "has format {format}, this version reads up to \
                      {FORMAT}: run the version that wrote it, or a newer one"
             )));
         }
