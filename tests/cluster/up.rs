@@ -21,8 +21,9 @@ fn one_command_makes_a_cluster_and_a_second_one_changes_nothing() {
     let first = lab.up(&[]);
     assert!(first.lines().count() <= 40, "{first}");
     for part in [
-        "Set up the servers, one at a time\n  server1: Create the directories, Install \
-             the binary",
+        "Set up the servers, one at a time\n  server1: Create the directories",
+        // A step that takes a few seconds is followed by its duration.
+        ", Install the binary",
         "\nagent2  : ok=",
         "changed 5 of 5",
     ] {
