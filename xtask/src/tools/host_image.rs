@@ -82,6 +82,15 @@ pub(crate) fn install(sh: &Shell, name: &str, extra: &[String]) -> Result<PathBu
     Ok(image)
 }
 
+/// Downloads `packages` into the apt cache of `image`, so that hosts without a network can install
+/// them.
+pub(crate) fn cache_packages(sh: &Shell, image: &Path, packages: &[&str]) -> Result<()> {
+    cmd!(sh, "chroot {image} apt-get --quiet update").run_to_stderr()?;
+    cmd!(sh, "chroot {image} apt-get --quiet --yes install --download-only --no-install-recommends")
+        .args(packages)
+        .run_to_stderr()
+}
+
 fn build(sh: &Shell, root: &Path, packages: &str) -> Result<()> {
     cmd!(sh, "debootstrap --variant=minbase --include={packages} bookworm {root}")
         .arg("http://deb.debian.org/debian")

@@ -37,11 +37,19 @@ const TEST_TOOLS: [(&str, Installer); 10] = [
     ("etcd-client", |sh| etcd_client::install(sh).map(Some)),
 ];
 
-/// Installs the named test tools, or all of them, and prints their locations.
+/// The tools that only benchmarks need.
+const BENCHMARK_TOOLS: [(&str, Installer); 1] =
+    [("ansible-bench", |sh| ansible_benchmark(sh).map(Some))];
+
+/// The release of Ansible that the tests and benchmarks compare with.
+const ANSIBLE_CORE: &str = "ansible-core==2.19.15";
+
+/// Installs the named tools, or all test tools, and prints their locations.
 pub(crate) fn install(sh: &Shell, names: &[String]) -> Result<()> {
+    let all = || TEST_TOOLS.into_iter().chain(BENCHMARK_TOOLS);
     let find = |name: &String| {
-        TEST_TOOLS.into_iter().find(|(known, _)| known == name).with_context(|| {
-            let known = TEST_TOOLS.map(|(known, _)| known).join(", ");
+        all().find(|(known, _)| known == name).with_context(|| {
+            let known = all().map(|(known, _)| known).collect::<Vec<_>>().join(", ");
             format!("unknown tool `{name}`; the tools are {known}")
         })
     };
@@ -153,6 +161,28 @@ fn patroni(sh: &Shell) -> Result<PathBuf> {
 }
 
 /// Installs ansible-core, and returns the directory of its programs.
+///
+/// The audit reads the documentation of collections. They are installed apart, so that the other
+/// tests show what works with ansible-core alone.
 fn ansible(sh: &Shell) -> Result<PathBuf> {
-    python::venv(sh, &target_dir(sh, "ansible")?, &["ansible-core==2.19.15"])
+    let bin = python::venv(sh, &target_dir(sh, "ansible")?, &[ANSIBLE_CORE])?;
+    let collections = target_dir(sh, "ansible-collections")?;
+    if !collections.join("ansible_collections").exists() {
+        cmd!(sh, "{bin}/python -m pip install --quiet --disable-pip-version-check --no-deps")
+            .args(["--no-compile", "ansible==12.3.0", "--target"])
+            .arg(collections)
+            .run_to_stderr()?;
+    }
+    Ok(bin)
+}
+
+/// Installs the peers of `benches/ansible`, and returns the image of its hosts.
+fn ansible_benchmark(sh: &Shell) -> Result<PathBuf> {
+    let peers = [ANSIBLE_CORE, "mitogen==0.3.54", "pyinfra==3.10.0"];
+    python::venv(sh, &target_dir(sh, "ansible-bench")?, &peers)?;
+    apt::provide(sh, &[("wirefilter", "vde2")])?;
+    let python = ["python3", "python3-apt"].map(str::to_owned);
+    let image = host_image::install(sh, "bench-hosts", &python)?;
+    host_image::cache_packages(sh, &image, &["nginx", "logrotate"])?;
+    Ok(image)
 }
