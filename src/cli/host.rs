@@ -4,7 +4,7 @@ use std::io::Read as _;
 
 use bytes::Bytes;
 use k3sup_rs_core::error::{ExitCode, Failure};
-use k3sup_rs_executor::Host;
+use k3sup_rs_executor::{Host, NodeAdmin};
 use tokio::io::AsyncWriteExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::StreamReader;
@@ -54,6 +54,20 @@ fn input() -> impl tokio::io::AsyncRead + Unpin {
 
 /// Serves requests from standard input until it is closed.
 pub async fn run(args: Args) -> Result<(), Failure> {
+    serve(args, &k3sup_rs_node_admin::Dispatcher).await
+}
+
+/// Like [`run`], without the instructions about a cluster node. They need the store, an etcd client
+/// and an S3 client, which the linker can then leave out of `k3sup-rs-executor`.
+pub(super) fn run_without_node(args: Args) -> Result<(), Failure> {
+    // Requests are served in order and block on other threads, so one thread is enough.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime
+        .map_err(|error| super::runtime_failure(&error))?
+        .block_on(serve(args, &k3sup_rs_executor::NoNode))
+}
+
+async fn serve(args: Args, node: &dyn NodeAdmin) -> Result<(), Failure> {
     // Give programs run by tasks the conventional umask, regardless of the login's umask. The
     // executor creates its own files with explicit modes.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
@@ -66,7 +80,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
             output.write_all(format!("{marker}\n").as_bytes()).await?;
             output.flush().await?;
         }
-        k3sup_rs_node_admin::serve(&Host::detect(args.sha256), input(), output).await
+        k3sup_rs_executor::serve(&Host::detect(args.sha256), node, input(), output).await
     };
     serving.await.map_err(|error| {
         Failure::new(ExitCode::Error, format!("lost the connection to the control node: {error}"))

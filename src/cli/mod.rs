@@ -222,7 +222,7 @@ pub fn executor() -> u8 {
     // the binary.
     std::hint::black_box(&k3sup_rs_cluster::protocol::PROTOCOL_FINGERPRINT);
     match Executor::try_parse() {
-        Ok(Executor::Host(args)) => report_result(block_on(host::run(args))),
+        Ok(Executor::Host(args)) => report_result(host::run_without_node(args)),
         Err(error) => report_usage_error(&error),
     }
 }
@@ -320,10 +320,12 @@ where
         .enable_all()
         .on_thread_park(k3sup_rs_allocator::release_when_idle)
         .build()
-        .map_err(|error| {
-            Failure::new(ExitCode::Error, format!("cannot start the async runtime: {error}"))
-        })?
+        .map_err(|error| runtime_failure(&error))?
         .block_on(future)
+}
+
+fn runtime_failure(error: &std::io::Error) -> Failure {
+    Failure::new(ExitCode::Error, format!("cannot start the async runtime: {error}"))
 }
 
 #[cfg(test)]

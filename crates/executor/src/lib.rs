@@ -23,6 +23,6 @@ mod serve;
 mod services;
 mod users;
 
-pub use node_admin::NodeAdmin;
+pub use node_admin::{NoNode, NodeAdmin};
 pub use serve::{Host, blocking, serve};
 pub use users::user_name;

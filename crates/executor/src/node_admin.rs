@@ -3,7 +3,7 @@
 use futures::future::BoxFuture;
 use k3sup_rs_cluster::protocol::error::HostResult;
 use k3sup_rs_cluster::protocol::{
-    Change, ChangeResult, MeasureRequest, MeasureResult, Read, ReadResult, ServiceAction,
+    Change, ChangeResult, HostError, MeasureRequest, MeasureResult, Read, ReadResult, ServiceAction,
 };
 
 use crate::Host;
@@ -29,4 +29,37 @@ pub trait NodeAdmin: Sync {
 
     /// Is called before the service `name` is started, stopped or otherwise controlled.
     fn before_service_action(&self, name: &str, action: ServiceAction);
+}
+
+/// Refuses every instruction about a node. The control node does not send any to the small
+/// executor that uses this.
+#[derive(Debug)]
+pub struct NoNode;
+
+impl NoNode {
+    fn refuse<'a, T: Send + 'a>() -> BoxFuture<'a, HostResult<T>> {
+        let error = HostError::other("this host's executor cannot manage a cluster node")
+            .hint("add the host to the group `servers` or `agents`");
+        Box::pin(std::future::ready(Err(error)))
+    }
+}
+
+impl NodeAdmin for NoNode {
+    fn read(&self, _: Read) -> BoxFuture<'_, HostResult<ReadResult>> {
+        Self::refuse()
+    }
+
+    fn measure<'a>(
+        &self,
+        _: &'a Host,
+        _: MeasureRequest,
+    ) -> BoxFuture<'a, HostResult<MeasureResult>> {
+        Self::refuse()
+    }
+
+    fn change<'a>(&self, _: &'a Host, _: Change) -> BoxFuture<'a, HostResult<ChangeResult>> {
+        Self::refuse()
+    }
+
+    fn before_service_action(&self, _: &str, _: ServiceAction) {}
 }

@@ -15,7 +15,8 @@ use crate::measure::{certificates, metrics};
 use crate::{maintenance, profile, snapshots};
 
 /// Handles the instructions of both distributions.
-pub(crate) struct Dispatcher;
+#[derive(Debug)]
+pub struct Dispatcher;
 
 impl NodeAdmin for Dispatcher {
     fn read(&self, instruction: Read) -> BoxFuture<'_, HostResult<ReadResult>> {

@@ -9,6 +9,7 @@ mod measure;
 mod profile;
 mod snapshots;
 
+pub use dispatch::Dispatcher;
 use k3sup_rs_executor::Host;
 pub use measure::certificates;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -22,5 +23,5 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    k3sup_rs_executor::serve(host, &dispatch::Dispatcher, input, output).await
+    k3sup_rs_executor::serve(host, &Dispatcher, input, output).await
 }

@@ -63,7 +63,7 @@ async fn plan_item(
     let ItemStage::Ready(input) = &item.stage else { return Ok(()) };
     let input = input.clone();
     let spec = step.task.module;
-    if spec.name == "binary" && !host.fleet.needs_program {
+    if modules::needs_full_program(spec) && !host.fleet.needs_program {
         host.log_out();
         host.fleet.needs_program = true;
     }

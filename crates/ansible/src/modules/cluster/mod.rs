@@ -7,3 +7,10 @@ pub(crate) mod member;
 pub(crate) mod pod_probe;
 pub(crate) mod ready;
 pub(crate) mod token;
+
+use super::ModuleSpec;
+
+/// Returns whether `module` needs the full program on the host, instead of the small executor.
+pub fn needs_full_program(module: &ModuleSpec) -> bool {
+    matches!(module.name, "authorities" | "binary" | "member" | "pod_probe" | "ready" | "token")
+}
