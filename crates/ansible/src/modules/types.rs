@@ -106,6 +106,9 @@ pub struct ModuleInput {
     pub interpreter: Option<String>,
     /// The permission bits of the `src` file on the control node.
     pub local_mode: Option<u32>,
+    /// The absolute directory in which commands run and relative paths start, or `None` for the
+    /// directory in which the login starts.
+    pub working_directory: Option<String>,
 }
 
 /// A large file on the control node.

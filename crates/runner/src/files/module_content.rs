@@ -12,6 +12,7 @@ use k3sup_rs_ansible::template::{Syntax, TemplateError, TemplateFile, Vars};
 use serde_json::Value as Json;
 
 use super::local_files::LocalContent;
+use super::source_files::playbook_directory;
 use super::tree;
 use crate::context::RunContext;
 use crate::execution::job::ItemOutcome;
@@ -38,7 +39,8 @@ fn failed_outcome(reason: String) -> Box<ItemOutcome> {
 }
 
 /// Adds to `input` the control node content that the module of `step` needs. Also sets `ones_own`
-/// (the playbook is user-defined) and `is_here` (the host is the control node).
+/// (the playbook is user-defined), `is_here` (the host is the control node) and, for such a host,
+/// the working directory.
 pub(crate) fn content(
     context: &RunContext<'_>,
     host: &HostRun,
@@ -49,6 +51,9 @@ pub(crate) fn content(
     host.name().clone_into(&mut input.host);
     input.ones_own = context.library.is_user_playbook();
     input.is_here = is_local_host(&host.fleet.connection_vars());
+    if input.ones_own && input.is_here {
+        input.working_directory = playbook_directory(&step.task.place);
+    }
     let spec = step.task.module;
     let name = spec.name;
     if !modules::find(name).is_some_and(|built_in| std::ptr::eq(built_in, spec)) {

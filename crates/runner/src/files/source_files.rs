@@ -58,6 +58,12 @@ pub(crate) fn local_destination(name: &str, location: &TaskLocation) -> PathBuf 
     if path.is_absolute() { path } else { Path::new(playbook_dir).join(path) }
 }
 
+/// Returns the absolute directory of the playbook that a task at `location` belongs to.
+pub(crate) fn playbook_directory(location: &TaskLocation) -> Option<String> {
+    let directory = local_destination(".", location).canonicalize().ok()?;
+    Some(directory.to_string_lossy().into_owned())
+}
+
 /// Reads the text of `path`, or returns `None` if it is not a file. A link that leads out of `root`
 /// is rejected.
 pub(crate) fn read(path: &Path, root: Option<&Path>) -> Result<Option<String>, String> {

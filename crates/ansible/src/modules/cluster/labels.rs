@@ -11,8 +11,19 @@ use crate::modules::types::{HostState, ModuleInput, ModulePlan, ModuleSpec, Plan
 const LABEL_PARTS: [(&str, &str); 4] =
     [("seuser", "--user"), ("serole", "--role"), ("setype", "--type"), ("selevel", "--range")];
 
-/// Returns the plan of `spec` for `input`, extended with the requested labels.
+/// Returns the plan of `spec` for `input`, extended with the requested labels. Its commands run in
+/// the task's working directory.
 pub fn plan(
+    spec: &ModuleSpec,
+    input: &ModuleInput,
+    host_state: &HostState,
+) -> Result<ModulePlan, PlanError> {
+    let mut plan = plan_with_labels(spec, input, host_state)?;
+    host_state.set_working_directory(input, &mut plan)?;
+    Ok(plan)
+}
+
+fn plan_with_labels(
     spec: &ModuleSpec,
     input: &ModuleInput,
     host_state: &HostState,

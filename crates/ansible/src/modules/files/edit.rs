@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
 use super::content::{self, DesiredContent, DesiredFile, parse_validate_command};
-use super::paths::parent;
+use super::paths::{observe_path, parent};
 use crate::modules::args::{Attributes, State, text};
 use crate::modules::types::{
     HostState, ModuleInput, ModulePlan, PlanError, path_read, unexpected_response,
@@ -37,8 +37,7 @@ impl EditArgs {
 /// Returns the reads for the file's attributes and content.
 pub(crate) fn observe(args: &Map<String, Json>) -> Vec<Read> {
     let path = text(args, &["path", "dest", "destfile", "name"]);
-    let path = path.filter(|path| path.starts_with('/') && !path.contains('$'));
-    path.map_or_else(Vec::new, |path| vec![path_read(path, true), file_read(path)])
+    observe_path(path, |path| vec![path_read(path, true), file_read(path)])
 }
 
 pub(crate) fn file_read(path: &str) -> Read {

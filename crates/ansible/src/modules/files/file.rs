@@ -7,7 +7,7 @@ use k3sup_rs_cluster::protocol::{Change, FileContent, PathFacts, PathKind, Read}
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
-use super::paths::{file_name, normalize_path, parent};
+use super::paths::{file_name, normalize_path, observe_path, parent};
 use super::times::seconds;
 use crate::modules::args::{Attributes, file_keys, text};
 use crate::modules::diff::{Diff, DiffSide};
@@ -65,8 +65,8 @@ enum State {
 }
 
 fn observe(args: &Map<String, Json>) -> Vec<Read> {
-    let path = text(args, &["path", "dest", "name"]).filter(|path| path.starts_with('/'));
-    path.map(|path| path_read(trim_trailing_slashes(path), false)).into_iter().collect()
+    let path = text(args, &["path", "dest", "name"]);
+    observe_path(path, |path| vec![path_read(trim_trailing_slashes(path), false)])
 }
 
 /// Returns `path` without trailing slashes.

@@ -1,7 +1,18 @@
-//! Expands user-written paths: `~`, `~user`, `$HOME` and `..` are resolved before a path is sent to
-//! a host.
+//! Expands user-written paths: `~`, `~user`, `$HOME`, `..` and relative paths are resolved before a
+//! path is sent to a host.
 
-use crate::modules::types::{HostState, ModuleInput, PlanError};
+use k3sup_rs_cluster::protocol::{Change, CommandSpec, PathFacts, Read};
+
+use crate::modules::types::{HostState, ModuleInput, ModulePlan, PlanError};
+
+/// The bit of `Inode::allowed` for read access.
+pub(crate) const READ: u8 = 4;
+
+/// The bit of `Inode::allowed` for running a file or entering a directory.
+const EXECUTE: u8 = 1;
+
+/// The link to the executor's working directory, which is where the login started.
+const WORKING_DIRECTORY_LINK: &str = "/proc/self/cwd";
 
 /// The source of the home directory for `~`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -13,19 +24,75 @@ enum HomeSource {
 }
 
 impl HostState {
-    /// Expands `path` as a program on the host would.
+    /// Returns the absolute form of `path`, expanded as a program on the host would.
     pub(crate) fn expand_path(&self, input: &ModuleInput, path: &str) -> Result<String, PlanError> {
+        self.absolute_path(input, &self.expand_user(input, path)?)
+    }
+
+    /// Expands `~` and environment variables in `path`. A relative path stays relative.
+    pub(crate) fn expand_user(&self, input: &ModuleInput, path: &str) -> Result<String, PlanError> {
         self.expand_with_home(input, path, HomeSource::Environment)
     }
 
-    /// Expands `path` for transfers from the control node: `~` is the home directory in the login
-    /// user's account, regardless of the environment.
+    /// Like [`Self::expand_path`], for transfers from the control node: `~` is the home directory in
+    /// the login user's account, regardless of the environment.
     pub(crate) fn expand_login_path(
         &self,
         input: &ModuleInput,
         path: &str,
     ) -> Result<String, PlanError> {
-        self.expand_with_home(input, path, HomeSource::Account)
+        self.absolute_path(input, &self.expand_with_home(input, path, HomeSource::Account)?)
+    }
+
+    /// Resolves `path` against the task's working directory. An empty path stays empty, so that an
+    /// empty variable never names a directory.
+    pub(crate) fn absolute_path(
+        &self,
+        input: &ModuleInput,
+        path: &str,
+    ) -> Result<String, PlanError> {
+        if path.is_empty() || path.starts_with('/') {
+            return Ok(normalize_path(path.to_owned()));
+        }
+        Ok(resolve_dots(&format!("{}/{path}", self.working_directory(input)?)))
+    }
+
+    /// Returns the playbook's directory on the control node, and the login's directory on any other
+    /// host. As in Ansible, a user who cannot read the latter works in their own home.
+    fn working_directory(&self, input: &ModuleInput) -> Result<String, PlanError> {
+        if let Some(directory) = &input.working_directory {
+            return Ok(directory.clone());
+        }
+        let link = self.accessible(WORKING_DIRECTORY_LINK, READ)?;
+        link.and_then(|link| link.real.clone()).map_or_else(|| self.expand_user(input, "~/"), Ok)
+    }
+
+    /// Makes the commands of `plan` that name no directory run in the task's working directory,
+    /// unless the task becomes a user who cannot enter it.
+    pub(crate) fn set_working_directory(
+        &self,
+        input: &ModuleInput,
+        plan: &mut ModulePlan,
+    ) -> Result<(), PlanError> {
+        let Some(directory) = &input.working_directory else { return Ok(()) };
+        for change in &mut plan.changes {
+            if let Change::Run(CommandSpec { cwd: cwd @ None, .. }) = change
+                && (input.user.as_deref().is_none_or(|user| user == "root")
+                    || self.accessible(directory, EXECUTE)?.is_some())
+            {
+                *cwd = Some(directory.clone());
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the metadata of `path` if it exists and the task's user has the `access` to it.
+    fn accessible(&self, path: &str, access: u8) -> Result<Option<&PathFacts>, PlanError> {
+        match self.path(path, false) {
+            Ok(facts) => Ok(facts.filter(|facts| facts.inode.allowed & access != 0)),
+            Err(PlanError::Failed(_)) => Ok(None),
+            Err(missing) => Err(missing),
+        }
     }
 
     fn expand_with_home(
@@ -41,6 +108,11 @@ impl HostState {
             Some(index) => rest.split_at(index),
             None => (rest, ""),
         };
+        let task_home = input.environment.iter().rfind(|(name, _)| name == "HOME");
+        let task_home = task_home.filter(|_| name.is_empty() && source == HomeSource::Environment);
+        if let Some((_, home)) = task_home {
+            return Ok(normalize_path(format!("{}{rest}", home.trim_end_matches('/'))));
+        }
         let home = match (name, &input.user) {
             ("", None) => {
                 let machine = &self.facts()?.machine;
@@ -75,12 +147,35 @@ impl HostState {
     }
 }
 
-/// Resolves the `..` components of an absolute `path`, also dropping `.` and double slashes but
-/// keeping a trailing slash. Returns a relative path, or one without `..`, unchanged.
-pub(crate) fn normalize_path(path: String) -> String {
-    if !path.starts_with('/') || !path.split('/').any(|part| part == "..") {
-        return path;
+/// Returns the `reads` of a path argument, for a module's `observe` function.
+///
+/// A path that has to be expanded on the host may name any file. It gets a read that every change
+/// to a file invalidates, so that the items of a loop are planned one after the other.
+pub(crate) fn observe_path(path: Option<&str>, reads: impl Fn(&str) -> Vec<Read>) -> Vec<Read> {
+    match path {
+        None => Vec::new(),
+        Some(path) if path.starts_with('/') && !path.contains('$') => {
+            reads(&normalize_path(path.to_owned()))
+        }
+        Some(_) => [false, true]
+            .map(|follow| Read::Path {
+                path: WORKING_DIRECTORY_LINK.to_owned(),
+                follow,
+                hash: false,
+            })
+            .into(),
     }
+}
+
+/// Resolves the `.` and `..` components of an absolute `path`. Returns a relative path, or one
+/// without such components, unchanged.
+pub(crate) fn normalize_path(path: String) -> String {
+    let has_dots = path.split('/').any(|part| matches!(part, "." | ".."));
+    if path.starts_with('/') && has_dots { resolve_dots(&path) } else { path }
+}
+
+/// Returns the absolute `path` without `.`, `..` and double slashes. A trailing slash is kept.
+fn resolve_dots(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/') {
         match part {
@@ -113,9 +208,31 @@ pub(crate) fn file_name(path: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use k3sup_rs_cluster::protocol::{Facts, Read, ReadResult, UserFacts};
+    use k3sup_rs_cluster::protocol::{Facts, ReadResult, UserFacts};
 
     use super::*;
+    use crate::modules::types::path_read;
+
+    #[test]
+    fn relative_paths_start_at_the_working_directory() {
+        let mut host_state = HostState::default();
+        let mut link = PathFacts { real: Some("/home/ada".into()), ..PathFacts::default() };
+        link.inode.allowed = 7;
+        host_state
+            .insert(path_read(WORKING_DIRECTORY_LINK, false), Ok(ReadResult::Path(Some(link))));
+        let remote = ModuleInput::default();
+        let local = ModuleInput { working_directory: Some("/play".into()), ..remote.clone() };
+        for (input, path, full) in [
+            (&remote, "build", "/home/ada/build"),
+            (&remote, "./a/", "/home/ada/a/"),
+            (&remote, "../bob/x", "/home/bob/x"),
+            (&local, ".", "/play"),
+            (&local, "a//b", "/play/a/b"),
+            (&local, "", ""),
+        ] {
+            assert_eq!(host_state.expand_path(input, path).unwrap(), full, "{path}");
+        }
+    }
 
     #[test]
     fn tilde_expands_to_the_task_users_home() {
