@@ -79,27 +79,27 @@ impl Vault {
         self.keys.is_empty()
     }
 
-    /// Decrypts `encrypted`. Passwords with the label in its header are tried first.
+    /// Decrypts `encrypted`, whose plaintext must be UTF-8.
     pub fn open(&self, encrypted: &str) -> Result<Secret, VaultError> {
+        std::str::from_utf8(&self.open_bytes(encrypted)?)
+            .map(Secret::new)
+            .map_err(|_| VaultError::Malformed("the plaintext is not UTF-8"))
+    }
+
+    /// Decrypts `encrypted`. Passwords with the label in its header are tried first.
+    pub fn open_bytes(&self, encrypted: &str) -> Result<Zeroizing<Vec<u8>>, VaultError> {
         let ciphertext = VaultCiphertext::parse(encrypted)?;
         if self.keys.is_empty() {
             return Err(VaultError::NoPassword);
         }
         let has_label =
             |key: &&LabeledPassword| ciphertext.label.as_deref() == Some(key.label.as_str());
-        let keys = self
+        let mut keys = self
             .keys
             .iter()
             .filter(has_label)
             .chain(self.keys.iter().filter(|key| !has_label(key)));
-        for key in keys {
-            if let Some(plain) = ciphertext.decrypt(&key.password) {
-                let text = std::str::from_utf8(&plain)
-                    .map_err(|_| VaultError::Malformed("the plaintext is not UTF-8"))?;
-                return Ok(Secret::new(text));
-            }
-        }
-        Err(VaultError::WrongPassword)
+        keys.find_map(|key| ciphertext.decrypt(&key.password)).ok_or(VaultError::WrongPassword)
     }
 }
 
