@@ -250,10 +250,11 @@ fn glob_matches(
     pattern: &str,
     cwd: Option<&str>,
 ) -> Result<bool, PlanError> {
-    let mut pattern = host_state.expand_path(input, pattern)?;
+    let mut pattern = host_state.expand_user(input, pattern)?;
     if let (false, Some(cwd)) = (pattern.starts_with('/'), cwd) {
         pattern = format!("{}/{pattern}", cwd.trim_end_matches('/'));
     }
+    let pattern = host_state.absolute_path(input, &pattern)?;
     match host_state.get(&Read::Glob { pattern })? {
         ReadResult::Names(names) => Ok(names.as_ref().is_some_and(|names| !names.is_empty())),
         other => Err(unexpected_response(other)),

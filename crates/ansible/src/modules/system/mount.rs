@@ -87,7 +87,7 @@ fn escape_field(text: &str) -> String {
 
 fn plan(input: &ModuleInput, host_state: &HostState) -> Result<ModulePlan, PlanError> {
     let args: Args = input.decode()?;
-    let path = host_state.expand_path(input, &args.path)?;
+    let path = host_state.expand_user(input, &args.path)?;
     let mount_point = if path.len() > 1 { path.trim_end_matches('/') } else { &path };
     let fstype = args.fstype.clone().unwrap_or_default();
     let in_fstab = matches!(args.state, State::Present | State::Mounted);
