@@ -2,14 +2,19 @@
 //! its host patterns and `--limit`. The `place` of a play or task is the location where it is
 //! defined, against which file names are resolved.
 
+use std::collections::BTreeSet;
+
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
-use k3sup_rs_ansible::playbook::{Play, Playbook, SpannedText, read_vars};
+use k3sup_rs_ansible::playbook::{
+    DeferredError, Play, Playbook, SpannedText, Task, UnguardedTask, parse_deferring, read_vars,
+};
 use k3sup_rs_ansible::template::{Engine, Var, Vars};
 use k3sup_rs_cluster::layout::Distribution;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml::{SourceDiagnostic, SourcePosition, report};
 use serde_json::Value as Json;
 
+use crate::Options;
 use crate::execution::play_setup::{LOCAL_HOST_NAMES, select};
 use crate::files::library::{Library, LibraryFile};
 use crate::hosts::fleet::Fleet;
@@ -24,39 +29,119 @@ pub fn inspect(
     fleet: &Fleet,
     limit: Option<&str>,
 ) -> Result<(), Failure> {
+    let options = Options { limit: limit.map(str::to_owned), ..Options::default() };
+    inspect_run(library, playbook, fleet, &options).map(drop)
+}
+
+/// Like [`inspect`], for a run with `options`. Returns warnings about the tasks that fail if they
+/// run, but that may be skipped or have their failure handled.
+///
+/// # Errors
+/// Returns all problems that are certain to fail the run, each with its file, line and column.
+pub fn inspect_run(
+    library: &Library,
+    playbook: &str,
+    fleet: &Fleet,
+    options: &Options,
+) -> Result<Vec<String>, Failure> {
     let is_user_defined = library.is_user_playbook();
-    limited_hosts(fleet, limit, is_user_defined)?;
-    let (_, playbook) = read(library, fleet.distribution, playbook)?;
-    let mut diagnostics = Vec::new();
+    limited_hosts(fleet, options.limit.as_deref(), is_user_defined)?;
+    let (_, playbook, deferred) = read_deferring(library, fleet.distribution, playbook)?;
+    let mut findings = Findings::new(library, &playbook, options, deferred);
     // Once a task can write to the control node, a missing file may still be created later.
     let mut writes_locally =
         is_user_defined && fleet.hosts.iter().any(|host| is_local_host(&host.vars));
     for play in &playbook.plays {
         writes_locally |=
             is_user_defined && LOCAL_HOST_NAMES.iter().any(|name| play.hosts.text.contains(name));
-        files(library, play, writes_locally, &mut diagnostics);
+        files(library, play, writes_locally, &mut findings);
         writes_locally |= is_user_defined
             && PlayProgram::ahead(play).tasks().any(|step| may_create_local_files(step));
         // A templated pattern is only known at run time.
         if !play.hosts.text.contains("{{")
             && let Err(error) = select(fleet, &play.hosts.text, is_user_defined)
         {
-            diagnostics.push(play.hosts.mark.finding(error.to_string()));
+            findings.errors.push(play.hosts.mark.finding(error.to_string()));
         }
     }
-    if diagnostics.is_empty() { Ok(()) } else { Err(bad_input(report(&diagnostics))) }
+    findings.into_warnings()
 }
 
-/// Reads the playbook `name` for `distribution`.
+/// The problems of a playbook, divided into those that are certain to fail a run and the rest.
+struct Findings<'a> {
+    /// The tasks whose errors reject the playbook, or `None` for all: an operation on a cluster
+    /// must not fail halfway.
+    unguarded: Option<Vec<UnguardedTask<'a>>>,
+    errors: Vec<SourceDiagnostic>,
+    warnings: BTreeSet<SourceDiagnostic>,
+}
+
+impl<'a> Findings<'a> {
+    fn new(
+        library: &Library,
+        playbook: &'a Playbook,
+        options: &Options,
+        deferred: Vec<DeferredError>,
+    ) -> Self {
+        let unguarded = library.is_user_playbook().then(|| {
+            let mut tasks = playbook.unguarded_tasks(&|tags| options.selects_tags(tags));
+            if let Some(start) = &options.plays.start_at {
+                let first = tasks.iter().position(|unguarded| unguarded.task.name == *start);
+                tasks.drain(..first.unwrap_or(tasks.len()));
+            }
+            tasks
+        });
+        let mut findings = Self { unguarded, errors: Vec::new(), warnings: BTreeSet::new() };
+        for error in deferred {
+            findings.add(error.diagnostic.clone(), |task| task.fails_with(&error));
+        }
+        findings
+    }
+
+    /// Adds `diagnostic` as an error if an unguarded task `fails` with it, or else as a warning.
+    fn add(&mut self, diagnostic: SourceDiagnostic, fails: impl Fn(&UnguardedTask<'_>) -> bool) {
+        if self.unguarded.as_ref().is_none_or(|tasks| tasks.iter().any(fails)) {
+            self.errors.push(diagnostic);
+        } else {
+            self.warnings.insert(diagnostic);
+        }
+    }
+
+    /// Adds a problem with the source file of `task`.
+    fn add_for(&mut self, task: &Task, diagnostic: SourceDiagnostic) {
+        self.add(diagnostic, |it| it.task.mark == task.mark && it.cannot_recover());
+    }
+
+    fn into_warnings(self) -> Result<Vec<String>, Failure> {
+        if !self.errors.is_empty() {
+            return Err(bad_input(report(&self.errors)));
+        }
+        let to_text = |warning| format!("{}; a task that needs this will fail", report(&[warning]));
+        Ok(self.warnings.into_iter().map(to_text).collect())
+    }
+}
+
+/// Reads the playbook `name` for a run with `options`.
 pub(super) fn read(
     library: &Library,
     distribution: Distribution,
     name: &str,
+    options: &Options,
 ) -> Result<(LibraryFile, Playbook), Failure> {
-    let library_file = crate::distribution::playbook(library, distribution, name)?;
-    let playbook = k3sup_rs_ansible::playbook::parse(&library_file.file, library)
-        .map_err(|diagnostics| bad_input(report(&diagnostics)))?;
+    let (library_file, playbook, deferred) = read_deferring(library, distribution, name)?;
+    Findings::new(library, &playbook, options, deferred).into_warnings()?;
     Ok((library_file, playbook))
+}
+
+fn read_deferring(
+    library: &Library,
+    distribution: Distribution,
+    name: &str,
+) -> Result<(LibraryFile, Playbook, Vec<DeferredError>), Failure> {
+    let library_file = crate::distribution::playbook(library, distribution, name)?;
+    let (playbook, deferred) = parse_deferring(&library_file.file, library)
+        .map_err(|diagnostics| bad_input(report(&diagnostics)))?;
+    Ok((library_file, playbook, deferred))
 }
 
 /// Returns the hosts that `--limit` selects, which must be at least one. With `is_user_defined`,
@@ -82,10 +167,7 @@ pub(super) fn limited_hosts(
 }
 
 /// Checks that the `--start-at-task` task is one that the run reaches.
-pub(super) fn check_start_task(
-    playbook: &Playbook,
-    options: &super::Options,
-) -> Result<(), Failure> {
+pub(super) fn check_start_task(playbook: &Playbook, options: &Options) -> Result<(), Failure> {
     let Some(start) = &options.plays.start_at else { return Ok(()) };
     let is_start_task = |step: &TaskStep| {
         options.selects_tags(&step.inherited.tags)
@@ -124,12 +206,7 @@ fn may_create_local_files(step: &TaskStep) -> bool {
 
 /// Checks that the files that a play names exist and that its templates are valid. If
 /// `writes_locally` is set, missing files may still be created by tasks.
-fn files(
-    library: &Library,
-    play: &Play,
-    writes_locally: bool,
-    diagnostics: &mut Vec<SourceDiagnostic>,
-) {
+fn files(library: &Library, play: &Play, writes_locally: bool, findings: &mut Findings<'_>) {
     let mut writes_locally = writes_locally;
     for files in &play.vars_files {
         // The first existing file of several is used. A templated name is only known later.
@@ -141,11 +218,11 @@ fn files(
             files.iter().find_map(|file| library.vars_at(&file.text, &play.place).ok());
         match (library_file, files.first()) {
             (Some(library_file), _) => {
-                diagnostics.extend(read_vars(&library_file.file).err().unwrap_or_default());
+                findings.errors.extend(read_vars(&library_file.file).err().unwrap_or_default());
             }
             (None, Some(file)) => {
                 let reason = library.vars_at(&file.text, &play.place).err().unwrap_or_default();
-                diagnostics.push(file.mark.finding(reason));
+                findings.errors.push(file.mark.finding(reason));
             }
             (None, None) => {}
         }
@@ -169,7 +246,7 @@ fn files(
                 && must_exist
                 && !exists
             {
-                diagnostics.push(task.mark.finding(reason));
+                findings.add_for(task, task.mark.finding(reason));
             }
             continue;
         }
@@ -187,10 +264,10 @@ fn files(
                         error.line.unwrap_or(1),
                         1,
                     );
-                    diagnostics.push(mark.finding(format!("bad template: {error}")));
+                    findings.add_for(task, mark.finding(format!("bad template: {error}")));
                 }
             }
-            Err(reason) if must_exist => diagnostics.push(task.mark.finding(reason)),
+            Err(reason) if must_exist => findings.add_for(task, task.mark.finding(reason)),
             Err(_) => {}
         }
     }

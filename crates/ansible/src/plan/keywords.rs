@@ -93,6 +93,18 @@ pub fn text(
     Ok(Some(rendered.text.trim().to_owned()).filter(|text| !text.is_empty() && text != OMIT))
 }
 
+/// Checks that `method` is a supported value of `become_method`.
+///
+/// # Errors
+/// Returns a message that lists the supported methods.
+pub fn check_become_method(method: &str) -> Result<(), String> {
+    if matches!(method.rsplit('.').next(), Some("sudo" | "doas")) {
+        Ok(())
+    } else {
+        Err(format!("become_method must be `sudo` or `doas`, found `{method}`"))
+    }
+}
+
 /// Merges a task's arguments with those that a template supplies as a mapping. The caller evaluates
 /// them again, so untrusted ones are tagged `!unsafe`.
 pub fn merge_arguments(

@@ -5,6 +5,7 @@
 //! the host, while the user sees only descriptions and diffs without secrets.
 
 mod affects;
+mod argument_names;
 mod describe;
 pub mod keywords;
 mod restricted;
@@ -12,7 +13,10 @@ mod safety;
 mod task;
 
 pub use affects::{affects, is_cheap, is_volatile, reads_files};
+pub use argument_names::check_argument_names;
+pub(crate) use argument_names::{RAW_PARAMS, missing_arguments};
 pub use describe::describe;
+pub use keywords::check_become_method;
 pub use restricted::is_restricted_variable;
 pub use safety::{QuorumHazard, check};
 pub use task::{PlannedTask, conditions, prepare, prepare_task};

@@ -101,13 +101,13 @@ pub fn prepare(
 ) -> Result<ModuleInput, TemplateError> {
     let mut input = ModuleInput::default();
     for (key, value) in args {
-        let rendered = if spec.expressions.contains(&key.as_str()) {
+        let name = argument_name(engine, spec, key, vars);
+        let rendered = if name.as_deref().is_ok_and(|name| spec.expressions.contains(&name)) {
             evaluate_expressions(engine, spec, value, vars)
                 .map(|results| (results, Trust::Untrusted))
         } else {
             engine.evaluate_with_trust(value, vars)
         };
-        let name = argument_name(engine, spec, key, vars);
         match rendered.and_then(|(evaluated, trust)| Ok((name?, evaluated, trust))) {
             Ok((_, evaluated, _)) if evaluated.value == crate::template::OMIT => {}
             Ok((name, EvaluatedValue { value, secret }, trust)) => {
@@ -149,7 +149,7 @@ pub fn prepare(
     Ok(input)
 }
 
-/// Returns the name of the argument `key`. Playbooks may also template variable names:
+/// Returns the name of the argument `key`. It may be a template:
 /// `"port_{{ item }}": 80`.
 fn argument_name(
     engine: &Engine,
@@ -157,13 +157,21 @@ fn argument_name(
     key: &str,
     vars: &Vars,
 ) -> Result<String, TemplateError> {
-    let (name, trust) = if spec.any_key && key.contains("{{") {
-        let (name, trust) = engine.evaluate_with_trust(&key.into(), vars)?;
-        (name.value.as_str().map_or_else(|| name.value.to_string(), str::to_owned), trust)
-    } else {
-        (key.to_owned(), Trust::Trusted)
-    };
+    if !key.contains("{{") {
+        return Ok(key.to_owned());
+    }
+    let (name, trust) = engine.evaluate_with_trust(&key.into(), vars)?;
+    let name = plain_text(&name.value);
     if trust == Trust::Untrusted {
+        if spec.name != "set_fact" {
+            let message = "the name comes from untrusted data, such as a host's output; write it \
+                           in the task";
+            return Err(TemplateError {
+                kind: ErrorKind::Other,
+                line: None,
+                message: message.into(),
+            });
+        }
         check_untrusted_name(spec, &name)?;
     }
     Ok(name)

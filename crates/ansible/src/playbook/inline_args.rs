@@ -17,24 +17,19 @@ const COMMAND_ARGS: &[&str] = &[
 
 /// The inline arguments and the rest of a line.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct InlineArgs {
-    pub(super) args: Vec<(String, String)>,
-    pub(super) rest: String,
+pub(crate) struct InlineArgs {
+    pub(crate) args: Vec<(String, String)>,
+    pub(crate) rest: String,
 }
 
 /// Extracts the `key=value` pairs from `text`. With `is_command`, only the arguments in
 /// `COMMAND_ARGS` are extracted.
-pub(super) fn read(text: &str, is_command: bool) -> Result<InlineArgs, &'static str> {
+pub(crate) fn read(text: &str, is_command: bool) -> Result<InlineArgs, &'static str> {
     let mut line = InlineArgs::default();
     let mut from = 0;
     for word in split(text)? {
-        let Some((key, value)) = text.get(word.clone()).and_then(|word| word.split_once('='))
-        else {
-            continue;
-        };
-        let is_name = !key.is_empty()
-            && key.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '-' | '.'));
-        if !is_name || (is_command && !COMMAND_ARGS.contains(&key)) {
+        let Some((key, value)) = text.get(word.clone()).and_then(split_pair) else { continue };
+        if is_command && !COMMAND_ARGS.contains(&key) {
             continue;
         }
         line.args.push((key.to_owned(), unquoted(&unescaped(value))));
@@ -44,6 +39,20 @@ pub(super) fn read(text: &str, is_command: bool) -> Result<InlineArgs, &'static 
     line.rest.push_str(text.get(from..).unwrap_or_default());
     line.rest = line.rest.trim().to_owned();
     Ok(line)
+}
+
+/// Splits `key=value`. The key consists of the characters of a name, and of templates.
+fn split_pair(word: &str) -> Option<(&str, &str)> {
+    let mut rest = word;
+    loop {
+        rest = rest.trim_start_matches(|c: char| c.is_alphanumeric() || "_-.".contains(c));
+        match rest.strip_prefix("{{") {
+            Some(template) => rest = template.split_once("}}")?.1,
+            None => break,
+        }
+    }
+    let key = word.strip_suffix(rest).filter(|key| !key.is_empty())?;
+    Some((key, rest.strip_prefix('=')?))
 }
 
 /// Splits a line into its first word and the rest.
@@ -104,25 +113,43 @@ fn unquoted(text: &str) -> String {
     inner.unwrap_or(text).to_owned()
 }
 
-/// Decodes escapes such as `\n` and `\t` in `text`.
+/// Decodes Python's escapes, such as `\n` and `\x41`, in `text`. Other backslashes are kept.
 fn unescaped(text: &str) -> String {
     let mut unescaped = String::with_capacity(text.len());
-    let mut chars = text.chars();
-    while let Some(c) = chars.next() {
-        if c != '\\' {
-            unescaped.push(c);
-            continue;
-        }
-        match chars.next() {
-            Some('n') => unescaped.push('\n'),
-            Some('t') => unescaped.push('\t'),
-            Some('r') => unescaped.push('\r'),
-            Some(quoted @ ('\\' | '\'' | '"')) => unescaped.push(quoted),
-            Some(other) => unescaped.extend(['\\', other]),
-            None => unescaped.push('\\'),
-        }
+    let mut rest = text;
+    while let Some((before, escape)) = rest.split_once('\\') {
+        let (character, after) = decode_escape(escape).unwrap_or(('\\', escape));
+        unescaped.push_str(before);
+        unescaped.push(character);
+        rest = after;
     }
-    unescaped
+    unescaped + rest
+}
+
+/// Decodes the escape at the start of `text`, which follows a backslash, and returns the rest.
+fn decode_escape(text: &str) -> Option<(char, &str)> {
+    let mut chars = text.chars();
+    let (letter, rest) = (chars.next()?, chars.as_str());
+    let code_point = |digit_count: usize| {
+        let (digits, rest) = rest.split_at_checked(digit_count)?;
+        let code = digits.chars().try_fold(0, |code, c| Some(code * 16 + c.to_digit(16)?))?;
+        Some((char::from_u32(code)?, rest))
+    };
+    let character = match letter {
+        'x' => return code_point(2),
+        'u' => return code_point(4),
+        'U' => return code_point(8),
+        'a' => '\x07',
+        'b' => '\x08',
+        'f' => '\x0c',
+        'n' => '\n',
+        'r' => '\r',
+        't' => '\t',
+        'v' => '\x0b',
+        '\\' | '\'' | '"' => letter,
+        _ => return None,
+    };
+    Some((character, rest))
 }
 
 #[cfg(test)]
@@ -132,7 +159,10 @@ mod tests {
     #[test]
     fn arguments_and_a_command_share_a_line() {
         type Case<'a> = (&'a str, bool, &'a [(&'a str, &'a str)], &'a str);
-        let table: [Case<'_>; 6] = [
+        let table: [Case<'_>; 9] = [
+            ("a_{{ n | f(x=1) }}=v", false, &[("a_{{ n | f(x=1) }}", "v")], ""),
+            ("{{ a | combine(x=1) }}", false, &[], "{{ a | combine(x=1) }}"),
+            (r"a=\b\x41\u00e9\U0001F600\x4\d\\n", false, &[("a", "\x08Aé😀\\x4\\d\\n")], ""),
             ("src=a dest=\"/b c\"", false, &[("src", "a"), ("dest", "/b c")], ""),
             (
                 "path={{ a | default('x y') }}/b",

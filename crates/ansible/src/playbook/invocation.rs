@@ -1,13 +1,15 @@
 //! Parses the module and arguments of a task, in all of Ansible's syntaxes.
 
-use k3sup_rs_core::yaml::{Entry, Node, SourcePosition, Value};
+use k3sup_rs_core::yaml::{Entry, Node, SourceDiagnostic, SourcePosition, Value};
 use serde_json::{Map, Value as Json};
 
+use super::deferred::{ErrorOrigin, uses};
 use super::task::TaskParser;
-use super::types::{Loop, Task};
+use super::types::{Loop, SpannedText, Task};
 use super::value::{DiagnosticCollector, has_template, is_variable_name};
 use super::{inline_args, keys};
 use crate::modules::{self, ModuleSpec};
+use crate::plan::{RAW_PARAMS, check_become_method, missing_arguments};
 
 /// Modules whose free-form argument is a command.
 const COMMANDS: &[&str] = &["command", "shell", "script", "raw"];
@@ -15,6 +17,10 @@ const COMMANDS: &[&str] = &["command", "shell", "script", "raw"];
 /// Modules that Ansible partly implements as action plugins on the control node.
 const ACTION_PLUGINS: &[&str] =
     &["assemble", "copy", "fetch", "script", "synchronize", "template", "unarchive", "uri"];
+
+/// Modules whose arguments Ansible validates while it reads the playbook.
+const STRUCTURAL: &[&str] =
+    &["import_role", "import_tasks", "include_role", "include_tasks", "meta"];
 
 /// The module that a task invokes, with its raw arguments.
 pub(super) struct ModuleInvocation {
@@ -49,6 +55,19 @@ impl ModuleDefaults {
 
     fn for_module(&self, module: &ModuleSpec) -> Option<&Map<String, Json>> {
         self.0.iter().find(|(name, _)| *name == module.name).map(|(_, args)| args)
+    }
+}
+
+impl DiagnosticCollector {
+    /// Parses `become_method`. An unsupported method fails only the tasks that use it.
+    pub(super) fn become_method(&mut self, entry: &Entry) -> SpannedText {
+        let method = self.text(&entry.key, &entry.value);
+        if let Err(reason) = check_become_method(&method.text)
+            && !has_template(&method.text)
+        {
+            self.defer(method.mark.finding(reason));
+        }
+        method
     }
 }
 
@@ -119,161 +138,148 @@ impl TaskParser<'_> {
         None
     }
 
-    /// Parses the module's arguments from a mapping or a line, plus the task's `args` keyword
-    /// (`args_entry`), on top of the module defaults. A template that supplies the arguments as a
-    /// mapping is stored in `more_args`, and required arguments are then not checked here.
+    /// Parses the module's arguments from a mapping or a line. They override the task's `args`
+    /// keyword (`args_entry`), which overrides the module defaults. A template that supplies the
+    /// arguments as a mapping is stored in `more_args`.
     pub(super) fn args(
         &mut self,
         task: &mut Task,
         invocation: &ModuleInvocation,
         args_entry: Option<&Entry>,
     ) {
-        self.prefer_python_module(task, invocation, args_entry);
-        let spec = task.module;
+        let deferred_count = self.diagnostics.deferred.len();
         // The innermost defaults for the module replace all outer ones.
         if let Some(defaults) =
-            self.module_defaults.iter().rev().find_map(|scope| scope.for_module(spec))
+            self.module_defaults.iter().rev().find_map(|scope| scope.for_module(task.module))
         {
             task.args.extend(defaults.clone());
         }
+        let mut entries = Vec::new();
+        match args_entry.map(|args_entry| &args_entry.value) {
+            Some(node) if node.as_str().is_some_and(has_template) => {
+                task.more_args = Some(self.diagnostics.text("args", node));
+            }
+            Some(node) if !node.is_null() => {
+                entries.extend_from_slice(self.diagnostics.map(node, "`args`"));
+            }
+            _ => {}
+        }
         match &invocation.args.value {
-            Value::Map(entries) => self.add_args(task, entries),
+            Value::Map(own_entries) => entries.extend_from_slice(own_entries),
             Value::Null => {}
-            Value::String(text) => self.parse_inline_args(task, invocation, text),
-            Value::Int(_) if spec.free_form.is_some() => {
-                let text = self.diagnostics.text(&invocation.name, &invocation.args).text;
-                self.set_free_form_arg(task, invocation, text);
+            Value::String(text) => entries.extend(self.inline_entries(task, invocation, text)),
+            Value::Int(number) if task.module.free_form.is_some() => {
+                entries.extend(self.inline_entries(task, invocation, &number.to_string()));
             }
-            _ => self.report_not_a_mapping(invocation),
+            _ => self.diagnostics.add(not_a_mapping(invocation)),
         }
-        match args_entry.map(|args_entry| (&args_entry.value.value, args_entry)) {
-            Some((Value::String(text), args_entry)) if has_template(text) => {
-                task.more_args = Some(self.diagnostics.text("args", &args_entry.value));
-            }
-            Some((_, args_entry)) => {
-                let entries = self.diagnostics.map(&args_entry.value, "`args`");
-                self.add_args(task, entries);
-            }
-            None => {}
+        self.prefer_python_module(task, &entries);
+        let error_count = self.diagnostics.diagnostics.len();
+        self.add_args(task, invocation, &entries);
+        let origin = ErrorOrigin::Arguments(task.mark.clone());
+        if !STRUCTURAL.contains(&task.module.name) {
+            self.diagnostics.defer_since(error_count, &origin);
         }
-        for key in spec.required.iter().filter(|_| task.more_args.is_none()) {
-            let choices: Vec<&str> = key.split('|').collect();
-            if !choices.iter().any(|key| task.args.contains_key(*key)) {
-                self.diagnostics.add(invocation.mark.finding(format!(
-                    "`{}` needs `{}`",
-                    invocation.name,
-                    choices.join("` or `")
-                )));
-            }
-        }
+        self.diagnostics.attribute_deferred(deferred_count, &origin);
     }
 
     /// Switches to Ansible's Python module if it supports an argument that the built-in module
     /// lacks.
-    fn prefer_python_module(
-        &self,
-        task: &mut Task,
-        invocation: &ModuleInvocation,
-        args_entry: Option<&Entry>,
-    ) {
-        let args = [Some(&invocation.args), args_entry.map(|args_entry| &args_entry.value)];
-        let entries = args.into_iter().flatten().filter_map(|node| match &node.value {
-            Value::Map(entries) => Some(entries),
-            _ => None,
-        });
+    fn prefer_python_module(&self, task: &mut Task, entries: &[Entry]) {
         let spec = task.module;
-        let unknown = |key: &str| !spec.any_key && !spec.keys.contains(&key);
-        let mut unknown = entries.flatten().filter(|entry| unknown(&entry.key)).peekable();
-        if unknown.peek().is_none() || ACTION_PLUGINS.contains(&spec.name) {
+        let names = task.args.keys().map(String::as_str).chain(entries.iter().map(|it| &*it.key));
+        let is_unknown = |key: &&str| !spec.any_key && !spec.keys.contains(key);
+        let unknown: Vec<&str> = names.filter(is_unknown).collect();
+        if unknown.is_empty() || ACTION_PLUGINS.contains(&spec.name) {
             return;
         }
         let Ok(source) = self.source.module(spec.name, &self.location) else { return };
         // The module's documentation has a line for each argument.
         let documented = |key: &str| source.lines().any(|line| line.trim() == format!("{key}:"));
-        if unknown.all(|entry| documented(&entry.key)) {
+        if unknown.into_iter().all(documented) {
             task.module = modules::external_module(spec.name);
         }
     }
 
-    /// Parses arguments given as a single line.
-    fn parse_inline_args(&mut self, task: &mut Task, invocation: &ModuleInvocation, text: &str) {
-        let command = COMMANDS.contains(&task.module.name);
-        let line = match inline_args::read(text, command) {
+    /// Parses arguments given as a single line. Besides `key=value` pairs, it may have a free-form
+    /// argument, or a template that supplies more arguments.
+    fn inline_entries(
+        &mut self,
+        task: &mut Task,
+        invocation: &ModuleInvocation,
+        text: &str,
+    ) -> Vec<Entry> {
+        let spec = task.module;
+        let is_command = COMMANDS.contains(&spec.name);
+        let inline_args::InlineArgs { mut args, rest } = match inline_args::read(text, is_command) {
             Ok(line) => line,
             // A shell has its own quoting rules.
-            Err(_) if command => {
-                inline_args::InlineArgs { args: Vec::new(), rest: text.to_owned() }
+            Err(_) if is_command => inline_args::InlineArgs::default(),
+            Err(reason) => {
+                self.diagnostics.add(invocation.args.finding(reason));
+                return Vec::new();
             }
-            Err(reason) => return self.diagnostics.add(invocation.args.finding(reason)),
         };
-        if line.args.is_empty() {
-            return self.parse_bare_line(task, invocation, text);
-        }
-        if !line.rest.is_empty() {
-            self.parse_bare_line(task, invocation, &line.rest);
-        }
         let mark = &invocation.args.mark;
+        let node = |text: String| Node { value: Value::String(text), mark: mark.clone() };
+        // Pass a shell script on unchanged.
+        let line = if spec.name == "shell" { text } else { text.trim_end() };
+        let rest = if args.is_empty() { line.to_owned() } else { rest };
+        match spec.free_form {
+            Some(key) if args.is_empty() || !rest.is_empty() => args.push((key.to_owned(), rest)),
+            _ if rest.is_empty() => {}
+            _ if !has_template(&rest) => args.push((RAW_PARAMS.to_owned(), rest)),
+            _ if task.more_args.is_some() => {
+                let message = "only one of the module's line and `args` can be a template";
+                self.diagnostics.add(mark.finding(message));
+            }
+            _ => task.more_args = Some(self.diagnostics.text(&invocation.name, &node(rest))),
+        }
         let entry = |(key, value): (String, String)| Entry {
             key: key.into(),
             key_mark: mark.clone(),
-            value: Node { value: Value::String(value), mark: mark.clone() },
+            value: node(value),
         };
-        let entries: Vec<Entry> = line.args.into_iter().map(entry).collect();
-        self.add_args(task, &entries);
+        args.into_iter().map(entry).collect()
     }
 
-    /// Parses a line without `key=value` pairs: a free-form argument, or a template that supplies
-    /// all arguments.
-    fn parse_bare_line(&mut self, task: &mut Task, invocation: &ModuleInvocation, text: &str) {
-        if task.module.free_form.is_some() {
-            // Pass a shell script on unchanged.
-            let text = if task.module.name == "shell" { text } else { text.trim_end() };
-            self.set_free_form_arg(task, invocation, text.to_owned());
-        } else if has_template(text) {
-            task.more_args = Some(self.diagnostics.text(&invocation.name, &invocation.args));
-        } else {
-            self.report_not_a_mapping(invocation);
-        }
-    }
-
-    fn set_free_form_arg(&mut self, task: &mut Task, invocation: &ModuleInvocation, text: String) {
-        let node = Node { value: Value::String(text.clone()), mark: invocation.args.mark.clone() };
-        self.diagnostics.check_templates(&node);
-        if let Some(key) = task.module.free_form {
-            task.args.insert(key.to_owned(), Json::String(text));
-        }
-    }
-
-    fn report_not_a_mapping(&mut self, invocation: &ModuleInvocation) {
-        self.diagnostics.add(invocation.args.finding(format!(
-            "the arguments of `{}` must be a mapping, found {}",
-            invocation.name,
-            invocation.args.kind()
-        )));
-    }
-
-    fn add_args(&mut self, task: &mut Task, entries: &[Entry]) {
+    /// Adds `entries` to the arguments of `task`, and reports unknown and missing ones. Unknown
+    /// ones are kept, so that the task fails when it runs.
+    fn add_args(&mut self, task: &mut Task, invocation: &ModuleInvocation, entries: &[Entry]) {
         let spec = task.module;
         for entry in entries {
-            if spec.any_key && is_variable_name(&entry.key) {
-                self.diagnostics.check_templates(&entry.value);
-            } else if spec.any_key && !has_template(&entry.key) {
-                self.diagnostics.add(entry.key_mark.finding(format!(
-                    "`{}` is not a valid variable name: use letters, digits and _, and do \
-                         not start with a digit",
-                    entry.key
-                )));
-                continue;
-            } else if !spec.any_key && !spec.keys.contains(&&*entry.key) {
+            let key = &*entry.key;
+            if has_template(key) || spec.keys.contains(&key) {
+                // The name is valid, or is checked once it is rendered.
+            } else if key == RAW_PARAMS {
+                self.diagnostics.add(not_a_mapping(invocation));
+            } else if !spec.any_key {
                 let description = format!("argument of {}", spec.name);
+                let error_count = self.diagnostics.diagnostics.len();
                 self.diagnostics.unknown_key(entry, &description, spec.keys.iter().copied());
-                continue;
-            } else if spec.expressions.contains(&&*entry.key) {
+                if uses(&entry.value.to_json(), "omit") {
+                    self.diagnostics.defer_since(error_count, &ErrorOrigin::OptionalArgument);
+                }
+            } else if spec.name == "set_fact" && !is_variable_name(key) {
+                self.diagnostics.add(entry.key_mark.finding(format!(
+                    "`{key}` is not a valid variable name: use letters, digits and _, and do not \
+                     start with a digit"
+                )));
+            }
+            if spec.expressions.contains(&key) {
                 self.diagnostics.check_conditions(&entry.value);
             } else {
                 self.diagnostics.check_templates(&entry.value);
             }
-            task.args.insert(entry.key.to_string(), entry.value.to_json());
+            task.args.insert(key.to_owned(), entry.value.to_json());
+        }
+        if task.more_args.is_some() || task.args.keys().any(|key| has_template(key)) {
+            return;
+        }
+        for choices in missing_arguments(spec, &task.args) {
+            let choices = choices.replace('|', "` or `");
+            let message = format!("`{}` needs `{choices}`", invocation.name);
+            self.diagnostics.add(invocation.mark.finding(message));
         }
     }
 
@@ -317,6 +323,14 @@ impl TaskParser<'_> {
         }
         result
     }
+}
+
+fn not_a_mapping(invocation: &ModuleInvocation) -> SourceDiagnostic {
+    invocation.args.finding(format!(
+        "the arguments of `{}` must be a mapping, found {}",
+        invocation.name,
+        invocation.args.kind()
+    ))
 }
 
 fn is_keyword(key: &str) -> bool {

@@ -17,6 +17,7 @@ use serde_json::{Map, Value as Json, json};
 
 use super::items::{LoopIteration, loop_iterations};
 use super::local_actions;
+use super::result_conditions::apply_to_error;
 use crate::cluster::ClusterState;
 use crate::context::RunContext;
 use crate::event::Status;
@@ -101,6 +102,8 @@ pub(crate) struct ItemOutcome {
     pub(crate) facts: BTreeMap<String, Var>,
     /// Whether, in check mode, the result would be known only after applying the change.
     pub(crate) unknown: bool,
+    /// Whether a template could not be rendered. As in Ansible, `failed_when` does not apply then.
+    pub(crate) is_template_error: bool,
 }
 
 impl ItemOutcome {
@@ -119,7 +122,7 @@ impl ItemOutcome {
                 unknown: true,
                 ..Self::new(Status::Unknown, format!("known after earlier changes: {error}"))
             },
-            _ => Self::failed(format!("{mark}: {error}")),
+            _ => Self { is_template_error: true, ..Self::failed(format!("{mark}: {error}")) },
         }
     }
 
@@ -261,8 +264,9 @@ impl TaskContext<'_, '_> {
             };
             user = crate::hosts::login::user(engine, &target_host.fleet, &step.inherited, &vars)
                 .map_err(|error| to_outcome(&error))?;
-            let input = self.build_input(target_host, step, &vars, user.clone())?;
-            local_actions::run_if_local(self.context, step, &vars, input)
+            self.build_input(target_host, step, &vars, user.clone())
+                .and_then(|input| local_actions::run_if_local(self.context, step, &vars, input))
+                .map_err(|outcome| Box::new(apply_to_error(self.context, step, &vars, *outcome)))
         };
         let stage = prepare_stage().unwrap_or_else(ItemStage::Ended);
         (
@@ -363,6 +367,11 @@ impl TaskContext<'_, '_> {
         let environment = &step.inherited.environment;
         let mut input =
             plan::prepare_task(engine, &step.task, environment, vars).map_err(to_outcome)?;
+        plan::check_argument_names(step.task.module, &input.args).map_err(|reason| {
+            let mut outcome = ItemOutcome::failed(format!("{}: {reason}", step.task.mark));
+            outcome.result.insert("msg".to_owned(), reason.into());
+            Box::new(outcome)
+        })?;
         fill_node_defaults(self.cluster, target_host, step, &mut input);
         let diff = step.inherited.diff.as_ref();
         input.diff = keywords::eval_keyword(engine, diff, self.context.options.diff, vars)

@@ -61,8 +61,13 @@ pub(crate) fn apply_result_conditions(
         set_result_flag(&mut outcome, "failed_when_result", failed);
     }
     if let Some(reason) = condition_error {
+        // The condition often fails because the task failed and returned fewer fields.
+        let cause = outcome.message.take().filter(|_| failed);
         failed = true;
-        outcome.message = Some(reason);
+        outcome.message = Some(match cause {
+            Some(cause) => format!("{cause}; {reason}"),
+            None => reason,
+        });
     }
     set_result_flag(&mut outcome, "failed", failed);
     outcome.status = match (failed, changed) {
@@ -71,6 +76,21 @@ pub(crate) fn apply_result_conditions(
         (false, false) => Status::Ok,
     };
     outcome
+}
+
+/// Applies the task's conditions to an `outcome` that ended it before it reached the host, such as
+/// an invalid argument or a missing source file.
+pub(crate) fn apply_to_error(
+    context: &RunContext<'_>,
+    step: &TaskStep,
+    vars: &Vars,
+    mut outcome: ItemOutcome,
+) -> ItemOutcome {
+    if outcome.status != Status::Failed || outcome.is_template_error {
+        return outcome;
+    }
+    outcome.result.entry("msg").or_insert_with(|| outcome.message.clone().into());
+    apply_result_conditions(context, step, vars, outcome)
 }
 
 /// Returns `vars` extended with the facts and registered result of `outcome`.

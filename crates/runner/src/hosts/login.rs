@@ -2,10 +2,10 @@
 //! variables from plays, tasks and `set_fact`.
 
 use k3sup_rs_ansible::inventory::CONNECTION_VARIABLES;
-use k3sup_rs_ansible::plan::keywords;
+use k3sup_rs_ansible::plan::{check_become_method, keywords};
 use k3sup_rs_ansible::playbook::program::TaskStep;
 use k3sup_rs_ansible::playbook::{Inherited, Play, VarLayer};
-use k3sup_rs_ansible::template::{Engine, TemplateError, Var, Vars};
+use k3sup_rs_ansible::template::{Engine, ErrorKind, TemplateError, Var, Vars};
 use serde_json::Value as Json;
 
 use super::fleet::FleetHost;
@@ -59,7 +59,8 @@ fn login(engine: &Engine, host: &FleetHost, inherited: &Inherited, vars: &Vars) 
         ("connection", text(inherited.connection.as_ref())),
         (
             "become_method",
-            text(inherited.become_method.as_ref()).filter(|it| !it.ends_with("sudo")),
+            text(inherited.become_method.as_ref())
+                .filter(|it| !it.ends_with("sudo") && check_become_method(it).is_ok()),
         ),
     ];
     let mut login = VarLayer::new();
@@ -114,6 +115,16 @@ pub(crate) fn user(
     };
     if !becomes {
         return Ok(None);
+    }
+    if host.vars.get("ansible_become_method").is_none()
+        && value("ansible_become_method")?.is_none()
+        && let Some(method) = keywords::text(engine, inherited.become_method.as_ref(), vars)?
+    {
+        check_become_method(&method).map_err(|message| TemplateError {
+            kind: ErrorKind::Other,
+            line: None,
+            message,
+        })?;
     }
     let user = match value("ansible_become_user")? {
         Some(Json::String(user)) => Some(user),
