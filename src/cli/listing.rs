@@ -7,7 +7,7 @@ use std::path::Path;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_runner::reach::fleet;
-use k3sup_rs_runner::{ListedPlay, Options, list};
+use k3sup_rs_runner::{ListedPlay, Options, inspect_run, list};
 
 use super::output::{self, Format};
 use super::playbook::RunArgs;
@@ -46,7 +46,13 @@ impl Listing {
         };
         let context = args.context();
         let fleet = fleet(&context.inventory_for(Purpose::Own)?, Secret::default());
-        let plays = list(&context.library(Purpose::Own), name, &fleet, &options)?;
+        let library = context.library(Purpose::Own);
+        if self.syntax_check {
+            for warning in inspect_run(&library, name, &fleet, &options)? {
+                output::error(&format!("warning: {warning}"));
+            }
+        }
+        let plays = list(&library, name, &fleet, &options)?;
         if args.output == Format::Json {
             return output::json(&plays);
         }

@@ -8,7 +8,7 @@ use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_runner::event::{Event, EventSink};
 use k3sup_rs_runner::reach::{InventoryConnector, ProgressCallback, fleet};
-use k3sup_rs_runner::{Job, Options, RunSummary, execute, inspect};
+use k3sup_rs_runner::{Job, Options, RunSummary, execute, inspect_run};
 use k3sup_rs_ssh::Progress;
 use parking_lot::Mutex;
 
@@ -131,7 +131,8 @@ impl<'a> PlaybookRun<'a> {
             library = library.with_playbook(name, text);
         }
         // Validate first: a run that cannot start must not even create a token.
-        inspect(&library, name, &fleet(&inventory, Secret::default()), options.limit.as_deref())?;
+        let hosts = fleet(&inventory, Secret::default());
+        let warnings = inspect_run(&library, name, &hosts, &runner_options(&start))?;
         if purpose == Purpose::Up {
             require_servers(&inventory)?;
             snapshot::settings(&inventory)?;
@@ -141,6 +142,9 @@ impl<'a> PlaybookRun<'a> {
         let mut sink = SharedSink { sink, listener };
         for warning in &inventory.warnings {
             sink.event(&Event::Warning { message: warning.to_string() });
+        }
+        for message in warnings {
+            sink.event(&Event::Warning { message });
         }
         let connector = InventoryConnector::new(
             &inventory,

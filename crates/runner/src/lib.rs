@@ -58,7 +58,7 @@ pub use hosts::fleet::{Fleet, FleetHost};
 use hosts::host::HostRun;
 pub use hosts::lock::OperationLock;
 use hosts::lock::RunLock;
-pub use inspect::inspect;
+pub use inspect::{inspect, inspect_run};
 pub use journal::{Journal, JournalFooter, JournalHeader};
 use k3sup_rs_ansible::playbook::program::{PlayProgram, TaskStep};
 use k3sup_rs_ansible::playbook::{Inherited, Playbook, Setting, VarLayer};
@@ -188,7 +188,7 @@ pub fn execute<'a>(
 async fn run(job: Job<'_>, sink: &mut dyn EventSink) -> Result<RunSummary, Failure> {
     let started_at = Instant::now();
     let (library_file, mut playbook) =
-        inspect::read(&job.library, job.fleet.distribution, job.playbook)?;
+        inspect::read(&job.library, job.fleet.distribution, job.playbook, &job.options)?;
     job.options.plays.apply_to(&mut playbook);
     inspect::check_start_task(&playbook, &job.options)?;
     let name = job.playbook.to_owned();

@@ -9,7 +9,7 @@ use k3sup_rs_ansible::template::{Engine, Vars};
 use k3sup_rs_core::error::Failure;
 use serde::Serialize;
 
-use super::inspect::{inspect, limited_hosts, read};
+use super::inspect::{inspect_run, limited_hosts, read};
 use super::{Fleet, Library, Options};
 use crate::execution::play_setup::select;
 
@@ -49,7 +49,7 @@ pub fn list(
     options: &Options,
 ) -> Result<Vec<ListedPlay>, Failure> {
     let limit = options.limit.as_deref();
-    inspect(library, playbook, fleet, limit)?;
+    inspect_run(library, playbook, fleet, options)?;
     let limited: BTreeSet<String> = limited_hosts(fleet, limit, true)?.into_iter().collect();
     let engine = Engine::new();
     let list_play = |play: &Play| {
@@ -69,5 +69,10 @@ pub fn list(
         let tags = play.inherited.tags.iter().cloned().collect();
         ListedPlay { name: play.name.clone(), pattern, hosts, tags, tasks: tasks.collect() }
     };
-    Ok(read(library, fleet.distribution, playbook)?.1.plays.iter().map(list_play).collect())
+    Ok(read(library, fleet.distribution, playbook, options)?
+        .1
+        .plays
+        .iter()
+        .map(list_play)
+        .collect())
 }

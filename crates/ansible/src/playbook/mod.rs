@@ -8,9 +8,10 @@
 //! behaviour.
 
 mod arguments;
+mod deferred;
 mod include;
 mod inherited;
-mod inline_args;
+pub(crate) mod inline_args;
 mod invocation;
 mod keys;
 mod location;
@@ -25,16 +26,18 @@ mod types;
 mod value;
 
 pub use arguments::check_arguments;
+pub use deferred::{DeferredError, UnguardedTask};
 pub use include::expand_include;
 pub use inherited::Inherited;
 pub use location::{PlaybookRole, TaskLocation, VarLayer};
-pub use parse::parse;
+pub use parse::{parse, parse_deferring};
 pub use role_files::{layer, read_vars};
 pub use source::{PlaybookSource, SourceFile};
 pub use types::{
     Block, DynamicInclude, HostOrder, IncludeSource, IncludedTasks, Loop, Play, Playbook, Setting,
     SpannedText, Task, TaskItem, VarsPrompt, WaveSize,
 };
+pub(crate) use value::is_variable_name;
 
 #[cfg(test)]
 mod tests;

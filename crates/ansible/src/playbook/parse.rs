@@ -5,6 +5,7 @@ use std::sync::Arc;
 use k3sup_rs_core::yaml::{Entry, Node, SourceDiagnostic, SourcePosition, Value};
 use serde_json::Map;
 
+use super::deferred::DeferredError;
 use super::inherited::Inherited;
 use super::location::{TaskLocation, join};
 use super::play::play;
@@ -16,24 +17,42 @@ use super::value::has_template;
 /// The maximum nesting depth of playbook imports.
 const IMPORT_DEPTH_MAX: usize = 16;
 
-/// Parses the playbook `file` and all its imports, reporting all errors.
+/// Parses the playbook `file` and all its imports, reporting all errors. An error that Ansible
+/// raises when a task runs is reported only if the task is certain to fail with it.
 pub fn parse(
     file: &SourceFile,
     source: &dyn PlaybookSource,
 ) -> Result<Playbook, Vec<SourceDiagnostic>> {
-    let mut parser = PlaybookParser { source, diagnostics: Vec::new(), depth: 0 };
+    let (playbook, mut errors) = parse_deferring(file, source)?;
+    let tasks = playbook.unguarded_tasks(&|tags| !tags.iter().any(|tag| tag == "never"));
+    errors.retain(|error| tasks.iter().any(|task| task.fails_with(error)));
+    if errors.is_empty() {
+        Ok(playbook)
+    } else {
+        Err(errors.into_iter().map(|error| error.diagnostic).collect())
+    }
+}
+
+/// Like [`parse`], but returns the errors that tasks raise when they run with the playbook.
+pub fn parse_deferring(
+    file: &SourceFile,
+    source: &dyn PlaybookSource,
+) -> Result<(Playbook, Vec<DeferredError>), Vec<SourceDiagnostic>> {
+    let mut parser =
+        PlaybookParser { source, diagnostics: Vec::new(), deferred: Vec::new(), depth: 0 };
     let plays = parser.parse_plays(file);
     if parser.diagnostics.is_empty() {
-        Ok(Playbook { file: file.name.clone(), plays })
-    } else {
-        Err(parser.diagnostics)
+        return Ok((Playbook { file: file.name.clone(), plays }, parser.deferred));
     }
+    parser.diagnostics.extend(parser.deferred.into_iter().map(|error| error.diagnostic));
+    Err(parser.diagnostics)
 }
 
 /// Parses playbooks and follows their imports.
 struct PlaybookParser<'a> {
     source: &'a dyn PlaybookSource,
     diagnostics: Vec<SourceDiagnostic>,
+    deferred: Vec<DeferredError>,
     depth: usize,
 }
 
@@ -80,6 +99,7 @@ impl PlaybookParser<'_> {
         let mut parser = TaskParser::new(self.source, Arc::clone(location));
         let play = play(&mut parser, node);
         self.diagnostics.extend(parser.diagnostics.diagnostics);
+        self.deferred.extend(parser.diagnostics.deferred);
         vec![play]
     }
 
@@ -105,6 +125,7 @@ impl PlaybookParser<'_> {
         let name = parser.diagnostics.text("import_playbook", &import.value).text;
         let name = name.replace("{{ playbook_dir }}", ".").replace("{{playbook_dir}}", ".");
         self.diagnostics.extend(parser.diagnostics.diagnostics);
+        self.deferred.extend(parser.diagnostics.deferred);
         let file = if has_template(&name) {
             Err("the name of an imported playbook must not be a template".to_owned())
         } else if self.depth >= IMPORT_DEPTH_MAX {

@@ -258,21 +258,10 @@ impl<'a> TaskParser<'a> {
             "any_errors_fatal" => into.any_errors_fatal = Some(diagnostics.flag(entry)),
             "port" => into.port = Some(diagnostics.count(entry)),
             "timeout" => into.timeout = Some(diagnostics.count(entry)),
-            "become_method" if entry.value.as_str().is_some_and(is_become_method) => {
-                into.become_method = text(diagnostics);
-            }
-            "become_method" => {
-                let message = "become_method must be `sudo` or `doas`";
-                diagnostics.add(entry.value.finding(message));
-            }
+            "become_method" => into.become_method = Some(diagnostics.become_method(entry)),
             // `module_defaults` and `collections` are parsed when their scope starts. The rest
             // configure programs that only Ansible runs.
             _ => {}
         }
     }
-}
-
-/// Returns whether `text` is a supported become method or a template.
-fn is_become_method(text: &str) -> bool {
-    text.contains("{{") || matches!(text.rsplit('.').next(), Some("sudo" | "doas"))
 }

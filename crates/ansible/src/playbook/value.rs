@@ -3,6 +3,7 @@
 use k3sup_rs_core::yaml::{Entry, Node, SourceDiagnostic, SourcePosition, Value, did_you_mean};
 use serde_json::{Map, Value as Json};
 
+use super::deferred::{DeferredError, ErrorOrigin};
 use super::types::{Setting, SpannedText};
 use crate::template::{Engine, TemplateError};
 
@@ -11,6 +12,8 @@ use crate::template::{Engine, TemplateError};
 #[derive(Default)]
 pub(super) struct DiagnosticCollector {
     pub(super) diagnostics: Vec<SourceDiagnostic>,
+    /// The errors that Ansible raises only when a task runs.
+    pub(super) deferred: Vec<DeferredError>,
     engine: Engine,
 }
 
@@ -44,13 +47,13 @@ impl DiagnosticCollector {
 
     fn check_template(&mut self, text: &str, mark: &SourcePosition) {
         if let Err(error) = self.engine.check_text(text) {
-            self.add(syntax_diagnostic("template", text, mark, &error));
+            self.defer(syntax_diagnostic("template", text, mark, &error));
         }
     }
 
     fn check_condition(&mut self, text: &str, mark: &SourcePosition) {
         if let Err(error) = self.engine.check_condition(text) {
-            self.add(syntax_diagnostic("condition", text, mark, &error));
+            self.defer(syntax_diagnostic("condition", text, mark, &error));
         }
     }
 
@@ -212,7 +215,9 @@ impl DiagnosticCollector {
     fn collect_vars(&mut self, node: &Node, description: &str, vars: &mut Map<String, Json>) {
         for entry in self.map(node, &format!("`{description}`")) {
             if is_variable_name(&entry.key) {
+                let count = self.deferred.len();
                 self.check_templates(&entry.value);
+                self.attribute_deferred(count, &ErrorOrigin::Variable(entry.key.to_string()));
                 vars.insert(entry.key.to_string(), entry.value.to_json());
             } else {
                 self.add(entry.key_mark.finding(format!(
@@ -279,7 +284,7 @@ fn flag(text: &str) -> Option<bool> {
     }
 }
 
-pub(super) fn is_variable_name(text: &str) -> bool {
+pub(crate) fn is_variable_name(text: &str) -> bool {
     let mut chars = text.chars();
     chars.next().is_some_and(|first| first.is_ascii_alphabetic() || first == '_')
         && chars.all(|ch| ch.is_ascii_alphanumeric() || ch == '_')
