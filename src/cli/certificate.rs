@@ -140,11 +140,10 @@ async fn rotate_ca(args: RotateCa) -> Result<(), Failure> {
             "\nThe old CAs are no longer trusted. The CA hash in the token has changed; \
                  to print the new token, run: k3sup-rs token show -i {}\nExisting client \
                  connections stay open until the clients close them or the servers restart.",
-            args.run.inventory.display()
+            args.run.quoted_inventories()
         )),
         CaRotation::NodesRestarted if args.run.output == Format::Text => {
-            let path = args.run.inventory.to_string_lossy();
-            let path = shell_words::quote(&path);
+            let path = args.run.quoted_inventories();
             output::line(&format!(
                 "\nAll nodes have the new CAs. Certificates signed by the old CAs stay \
                      valid until they expire. Next:\n  k3sup-rs kubeconfig -i {path}\n  \

@@ -1,55 +1,93 @@
-//! Adds the inventory of the current directory to a command line that names none.
+//! Adds the configured inventory, or that of the current directory, to a command line that names
+//! none.
 
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use clap::CommandFactory as _;
+use clap::ArgMatches;
 use clap::parser::ValueSource;
 use k3sup_rs_core::error::{ExitCode, Failure};
 
-use super::{Cli, output};
-use crate::ops::inventory_discovery::{Discovery, discover};
+use super::output;
+use crate::ops::ansible_cfg::AnsibleConfig;
+use crate::ops::inventory_discovery::{Discovery, discover, project_config};
 use crate::ops::inventory_source::DEFAULT_INVENTORY;
 
-/// Adds the discovered inventory to `arguments` if the command needs an inventory and none was
-/// specified.
-pub(super) fn with_inventory(mut arguments: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
-    if Path::new(DEFAULT_INVENTORY).exists() {
-        return Ok(arguments);
-    }
-    let Some(discovery) = discover(Path::new("."))? else { return Ok(arguments) };
-    // Invalid arguments are reported when they are parsed again later.
-    let Ok(matches) = Cli::command().try_get_matches_from(&arguments) else { return Ok(arguments) };
-    let (mut depth, mut subcommand) = (0, &matches);
-    let mut is_play = false;
-    while let Some((name, sub_matches)) = subcommand.subcommand() {
-        is_play |= name == "play";
+/// Returns `arguments`, whose parsed form is `matches`, with inventories added, or `None` if there
+/// are none to add.
+pub(super) fn with_inventory(
+    mut arguments: Vec<OsString>,
+    matches: &ArgMatches,
+) -> Result<Option<Vec<OsString>>, Failure> {
+    let is_play = matches.subcommand_name() == Some("play");
+    let (mut depth, mut subcommand) = (0, matches);
+    while let Some((_, sub_matches)) = subcommand.subcommand() {
         (depth, subcommand) = (depth + 1, sub_matches);
     }
-    let needs_inventory = subcommand.ids().any(|id| id == "inventory")
-        && subcommand.value_source("inventory") == Some(ValueSource::DefaultValue);
-    match discovery {
-        _ if !needs_inventory => {}
-        Discovery::One(path) => {
-            if !matches!(subcommand.try_get_one::<bool>("quiet"), Ok(Some(true))) {
-                output::error(&format!("note: using inventory {}", path.display()));
-            }
-            let mut argument = OsString::from("--inventory=");
-            argument.push(path);
-            // Insert after the program name and the subcommands.
-            arguments.insert(depth + 1, argument);
-        }
-        // A playbook may target only the control node.
-        Discovery::Several(_) if is_play => {}
-        Discovery::Several(paths) => {
-            let names: Vec<_> = paths.iter().map(|path| path.display().to_string()).collect();
-            let message = format!("found several inventories: {}", names.join(", "));
-            let hint = format!(
-                "select an inventory, for example with -i {}",
-                names.first().cloned().unwrap_or_default()
-            );
-            return Err(Failure::new(ExitCode::BadInput, message).hint(hint));
-        }
+    if !subcommand.ids().any(|id| id == "inventory") {
+        return Ok(None);
     }
-    Ok(arguments)
+    let is_quiet = matches!(subcommand.try_get_one::<bool>("quiet"), Ok(Some(true)));
+    let note = |message: String| {
+        if !is_quiet {
+            output::error(&format!("note: {message}"));
+        }
+    };
+    let config = if is_play { AnsibleConfig::find()? } else { project_config(Path::new("."))? };
+    let unused = config.access_settings();
+    if !is_play && !unused.is_empty() {
+        note(format!(
+            "only `play` uses the Ansible settings {}; this command logs in as the inventory says",
+            unused.join(", ")
+        ));
+    }
+    if subcommand.value_source("inventory") != Some(ValueSource::DefaultValue) {
+        return Ok(None);
+    }
+    let mut paths = config.inventories();
+    let is_default_file = |path: &PathBuf| {
+        path.canonicalize().ok() == Path::new(DEFAULT_INVENTORY).canonicalize().ok()
+    };
+    // A cluster's own file comes first, because the configuration may be meant for other hosts.
+    if Path::new(DEFAULT_INVENTORY).exists() && (!is_play || paths.is_empty()) {
+        if !paths.iter().all(is_default_file) {
+            note(format!("using {DEFAULT_INVENTORY}, not the configured {}", listed(&paths)));
+        }
+        return Ok(None);
+    }
+    if paths.is_empty() {
+        paths = match discover(Path::new("."))? {
+            None => return Ok(None),
+            Some(Discovery::One(path)) => vec![path],
+            // A playbook may target only the control node.
+            Some(Discovery::Several(paths)) if is_play => {
+                note(format!(
+                    "using none of the inventories {}; select one with -i",
+                    listed(&paths)
+                ));
+                return Ok(None);
+            }
+            Some(Discovery::Several(paths)) => return Err(ambiguous(&paths)),
+        };
+    }
+    note(format!("using inventory {}", listed(&paths)));
+    let options = paths.iter().map(|path| {
+        let mut option = OsString::from("--inventory=");
+        option.push(path);
+        option
+    });
+    // Insert after the program name and the subcommands.
+    let position = depth + 1;
+    arguments.splice(position..position, options);
+    Ok(Some(arguments))
+}
+
+fn listed(paths: &[PathBuf]) -> String {
+    paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ")
+}
+
+fn ambiguous(paths: &[PathBuf]) -> Failure {
+    let first = paths.first().map(|path| path.display().to_string()).unwrap_or_default();
+    Failure::new(ExitCode::BadInput, format!("found several inventories: {}", listed(paths)))
+        .hint(format!("select an inventory, for example with -i {first}"))
 }

@@ -3,9 +3,12 @@
 //! clap supports only one heading for all subcommands, so the groups are rendered into the help
 //! template.
 
+mod tips;
+
 use std::fmt::Write as _;
 
 use clap::Command;
+pub(super) use tips::with_tip;
 
 /// The headings and their commands, in display order.
 const GROUPS: [(&str, &[&str]); 8] = [

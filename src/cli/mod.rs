@@ -194,20 +194,35 @@ pub enum Command {
 
 /// Parses the process's arguments, runs the command and returns the exit code.
 pub fn main() -> u8 {
-    let arguments = match default_inventory::with_inventory(arguments()) {
-        Ok(arguments) => arguments,
-        Err(failure) => return report_result(Err(failure)),
+    let arguments = arguments();
+    let parsed = match parse(&arguments) {
+        Ok(matches) => match default_inventory::with_inventory(arguments, &matches) {
+            Ok(Some(arguments)) => parse(&arguments),
+            Ok(None) => Ok(matches),
+            Err(failure) => return report_result(Err(failure)),
+        },
+        Err(error) => Err(error),
     };
-    match parse(arguments) {
+    let cli = parsed.and_then(|mut matches| {
+        Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut Cli::command()))
+    });
+    match cli {
         Ok(cli) => report_result(run(cli.command)),
         Err(error) => report_usage_error(&error),
     }
 }
 
-/// Like [`Parser::try_parse_from`], with the commands grouped in the help.
-fn parse(arguments: Vec<std::ffi::OsString>) -> Result<Cli, clap::Error> {
-    let mut matches = help::with_groups(Cli::command()).try_get_matches_from(arguments)?;
-    Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut Cli::command()))
+/// Parses `arguments`, with the commands grouped in the help and with tips in errors.
+fn parse(arguments: &[std::ffi::OsString]) -> Result<clap::ArgMatches, clap::Error> {
+    help::with_groups(Cli::command()).try_get_matches_from(arguments).map_err(|error| {
+        let root = Cli::command();
+        let mut command = &root;
+        for name in arguments.iter().skip(1) {
+            let Some(subcommand) = command.find_subcommand(name) else { break };
+            command = subcommand;
+        }
+        help::with_tip(error, command)
+    })
 }
 
 /// Runs the `k3sup-rs-executor` command line and returns its exit code.

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::vault::Vault;
-use k3sup_rs_runner::event::EventSink;
+use k3sup_rs_runner::event::{Event, EventSink, Status};
 use k3sup_rs_runner::reach::LoginOptions;
 
 use super::ansible_cfg::AnsibleConfig;
@@ -66,7 +66,11 @@ impl Observer for Terminal {
             Verbosity::Short { width: output::size().map(|(columns, _)| columns), quiet }
         };
         let live = std::io::stderr().is_terminal() && !quiet;
-        Box::new(TextSink::new(std::io::stdout(), &output_level, detail, live).with_heartbeat())
+        let sink = TextSink::new(std::io::stdout(), &output_level, detail, live).with_heartbeat();
+        let settings =
+            [("DISPLAY_SKIPPED_HOSTS", Status::Skipped), ("default.display_ok_hosts", Status::Ok)];
+        let hidden = settings.into_iter().filter(|(name, _)| !self.ansible.plays.config.flag(name));
+        Box::new(ResultFilter { sink, hidden: hidden.map(|(_, status)| status).collect() })
     }
 
     fn restore_event(&self, event: &RestoreEvent<'_>) -> Result<(), Failure> {
@@ -99,6 +103,32 @@ impl Observer for Terminal {
 
     fn notice(&self, message: &str) -> Result<(), Failure> {
         output::line(message)
+    }
+}
+
+/// Passes on all events except the task results with a `hidden` status.
+struct ResultFilter<S> {
+    sink: S,
+    hidden: Vec<Status>,
+}
+
+impl<S: EventSink> EventSink for ResultFilter<S> {
+    fn event(&mut self, event: &Event) {
+        if !matches!(event, Event::Result(result) if self.hidden.contains(&result.status)) {
+            self.sink.event(event);
+        }
+    }
+
+    fn task_tags(&mut self, tags: &[String]) {
+        self.sink.task_tags(tags);
+    }
+
+    fn aborted(&mut self) {
+        self.sink.aborted();
+    }
+
+    fn ask(&mut self, question: &str, echo: bool) -> Option<String> {
+        self.sink.ask(question, echo)
     }
 }
 

@@ -1,27 +1,36 @@
 //! `k3sup-rs play FILE`: runs a custom playbook with the same engine, modules and checks as `up`.
 
+mod options;
+
 use std::path::{Path, PathBuf};
 
 use k3sup_rs_core::error::{ExitCode, Failure};
 
+pub use self::options::AnsibleOptions;
 use super::playbook::RunArgs;
-use crate::ops::ansible_cfg::AnsibleConfig;
-use crate::ops::inventory_source::DEFAULT_INVENTORY;
 use crate::ops::playbook_run::{PlaybookRun, Purpose};
 
 /// Arguments of `play`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "\
+// Like `ansible-playbook`, accept abbreviated and repeated options.
+#[command(
+    infer_long_args = true,
+    args_override_self = true,
+    after_help = "\
 Examples:
   k3sup-rs play -i inventory.yaml web.yml                  run it like ansible-playbook
   k3sup-rs play -i inventory.yaml web.yml --check --diff   show what would change, and why
 
 Templates and files are looked up next to the playbook and in its templates/ and files/ directories.
 Hosts need only sshd and a POSIX shell, not Python. See docs/guide/playbooks.md for the modules and
-keywords.")]
+keywords."
+)]
 pub struct Args {
     /// Playbook file
     pub playbook: PathBuf,
+    /// Playbooks to run afterwards, unless a host has failed
+    #[arg(value_name = "PLAYBOOK")]
+    pub more_playbooks: Vec<PathBuf>,
     /// User to log in as, unless the inventory or playbook sets one
     #[arg(long, short)]
     pub user: Option<String>,
@@ -38,11 +47,14 @@ pub struct Args {
     #[arg(long)]
     pub force_handlers: bool,
     /// Connection type, unless the inventory or playbook sets one
-    #[arg(long, short, value_parser = ["ssh", "local", "docker", "podman"])]
+    #[arg(long, short, value_parser = ["ssh", "smart", "paramiko", "local", "docker", "podman"])]
     pub connection: Option<String>,
     /// Start at the first task with this name
     #[arg(long, value_name = "NAME")]
     pub start_at_task: Option<String>,
+    /// The other options of `ansible-playbook`
+    #[command(flatten)]
+    pub ansible_options: AnsibleOptions,
     /// Listing options
     #[command(flatten)]
     pub listing: super::listing::Listing,
@@ -52,31 +64,43 @@ pub struct Args {
 }
 
 /// Runs the playbook. `Purpose::Own` marks it as a user's playbook rather than a built-in one.
-pub async fn run(mut args: Args) -> Result<(), Failure> {
+pub async fn run(args: Args) -> Result<(), Failure> {
     let (directory, name) = split_playbook_path(&args.playbook)?;
-    args.run.playbook_dir.get_or_insert(directory);
-    let mut ansible = AnsibleConfig::find()?;
-    ansible.remote_user = args.user.or(ansible.remote_user);
-    ansible.private_key_file = args.private_key.or(ansible.private_key_file);
-    ansible.plays.becomes |= args.becomes;
-    ansible.plays.become_user = args.become_user.or(ansible.plays.become_user);
-    ansible.plays.force_handlers |= args.force_handlers;
-    ansible.plays.connection = args.connection;
-    ansible.plays.start_at = args.start_at_task;
-    if args.run.vault.is_empty() {
-        args.run.vault.vault_password_file.extend(ansible.vault_password_file.clone());
+    for path in &args.more_playbooks {
+        require_same_variable_files(&directory, &split_playbook_path(path)?.0)?;
     }
-    args.run.ansible = ansible;
-    if let Some(inventory) = &args.run.ansible.inventory
-        && args.run.inventory == Path::new(DEFAULT_INVENTORY)
-        && !args.run.inventory.exists()
-    {
-        args.run.inventory.clone_from(inventory);
+    let listing = args.listing;
+    let paths: Vec<PathBuf> =
+        [&args.playbook].into_iter().chain(&args.more_playbooks).cloned().collect();
+    let mut run = options::resolve(args)?;
+    if listing.is_requested() {
+        return paths.iter().try_for_each(|path| {
+            let (directory, name) = split_playbook_path(path)?;
+            let playbook_dir = run.playbook_dir.clone().or(Some(directory));
+            listing.show(&RunArgs { playbook_dir, ..run.clone() }, path, &name)
+        });
     }
-    if args.listing.is_requested() {
-        return args.listing.show(&args.run, &args.playbook, &name);
+    let playbook_dir = run.playbook_dir.get_or_insert(directory.clone());
+    let found = ["", "playbooks"].map(|it| playbook_dir.join(it).join(&name).canonicalize().ok());
+    if found.into_iter().flatten().next() != directory.join(&name).canonicalize().ok() {
+        let message = format!("--playbook-dir does not contain {}", directory.join(name).display());
+        return Err(Failure::new(ExitCode::BadInput, message)
+            .hint("omit the option: `play` looks for files next to the playbook"));
     }
-    PlaybookRun::new(&name, Purpose::Own).run_to_success(&args.run.context()).await.map(drop)
+    PlaybookRun::new(&name, Purpose::Own).run_to_success(&run.context()).await.map(drop)
+}
+
+/// Refuses playbooks whose directories have different `group_vars` or `host_vars`, because a run
+/// reads those only once.
+fn require_same_variable_files(first: &Path, other: &Path) -> Result<(), Failure> {
+    let resolved = |directory: &Path, name| directory.join(name).canonicalize().ok();
+    let mut names = ["group_vars", "host_vars"].into_iter();
+    let Some(name) = names.find(|name| resolved(first, *name) != resolved(other, *name)) else {
+        return Ok(());
+    };
+    let (first, other) = (first.display(), other.display());
+    let message = format!("the playbooks in {first} and {other} do not have the same {name}");
+    Err(Failure::new(ExitCode::BadInput, message).hint("run them with separate commands"))
 }
 
 /// Splits a playbook's path into its directory and file name.

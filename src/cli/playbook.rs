@@ -1,11 +1,14 @@
 //! The arguments of every command that runs a playbook.
 
+mod occurrences;
+
 use std::path::PathBuf;
 
 use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_core::error::Failure;
 use k3sup_rs_runner::reach::LoginOptions;
 
+pub use self::occurrences::Occurrences;
 use super::ansible_cfg::AnsibleConfig;
 use super::observer::Terminal;
 use super::output::{self, Format};
@@ -22,9 +25,12 @@ use crate::ops::{Context, RunOptions};
 /// Arguments of every command that runs a playbook.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct RunArgs {
+    /// Repeated and defaulted options
+    #[command(flatten)]
+    pub occurrences: Occurrences,
     /// Inventory: a file, a directory, an executable, a host list such as `ops@web1,web2`, or `-`
-    /// for standard input
-    #[arg(long, short, env = "K3SUP_INVENTORY", default_value = INVENTORY)]
+    /// for standard input; may be repeated
+    #[arg(long, short, alias = "inventory-file", env = "K3SUP_INVENTORY", default_value = INVENTORY, action = clap::ArgAction::Append)]
     pub inventory: PathBuf,
     /// Limit to hosts matching a pattern, such as `agents`, `server1,server2` or `all:!agent3`
     #[arg(long, short)]
@@ -87,9 +93,15 @@ pub struct RunArgs {
 }
 
 impl RunArgs {
+    /// Returns the text that follows `-i` in a suggested command.
+    pub(super) fn quoted_inventories(&self) -> String {
+        self.context().options.quoted_inventories()
+    }
+
     /// Returns the context for an operation that reports to the terminal.
     pub(super) fn context(&self) -> Context {
         let mut options = RunOptions::new(&self.inventory);
+        options.more_inventories.clone_from(&self.occurrences.more_inventories);
         options.extra_vars.clone_from(&self.extra_vars);
         options.limit.clone_from(&self.limit);
         options.tags.clone_from(&self.tags);
@@ -146,9 +158,5 @@ pub(super) fn print_next_step(run: &RunArgs, message: &str, command: &str) -> Re
     if run.check || run.output != Format::Text {
         return Ok(());
     }
-    let inventory = run.inventory.to_string_lossy();
-    output::line(&format!(
-        "\n{message}\n  k3sup-rs {command} -i {}",
-        shell_words::quote(&inventory)
-    ))
+    output::line(&format!("\n{message}\n  k3sup-rs {command} -i {}", run.quoted_inventories()))
 }

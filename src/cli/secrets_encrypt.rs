@@ -61,8 +61,8 @@ async fn status(args: &Status) -> Result<(), Failure> {
     match args.output {
         Format::Json => output::json(&state),
         Format::Text => {
-            let path = args.target.inventory.to_string_lossy();
-            output::line(&report::secrets_encrypt::text(&state, &shell_words::quote(&path)))
+            let inventories = args.target.context(args.output).options.quoted_inventories();
+            output::line(&report::secrets_encrypt::text(&state, &inventories))
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use k3sup_rs_ansible::inventory::{Inventory, ValidationLevel};
+use k3sup_rs_ansible::inventory::Inventory;
 use k3sup_rs_cluster::view::ClusterView;
 use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_core::yaml;
@@ -10,6 +10,7 @@ use k3sup_rs_runner::reach::LoginOptions;
 
 use super::observer::Terminal;
 use super::output::Format;
+use super::playbook::Occurrences;
 use super::prompt::Passwords;
 use super::vault::VaultArgs;
 #[doc(hidden)]
@@ -23,9 +24,11 @@ use crate::ops::{Context, RunOptions};
 /// Options that select a cluster.
 #[derive(Debug, clap::Args)]
 pub struct Target {
+    #[command(flatten)]
+    occurrences: Occurrences,
     /// Inventory: a file, a directory, an executable, a host list such as `ops@web1,web2`, or `-`
-    /// for standard input
-    #[arg(long, short, env = "K3SUP_INVENTORY", default_value = "inventory.yaml")]
+    /// for standard input; may be repeated
+    #[arg(long, short, alias = "inventory-file", env = "K3SUP_INVENTORY", default_value = "inventory.yaml", action = clap::ArgAction::Append)]
     pub inventory: PathBuf,
     /// Set variables that override the inventory: `key=value`, a mapping or `@file`
     #[arg(long, short = 'e', value_name = "VARS")]
@@ -43,6 +46,7 @@ impl Target {
     /// Returns the context for an operation that reports to the terminal in `format`.
     pub(super) fn context(&self, format: Format) -> Context {
         let mut options = RunOptions::new(&self.inventory);
+        options.more_inventories.clone_from(&self.occurrences.more_inventories);
         options.extra_vars.clone_from(&self.extra_vars);
         options.bin_dir.clone_from(&self.bin_dir);
         let (passwords, vault) = (self.passwords, self.vault.clone());
@@ -56,14 +60,7 @@ impl Target {
 
     /// Reads the cluster's inventory, reporting all of its errors at once.
     pub fn read(&self) -> Result<Inventory, Failure> {
-        let sources = [self.inventory.display().to_string()];
-        super::inventory::read(
-            &sources,
-            &self.extra_vars,
-            &self.vault,
-            None,
-            ValidationLevel::Cluster,
-        )
+        self.context(Format::Text).inventory()
     }
 }
 

@@ -93,7 +93,7 @@ async fn rotate(args: Rotate) -> Result<(), Failure> {
     }
     output::line(&format!(
         "Token rotated. To print the new token: k3sup-rs token show -i {}",
-        args.run.inventory.display()
+        args.run.quoted_inventories()
     ))
 }
 

@@ -53,8 +53,8 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
             bundle::usage_hint(&args.run.inventory, &inventory.cluster_name)?
         }
         Some(ClientCredentials::Kubeconfig(path)) => {
-            let (file, path) = (args.run.inventory.to_string_lossy(), path.to_string_lossy());
-            let (file, path) = (shell_words::quote(&file), shell_words::quote(&path));
+            let (file, path) = (args.run.quoted_inventories(), path.to_string_lossy());
+            let path = shell_words::quote(&path);
             format!(
                 "To inspect and use the cluster:\n  k3sup-rs status -i {file}\n  kubectl \
                      --kubeconfig {path} get nodes\n  k3sup-rs kubeconfig -i {file}    # merge \

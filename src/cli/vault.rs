@@ -66,11 +66,23 @@ fn prompt_password(label: &str) -> Result<Secret, Failure> {
     prompt::new_secret(&format!("vault password ({label})"), false)
 }
 
-/// Reads a password from a file, or from its output if the file is executable, and trims
-/// whitespace.
 fn from_file(path: &Path, label: &str) -> Result<Secret, Failure> {
+    // A program named `*-client` takes the vault ID as an argument.
+    let is_client =
+        path.file_stem().is_some_and(|name| name.to_string_lossy().ends_with("-client"));
+    let arguments = ["--vault-id", label];
+    read_password("vault password", path, if is_client { &arguments } else { &[] })
+}
+
+/// Reads a password from a file, or from its output with `arguments` if the file is executable, and
+/// trims whitespace.
+pub(super) fn read_password(
+    what: &str,
+    path: &Path,
+    arguments: &[&str],
+) -> Result<Secret, Failure> {
     let bad_input = |reason: String| {
-        Failure::new(ExitCode::BadInput, format!("vault password {}: {reason}", path.display()))
+        Failure::new(ExitCode::BadInput, format!("{what} {}: {reason}", path.display()))
     };
     let metadata = path.metadata().map_err(|error| bad_input(error.to_string()))?;
     let bytes = if metadata.permissions().mode() & 0o111 == 0 {
@@ -78,10 +90,7 @@ fn from_file(path: &Path, label: &str) -> Result<Secret, Failure> {
     } else {
         let program = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         let mut command = Command::new(program);
-        // A program named `*-client` takes the vault ID as an argument.
-        if path.file_stem().is_some_and(|name| name.to_string_lossy().ends_with("-client")) {
-            command.args(["--vault-id", label]);
-        }
+        command.args(arguments);
         let output = command.stdin(Stdio::inherit()).stderr(Stdio::inherit()).output();
         let output = output.map_err(|error| {
             bad_input(format!("the file is executable but cannot be run: {error}"))

@@ -32,13 +32,8 @@ pub struct Section<'a> {
 
 impl Dialect {
     /// The syntax of `ansible.cfg`.
-    pub const CONFIG: Self = Self {
-        delimiters: &['='],
-        inline_comment: Some(" ;"),
-        case_sensitive: true,
-        lenient_headers: true,
-        ..Self::LOCAL_FACTS
-    };
+    pub const CONFIG: Self =
+        Self { inline_comment: Some(" ;"), lenient_headers: true, ..Self::LOCAL_FACTS };
 
     /// The syntax of the files in `/etc/ansible/facts.d`.
     pub(crate) const LOCAL_FACTS: Self = Self {
@@ -150,7 +145,7 @@ mod tests {
     #[test]
     fn config_has_inline_comments_and_lenient_headers() {
         let entries = flatten(&Dialect::CONFIG.parse(TEXT));
-        assert_eq!(entries, ["-.top=1", "a.!z=3", "a.Key=v;w", "b.k=2"]);
+        assert_eq!(entries, ["-.top=1", "a.!z=3", "a.key=v;w", "a.host=db", "b.k=2"]);
     }
 
     #[test]

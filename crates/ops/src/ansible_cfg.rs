@@ -1,26 +1,52 @@
-//! Reads `ansible.cfg`: a project's role, collection and inventory paths, and its login settings.
+//! Turns Ansible's configuration into the options of a run: search paths, defaults for plays, and
+//! login settings.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::sync::Arc;
 
-use k3sup_rs_ansible::ini::Dialect;
-use k3sup_rs_ansible::inventory::HostKeys;
+use k3sup_rs_ansible::config::Config;
+use k3sup_rs_ansible::inventory::{HostKeys, resolve_connection};
+use k3sup_rs_ansible::template::{Var, Vars};
 use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::secret::Secret;
 use k3sup_rs_runner::reach::LoginOptions;
 use k3sup_rs_runner::{PlayDefaults, SharedSearchPaths};
 
-/// Ansible's default search path for roles.
-const ROLES: &str = "~/.ansible/roles:/usr/share/ansible/roles:/etc/ansible/roles";
+use crate::inventory_source;
 
-/// Ansible's default search path for collections.
-const COLLECTIONS: &str = "~/.ansible/collections:/usr/share/ansible/collections";
+/// The settings that give connection variables their defaults. Of a variable's aliases, this is the
+/// one with the lowest precedence, so that the inventory overrides it under any name.
+const CONNECTION_SETTINGS: [(&str, &str); 5] = [
+    ("ssh.port", "ansible_ssh_port"),
+    ("ssh.timeout", "ansible_timeout"),
+    ("ssh.ssh_args", "ansible_ssh_args"),
+    ("ssh.ssh_common_args", "ansible_ssh_common_args"),
+    ("ssh.ssh_extra_args", "ansible_ssh_extra_args"),
+];
 
-/// The supported settings of `ansible.cfg` and of Ansible's environment variables.
+/// The other settings that affect how hosts are found and reached.
+const ACCESS_SETTINGS: [&str; 13] = [
+    "ssh.remote_user",
+    "ssh.private_key_file",
+    "ssh.host_key_checking",
+    "sudo.become_pass",
+    "BECOME_PASSWORD_FILE",
+    "CONNECTION_PASSWORD_FILE",
+    "DEFAULT_ASK_PASS",
+    "DEFAULT_BECOME_ASK_PASS",
+    "DEFAULT_BECOME_METHOD",
+    "DEFAULT_TRANSPORT",
+    "DEFAULT_VAULT_IDENTITY_LIST",
+    "INVENTORY_IGNORE_EXTS",
+    "INVENTORY_IGNORE_PATTERNS",
+];
+
+/// The settings of `ansible.cfg` and of Ansible's environment variables.
 #[derive(Clone, Debug, Default)]
 pub struct AnsibleConfig {
-    roles: Vec<String>,
-    collections: Vec<String>,
-    /// The inventory.
+    search_paths: SharedSearchPaths,
+    /// The first of the [inventories](Self::inventories).
     pub inventory: Option<PathBuf>,
     /// A file with a vault password, or a program that prints one.
     pub vault_password_file: Option<PathBuf>,
@@ -30,7 +56,16 @@ pub struct AnsibleConfig {
     pub remote_user: Option<String>,
     /// The private key for hosts whose inventory sets none.
     pub private_key_file: Option<String>,
-    host_key_checking: Option<bool>,
+    /// The login password for hosts whose inventory sets none.
+    pub password: Option<Secret>,
+    /// The privilege escalation password for hosts whose inventory sets none.
+    pub become_password: Option<Secret>,
+    connection_vars: BTreeMap<String, Var>,
+}
+
+/// Returns the sections and keys of `ansible.cfg` that are honoured.
+pub fn honoured_keys() -> impl Iterator<Item = (&'static str, &'static str)> {
+    Config::honoured_keys()
 }
 
 impl AnsibleConfig {
@@ -40,162 +75,164 @@ impl AnsibleConfig {
     /// # Errors
     /// Fails if the file cannot be read.
     pub fn find() -> Result<Self, Failure> {
-        let env_path = std::env::var_os("ANSIBLE_CONFIG").map(PathBuf::from);
-        let local_path = PathBuf::from("ansible.cfg");
-        let candidates = [
-            Some(local_path),
-            Some(expand_home("~/.ansible.cfg")),
-            Some("/etc/ansible/ansible.cfg".into()),
-        ];
-        let path = env_path
-            .into_iter()
-            .chain(candidates.into_iter().flatten())
-            .find(|path| path.is_file());
-        let text = match &path {
-            None => String::new(),
-            Some(path) => std::fs::read_to_string(path).map_err(|error| {
-                let message = format!("cannot read {}: {error}", path.display());
-                Failure::new(ExitCode::BadInput, message)
-            })?,
-        };
-        let directory = path.as_deref().and_then(Path::parent).unwrap_or(Path::new(""));
-        let mut config = Self::read(&text, directory, |name| std::env::var(name).ok());
-        let path = path.and_then(|path| std::path::absolute(path).ok());
-        config.plays.config_file = path.map(|path| path.display().to_string());
-        Ok(config)
+        Config::load().map(Self::new).map_err(|error| inventory_source::failure(&[error]))
     }
 
-    /// Parses `text`, whose paths are relative to `directory`. Environment variables take
-    /// precedence.
-    fn read(text: &str, directory: &Path, environment: impl Fn(&str) -> Option<String>) -> Self {
-        let settings = settings(text);
-        let lookup = |names: &[&str], variable: &str| {
-            let is_from_file = names.iter().find_map(|name| settings.get(*name).cloned());
-            environment(variable).map(|value| (value, false)).or(is_from_file.map(|it| (it, true)))
-        };
-        let resolve_path = |path: &str, is_from_file: bool| {
-            let path = expand_home(path.trim());
-            if is_from_file { directory.join(path) } else { path }
-        };
-        let paths = |names: &[&str], variable: &str, default_paths: &str| {
-            let (text, is_from_file) =
-                lookup(names, variable).unwrap_or((default_paths.to_owned(), false));
-            let paths = text.split(':').filter(|path| !path.trim().is_empty());
-            paths
-                .map(|path| resolve_path(path, is_from_file).to_string_lossy().into_owned())
-                .collect()
-        };
-        let text = |name: &str, variable: &str| lookup(&[name], variable).map(|(text, _)| text);
-        let inventory = lookup(&["defaults.inventory", "defaults.hostfile"], "ANSIBLE_INVENTORY");
-        // Only the first inventory is used; several must be passed with separate -i options.
-        let inventory = inventory.and_then(|(text, is_from_file)| {
-            text.split(',')
-                .find(|path| !path.trim().is_empty())
-                .map(|path| resolve_path(path, is_from_file))
-        });
-        let host_key_checking = text("defaults.host_key_checking", "ANSIBLE_HOST_KEY_CHECKING");
-        let is_enabled =
-            |name: &str, variable: &str| text(name, variable).is_some_and(|text| is_truthy(&text));
-        let vault = lookup(&["defaults.vault_password_file"], "ANSIBLE_VAULT_PASSWORD_FILE");
-        let key = lookup(&["defaults.private_key_file"], "ANSIBLE_PRIVATE_KEY_FILE");
-        Self {
-            roles: paths(&["defaults.roles_path"], "ANSIBLE_ROLES_PATH", ROLES),
-            collections: paths(
-                &["defaults.collections_path", "defaults.collections_paths"],
-                "ANSIBLE_COLLECTIONS_PATH",
-                COLLECTIONS,
-            ),
-            inventory,
-            vault_password_file: vault
-                .map(|(path, is_from_file)| resolve_path(&path, is_from_file)),
+    fn new(config: Config) -> Self {
+        let given = |name: &str| config.set_by(name).and_then(|_| config.value(name));
+        let given_text = |name: &str| config.set_by(name).and_then(|_| config.text(name));
+        let connection_vars = CONNECTION_SETTINGS
+            .iter()
+            .filter_map(|(name, var)| Some(((*var).to_owned(), Var::Plain(given(name)?))))
+            .collect();
+        let file = config.file().and_then(|path| std::path::absolute(path).ok());
+        let mut this = Self {
+            search_paths: SharedSearchPaths {
+                roles: config.list("DEFAULT_ROLES_PATH"),
+                collections: config.list("COLLECTIONS_PATHS"),
+                modules: config.list("DEFAULT_MODULE_PATH"),
+            },
+            inventory: None,
+            vault_password_file: config.text("DEFAULT_VAULT_PASSWORD_FILE").map(PathBuf::from),
+            remote_user: config.text("ssh.remote_user").filter(|user| !user.is_empty()),
+            private_key_file: config.text("ssh.private_key_file"),
+            password: None,
+            become_password: config.text("sudo.become_pass").map(Secret::new),
+            connection_vars,
             plays: PlayDefaults {
-                becomes: is_enabled("privilege_escalation.become", "ANSIBLE_BECOME"),
-                become_user: text("privilege_escalation.become_user", "ANSIBLE_BECOME_USER"),
-                force_handlers: is_enabled("defaults.force_handlers", "ANSIBLE_FORCE_HANDLERS"),
-                managed: settings.get("defaults.ansible_managed").cloned(),
+                becomes: config.flag("DEFAULT_BECOME"),
+                become_user: given_text("sudo.become_user"),
+                become_method: given_text("DEFAULT_BECOME_METHOD"),
+                force_handlers: config.flag("DEFAULT_FORCE_HANDLERS"),
+                connection: given_text("DEFAULT_TRANSPORT")
+                    .filter(|name| !matches!(name.as_str(), "ssh" | "smart" | "paramiko")),
+                managed: given_text("DEFAULT_MANAGED_STR"),
+                config_file: file.map(|path| path.display().to_string()),
+                config: Arc::new(config),
                 ..PlayDefaults::default()
             },
-            remote_user: text("defaults.remote_user", "ANSIBLE_REMOTE_USER"),
-            private_key_file: key.map(|(path, is_from_file)| {
-                resolve_path(&path, is_from_file).to_string_lossy().into_owned()
-            }),
-            // Host key checking is disabled only by an explicit false value.
-            host_key_checking: host_key_checking
-                .map(|text| text.trim().is_empty() || is_truthy(&text)),
-        }
+        };
+        this.inventory = this.inventories().into_iter().next();
+        this
     }
 
-    /// Returns the search paths for roles and collections, in addition to the playbook's own.
+    /// Returns the configured inventories.
+    pub fn inventories(&self) -> Vec<PathBuf> {
+        let (config, name) = (&self.plays.config, "DEFAULT_HOST_LIST");
+        let paths = config.set_by(name).map(|_| config.list(name)).unwrap_or_default();
+        paths.into_iter().map(PathBuf::from).collect()
+    }
+
+    /// Returns the keys and variables with which the user changes how hosts are found and reached.
+    pub fn access_settings(&self) -> Vec<&str> {
+        let (config, defaults) = (&self.plays.config, Config::default());
+        let names = CONNECTION_SETTINGS.map(|(name, _)| name).into_iter().chain(ACCESS_SETTINGS);
+        let changed = names.filter(|name| config.value(name) != defaults.value(name));
+        changed.filter_map(|name| config.set_by(name)).collect()
+    }
+
+    /// Gives the connection variable `name` a value for hosts that do not set it.
+    pub fn set_connection_default(&mut self, name: &str, value: String) {
+        self.connection_vars.insert(name.to_owned(), Var::Plain(value.into()));
+    }
+
+    /// Searches `directories` for modules before the configured ones.
+    pub fn prepend_module_paths(&mut self, directories: impl Iterator<Item = String>) {
+        self.search_paths.modules.splice(..0, directories);
+    }
+
+    /// Validates the settings, and returns warnings about those that have no effect.
+    ///
+    /// # Errors
+    /// Fails if a value is invalid, or is unsupported and could change the outcome on hosts.
+    pub fn check(&self) -> Result<Vec<String>, Failure> {
+        let bad_input = |message: String| Failure::new(ExitCode::BadInput, message);
+        let warnings = self.plays.config.check().map_err(|errors| {
+            bad_input(errors.join("\n")).hint(
+                "change or remove the setting, or name another file in ANSIBLE_CONFIG; see \
+                 docs/reference/ansible-cfg.md",
+            )
+        })?;
+        resolve_connection("localhost", &Vars::new().with(self.connection_vars.clone())).map_err(
+            |reason| {
+                bad_input(format!("invalid default for {reason}"))
+                    .hint("it comes from an option, ansible.cfg or an ANSIBLE_* variable")
+            },
+        )?;
+        Ok(warnings)
+    }
+
+    /// Returns the search paths for roles, collections and modules, in addition to the playbook's
+    /// own.
     pub fn shared(&self) -> SharedSearchPaths {
-        SharedSearchPaths { roles: self.roles.clone(), collections: self.collections.clone() }
+        self.search_paths.clone()
     }
 
     /// Returns `options` with the configured login settings applied.
     pub fn login(&self, options: LoginOptions) -> LoginOptions {
+        let checks_host_keys = self.plays.config.flag("ssh.host_key_checking");
         LoginOptions {
             user: self.remote_user.clone(),
             private_key_file: self.private_key_file.clone(),
-            // Unknown host keys are accepted and recorded unless the user enforces or disables
-            // checking.
-            host_keys: self.host_key_checking.filter(|checks| !checks).map(|_| HostKeys::Off),
+            // Otherwise, unknown host keys are accepted and recorded.
+            host_keys: (!checks_host_keys).then_some(HostKeys::Off),
+            password: options.password.or_else(|| self.password.clone()),
+            become_password: options.become_password.or_else(|| self.become_password.clone()),
+            connection_vars: self.connection_vars.clone(),
             ..options
         }
     }
 }
 
-/// Returns whether a setting is enabled, which is any value that is neither empty nor false.
-fn is_truthy(text: &str) -> bool {
-    !matches!(text.trim().to_ascii_lowercase().as_str(), "false" | "no" | "off" | "0" | "")
-}
-
-/// Parses a file in Ansible's INI format into a map from `section.key` to value.
-fn settings(text: &str) -> BTreeMap<String, String> {
-    let mut settings = BTreeMap::new();
-    for section in Dialect::CONFIG.parse(text) {
-        let name = section.name.unwrap_or_default();
-        for (key, value) in section.entries {
-            settings.insert(format!("{name}.{key}"), value);
-        }
-    }
-    settings
-}
-
-/// Expands a leading `~/` in `path` to the home directory.
-fn expand_home(path: &str) -> PathBuf {
-    let rest = path.strip_prefix("~/").zip(std::env::var_os("HOME"));
-    rest.map_or_else(|| PathBuf::from(path), |(rest, home)| Path::new(&home).join(rest))
-}
-
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
+
+    fn config(text: &str, environment: &[(&str, &str)]) -> AnsibleConfig {
+        let environment = environment.iter().map(|&(name, value)| (name.into(), value.into()));
+        let file = Some("/site/ansible.cfg".into());
+        AnsibleConfig::new(Config::parse(file, text, environment.collect()))
+    }
 
     #[test]
     fn paths_are_relative_to_the_file_and_the_environment_wins() {
         let text = "[defaults]
 inventory = hosts/all.yml ; the whole site
 roles_path = roles:/opt/roles
+collections_path = ignored
 # remote_user = nobody
 remote_user=ops
+private_key_file = key
 host_key_checking = False
 vault_password_file = .pass
 [privilege_escalation]
 become = True
+become_user = app
+become_method = community.general.doas
 [ssh_connection]
 remote_user = other
 ";
-        let environment =
-            |name: &str| (name == "ANSIBLE_COLLECTIONS_PATH").then(|| "/c:here".to_owned());
-        let config = AnsibleConfig::read(text, Path::new("/site"), environment);
+        let config = config(text, &[("ANSIBLE_COLLECTIONS_PATH", "/c:here")]);
         assert_eq!(config.inventory.as_deref(), Some(Path::new("/site/hosts/all.yml")));
         assert_eq!(config.shared().roles, ["/site/roles", "/opt/roles"]);
         assert_eq!(config.shared().collections, ["/c", "here"]);
         assert_eq!(config.vault_password_file.as_deref(), Some(Path::new("/site/.pass")));
         assert!(config.plays.becomes && !config.plays.force_handlers);
+        assert_eq!(config.plays.become_user.as_deref(), Some("app"));
+        assert_eq!(config.plays.become_method.as_deref(), Some("doas"));
         let options = config.login(LoginOptions::default());
+        assert_eq!(options.private_key_file.as_deref(), Some("/site/key"));
         assert_eq!(
             (options.user.as_deref(), options.host_keys),
             (Some("ops"), Some(HostKeys::Off))
         );
+    }
+
+    #[test]
+    fn unsupported_ssh_arguments_are_refused_before_connecting() {
+        let failure = config("[ssh_connection]\nssh_args = -L 1:a:1\n", &[]).check().unwrap_err();
+        assert!(failure.message.contains("`-L` is not supported"), "{failure}");
     }
 }

@@ -1,10 +1,10 @@
 //! The options and the observer that every operation takes.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use k3sup_rs_ansible::inventory::{Inventory, ValidationLevel};
-use k3sup_rs_core::error::Failure;
+use k3sup_rs_core::error::{ExitCode, Failure};
 use k3sup_rs_runner::reach::{InventoryConnector, LoginOptions};
 use k3sup_rs_runner::{Library, PlayDefaults, SharedSearchPaths};
 use parking_lot::Mutex;
@@ -20,6 +20,8 @@ pub struct RunOptions {
     /// The inventory: a file, a directory, a program, a host list such as `ops@web1,web2`, or `-`
     /// for standard input.
     pub inventory: PathBuf,
+    /// Further inventories, which add to the first and override its variables.
+    pub more_inventories: Vec<PathBuf>,
     /// Variables that override the inventory's: `key=value`, a mapping or `@file`.
     pub extra_vars: Vec<String>,
     /// Restricts playbooks to the hosts that match this pattern.
@@ -59,6 +61,7 @@ impl RunOptions {
     pub fn new(inventory: impl Into<PathBuf>) -> Self {
         Self {
             inventory: inventory.into(),
+            more_inventories: Vec::new(),
             extra_vars: Vec::new(),
             limit: None,
             tags: Vec::new(),
@@ -76,6 +79,17 @@ impl RunOptions {
             play_defaults: PlayDefaults::default(),
             search_paths: SharedSearchPaths::default(),
         }
+    }
+
+    /// Returns the text that follows `-i` in a suggested command, such as `a.yml -i 'b c.yml'`.
+    pub fn quoted_inventories(&self) -> String {
+        let quote = |source: &String| shell_words::quote(source).into_owned();
+        self.sources().iter().map(quote).collect::<Vec<_>>().join(" -i ")
+    }
+
+    fn sources(&self) -> Vec<String> {
+        let paths = std::iter::once(&self.inventory).chain(&self.more_inventories);
+        paths.map(|path| path.display().to_string()).collect()
     }
 }
 
@@ -181,21 +195,37 @@ impl Context {
 
     /// Reads the inventory and validates it to the given level.
     pub fn read_inventory(&self, level: ValidationLevel) -> Result<Inventory, Failure> {
-        self.read_sources(&[self.options.inventory.display().to_string()], level)
+        self.read_sources(&self.options.sources(), level)
     }
 
     /// Reads the inventory for a playbook with `purpose`. `Purpose::Own` is a user's playbook,
     /// whose inventory need not describe a cluster.
     pub fn inventory_for(&self, purpose: Purpose) -> Result<Inventory, Failure> {
-        let path = &self.options.inventory;
         match purpose {
-            // A playbook for the control node alone needs no inventory.
-            Purpose::Own if !path.exists() && path == Path::new(DEFAULT_INVENTORY) => {
-                self.read_sources(&[], ValidationLevel::Hosts)
-            }
-            Purpose::Own => self.read_inventory(ValidationLevel::Hosts),
+            Purpose::Own => self.read_sources(&self.existing_sources()?, ValidationLevel::Hosts),
             _ => self.inventory(),
         }
+    }
+
+    /// Returns the inventories without the missing files, because a playbook for the control node
+    /// alone needs none.
+    fn existing_sources(&self) -> Result<Vec<String>, Failure> {
+        let (missing, existing): (Vec<_>, Vec<_>) =
+            self.options.sources().into_iter().partition(|it| inventory_source::is_missing(it));
+        let is_unnamed = existing.is_empty() && missing == [DEFAULT_INVENTORY];
+        let config = &self.options.play_defaults.config;
+        let is_fatal = (existing.is_empty() && config.flag("INVENTORY_UNPARSED_IS_FAILED"))
+            || (!is_unnamed && config.flag("INVENTORY_ANY_UNPARSED_IS_FAILED"));
+        for source in missing {
+            let message = format!("the inventory {source} does not exist");
+            if is_fatal {
+                return Err(Failure::new(ExitCode::BadInput, message).hint("name one with -i"));
+            } else if !is_unnamed {
+                let rest = if existing.is_empty() { "; only localhost is available" } else { "" };
+                self.warning(&format!("warning: {message}{rest}"));
+            }
+        }
+        Ok(existing)
     }
 
     fn read_sources(
@@ -207,7 +237,15 @@ impl Context {
         let playbook_dir =
             self.options.playbook_dir.as_deref().filter(|_| level == ValidationLevel::Hosts);
         let vault = self.observer.vault()?;
-        inventory_source::read(sources, &self.options.extra_vars, vault, playbook_dir, level)
+        let config = &self.options.play_defaults.config;
+        inventory_source::read_with(
+            config,
+            sources,
+            &self.options.extra_vars,
+            vault,
+            playbook_dir,
+            level,
+        )
     }
 
     /// Returns the playbooks and templates available to a playbook with `purpose`.

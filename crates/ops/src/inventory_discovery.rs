@@ -25,17 +25,20 @@ pub enum Discovery {
     Several(Vec<PathBuf>),
 }
 
+/// Returns Ansible's configuration if it is meant for the project in `directory`, the current one:
+/// the directory has an `ansible.cfg`, or the environment names one or an inventory.
+pub fn project_config(directory: &Path) -> Result<AnsibleConfig, Failure> {
+    let env_vars = ["ANSIBLE_CONFIG", "ANSIBLE_INVENTORY"];
+    let is_configured = directory.join("ansible.cfg").is_file()
+        || env_vars.iter().any(|name| std::env::var_os(name).is_some());
+    if is_configured { AnsibleConfig::find() } else { Ok(AnsibleConfig::default()) }
+}
+
 /// Finds the inventory of `directory`: the one that `ansible.cfg` specifies, else the first with a
 /// conventional name.
 pub fn discover(directory: &Path) -> Result<Option<Discovery>, Failure> {
-    let env_vars = ["ANSIBLE_CONFIG", "ANSIBLE_INVENTORY"];
-    if directory.join("ansible.cfg").is_file()
-        || env_vars.iter().any(|name| std::env::var_os(name).is_some())
-    {
-        let configured_path = AnsibleConfig::find()?.inventory.filter(|path| path.exists());
-        if let Some(path) = configured_path {
-            return Ok(Some(Discovery::One(path)));
-        }
+    if let Some(path) = project_config(directory)?.inventory {
+        return Ok(Some(Discovery::One(path)));
     }
     let candidates = inventories(directory);
     let with_stem = |name: &str| {

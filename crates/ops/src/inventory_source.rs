@@ -6,6 +6,7 @@ use std::io::Read as _;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
+use k3sup_rs_ansible::config::Config;
 use k3sup_rs_ansible::inventory::{Inventory, InventoryRequest, ValidationLevel, is_secret_name};
 use k3sup_rs_ansible::template::LookupContext;
 use k3sup_rs_core::error::{ExitCode, Failure};
@@ -39,6 +40,18 @@ pub fn read(
     playbook_dir: Option<&Path>,
     level: ValidationLevel,
 ) -> Result<Inventory, Failure> {
+    read_with(&Arc::default(), sources, extra_vars, vault, playbook_dir, level)
+}
+
+/// Like [`read`], with the settings of `config` for inventory directories.
+pub(crate) fn read_with(
+    config: &Arc<Config>,
+    sources: &[String],
+    extra_vars: &[String],
+    vault: Vault,
+    playbook_dir: Option<&Path>,
+    level: ValidationLevel,
+) -> Result<Inventory, Failure> {
     let machine = ControlMachine::new(vault, playbook_dir.unwrap_or(Path::new(".")));
     let lookup_context: Option<Arc<dyn LookupContext>> = Some(Arc::new(machine));
     let extra = Inventory::extra_vars_with(extra_vars, lookup_context.clone())
@@ -52,6 +65,7 @@ pub fn read(
         playbook_dir,
         need: level,
         outside: lookup_context,
+        config: Arc::clone(config),
     };
     Inventory::read(request).map_err(|diagnostics| failure(&diagnostics))
 }
@@ -108,6 +122,15 @@ fn generated_inventories(
 /// Returns whether `source` is a host list, such as `web1,web2` or `ops@web1`.
 fn is_host_list(source: &str) -> bool {
     source.contains([',', '@']) && !source.contains('/') && !Path::new(source).exists()
+}
+
+/// Returns whether `source` names a file that does not exist.
+pub(crate) fn is_missing(source: &str) -> bool {
+    source != STDIN
+        && !source.contains(',')
+        && !is_host_list(source)
+        && !Inventory::is_built_in(source)
+        && matches!(Path::new(source).try_exists(), Ok(false))
 }
 
 /// Converts a host list to an inventory. If a cluster is required, the hosts are its servers.

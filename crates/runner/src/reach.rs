@@ -12,6 +12,7 @@ use k3sup_rs_ansible::inventory::{
     Become as SaidBecome, BecomeMethod, Connection as Said, Host, HostKeys as SaidKeys, Inventory,
     Ssh, resolve_connection,
 };
+use k3sup_rs_ansible::template::{Var, Vars};
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_lab::LabHost;
 use k3sup_rs_ssh::config::{LocalUser, Options, SshConfig};
@@ -78,6 +79,16 @@ pub struct LoginOptions {
     pub become_password: Option<Secret>,
     /// The callback that provides key passphrases.
     pub passphrases: Option<Arc<AskPassphrase>>,
+    /// Defaults for other connection variables, such as `ansible_ssh_common_args`.
+    pub connection_vars: BTreeMap<String, Var>,
+}
+
+impl LoginOptions {
+    /// Resolves the connection settings in `vars`, with the defaults for those that it lacks.
+    fn resolve(&self, name: &str, mut vars: Vars) -> Result<(Said, SaidBecome), RemoteError> {
+        vars.push_below(self.connection_vars.clone());
+        resolve_connection(name, &vars).map_err(|reason| unreachable(reason, None))
+    }
 }
 
 /// Opens sessions on the hosts of an inventory.
@@ -103,11 +114,16 @@ impl InventoryConnector {
         let mut configs =
             SshConfigCache { local_user: LocalUser::current(), configs: BTreeMap::new() };
         let lab = inventory.cluster_name.clone();
-        let entry = |host: &Host| {
-            let settings = (host.connection(), &host.r#become);
-            (host.name.clone(), target(&lab, &host.name, settings, login_options, &mut configs))
+        let mut host_target = |host: &Host| {
+            let connection = match host.connection() {
+                Said::Ssh(_) if !login_options.connection_vars.is_empty() => {
+                    &login_options.resolve(&host.name, host.vars.clone())?.0
+                }
+                connection => connection,
+            };
+            target(&lab, &host.name, (connection, &host.r#become), login_options, &mut configs)
         };
-        let hosts = inventory.hosts.iter().map(entry).collect();
+        let hosts = inventory.hosts.iter().map(|it| (it.name.clone(), host_target(it))).collect();
         Self { hosts, lab, login_options: login_options.clone(), options, start_labs, on_progress }
     }
 
@@ -165,8 +181,8 @@ impl InventoryConnector {
 impl InventoryConnector {
     /// Builds the target for a host that is not in the inventory, or whose login a play overrides.
     fn resolve_target(&self, host: &FleetHost) -> Result<Target, RemoteError> {
-        let (connection, escalation) = resolve_connection(&host.name, &host.connection_vars())
-            .map_err(|reason| unreachable(reason, None))?;
+        let (connection, escalation) =
+            self.login_options.resolve(&host.name, host.connection_vars())?;
         let mut configs =
             SshConfigCache { local_user: LocalUser::current(), configs: BTreeMap::new() };
         target(&self.lab, &host.name, (&connection, &escalation), &self.login_options, &mut configs)

@@ -16,14 +16,11 @@ use super::resolve::ValidationLevel;
 use super::source::{InventoryDocument, InventorySources, VarsFiles};
 use super::tree::GroupTree;
 use super::{ini, program};
+use crate::config::Config;
 use crate::template::LookupContext;
 
 /// The YAML file extensions (JSON is YAML), in the order in which variable files are looked up.
 const YAML_EXTENSIONS: [&str; 3] = ["yml", "yaml", "json"];
-
-/// The suffixes of backups and notes that Ansible skips in an inventory directory.
-const IGNORED_SUFFIXES: [&str; 12] =
-    [".pyc", ".pyo", ".swp", ".bak", "~", ".rpm", ".md", ".txt", ".rst", ".orig", ".cfg", ".retry"];
 
 /// Subdirectories of an inventory directory that do not contain inventories.
 const NOT_INVENTORIES: [&str; 3] = ["host_vars", "group_vars", "vars_plugins"];
@@ -53,9 +50,16 @@ pub struct InventoryRequest {
     pub need: ValidationLevel,
     /// Access to the control node for templates, including vault passwords.
     pub outside: Option<Arc<dyn LookupContext>>,
+    /// Ansible's configuration, which names the files to skip in an inventory directory.
+    pub config: Arc<Config>,
 }
 
 impl Inventory {
+    /// Returns whether `path` selects a built-in inventory if there is no such file.
+    pub fn is_built_in(path: &str) -> bool {
+        BUILT_IN.iter().any(|(known, _)| *known == path)
+    }
+
     /// Reads the inventory of a cluster at `path`; see [`Inventory::read`].
     pub fn load(path: &Path, extra: ExtraVars) -> Result<Self, Vec<SourceDiagnostic>> {
         let sources = vec![path.display().to_string()];
@@ -68,13 +72,16 @@ impl Inventory {
     ///
     /// On failure, returns all diagnostics in file order.
     pub fn read(request: InventoryRequest) -> Result<Self, Vec<SourceDiagnostic>> {
-        let InventoryRequest { sources: names, texts, extra, playbook_dir, need, outside } =
+        let InventoryRequest { sources: names, texts, extra, playbook_dir, need, outside, config } =
             request;
-        let mut loader =
-            InventoryLoader { lookup_context: outside.clone(), ..InventoryLoader::default() };
+        let mut loader = InventoryLoader {
+            lookup_context: outside.clone(),
+            config,
+            ..InventoryLoader::default()
+        };
         let mut sources = InventorySources {
             extra,
-            file: names.join(","),
+            file: names.first().cloned().unwrap_or_default(),
             outside,
             ..InventorySources::default()
         };
@@ -227,6 +234,7 @@ struct InventoryLoader {
     warnings: Vec<SourceDiagnostic>,
     /// Whether a file could not be read at all, so that the inventory is incomplete.
     incomplete: bool,
+    config: Arc<Config>,
     lookup_context: Option<Arc<dyn LookupContext>>,
 }
 
@@ -244,15 +252,37 @@ impl InventoryLoader {
             collected.extend(self.load_inventory_file(path, &known_groups));
             return;
         }
+        let suffixes = self.config.list("INVENTORY_IGNORE_EXTS");
+        let patterns = self.ignored_patterns();
         for entry in self.list_directory(path) {
             let name = entry.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let is_ignored = name.starts_with('.')
                 || NOT_INVENTORIES.contains(&name.as_str())
-                || IGNORED_SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
+                || suffixes.iter().any(|suffix| name.ends_with(suffix))
+                || patterns.iter().any(|pattern| pattern.is_match(&name).unwrap_or_default());
             if !is_ignored && depth < DEPTH_MAX {
                 self.load_inventory_path(&entry, depth + 1, collected);
             }
         }
+    }
+
+    /// Returns the configured patterns of file names to skip in an inventory directory.
+    fn ignored_patterns(&mut self) -> Vec<fancy_regex::Regex> {
+        let name = "INVENTORY_IGNORE_PATTERNS";
+        let mut patterns = Vec::new();
+        for pattern in self.config.list(name) {
+            match fancy_regex::Regex::new(&pattern) {
+                Ok(pattern) => patterns.push(pattern),
+                Err(error) => {
+                    let mark =
+                        SourcePosition::new(self.config.origin(name).unwrap_or_default(), 1, 1);
+                    let message =
+                        format!("invalid pattern `{pattern}` of inventory files: {error}");
+                    self.errors.push(mark.finding(message));
+                }
+            }
+        }
+        patterns
     }
 
     fn load_inventory_file(

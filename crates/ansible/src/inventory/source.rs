@@ -46,7 +46,7 @@ pub struct InventorySources {
     pub beside_playbook: VarsFiles,
     /// The variables from `-e`.
     pub extra: ExtraVars,
-    /// The inventory path as given by the user.
+    /// The first inventory path as given by the user.
     pub file: String,
     /// Absolute paths of the files by their names, for `inventory_file` and `inventory_dir`.
     pub paths: BTreeMap<String, String>,

@@ -86,9 +86,8 @@ async fn run_checks(
     purpose: SurveyPurpose,
 ) -> Result<Vec<Finding>, Failure> {
     let job = read_only_job(inventory, limit, connector)?;
-    let path = context.options.inventory.to_string_lossy();
-    let (_, findings) =
-        examine(job, purpose, &shell_words::quote(&path), &mut WarningSink(context)).await?;
+    let inventories = context.options.quoted_inventories();
+    let (_, findings) = examine(job, purpose, &inventories, &mut WarningSink(context)).await?;
     Ok(findings)
 }
 

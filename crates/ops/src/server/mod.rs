@@ -24,7 +24,7 @@ pub async fn cluster_view(context: &Context) -> Result<ClusterView, Failure> {
     find_active(&inventory, &connector).await.map(|server| server.view).map_err(|failure| {
         failure.hint(format!(
             "start the cluster: k3sup-rs up -i {}",
-            context.options.inventory.display()
+            context.options.quoted_inventories()
         ))
     })
 }

@@ -53,5 +53,5 @@ fn defrag_hint(flags: &str) -> String {
 
 /// Returns the `-i` argument for suggested commands.
 fn inventory_flag(context: &Context) -> String {
-    format!("-i {}", shell_words::quote(&context.options.inventory.to_string_lossy()))
+    format!("-i {}", context.options.quoted_inventories())
 }

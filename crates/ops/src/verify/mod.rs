@@ -153,7 +153,7 @@ impl Drill<'_> {
         context.warning("starting the services that the drill stopped");
         let run = PlaybookRun::new("verify-restore.yml", Purpose::Tend).on(self.inventory.clone());
         if let Err(failure) = run.run_to_success(&context).await {
-            let inventory = context.options.inventory.display();
+            let inventory = context.options.quoted_inventories();
             context.warning(&format!(
                 "{failure}\nhint: start the remaining services: k3sup-rs up -i {inventory}"
             ));
@@ -169,7 +169,7 @@ async fn current_view(
     server::find_active(inventory, connector).await.map(|server| server.view).map_err(|failure| {
         failure.hint(format!(
             "start the cluster: k3sup-rs up -i {}",
-            context.options.inventory.display()
+            context.options.quoted_inventories()
         ))
     })
 }

@@ -1,0 +1,77 @@
+//! Tips for command lines that follow the habits of other tools. The parser's own suggestions go by
+//! spelling, and would offer `reset` for `create`.
+
+use std::path::Path;
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+
+/// The commands that other tools' commands correspond to.
+const COMMANDS: [(&[&str], &str); 14] = [
+    (&["uninstall", "destroy", "down", "teardown", "purge", "wipe", "nuke"], "reset"),
+    (&["create", "apply", "deploy", "provision", "bootstrap", "setup", "start", "build"], "up"),
+    (&["add", "add-node", "scale", "sync"], "up"),
+    (&["backup"], "snapshot save"),
+    (&["backups", "snapshots"], "snapshot list"),
+    (&["delete", "rm", "remove-node"], "remove"),
+    (&["update"], "upgrade"),
+    (&["info", "health", "get", "show"], "status"),
+    (&["list", "ls"], "nodes"),
+    (&["check", "validate", "test"], "preflight"),
+    (&["run", "playbook"], "play"),
+    (&["ssh", "shell"], "exec"),
+    (&["import"], "adopt"),
+    (&["diff"], "up --check --diff"),
+];
+
+/// The options that other tools' options correspond to.
+const OPTIONS: [(&[&str], &str); 4] = [
+    (&["--dry-run", "--dryrun", "--noop", "--plan", "--preview", "-n"], "--check"),
+    (&["--auto-approve", "--assume-yes", "--no-confirm"], "--yes"),
+    (&["--config", "--hosts"], "--inventory"),
+    (&["--json", "--format"], "--output"),
+];
+
+/// Replaces the suggestions in `error` if the user's intent is known. `command` is the subcommand
+/// that was being parsed.
+pub(in crate::cli) fn with_tip(mut error: clap::Error, command: &clap::Command) -> clap::Error {
+    let word = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let tip = match error.kind() {
+        ErrorKind::InvalidSubcommand => command_tip(&word(ContextKind::InvalidSubcommand), command),
+        ErrorKind::UnknownArgument => argument_tip(&word(ContextKind::InvalidArg), command),
+        _ => None,
+    };
+    if let Some(tip) = tip {
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.remove(ContextKind::SuggestedArg);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
+}
+
+fn counterpart(table: &[(&[&str], &'static str)], word: &str) -> Option<&'static str> {
+    table.iter().find(|(words, _)| words.contains(&word)).map(|(_, meant)| *meant)
+}
+
+fn command_tip(word: &str, command: &clap::Command) -> Option<String> {
+    let meant = counterpart(&COMMANDS, word)?;
+    let about = meant
+        .split(' ')
+        .filter(|word| !word.starts_with('-'))
+        .try_fold(command, |command, name| command.find_subcommand(name))?
+        .get_about()?;
+    Some(format!("use '{} {meant}': {about}", command.get_name()))
+}
+
+fn argument_tip(word: &str, command: &clap::Command) -> Option<String> {
+    let has_option = |option: &&str| {
+        command.get_arguments().any(|argument| argument.get_long() == option.strip_prefix("--"))
+    };
+    if word.starts_with('-') {
+        let meant = counterpart(&OPTIONS, word).filter(has_option)?;
+        return Some(format!("use '{meant}'"));
+    }
+    let path = Path::new(word);
+    let is_inventory = path.exists() || path.extension().is_some() || word.contains([',', '@']);
+    (is_inventory && has_option(&"--inventory"))
+        .then(|| format!("to name an inventory, use '-i {}'", shell_words::quote(word)))
+}
