@@ -4,6 +4,7 @@
 //! This crate never connects to a host, reads a clock or generates random numbers.
 
 mod compat;
+pub mod config;
 pub mod ini;
 pub mod inventory;
 pub mod modules;

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
+use k3sup_rs_ansible::config::Config;
 use k3sup_rs_ansible::playbook::{Playbook, Setting, SpannedText};
 use k3sup_rs_ansible::template::Engine;
 use k3sup_rs_core::error::Failure;
@@ -80,6 +81,14 @@ pub struct PlayDefaults {
     pub config_file: Option<String>,
     /// The format string for `ansible_managed`.
     pub managed: Option<String>,
+    /// The privilege escalation method, which defaults to `sudo`.
+    pub become_method: Option<String>,
+    /// The playbooks to run after the first. They see its facts and variables.
+    pub later_playbooks: Vec<std::path::PathBuf>,
+    /// Whether to clear the cached facts of all hosts first.
+    pub flush_cache: bool,
+    /// Ansible's configuration.
+    pub config: Arc<Config>,
 }
 
 impl PlayDefaults {
@@ -88,12 +97,23 @@ impl PlayDefaults {
         for play in &mut playbook.plays {
             play.force_handlers |= self.force_handlers;
             let inherited = &mut play.inherited;
-            if self.becomes {
-                inherited.become_.get_or_insert(Setting::Is(true));
+            for (setting, is_enabled) in [
+                (&mut inherited.become_, self.becomes),
+                (&mut inherited.no_log, self.config.flag("DEFAULT_NO_LOG")),
+                (&mut inherited.any_errors_fatal, self.config.flag("ANY_ERRORS_FATAL")),
+            ] {
+                if is_enabled {
+                    setting.get_or_insert(Setting::Is(true));
+                }
+            }
+            let timeout = self.config.integer("TASK_TIMEOUT").and_then(|it| it.try_into().ok());
+            if let Some(seconds @ 1..) = timeout {
+                inherited.timeout.get_or_insert(Setting::Is(seconds));
             }
             let text = |text: &String| SpannedText { text: text.clone(), mark: play.mark.clone() };
             for (setting, default) in [
                 (&mut inherited.become_user, &self.become_user),
+                (&mut inherited.become_method, &self.become_method),
                 (&mut inherited.connection, &self.connection),
             ] {
                 *setting = setting.take().or_else(|| default.as_ref().map(text));

@@ -144,6 +144,27 @@ fn read_deferring(
     Ok((library_file, playbook, deferred))
 }
 
+/// Checks the later playbooks of `options` and appends their plays to `playbook`. Returns the index
+/// of the first play of each.
+pub(super) fn append_playbooks(
+    playbook: &mut Playbook,
+    library: &Library,
+    fleet: &Fleet,
+    options: &Options,
+) -> Result<Vec<usize>, Failure> {
+    let name = "the command line";
+    let mut starts = Vec::new();
+    for path in &options.plays.later_playbooks {
+        let path = std::path::absolute(path).map_err(|error| bad_input(error.to_string()))?;
+        let import = serde_json::json!([{ "import_playbook": path.to_string_lossy() }]);
+        let library = library.clone().with_playbook(name, import.to_string());
+        inspect(&library, name, fleet, None)?;
+        starts.push(playbook.plays.len());
+        playbook.plays.extend(read(&library, fleet.distribution, name, options)?.1.plays);
+    }
+    Ok(starts)
+}
+
 /// Returns the hosts that `--limit` selects, which must be at least one. With `is_user_defined`,
 /// the inventory may be empty, because the playbook may target only the control node.
 pub(super) fn limited_hosts(

@@ -189,6 +189,7 @@ async fn run(job: Job<'_>, sink: &mut dyn EventSink) -> Result<RunSummary, Failu
     let started_at = Instant::now();
     let (library_file, mut playbook) =
         inspect::read(&job.library, job.fleet.distribution, job.playbook, &job.options)?;
+    let starts = inspect::append_playbooks(&mut playbook, &job.library, &job.fleet, &job.options)?;
     job.options.plays.apply_to(&mut playbook);
     inspect::check_start_task(&playbook, &job.options)?;
     let name = job.playbook.to_owned();
@@ -202,7 +203,7 @@ async fn run(job: Job<'_>, sink: &mut dyn EventSink) -> Result<RunSummary, Failu
         run.context
             .warn(format!("{name} is read from {}, not the built-in one", library_file.origin));
     }
-    let result = run.run_playbook(&playbook).await;
+    let result = run.run_playbook(&playbook, &starts).await;
     run.lock.release(&run.context, &mut run.hosts).await;
     let elapsed_ms = u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
     if result.is_err() {
@@ -286,7 +287,8 @@ impl<'a> Run<'a> {
         })
     }
 
-    async fn run_playbook(&mut self, playbook: &Playbook) -> Result<(), Failure> {
+    /// Runs the plays. Those at the indices `starts` begin a further playbook of the command line.
+    async fn run_playbook(&mut self, playbook: &Playbook, starts: &[usize]) -> Result<(), Failure> {
         self.prompt_for_vars(playbook)?;
         // Detect errors in the plays' hosts and files before contacting any host.
         for play in &playbook.plays {
@@ -316,7 +318,10 @@ impl<'a> Run<'a> {
             self.preflight().await?;
         }
         self.remaining_plays = playbook.plays.iter().map(|play| play.name.clone()).collect();
-        for play in &playbook.plays {
+        for (index, play) in playbook.plays.iter().enumerate() {
+            if starts.contains(&index) && self.hosts.iter().any(|host| host.is_out) {
+                break;
+            }
             self.remaining_plays.remove(0);
             let end = self.run_play(play).await?;
             for host in &mut self.hosts {

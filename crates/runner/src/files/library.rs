@@ -38,6 +38,8 @@ pub struct SharedSearchPaths {
     pub roles: Vec<String>,
     /// The directories that contain `ansible_collections`.
     pub collections: Vec<String>,
+    /// The directories that contain modules.
+    pub modules: Vec<String>,
 }
 
 /// A directory whose files override built-in ones.
@@ -114,7 +116,7 @@ impl Library {
     /// Adds further locations of roles and collections.
     #[must_use]
     pub fn with_shared(self, shared: SharedSearchPaths) -> Self {
-        Self { shared: Arc::new(shared), ..self }
+        Self { python: Python::new(shared.modules.clone()), shared: Arc::new(shared), ..self }
     }
 
     /// Returns whether the playbook is user-defined (see [`Self::user_defined`]).

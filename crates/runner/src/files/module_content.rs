@@ -215,7 +215,8 @@ fn python(
     let interpreter =
         context.engine.render(interpreter, vars).map(|rendered| rendered.text).unwrap_or_default();
     let interpreter = Some(interpreter).filter(|interpreter| !interpreter.is_empty());
-    let interpreter = interpreter.or_else(|| std::env::var("ANSIBLE_PYTHON_INTERPRETER").ok());
+    let interpreter =
+        interpreter.or_else(|| context.options.plays.config.text("INTERPRETER_PYTHON"));
     // `auto` and similar values leave the choice to interpreter discovery.
     input.interpreter = interpreter.filter(|interpreter| interpreter.starts_with('/'));
     Ok(())

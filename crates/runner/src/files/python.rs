@@ -20,16 +20,14 @@ use zip::write::SimpleFileOptions;
 const LOCATE_ANSIBLE: &str = "import importlib.util as i; s = i.find_spec('ansible'); \
                      print(s.submodule_search_locations[0] if s else '')";
 
-/// The per-user and system-wide module directories (ansible-core's defaults).
-const SHARED_MODULE_DIRS: &[&str] =
-    &[".ansible/plugins/modules", "/usr/share/ansible/plugins/modules"];
-
 /// The Ansible installation on the control node. It is cheap to clone and is located lazily.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Python(Arc<PythonCache>);
 
 #[derive(Debug, Default)]
 struct PythonCache {
+    /// The directories to search for modules after the playbook's own.
+    module_dirs: Vec<String>,
     core: OnceLock<Option<AnsibleCore>>,
     archives: Mutex<BTreeMap<String, PythonArchive>>,
 }
@@ -52,6 +50,11 @@ struct ModuleLocation {
 }
 
 impl Python {
+    /// Creates an installation that also has the modules in `module_dirs`.
+    pub(crate) fn new(module_dirs: Vec<String>) -> Self {
+        Self(Arc::new(PythonCache { module_dirs, ..PythonCache::default() }))
+    }
+
     /// Returns the source of the module `name` for a playbook whose files are in `search_dirs`. An
     /// error explains what is missing and how to install it.
     pub(crate) fn source(
@@ -113,11 +116,7 @@ impl Python {
         let short_name = name.strip_prefix("ansible.legacy.").unwrap_or(name);
         if !short_name.contains('.') {
             let local_dirs = search_dirs.iter().map(|dir| Path::new(dir).join("library"));
-            let configured = std::env::var_os("ANSIBLE_LIBRARY").unwrap_or_default();
-            let home = std::env::var_os("HOME").unwrap_or_default();
-            let shared = SHARED_MODULE_DIRS.iter().map(|path| Path::new(&home).join(path));
-            let configured: Vec<PathBuf> = std::env::split_paths(&configured).collect();
-            for directory in local_dirs.chain(configured).chain(shared) {
+            for directory in local_dirs.chain(self.0.module_dirs.iter().map(PathBuf::from)) {
                 if let Some(path) = find_in_directory(&directory, short_name) {
                     return Ok(ModuleLocation { path, collection: None, shared: false });
                 }
