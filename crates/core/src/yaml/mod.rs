@@ -16,14 +16,16 @@ mod decode;
 mod dump;
 mod encoding;
 mod finding;
+mod indentation;
 mod node;
 mod parse;
 mod scalar;
+mod tags;
 
 pub use decode::to_text;
 pub use dump::{YamlDumpOptions, dump};
 pub use encoding::decode;
-pub use finding::{SourceDiagnostic, SourcePosition, did_you_mean, report};
+pub use finding::{SourceDiagnostic, SourcePosition, did_you_mean, edit_distance, report};
 pub use node::{Entry, Node, UNSAFE_KEY, VAULT_KEY, Value};
 pub use parse::{DEPTH_MAX, Document, parse, parse_bytes, parse_bytes_partial, parse_partial};
 

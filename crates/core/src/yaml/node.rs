@@ -39,6 +39,18 @@ pub enum Value {
     Map(Vec<Entry>),
 }
 
+impl Value {
+    /// Returns whether this is a number or boolean whose usual text differs from `text`.
+    pub(super) fn differs_from(&self, text: &str) -> bool {
+        match self {
+            Self::Bool(value) => value.to_string() != text,
+            Self::Int(value) => value.to_string() != text,
+            Self::Float(value) => format!("{value:?}") != text,
+            Self::Null | Self::String(_) | Self::Seq(_) | Self::Map(_) => false,
+        }
+    }
+}
+
 /// A key with its value.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {

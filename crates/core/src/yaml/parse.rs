@@ -1,14 +1,15 @@
 //! Builds the tree from parser events without recursion, enforcing all limits along the way.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use saphyr_parser::{Event, Parser, ScalarStyle, Span, Tag};
+use saphyr_parser::{Event, Marker, Parser, ScalarStyle, Span};
 
 use super::encoding::decode;
 use super::finding::{DUPLICATE_KEY, SourceDiagnostic, SourcePosition};
-use super::node::{Entry, Node, UNSAFE_KEY, VAULT_KEY, Value};
-use super::scalar;
+use super::indentation::{Padding, indent_continuation_lines, is_indentation_error};
+use super::node::{Entry, Node, UNSAFE_KEY, Value};
+use super::tags::{collection_tag, scalar_value, tagged};
 use crate::limits::YAML_BYTES_MAX;
 
 /// The maximum nesting depth of lists and mappings, after expanding aliases.
@@ -22,6 +23,8 @@ const COPY_WEIGHT_MAX: usize = 2 * 1024 * 1024;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Document {
     root: Node,
+    /// The text of numbers and booleans that were not written in their usual form.
+    spellings: BTreeMap<SourcePosition, String>,
 }
 
 impl Document {
@@ -32,7 +35,22 @@ impl Document {
 
     /// Wraps a tree that was parsed from another syntax.
     pub fn from_root(root: Node) -> Self {
-        Self { root }
+        Self { root, spellings: BTreeMap::new() }
+    }
+
+    /// Records the original text of the numbers and booleans at the given positions.
+    #[must_use]
+    pub fn with_spellings(self, spellings: BTreeMap<SourcePosition, String>) -> Self {
+        Self { spellings, ..self }
+    }
+
+    /// Returns the original text of a number or boolean in this document, if converting the value
+    /// back to text would give something else: `0640` for 416, `1.30` for 1.3, `yes` for true.
+    pub fn spelling(&self, node: &Node) -> Option<&str> {
+        self.spellings
+            .get(&node.mark)
+            .map(String::as_str)
+            .filter(|text| node.value.differs_from(text))
     }
 
     /// Consumes the document and returns its root node.
@@ -84,25 +102,33 @@ pub fn parse_partial(file_name: &str, text: &str) -> (Option<Document>, Vec<Sour
         return (None, vec![start.finding(message)]);
     }
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let mut builder = Builder { file, ..Builder::default() };
+    let parsed = build(text, &start, Padding::default());
+    if parsed.1.iter().any(|diagnostic| is_indentation_error(&diagnostic.message))
+        && let Some((text, padding)) = indent_continuation_lines(text)
+    {
+        return build(&text, &start, padding);
+    }
+    parsed
+}
+
+fn build(
+    text: &str,
+    start: &SourcePosition,
+    padding: Padding,
+) -> (Option<Document>, Vec<SourceDiagnostic>) {
+    let mut builder = Builder { file: Arc::clone(&start.file), padding, ..Builder::default() };
     for event in Parser::new_from_str(text) {
         let step = match event {
             Ok((event, span)) => builder.handle_event(event, span),
-            Err(error) => Err(syntax_diagnostic(&builder.file, &error)),
+            Err(error) => Err(builder.mark(error.marker()).finding(error.info())),
         };
         if let Err(diagnostic) = step {
             builder.diagnostics.push(diagnostic);
             return (None, builder.diagnostics);
         }
     }
-    let root = builder.root.unwrap_or(Node { value: Value::Null, mark: start });
-    (Some(Document { root }), builder.diagnostics)
-}
-
-fn syntax_diagnostic(file: &Arc<str>, error: &saphyr_parser::ScanError) -> SourceDiagnostic {
-    let marker = error.marker();
-    SourcePosition { file: Arc::clone(file), line: marker.line().max(1), column: marker.col() + 1 }
-        .finding(error.info().to_owned())
+    let root = builder.root.unwrap_or(Node { value: Value::Null, mark: start.clone() });
+    (Some(Document { root, spellings: builder.spellings }), builder.diagnostics)
 }
 
 /// A list or mapping that is not complete yet.
@@ -138,20 +164,20 @@ struct Builder {
     copied_weight: usize,
     root: Option<Node>,
     documents: usize,
+    padding: Padding,
+    spellings: BTreeMap<SourcePosition, String>,
     diagnostics: Vec<SourceDiagnostic>,
 }
 
 impl Builder {
-    fn mark(&self, span: &Span) -> SourcePosition {
-        SourcePosition {
-            file: Arc::clone(&self.file),
-            line: span.start.line().max(1),
-            column: span.start.col() + 1,
-        }
+    fn mark(&self, marker: &Marker) -> SourcePosition {
+        let line = marker.line().max(1);
+        let column = marker.col().saturating_sub(self.padding.of_line(line)) + 1;
+        SourcePosition { file: Arc::clone(&self.file), line, column }
     }
 
     fn handle_event(&mut self, event: Event<'_>, span: Span) -> Result<(), SourceDiagnostic> {
-        let mark = self.mark(&span);
+        let mark = self.mark(&span.start);
         match event {
             Event::DocumentStart(_) => {
                 self.documents += 1;
@@ -165,6 +191,9 @@ impl Builder {
                     return self.handle_key(&text, plain, mark);
                 }
                 let value = scalar_value(&text, plain, tag.as_deref(), &mark)?;
+                if tag.is_none() && value.differs_from(&text) {
+                    self.spellings.insert(mark.clone(), text.to_string());
+                }
                 self.complete(Node { value, mark }, anchor)?;
             }
             Event::SequenceStart(anchor, tag) => {
@@ -286,57 +315,6 @@ impl Builder {
         }
         Ok(())
     }
-}
-
-fn scalar_value(
-    text: &str,
-    plain: bool,
-    tag: Option<&Tag>,
-    mark: &SourcePosition,
-) -> Result<Value, SourceDiagnostic> {
-    let Some(tag) = tag else {
-        return Ok(if plain { scalar::resolve(text) } else { Value::String(text.to_owned()) });
-    };
-    let resolved = scalar::resolve(text);
-    match (tag.is_yaml_core_schema(), tag.suffix.as_str(), &resolved) {
-        (true, "str", _) | (false, "", _) => Ok(Value::String(text.to_owned())),
-        (false, "unsafe", _) => Ok(tagged(UNSAFE_KEY, Value::String(text.to_owned()), mark)),
-        (false, "vault" | "vault-encrypted", _) => {
-            Ok(tagged(VAULT_KEY, Value::String(text.to_owned()), mark))
-        }
-        (true, "bool", Value::Bool(_))
-        | (true, "int", Value::Int(_))
-        | (true, "float", Value::Float(_))
-        | (true, "null", Value::Null) => Ok(resolved),
-        (true, "bool" | "int" | "float" | "null", _) => {
-            Err(mark.finding(format!("the value is not a valid `!!{}`", tag.suffix)))
-        }
-        _ => Err(unknown_tag(tag, mark)),
-    }
-}
-
-/// Validates the tag of a list or mapping, and returns whether it is `!unsafe`.
-fn collection_tag(
-    tag: Option<&Tag>,
-    suffix: &str,
-    mark: &SourcePosition,
-) -> Result<bool, SourceDiagnostic> {
-    match tag {
-        None => Ok(false),
-        Some(tag) if tag.is_yaml_core_schema() && tag.suffix == suffix => Ok(false),
-        Some(tag) if !tag.is_yaml_core_schema() && tag.suffix == "unsafe" => Ok(true),
-        Some(tag) => Err(unknown_tag(tag, mark)),
-    }
-}
-
-fn unknown_tag(tag: &Tag, mark: &SourcePosition) -> SourceDiagnostic {
-    mark.finding(format!("the tag `{tag}` is not supported"))
-}
-
-/// Represents a tagged `value` as a single-key mapping.
-fn tagged(key: &str, value: Value, mark: &SourcePosition) -> Value {
-    let value = Node { value, mark: mark.clone() };
-    Value::Map(vec![Entry { key: key.into(), key_mark: mark.clone(), value }])
 }
 
 /// Returns the entries followed by those merged with `<<`. The mapping's own keys take precedence,

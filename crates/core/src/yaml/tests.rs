@@ -200,3 +200,37 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn continuation_lines_may_stand_at_the_margin() {
+    let cases = [
+        ("a:\n  b: {\n\"c\": 1\n}\n  d: 2\n", r#"{"a":{"b":{"c":1},"d":2}}"#),
+        ("- a:\n    b: [\n1,\n\nfoo\n]\n", r#"[{"a":{"b":[1,"foo"]}}]"#),
+        ("a:\r\n  b: {\r\n    c: [1]\r\n}\r\n", r#"{"a":{"b":{"c":[1]}}}"#),
+        ("a:\n  b: \"x\ny\nz\"\n  c: 1\n", r#"{"a":{"b":"x y z","c":1}}"#),
+    ];
+    for (text, expected) in cases {
+        assert_eq!(parse("f", text).unwrap().root().to_json().to_string(), expected, "{text}");
+    }
+    let duplicate = report(&parse("f", "a:\n  b: {\nc: 1,\n c: 2\n}\n").unwrap_err());
+    assert!(duplicate.starts_with("f:4:2: duplicate key `c`"), "{duplicate}");
+    let unclosed = report(&parse("f", "a:\n  b: \"x\nc: 1\nd: \"y\"\n").unwrap_err());
+    assert!(unclosed.starts_with("f:2:6: "), "{unclosed}");
+}
+
+#[test]
+fn binary_values_are_decoded() {
+    let value = |text: &str| parse("f", text).map(|document| document.root().to_json());
+    assert_eq!(value("!!binary |\n  aGVs\n  bG8=\n").unwrap(), "hello");
+    assert_eq!(value("!!binary e3sgYSB9fQ==").unwrap()[UNSAFE_KEY], "{{ a }}");
+    assert!(report(&value("!!binary '*'").unwrap_err()).contains("not valid base64"));
+    assert!(report(&value("!!binary /w==").unwrap_err()).contains("not UTF-8"));
+}
+
+#[test]
+fn unusual_spellings_are_kept() {
+    let document = parse("f", "[0640, 640, 1.30, 1.5, yes, true, '007']").unwrap();
+    let nodes = document.root().as_seq().unwrap().iter();
+    let spellings: Vec<_> = nodes.map(|node| document.spelling(node)).collect();
+    assert_eq!(spellings, [Some("0640"), None, Some("1.30"), None, Some("yes"), None, None]);
+}
