@@ -227,16 +227,20 @@ fn check_key(role: Role, key: &str) -> Option<String> {
     misplaced.then(|| format!("`{name}` is an agent setting"))
 }
 
+/// Returns the names of the known settings that `config` may contain.
+pub fn setting_names() -> impl Iterator<Item = &'static str> {
+    NODE.iter().chain(SERVER).chain(AGENT).copied()
+}
+
 /// Returns a warning if `name` is not a K3s setting that this program knows, with the closest known name.
 pub fn unknown_setting_warning(name: &str) -> Option<String> {
-    let known = || NODE.iter().chain(SERVER).chain(AGENT).copied();
-    if known()
+    if setting_names()
         .chain(MANAGED_SETTINGS.iter().map(|(managed, _)| *managed))
         .any(|known| known == name)
     {
         return None;
     }
-    let suggestion = k3sup_rs_core::yaml::did_you_mean(name, known())
+    let suggestion = k3sup_rs_core::yaml::did_you_mean(name, setting_names())
         .map(|closest| format!(": did you mean `{closest}`?"))
         .unwrap_or_default();
     Some(format!("`{name}` is not a K3s setting that this k3sup-rs knows{suggestion}"))

@@ -198,6 +198,14 @@ fn takes_value(name: &str, next: &str) -> bool {
     !SWITCHES.contains(&name) && (!next.starts_with("--") || name.ends_with("-arg"))
 }
 
+/// Returns the words in `arguments` that are neither a flag nor a flag's value.
+pub fn stray_words(arguments: &str) -> Vec<String> {
+    let command = CommandLine::from_arguments(arguments);
+    let flags = command.flags();
+    let names: Vec<&str> = flags.iter().map(|flag| flag.name.as_str()).collect();
+    command.words_without(&names)
+}
+
 /// Returns the text of a unit or an init script with the named flags removed from its command line.
 pub fn without_flags(text: &str, names: &[String]) -> String {
     let command = if text.starts_with("#!") {

@@ -29,8 +29,9 @@ pub fn with_variables(text: &str, variables: &BTreeMap<String, String>) -> Strin
     lines.into_iter().map(|line| line + "\n").collect()
 }
 
+/// Quotes an apostrophe with double quotes, because systemd does not read `'\''` as a shell does.
 fn assignment(name: &str, value: &str) -> String {
-    format!("{name}='{}'", value.replace('\'', "'\\''"))
+    format!("{name}='{}'", value.replace('\'', r#"'"'"'"#))
 }
 
 #[cfg(test)]
@@ -47,7 +48,7 @@ mod tests {
         assert_eq!(with(&[("HTTP_PROXY", "http://a"), ("K3S_TOKEN", "x y")]), text);
         let unended = with_variables("A=b", &BTreeMap::from([("A".to_owned(), "b".to_owned())]));
         assert_eq!(unended, "A=b");
-        let expected = "K3S_TOKEN='x y'\nHTTP_PROXY='http://b'\nNO_PROXY='it'\\''s'\n";
+        let expected = "K3S_TOKEN='x y'\nHTTP_PROXY='http://b'\nNO_PROXY='it'\"'\"'s'\n";
         assert_eq!(with(&[("HTTP_PROXY", "http://b"), ("NO_PROXY", "it's")]), expected);
     }
 }

@@ -16,10 +16,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use command::CommandLine;
-pub use command::without_flags;
+pub use command::{stray_words, without_flags};
 pub use environment::with_variables;
 use serde::{Deserialize, Serialize};
-pub use settings::{Settings, as_config, changes, config_from_arguments};
+pub use settings::{Settings, as_config, changes, config_from_arguments, is_list};
 
 use super::super::layout::Role;
 

@@ -123,6 +123,11 @@ pub(super) fn add_environment(settings: &mut Settings, environment: &BTreeMap<St
     }
 }
 
+/// Returns whether the values of the setting `name` accumulate.
+pub fn is_list(name: &str) -> bool {
+    LISTS.contains(&name)
+}
+
 /// Parses user-typed arguments into the form of `config`.
 pub fn config_from_arguments(arguments: &str) -> Map<String, Json> {
     let mut settings = Settings::new();
