@@ -1,0 +1,198 @@
+//! `k3sup-rs init`: writes a commented inventory from flags or answers.
+
+use std::io::{IsTerminal as _, Write as _};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use k3sup_rs_ansible::inventory::variables::{InventoryOutline, OutlineHost};
+use k3sup_rs_ansible::inventory::{Inventory, InventoryDocument, InventorySources};
+use k3sup_rs_cluster::layout::{Distribution, Role};
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::yaml::{self, SourceDiagnostic};
+
+use crate::cli::output;
+use crate::ops::inventory_source::{DEFAULT_INVENTORY, address_and_port};
+
+/// Arguments of `init`.
+#[derive(Clone, Debug, clap::Args)]
+#[command(after_help = "\
+A host is written as [NAME=][USER@]ADDRESS[:PORT]. Without --servers, a terminal asks questions.
+
+Examples:
+  k3sup-rs init
+  k3sup-rs init --servers 192.0.2.11,192.0.2.12,192.0.2.13 --agents gpu=192.0.2.21 --user ops")]
+pub struct Args {
+    /// Servers, which run the control plane; comma-separated or repeated
+    #[arg(long, alias = "server", value_name = "HOSTS", value_delimiter = ',')]
+    servers: Vec<String>,
+    /// Agents, which run workloads
+    #[arg(long, alias = "agent", value_name = "HOSTS", value_delimiter = ',')]
+    agents: Vec<String>,
+    /// Hosts that balance the servers' ports
+    #[arg(long, alias = "loadbalancer", value_name = "HOSTS", value_delimiter = ',')]
+    loadbalancers: Vec<String>,
+    /// Name of the cluster
+    #[arg(long, alias = "cluster-name")]
+    name: Option<String>,
+    /// Software to install: K3s, or the built-in node, which does not run Kubernetes
+    #[arg(long, default_value = "k3s", value_parser = ["k3s", "embedded"])]
+    distribution: String,
+    /// K3s release to install [default: the latest stable one]
+    #[arg(long, value_name = "VERSION")]
+    k3s_version: Option<String>,
+    /// Address of the K3s API for clients and joining nodes
+    #[arg(long, value_name = "HOST[:PORT]")]
+    api_endpoint: Option<String>,
+    /// SSH user [default: as in ~/.ssh/config]
+    #[arg(long, short)]
+    user: Option<String>,
+    /// Private SSH key [default: the SSH agent and the usual files]
+    #[arg(long, value_name = "FILE")]
+    ssh_key: Option<String>,
+    /// File to write, or `-` for standard output
+    #[arg(long, short = 'o', value_name = "FILE", default_value = DEFAULT_INVENTORY)]
+    file: PathBuf,
+    /// Overwrite the file if it exists
+    #[arg(long)]
+    force: bool,
+}
+
+/// Runs the command.
+pub fn run(args: &Args) -> Result<(), Failure> {
+    let path = args.file.as_path();
+    let prints = path == Path::new("-");
+    // Checked early, so that nobody answers the questions in vain.
+    if !prints && !args.force && path.symlink_metadata().is_ok() {
+        return Err(already_exists(path));
+    }
+    let args = if args.servers.is_empty() { ask(args.clone())? } else { args.clone() };
+    let text = outline(&args)?.to_yaml();
+    for warning in validate(&text)? {
+        output::error(&format!("warning: {}", without_position(&warning)));
+    }
+    if prints {
+        return output::line(text.trim_end());
+    }
+    write(path, &text, args.force)?;
+    let name = path.display().to_string();
+    let option =
+        if name == DEFAULT_INVENTORY { String::new() } else { format!(" -i {}", shell_words::quote(&name)) };
+    output::line(&format!(
+        "Wrote {name}. Review it, then check the hosts and create the cluster:\n  \
+         k3sup-rs preflight{option}\n  k3sup-rs up{option}"
+    ))
+}
+
+/// Asks for the servers, and for the other common options that were not given.
+fn ask(mut args: Args) -> Result<Args, Failure> {
+    if !std::io::stdin().is_terminal() {
+        return Err(Failure::new(ExitCode::BadInput, "a cluster needs at least one server")
+            .hint("pass --servers, such as `--servers 192.0.2.11,192.0.2.12,192.0.2.13`"));
+    }
+    let answer = |question: &str, is_optional: bool| {
+        let input = dialoguer::Input::<String>::new().with_prompt(question).allow_empty(is_optional);
+        input
+            .interact_text()
+            .map(|text| text.trim().to_owned())
+            .map_err(|error| Failure::new(ExitCode::Error, format!("cannot ask: {error}")))
+    };
+    args.servers = vec![answer("Addresses of the servers (one, three or five)", false)?];
+    if args.agents.is_empty() {
+        args.agents = vec![answer("Addresses of the agents (optional)", true)?];
+    }
+    let mut optional = vec![
+        (&mut args.user, "SSH user (empty: as in ~/.ssh/config)"),
+        (&mut args.name, "Name of the cluster (empty: default)"),
+    ];
+    if args.distribution == "k3s" {
+        optional.push((&mut args.k3s_version, "K3s release (empty: the latest stable one)"));
+    }
+    for (value, question) in optional.into_iter().filter(|(value, _)| value.is_none()) {
+        *value = Some(answer(question, true)?).filter(|text| !text.is_empty());
+    }
+    Ok(args)
+}
+
+fn outline(args: &Args) -> Result<InventoryOutline, Failure> {
+    let variables = [
+        ("cluster_name", &args.name),
+        ("k3s_version", &args.k3s_version),
+        ("api_endpoint", &args.api_endpoint),
+        ("ansible_user", &args.user),
+        ("ansible_ssh_private_key_file", &args.ssh_key),
+    ];
+    let groups = [
+        (Role::Server, "server", &args.servers),
+        (Role::Agent, "agent", &args.agents),
+        (Role::LoadBalancer, "lb", &args.loadbalancers),
+    ];
+    let mut hosts = Vec::new();
+    for (role, prefix, texts) in groups {
+        let words = texts.iter().flat_map(|text| text.split([',', ' '])).filter(|word| !word.is_empty());
+        for (word, number) in words.zip(1..) {
+            hosts.push(host(word, role, format!("{prefix}{number}"))?);
+        }
+    }
+    if !hosts.iter().any(|host| host.role == Role::Server) {
+        return Err(Failure::new(ExitCode::BadInput, "a cluster needs at least one server"));
+    }
+    Ok(InventoryOutline {
+        distribution: if args.distribution == "k3s" { Distribution::K3s } else { Distribution::Embedded },
+        variables: variables.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))).collect(),
+        hosts,
+    })
+}
+
+/// Parses `[NAME=][USER@]ADDRESS[:PORT]`. A host with only an IP address gets `default_name`.
+fn host(text: &str, role: Role, default_name: String) -> Result<OutlineHost, Failure> {
+    let (name, login) = text.split_once('=').map_or((None, text), |(a, b)| (Some(a), b));
+    let (user, endpoint) = login.rsplit_once('@').map_or((None, login), |(a, b)| (Some(a), b));
+    let (address, port) = address_and_port(endpoint).ok_or_else(|| {
+        Failure::new(ExitCode::BadInput, format!("`{text}` is not [NAME=][USER@]ADDRESS[:PORT]"))
+    })?;
+    let name = match name {
+        Some(name) => name.to_owned(),
+        None if address.parse::<IpAddr>().is_ok() => default_name,
+        None => address.to_ascii_lowercase(),
+    };
+    let variables = [
+        ("ansible_host", (address != name).then(|| address.to_owned())),
+        ("ansible_port", port.map(|port| port.to_string())),
+        ("ansible_user", user.map(str::to_owned)),
+    ];
+    let variables = variables.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
+    Ok(OutlineHost { name, role, variables })
+}
+
+/// Checks the inventory as the cluster commands will, and returns its warnings.
+fn validate(text: &str) -> Result<Vec<SourceDiagnostic>, Failure> {
+    let resolved = yaml::parse(DEFAULT_INVENTORY, text).and_then(|document| {
+        let inventory = vec![InventoryDocument::new(DEFAULT_INVENTORY, document)];
+        Inventory::resolve(&InventorySources { inventory, ..InventorySources::default() })
+    });
+    resolved.map(|inventory| inventory.warnings).map_err(|errors| {
+        let lines: Vec<String> = errors.iter().map(without_position).collect();
+        Failure::new(ExitCode::BadInput, lines.join("\n")).hint("nothing was written")
+    })
+}
+
+/// Formats a diagnostic about a file that the user has not seen.
+fn without_position(diagnostic: &SourceDiagnostic) -> String {
+    let hint = diagnostic.hint.as_ref().map(|hint| format!(" ({hint})"));
+    format!("{}{}", diagnostic.message, hint.unwrap_or_default())
+}
+
+fn write(path: &Path, text: &str, overwrites: bool) -> Result<(), Failure> {
+    let mut options = std::fs::File::options();
+    options.write(true).create(true).truncate(true).create_new(!overwrites);
+    let written = std::fs::create_dir_all(k3sup_rs_core::fs::parent(path))
+        .and_then(|()| options.open(path)?.write_all(text.as_bytes()));
+    written.map_err(|error| {
+        Failure::new(ExitCode::Error, format!("cannot write {}: {error}", path.display()))
+    })
+}
+
+fn already_exists(path: &Path) -> Failure {
+    Failure::new(ExitCode::BadInput, format!("{} already exists", path.display()))
+        .hint("choose another file with --file, or overwrite it with --force")
+}
