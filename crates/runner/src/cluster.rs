@@ -289,6 +289,7 @@ impl ClusterState {
 
     /// Records the addresses of servers and load balancers from the inventory.
     fn read_inventory_addresses(&mut self, engine: &Engine, hosts: &[FleetHost]) {
+        self.balancers.clear();
         for host in hosts {
             let address = || configured_address(engine, &host.name, &host.vars);
             match host.role {

@@ -75,8 +75,11 @@ pub fn run(args: &Args) -> Result<(), Failure> {
     }
     write(path, &text, args.force)?;
     let name = path.display().to_string();
-    let option =
-        if name == DEFAULT_INVENTORY { String::new() } else { format!(" -i {}", shell_words::quote(&name)) };
+    let option = if name == DEFAULT_INVENTORY {
+        String::new()
+    } else {
+        format!(" -i {}", shell_words::quote(&name))
+    };
     output::line(&format!(
         "Wrote {name}. Review it, then check the hosts and create the cluster:\n  \
          k3sup-rs preflight{option}\n  k3sup-rs up{option}"
@@ -90,7 +93,8 @@ fn ask(mut args: Args) -> Result<Args, Failure> {
             .hint("pass --servers, such as `--servers 192.0.2.11,192.0.2.12,192.0.2.13`"));
     }
     let answer = |question: &str, is_optional: bool| {
-        let input = dialoguer::Input::<String>::new().with_prompt(question).allow_empty(is_optional);
+        let input =
+            dialoguer::Input::<String>::new().with_prompt(question).allow_empty(is_optional);
         input
             .interact_text()
             .map(|text| text.trim().to_owned())
@@ -128,7 +132,8 @@ fn outline(args: &Args) -> Result<InventoryOutline, Failure> {
     ];
     let mut hosts = Vec::new();
     for (role, prefix, texts) in groups {
-        let words = texts.iter().flat_map(|text| text.split([',', ' '])).filter(|word| !word.is_empty());
+        let words =
+            texts.iter().flat_map(|text| text.split([',', ' '])).filter(|word| !word.is_empty());
         for (word, number) in words.zip(1..) {
             hosts.push(host(word, role, format!("{prefix}{number}"))?);
         }
@@ -137,8 +142,15 @@ fn outline(args: &Args) -> Result<InventoryOutline, Failure> {
         return Err(Failure::new(ExitCode::BadInput, "a cluster needs at least one server"));
     }
     Ok(InventoryOutline {
-        distribution: if args.distribution == "k3s" { Distribution::K3s } else { Distribution::Embedded },
-        variables: variables.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))).collect(),
+        distribution: if args.distribution == "k3s" {
+            Distribution::K3s
+        } else {
+            Distribution::Embedded
+        },
+        variables: variables
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value.clone()?)))
+            .collect(),
         hosts,
     })
 }
@@ -160,7 +172,8 @@ fn host(text: &str, role: Role, default_name: String) -> Result<OutlineHost, Fai
         ("ansible_port", port.map(|port| port.to_string())),
         ("ansible_user", user.map(str::to_owned)),
     ];
-    let variables = variables.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
+    let variables =
+        variables.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
     Ok(OutlineHost { name, role, variables })
 }
 

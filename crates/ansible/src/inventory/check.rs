@@ -13,6 +13,7 @@ use super::model::{Host, Inventory};
 use super::names::node_name_problem;
 use super::resolve::{ROLE_GROUPS, role_group, roles};
 use super::tree::GroupTree;
+use super::variables::Definitions;
 use crate::template::Engine;
 
 /// The cluster name when `cluster_name` is not set.
@@ -21,10 +22,12 @@ const CLUSTER_NAME_DEFAULT: &str = "default";
 /// Reads the cluster-wide variables, which must be the same on all hosts.
 pub(super) fn read_cluster_settings(
     inventory: &mut Inventory,
+    definitions: &Definitions<'_>,
     errors: &mut Vec<SourceDiagnostic>,
     warnings: &mut Vec<SourceDiagnostic>,
 ) {
-    if let Some((mark, text)) = cluster_wide_string(inventory, "distribution", errors) {
+    if let Some((mark, text)) = cluster_wide_string(inventory, definitions, "distribution", errors)
+    {
         match text.as_str() {
             "embedded" => inventory.distribution = Distribution::Embedded,
             "k3s" => inventory.distribution = Distribution::K3s,
@@ -38,7 +41,8 @@ pub(super) fn read_cluster_settings(
         }
     }
     CLUSTER_NAME_DEFAULT.clone_into(&mut inventory.cluster_name);
-    if let Some((mark, text)) = cluster_wide_string(inventory, "cluster_name", errors) {
+    if let Some((mark, text)) = cluster_wide_string(inventory, definitions, "cluster_name", errors)
+    {
         match node_name_problem(&text) {
             Some(problem) => {
                 errors
@@ -55,7 +59,7 @@ pub(super) fn read_cluster_settings(
             None => inventory.cluster_name = text,
         }
     }
-    if let Some((mark, text)) = cluster_wide_string(inventory, "token", errors)
+    if let Some((mark, text)) = cluster_wide_string(inventory, definitions, "token", errors)
         && !text.is_empty()
     {
         if text.chars().any(|c| c.is_control() || c.is_whitespace()) {
@@ -68,6 +72,7 @@ pub(super) fn read_cluster_settings(
 /// Returns the source position and string value of a variable that must be the same on all hosts.
 fn cluster_wide_string(
     inventory: &Inventory,
+    definitions: &Definitions<'_>,
     name: &str,
     errors: &mut Vec<SourceDiagnostic>,
 ) -> Option<(SourcePosition, String)> {
@@ -78,8 +83,12 @@ fn cluster_wide_string(
         if host.vars.get(name).is_none() {
             continue;
         }
-        let mark = host.marks.get(name).unwrap_or(&host.mark).clone();
-        let text = match engine.evaluate(&lookup, &host.vars).map(|evaluated| evaluated.value) {
+        let definition = definitions.find(host, name);
+        let mark = definition.as_ref().map_or(&host.mark, |found| &found.mark).clone();
+        // A token such as `0123` is text, not an octal number.
+        let spelling = definition.and_then(|found| found.spelling());
+        let evaluated = || engine.evaluate(&lookup, &host.vars).map(|evaluated| evaluated.value);
+        let text = match spelling.map_or_else(evaluated, |text| Ok(text.into())) {
             Ok(Json::String(text)) => text,
             Ok(Json::Number(number)) => number.to_string(),
             Ok(Json::Null) => continue,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use k3sup_rs_core::secret::Secret;
 use k3sup_rs_core::yaml;
-use k3sup_rs_core::yaml::{SourceDiagnostic, SourcePosition};
+use k3sup_rs_core::yaml::{Entry, Node, SourceDiagnostic, SourcePosition, Value};
 use serde_json::Value as Json;
 
 use super::names::is_variable_name;
@@ -18,19 +18,20 @@ const COMMAND_LINE: &str = "--extra-vars";
 
 /// Parses an `-e` argument other than `@file`: either `key=value key2='v w'`, whose values are
 /// strings as in Ansible, or a YAML or JSON mapping that starts with `{`.
-pub(super) fn parse(argument: &str) -> Result<ExtraVars, Vec<SourceDiagnostic>> {
+pub(super) fn parse(argument: &str) -> Result<yaml::Document, Vec<SourceDiagnostic>> {
     if argument.trim_start().starts_with('{') {
-        let document = yaml::parse(COMMAND_LINE, argument)?;
-        return from_document(&document);
+        return yaml::parse(COMMAND_LINE, argument);
     }
     let mark = SourcePosition::new(COMMAND_LINE, 1, 1);
     let words = shell_words::split(argument)
         .map_err(|_| vec![mark.finding(format!("unclosed quote in `{argument}`"))])?;
-    let mut vars = ExtraVars::new();
+    let mut entries: Vec<Entry> = Vec::new();
     for word in words {
         match word.split_once('=') {
             Some((name, value)) if is_variable_name(name) => {
-                vars.insert(name.to_owned(), Json::String(value.to_owned()));
+                let value = Node { value: Value::String(value.to_owned()), mark: mark.clone() };
+                entries.retain(|entry| &*entry.key != name);
+                entries.push(Entry { key: name.into(), key_mark: mark.clone(), value });
             }
             Some((name, _)) => {
                 return Err(vec![mark.finding(format!("`{name}` is not a valid variable name"))]);
@@ -43,7 +44,7 @@ pub(super) fn parse(argument: &str) -> Result<ExtraVars, Vec<SourceDiagnostic>> 
             }
         }
     }
-    Ok(vars)
+    Ok(yaml::Document::from_root(Node { value: Value::Map(entries), mark }))
 }
 
 /// Returns the variables in a YAML document.
@@ -112,7 +113,11 @@ pub fn secret_variable(value: Json) -> Var {
 fn has_password(name: &str, value: &Json) -> bool {
     const SETTINGS: [&str; 4] =
         ["agent_config_yaml", "extra_agent_args", "extra_server_args", "server_config_yaml"];
+    if let Json::Array(items) = value {
+        return items.iter().any(|item| has_password(name, item));
+    }
     let Some(text) = value.as_str() else { return false };
+    let text = text.replace("secrets-encryption", "");
     let has_secret_keyword =
         || ["token", "secret", "vpn-auth"].iter().any(|word| text.contains(word));
     match name {

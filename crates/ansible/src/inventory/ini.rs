@@ -1,5 +1,6 @@
 //! Parses Ansible's INI inventory format into the same tree as the YAML format.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k3sup_rs_core::yaml::{Document, Entry, Node, SourceDiagnostic, SourcePosition, Value};
@@ -28,6 +29,8 @@ struct IniInventoryParser {
     /// The groups that have a hosts or children section.
     declared: Vec<String>,
     pending: Vec<PendingChildGroup>,
+    /// The original text of the values that are numbers.
+    spellings: BTreeMap<SourcePosition, String>,
 }
 
 /// Parses `text`, the content of `file_name`. Values are Python literals. `known_groups` lists the
@@ -42,6 +45,7 @@ pub(super) fn parse(
         groups: Vec::new(),
         declared: known_groups.to_vec(),
         pending: Vec::new(),
+        spellings: BTreeMap::new(),
     };
     let mut errors = Vec::new();
     let mut section = ("ungrouped".to_owned(), SectionKind::Hosts);
@@ -69,7 +73,7 @@ pub(super) fn parse(
     }
     parser.finish();
     let root = Node { value: Value::Map(parser.groups), mark: SourcePosition::new(file, 1, 1) };
-    Ok(Document::from_root(root))
+    Ok(Document::from_root(root).with_spellings(parser.spellings))
 }
 
 /// Parses a section header into its group and kind. Returns `None` for other lines, such as the
@@ -143,8 +147,8 @@ impl IniInventoryParser {
                 let (name, value) = line
                     .split_once('=')
                     .ok_or_else(|| mark.finding("expected `name=value` in a `:vars` section"))?;
-                let value = parse_literal(value.trim(), mark);
-                self.add_to_group(group, "vars", entry(name.trim(), value, mark), mark);
+                let variable = self.variable(name.trim(), value.trim(), mark);
+                self.add_to_group(group, "vars", variable, mark);
             }
             SectionKind::Children => {
                 let name = line.split('#').next().unwrap_or(line).trim();
@@ -163,7 +167,7 @@ impl IniInventoryParser {
                 }
             }
             SectionKind::Hosts => {
-                let host = host(line, mark)?;
+                let host = self.host(line, mark)?;
                 self.add_to_group(group, "hosts", host, mark);
             }
         }
@@ -178,24 +182,38 @@ impl IniInventoryParser {
             }
         }
     }
-}
 
-fn host(line: &str, mark: &SourcePosition) -> Result<Entry, SourceDiagnostic> {
-    let mut words = split_words(line).map_err(|reason| mark.finding(reason))?.into_iter();
-    let name = words.next().unwrap_or_default();
-    if name.ends_with(':') || name == "---" {
-        return Err(mark
-            .finding(format!("`{name}` is not a valid host name"))
-            .hint("if the file is meant to be YAML, it has a syntax error"));
+    fn variable(&mut self, name: &str, text: &str, mark: &SourcePosition) -> Entry {
+        let value = parse_literal(text, mark);
+        if matches!(value, Value::Int(_) | Value::Float(_)) {
+            let number = text.split('#').next().unwrap_or(text).trim();
+            self.spellings.insert(mark.clone(), number.to_owned());
+        }
+        entry(name, value, mark)
     }
-    let mut vars = Vec::new();
-    for word in words {
-        let (key, value) = word
-            .split_once('=')
-            .ok_or_else(|| mark.finding("expected `name=value` after the host name"))?;
-        vars.push(entry(key, parse_literal(value, mark), mark));
+
+    fn host(&mut self, line: &str, mark: &SourcePosition) -> Result<Entry, SourceDiagnostic> {
+        let mut words = split_words(line).map_err(|reason| mark.finding(reason))?.into_iter();
+        let name = words.next().unwrap_or_default();
+        if name.ends_with(':') || name == "---" {
+            return Err(mark
+                .finding(format!("`{name}` is not a valid host name"))
+                .hint("if the file is meant to be YAML, it has a syntax error"));
+        }
+        let mut vars = Vec::new();
+        let mut offset = 0;
+        for word in words {
+            let (key, value) = word
+                .split_once('=')
+                .ok_or_else(|| mark.finding("expected `name=value` after the host name"))?;
+            let rest = line.get(offset + 1..).unwrap_or_default();
+            offset += 1 + rest.find(&format!("{key}=")).unwrap_or_default();
+            let column =
+                mark.column + line.char_indices().take_while(|(at, _)| *at < offset).count();
+            vars.push(self.variable(key, value, &SourcePosition { column, ..mark.clone() }));
+        }
+        Ok(entry(&name, Value::Map(vars), mark))
     }
-    Ok(entry(&name, Value::Map(vars), mark))
 }
 
 fn entry(key: &str, value: Value, mark: &SourcePosition) -> Entry {

@@ -1,7 +1,7 @@
 //! Translates the variables of k3s-ansible inventories to this program's variables.
 //!
-//! Each native variable that the inventory does not set becomes a template over the k3s-ansible
-//! variables, so that it is evaluated lazily, as they are.
+//! The translations are lazy, like the variables themselves, and exist for every command. For the
+//! cluster commands, `variables` then validates the settings and merges them into `config`.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::tree::GroupTree;
 use crate::template::Var;
 
 /// The group that contains all hosts in a k3s-ansible inventory.
-const GROUP: &str = "k3s_cluster";
+pub(super) const GROUP: &str = "k3s_cluster";
 
 /// Variables specific to k3s-ansible (from its `inventory-sample.yml`).
 const MARKER_VARIABLES: [&str; 8] = [
@@ -28,33 +28,54 @@ const MARKER_VARIABLES: [&str; 8] = [
 /// A filter that drops the cluster join settings, which the run determines itself.
 const DROP_JOIN_SETTINGS: &str = "rejectattr('key', 'in', ['token', 'token-file', 'server', 'cluster-init', 'datastore-endpoint'])";
 
-/// Variable translations: the native name, the k3s-ansible name and the template.
-const TRANSLATIONS: [(&str, &str, &str); 4] = [
-    ("cluster_name", "cluster_context", "{{ cluster_context }}"),
-    ("k3s_bin_dir", "airgap_dir", "{{ airgap_dir }}"),
-    ("k3s_env", "extra_service_envs", "{{ extra_service_envs | assignments }}"),
-    ("k3s_registries", "registries_config_yaml", "{{ registries_config_yaml }}"),
+/// The native variables, each with its name in one of the two k3s-ansible projects.
+pub(super) const ALIASES: [(&str, &str); 7] = [
+    ("cluster_name", "cluster_context"),
+    ("token", "k3s_token"),
+    ("firewall", "manage_firewall"),
+    ("k3s_bin_dir", "airgap_dir"),
+    ("k3s_env", "extra_service_envs"),
+    ("k3s_registries", "registries_config_yaml"),
+    ("k3s_registries", SWITCHED_REGISTRIES),
 ];
 
-/// Returns whether the inventory was written for k3s-ansible.
-pub(super) fn is_k3s_ansible_inventory(tree: &GroupTree, vars: &BTreeMap<String, Var>) -> bool {
-    tree.groups.contains_key(GROUP) || MARKER_VARIABLES.iter().any(|name| vars.contains_key(*name))
+/// The alias that counts only if [`REGISTRIES_SWITCH`] is true.
+const SWITCHED_REGISTRIES: &str = "custom_registries_yaml";
+const REGISTRIES_SWITCH: &str = "custom_registries";
+
+/// Iterates over the aliases of the variable `native`, the preferred one first.
+pub(super) fn aliases_of(native: &str) -> impl Iterator<Item = &'static str> {
+    ALIASES.iter().filter(move |(name, _)| *name == native).map(|(_, alias)| *alias)
 }
 
-/// Translates a host's k3s-ansible variables, `source_vars`, to native variables.
+/// Returns the native variables that a host's k3s-ansible variables imply. Extra variables are
+/// translated too, but only the files decide whether the inventory was written for k3s-ansible.
 pub(super) fn translate_vars(
-    source_vars: &BTreeMap<String, Var>,
+    tree: &GroupTree,
+    host_vars: &BTreeMap<String, Var>,
+    extra: &BTreeMap<String, Var>,
     is_server: bool,
 ) -> BTreeMap<String, Var> {
-    let is_set = |name: &&str| source_vars.contains_key(*name);
+    let has_marker = MARKER_VARIABLES.iter().any(|name| host_vars.contains_key(*name));
+    if !has_marker && !tree.groups.contains_key(GROUP) {
+        return BTreeMap::new();
+    }
+    let get = |name: &str| extra.get(name).or_else(|| host_vars.get(name));
+    let is_set = |name: &&str| get(name).is_some();
     let mut native_vars = BTreeMap::from([("distribution".to_owned(), Var::Plain("k3s".into()))]);
+    for (name, alias) in ALIASES {
+        let var = match get(alias) {
+            Some(_) if alias == SWITCHED_REGISTRIES => Var::Template(json!(format!(
+                "{{{{ {alias} if {REGISTRIES_SWITCH} | default(false) | bool else none }}}}"
+            ))),
+            Some(var) => var.clone(),
+            None => continue,
+        };
+        native_vars.entry(name.to_owned()).or_insert(var);
+    }
     let mut set = |name: &str, template: &str| {
         native_vars.insert(name.to_owned(), Var::Template(json!(template)));
     };
-    for (name, _, template) in TRANSLATIONS.iter().filter(|(_, source_name, _)| is_set(source_name))
-    {
-        set(name, template);
-    }
     let (yaml, args) = if is_server {
         ("server_config_yaml", "extra_server_args")
     } else {
@@ -63,7 +84,7 @@ pub(super) fn translate_vars(
     if is_set(&yaml) || is_set(&args) {
         let merged_settings = format!(
             "({yaml} | default('{{}}') | from_yaml | default({{}}, true) \
-             | combine({args} | default('') | k3s_settings))"
+             | combine([{args} | default('')] | flatten | join(' ') | k3s_settings))"
         );
         set(
             "config",
@@ -71,7 +92,7 @@ pub(super) fn translate_vars(
                 "{{{{ {merged_settings} | dict2items | {DROP_JOIN_SETTINGS} | list | items2dict }}}}"
             ),
         );
-        if [yaml, args].iter().any(|name| source_vars.get(*name).is_some_and(mentions_datastore)) {
+        if [yaml, args].iter().any(|name| get(name).is_some_and(mentions_datastore)) {
             set(
                 "datastore_endpoint",
                 &format!("{{{{ {merged_settings}['datastore-endpoint'] }}}}"),
@@ -80,11 +101,11 @@ pub(super) fn translate_vars(
     }
     // The k3s-ansible playbooks always become root, while ours do so only if the inventory enables
     // it.
-    let user = source_vars.get("ansible_user");
+    let user = host_vars.get("ansible_user");
     if user.is_some_and(|user| !matches!(user, Var::Template(value) if value == "root")) {
         native_vars.insert("ansible_become".to_owned(), Var::Plain(true.into()));
     }
-    native_vars.retain(|name, _| !source_vars.contains_key(name));
+    native_vars.retain(|name, _| !host_vars.contains_key(name));
     native_vars
 }
 
@@ -168,7 +189,7 @@ mod tests {
                     extra_server_args: --debug, config: {a: 1}}}";
         let inventory = resolve_valid(text);
         assert_eq!(inventory.distribution, Distribution::Embedded);
-        assert_eq!(value(&inventory, "s1", "config"), json!({ "a": 1 }));
+        assert_eq!(value(&inventory, "s1", "config"), json!({ "a": 1, "debug": true }));
         assert_eq!(resolve_valid("servers: {hosts: {s1: }}").distribution, Distribution::Embedded);
     }
 }

@@ -129,11 +129,8 @@ impl VariableLayers<'_> {
             ("inventory_file".to_owned(), Var::Plain(json!(file))),
             ("inventory_dir".to_owned(), Var::Plain(json!(directory))),
         ]);
-        let translated = if k3s_ansible::is_k3s_ansible_inventory(self.tree, &host_vars) {
-            k3s_ansible::translate_vars(&host_vars, groups.contains(role_group(Role::Server)))
-        } else {
-            BTreeMap::new()
-        };
+        let is_server = groups.contains(role_group(Role::Server));
+        let translated = k3s_ansible::translate_vars(self.tree, &host_vars, &self.extra, is_server);
         let vars = Vars::for_host(raw.name.as_str())
             .with(translated)
             .with(host_vars)

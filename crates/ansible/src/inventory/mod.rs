@@ -2,7 +2,8 @@
 //!
 //! [`load`](Inventory::load) reads files (`source`) and runs inventory programs (`program`), `tree`
 //! builds groups and hosts from them, `resolve` merges the variables and parses those that this
-//! program uses, and `check` rejects invalid settings. Everything is pure except `load`, `program`
+//! program uses, and `check` and [`variables`] reject invalid settings.
+//! Everything is pure except `load`, `program`
 //! and `edit`, which searches the files for a name. All diagnostics are reported together, each
 //! with a "mark": its file, line and column.
 //!
@@ -23,9 +24,11 @@ mod pattern;
 mod program;
 mod range;
 mod resolve;
+mod roles;
 mod source;
 mod ssh_args;
 mod tree;
+pub mod variables;
 
 pub use connection::{
     Become, BecomeMethod, Connection, Container, HostKeys, KNOWN as CONNECTION_VARIABLES, Ssh,

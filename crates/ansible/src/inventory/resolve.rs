@@ -9,8 +9,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use k3sup_rs_cluster::layout::Role;
-use k3sup_rs_core::yaml::SourceDiagnostic;
+use k3sup_rs_cluster::layout::{Distribution, Role};
+use k3sup_rs_core::yaml::{Document, SourceDiagnostic};
 use serde_json::{Value as Json, json};
 
 use super::check;
@@ -18,8 +18,10 @@ use super::connection::ConnectionVarsReader;
 use super::extra::variable;
 use super::layers::{UnvalidatedHost, VariableLayers};
 use super::model::{Host, Inventory};
+use super::roles::report_hosts_without_role;
 use super::source::InventorySources;
 use super::tree::{ALL, GroupTree, RawHost};
+use super::variables::{self, Definitions};
 use crate::template::{Engine, HostVars, Var};
 
 /// The groups that assign each role. The first name is the one that playbooks use.
@@ -56,6 +58,15 @@ impl Inventory {
         sources: &InventorySources,
         need: ValidationLevel,
     ) -> Result<Self, Vec<SourceDiagnostic>> {
+        Self::resolve_with_documents(sources, need, &[])
+    }
+
+    /// Like [`Inventory::resolve_for`]. `extra_documents` are the origin of the extra variables.
+    pub(super) fn resolve_with_documents(
+        sources: &InventorySources,
+        need: ValidationLevel,
+        extra_documents: &[Document],
+    ) -> Result<Self, Vec<SourceDiagnostic>> {
         let mut tree = GroupTree::read(&sources.inventory);
         let mut errors = std::mem::take(&mut tree.errors);
         if tree.is_circular {
@@ -80,17 +91,43 @@ impl Inventory {
             errors.append(&mut connection_errors);
         }
         let (mut cluster_errors, mut cluster_warnings) = (Vec::new(), Vec::new());
-        check::read_cluster_settings(&mut inventory, &mut cluster_errors, &mut cluster_warnings);
+        let definitions = Definitions::new(sources, extra_documents);
+        check::read_cluster_settings(
+            &mut inventory,
+            &definitions,
+            &mut cluster_errors,
+            &mut cluster_warnings,
+        );
+        let mut check_cluster = |inventory: &mut Inventory| {
+            let (errors, warnings) = (&mut cluster_errors, &mut cluster_warnings);
+            // These warnings would mislead if the distribution could not be read.
+            if errors.is_empty() {
+                warnings.extend(variables::warn_about_unused(inventory, &definitions));
+            }
+            variables::normalize_inventory(inventory, &definitions, errors, warnings);
+            if is_tree_complete {
+                report_hosts_without_role(inventory, &tree, errors, warnings);
+            }
+        };
         if need == ValidationLevel::Cluster {
+            check_cluster(&mut inventory);
             errors.append(&mut cluster_errors);
             warnings.append(&mut cluster_warnings);
             check::check_hosts(&inventory, &mut errors);
             if is_tree_complete {
                 check::check_role_groups(&inventory, &tree, &mut errors, &mut warnings);
             }
+        } else if need == ValidationLevel::Names && inventory.describes_cluster() {
+            // A listing shows the variables as written, and helps to find what is wrong with them.
+            check_cluster(&mut inventory.clone());
+            warnings.extend(cluster_errors.into_iter().chain(cluster_warnings));
         }
         inventory.warnings = sort_diagnostics(warnings);
         if errors.is_empty() { Ok(inventory) } else { Err(sort_diagnostics(errors)) }
+    }
+
+    fn describes_cluster(&self) -> bool {
+        self.distribution == Distribution::K3s || self.hosts.iter().any(|host| host.role.is_some())
     }
 }
 
@@ -216,7 +253,7 @@ fn build_inventory(
         groups,
         host_vars,
         extra: layers.extra,
-        distribution: k3sup_rs_cluster::layout::Distribution::default(),
+        distribution: Distribution::default(),
         cluster_name: String::new(),
         token: None,
         file: sources.file.clone(),

@@ -1,0 +1,232 @@
+//! Normalizes lists and mappings.
+
+use k3sup_rs_core::yaml::{SourceDiagnostic, SourcePosition, did_you_mean};
+use serde_json::{Map, Value as Json};
+
+use super::description::{Form, Variable, alternatives};
+use super::input::{Input, contains_template};
+use super::normalize::Normalizer;
+use super::syntax::Syntax;
+
+/// The keys for CPU architectures, as `uname -m` and K3s's releases name them.
+const ARCHITECTURES: [&str; 7] = ["x86_64", "amd64", "aarch64", "arm64", "arm", "armhf", "armv7l"];
+
+/// The keys of `registries.yaml`.
+const REGISTRIES_KEYS: [&str; 3] = ["mirrors", "configs", "auths"];
+
+impl Normalizer<'_> {
+    pub(super) fn list(&mut self, form: Form, input: &Input<'_>) -> Json {
+        if input.value.is_object() {
+            return self.expected(input, "a list");
+        }
+        self.items(form, input, &mut |this, item| vec![this.normalize(form, item)])
+    }
+
+    pub(super) fn pairs(&mut self, form: Form, input: &Input<'_>) -> Json {
+        // An entry that is encrypted or computed cannot be joined to its key yet.
+        if self.skips_templates && has_templated_mapping(input.value) {
+            return spelled(input);
+        }
+        self.items(form, input, &mut |this, item| match item.value {
+            Json::Object(_) => this.pairs_in_mapping(form, item),
+            _ => vec![this.normalize(form, item)],
+        })
+    }
+
+    /// Applies `normalize` to each item of a list, of nested lists, or of a string with several.
+    fn items(
+        &mut self,
+        form: Form,
+        input: &Input<'_>,
+        normalize: &mut dyn FnMut(&mut Self, &Input<'_>) -> Vec<Json>,
+    ) -> Json {
+        let mut items = Vec::new();
+        match input.value {
+            Json::Null => {}
+            Json::Array(_) => {
+                for item in input.items() {
+                    match self.items(form, &item, normalize) {
+                        Json::Array(nested) => items.extend(nested),
+                        single => items.push(single),
+                    }
+                }
+            }
+            Json::String(text) if !self.is_template(input) && !self.is_verbatim => {
+                for part in split_items(form, text) {
+                    items.extend(normalize(self, &input.derived(&part.into())));
+                }
+            }
+            _ => items = normalize(self, input),
+        }
+        let stays_scalar = self.is_verbatim && !input.value.is_array() && !input.value.is_object();
+        if stays_scalar { items.pop().unwrap_or_default() } else { items.into() }
+    }
+
+    fn pairs_in_mapping(&mut self, form: Form, input: &Input<'_>) -> Vec<Json> {
+        let is_taint = matches!(form, Form::Joined(Syntax::Taint));
+        if is_taint && let Some(taint) = taint_from_fields(input) {
+            return vec![self.normalize(form, &input.derived(&taint.into()))];
+        }
+        let pair = |(key, mark, value): (&str, SourcePosition, Input<'_>)| {
+            let text = match (value.value, form) {
+                (Json::Object(_), _) | (Json::Array(_), Form::Joined(_)) => {
+                    return self.expected(&value, "a single value");
+                }
+                (Json::Array(_), _) => {
+                    let items: Vec<String> = value.items().iter().filter_map(Input::text).collect();
+                    format!("{key}={}", items.join(","))
+                }
+                // A component does not read `yes`, and takes a bare name as `true`.
+                (Json::Bool(value), Form::Text(_)) => format!("{key}={value}"),
+                (Json::Null, Form::Text(_)) => key.to_owned(),
+                _ => match value.text().unwrap_or_default() {
+                    effect if is_taint && !effect.contains(':') => format!("{key}:{effect}"),
+                    text => format!("{key}={text}"),
+                },
+            };
+            self.normalize(form, &Input { mark, ..input.derived(&text.into()) })
+        };
+        input.entries().into_iter().map(pair).collect()
+    }
+
+    pub(super) fn mapping(&mut self, keys: Syntax, input: &Input<'_>) -> Json {
+        if self.skips_templates && !input.value.is_object() && contains_template(input.value) {
+            return input.value.clone();
+        }
+        let mut mapping = Map::new();
+        let mut add = |this: &mut Self, key: &str, mark: SourcePosition, value: &Input<'_>| {
+            this.normalize(Form::Text(keys), &Input { mark, ..input.derived(&key.into()) });
+            let value = match value.value {
+                Json::Array(_) => this.expected(value, "a single value"),
+                Json::Null => "".into(),
+                _ => this.normalize(Form::Scalars, value),
+            };
+            mapping.insert(key.to_owned(), value);
+        };
+        let items = if input.value.is_array() { input.items() } else { vec![input.clone()] };
+        for item in items {
+            if let Some((key, value)) = item.value.as_str().and_then(|text| text.split_once('=')) {
+                add(self, key.trim(), item.mark.clone(), &item.derived(&value.into()));
+            } else if item.value.is_object()
+                && (item.entries().len() == 1 || !input.value.is_array())
+            {
+                for (key, mark, value) in item.entries() {
+                    add(self, key, mark, &value);
+                }
+            } else {
+                self.expected(&item, "a mapping or a list of `name=value`");
+            }
+        }
+        mapping.into()
+    }
+
+    pub(super) fn record(&mut self, keys: &[Variable], input: &Input<'_>) -> Json {
+        if !input.value.is_object() {
+            return self.expected(input, "a mapping");
+        }
+        let mut record = Map::new();
+        for (key, mark, value) in input.entries() {
+            match keys.iter().find(|known| known.name == key) {
+                Some(_) if value.value.is_null() => {}
+                Some(known) => {
+                    drop(record.insert(key.to_owned(), self.normalize(known.form, &value)))
+                }
+                None => {
+                    let names: Vec<&str> = keys.iter().map(|known| known.name).collect();
+                    self.problems.invalid.push(unknown_key(input, key, &mark, &names));
+                }
+            }
+        }
+        record.into()
+    }
+
+    pub(super) fn per_architecture(&mut self, form: Form, input: &Input<'_>) -> Json {
+        if !input.value.is_object() {
+            return self.normalize(form, input);
+        }
+        let entry = |(key, mark, value): (&str, SourcePosition, Input<'_>)| {
+            if !ARCHITECTURES.contains(&key) && !key.starts_with("armv") {
+                self.problems.warnings.push(unknown_key(input, key, &mark, &ARCHITECTURES));
+            }
+            (key.to_owned(), self.normalize(form, &value))
+        };
+        Json::Object(input.entries().into_iter().map(entry).collect())
+    }
+
+    pub(super) fn kubelet_config(&mut self, input: &Input<'_>) -> Json {
+        for (key, mark, _) in input.entries() {
+            if key.contains(['-', '_']) {
+                let warning =
+                    mark.finding(format!("`{}`: the kubelet ignores `{key}`", input.path));
+                self.problems.warnings.push(warning.hint("fields are in camel case: `maxPods`"));
+            }
+        }
+        input.value.clone()
+    }
+
+    pub(super) fn registries(&mut self, input: &Input<'_>) -> Json {
+        for (key, mark, _) in input.entries() {
+            if !REGISTRIES_KEYS.contains(&key) {
+                self.problems.warnings.push(unknown_key(input, key, &mark, &REGISTRIES_KEYS));
+            }
+        }
+        input.value.clone()
+    }
+}
+
+fn unknown_key(
+    mapping: &Input<'_>,
+    key: &str,
+    mark: &SourcePosition,
+    known: &[&str],
+) -> SourceDiagnostic {
+    let hint = match did_you_mean(&key.replace('-', "_"), known.iter().copied()) {
+        Some(suggestion) => format!("did you mean `{suggestion}`?"),
+        None => format!("use {}", alternatives(known.iter().copied())),
+    };
+    mark.finding(format!("`{}`: unknown key `{key}`", mapping.path)).hint(hint)
+}
+
+/// Splits a string that holds several items of `form`.
+fn split_items(form: Form, text: &str) -> impl Iterator<Item = &str> {
+    let is_separator = move |c: char| match form {
+        Form::Joined(_) => false,
+        Form::Text(Syntax::Line) => c == '\n',
+        _ => c == ',' || c == ' ',
+    };
+    text.split(is_separator).map(str::trim).filter(|item| !item.is_empty())
+}
+
+/// Returns a taint that is written as in a Kubernetes object: `{key: a, effect: NoSchedule}`.
+fn taint_from_fields(input: &Input<'_>) -> Option<String> {
+    let entries = input.entries();
+    let field = |name: &str| entries.iter().find(|(key, ..)| *key == name)?.2.text();
+    let (key, effect, value) = (field("key")?, field("effect")?, field("value"));
+    let has_no_other_keys = entries.len() == 2 + usize::from(value.is_some());
+    let value = value.map(|value| format!("={value}")).unwrap_or_default();
+    has_no_other_keys.then(|| format!("{key}{value}:{effect}"))
+}
+
+fn has_templated_mapping(value: &Json) -> bool {
+    match value {
+        Json::Array(items) => items.iter().any(has_templated_mapping),
+        Json::Object(_) => contains_template(value),
+        _ => false,
+    }
+}
+
+/// Returns the input with its numbers as the text that the user wrote.
+fn spelled(input: &Input<'_>) -> Json {
+    match input.value {
+        Json::Array(_) => input.items().iter().map(spelled).collect(),
+        Json::Object(_) => Json::Object(
+            input
+                .entries()
+                .iter()
+                .map(|(key, _, value)| ((*key).to_owned(), spelled(value)))
+                .collect(),
+        ),
+        Json::Number(_) => input.text().into(),
+        other => other.clone(),
+    }
+}

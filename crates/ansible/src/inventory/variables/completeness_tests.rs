@@ -1,0 +1,90 @@
+//! Keeps the catalog and the built-in playbooks and templates in step.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use k3sup_rs_core::yaml;
+use serde_json::Value as Json;
+
+use super::catalog;
+use super::references::{direct_references, is_known_later};
+
+/// The variables that the program itself sets for its playbooks and templates.
+const INTERNAL: &str = "doors first groups inventory_hostname item join_url k3s_after_restore \
+    k3s_ca_path k3s_command k3s_config k3s_datastore k3s_environment k3s_external \
+    k3s_has_agent_token k3s_kept k3s_new_settings k3s_server_url k3s_settings k3s_source \
+    k3s_unknown_settings leaving_host leaving_node openings reboot_all reboot_never run \
+    server_settings upgrade_to verify_seconds verify_stopped with_token";
+
+/// The keywords whose values are expressions without braces.
+const CONDITIONS: [&str; 5] = ["when", "until", "that", "failed_when", "changed_when"];
+
+#[derive(Default)]
+struct Names {
+    read: BTreeSet<String>,
+    defined: BTreeSet<String>,
+}
+
+impl Names {
+    fn add_template(&mut self, text: &str) {
+        minijinja::Environment::new().template_from_str(text).expect(text);
+        self.read.extend(direct_references(&text.into()));
+    }
+
+    fn add_playbook(&mut self, key: &str, value: &Json) {
+        match value {
+            Json::String(name) if matches!(key, "register" | "loop_var" | "index_var") => {
+                self.defined.insert(name.clone());
+            }
+            Json::String(text) if CONDITIONS.contains(&key) => {
+                self.add_template(&format!("{{{{ {text} }}}}"));
+            }
+            Json::String(text) => self.add_template(text),
+            Json::Array(items) => items.iter().for_each(|item| self.add_playbook(key, item)),
+            Json::Object(map) => {
+                if matches!(key, "vars" | "set_fact") {
+                    self.defined.extend(map.keys().cloned());
+                }
+                map.iter().for_each(|(key, value)| self.add_playbook(key, value));
+            }
+            _ => {}
+        }
+    }
+}
+
+fn files(path: &Path) -> Vec<PathBuf> {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flat_map(|entry| files(&entry.unwrap().path())).collect(),
+        Err(_) => vec![path.to_owned()],
+    }
+}
+
+#[test]
+fn every_variable_that_built_in_files_read_is_described_or_internal() {
+    let crates = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let mut names = Names::default();
+    for name in ["builtin", "distribution", "k3s"] {
+        for path in files(&crates.join(name).join("templates")) {
+            names.add_template(&std::fs::read_to_string(path).unwrap());
+        }
+        for path in files(&crates.join(name).join("playbooks")) {
+            let document = yaml::parse("playbook", &std::fs::read_to_string(path).unwrap());
+            names.add_playbook("", &document.unwrap().root().to_json());
+        }
+    }
+    assert!(names.read.contains("api_endpoint") && names.read.contains("pod_check"));
+    let is_known = |name: &str| {
+        catalog::find(name).is_some()
+            || is_known_later(name)
+            || INTERNAL.split(' ').any(|internal| internal == name)
+    };
+    let unknown: Vec<_> =
+        names.read.difference(&names.defined).filter(|name| !is_known(name)).collect();
+    assert!(unknown.is_empty(), "add to the catalog or to INTERNAL: {unknown:?}");
+}
+
+#[test]
+fn no_variable_is_described_twice() {
+    let names: BTreeSet<&str> = catalog::all().map(|variable| variable.name).collect();
+    assert_eq!(names.len(), catalog::all().count());
+}

@@ -1,0 +1,150 @@
+//! The types that describe a cluster variable.
+
+use k3sup_rs_cluster::layout::{Distribution, Role};
+
+use super::syntax::Syntax;
+
+/// The type of a value, and the ways in which it may be written.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Form {
+    Boolean,
+    /// An integer between two inclusive bounds.
+    Integer(u32, u32),
+    /// A number of seconds, or a duration such as `5m`.
+    Seconds,
+    Text(Syntax),
+    /// One text, or several in one comma-separated string, which K3s splits itself.
+    Joined(Syntax),
+    Choice(&'static [&'static str]),
+    /// Any scalar, or a list of them.
+    Scalars,
+    /// A list, or a single item.
+    List(&'static Form),
+    /// A list of `key=value` items of the given form, or a mapping.
+    Pairs(&'static Form),
+    /// A mapping of scalars whose keys have the given syntax, or a list of `key=value` items.
+    Mapping(Syntax),
+    /// A mapping with fixed keys.
+    Record(&'static [Variable]),
+    /// A boolean, or a mapping with fixed keys, which implies `true`.
+    OptionalRecord(&'static [Variable]),
+    /// A value, or a mapping with one value per CPU architecture.
+    PerArchitecture(&'static Form),
+    /// The fields of a `KubeletConfiguration`.
+    KubeletConfig,
+    /// The contents of `registries.yaml`, as a mapping or as text.
+    Registries,
+    /// A node's settings: a mapping, or YAML text.
+    Settings,
+    /// A node's settings as command-line arguments.
+    Arguments,
+}
+
+/// The consequence of an invalid value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Strictness {
+    /// The inventory is refused.
+    Error,
+    /// The value is left alone, with a warning: users' own playbooks often use the same name.
+    Warning,
+    /// The value identifies the cluster, and is checked before all others, in `inventory::check`.
+    Identity,
+}
+
+/// A cluster variable, or a key in one.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Variable {
+    pub(super) name: &'static str,
+    pub(super) form: Form,
+    /// One line of Markdown, without a final period.
+    pub(super) help: &'static str,
+    /// The behaviour if the variable is not set, as Markdown.
+    pub(super) default: Option<&'static str>,
+    /// A value in YAML. `init` writes the variables that have one as comments.
+    pub(super) example: Option<&'static str>,
+    /// The only distribution on which the variable has an effect.
+    pub(super) distribution: Option<Distribution>,
+    /// The roles on which the variable has an effect.
+    pub(super) roles: &'static [Role],
+    pub(super) strictness: Strictness,
+}
+
+pub(super) const ALL_ROLES: &[Role] = &[Role::Server, Role::Agent, Role::LoadBalancer];
+pub(super) const NODES: &[Role] = &[Role::Server, Role::Agent];
+pub(super) const SERVERS: &[Role] = &[Role::Server];
+pub(super) const AGENTS: &[Role] = &[Role::Agent];
+pub(super) const BALANCERS: &[Role] = &[Role::LoadBalancer];
+
+/// Describes a variable of the servers and agents of any distribution.
+pub(super) const fn variable(name: &'static str, form: Form, help: &'static str) -> Variable {
+    Variable {
+        name,
+        form,
+        help,
+        default: None,
+        example: None,
+        distribution: None,
+        roles: NODES,
+        strictness: Strictness::Error,
+    }
+}
+
+impl Variable {
+    pub(super) const fn default(self, default: &'static str) -> Self {
+        Self { default: Some(default), ..self }
+    }
+
+    pub(super) const fn example(self, example: &'static str) -> Self {
+        Self { example: Some(example), ..self }
+    }
+
+    pub(super) const fn k3s(self) -> Self {
+        Self { distribution: Some(Distribution::K3s), ..self }
+    }
+
+    pub(super) const fn embedded(self) -> Self {
+        Self { distribution: Some(Distribution::Embedded), ..self }
+    }
+
+    pub(super) const fn on(self, roles: &'static [Role]) -> Self {
+        Self { roles, ..self }
+    }
+
+    pub(super) const fn lenient(self) -> Self {
+        Self { strictness: Strictness::Warning, ..self }
+    }
+
+    pub(super) const fn identity(self) -> Self {
+        Self { strictness: Strictness::Identity, roles: ALL_ROLES, ..self }
+    }
+
+    pub(super) fn is_for(&self, distribution: Distribution) -> bool {
+        self.distribution.is_none_or(|only| only == distribution)
+    }
+
+    pub(super) fn applies_to(&self, node: NodeKind) -> bool {
+        self.is_for(node.distribution) && self.roles.contains(&node.role)
+    }
+}
+
+/// The properties of a host that decide which variables and values are valid on it.
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
+pub(super) struct NodeKind {
+    pub(super) distribution: Distribution,
+    pub(super) role: Role,
+}
+
+/// Returns a distribution's value of the variable `distribution`.
+pub(super) fn distribution_name(distribution: Distribution) -> &'static str {
+    match distribution {
+        Distribution::Embedded => "embedded",
+        Distribution::K3s => "k3s",
+    }
+}
+
+/// Joins names for a sentence: "`a`, `b` or `c`".
+pub(super) fn alternatives<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+    let mut names: Vec<String> = names.into_iter().map(|name| format!("`{name}`")).collect();
+    let last = names.pop().unwrap_or_default();
+    if names.is_empty() { last } else { format!("{} or {last}", names.join(", ")) }
+}

@@ -1,0 +1,309 @@
+//! Evaluates and normalizes the cluster variables of one host.
+
+use std::collections::BTreeMap;
+
+use k3sup_rs_core::yaml::{Document, Node, SourceDiagnostic, SourcePosition, did_you_mean};
+use serde_json::{Map, Value as Json};
+
+use super::address::Endpoint;
+use super::description::{Form, NodeKind, Strictness, Variable, alternatives};
+use super::input::{Input, contains_template, is_template};
+use super::node_settings::{CONFIG, DATASTORE_SETTING, merge};
+use super::normalize::{Normalizer, Problems};
+use super::references::{is_known_later, references};
+use super::syntax::Syntax;
+use crate::template::{Engine, ErrorKind, Trust, Var, Vars};
+
+/// The variables that are merged into `config`, from the lowest precedence to the highest.
+const SETTINGS: [&str; 5] =
+    ["server_config_yaml", "agent_config_yaml", "extra_server_args", "extra_agent_args", CONFIG];
+
+/// A template that hides the value in a lower layer.
+const UNSET: &str = "{{ undef() }}";
+
+/// A cluster variable that the user has set.
+pub(super) struct Assignment<'a> {
+    pub(super) variable: &'static Variable,
+    /// The name as written, which may be an alias.
+    pub(super) name: String,
+    pub(super) value: Json,
+    pub(super) is_secret: bool,
+    /// Whether the value contains templates.
+    pub(super) is_templated: bool,
+    pub(super) mark: SourcePosition,
+    pub(super) source: Option<(&'a Node, &'a Document)>,
+}
+
+impl Assignment<'_> {
+    fn input<'b>(&'b self, value: &'b Json) -> Input<'b> {
+        let node = self.source.map(|(node, _)| node);
+        Input {
+            value,
+            path: self.name.clone(),
+            mark: node.filter(|node| !node.is_null()).map_or(&self.mark, |node| &node.mark).clone(),
+            node,
+            document: self.source.map(|(_, document)| document),
+            enclosing_text: None,
+        }
+    }
+}
+
+/// The normal form of a variable. Null stands for a variable that is empty, and so not set.
+struct NormalValue {
+    value: Json,
+    is_secret: bool,
+    trust: Trust,
+    mark: SourcePosition,
+    /// Whether the variable as written has another value.
+    is_changed: bool,
+}
+
+/// The result of checking a host's variables.
+#[derive(Default)]
+pub(super) struct HostCheck {
+    /// The variables whose normal form differs from what was written.
+    pub(super) changed: BTreeMap<String, Var>,
+    /// The values of the other variables that could be evaluated.
+    pub(super) unchanged: BTreeMap<String, Var>,
+    pub(super) errors: Vec<SourceDiagnostic>,
+    pub(super) warnings: Vec<SourceDiagnostic>,
+}
+
+/// Checks the variables of one host.
+pub(super) struct HostChecker<'a> {
+    pub(super) engine: &'a Engine,
+    /// The variables as written, which is how the user's own templates expect them.
+    pub(super) vars: &'a Vars,
+    pub(super) node: NodeKind,
+    /// Whether `vars` includes the host's facts.
+    pub(super) has_facts: bool,
+}
+
+impl HostChecker<'_> {
+    /// Checks `assignments`, and normalizes the parts of their values that are not templates.
+    pub(super) fn check(&self, assignments: &mut [Assignment<'_>]) -> HostCheck {
+        let mut check = HostCheck::default();
+        let mut values = BTreeMap::new();
+        for assignment in assignments.iter_mut() {
+            let mut problems = Problems::default();
+            let value = self.normal_value(assignment, &mut problems);
+            if problems.invalid.is_empty() {
+                values.extend(value.map(|value| (assignment.variable.name, value)));
+            }
+            if assignment.variable.strictness == Strictness::Warning {
+                check.warnings.append(&mut problems.invalid);
+            }
+            check.errors.extend(problems.invalid.into_iter().chain(problems.unprintable));
+            check.warnings.append(&mut problems.warnings);
+        }
+        let is_complete = |name: &&str| {
+            values.contains_key(name) || !assignments.iter().any(|set| set.variable.name == *name)
+        };
+        if SETTINGS.iter().chain(&["datastore_endpoint"]).all(is_complete) {
+            merge_settings(&mut values);
+            check.warnings.extend(missing_datastore(&values));
+        }
+        check.errors.extend(split_endpoint(&mut values).err());
+        // The variables that were merged into `config` stay as they were written.
+        values.retain(|name, _| *name == CONFIG || !SETTINGS.contains(name));
+        for (name, normal) in values {
+            let var = match normal.value {
+                Json::Null => Var::Template(UNSET.into()),
+                value => Var::derived(value, normal.is_secret, normal.trust),
+            };
+            let layer = if normal.is_changed { &mut check.changed } else { &mut check.unchanged };
+            layer.insert(name.to_owned(), var);
+        }
+        check
+    }
+
+    /// Returns the variable's normal form, or `None` if it cannot be evaluated.
+    fn normal_value(
+        &self,
+        assignment: &mut Assignment<'_>,
+        problems: &mut Problems,
+    ) -> Option<NormalValue> {
+        let written = assignment.value.clone();
+        let (form, is_secret) = (assignment.variable.form, assignment.is_secret);
+        let input = assignment.input(&written);
+        let mark = input.mark.clone();
+        let partial = self.normalize(form, &input, is_secret, assignment.is_templated, problems);
+        let is_changed = partial != written || partial.is_null();
+        if !assignment.is_templated || !contains_template(&partial) {
+            assignment.value.clone_from(&partial);
+            return Some(NormalValue {
+                value: partial,
+                is_secret,
+                trust: Trust::Trusted,
+                mark,
+                is_changed,
+            });
+        }
+        let normal = match self.engine.evaluate_with_trust(&partial, self.vars) {
+            _ if !problems.invalid.is_empty() => None,
+            Ok((evaluated, trust)) => {
+                // The second pass sees the literal parts again.
+                let known = std::mem::take(&mut problems.warnings);
+                let is_secret = is_secret || evaluated.secret;
+                let input = Input { document: None, ..assignment.input(&evaluated.value) };
+                let value = self.normalize(form, &input, is_secret, false, problems);
+                problems.warnings.retain(|new| known.iter().all(|old| old.message != new.message));
+                problems.warnings.extend(known);
+                let is_changed = is_changed || value != evaluated.value || value.is_null();
+                Some(NormalValue { value, is_secret, trust, mark, is_changed })
+            }
+            Err(_) => {
+                self.report_templates(&input, problems);
+                None
+            }
+        };
+        assignment.value = partial;
+        normal
+    }
+
+    fn normalize(
+        &self,
+        form: Form,
+        input: &Input<'_>,
+        is_secret: bool,
+        skips_templates: bool,
+        problems: &mut Problems,
+    ) -> Json {
+        if input.value.is_null() || input.value == "" {
+            // An empty `snapshot` selects the staggered default schedule.
+            return if matches!(form, Form::Record(_)) { Map::new().into() } else { Json::Null };
+        }
+        let value = Normalizer {
+            node: self.node,
+            is_secret,
+            skips_templates,
+            is_verbatim: false,
+            problems,
+        }
+        .normalize(form, input);
+        if let (Form::Text(Syntax::Endpoint), Some(url)) = (form, input.value.as_str())
+            && url.contains("://")
+            && Endpoint::parse(url).is_ok_and(|endpoint| endpoint.port.is_none())
+            && self.vars.get("api_port").is_none()
+        {
+            let message =
+                format!("`{}`: the URL has no port, so the servers' port is used", input.path);
+            problems
+                .warnings
+                .push(input.mark.finding(message).hint("add the port, such as `:443`"));
+        }
+        value
+    }
+
+    /// Reports the templates in `input` that can never be evaluated. Other failures, such as a
+    /// missing vault password, matter only to the commands that use the value, which report them.
+    fn report_templates(&self, input: &Input<'_>, problems: &mut Problems) {
+        if !is_template(input.value) {
+            let entries = input.entries().into_iter().map(|(_, _, value)| value);
+            for part in entries.chain(input.items()) {
+                self.report_templates(&part, problems);
+            }
+            return;
+        }
+        let Err(error) = self.engine.evaluate(input.value, self.vars) else { return };
+        let finding = |reason: &str| input.mark.finding(format!("`{}`: {reason}", input.path));
+        if error.kind == ErrorKind::Syntax {
+            problems.invalid.push(finding(&error.message));
+        }
+        if error.kind != ErrorKind::Undefined && !error.message.contains("undefined") {
+            return;
+        }
+        let names = references(input.value, self.vars);
+        let (later, missing): (Vec<&str>, Vec<&str>) = names
+            .iter()
+            .map(String::as_str)
+            .filter(|name| self.vars.get(name).is_none())
+            .partition(|name| is_known_later(name));
+        let is_blamed = |name: &&str| error.message.contains(&format!("`{name}"));
+        let culprit = match missing.as_slice() {
+            [only] if later.is_empty() && !error.message.contains('`') => Some(*only),
+            _ => missing.iter().copied().find(is_blamed),
+        };
+        if let Some(name) = culprit {
+            let diagnostic = finding(&format!("`{name}` is undefined"));
+            problems.invalid.push(match did_you_mean(name, self.vars.names()) {
+                Some(suggestion) => diagnostic.hint(format!("did you mean `{suggestion}`?")),
+                None => diagnostic,
+            });
+        } else if self.has_facts || later.is_empty() {
+            // The engine does not name the culprit in a template that has read a secret.
+            let candidates =
+                later.iter().chain(&missing).copied().filter(|name| *name != "hostvars");
+            let candidates = alternatives(candidates);
+            let is_named = error.message.contains('`') || candidates.is_empty();
+            let reason =
+                if is_named { error.message } else { format!("{candidates} is undefined") };
+            let host = self.vars.host().unwrap_or_default();
+            let diagnostic = finding(&format!("on {host}, {reason}"));
+            problems.invalid.push(if self.has_facts {
+                diagnostic.hint("a fact that is not available can be given with `-e`")
+            } else {
+                diagnostic
+            });
+        }
+    }
+}
+
+/// Merges the settings in the forms of k3s-ansible into `config` and `datastore_endpoint`.
+fn merge_settings(values: &mut BTreeMap<&'static str, NormalValue>) {
+    let parts: Vec<&NormalValue> = SETTINGS.iter().filter_map(|name| values.get(name)).collect();
+    let Some(first) =
+        parts.first().filter(|_| parts.len() > usize::from(values.contains_key(CONFIG)))
+    else {
+        return;
+    };
+    let mut settings = Map::new();
+    for part in &parts {
+        merge(&mut settings, part.value.as_object().cloned().unwrap_or_default());
+    }
+    let is_secret = parts.iter().any(|part| part.is_secret);
+    let mark = first.mark.clone();
+    let merged = |value, is_secret| NormalValue {
+        value,
+        is_secret,
+        trust: Trust::Untrusted,
+        mark: mark.clone(),
+        is_changed: true,
+    };
+    if let Some(endpoint) = settings.shift_remove(DATASTORE_SETTING) {
+        let has_password = endpoint.as_str().is_some_and(|url| url.contains('@'));
+        values.entry("datastore_endpoint").or_insert(merged(endpoint, is_secret || has_password));
+    }
+    values.insert(CONFIG, merged(settings.into(), is_secret));
+}
+
+fn missing_datastore(values: &BTreeMap<&str, NormalValue>) -> Option<SourceDiagnostic> {
+    let request = values.get("use_external_database").filter(|request| request.value == true)?;
+    let warning = request.mark.finding("`use_external_database` has no effect without an endpoint");
+    (!values.contains_key("datastore_endpoint")).then(|| warning.hint("set `datastore_endpoint`"))
+}
+
+/// Moves the port in `api_endpoint` to `api_port`.
+fn split_endpoint(
+    values: &mut BTreeMap<&'static str, NormalValue>,
+) -> Result<(), SourceDiagnostic> {
+    let configured_port = values.get("api_port").and_then(|port| port.value.as_u64());
+    let Some(endpoint) = values.get_mut("api_endpoint") else { return Ok(()) };
+    let parsed = endpoint.value.as_str().and_then(|text| Endpoint::parse(text).ok());
+    let Some(Endpoint { host, port: Some(port) }) = parsed else { return Ok(()) };
+    if let Some(other) = configured_port.filter(|other| *other != u64::from(port)) {
+        let message = format!("`api_endpoint` has the port {port}, but `api_port` is {other}");
+        return Err(endpoint.mark.finding(message).hint("remove one of them"));
+    }
+    endpoint.value = host.into();
+    endpoint.is_changed = true;
+    let port = NormalValue {
+        value: port.into(),
+        is_secret: false,
+        trust: endpoint.trust,
+        mark: endpoint.mark.clone(),
+        is_changed: true,
+    };
+    values.insert("api_port", port);
+    Ok(())
+}

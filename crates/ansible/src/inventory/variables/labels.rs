@@ -1,0 +1,82 @@
+//! The rules of Kubernetes for node labels and taints. Each error is a predicate about the input.
+
+use super::super::names::node_name_problem;
+
+/// The domains that Kubernetes reserves, including their subdomains.
+const RESERVED_DOMAINS: [&str; 2] = ["kubernetes.io", "k8s.io"];
+
+/// The reserved domains in which a kubelet may set any label (`k8s.io/kubelet/pkg/apis`).
+const KUBELET_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
+
+/// The other reserved labels that a kubelet may set.
+const KUBELET_LABELS: [&str; 10] = [
+    "beta.kubernetes.io/arch",
+    "beta.kubernetes.io/instance-type",
+    "beta.kubernetes.io/os",
+    "failure-domain.beta.kubernetes.io/region",
+    "failure-domain.beta.kubernetes.io/zone",
+    "kubernetes.io/arch",
+    "kubernetes.io/hostname",
+    "kubernetes.io/os",
+    "topology.kubernetes.io/region",
+    "topology.kubernetes.io/zone",
+];
+
+const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
+
+const NAME_RULE: &str = "at most 63 letters, digits, `-`, `_` and `.`, with a letter or digit at \
+    both ends";
+
+/// Checks a `key=value` label as the kubelet does for `--node-labels`.
+pub(super) fn check_label(label: &str) -> Result<(), String> {
+    let (key, value) = label.split_once('=').ok_or("is not a label: write `key=value`")?;
+    let key = key.trim();
+    check_key_and_value(key, value.trim())?;
+    let domain = key.split_once('/').map_or("", |(domain, _)| domain);
+    let is_in = |parent: &&str| {
+        domain.strip_suffix(parent).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+    };
+    if RESERVED_DOMAINS.iter().any(is_in)
+        && !KUBELET_DOMAINS.iter().any(is_in)
+        && !KUBELET_LABELS.contains(&key)
+    {
+        return Err("is a reserved label, with which the kubelet does not start: use another \
+            prefix, or set it with `kubectl label node`"
+            .to_owned());
+    }
+    Ok(())
+}
+
+/// Checks a taint: `key=value:effect` or `key:effect`.
+pub(super) fn check_taint(taint: &str) -> Result<(), String> {
+    let Some((pair, _)) = taint.rsplit_once(':').filter(|(_, effect)| EFFECTS.contains(effect))
+    else {
+        return Err("has no valid effect: end it with `:NoSchedule`, `:PreferNoSchedule` or \
+            `:NoExecute`"
+            .to_owned());
+    };
+    let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+    check_key_and_value(key, value)
+}
+
+fn check_key_and_value(key: &str, value: &str) -> Result<(), String> {
+    let (prefix, name) = key.split_once('/').map_or((None, key), |(a, b)| (Some(a), b));
+    if let Some(problem) = prefix.and_then(node_name_problem) {
+        return Err(format!("has an invalid prefix: {problem}"));
+    }
+    if !is_name(name) {
+        return Err(format!("has an invalid key: use {NAME_RULE}"));
+    }
+    if !value.is_empty() && !is_name(value) {
+        return Err(format!("has an invalid value: use {NAME_RULE}"));
+    }
+    Ok(())
+}
+
+fn is_name(text: &str) -> bool {
+    let is_alphanumeric = |c: char| c.is_ascii_alphanumeric();
+    text.len() <= 63
+        && text.starts_with(is_alphanumeric)
+        && text.ends_with(is_alphanumeric)
+        && text.chars().all(|c| is_alphanumeric(c) || matches!(c, '-' | '_' | '.'))
+}

@@ -1,0 +1,41 @@
+//! The typed description of the cluster variables, and everything that is derived from it.
+//!
+//! `catalog` has one entry per variable; adding a variable takes nothing else. From it, `normalize`
+//! validates a value and converts it to the one form that templates expect, `usage` warns about
+//! variables that have no effect, and [`json_schema`], [`reference_page`] and [`InventoryOutline`]
+//! generate the schema, the manual page and new inventories.
+//!
+//! Values are checked in two stages. Resolving a cluster's inventory checks everything that is
+//! known on the control node. [`complete`] checks the templates that need a host's facts.
+
+mod address;
+mod catalog;
+mod collections;
+mod definitions;
+mod description;
+mod foreign;
+mod host;
+mod input;
+mod labels;
+mod node_settings;
+mod normalize;
+mod outline;
+mod reference;
+mod references;
+mod schema;
+mod stages;
+mod syntax;
+mod usage;
+
+pub(super) use definitions::Definitions;
+pub use outline::{InventoryOutline, OutlineHost};
+pub use reference::reference_page;
+pub use schema::{SchemaSubject, json_schema};
+pub use stages::complete;
+pub(super) use stages::normalize_inventory;
+pub(super) use usage::warn_about_unused;
+
+#[cfg(test)]
+mod completeness_tests;
+#[cfg(test)]
+mod tests;

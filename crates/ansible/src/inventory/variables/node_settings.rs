@@ -1,0 +1,212 @@
+//! Normalizes a node's own settings: `config`, and its counterparts in k3s-ansible inventories.
+
+use k3sup_rs_cluster::k3s::{flags, installed};
+use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_core::yaml::{SourcePosition, did_you_mean};
+use serde_json::{Map, Value as Json};
+
+use super::description::Form;
+use super::input::{Input, contains_template, scalar_text};
+use super::normalize::Normalizer;
+use super::syntax::Syntax;
+
+/// The variable that holds the settings. The others are merged into it.
+pub(super) const CONFIG: &str = "config";
+
+/// The setting that becomes the variable `datastore_endpoint`.
+pub(super) const DATASTORE_SETTING: &str = "datastore-endpoint";
+
+/// The packaged components that `disable` can name, besides the user's own manifests.
+const COMPONENTS: [&str; 6] =
+    ["coredns", "local-storage", "metrics-server", "runtimes", "servicelb", "traefik"];
+
+/// The boolean settings whose names do not start with `disable-`.
+const SWITCHES: [&str; 22] = [
+    "alsologtostderr",
+    "debug",
+    "docker",
+    "embedded-registry",
+    "enable-pprof",
+    "etcd-disable-snapshots",
+    "etcd-expose-metrics",
+    "etcd-s3",
+    "etcd-s3-insecure",
+    "etcd-s3-skip-ssl-verify",
+    "etcd-snapshot-compress",
+    "flannel-external-ip",
+    "flannel-ipv6-masq",
+    "kine-tls",
+    "nonroot-devices",
+    "prefer-bundled-bin",
+    "protect-kernel-defaults",
+    "rootless",
+    "secrets-encryption",
+    "selinux",
+    "supervisor-metrics",
+    "tls-san-security",
+];
+
+/// Returns the form of a setting (k3s `pkg/cli/cmds`).
+pub(super) fn setting_form(name: &str) -> Form {
+    let is_known = flags::setting_names().any(|known| known == name);
+    match name {
+        "node-label" => Form::Pairs(&Form::Joined(Syntax::Label)),
+        "node-taint" => Form::Pairs(&Form::Joined(Syntax::Taint)),
+        "tls-san" => Form::List(&Form::Joined(Syntax::CertificateName)),
+        "cluster-cidr" | "service-cidr" => Form::List(&Form::Joined(Syntax::Cidr)),
+        "cluster-dns" | "node-ip" | "node-external-ip" => {
+            Form::List(&Form::Joined(Syntax::IpAddress))
+        }
+        "disable" => Form::List(&Form::Joined(Syntax::Word)),
+        "advertise-address" | "apiserver-bind-address" | "bind-address" => {
+            Form::Text(Syntax::IpAddress)
+        }
+        "cluster-domain" => Form::Text(Syntax::Host),
+        "flannel-iface" => Form::Text(Syntax::Word),
+        "service-node-port-range" => Form::Text(Syntax::PortRange),
+        "write-kubeconfig-mode" => Form::Text(Syntax::FileMode),
+        "etcd-s3-timeout" | "etcd-snapshot-reconcile-interval" => Form::Text(Syntax::Duration),
+        "etcd-s3-endpoint-ca" => Form::Text(Syntax::Any),
+        "etcd-snapshot-schedule-cron" => Form::Text(Syntax::Schedule),
+        "etcd-s3-retention" | "etcd-snapshot-retention" | "v" => Form::Integer(0, u32::MAX),
+        "egress-selector-mode" => Form::Choice(&["agent", "cluster", "disabled", "pod"]),
+        // The last two were removed in K3s 1.27 and 1.26.
+        "flannel-backend" => Form::Choice(&[
+            "vxlan",
+            "wireguard-native",
+            "host-gw",
+            "tailscale",
+            "none",
+            "ipsec",
+            "wireguard",
+        ]),
+        _ if name.ends_with("-arg") => Form::Pairs(&Form::Text(Syntax::Argument)),
+        _ if is_known && name.ends_with("-port") => Form::Integer(0, 65535),
+        _ if SWITCHES.contains(&name) || (is_known && name.starts_with("disable-")) => {
+            Form::Boolean
+        }
+        _ => Form::Scalars,
+    }
+}
+
+impl Normalizer<'_> {
+    pub(super) fn settings(&mut self, input: &Input<'_>) -> Json {
+        self.is_verbatim = true;
+        let mut settings = Map::new();
+        for (key, mark, value) in input.entries() {
+            let name = key.strip_suffix('+').unwrap_or(key);
+            if !self.check_setting_name(input, name, &mark) {
+                continue;
+            }
+            let form = setting_form(name);
+            // K3s passes a key without a value as an empty flag, which is no boolean or number.
+            let is_empty =
+                value.value.is_null() && !matches!(form, Form::Boolean | Form::Integer(..));
+            let normal = if is_empty { Json::Null } else { self.normalize(form, &value) };
+            if name == "disable" {
+                self.warn_about_components(&value.derived(&normal));
+            }
+            settings.insert(key.to_owned(), normal);
+        }
+        settings.into()
+    }
+
+    /// Reports the problems with a setting's name. Returns whether the setting is kept.
+    fn check_setting_name(
+        &mut self,
+        settings: &Input<'_>,
+        name: &str,
+        mark: &SourcePosition,
+    ) -> bool {
+        let path = &settings.path;
+        // k3s-ansible leaves the way of joining to the user; here, a run determines it.
+        match name {
+            _ if path == CONFIG => {}
+            DATASTORE_SETTING => return true,
+            "cluster-init" => return false,
+            "token" | "token-file" | "server" => {
+                let variable = if name == "server" { "api_endpoint" } else { "token" };
+                let warning = mark.finding(format!("`{path}`: `{name}` is ignored"));
+                self.problems.warnings.push(warning.hint(format!("set the variable `{variable}`")));
+                return false;
+            }
+            _ => {}
+        }
+        if self.node.distribution == Distribution::K3s {
+            let setting = Map::from_iter([(name.to_owned(), Json::Null)]);
+            let problems = flags::check(self.node.role, &setting).into_iter();
+            let origin = if path == CONFIG { String::new() } else { format!("`{path}`: ") };
+            self.problems.invalid.extend(problems.map(|text| mark.finding(origin.clone() + &text)));
+        }
+        // A name that resembles no known one may belong to a newer K3s, and is checked on the host.
+        let usual = name.trim_start_matches('-').replace('_', "-").to_ascii_lowercase();
+        if name.len() > 2
+            && flags::unknown_setting_warning(name).is_some()
+            && let Some(suggestion) = did_you_mean(&usual, flags::setting_names())
+        {
+            let warning = mark.finding(format!("`{path}`: `{name}` is not a known setting"));
+            self.problems.warnings.push(warning.hint(format!("did you mean `{suggestion}`?")));
+        }
+        true
+    }
+
+    fn warn_about_components(&mut self, input: &Input<'_>) {
+        for text in as_list(input.value).iter().map(scalar_text) {
+            for name in text.split(',').filter(|name| !COMPONENTS.contains(name)) {
+                if let Some(suggestion) = did_you_mean(name, COMPONENTS) {
+                    let message = format!("`{}`: K3s has no component `{name}`", input.path);
+                    let hint = format!("did you mean `{suggestion}`?");
+                    self.problems.warnings.push(input.mark.finding(message).hint(hint));
+                }
+            }
+        }
+    }
+
+    /// Converts command-line arguments, in one string or in a list, to settings.
+    pub(super) fn arguments(&mut self, input: &Input<'_>) -> Json {
+        if input.value.is_object() {
+            return self.settings(input);
+        }
+        if self.skips_templates && contains_template(input.value) {
+            return input.value.clone();
+        }
+        let parts = if input.value.is_array() { input.items() } else { vec![input.clone()] };
+        let Some(words) = parts.iter().map(Input::text).collect::<Option<Vec<_>>>() else {
+            return self.expected(input, "flags as text, or a list of them");
+        };
+        let text = words.join(" ");
+        for word in installed::stray_words(&text) {
+            if !matches!(word.trim(), "" | "server" | "agent" | "true") {
+                let predicate = "is neither a flag nor the value of one: repeat the flag for each \
+                    value, and write a switch as `--name=false`";
+                self.reject(&input.derived(&word.into()), predicate);
+            }
+        }
+        self.settings(&input.derived(&installed::config_from_arguments(&text).into()))
+    }
+}
+
+/// Adds `later` to `settings` as K3s adds its command line to its files: the items of a list are
+/// appended, and any other value is replaced.
+pub(super) fn merge(settings: &mut Map<String, Json>, later: Map<String, Json>) {
+    for (key, value) in later {
+        match settings.get_mut(&key).filter(|_| installed::is_list(key.trim_end_matches('+'))) {
+            Some(earlier) => {
+                let added = as_list(&value);
+                let mut items = as_list(earlier).to_vec();
+                items.retain(|item| !added.contains(item));
+                items.extend_from_slice(added);
+                *earlier = items.into();
+            }
+            None => drop(settings.insert(key, value)),
+        }
+    }
+}
+
+fn as_list(value: &Json) -> &[Json] {
+    match value {
+        Json::Null => &[],
+        Json::Array(items) => items,
+        single => std::slice::from_ref(single),
+    }
+}

@@ -1,0 +1,234 @@
+//! The syntaxes of text values.
+
+use std::net::IpAddr;
+
+use k3sup_rs_cluster::layout::Distribution;
+use k3sup_rs_cluster::snapshots::schedule::{Schedule, check_k3s_schedule};
+use k3sup_rs_core::limits::SUPERVISOR_PORT;
+
+use super::super::names::is_variable_name;
+use super::address::{Endpoint, address_with_prefix, is_host, without_brackets};
+use super::labels::{check_label, check_taint};
+
+/// A syntax of text. [`Syntax::noun`] describes each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Syntax {
+    /// The only syntax that allows line breaks.
+    Any,
+    Line,
+    Word,
+    Url,
+    UrlPath,
+    Sha256,
+    EnvironmentName,
+    Interface,
+    IpAddress,
+    VirtualIp,
+    Cidr,
+    Host,
+    ListenAddress,
+    Endpoint,
+    BalancerAddress,
+    CertificateName,
+    PortRange,
+    FirewallPort,
+    Label,
+    Taint,
+    Argument,
+    FileMode,
+    Duration,
+    BalancerTime,
+    Schedule,
+    K3sVersion,
+    K3sChannel,
+}
+
+impl Syntax {
+    /// Returns a description that can follow "is not".
+    pub(super) fn noun(self) -> &'static str {
+        match self {
+            Self::Any | Self::Line => "text",
+            Self::Word => "a single word",
+            Self::Url => "a URL",
+            Self::UrlPath => "a path that starts with `/`",
+            Self::Sha256 => "a SHA-256 checksum of 64 hexadecimal digits",
+            Self::EnvironmentName => "the name of an environment variable",
+            Self::Interface => "the name of a network interface",
+            Self::IpAddress => "an IP address",
+            Self::VirtualIp => "an IP address with an optional prefix length",
+            Self::Cidr => "a network with a prefix length, such as `10.42.0.0/16`",
+            Self::Host | Self::BalancerAddress => "a host name or an IP address",
+            Self::ListenAddress => "a host name, an IP address or `*`",
+            Self::Endpoint => "a host, `host:port` or an HTTPS URL",
+            Self::CertificateName => "a host name, `*.domain` or an IP address",
+            Self::PortRange => "a port range such as `30000-32767`",
+            Self::FirewallPort => "a port such as 443/tcp or 30000-32767/tcp",
+            Self::Label => "a label, `key=value`",
+            Self::Taint => "a taint, `key=value:effect`",
+            Self::Argument => "an argument, `name=value`",
+            Self::FileMode => "an octal file mode such as `0640`",
+            Self::Duration => "a duration such as `90s` or `1h30m`",
+            Self::BalancerTime => "a time such as `500ms`, `2s` or `1h`",
+            Self::Schedule => "a cron schedule",
+            Self::K3sVersion => "a K3s release such as `v1.33.5+k3s1`",
+            Self::K3sChannel => "a channel such as `stable` or `v1.33`",
+        }
+    }
+
+    /// Returns whether a value may contain spaces, so that a space does not separate values.
+    pub(super) fn allows_spaces(self) -> bool {
+        matches!(self, Self::Any | Self::Line | Self::Label | Self::Taint | Self::Argument)
+    }
+
+    /// Validates `text` and returns its normal form. The error is a predicate about the text, and
+    /// quotes it only for a schedule.
+    pub(super) fn normalize(
+        self,
+        text: &str,
+        distribution: Distribution,
+    ) -> Result<String, String> {
+        let unchanged = |is_valid: bool| is_valid.then(|| text.to_owned());
+        let is_word = !text.is_empty() && !text.contains(char::is_whitespace);
+        let host = without_brackets(text);
+        let is_k3s = distribution == Distribution::K3s;
+        let normal = match self {
+            Self::Any | Self::Line => unchanged(true),
+            Self::Word => unchanged(is_word),
+            Self::Url => unchanged(is_word && text.contains("://")),
+            Self::UrlPath => unchanged(is_word && text.starts_with('/')),
+            Self::Sha256 => unchanged(text.len() == 64 && hex::decode(text).is_ok()),
+            Self::EnvironmentName => unchanged(is_variable_name(text)),
+            Self::Interface => unchanged(is_word && text.len() <= 15 && !text.contains('/')),
+            Self::IpAddress => host.parse::<IpAddr>().is_ok().then(|| host.to_owned()),
+            Self::VirtualIp => address_with_prefix(text),
+            Self::Cidr => address_with_prefix(text).filter(|_| text.contains('/')),
+            Self::Host => is_host(host).then(|| host.to_owned()),
+            Self::ListenAddress => unchanged(text == "*" || is_host(host)),
+            Self::Endpoint => Some(Endpoint::parse(text)?.to_string()),
+            Self::BalancerAddress => Some(balancer_address(text)?),
+            Self::CertificateName => match text.strip_prefix("*.") {
+                Some(domain) => unchanged(is_host(domain)),
+                None => Some(Endpoint::parse(text)?.host.to_owned()),
+            },
+            Self::PortRange => {
+                unchanged(is_port_range(text) || text.split_once('+').is_some_and(is_port_span))
+            }
+            Self::FirewallPort => {
+                unchanged(text.split_once('/').is_some_and(|(ports, protocol)| {
+                    is_port_range(ports) && matches!(protocol, "tcp" | "udp")
+                }))
+            }
+            // The built-in node only stores labels and taints.
+            Self::Label | Self::Taint if !is_k3s => unchanged(true),
+            Self::Label => unchanged(check_label(text).map(|()| true)?),
+            Self::Taint => unchanged(check_taint(text).map(|()| true)?),
+            Self::Argument => unchanged(is_argument(text)),
+            Self::FileMode => file_mode(text),
+            Self::Duration if text != "0" && is_digits(text) => Some(format!("{text}s")),
+            Self::Duration => unchanged(text == "0" || seconds_in(text).is_some()),
+            Self::BalancerTime => unchanged(is_balancer_time(text)),
+            Self::Schedule => {
+                let checked =
+                    if is_k3s { check_k3s_schedule(text) } else { Schedule::parse(text).map(drop) };
+                unchanged(checked.map(|()| true).map_err(|why| format!("is invalid: {why}"))?)
+            }
+            Self::K3sVersion => k3s_version(text)?,
+            Self::K3sChannel if is_minor_version(text) => Some(format!("v{text}")),
+            Self::K3sChannel if k3s_version(text).is_ok_and(|version| version.is_some()) => {
+                return Err("is a release, not a channel: set `k3s_version` instead".to_owned());
+            }
+            Self::K3sChannel => unchanged(is_word),
+        };
+        normal.ok_or_else(|| format!("is not {}", self.noun()))
+    }
+}
+
+pub(super) fn is_digits(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+fn balancer_address(text: &str) -> Result<String, String> {
+    let endpoint = Endpoint::parse(text)?;
+    if endpoint.port.is_some_and(|port| port != SUPERVISOR_PORT) {
+        return Err(format!(
+            "has a port other than {SUPERVISOR_PORT}: for K3s, set `api_endpoint` to use that port"
+        ));
+    }
+    Ok(endpoint.host.to_owned())
+}
+
+fn is_port_range(text: &str) -> bool {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    matches!((first.parse::<u16>(), last.parse::<u16>()), (Ok(a), Ok(b)) if 0 < a && a <= b)
+}
+
+/// Checks the `first+offset` form of a Kubernetes port range.
+fn is_port_span((first, offset): (&str, &str)) -> bool {
+    matches!((first.parse::<u16>(), offset.parse()), (Ok(a), Ok(b)) if a.checked_add(b).is_some())
+}
+
+/// Checks an argument that K3s passes to a component. `name+=value` appends to K3s's own value.
+fn is_argument(text: &str) -> bool {
+    let name = text.split_once('=').map_or(text, |(name, _)| name).trim_start_matches('-');
+    !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.+".contains(c))
+}
+
+fn file_mode(text: &str) -> Option<String> {
+    let mode = text.strip_prefix("0o").map_or_else(|| text.to_owned(), |rest| format!("0{rest}"));
+    let is_valid = is_digits(&mode) && u32::from_str_radix(&mode, 8).is_ok_and(|m| m <= 0o7777);
+    is_valid.then_some(mode)
+}
+
+/// Splits `1h30m` into its numbers and units.
+fn quantities(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let mut rest = text;
+    std::iter::from_fn(move || {
+        let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c)).unwrap_or(rest.len()));
+        let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
+        rest = after;
+        (!number.is_empty() || !unit.is_empty()).then_some((number, unit))
+    })
+}
+
+/// Returns the length of a duration in the syntax of Go's `time.ParseDuration`.
+pub(super) fn seconds_in(text: &str) -> Option<f64> {
+    let seconds = |(number, unit): (&str, &str)| {
+        let factor = match unit {
+            "ns" => 1e-9,
+            "us" | "µs" => 1e-6,
+            "ms" => 1e-3,
+            "s" => 1.0,
+            "m" => 60.0,
+            "h" => 3600.0,
+            _ => return None,
+        };
+        Some(number.parse::<f64>().ok()? * factor)
+    };
+    quantities(text).map(seconds).sum::<Option<f64>>().filter(|_| !text.is_empty())
+}
+
+/// Checks a time for HAProxy or nginx. Only nginx takes several units.
+fn is_balancer_time(text: &str) -> bool {
+    let is_unit = |unit: &str| matches!(unit.trim_end(), "" | "us" | "ms" | "s" | "m" | "h" | "d");
+    !text.is_empty() && quantities(text).all(|(number, unit)| is_digits(number) && is_unit(unit))
+}
+
+fn is_minor_version(text: &str) -> bool {
+    text.split_once('.').is_some_and(|(major, minor)| is_digits(major) && is_digits(minor))
+}
+
+/// Also accepts a release as it appears in an image tag (`-k3s1`) or a URL (`%2Bk3s1`).
+fn k3s_version(text: &str) -> Result<Option<String>, &'static str> {
+    let version = text.trim_start_matches('v').replace("%2B", "+").replace("-k3s", "+k3s");
+    if is_minor_version(&version) || matches!(text, "stable" | "latest" | "testing") {
+        return Err("is a channel, not a release: set `k3s_channel` instead");
+    }
+    let Some((release, build)) = version.split_once('+') else { return Ok(None) };
+    let numbers = release.split_once('-').map_or(release, |(numbers, _)| numbers);
+    let is_valid = numbers.split('.').count() == 3
+        && numbers.split('.').all(is_digits)
+        && build.starts_with("k3s")
+        && version.chars().all(|c| c.is_ascii_alphanumeric() || ".+-".contains(c));
+    Ok(is_valid.then(|| format!("v{version}")))
+}

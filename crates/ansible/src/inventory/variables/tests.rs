@@ -1,0 +1,354 @@
+use std::collections::BTreeMap;
+
+use k3sup_rs_cluster::layout::{Distribution, Role};
+use k3sup_rs_core::yaml::{self, report};
+use serde_json::{Value as Json, json};
+
+use super::super::tests::{error_report, resolve_valid, value};
+use super::super::{Inventory, InventoryRequest, ValidationLevel};
+use super::*;
+use crate::template::{Engine, Var};
+
+/// Returns a K3s inventory whose first variable is on line 7, column 5.
+fn k3s(variables: &str) -> String {
+    let variables = variables.replace('\n', "\n    ");
+    format!(
+        "all:\n  children:\n    servers: {{hosts: {{s1: }}}}\n    lb: {{hosts: {{l1: }}}}\n  \
+         vars:\n    distribution: k3s\n    {variables}\n"
+    )
+}
+
+fn read(text: &str, arguments: &[&str], need: ValidationLevel) -> Result<Inventory, String> {
+    let request = InventoryRequest {
+        sources: vec!["i".to_owned()],
+        texts: BTreeMap::from([("i".to_owned(), text.to_owned())]),
+        need,
+        ..InventoryRequest::default()
+    };
+    Inventory::read_with_arguments(request, arguments).map_err(|errors| report(&errors))
+}
+
+#[test]
+fn values_are_understood_as_people_write_them() {
+    let endpoint = "[api_endpoint, api_port | default(0)]";
+    let mode = "config['write-kubeconfig-mode']";
+    let cases = [
+        ("api_endpoint: '2001:db8::1'", endpoint, json!(["2001:db8::1", 0])),
+        ("api_endpoint: '[2001:db8::1]'", endpoint, json!(["2001:db8::1", 0])),
+        ("api_endpoint: '[2001:db8::1]:443'", endpoint, json!(["2001:db8::1", 443])),
+        ("api_endpoint: 192.0.2.1:7443", endpoint, json!(["192.0.2.1", 7443])),
+        ("api_endpoint: https://a.example:6443/", endpoint, json!(["a.example", 6443])),
+        ("h: a:1\napi_endpoint: '{{ h }}'", endpoint, json!(["a", 1])),
+        ("api_endpoint:", "api_endpoint is defined", json!(false)),
+        ("config: {write-kubeconfig-mode: 0640}", mode, json!("0640")),
+        ("config: {write-kubeconfig-mode: 0o600}", mode, json!("0600")),
+        ("server_config_yaml: 'write-kubeconfig-mode: 0644'", mode, json!("0644")),
+        ("a: x\nconfig: {write-kubeconfig-mode: 0640, v+: '{{ 1 }}'}", mode, json!("0640")),
+        ("agent_token: 0123", "agent_token", json!("0123")),
+        ("tls_san: '*.example.com'", "tls_san", json!(["*.example.com"])),
+        ("tls_san: ['[::1]', 'https://a:1', 007]", "tls_san", json!(["::1", "a", "007"])),
+        ("node_labels: {a: yes, b: 1.10, c: }", "node_labels", json!(["a=yes", "b=1.10", "c="])),
+        ("z: x\nnode_labels: {a: '{{ z }}', b: 01}", "node_labels", json!(["a=x", "b=01"])),
+        ("node_taints: [{key: a, effect: NoExecute}]", "node_taints", json!(["a:NoExecute"])),
+        ("node_taints: {a: 'b:NoSchedule'}", "node_taints", json!(["a=b:NoSchedule"])),
+        (
+            "config: {kubelet-arg: {a: 1, b: no}}",
+            "config",
+            json!({"kubelet-arg": ["a=1", "b=false"]}),
+        ),
+        ("config: {debug: 'yes'}", "config", json!({"debug": true})),
+        ("pod_check: 'no'", "pod_check", json!(false)),
+        ("k3s_start_timeout: 5m", "k3s_start_timeout", json!(300)),
+        ("drain_timeout: 90", "drain_timeout", json!("90s")),
+        ("k3s_version: 1.33.5-k3s1", "k3s_version", json!("v1.33.5+k3s1")),
+        ("k3s_channel: 1.30", "k3s_channel", json!("v1.30")),
+        ("k3s_env: [A=b=c]", "k3s_env", json!({"A": "b=c"})),
+        ("k3s_env: {UMASK: 0022}", "k3s_env", json!({"UMASK": "0022"})),
+        ("snapshot: {retention: '8', name: }", "snapshot", json!({"retention": 8})),
+        ("loadbalancer_ports: 6443, 80", "hostvars.l1.loadbalancer_ports", json!([6443, 80])),
+        (
+            "tls_san: a\nextra_server_args: --tls-san {{ tls_san }}",
+            "config",
+            json!({"tls-san": ["a"]}),
+        ),
+        ("tls_san: a\napi_endpoint: '{{ tls_san }}'", "api_endpoint", json!("a")),
+    ];
+    for (variables, expression, expected) in cases {
+        assert_eq!(
+            value(&resolve_valid(&k3s(variables)), "s1", expression),
+            expected,
+            "{variables}"
+        );
+    }
+}
+
+#[test]
+fn settings_that_k3s_reads_correctly_are_not_changed() {
+    let config = json!({
+        "disable": "traefik,servicelb", "debug": "true", "selinux": 1, "https-listen-port": "7443",
+        "write-kubeconfig-mode": 644, "node-label": "a=b,c=d", "tls-san": [], "node-ip": "",
+        "kubelet-arg": ["--v=2", "eviction-hard=memory.available<1Gi"], "flannel-backend": ["none"],
+        "cluster-cidr": "10.42.0.0/16,fd00::/56", "setting-of-a-newer-k3s": 1.5, "pause-image": null,
+        "node-label+": ["topology.kubernetes.io/zone=a", "node.kubernetes.io/x="],
+    });
+    let inventory = resolve_valid(&k3s(&format!("config: {config}")));
+    assert_eq!(value(&inventory, "s1", "config"), config);
+    assert_eq!(report(&inventory.warnings), "");
+}
+
+#[test]
+fn invalid_values_are_refused_at_their_position() {
+    let cases = [
+        ("node_taints: [a=gpu]", "7:19: `node_taints`: `a=gpu` has no valid effect"),
+        ("node_labels: [site=a b]", "7:19: `node_labels`: `site=a b` has an invalid value"),
+        ("node_labels: node-role.kubernetes.io/worker=true", "is a reserved label"),
+        ("node_labels: [gpu]", "is not a label"),
+        ("config: {cluster-cidr: 10.42.0.0}", "7:28: `config.cluster-cidr`: `10.42.0.0` is not a"),
+        ("config: {kubelet-arg: [max-pods 9]}", "is not an argument"),
+        ("config: {write-kubeconfig-mode: 416}", "probably 0640 converted"),
+        ("m: 0644\nconfig: {write-kubeconfig-mode: '{{ m }}'}", "probably 0644 converted"),
+        ("config: {flannel-backend: vxaln}", "did you mean `vxlan`?"),
+        ("config: {data-dir: /x}", "7:14: `data-dir` cannot be set in `config`"),
+        (
+            "server_config_yaml: |\n  debug: true\n  node-ip: x",
+            "9:16: `server_config_yaml.node-ip`",
+        ),
+        ("extra_server_args: --disable a b", "`b` is neither a flag"),
+        ("api_endpoint: http://a", "not an https:// one"),
+        ("api_endpoint: a:1\napi_port: 2", "has the port 1, but `api_port` is 2"),
+        ("api_port: 70000", "from 1 to 65535"),
+        ("tls_san: [192.0.2.300]", "is not a host name or an IP address"),
+        ("k3s_version: v1.33.5", "is not a K3s release"),
+        ("k3s_version: stable", "set `k3s_channel`"),
+        ("k3s_env: {A: \"b\\nc\"}", "`k3s_env.A` must not contain line breaks"),
+        ("sysctl: {a: \"b\\nc\"}", "`sysctl.a` must not contain line breaks"),
+        ("snapshot: {s3: {buckt: b}}", "7:21: `snapshot.s3`: unknown key `buckt` (did you mean"),
+        ("loadbalancer_check_interval: soon", "is not a time"),
+        (
+            "name: a\nextra_server_args: '--tls-san {{ nmae }} --secrets-encryption'",
+            "8:24: `extra_server_args`: `nmae` is undefined (did you mean `name`?)",
+        ),
+        (
+            "config: {node-ip: '{{ ansible_eth1.a }}', v: '{{ x }}'}",
+            "7:50: `config.v`: `x` is undefined",
+        ),
+    ];
+    for (variables, expected) in cases {
+        let errors = error_report(&k3s(variables));
+        assert!(errors.contains(expected), "{variables}: {errors}");
+    }
+    let errors = error_report(&k3s("extra_server_args: --token a hunter2"));
+    assert!(errors.contains("neither a flag") && !errors.contains("hunter2"), "{errors}");
+}
+
+#[test]
+fn variables_without_effect_cause_warnings() {
+    let cluster = "k3s_cluster: {children: {server: {hosts: {s1: }}}, vars: {";
+    let cases = [
+        (
+            k3s("k3s_verison: v1"),
+            "7:5: `k3s_verison` is not a cluster variable (did you mean `k3s_version`?)",
+        ),
+        (k3s("k3s_tls_san: a"), "did you mean `tls_san`?"),
+        (k3s("flannel_backend: none"), "did you mean `flannel-backend` in `config`?"),
+        (k3s("config: {flanel-iface: a}"), "did you mean `flannel-iface`?"),
+        (k3s("config: {disable: [treafik]}"), "did you mean `traefik`?"),
+        (k3s("service_environment: {A: b}"), "it needs `distribution: embedded`"),
+        (k3s("extra_server_args: --server https://a"), "`server` is ignored"),
+        (k3s("ntp_servers: [{name: a}]"), "`ntp_servers` must be a list"),
+        ("servers: {hosts: {s1: {distrubution: k3s}}}".to_owned(), "did you mean `distribution`?"),
+        ("servers: {hosts: {s1: {k3s_version: x}}}".to_owned(), "it needs `distribution: k3s`"),
+        (
+            k3s("") + "agents: {hosts: {a1: {server_role: etcd}}}",
+            "it applies to the hosts in `servers`",
+        ),
+        (
+            k3s("") + "agents: {hosts: {a1: {config: {disable: a}}}}",
+            "`disable` has no effect on agents",
+        ),
+        (
+            k3s("") + "k3s_workers: {hosts: {w1: }}",
+            "`k3s_workers` is probably meant: rename it to `agents`",
+        ),
+        (
+            k3s("") + "db: {hosts: {d1: }}",
+            "`d1` has no role and is not part of the cluster (the groups",
+        ),
+        (format!("{cluster}k3s_server_location: /mnt}}}}"), "`k3s_server_location` has no effect"),
+        (
+            format!("{cluster}apiserver_endpoint: a, x: '{{{{ apiserver_endpoint }}}}'}}}}"),
+            "`loadbalancer_vip`",
+        ),
+        (
+            format!("{cluster}metal_lb_type: a, metal_lb_mode: b}}}}"),
+            "`metal_lb_mode`, `metal_lb_type` have",
+        ),
+        (format!("{cluster}airgap_dir: a, k3s_bin_dir: b}}}}"), "because `k3s_bin_dir` is set"),
+    ];
+    for (text, expected) in cases {
+        let warnings = report(&resolve_valid(&text).warnings);
+        assert!(warnings.contains(expected), "{text}: {warnings}");
+    }
+    let own = k3s("api_host: a\ndb_port: 1\nnode_label: a=b\nnode_labels: '{{ node_label }}'");
+    assert_eq!(report(&resolve_valid(&own).warnings), "");
+    let defaults = format!("{cluster}systemd_dir: /etc/systemd/system, extra_agent_args: ''}}}}");
+    assert_eq!(report(&resolve_valid(&defaults).warnings), "");
+    assert!(error_report("masters: {hosts: {m1: }}").contains("`masters` is probably meant"));
+}
+
+#[test]
+fn own_playbooks_and_listings_see_variables_as_written() {
+    let text = k3s("k3s_verison: a\ntls_san: a\nnode_taints: [a]");
+    let for_playbook = read(&text, &[], ValidationLevel::Hosts).unwrap();
+    let listed = read(&text, &[], ValidationLevel::Names).unwrap();
+    assert_eq!((for_playbook.warnings.len(), listed.warnings.len()), (0, 2));
+    assert_eq!(value(&for_playbook, "s1", "tls_san"), "a");
+    assert_eq!(value(&listed, "s1", "tls_san"), "a");
+}
+
+#[test]
+fn ini_files_and_extra_variables_are_normalized() {
+    let text = "[servers]\ns1 k3s_channel=1.30 api_port=0443\n[all:vars]\ndistribution=k3s\n\
+        token=1e5\nconfig={'write-kubeconfig-mode': 0640}\n";
+    let arguments = ["tls_san=[a,b]", "{agent_token: 0123}", "extra_server_args=--debug"];
+    let inventory = read(text, &arguments, ValidationLevel::Cluster).unwrap();
+    assert_eq!(
+        value(&inventory, "s1", "[k3s_channel, api_port, tls_san, agent_token, config]"),
+        json!(["v1.30", 443, ["a", "b"], "0123", {"debug": true, "write-kubeconfig-mode": "0640"}])
+    );
+    assert!(!inventory.extra.contains_key("tls_san"), "it would hide the normal form");
+    assert_eq!(inventory.token.unwrap().expose(), "1e5");
+    let errors = read("[servers]\ns1 a=b node_ip=-\n", &[], ValidationLevel::Cluster).unwrap_err();
+    assert!(errors.starts_with("i:2:8: `node_ip`"), "{errors}");
+}
+
+#[test]
+fn k3s_ansible_settings_are_merged() {
+    let text = "k3s_cluster:\n  children: {master: {hosts: {s1: }}}\n  vars:\n    k3s_token: 0123\n    \
+        server_config_yaml: 'disable: a'\n    extra_server_args: [--disable b, --selinux]\n    \
+        config: {debug: true}\n    custom_registries: true\n    custom_registries_yaml: 'mirrors:'\n";
+    let inventory = resolve_valid(text);
+    let config = json!({"disable": ["a", "b"], "selinux": true, "debug": true});
+    assert_eq!(value(&inventory, "s1", "[config, k3s_registries]"), json!([config, "mirrors:"]));
+    assert_eq!(inventory.token.unwrap().expose(), "0123");
+    let switched_off = resolve_valid(&text.replace("registries: true", "registries: false"));
+    assert_eq!(value(&switched_off, "s1", "k3s_registries is defined"), false);
+}
+
+#[test]
+fn templates_that_need_facts_are_checked_with_them() {
+    let inventory = resolve_valid(&k3s(
+        "ip: '{{ ansible_eth1.address }}'\nextra_server_args: --node-ip {{ ip }}\n\
+         api_endpoint: '{{ ip }}:7443'\nconfig: {write-kubeconfig-mode: 0640}",
+    ));
+    let vars = &inventory.host("s1").unwrap().vars;
+    let completed = |address: &str| {
+        let facts = [("ansible_eth1".to_owned(), Var::Plain(json!({ "address": address })))];
+        complete(&Engine::new(), &vars.clone().with(BTreeMap::from(facts)))
+    };
+    let layer = completed("10.0.0.1").unwrap();
+    let config = json!({"node-ip": ["10.0.0.1"], "write-kubeconfig-mode": "0640"});
+    assert_eq!(
+        (&layer["config"], &layer["api_port"]),
+        (&Var::Plain(config), &Var::Plain(json!(7443)))
+    );
+    assert!(report(&completed("{{ x }}").unwrap_err()).contains("is not an IP address"));
+    let missing = report(&complete(&Engine::new(), vars).unwrap_err());
+    assert!(
+        missing.contains("i.yml:8:5: `extra_server_args`") && missing.contains("ansible_eth1"),
+        "{missing}"
+    );
+}
+
+#[test]
+fn the_examples_in_a_new_inventory_are_valid() {
+    for distribution in [Distribution::K3s, Distribution::Embedded] {
+        let hosts =
+            vec![OutlineHost { name: "007".to_owned(), role: Role::Server, variables: Vec::new() }];
+        let mut text = InventoryOutline { distribution, variables: Vec::new(), hosts }.to_yaml();
+        for variable in catalog::all() {
+            text = text.replace(&format!("# {}: ", variable.name), &format!("{}: ", variable.name));
+        }
+        let inventory = resolve_valid(&text);
+        assert_eq!(value(&inventory, "007", "firewall"), true);
+        assert_eq!(report(&inventory.warnings), "");
+        assert!(is_valid_inventory(&text), "{text}");
+    }
+}
+
+#[test]
+fn the_schema_accepts_valid_inventories_only() {
+    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../inventories");
+    for entry in std::fs::read_dir(directory).unwrap() {
+        let text = std::fs::read_to_string(entry.unwrap().path()).unwrap();
+        assert!(is_valid_inventory(&text), "{text}");
+    }
+    for (variables, is_valid) in [
+        ("api_port: '{{ port }}'\nown: [1]\nconfig: {newer: 1}", true),
+        ("api_port: 70000", false),
+        ("server_role: master", false),
+        ("snapshot: {retension: 1}", false),
+        ("config: {debug: perhaps}", false),
+    ] {
+        assert_eq!(is_valid_inventory(&k3s(variables)), is_valid, "{variables}");
+    }
+    assert!(!is_valid_inventory("servers: {host: {s1: }}"));
+}
+
+fn is_valid_inventory(text: &str) -> bool {
+    let schema = json_schema(SchemaSubject::Inventory);
+    conforms(&yaml::parse("i", text).unwrap().root().to_json(), &schema, &schema)
+}
+
+/// Validates `value` with the keywords of JSON Schema that the generated schema uses.
+fn conforms(value: &Json, schema: &Json, root: &Json) -> bool {
+    let Some(keywords) = schema.as_object() else { return schema == true };
+    let has_type = |name: &Json| match name.as_str().unwrap() {
+        "null" => value.is_null(),
+        "boolean" => value.is_boolean(),
+        "integer" => value.is_i64(),
+        "number" => value.is_number(),
+        "string" => value.is_string(),
+        "array" => value.is_array(),
+        _ => value.is_object(),
+    };
+    keywords.iter().all(|(keyword, argument)| {
+        let list = argument.as_array().map_or(std::slice::from_ref(argument), Vec::as_slice);
+        let mut entries = value.as_object().into_iter().flatten();
+        match keyword.as_str() {
+            "$schema" | "title" | "description" | "definitions" => true,
+            "$ref" => {
+                conforms(value, root.pointer(&argument.as_str().unwrap()[1..]).unwrap(), root)
+            }
+            "allOf" => list.iter().all(|schema| conforms(value, schema, root)),
+            "anyOf" => list.iter().any(|schema| conforms(value, schema, root)),
+            "type" => list.iter().any(has_type),
+            "enum" => list.contains(value),
+            "minimum" => !value.is_number() || value.as_f64() >= argument.as_f64(),
+            "maximum" => !value.is_number() || value.as_f64() <= argument.as_f64(),
+            "pattern" => value.as_str().is_none_or(|text| {
+                regex::Regex::new(argument.as_str().unwrap()).unwrap().is_match(text)
+            }),
+            "items" => {
+                value.as_array().into_iter().flatten().all(|item| conforms(item, argument, root))
+            }
+            "properties" => entries.all(|(key, value)| {
+                argument.get(key).is_none_or(|schema| conforms(value, schema, root))
+            }),
+            "additionalProperties" => entries.all(|(key, value)| {
+                schema["properties"].get(key).is_some() || conforms(value, argument, root)
+            }),
+            other => panic!("the keyword {other} is not implemented"),
+        }
+    })
+}
+
+#[test]
+fn the_reference_page_is_current() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/variables.md");
+    if std::env::var_os("UPDATE_REFERENCE").is_some() {
+        std::fs::write(path, reference_page()).unwrap();
+    }
+    let page = std::fs::read_to_string(path).unwrap();
+    assert!(page == reference_page(), "run this test with UPDATE_REFERENCE=1");
+}

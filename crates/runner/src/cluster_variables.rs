@@ -1,0 +1,44 @@
+//! Completes the cluster variables whose templates need the hosts' facts.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use k3sup_rs_ansible::inventory::variables::complete;
+use k3sup_rs_core::error::{ExitCode, Failure};
+use k3sup_rs_core::yaml::report;
+use k3sup_rs_distribution::RunState as _;
+
+use crate::Run;
+
+impl Run<'_> {
+    /// Validates and normalizes these variables on each host whose facts are known, and locates the
+    /// nodes again, because their addresses may be among them.
+    pub(crate) fn complete_cluster_variables(&mut self) -> Result<(), Failure> {
+        let (mut layers, mut errors) = (BTreeMap::new(), Vec::new());
+        for (host, vars) in
+            self.hosts_with_vars().into_iter().filter(|(host, _)| host.facts.is_some())
+        {
+            match complete(&self.context.engine, &vars) {
+                Ok(layer) if layer.is_empty() => {}
+                Ok(layer) => drop(layers.insert(host.name.to_owned(), Arc::new(layer))),
+                Err(diagnostics) => errors.extend(diagnostics),
+            }
+        }
+        if !errors.is_empty() {
+            return Err(
+                Failure::new(ExitCode::BadInput, report(&errors)).hint("nothing was changed")
+            );
+        }
+        if layers.is_empty() {
+            return Ok(());
+        }
+        let running = self.hosts.iter_mut().map(|host| &mut host.fleet);
+        for host in self.fleet.hosts.iter_mut().chain(running) {
+            if let Some(layer) = layers.get(&host.name) {
+                host.vars.push(Arc::clone(layer));
+            }
+        }
+        self.cluster.locate_nodes(&self.context.engine, &self.fleet, &self.hosts);
+        Ok(())
+    }
+}
