@@ -22,7 +22,10 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Diagnostics", &["preflight", "doctor", "verify", "nodes", "report", "runs"]),
     ("Maintenance", &["restart", "reboot", "os", "defrag"]),
     ("Credentials", &["kubeconfig", "token", "certificate", "secrets-encrypt"]),
-    ("Inventories and playbooks", &["inventory", "play", "exec", "render", "lab"]),
+    (
+        "Inventories and playbooks",
+        &["init", "inventory", "schema", "play", "exec", "render", "lab"],
+    ),
     ("Node and store", &["server", "agent", "etcd", "etcdctl", "etcd-snapshot"]),
     ("k3sup compatibility", &["install", "join", "plan", "ready", "node-token", "get-config"]),
     ("Other commands", &["completion", "man", "version", HELP]),

@@ -3,6 +3,7 @@
 
 pub mod adopt;
 pub mod agent;
+pub mod authoring;
 pub mod bundle;
 pub mod certificate;
 #[doc(hidden)]
@@ -91,6 +92,10 @@ pub struct Cli {
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    /// Write a new, commented inventory
+    Init(Box<authoring::init::Args>),
+    /// Print the JSON Schema of an inventory, for editors
+    Schema(authoring::schema::Args),
     /// Show the hosts, groups and variables of an inventory
     Inventory(inventory::Args),
     /// Create a cluster, or bring an existing one in line with the inventory
@@ -322,6 +327,8 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::GetConfig(args) => block_on(k3sup::get_config::run(args)),
         Command::Completion(args) => completion::run(&args),
         Command::Man(args) => completion::man(&args),
+        Command::Init(args) => authoring::init::run(&args),
+        Command::Schema(args) => authoring::schema::run(&args),
         Command::Version(args) => version::run(&args),
     }
 }

@@ -54,20 +54,18 @@ pub(crate) fn read_with(
 ) -> Result<Inventory, Failure> {
     let machine = ControlMachine::new(vault, playbook_dir.unwrap_or(Path::new(".")));
     let lookup_context: Option<Arc<dyn LookupContext>> = Some(Arc::new(machine));
-    let extra = Inventory::extra_vars_with(extra_vars, lookup_context.clone())
-        .map_err(|diagnostics| failure(&diagnostics))?;
     let playbook_dir = playbook_dir.map(Path::to_owned);
     let texts = generated_inventories(sources, level)?;
     let request = InventoryRequest {
         sources: sources.to_vec(),
         texts,
-        extra,
+        extra: BTreeMap::new(),
         playbook_dir,
         need: level,
         outside: lookup_context,
         config: Arc::clone(config),
     };
-    Inventory::read(request).map_err(|diagnostics| failure(&diagnostics))
+    Inventory::read_with_arguments(request, extra_vars).map_err(|diagnostics| failure(&diagnostics))
 }
 
 /// Combines all diagnostics into one failure, with one line for each.

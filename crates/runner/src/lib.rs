@@ -14,6 +14,7 @@
 
 pub mod address;
 mod cluster;
+mod cluster_variables;
 mod compat;
 mod context;
 pub mod control;

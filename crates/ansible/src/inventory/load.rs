@@ -72,6 +72,24 @@ impl Inventory {
     ///
     /// On failure, returns all diagnostics in file order.
     pub fn read(request: InventoryRequest) -> Result<Self, Vec<SourceDiagnostic>> {
+        Self::read_with_documents(request, &[])
+    }
+
+    /// Like [`Inventory::read`], and adds the variables in the `arguments` of `-e`. Diagnostics
+    /// about these variables point into their files.
+    pub fn read_with_arguments<S: AsRef<str>>(
+        mut request: InventoryRequest,
+        arguments: &[S],
+    ) -> Result<Self, Vec<SourceDiagnostic>> {
+        let (extra, documents) = read_extra_vars(arguments, request.outside.clone())?;
+        request.extra.extend(extra);
+        Self::read_with_documents(request, &documents)
+    }
+
+    fn read_with_documents(
+        request: InventoryRequest,
+        extra_documents: &[Document],
+    ) -> Result<Self, Vec<SourceDiagnostic>> {
         let InventoryRequest { sources: names, texts, extra, playbook_dir, need, outside, config } =
             request;
         let mut loader = InventoryLoader {
@@ -134,7 +152,7 @@ impl Inventory {
         if loader.incomplete {
             return Err(loader.errors);
         }
-        match Self::resolve_for(&sources, need) {
+        match Self::resolve_with_documents(&sources, need, extra_documents) {
             Ok(inventory) if loader.errors.is_empty() => Ok(inventory),
             Ok(_) => Err(loader.errors),
             // Skip follow-up errors at a position that is already reported, such as a duplicate
@@ -163,24 +181,35 @@ impl Inventory {
         arguments: &[S],
         lookup_context: Option<Arc<dyn LookupContext>>,
     ) -> Result<ExtraVars, Vec<SourceDiagnostic>> {
-        let mut loader = InventoryLoader { lookup_context, ..InventoryLoader::default() };
-        let mut vars = ExtraVars::new();
-        for argument in arguments {
-            let argument = argument.as_ref();
-            let parsed_vars = match argument.strip_prefix('@') {
-                Some(file) => match loader.load_yaml_file(Path::new(file)) {
-                    Some(source) => extra::from_document(&source.document),
-                    None => continue,
-                },
-                None => extra::parse(argument),
-            };
-            match parsed_vars {
-                Ok(parsed_vars) => vars.extend(parsed_vars),
-                Err(errors) => loader.errors.extend(errors),
-            }
-        }
-        if loader.errors.is_empty() { Ok(vars) } else { Err(loader.errors) }
+        read_extra_vars(arguments, lookup_context).map(|(vars, _)| vars)
     }
+}
+
+/// Returns the variables in the arguments of `-e`, and the documents that define them.
+fn read_extra_vars<S: AsRef<str>>(
+    arguments: &[S],
+    lookup_context: Option<Arc<dyn LookupContext>>,
+) -> Result<(ExtraVars, Vec<Document>), Vec<SourceDiagnostic>> {
+    let mut loader = InventoryLoader { lookup_context, ..InventoryLoader::default() };
+    let (mut vars, mut documents) = (ExtraVars::new(), Vec::new());
+    for argument in arguments {
+        let argument = argument.as_ref();
+        let document = match argument.strip_prefix('@') {
+            Some(file) => match loader.load_yaml_file(Path::new(file)) {
+                Some(source) => Ok(source.document),
+                None => continue,
+            },
+            None => extra::parse(argument),
+        };
+        match document.and_then(|document| Ok((extra::from_document(&document)?, document))) {
+            Ok((parsed_vars, document)) => {
+                vars.extend(parsed_vars);
+                documents.push(document);
+            }
+            Err(errors) => loader.errors.extend(errors),
+        }
+    }
+    if loader.errors.is_empty() { Ok((vars, documents)) } else { Err(loader.errors) }
 }
 
 /// Returns the text of a variables file, decrypted if necessary, and whether it was encrypted.

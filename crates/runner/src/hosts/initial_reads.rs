@@ -33,6 +33,7 @@ impl Run<'_> {
         self.read_all(participates.iter().map(facts).collect()).await;
         self.hosts.iter_mut().for_each(HostRun::locate_run_files);
         self.cluster.locate_nodes(&self.context.engine, &self.fleet, &self.hosts);
+        self.complete_cluster_variables()?;
         self.prepare_distribution().await?;
         self.prepare_firewall_rules()?;
         let programs: Vec<(Vec<usize>, PlayProgram, PlayVars)> = playbook
